@@ -30,6 +30,8 @@ const LINK_BODY_BYTES = 16;
 const IFLA_MASTER = 10;
 const IFLA_LINKINFO = 18;
 const IFLA_INFO_KIND = 1;
+const IFLA_EVENT = 44;
+const IFLA_EVENT_FEATURES = 2;
 const IFF_UP = 1;
 /** A host with a routing daemon may get thousands at once; the rest waits for the next call. */
 const MAX_DATAGRAMS = 1_000;
@@ -70,6 +72,8 @@ function matters({ type, body }: { readonly type: number; readonly body: Buffer 
   if (type !== RTM_NEWLINK && type !== RTM_DELLINK) return true;
   const attributes = parseAttributes(body.subarray(LINK_BODY_BYTES));
   if (attributes.has(IFLA_MASTER)) return false;
+  // Newer kernels say so of a bridge whenever a port comes or goes.
+  if (attributes.get(IFLA_EVENT)?.readUInt32LE() === IFLA_EVENT_FEATURES) return false;
   const info = attributes.get(IFLA_LINKINFO);
   const kind = info === undefined ? '' : textOf(parseAttributes(info).get(IFLA_INFO_KIND));
   return kind !== 'veth' || (body.readUInt32LE(8) & IFF_UP) !== 0;
