@@ -10,7 +10,7 @@ describe('a serial queue', () => {
     const order: string[] = [];
     const work = (name: string, ms: number) => async (): Promise<string> => {
       order.push(`${name} starts`);
-      await sleep(ms);
+      if (ms > 0) await sleep(ms);
       order.push(`${name} ends`);
       return name;
     };

@@ -202,7 +202,11 @@ test('a deleted device is told, made anew, and carries traffic again', {
   };
   a.host.ip('link', 'del', 'wtap');
   await waitFor(() => seen.some((event) => event.type === 'tap-opened'), 'a new device');
-  assert.deepEqual(seen[0], { type: 'tap-lost', code: 'EBADFD' });
+  // The kernel sets it down first, which a frame may find.
+  assert.deepEqual(
+    seen.find(({ type }) => type !== 'tap-down'),
+    { type: 'tap-lost', code: 'EBADFD' },
+  );
   const [code, text] = await run(b.workload, 'ping', '-c2', '-i0.1', '-W3', '10.32.0.1');
   assert.equal(code, 0, text);
 
