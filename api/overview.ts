@@ -64,6 +64,8 @@ export interface OverviewHost {
   readonly fingerprint: string | null;
   /** Of its router; null: not known. */
   readonly version: string | null;
+  /** The same. */
+  readonly uptimeSeconds: number | null;
   /** Of the range of the allocator, on this host; null: not known. */
   readonly addressesInUse: number | null;
   /** How many hosts it is connected with. */

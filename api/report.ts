@@ -329,8 +329,12 @@ export interface ReportExtras {
   readonly Detours?: readonly { readonly Peer: string; readonly Reason: string }[];
   /** Hosts that have a key; null: the network has no password. */
   readonly Members?: ReportMembers | null;
-  /** Of the router on each host, by peer name; hosts of Weave Net 2 are absent. */
-  readonly Versions?: Readonly<Record<string, string>>;
+  /** What each says of itself; those of Weave Net 2 are absent. */
+  readonly Routers?: readonly {
+    readonly Peer: string;
+    readonly Version: string;
+    readonly UptimeSeconds: number;
+  }[];
   /** Events of the control plane by stable name. */
   readonly Counters: Readonly<Record<string, number>>;
   /** The largest flows between this host and others, from samples; null: off (--sample-flows). */

@@ -52,6 +52,8 @@ export const TEST_TOOLS = {
       'systemd-analyze': 'systemd',
       chromium: 'chromium',
     },
+    // What virtual machines ask with. None of them starts a service.
+    ...{ udhcpc: 'udhcpc', dhclient: 'isc-dhcp-client', dhcpcd: 'dhcpcd-base' },
     // Programs for arm64.
     ...(process.arch === 'x64' && {
       'qemu-aarch64': 'qemu-user',

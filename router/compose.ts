@@ -43,7 +43,6 @@ import type { NameService, NameServiceModules } from './names/name-service.js';
 import type { RouterConfig } from './options/router-config.js';
 import { Peering, sharedFeatures } from './peering.js';
 import { continuesLastRun } from './peers/choose-start-targets.js';
-import { HostVersions } from './peers/host-versions.js';
 import { firstConnections } from './peers/io/first-connections.js';
 import { JoinService } from './peers/io/join-service.js';
 import { MemberService } from './peers/io/member-service.js';
@@ -58,6 +57,7 @@ import { ServiceManager } from './process/io/service-manager.js';
 import { TakeOver } from './process/io/take-over.js';
 import { offer } from './process/offers.js';
 import type { Shutdown } from './process/shutdown.js';
+import { HostFacts } from './report/host-facts.js';
 import type { FlowSampler } from './report/io/flow-sampler.js';
 import { measureProcess } from './report/io/process-figures.js';
 import { RoundTrips } from './report/round-trips.js';
@@ -97,7 +97,7 @@ interface Peers {
   /** null: the network has no password. */
   readonly members: Members | null;
   readonly multicast: MulticastService;
-  readonly versions: HostVersions;
+  readonly facts: HostFacts;
   readonly roundTrips: RoundTrips;
   readonly join: JoinService;
 }
@@ -325,10 +325,10 @@ export class RouterRun {
     const { clock } = this.#surroundings;
     const multicast = new MulticastService(name, { mesh, dataPlane: overlay, clock });
     this.#shutdown.add('multicast groups', () => multicast.stop());
-    const versions = new HostVersions(name, this.#modules.version, mesh.book);
+    const facts = new HostFacts(name, this.#modules.version, mesh.book, clock);
     const roundTrips = new RoundTrips(mesh.book, clock.nowMs());
     const join = this.#makeJoinService(name, members, runner);
-    return { peering, members, multicast, versions, roundTrips, join };
+    return { peering, members, multicast, facts, roundTrips, join };
   }
 
   /** Those that run already have their addresses and names again afterwards. */
@@ -552,7 +552,7 @@ export class RouterRun {
   async #startApi(
     { host, hostModules, connector, weaveAttach }: Host,
     { overlay, kernel }: Frames,
-    { peering, multicast, versions, roundTrips, join }: Peers,
+    { peering, multicast, facts, roundTrips, join }: Peers,
     { workloads, workloadStore, probes, ipam, machines, names }: Workloads,
     { policies, cni, docker, flows }: Services,
     members: MemberService | null,
@@ -576,7 +576,7 @@ export class RouterRun {
         mesh: peering.runner,
         unresolved: peering.unresolved,
         multicast,
-        versions,
+        facts,
         roundTrips,
         join,
         members,

@@ -61,11 +61,11 @@ import type { DockerService } from './docker/docker-service.js';
 import type { HostNetwork } from './host/host-network.js';
 import type { HostModules } from './linux/host-modules.js';
 import { DhcpService } from './machines/io/dhcp-service.js';
+import { watchLoops } from './machines/io/loop-watch.js';
 import type { MachineService } from './machines/io/machine-service.js';
 import type { MulticastService } from './multicast/io/multicast-service.js';
 import type { NameService } from './names/name-service.js';
 import type { RouterConfig } from './options/router-config.js';
-import type { HostVersions } from './peers/host-versions.js';
 import type { JoinService } from './peers/io/join-service.js';
 import type { MemberService } from './peers/io/member-service.js';
 import type { UnresolvedTargets } from './peers/io/unresolved-targets.js';
@@ -73,6 +73,7 @@ import { lostNameText } from './peers/lost-name.js';
 import { removePeer } from './peers/remove-peer.js';
 import type { PolicyService } from './policies/policy-service.js';
 import type { KernelForwarding } from './process/io/kernel-forwarding.js';
+import type { HostFacts } from './report/host-facts.js';
 import type { FlowSampler } from './report/io/flow-sampler.js';
 import { probeDevice } from './report/io/probe-device.js';
 import { type ProcessFigures, routerMetrics } from './report/metrics.js';
@@ -85,6 +86,7 @@ import {
   reviewAddresses,
   reviewDataPlane,
   reviewIpv6,
+  reviewLoops,
   reviewNames,
 } from './report/review-state.js';
 import type { RoundTrips } from './report/round-trips.js';
@@ -144,7 +146,7 @@ export interface RouterControlModules {
   readonly join: JoinService;
   readonly flows: FlowSampler;
   readonly multicast: MulticastService;
-  readonly versions: HostVersions;
+  readonly facts: HostFacts;
   readonly roundTrips: RoundTrips;
   /** null: no container engine is followed. */
   readonly docker: DockerService | null;
@@ -190,6 +192,7 @@ export class RouterControl implements Control {
     this.#addressing = new Addressing(modules);
     this.#reconciler = this.#makeReconciler();
     this.watch = new NetworkWatch(modules);
+    watchLoops(options.config.bridge, modules);
     // So that the log has what nobody asks for.
     modules.checks.every(30_000, 'the state of this router', () => this.#review());
     this.publicMetrics = reused(() => this.metrics(), METRICS_VALID_MS, modules.clock);
@@ -337,7 +340,7 @@ export class RouterControl implements Control {
         },
       },
       members: this.#modules.members?.report() ?? null,
-      versions: this.#modules.versions.report(),
+      facts: this.#modules.facts.all,
       flows: this.#modules.flows.flows,
       ports: host.portSecurity.report(),
       podNetwork: this.#modules.podNetwork(),
@@ -364,6 +367,7 @@ export class RouterControl implements Control {
     board.set('routes to hosts', this.#misledText(meshStatus));
     board.set('mesh', meshStatus.warnings);
     reviewIpv6(board, this.#modules.twins.range, meshStatus);
+    reviewLoops(board, this.#modules.facts.all, meshStatus);
     reviewDataPlane(board, dataPlane, meshStatus);
     if (dns !== null) reviewNames(board, dns);
     if (ipam !== null) reviewAddresses(board, ipam);

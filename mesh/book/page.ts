@@ -22,7 +22,7 @@ export const LASTING = 128;
 export const SUBJECT = {
   names: 1,
   groups: 2,
-  version: 4,
+  facts: 4,
   roundTrips: 5,
   host: 128,
   absent: 129,

@@ -10,6 +10,7 @@
  *   closed pod         ARP only, both ways, until its network policies are laid
  *   any other port     TCP connections in segments that pass the bridge: virtual machines have an
  *                      MTU of 1500 unless told otherwise, and a bridge drops what is too long.
+ *                      Few frames while the host's own come back through it: that is a loop.
  *                      Filed by name: not every kernel tells a rule which bridge it is
  *
  * The sets hold one element for each port; comments in `pods` name the pod, for the next router. No
@@ -18,6 +19,7 @@
  * Source: nft(8); RFC 826, 4861, 5227; IEEE 802.1Q.
  */
 import { INTERFACE_PREFIX, PORT_TABLE } from '../../api/host-resources.js';
+import { DEFAULT_MTU } from '../../core/limits.js';
 import type { ChainHook, SetElement } from '../../core/nftables.js';
 import type { ElementChange } from '../linux/host-modules.js';
 import {
@@ -52,6 +54,14 @@ const PORT_LIMITS: PortLimits = {
   multicasts: 50_000,
   newSources: 100,
 };
+/**
+ * Frames a second of a port in a loop. A frame that circles in a LAN is faster, and gets dropped.
+ */
+export const LOOPED_LIMIT = 1000;
+/** What machines/io/loop-watch.ts sends. `to` is a locally administered group. */
+export const LOOP_PROBE = { to: '03:57:4e:4c:4f:50', everyMs: 4000 } as const;
+/** Some probes may get lost. */
+const LOOPED_LIFETIME = `${(4 * LOOP_PROBE.everyMs) / 1000}s`;
 /** As long as a bridge remembers an address. */
 const SOURCE_LIFETIME = '5m';
 /** How long people see what was dropped. */
@@ -65,6 +75,8 @@ const MAX_SOURCES = 65_536;
 const MAX_ADDRESSES = 8192;
 /** Of virtual machines, and of a network behind a port. */
 const MAX_CARDS = 8192;
+/** For each port, so that none fills the set. */
+const CARD_RATE = '50/second burst 100 packets';
 /**
  * Entries of the sets that the kernel fills: ports that have sent something, or too much. They end
  * by themselves, since each pod has a port of another name.
@@ -117,13 +129,15 @@ const OWN_IPV4 = 'ether type ip iifname . ether saddr . ip saddr @ipv4';
 /** No port of a pod gets into this set. By number, which is faster and is not given twice. */
 const FROM_WORKLOAD = 'iif . ether saddr @sources accept';
 
+const IS_NOTED = `update @card-rates { iifname limit rate ${CARD_RATE} }`;
+
 /** An option that asks for less stays as it is. */
 const limitOfSegments = (etherType: string, bytes: number): string =>
   `ether type ${etherType} tcp flags & syn == syn tcp option maxseg size set ${bytes}`;
 
 const chainsOf = (
   limits: PortLimits,
-  { isForPods, allowsRouters, bridge: { mtu } }: PortRules,
+  { isForPods, allowsRouters, bridge: { mtu, mac } }: PortRules,
 ): Readonly<Record<string, readonly string[]>> => ({
   // Two rules each: the kernel leaves a rule whose set is full.
   unknown: ['update @unknown { iifname counter }', 'drop'],
@@ -189,15 +203,26 @@ const chainsOf = (
     'goto unknown',
   ],
   others: [
+    // Also on other bridges: a machine speaks before its new port is filed, and may not repeat it.
+    `${ARP_FORM} ${IS_NOTED} update @cards { iifname . ether saddr . arp saddr ip }`,
+    `udp sport 68 udp dport 67 ${IS_NOTED} update @cards { iifname . ether saddr . ip saddr }`,
     'iifname != @others accept',
+    `ether saddr ${mac} update @looped { iifname } drop`,
+    `ether daddr ${LOOP_PROBE.to} drop`,
+    // Frames for one receiver circle, too. Not those for this host, whose users may come this way.
+    `iifname @looped ether daddr != ${mac} jump in-loop`,
     HIDE_QUERIES,
-    // Two hosts with the same network behind such ports would send each broadcast round and round.
     `meta pkttype 1-2 ${limitOf('broadcasts', limits)}`,
-    `${ARP_FORM} update @cards { iifname . ether saddr . arp saddr ip }`,
-    'udp sport 68 udp dport 67 update @cards { iifname . ether saddr . ip saddr }',
+    'jump segments',
+    'accept',
+  ],
+  'in-loop': [
+    `update @loop-frames { iifname limit rate over ${LOOPED_LIMIT}/second burst 100 packets } ` +
+      'goto flood',
+  ],
+  segments: [
     limitOfSegments('ip', Math.max(mtu - 40, LEAST_SEGMENT)),
     limitOfSegments('ip6', Math.max(mtu - 60, LEAST_SEGMENT)),
-    'accept',
   ],
   enter: [
     ...(allowsRouters ? [] : ['meta protocol != ip jump not-ipv4']),
@@ -274,6 +299,9 @@ const SETS: Readonly<Record<string, string>> = {
     `timeout ${SOURCE_LIFETIME};`,
   // Who uses which address behind the ports that are not ours.
   cards: `type ifname . ether_addr . ipv4_addr; size ${MAX_CARDS}; flags dynamic,timeout; timeout 10s;`,
+  'card-rates': filledByKernel(SOURCE_LIFETIME),
+  looped: filledByKernel(LOOPED_LIFETIME),
+  'loop-frames': filledByKernel(SOURCE_LIFETIME),
   broadcasts: filledByKernel(SOURCE_LIFETIME),
   multicasts: filledByKernel(SOURCE_LIFETIME),
   'new-sources': filledByKernel(SOURCE_LIFETIME),
@@ -293,7 +321,7 @@ const OLD_CHAINS: Readonly<Record<string, readonly string[]>> = {
   'error-ipv4': ['goto unknown'],
   'error-ipv6': ['goto unknown'],
   'check-ipv6': ['goto unknown'],
-  others: ['accept'],
+  segments: [],
   queries: [],
 };
 
@@ -302,7 +330,14 @@ export interface GuardedBridge {
   readonly mtu: number;
   /** Names of its ports that are not ours. */
   readonly otherPorts: readonly string[];
+  /** Some of those are network cards, VLANs or bonds. */
+  readonly hasNetworks: boolean;
+  readonly mac: string;
 }
+
+export const EMPTY_BRIDGE: GuardedBridge = {
+  ...{ mtu: DEFAULT_MTU, mac: '00:00:00:00:00:00', otherPorts: [], hasNetworks: false },
+};
 
 /** What the table shall hold. */
 export interface PortRules {
@@ -352,9 +387,8 @@ export function portRuleset(rules: PortRules, limits: PortLimits = PORT_LIMITS):
 
 /** From one content of the table to another. A pod's port must not wait for the program `nft`. */
 export function portChange(before: PortRules, after: PortRules): string | ElementChange | null {
-  if (before.bridge.mtu !== after.bridge.mtu || before.isOldNft !== after.isOldNft) {
-    return portRuleset(after);
-  }
+  const inRules = ({ bridge, isOldNft }: PortRules) => `${bridge.mtu} ${bridge.mac} ${isOldNft}`;
+  if (inRules(before) !== inRules(after)) return portRuleset(after);
   // Most ports are the same objects.
   const [had, has] = [new Set(before.ports), new Set(after.ports)];
   const old = keyed({ ...before, ports: before.ports.filter((port) => !has.has(port)) });

@@ -8,13 +8,13 @@ import { PORT_TABLE } from '../../api/host-resources.js';
 import type { ReportPorts } from '../../api/report.js';
 import { errorText, isShortage } from '../../core/errors.js';
 import { type Ip, parseCidr } from '../../core/ip.js';
-import { DEFAULT_MTU } from '../../core/limits.js';
 import { parseMac } from '../../core/mac.js';
 import type { ListedElement } from '../../core/nftables.js';
 import type { HostModules } from '../linux/host-modules.js';
 import { isWorkloadPort, WORKLOAD_PORT_PREFIX } from '../linux/interface-names.js';
 import type { Attachment } from '../linux/link-state.js';
 import {
+  EMPTY_BRIDGE,
   type GuardedBridge,
   type PortRules,
   penalty,
@@ -56,7 +56,7 @@ export class PortSecurity {
   #trafficMs = 0;
   #state: 'starting' | 'on' | 'failed' = 'starting';
   #isOldNft = false;
-  #bridge: GuardedBridge = { mtu: DEFAULT_MTU, otherPorts: [] };
+  #bridge = EMPTY_BRIDGE;
   /** Called after each change of the ports. */
   onPorts: () => void = () => {};
 
@@ -244,6 +244,17 @@ export class PortSecurity {
   /** Who has used which address behind other ports than ours, in the last seconds. */
   cards(): readonly SeenCard[] {
     return this.#list((list) => cardsIn(list('cards'))) ?? [];
+  }
+
+  /** At the last repair. */
+  get bridge(): GuardedBridge {
+    return this.#bridge;
+  }
+
+  /** Through which frames of this host have come back in the last seconds. */
+  loopedPorts(): readonly string[] {
+    const looped = this.#list((list) => countsIn(list('looped')));
+    return this.#bridge.otherPorts.filter((port) => looped?.has(port));
   }
 
   #filed(): readonly PodPort[] {

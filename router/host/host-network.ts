@@ -18,7 +18,7 @@ import { PortSecurity, type PortSecurityOptions } from '../filter/port-security.
 import type { NameServerPlace } from '../filter/rulesets.js';
 import { FullTables } from '../linux/full-tables.js';
 import type { HostModules } from '../linux/host-modules.js';
-import { checkInterfaceName, isOwnPort } from '../linux/interface-names.js';
+import { checkInterfaceName, isOwnPort, leadsToMachine } from '../linux/interface-names.js';
 import { type Attachment, type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
 import { Bridge } from './bridge.js';
 import { BridgeFilter } from './bridge-filter.js';
@@ -362,12 +362,11 @@ export class HostNetwork {
   }
 }
 
-const guardedBridge = ({ name, mtu }: LinkState, links: readonly LinkState[]): GuardedBridge => ({
-  mtu,
-  otherPorts: links
-    .filter((link) => link.master === name && !isOwnPort(link.name))
-    .map((link) => link.name),
-});
+function guardedBridge({ name, mtu, mac }: LinkState, links: readonly LinkState[]): GuardedBridge {
+  const others = links.filter((link) => link.master === name && !isOwnPort(link.name));
+  const otherPorts = others.map((link) => link.name);
+  return { mtu, mac, otherPorts, hasNetworks: !others.every(leadsToMachine) };
+}
 
 const namesOf = (links: readonly LinkState[]): ReadonlySet<string> =>
   new Set(links.map(({ name }) => name));

@@ -28,6 +28,9 @@ export const HOST_PORT_GROUP = 0x574e;
 export const WORKLOAD_PORT_GROUP = 0x574f;
 /** Others are those of virtual machines, or of whatever else was put on the bridge by hand. */
 export const isOwnPort = (name: string): boolean => name.startsWith(INTERFACE_PREFIX);
+/** Of those others. A network card, VLAN or bond leads to a network with rules of its own. */
+export const leadsToMachine = ({ kind }: { readonly kind: string }): boolean =>
+  kind === 'tun' || kind === 'veth';
 export const isWorkloadPort = (name: string): boolean =>
   isOwnPort(name) && !name.startsWith(HOST_PORT_PREFIX);
 /** The original's pair between its bridge and its packet capture or kernel datapath. */

@@ -27,8 +27,10 @@ export interface Machine {
 interface Line {
   label: string | null;
   seenMs: number;
-  /** Number of the interface that it was last seen behind; null: it is off, or at another host. */
+  /** Number of the interface that it was last seen behind; null: not since the router started. */
   port: number | null;
+  /** false: it is off, or at another host. */
+  isOn: boolean;
 }
 
 /** A port of the bridge that is not ours. */
@@ -45,6 +47,8 @@ export type MachineAction =
   | { readonly type: 'hold'; readonly id: string; readonly address: Ip }
   /** It uses the address of another workload of this host. */
   | { readonly type: 'contest'; readonly address: Ip; readonly mac: Mac }
+  /** Its port or this host has too many already. */
+  | { readonly type: 'refuse'; readonly port: number }
   /** All that it holds is free. */
   | { readonly type: 'release'; readonly id: string };
 
@@ -52,6 +56,14 @@ export type MachineAction =
 const KEPT_MS = 30 * 24 * 3600 * 1000;
 /** Each holds at least one address. */
 export const MAX_MACHINES = 1000;
+/** A machine can make up cards and addresses, but no port. */
+export const MAX_ADDRESSES_OF_PORT = 32;
+
+/** What the allocator holds on this host. */
+export interface Holdings {
+  readonly holderOf: (address: Ip) => string | null;
+  readonly countOf: (id: string) => number;
+}
 
 export const machineId = (mac: Mac): string => MACHINE_PREFIX + formatMac(mac);
 export const macOf = (id: string): Mac => parseMac(id.slice(MACHINE_PREFIX.length));
@@ -61,7 +73,7 @@ export class Machines {
   /** BOUNDED by MAX_MACHINES. */
   readonly #lines = new Map<string, Line>();
   readonly #range: Cidr;
-  readonly #holderOf: (address: Ip) => string | null;
+  readonly #holdings: Holdings;
 
   /**
    * @param range out of which addresses are allocated.
@@ -71,15 +83,15 @@ export class Machines {
     range: Cidr,
     stored: readonly Machine[],
     held: readonly string[],
-    holderOf: (address: Ip) => string | null,
+    holdings: Holdings,
     wallMs: number,
   ) {
     this.#range = range;
-    this.#holderOf = holderOf;
+    this.#holdings = holdings;
     const known = new Map(stored.map((machine) => [machine.id, machine]));
     for (const id of held.filter(isMachineId)) {
       const { label = null, seenMs = wallMs } = known.get(id) ?? {};
-      this.#lines.set(id, { label, seenMs, port: null });
+      this.#lines.set(id, { label, seenMs, port: null, isOn: false });
     }
   }
 
@@ -88,18 +100,42 @@ export class Machines {
   }
 
   isOn(id: string): boolean {
-    return this.#lines.get(id)?.port != null;
+    return this.#lines.get(id)?.isOn === true;
   }
 
-  get isFull(): boolean {
-    return this.#lines.size >= MAX_MACHINES;
+  /** It is about to get an address by DHCP, instead of those that it has. @returns it may. */
+  admit(id: string, port: number, wallMs: number): boolean {
+    const isReplaced = this.#lines.get(id)?.port === port;
+    if (!isReplaced && !this.#hasRoom(id, this.#usage().get(port))) return false;
+    this.#place(id, port, wallMs);
+    return true;
+  }
+
+  #hasRoom(id: string, used = 0): boolean {
+    // By the card, too: a machine can pose as one behind another port.
+    if (Math.max(used, this.#holdings.countOf(id)) >= MAX_ADDRESSES_OF_PORT) return false;
+    return this.#lines.has(id) || this.#lines.size < MAX_MACHINES;
+  }
+
+  /** Addresses behind each port. A card that has none is waiting for one. */
+  #usage(): Map<number | null, number> {
+    const usage = new Map<number | null, number>();
+    for (const [id, { port }] of this.#lines) {
+      usage.set(port, (usage.get(port) ?? 0) + Math.max(1, this.#holdings.countOf(id)));
+    }
+    return usage;
+  }
+
+  #place(id: string, port: number, wallMs: number): void {
+    const label = this.#lines.get(id)?.label ?? null;
+    this.#lines.set(id, { label, seenMs: wallMs, port, isOn: true });
   }
 
   /** It has got an address, or tells its name. @param label null: as before. */
   note(id: string, label: string | null, wallMs: number): void {
     const line = this.#lines.get(id);
     this.#lines.set(id, {
-      port: null,
+      ...{ port: null, isOn: false },
       ...line,
       label: label ?? line?.label ?? null,
       seenMs: wallMs,
@@ -116,25 +152,34 @@ export class Machines {
     wallMs: number,
   ): MachineAction[] {
     const actions: MachineAction[] = [];
+    // First, as what a card holds already counts for its port.
+    for (const { port, mac } of cards) {
+      const [id, place] = [machineId(mac), ports.get(port)];
+      if (place?.isMachine && place.isOn && this.#lines.has(id)) {
+        this.#place(id, place.index, wallMs);
+      }
+    }
+    const usage = this.#usage();
     for (const { port, mac, address } of cards) {
       const place = ports.get(port);
-      if (place === undefined) continue;
+      if (place === undefined || !cidrContains(this.#range, address)) continue;
       const id = machineId(mac);
-      if (cidrContains(this.#range, address)) {
-        const holder = this.#holderOf(address);
-        if (holder !== null && holder !== id) actions.push({ type: 'contest', address, mac });
-        else if (holder === null && place.isMachine && (this.#lines.has(id) || !this.isFull)) {
-          this.note(id, null, wallMs);
-          actions.push({ type: 'hold', id, address });
-        }
+      const holder = this.#holdings.holderOf(address);
+      if (holder !== null && holder !== id) actions.push({ type: 'contest', address, mac });
+      if (holder !== null || !place.isMachine) continue;
+      const used = usage.get(place.index) ?? 0;
+      if (!this.#hasRoom(id, used)) {
+        actions.push({ type: 'refuse', port: place.index });
+        continue;
       }
-      const line = this.#lines.get(id);
-      if (line !== undefined && place.isMachine) line.port = place.index;
+      usage.set(place.index, used + 1);
+      this.#place(id, place.index, wallMs);
+      actions.push({ type: 'hold', id, address });
     }
     const on = new Set([...ports.values()].flatMap((port) => (port.isOn ? port.index : [])));
     for (const [id, line] of this.#lines) {
-      if (line.port !== null && !on.has(line.port)) line.port = null;
-      if (line.port !== null) line.seenMs = wallMs;
+      line.isOn &&= line.port !== null && on.has(line.port);
+      if (line.isOn) line.seenMs = wallMs;
       else if (wallMs - line.seenMs > KEPT_MS) actions.push(this.release(id));
     }
     return actions;

@@ -85,9 +85,11 @@ function hostsOf(
   const [cidr] = attachments.find(({ target }) => target === EXPOSED_TARGET)?.cidrs ?? [];
   const fingerprints = new Map(own?.Members?.Hosts.map((one) => [one.Peer, one.Fingerprint]));
   const owners = new Map((own?.Ipam?.Owners ?? []).map((owner) => [owner.Peer, owner]));
+  const routers = new Map(own?.Routers?.map((one) => [one.Peer, one]));
   const traffic = new Map((own?.DataPlane?.Traffic ?? []).map((one) => [one.Peer, one]));
   return judged.map(({ name, nickname, state, level, fault, connection }, index) => {
     const entry = named.get(name ?? '');
+    const router = routers.get(name ?? '');
     const owner = owners.get(name ?? '');
     const used = owner === undefined ? null : owner.Addresses - owner.Free;
     return {
@@ -95,7 +97,8 @@ function hostsOf(
       address: entry?.Address ?? (state === 'self' ? (cidr?.replace(/\/.*/, '') ?? null) : null),
       dnsName: entry?.Hostname.replace(/\.$/, '') ?? null,
       fingerprint: fingerprints.get(name ?? '') ?? null,
-      version: own?.Versions?.[name ?? ''] ?? null,
+      version: router?.Version ?? null,
+      uptimeSeconds: router?.UptimeSeconds ?? null,
       addressesInUse: state === 'self' ? (ipam?.ActiveIPs ?? null) : used,
       linkCount: linkCounts[index] ?? 0,
       path: connection === null ? null : pathOf(report, connection, traffic.get(name ?? '')),

@@ -24,6 +24,7 @@ import type { DirectFault } from '../../mesh/pair/direct-links.js';
 import type { ConnectionStatus, MeshStatus, PeerStatus } from '../../mesh/status.js';
 import { mapOf, presentLists } from './exact-json.js';
 import type { Flow } from './flow-table.js';
+import type { Facts } from './host-facts.js';
 import {
   buildDnsExtras,
   buildDnsReport,
@@ -62,8 +63,8 @@ export interface ReportInput {
   readonly complaints: readonly string[];
   /** null: the network has no password. */
   readonly members?: MembersReportInput | null;
-  /** See `ReportExtras.Versions`. */
-  readonly versions?: Readonly<Record<string, string>>;
+  /** What each router says of itself. */
+  readonly facts?: ReadonlyMap<PeerName, Facts>;
   /** null: not sampled. */
   readonly flows?: readonly Flow[] | null;
   readonly ports?: ReportPorts;
@@ -318,7 +319,10 @@ function buildExtras(input: ReportInput): ReportExtras {
       Reason: detourText(fault, names.get(peer) ?? formatPeerName(peer)),
     })),
     Members: input.members == null ? null : reportMembers(input.members),
-    Versions: input.versions ?? {},
+    Routers: [...(input.facts ?? [])].map(([peer, { version, startedSeconds }]) => ({
+      ...{ Peer: formatPeerName(peer), Version: version },
+      UptimeSeconds: Math.max(0, Math.floor(input.wallMs / 1000) - startedSeconds),
+    })),
     Counters: mapOf(mesh.counters),
     Flows:
       input.flows == null

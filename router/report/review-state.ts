@@ -16,6 +16,8 @@ import type { OffloadState } from '../../fastdp/io/offloads.js';
 import type { DataPlaneStatus } from '../../fastdp/status.js';
 import { storeSentence } from '../../ipam/io/runner.js';
 import type { MeshStatus } from '../../mesh/status.js';
+import { LOOPED_LIMIT } from '../filter/anti-spoofing-rules.js';
+import type { Facts } from './host-facts.js';
 import type { DnsReportInput } from './report-dns.js';
 import type { IpamReportInput } from './report-ipam.js';
 
@@ -40,6 +42,25 @@ export function reviewIpv6(
     `${more}: they do not reach each other over IPv6. Give all hosts the same --ipalloc-range and ` +
     '--ipalloc-range6';
   board.set('IPv6 range', range === null || others.length === 0 ? null : text);
+}
+
+/** Only a host with such a port complains: the remedy names one of its own. */
+export function reviewLoops(
+  board: Complaints,
+  facts: ReadonlyMap<PeerName, Facts>,
+  { name: self, peers }: Pick<MeshStatus, 'name' | 'peers'>,
+): void {
+  const own = facts.get(self)?.loopedPorts ?? [];
+  const others = peers.flatMap(({ name, nickname }) => {
+    const ports = name === self ? [] : (facts.get(name)?.loopedPorts ?? []);
+    return ports.map((port) => `${port} of ${printable(nickname)}`);
+  });
+  const ports = [...own.map((port) => `${port} of this host`), ...others.slice(0, MAX_NAMED)];
+  const text =
+    `frames loop through ${ports.join(' and ')}: one network is attached to the overlay twice, and ` +
+    `is throttled to ${LOOPED_LIMIT} frames a second. Take one port off its bridge, unless you are ` +
+    `logged in through it: 'ip link set ${own[0]} nomaster'`;
+  board.set('loop', own.length === 0 ? null : text);
 }
 
 /** Why the others refuse this host; null: at least one is connected, or they don't. */

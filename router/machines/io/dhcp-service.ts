@@ -12,6 +12,7 @@ import type { Logger } from '../../../core/log.js';
 import { type Mac, parseMac } from '../../../core/mac.js';
 import { type Random, randomBelow } from '../../../core/random.js';
 import type { IpamRunner } from '../../../ipam/io/runner.js';
+import type { MeshRunner } from '../../../mesh/io/runner.js';
 import { DhcpSocket } from '../../../sys/ethernet/dhcp-socket.js';
 import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
 import type { HostNetwork } from '../../host/host-network.js';
@@ -37,11 +38,9 @@ export interface DhcpServiceOptions {
 }
 
 export interface DhcpServiceModules {
-  readonly machines: Pick<
-    MachineService,
-    'isBeside' | 'isFull' | 'isNeeded' | 'note' | 'present' | 'networkPorts'
-  >;
+  readonly machines: Pick<MachineService, 'beside' | 'admit' | 'isNeeded' | 'note' | 'present'>;
   readonly runner: IpamRunner;
+  readonly mesh: Pick<MeshRunner, 'status'>;
   readonly host: Pick<HostNetwork, 'exposures'>;
   readonly hostModules: Pick<HostModules, 'ip' | 'netns'>;
   /** Gateway and name server of a workload with this address. */
@@ -70,16 +69,18 @@ export class DhcpService {
   readonly #modules: DhcpServiceModules;
   readonly #server: DhcpServer;
   #socket: DhcpSocket | null = null;
-  #search = { number: 0, atMs: Number.NEGATIVE_INFINITY, ports: '' };
+  #search = { number: 0, atMs: Number.NEGATIVE_INFINITY, ports: '', reach: 0 };
+  /** When the first search is over that has reached as many hosts as the last one. */
+  #certainMs = Number.POSITIVE_INFINITY;
   /** Another server, which has answered the last question. */
   #other: { readonly address: Ip; readonly search: number } | null = null;
-  /** One that came back to us. */
-  #loopedSearch = 0;
   /** Searches in a row. */
   #unanswered = 0;
   /** Nobody is answered before the first search is over. */
   #readyMs = Number.POSITIVE_INFINITY;
   #settledMs = Number.POSITIVE_INFINITY;
+  /** As of the last frames: see `MachineService.beside`. */
+  #beside: ReadonlyMap<Mac, number> = new Map();
   #isUsed = false;
   #malformed = 0;
 
@@ -112,16 +113,20 @@ export class DhcpService {
   }
 
   #take(): void {
-    const { clock } = this.#modules;
+    const { clock, machines } = this.#modules;
     const nowMs = clock.nowMs();
-    for (const frame of this.#receive()) {
+    const frames = this.#receive();
+    if (frames.length > 0) this.#beside = machines.beside();
+    for (const frame of frames) {
       try {
         this.#handle(parseDhcp(frame), nowMs);
       } catch {
         this.#malformed += 1;
       }
     }
-    this.#server.handleTimeout(nowMs);
+    if (this.#server.nextTimeout() !== null && this.#isCertain(nowMs)) {
+      this.#server.handleTimeout(nowMs);
+    }
     for (let one = this.#server.pollAction(); one !== null; one = this.#server.pollAction()) {
       void this.#perform(one).catch((error: unknown) => {
         this.#modules.log.info('a virtual machine got no address', { error: errorText(error) });
@@ -136,22 +141,27 @@ export class DhcpService {
       this.#searchOthers(nowMs);
       return;
     }
-    this.#reportLoop(this.#loopedSearch === number);
-    const { present } = this.#modules.machines;
-    const isDue = nowMs - atMs >= SEARCH_MS && this.#modules.machines.isNeeded;
+    const isDue = nowMs - atMs >= SEARCH_MS && machines.isNeeded;
     const isNew = nowMs < this.#settledMs && this.#other === null;
-    if (isDue || isNew || ports !== present) this.#searchOthers(nowMs);
+    if (isDue || isNew || ports !== machines.present) this.#searchOthers(nowMs);
   }
 
-  /** What this host has sent to everybody came back: a network connects it with another host. */
-  #reportLoop(isLooping: boolean): void {
-    const ports = this.#modules.machines.networkPorts;
-    const text =
-      `broadcasts loop: the network behind ${ports.join(', ')} of this host is also on the bridge of ` +
-      'another host. Take it off the bridge of one of them, but not of a host that you are logged in ' +
-      `to through it: ${ports.map((port) => `ip link set ${port} nomaster`).join('; ')}`;
-    const isFault = isLooping && ports.length > 0;
-    this.#modules.complaints.set('loop through a network', isFault ? text : null);
+  /**
+   * Whether the search for other servers has covered the network: after a reboot, machines may ask
+   * before this host is connected. Those without an address wait until it has.
+   */
+  #isCertain(nowMs: number): boolean {
+    const { reach, isPending } = this.#reach();
+    if (reach > this.#search.reach) this.#searchOthers(nowMs);
+    return nowMs >= this.#certainMs && !(isPending && nowMs < this.#settledMs);
+  }
+
+  /** @returns a number that grows with hosts and with connections that carry frames. */
+  #reach(): { readonly reach: number; readonly isPending: boolean } {
+    const { peers, connections } = this.#modules.mesh.status();
+    const states = connections.map(({ state }) => state);
+    const reach = peers.length + states.filter((state) => state === 'established').length;
+    return { reach, isPending: states.includes('pending') };
   }
 
   #handle(message: DhcpMessage, nowMs: number): void {
@@ -161,11 +171,8 @@ export class DhcpService {
       if (transaction === number && server) this.#other = { address: server, search: number };
       return;
     }
-    if (vendor === SEARCH_VENDOR) {
-      if (transaction === this.#search.number) this.#loopedSearch = transaction;
-      return;
-    }
-    const isBeside = this.#modules.machines.isBeside(card);
+    if (vendor === SEARCH_VENDOR) return;
+    const isBeside = this.#beside.has(card);
     this.#isUsed ||= isBeside;
     if (this.#other !== null || nowMs < this.#readyMs) return;
     this.#server.handleMessage(message, isBeside, nowMs);
@@ -184,7 +191,9 @@ export class DhcpService {
 
   #searchOthers(nowMs: number): void {
     const number = 1 + randomBelow(this.#modules.random, 0xffff_fffe);
-    this.#search = { number, atMs: nowMs, ports: this.#modules.machines.present };
+    const { reach } = this.#reach();
+    if (reach > this.#search.reach) this.#certainMs = nowMs + ANSWER_MS;
+    this.#search = { number, atMs: nowMs, ports: this.#modules.machines.present, reach };
     this.#readyMs = Math.min(this.#readyMs, nowMs + ANSWER_MS);
     this.#settledMs = Math.min(this.#settledMs, nowMs + SETTLING_MS);
     // The bridge would not take back what has its own address.
@@ -210,7 +219,8 @@ export class DhcpService {
     const { runner, machines } = this.#modules;
     const { card, type } = message;
     const ident = machineId(card);
-    if (machines.isFull) return null;
+    const port = this.#beside.get(card);
+    if (this.#other !== null || port === undefined || !machines.admit(card, port)) return null;
     for (const { address } of this.#held(ident)) await runner.free(ident, address);
     const signal = AbortSignal.timeout(OBTAIN_MS);
     if (wanted !== null && (await this.#claim(ident, wanted, signal))) return wanted;

@@ -16,12 +16,14 @@ import type { IpamRunner } from '../../../ipam/io/runner.js';
 import type { AddressProbes } from '../../addresses/io/address-probes.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostModules } from '../../linux/host-modules.js';
-import { isOwnPort } from '../../linux/interface-names.js';
+import { isOwnPort, leadsToMachine } from '../../linux/interface-names.js';
 import type { MachineNames } from '../../names/machine-names.js';
 import { bridgePorts } from '../../workloads/io/bridge-ports.js';
 import type { WorkloadStore } from '../../workloads/io/workload-store.js';
 import {
   type ForeignPort,
+  MAX_ADDRESSES_OF_PORT,
+  MAX_MACHINES,
   type Machine,
   type MachineAction,
   Machines,
@@ -65,8 +67,8 @@ export class MachineService {
   #twins: readonly Mac[] = [];
   /** Names of the ports that are not ours, at the last look. */
   present = '';
-  /** Of those, the ones that lead to a network. */
-  networkPorts: readonly string[] = [];
+  /** Numbers of those behind which an address was refused. */
+  #refused = new Set<number>();
 
   /** With the allocator started. */
   constructor(options: MachineServiceOptions, modules: MachineServiceModules) {
@@ -77,7 +79,7 @@ export class MachineService {
       options.range,
       workloadStore.loaded.machines,
       runner.list().map(({ ident }) => ident),
-      (address) => runner.holderOf(address),
+      { holderOf: (address) => runner.holderOf(address), countOf: (id) => this.#held(id).length },
       clock.wallMs(),
     );
     workloadStore.keep('machines', () => [...this.#machines.list()]);
@@ -118,8 +120,11 @@ export class MachineService {
     this.#modules.workloadStore.touch();
   }
 
-  get isFull(): boolean {
-    return this.#machines.isFull;
+  /** Before it gets an address by DHCP. @param port as from `beside` @returns it may. */
+  admit(card: Mac, port: number): boolean {
+    const isAdmitted = this.#machines.admit(machineId(card), port, this.#modules.clock.wallMs());
+    if (!isAdmitted) this.#refused.add(port);
+    return isAdmitted;
   }
 
   /** There are machines here, or they may come. */
@@ -127,30 +132,49 @@ export class MachineService {
     return this.present !== '' || this.#machines.list().length > 0;
   }
 
-  /** The card is in a machine of this host. */
-  isBeside(card: Mac): boolean {
-    const { port } = this.#modules.host.portSecurity.cards().find(({ mac }) => mac === card) ?? {};
-    return port !== undefined && this.#ports().get(port)?.isMachine === true;
+  /** Cards in machines of this host that have spoken in the last seconds, with their ports. */
+  beside(): ReadonlyMap<Mac, number> {
+    const ports = this.#ports();
+    const cards = ports.size === 0 ? [] : this.#modules.host.portSecurity.cards();
+    return new Map(
+      cards.flatMap(({ port, mac }) => {
+        const place = ports.get(port);
+        return place?.isMachine ? [[mac, place.index]] : [];
+      }),
+    );
   }
 
   async #look(): Promise<void> {
     const { host, clock, names } = this.#modules;
     const ports = this.#ports();
     const present = [...ports.keys()].join(' ');
-    // The packet filter has to know them before it notes who is behind them.
+    // The packet filter has to know them before it limits them.
     if (present !== this.present) await host.reconcile();
     this.present = present;
-    this.networkPorts = [...ports].flatMap(([name, { isMachine }]) => (isMachine ? [] : name));
     const cards = present === '' ? [] : host.portSecurity.cards();
     const actions = this.#machines.look(ports, cards, clock.wallMs());
     for (const action of actions) this.#perform(action);
-    if (actions.length > 0) this.#modules.workloadStore.touch();
+    const isStored = ({ type }: MachineAction): boolean => type === 'hold' || type === 'release';
+    if (actions.some(isStored)) this.#modules.workloadStore.touch();
+    this.#reportRefused(ports);
     for (const { id, label, seenMs } of names === null ? [] : this.#machines.list()) {
       const isThere = this.#machines.isOn(id) || clock.wallMs() - seenMs < NAMED_MS;
       const addresses = isThere ? this.#held(id).map(({ address }) => address) : [];
       names?.set(id, label, addresses);
     }
     await this.#followMoves();
+  }
+
+  /** Until the machine is off: it goes on using what it was refused. */
+  #reportRefused(ports: ReadonlyMap<string, ForeignPort>): void {
+    const refused = [...ports].filter(([, { index, isOn }]) => isOn && this.#refused.has(index));
+    this.#refused = new Set(refused.map(([, { index }]) => index));
+    const text =
+      `the virtual machine at ${refused.map(([name]) => name).join(', ')} exceeds the limit of ` +
+      `${MAX_ADDRESSES_OF_PORT} addresses for a port or ${MAX_MACHINES} cards for a host: further ` +
+      "addresses aren't reserved, and DHCP gives it none. Use addresses outside --ipalloc-range, " +
+      "or detach old cards, which 'weave ps' lists";
+    this.#modules.complaints.set('addresses of a machine', refused.length === 0 ? null : text);
   }
 
   #ports(): ReadonlyMap<string, ForeignPort> {
@@ -162,8 +186,9 @@ export class MachineService {
     return new Map(
       links
         .filter(({ name }) => !isOwnPort(name))
-        .map(({ name, index, carrier, kind }) => {
-          return [name, { index, isOn: carrier, isMachine: kind === 'tun' || kind === 'veth' }];
+        .map((link) => {
+          const { name, index, carrier } = link;
+          return [name, { index, isOn: carrier, isMachine: leadsToMachine(link) }];
         }),
     );
   }
@@ -182,6 +207,9 @@ export class MachineService {
       }
       case 'contest':
         runner.noteStranger(action);
+        return;
+      case 'refuse':
+        this.#refused.add(action.port);
         return;
       case 'release':
         names?.set(action.id, null, []);
@@ -203,7 +231,7 @@ export class MachineService {
     const follow = async ({ id }: Machine): Promise<void> => {
       const [first] = this.#held(id);
       const users = first === undefined ? [] : await probes.usersOf(first.address);
-      const isElsewhere = users.includes(macOf(id)) && !this.isBeside(macOf(id));
+      const isElsewhere = users.includes(macOf(id)) && !this.beside().has(macOf(id));
       const isLeft = first === undefined || (isElsewhere && isShared(runner, first.address));
       if (isLeft) this.#perform(this.#machines.release(id));
     };

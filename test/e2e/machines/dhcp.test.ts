@@ -14,8 +14,6 @@ import { Workload } from '../../support/lab/workload.js';
 import { underLoad, waitFor } from '../../support/wait.js';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/24', '--no-expose=false'];
-/** As long as a router looks for other servers after its start. */
-const SEARCH_MS = 4_000;
 
 async function start<Count extends number>(lab: Lab, count: Count): Promise<Host[]> {
   const { hosts } = switchedHosts(lab, count);
@@ -24,17 +22,7 @@ async function start<Count extends number>(lab: Lab, count: Count): Promise<Host
   for (const host of hosts) {
     await waitFor('its hosts', 20_000, async () => named.test(await host.weaveOk('status')));
   }
-  await pause(SEARCH_MS);
   return hosts;
-}
-
-const pause = (ms: number): Promise<void> => new Promise((resolve) => setTimeout(resolve, ms));
-
-/** The packet filter knows the port of a machine before the machine has booted. */
-async function boot(host: Host, label: string, number: number): Promise<VirtualMachine> {
-  const machine = new VirtualMachine(host, label, number);
-  await pause(underLoad(1_500));
-  return machine;
 }
 
 const resolve = async (host: Host, name: string): Promise<string> => {
@@ -44,12 +32,16 @@ const resolve = async (host: Host, name: string): Promise<string> => {
   return entry?.Address ?? '';
 };
 
-e2e('all usual clients get an address in two seconds, and a name', DHCP_CLIENTS, async (lab) => {
+e2e('all usual clients get an address in two seconds, and a name', DHCP_CLIENTS, async (lab, t) => {
   const [h1, h2] = (await start(lab, 2)) as [Host, Host];
+  // A router that has just started looks for other servers first.
+  assert.ok(await new VirtualMachine(h1, 'early', 8).ask('udhcpc', 'early'));
   for (const [index, client] of DHCP_CLIENTS.entries()) {
-    const machine = await boot(h1, client, index + 1);
+    // It asks before the router has noticed its port, and would ask again only after three seconds.
+    const machine = new VirtualMachine(h1, client, index + 1);
     const tookMs = await machine.ask(client, `vm-${client}`);
-    assert.ok(tookMs !== null && tookMs < underLoad(2_500), `${client}: ${tookMs} ms`);
+    assert.ok(tookMs !== null && tookMs < underLoad(2_000), `${client}: ${tookMs} ms`);
+    t.diagnostic(`${client}: ${Math.round(tookMs)} ms`);
     const address = (await machine.address()) as string;
     await waitFor('its name', 10_000, async () => (await resolve(h2, `vm-${client}`)) === address);
     assert.match((await machine.exec('ip', 'link', 'show', 'eth0')).stdout, /mtu 1376/);
@@ -58,7 +50,7 @@ e2e('all usual clients get an address in two seconds, and a name', DHCP_CLIENTS,
     assert.ok((await h1.weaveOk('ps')).includes(line));
     assert.match((await machine.exec('ping', '-c', '1', '10.36.0.1')).stdout, /1 received/);
   }
-  const second = await boot(h2, 'second', 9);
+  const second = new VirtualMachine(h2, 'second', 9);
   await second.ask('udhcpc', 'vm-udhcpc');
   await waitFor('another name for it', 10_000, () => resolve(h1, 'vm-udhcpc-0009'));
   assert.match(await h1.weaveOk('status'), /Service: dhcp\n +Status: on\n/);
@@ -66,15 +58,15 @@ e2e('all usual clients get an address in two seconds, and a name', DHCP_CLIENTS,
 
 e2e('a machine keeps its address, name and connections when it moves', ['udhcpc'], async (lab) => {
   const [h1, h2, h3] = (await start(lab, 3)) as [Host, Host, Host];
-  const machine = await boot(h1, 'vm', 1);
+  const machine = new VirtualMachine(h1, 'vm', 1);
   assert.ok(await machine.ask('udhcpc', 'web1'));
   const address = (await machine.address()) as string;
   const client = await Workload.join(h3, 'client');
   lab.start(machine.netns, ['socat', 'TCP-LISTEN:80,fork', 'EXEC:cat'], { label: 'web1' });
   // A line each tenth of a second, which comes back.
   const lines = 'for i in $(seq 150); do echo $i; sleep 0.1; done';
-  const stream = client.exec(['sh', '-c', `(${lines}) | socat -t5 - TCP:${address}:80`]);
-  await pause(3_000);
+  const stream = client.exec(['sh', '-c', `(${lines}) | socat -t5 - TCP:${address}:80,retry=30`]);
+  await waitFor('the stream', 5_000, async () => (await machine.exec('ss', '-Htn')).stdout !== '');
   machine.moveTo(h2);
   await waitFor('its name at the other host', 10_000, async () => {
     const entries = (await h3.report()).DNS?.Entries ?? [];
@@ -95,7 +87,6 @@ e2e('a machine keeps its address, name and connections when it moves', ['udhcpc'
   // Started anew there, it asks as any machine does.
   machine.switchOff();
   machine.switchOn();
-  await pause(underLoad(1_500));
   assert.ok(await machine.ask('udhcpc', 'web1'));
   assert.equal(await machine.address(), address);
 });
@@ -119,9 +110,8 @@ e2e('a DHCP server in a workload goes first', ['dnsmasq', 'udhcpc'], async (lab)
   await h1.stopRouter();
   await h1.startRouter({ args, peers: [h2.address] });
   await h1.waitEstablished(h2);
-  await pause(2 * SEARCH_MS);
   for (const [index, host] of [h1, h2].entries()) {
-    const machine = await boot(host, `vm${index}`, index + 1);
+    const machine = new VirtualMachine(host, `vm${index}`, index + 1);
     await machine.ask('udhcpc', `vm${index}`);
     assert.match((await machine.address()) ?? '', /^10\.36\.0\.2[1-5]\d$/);
     await waitFor('the status', 10_000, async () =>
@@ -146,11 +136,13 @@ e2e('networks and workloads of others get no answer', ['udhcpc'], async (lab) =>
   const other = new VirtualMachine(h1, 'other', 2);
   lab.ip(h1.netns, ['link set tap2 master br9']);
   const container = await Workload.join(h1, 'container');
-  await pause(underLoad(1_500));
-  assert.equal(await card.ask('udhcpc', 'card', 6_000), null);
-  assert.equal(await other.ask('udhcpc', 'other', 6_000), null);
-  const { code } = await container.exec(['udhcpc', '-i', 'ethwe', '-n', '-q', '-s', '/bin/true']);
-  assert.notEqual(code, 0);
-  const machine = await boot(h1, 'machine', 3);
+  const machine = new VirtualMachine(h1, 'machine', 3);
   assert.ok(await machine.ask('udhcpc', 'machine'), 'the same stage, with a port of a machine');
+  const [ofCard, ofOther, { code }] = await Promise.all([
+    card.ask('udhcpc', 'card', 6_000),
+    other.ask('udhcpc', 'other', 6_000),
+    container.exec(['udhcpc', '-i', 'ethwe', '-n', '-q', '-T', '2', '-s', '/bin/true']),
+  ]);
+  assert.deepEqual([ofCard, ofOther], [null, null]);
+  assert.notEqual(code, 0);
 });

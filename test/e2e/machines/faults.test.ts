@@ -1,15 +1,21 @@
 /**
- * What people do with a bridge that takes any card: an address twice, and one network on two hosts.
+ * What people do with a bridge that takes any card: an address twice, too many addresses, and one
+ * network on two hosts.
  *
  *   vm1, container ── [h1] ── [h2] ── vm2
  *                       └── LAN ──┘
  */
-import { e2e, startMesh } from '../../support/e2e.js';
+import assert from 'node:assert/strict';
+import { LOOPED_LIMIT } from '../../../router/filter/anti-spoofing-rules.js';
+import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
+import { withNetns } from '../../../sys/netns.js';
+import { e2e, e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { VirtualMachine } from '../../support/lab/virtual-machine.js';
 import { Workload } from '../../support/lab/workload.js';
-import { waitFor } from '../../support/wait.js';
+import { BROADCAST, ethernet } from '../../support/policies/frames.js';
+import { holdFor, waitFor } from '../../support/wait.js';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/24', '--ipalloc-init', 'consensus=2'];
 
@@ -34,25 +40,66 @@ e2e('an address behind two cards is reported, whoever they are', [], async (lab)
   }
 });
 
-e2e('a network on the bridges of two hosts is named on both', [], async (lab) => {
-  const { hosts } = switchedHosts(lab, 2);
-  await startMesh(hosts, { args: ARGS });
+e2e('a machine that makes up addresses gets 32, and is named', [], async (lab) => {
+  const hosts = switchedHosts(lab, 1).hosts as [Host];
+  const [h1] = hosts;
+  await startMesh(hosts, { args: ['--ipalloc-range', '10.36.0.0/24', '--no-expose=false'] });
+  await Workload.join(h1, 'container');
+  const machine = new VirtualMachine(h1, 'vm', 1);
+  const use = 'ip address add $a/24 dev eth0; ping -c1 -W0.01 -I $a 10.36.0.$((i + 100))';
+  await machine.exec('sh', '-c', `for i in $(seq 100 139); do a=10.36.0.$i; ${use}; done`);
+  await waitFor('word about it', 10_000, async () =>
+    (await h1.weaveOk('status')).includes('the virtual machine at tap1 exceeds the limit of 32'),
+  );
+  assert.equal((await h1.weaveOk('ps')).match(/10\.36\.0\.1\d\d/g)?.length, 32);
+});
+
+e2eOnBothPaths('a LAN on two bridges is throttled and named', ['socat'], async (lab, t) => {
+  const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
+  const [h1, h2] = hosts;
+  await startMesh(hosts, { args: [...ARGS, '--no-dhcp'], password: PASSWORD });
   const lan = lab.addNetns('lan');
-  lab.ip(lan, ['link add br0 type bridge', 'link set br0 up']);
-  for (const [index, host] of hosts.entries()) {
-    lab.cable({ netns: lan, device: `p${index}` }, { netns: host.netns, device: 'up0' }, 1376);
-    lab.ip(lan, [`link set p${index} master br0`]);
+  for (const [index, { netns }] of hosts.entries()) {
+    lab.cable({ netns: lan, device: `p${index}` }, { netns, device: 'up0' }, 1376);
     // A VLAN or a network card has no other end on this host.
-    lab.ip(host.netns, ['link add link up0 name lan0 type macvlan mode passthru']);
-    lab.ip(host.netns, ['link set lan0 master weave up']);
+    const port = `lan${index + 1}`;
+    lab.ip(netns, [`link add link up0 name ${port} type macvlan mode passthru`]);
+    lab.ip(netns, [`link set ${port} master weave up`]);
   }
-  try {
-    for (const host of hosts) {
-      await waitFor(`word about the loop on ${host.label}`, 60_000, async () =>
-        (await host.weaveOk('status')).includes('the network behind lan0 of this host is also on'),
-      );
+  // The LAN is a process, which ends with the test. Frames that circle in the kernel alone go on
+  // in deleted namespaces, and take all processors.
+  lab.start(lan, ['socat', 'INTERFACE:p0', 'INTERFACE:p1'], { label: 'lan' });
+  const told = (host: Host, ports: string): Promise<string> =>
+    waitFor(`word about the loop on ${host.label}`, 20_000, async () => {
+      const { stdout } = await host.weave('doctor');
+      return new RegExp(`frames loop through ${ports}: .* '(.*)'`).exec(stdout)?.[1];
+    });
+  await told(h2, 'lan2 of this host and lan1 of host1');
+  const remedy = await told(h1, 'lan1 of this host and lan2 of host2');
+  const admitted = async (): Promise<number> => {
+    const { stdout } = await lab.exec(h1.netns, [
+      'cat',
+      '/sys/class/net/lan1/statistics/rx_packets',
+    ]);
+    const dropped = (await h1.report()).WeaveNet?.Ports?.Dropped ?? [];
+    return dropped.reduce((rest, { Frames }) => rest - Frames, Number(stdout));
+  };
+  for (const to of [BROADCAST, '02:00:00:00:00:99']) {
+    const [startedMs, before] = [performance.now(), await admitted()];
+    for (let count = 0; count < 20; count++) {
+      const frame = ethernet({ from: '02:00:00:00:00:01', to }, 0x88b5, Buffer.alloc(46, count));
+      withNetns(`/run/netns/${lan}`, () => sendFrame('p0', frame));
+      await holdFor(100);
     }
-  } finally {
-    for (const host of hosts) lab.ip(host.netns, ['link set lan0 nomaster']);
+    const rate = (1000 * ((await admitted()) - before)) / (performance.now() - startedMs);
+    t.diagnostic(`to ${to}: ${Math.round(rate)} frames a second`);
+    // With its burst.
+    assert.ok(rate > 0 && rate < 1.2 * LOOPED_LIMIT, `to ${to}: ${rate} frames a second`);
+  }
+  await lab.exec(h1.netns, ['sh', '-c', remedy]);
+  for (const host of hosts) {
+    await waitFor(`the end of the loop on ${host.label}`, 20_000, async () => {
+      return !(await host.weaveOk('status')).includes('frames loop');
+    });
   }
 });

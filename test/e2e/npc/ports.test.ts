@@ -13,6 +13,7 @@ import { compile } from '../../../k8s/npc/compiler.js';
 import { parsePod, parsePolicy } from '../../../k8s/npc/parse.js';
 import { renderAll } from '../../../k8s/npc/render.js';
 import {
+  EMPTY_BRIDGE,
   type PortLimits,
   type PortRules,
   portRuleset,
@@ -42,7 +43,7 @@ import { waitFor } from '../../support/wait.js';
 const LIMIT_MS = 20_000;
 const NODE = 'node1';
 const NO_PORTS: PortRules = {
-  ...{ ports: [], bridge: { mtu: 1376, otherPorts: [] } },
+  ...{ ports: [], bridge: EMPTY_BRIDGE },
   ...{ hasClosed: false, isForPods: false, isOldNft: false, allowsRouters: false },
 };
 const DESTINATION_OPTIONS = 60;
@@ -288,7 +289,7 @@ e2e('so has what a virtual machine or a network card sends to all', [], async (l
   const stage = await PortStage.start(lab, false, limits);
   const [near] = stage.pods;
   const machine = await stage.addOverlay('tap9');
-  const bridge = { mtu: 1376, otherPorts: ['tap9'] };
+  const bridge = { ...EMPTY_BRIDGE, otherPorts: ['tap9'] };
   lab.nft(stage.host, portRuleset({ ...NO_PORTS, bridge }, limits));
   const marks = Array.from({ length: 1000 }, () => stage.mark());
   const macs = { from: machine.mac, to: BROADCAST };

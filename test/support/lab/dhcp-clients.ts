@@ -9,7 +9,7 @@ ip=\${ip:-$new_ip_address}
 mtu=\${mtu:-$new_interface_mtu}
 test "$reason" = PREINIT && ip link set "$interface" up
 test -n "$ip" || exit 0
-ip address replace "$ip/24" dev "$interface"
+ip address replace "$ip/\${subnet:-$new_subnet_mask}" dev "$interface"
 test -z "$mtu" || ip link set "$interface" mtu "$mtu"
 ip route replace default via "\${router:-$new_routers}"
 echo "names from \${dns:-$new_domain_name_servers}, domain \${domain:-$new_domain_name}"
@@ -34,7 +34,8 @@ export function dhcpClient(
       ...['dhclient', '-d', '-cf', settings, '-lf', `${settings}.leases`, '-pf', `${settings}.pid`],
       ...['-sf', script, 'eth0'],
     ],
-    dhcpcd: ['dhcpcd', '-4', '-B', '-h', name, '-c', script, 'eth0'],
+    // By default it waits up to a second before it asks, and probes the address for some more.
+    dhcpcd: ['dhcpcd', '-4', '-B', '--nodelay', '--noarp', '-h', name, '-c', script, 'eth0'],
   };
   const ownFiles =
     'for f in /var/lib/dhcpcd /run/dhcpcd; do mkdir -p $f; mount -t tmpfs own $f; done';

@@ -28,6 +28,21 @@ export function requireUserModeLinux(t: Pick<TestContext, 'skip'>): UserModeLinu
 
 async function runScript(script: string, timeoutMs: number): Promise<string> {
   const folder = mkdtempSync(join(tmpdir(), 'weave-uml-'));
+  try {
+    const argv = bootCommand(folder, script, ['mem=768M']);
+    const { stdout, stderr } = await run(argv, { timeoutMs });
+    if (stdout.includes(END)) return stdout;
+    throw new Error(`user-mode Linux did not finish:\n${stdout}${stderr}`);
+  } finally {
+    rmSync(folder, { recursive: true, force: true });
+  }
+}
+
+/**
+ * @param folder for its files @param script its only process; it powers off afterwards
+ * @param hardware words for the kernel: memory, network cards
+ */
+export function bootCommand(folder: string, script: string, hardware: readonly string[]): string[] {
   const init = join(folder, 'init');
   const lines = [
     '#!/bin/sh',
@@ -42,14 +57,8 @@ async function runScript(script: string, timeoutMs: number): Promise<string> {
     'sleep 60',
   ];
   writeFileSync(init, `${lines.join('\n')}\n`, { mode: 0o755 });
-  const kernel = ['mem=768M', 'root=/dev/root', 'rootfstype=hostfs', 'rootflags=/', 'ro', 'quiet'];
+  const kernel = [...hardware, 'root=/dev/root', 'rootfstype=hostfs', 'rootflags=/', 'ro', 'quiet'];
   const console = ['con=null', 'con0=null,fd:1', 'con1=null'];
-  try {
-    const argv = [PROGRAM, ...kernel, ...console, `init=${init}`, `uml_dir=${folder}`, 'umid=test'];
-    const { stdout, stderr } = await run(argv, { timeoutMs, env: { TMPDIR: '/dev/shm' } });
-    if (stdout.includes(END)) return stdout;
-    throw new Error(`user-mode Linux did not finish:\n${stdout}${stderr}`);
-  } finally {
-    rmSync(folder, { recursive: true, force: true });
-  }
+  const files = [`init=${init}`, `uml_dir=${folder}`, 'umid=test'];
+  return ['env', 'TMPDIR=/dev/shm', PROGRAM, ...kernel, ...console, ...files];
 }

@@ -8,6 +8,7 @@ import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
 import { withNetns } from '../../../sys/netns.js';
 import { BROADCAST, ethernet } from '../policies/frames.js';
 import { type RunResult, runSync } from '../shell.js';
+import { patient } from '../wait.js';
 import { type DHCP_CLIENTS, dhcpClient } from './dhcp-clients.js';
 import type { Host } from './host.js';
 
@@ -64,7 +65,7 @@ export class VirtualMachine {
   async ask(
     client: (typeof DHCP_CLIENTS)[number],
     name: string,
-    limitMs = 20_000,
+    limitMs = patient(10_000),
   ): Promise<number | null> {
     const { lab } = this.host;
     const startedMs = performance.now();

@@ -6,6 +6,7 @@ import { SysError, WeaveError } from '../../../../core/errors.js';
 import { parseIp } from '../../../../core/ip.js';
 import { silentLogger } from '../../../../core/log.js';
 import { parseMac } from '../../../../core/mac.js';
+import { EMPTY_BRIDGE } from '../../../../router/filter/anti-spoofing-rules.js';
 import { FilterWriter } from '../../../../router/filter/io/filter-writer.js';
 import { nftTool } from '../../../../router/filter/io/nft-tool.js';
 import { PortSecurity } from '../../../../router/filter/port-security.js';
@@ -160,13 +161,13 @@ test('a pod that comes while the kernel refuses rules gets them later', async (t
     },
   });
   isRefusing = true;
-  await security.review(BOTH, { mtu: 1400, otherPorts: [] });
+  await security.review(BOTH, { ...EMPTY_BRIDGE, mtu: 1400 });
   await security.add(FIRST);
   assert.equal(security.report().State, 'failed');
   isRefusing = false;
   const told: unknown[] = [];
   security.onPorts = () => void told.push(security.ports());
-  await security.review(BOTH, { mtu: 1400, otherPorts: [] });
+  await security.review(BOTH, { ...EMPTY_BRIDGE, mtu: 1400 });
   assert.match(await stage.table(), new RegExp(`"${FIRST.name}"`));
   assert.deepEqual(told, [[{ ...FIRST, isClosed: false }]], 'its policies are told');
 });

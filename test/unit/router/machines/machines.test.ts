@@ -3,7 +3,13 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Ip, parseCidr } from '../../../../core/ip.js';
 import { parseMac } from '../../../../core/mac.js';
-import { type ForeignPort, MAX_MACHINES, Machines } from '../../../../router/machines/machines.js';
+import {
+  type ForeignPort,
+  MAX_ADDRESSES_OF_PORT,
+  MAX_MACHINES,
+  Machines,
+  machineId,
+} from '../../../../router/machines/machines.js';
 
 const DAY_MS = 24 * 3600 * 1000;
 const RANGE = parseCidr('10.32.0.0/12');
@@ -23,7 +29,8 @@ class Stage {
     const stored = this.machines?.list() ?? [];
     const holders = [...new Set(this.held.values())];
     const holderOf = (address: Ip) => this.held.get(address) ?? null;
-    this.machines = new Machines(RANGE, stored, holders, holderOf, 0);
+    const countOf = (id: string) => [...this.held.values()].filter((one) => one === id).length;
+    this.machines = new Machines(RANGE, stored, holders, { holderOf, countOf }, 0);
     return this.machines;
   }
 
@@ -63,10 +70,48 @@ test('the same address behind two cards is contested, also by a network', () => 
   assert.deepEqual(stage.look(0, ['gone', '10.32.0.9']), []);
 });
 
-test('no machine takes the whole range', () => {
+const addressOf = (index: number): string => `10.33.${index >> 8}.${index & 255}`;
+const cardOf = (index: number) => (VM + index) as typeof VM;
+
+test('no machine takes the range, whatever cards and addresses it makes up', () => {
+  const tricks: Readonly<Record<string, (stage: Stage, index: number) => void>> = {
+    addresses: (stage, index) => stage.look(index, ['tap1', addressOf(index)]),
+    cards: (stage, index) => stage.look(index, ['tap1', addressOf(index), cardOf(index)]),
+    'all at once': (stage) => {
+      const all = Array.from({ length: 99 }, (_, at) => ['tap1', addressOf(at)] as const);
+      stage.look(0, ...all);
+    },
+    'a cable that comes and goes': (stage, index) => {
+      for (const isOn of [false, true]) {
+        stage.ports.set('tap1', { index: 5, isOn, isMachine: true });
+        stage.look(index);
+      }
+      stage.look(index, ['tap1', addressOf(index), cardOf(index)]);
+    },
+    'the card of a neighbour': (stage, index) =>
+      stage.look(index, ['tap1', addressOf(index)], ['tap2', addressOf(0)]),
+    DHCP: (stage, index) => {
+      const id = machineId(cardOf(index));
+      if (stage.machines.admit(id, 5, index)) stage.held.set(addressOf(index), id);
+    },
+  };
+  for (const [name, trick] of Object.entries(tricks)) {
+    const stage = new Stage();
+    stage.ports.set('tap2', { index: 7, isOn: true, isMachine: true });
+    stage.ports.set('tap3', { index: 8, isOn: true, isMachine: true });
+    for (let index = 0; index < 99; index++) trick(stage, index);
+    assert.equal(stage.held.size, MAX_ADDRESSES_OF_PORT, name);
+    assert.deepEqual(stage.look(99, ['tap1', '10.32.0.7']), ['refuse'], name);
+    assert.deepEqual(stage.look(99, ['tap3', '10.32.0.7', LAN]), ['hold'], `others, after ${name}`);
+  }
+});
+
+test('a host has room for a thousand cards', () => {
   const stage = new Stage();
   const cards = Array.from({ length: MAX_MACHINES + 9 }, (_, index) => {
-    return ['tap1', `10.33.${index >> 8}.${index & 255}`, (VM + index) as typeof VM] as const;
+    stage.ports.set(`tap${index}`, { index, isOn: true, isMachine: true });
+    return [`tap${index}`, addressOf(index), cardOf(index)] as const;
   });
-  assert.equal(stage.look(0, ...cards).length, MAX_MACHINES);
+  stage.look(0, ...cards);
+  assert.equal(stage.held.size, MAX_MACHINES);
 });

@@ -1,0 +1,68 @@
+/**
+ * A guest with a kernel of its own, behind a TAP device that comes and goes with it.
+ *
+ *   guest ── [h1] ── [h2] ── client
+ */
+import assert from 'node:assert/strict';
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { e2e, startMesh } from '../../support/e2e.js';
+import { dhcpClient } from '../../support/lab/dhcp-clients.js';
+import type { Host } from '../../support/lab/host.js';
+import { allocateMany, findings } from '../../support/lab/ipam.js';
+import { switchedHosts } from '../../support/lab/topologies.js';
+import { bootCommand } from '../../support/lab/user-mode-linux.js';
+import { Workload } from '../../support/lab/workload.js';
+import { searchSize } from '../../support/thoroughness.js';
+import { waitFor } from '../../support/wait.js';
+
+const MAC = '52:54:00:00:00:01';
+/** More than the guest's host owns at first, so it hands out all that it has. */
+const WORKLOADS = 300;
+const ARGS = ['--ipalloc-range', '10.36.0.0/23', '--ipalloc-init', 'consensus=2'];
+
+/** It remembers no lease. @returns what switches it off. */
+function switchOn({ lab, netns }: Host, life: number): () => Promise<void> {
+  const [port, button] = [`vnet${life}`, join(lab.folder, `off-${life}`)];
+  lab.ip(netns, [`tuntap add ${port} mode tap`, `link set ${port} master weave up`]);
+  const client = dhcpClient(lab, 'udhcpc', 'guest');
+  const script = `ip link set vec0 name eth0 up
+    ${client.slice(client.indexOf('udhcpc')).join(' ')} &
+    until ls ${lab.folder} | grep -qx off-${life}; do sleep 0.2; done`;
+  const hardware = ['mem=128M', `vec0:transport=tap,ifname=${port},mac=${MAC}`];
+  const guest = lab.start(netns, bootCommand(lab.folder, script, hardware), { label: 'guest' });
+  return async () => {
+    writeFileSync(button, '');
+    await guest.ended;
+    lab.ip(netns, [`link delete ${port}`]);
+  };
+}
+
+e2e('a guest keeps its address while 300 workloads come', ['linux.uml', 'udhcpc'], async (lab) => {
+  const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
+  const [h1, h2] = hosts;
+  h2.givesGateway = true;
+  await startMesh(hosts, { args: [...ARGS, '--no-expose=false'] });
+  const client = await Workload.join(h2, 'client');
+  const pingByName = (): Promise<string> =>
+    waitFor('an answer of the guest', 30_000, async () => {
+      const { code, stdout } = await client.exec(['ping', '-4nc1', '-W1', 'guest.weave.local']);
+      return code === 0 && /bytes from ([\d.]+)/.exec(stdout)?.[1];
+    });
+  const switchOff = switchOn(h1, 1);
+  const address = await pingByName();
+  await switchOff();
+  const off = `guest ${MAC} ${address}/23 (off)`;
+  await waitFor('its end', 5_000, async () => (await h1.weaveOk('ps')).includes(off));
+  // Most only take an address, which is faster.
+  const attached = searchSize(3, WORKLOADS);
+  const given = await allocateMany(h1, WORKLOADS - attached, 4);
+  for (let count = 0; count < attached; count++) {
+    given.push((await Workload.join(h1, `w${count}`)).cidr);
+  }
+  assert.equal(new Set([...given, `${address}/23`]).size, WORKLOADS + 1);
+  const switchOffAgain = switchOn(h1, 2);
+  assert.equal(await pingByName(), address);
+  for (const host of hosts) assert.deepEqual(await findings(host), []);
+  await switchOffAgain();
+});
