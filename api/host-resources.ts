@@ -16,6 +16,8 @@ export const PROBE_TABLE = 'weave-probe';
 export const NPC_NFT_TABLE = 'weave-npc';
 /** What workloads may send, by port. Family bridge. */
 export const PORT_TABLE = 'weave-ports';
+/** Those of `weave allow`, while there are rules. Families inet and bridge. */
+export const RULE_TABLE = 'weave-rules';
 
 /** Marks the router's rules for routing: `proto 87` in `ip rule`. */
 export const ROUTING_PROTOCOL = 87;
@@ -23,6 +25,8 @@ export const ROUTING_PROTOCOL = 87;
 export const ANSWER_TABLE = 0x574e;
 /** Another one, see router/linux/io/underlay-routes.ts. */
 export const UNDERLAY_TABLE = 0x574f;
+/** That of `weave route`, see router/linux/io/lan-routes.ts. */
+export const LAN_TABLE = 0x5750;
 
 /** Where Docker finds the router as a plugin. */
 export const PLUGIN_SOCKETS = {

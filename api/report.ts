@@ -2,6 +2,7 @@
  * The router's report, `GET /report`: the original's keys, and ours below `WeaveNet`.
  * Source: docs/reference/http-api.md 8.
  */
+import type { ReportRules } from './rules.js';
 
 /** Empty lists appear as `null`, as in the original. Readers must accept both. */
 export type NullableList<T> = readonly T[] | null;
@@ -353,6 +354,8 @@ export interface ReportExtras {
   readonly PodNetwork?: ReportPodNetwork | null;
   /** Whether virtual machines get addresses, or why not; null: none has asked for one. */
   readonly Dhcp?: string | null;
+  /** Those of `weave allow`; absent: there are none. */
+  readonly Rules?: ReportRules;
   readonly Multicast?: ReportMulticast;
   /** Refused API requests by stable reason. */
   readonly ApiRejections: Readonly<Record<string, number>>;

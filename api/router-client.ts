@@ -19,6 +19,7 @@ import type {
 import type { PingReply, PingTarget } from './ping.js';
 import type { ExplainReply } from './policies.js';
 import type { Report } from './report.js';
+import type { RouteRequest, RouteView, RuleReply, RuleRequest } from './rules.js';
 import {
   type ApiRequest,
   type Pairs,
@@ -179,6 +180,24 @@ export class RouterClient {
     const query = Object.entries({ from, to, port });
     const request: ApiRequest = { method: 'GET', path: ApiPath.policyExplanation, query };
     return parseReply(await this.#call(request, POLICIES_OFF)) as ExplainReply;
+  }
+
+  async changeRule(json: RuleRequest): Promise<RuleReply> {
+    return parseReply(await this.#change({ method: 'POST', path: ApiPath.rules, json }));
+  }
+
+  /** @param from an address or a peer name, like `to`. @returns null: there are no rules. */
+  async explainRules(from: string, to: string, port: string): Promise<ExplainReply | null> {
+    const query = Object.entries({ from, to, port });
+    return parseReply(await this.#call({ method: 'GET', path: ApiPath.ruleExplanation, query }));
+  }
+
+  async changeRoute(json: RouteRequest): Promise<void> {
+    await this.#change({ method: 'POST', path: ApiPath.routes, json });
+  }
+
+  async routes(): Promise<readonly RouteView[]> {
+    return parseReply(await this.#get(ApiPath.routes));
   }
 
   /** @param name of a host, pod or other workload, or an address. */

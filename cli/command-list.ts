@@ -1,5 +1,6 @@
 /** All commands, in the order of `weave --help`. */
 import type { CommandGroup } from './command-interface.js';
+import { allow, route } from './commands/allow.js';
 import { attach, detach } from './commands/attach.js';
 import { bugreport } from './commands/bugreport.js';
 import { connect, forget } from './commands/connect.js';
@@ -30,6 +31,7 @@ export const COMMAND_GROUPS: readonly CommandGroup[] = [
   ['Addresses', [prime, ipam]],
   ['Names', [dnsAdd, dnsRemove, dnsLookup, dnsArgs]],
   ['Docker', [env, config, dockerBridgeIp, bridgeType]],
+  ['Rules and routes', [allow, route]],
   ['Network policies', [npc]],
 ];
 

@@ -33,6 +33,8 @@ export interface MergeResult {
 }
 
 export class NameTable {
+  /** Called for each entry that changes, in the middle of the change. */
+  onChange: () => void = () => {};
   /** By origin and identity. BOUNDED by MAX_ENTRIES_PER_PEER and MAX_ENTRIES. */
   readonly #byOrigin = new Map<PeerName, Entries>();
   /** Live entries by canonical name. BOUNDED as #byOrigin, like the next two. */
@@ -198,6 +200,7 @@ export class NameTable {
     if (isLive(entry)) this.#index(identity, entry);
     else this.#countTombstones(entry.origin, 1);
     this.#revisions.set(entry.origin, ++this.#revision);
+    this.onChange();
   }
 
   #drop(identity: string, entry: NameEntry): void {
@@ -205,6 +208,7 @@ export class NameTable {
     const entries = this.#byOrigin.get(entry.origin);
     entries?.delete(identity);
     this.#revisions.set(entry.origin, ++this.#revision);
+    this.onChange();
     if (entries?.size !== 0) return;
     this.#byOrigin.delete(entry.origin);
     this.#revisions.delete(entry.origin);

@@ -62,6 +62,8 @@ import type { FlowSampler } from './report/io/flow-sampler.js';
 import { measureProcess } from './report/io/process-figures.js';
 import { RoundTrips } from './report/round-trips.js';
 import { RouterControl } from './router-control.js';
+import { RouteService } from './routes/route-service.js';
+import { RuleService } from './rules/io/rule-service.js';
 import type { RouterModules, RunContext, Surroundings } from './run-context.js';
 import type { StateStore } from './state/io/state-store.js';
 import { importOriginal } from './state/migration/io/import-original.js';
@@ -89,6 +91,8 @@ interface Frames {
   readonly kernel: KernelForwarding;
   /** Rules of the last run hold until the first connections exist. */
   readonly hasRules: boolean;
+  /** Those of `weave allow`. */
+  readonly rules: RuleService;
 }
 
 /** What knows the other hosts. */
@@ -100,6 +104,7 @@ interface Peers {
   readonly facts: HostFacts;
   readonly roundTrips: RoundTrips;
   readonly join: JoinService;
+  readonly lans: RouteService;
 }
 
 /** The book of workloads, with their addresses and names. */
@@ -159,6 +164,7 @@ export class RouterRun {
     const peers = this.#makePeers(found, frames);
     const workloads = await this.#startWorkloads(found, peers);
     const members = this.#followMembers(peers, workloads);
+    this.#shareRules(frames, peers, workloads);
     await this.#connect(found, frames, peers, workloads);
     const services = await this.#startServices(found, frames, peers, workloads);
     const control = await this.#startApi(found, frames, peers, workloads, services, members);
@@ -285,6 +291,7 @@ export class RouterRun {
   async #startFrames(found: Host, takeOver: TakeOver): Promise<Frames> {
     const { name, host } = found;
     let hasRules = false;
+    const rules = this.#makeRules(found);
     const overlay = await startDataPlane(this.#context, found, async () => {
       if (takeOver.isPending) {
         // For the trial, which needs the newest password.
@@ -294,12 +301,25 @@ export class RouterRun {
       await takeOver.finish();
       this.#store.load();
       hasRules = await host.setUpBridge();
+      await rules.start();
       // On a new host nobody waits yet.
       if (!hasRules) await Promise.all([host.setUpRules(), this.#preload()]);
     });
     const kernel = await startKernelForwarding(this.#context, found, overlay, this.#modules.onEnd);
     await host.attachTap(kernel.overlay === null ? null : KERNEL_PORT_NAME);
-    return { overlay, kernel, hasRules };
+    return { overlay, kernel, hasRules, rules };
+  }
+
+  #makeRules({ host, hostModules }: Host): RuleService {
+    const { bridge, dns, expectNpc, kubernetes } = this.#config;
+    const withoutNames = dns === null ? 'its name service is off' : null;
+    const exemption = expectNpc || kubernetes !== null ? 'a node of Kubernetes' : withoutNames;
+    const service = new RuleService(
+      { bridge, dnsPort: dns?.listen.clientPort ?? null, exemption },
+      { ...this.#surroundings, host, hostModules, store: this.#store },
+    );
+    this.#shutdown.add('rules', () => service.stop());
+    return service;
   }
 
   /** What is loaded only when it is needed, so that nobody waits for it after the take-over. */
@@ -328,7 +348,13 @@ export class RouterRun {
     const facts = new HostFacts(name, this.#modules.version, mesh.book, clock);
     const roundTrips = new RoundTrips(mesh.book, clock.nowMs());
     const join = this.#makeJoinService(name, members, runner);
-    return { peering, members, multicast, facts, roundTrips, join };
+    const { bridge, dockerBridges, ipam } = this.#config;
+    const knowsOthers = (): boolean => peering.hasHeardOthers();
+    const lans = new RouteService(
+      { bridge, dockerBridges, range: ipam?.universe ?? null },
+      { ...this.#surroundings, ...found, mesh, store: this.#store, knowsOthers },
+    );
+    return { peering, members, multicast, facts, roundTrips, join, lans };
   }
 
   /** Those that run already have their addresses and names again afterwards. */
@@ -456,6 +482,18 @@ export class RouterRun {
     return service;
   }
 
+  #shareRules(
+    { rules }: Frames,
+    { peering }: Peers,
+    { names, workloads, machines }: Workloads,
+  ): void {
+    const { mesh } = peering;
+    const nickname = (): string => mesh.topology.self.nickname;
+    const residents = names && { names, workloads: workloads.book, machines, nickname };
+    rules.connect(mesh, residents, () => peering.hasHeardOthers());
+    if (names !== null) names.onNamed = (id) => rules.admit(id);
+  }
+
   /** Workloads wait for the other hosts, so what takes long follows afterwards. */
   async #connect(
     { host }: Host,
@@ -551,8 +589,8 @@ export class RouterRun {
 
   async #startApi(
     { host, hostModules, connector, weaveAttach }: Host,
-    { overlay, kernel }: Frames,
-    { peering, multicast, facts, roundTrips, join }: Peers,
+    { overlay, kernel, rules }: Frames,
+    { peering, multicast, facts, roundTrips, join, lans }: Peers,
     { workloads, workloadStore, probes, ipam, machines, names }: Workloads,
     { policies, cni, docker, flows }: Services,
     members: MemberService | null,
@@ -587,6 +625,8 @@ export class RouterRun {
         machines,
         names,
         policies,
+        rules,
+        lans,
         cni,
         docker,
         flows,

@@ -30,6 +30,9 @@ import type { RunContext } from './run-context.js';
 
 /** Short ids have 12 bits. */
 const SHORT_IDS = 4096;
+/** For the first connection, and for the pages that follow it. */
+const CALLING_MS = 10_000;
+const PAGES_MS = 2000;
 
 /** What we tell every peer about our settings. */
 export function sharedFeatures({
@@ -64,6 +67,7 @@ export class Peering {
   readonly #context: RunContext;
   readonly #modules: PeeringModules;
   #isConnecting = false;
+  #heardAtMs = Infinity;
 
   constructor(context: RunContext, modules: PeeringModules) {
     this.#context = context;
@@ -84,6 +88,17 @@ export class Peering {
   targetCount(): number {
     if (!this.#isConnecting) return this.targets.length;
     return this.mesh.targetCount() + this.unresolved.texts.length;
+  }
+
+  /** Since the start, the pages of other hosts have had time to arrive, or none are expected. */
+  hasHeardOthers(): boolean {
+    const nowMs = this.#context.surroundings.clock.nowMs();
+    if (!this.#isConnecting) return false;
+    const isAlone = this.mesh.topology.peers.size === 1;
+    const isExpecting = this.targetCount() + this.#context.store.state.neighbours.length > 0;
+    const waitMs = isAlone ? (isExpecting ? CALLING_MS : 0) : PAGES_MS;
+    this.#heardAtMs = Math.min(this.#heardAtMs, nowMs + waitMs);
+    return nowMs >= this.#heardAtMs;
   }
 
   async start(): Promise<void> {

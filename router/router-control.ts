@@ -90,6 +90,8 @@ import {
   reviewNames,
 } from './report/review-state.js';
 import type { RoundTrips } from './report/round-trips.js';
+import type { RouteService } from './routes/route-service.js';
+import type { RuleService } from './rules/io/rule-service.js';
 import type { StateStore } from './state/io/state-store.js';
 import type { Wish } from './workloads/book.js';
 import type { BookRunner } from './workloads/book-runner.js';
@@ -143,6 +145,8 @@ export interface RouterControlModules {
   readonly podNetwork: () => ReportPodNetwork | null;
   /** null: no network policies are enforced. */
   readonly policies: PolicyService | null;
+  readonly rules: RuleService;
+  readonly lans: RouteService;
   readonly join: JoinService;
   readonly flows: FlowSampler;
   readonly multicast: MulticastService;
@@ -281,7 +285,8 @@ export class RouterControl implements Control {
     if (ipam === null || machines === null || !answersDhcp) return null;
     const { universe: range, runner } = ipam;
     const configurationOf = (cidr: Cidr) => this.#reconciler.configurationOf(cidr);
-    const modules = { ...this.#modules, machines, runner, configurationOf };
+    const protect = (id: string) => this.rules.admit(id);
+    const modules = { ...this.#modules, machines, runner, configurationOf, protect };
     this.#dhcp = new DhcpService({ bridge, range }, modules);
     return this.#dhcp;
   }
@@ -296,6 +301,14 @@ export class RouterControl implements Control {
 
   get policies(): PolicyControl | null {
     return this.#modules.policies;
+  }
+
+  get rules(): RuleService {
+    return this.#modules.rules;
+  }
+
+  get lans(): RouteService {
+    return this.#modules.lans;
   }
 
   get names(): NamesControl | null {
@@ -345,6 +358,7 @@ export class RouterControl implements Control {
       ports: host.portSecurity.report(),
       podNetwork: this.#modules.podNetwork(),
       dhcp: this.#dhcp?.state ?? null,
+      rules: this.rules.report(),
       multicast: await this.#multicast(dataPlane),
       apiRejections: apiCounters.rejections(),
       complaints: complaints.all,
@@ -658,6 +672,8 @@ export class RouterControl implements Control {
     // First the data plane, which would replace a missing TAP device by a new one that stays.
     await overlay.close();
     await policies?.stop();
+    await this.rules.stop();
+    await this.lans.stop();
     await host.tearDown();
     await ipam?.stop();
     return this.#modules.onReset();

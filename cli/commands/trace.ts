@@ -41,7 +41,8 @@ export const trace: Command = {
         : routeBetween(source.peer, destination.peer, report);
     const legs = hops === null ? [] : legsOf(hops, report);
     const relays = hops === null ? null : describeRelays(hops, report);
-    const policies = await explainPolicies(source, destination, port, context);
+    const hasRules = report.WeaveNet?.Rules !== undefined && report.WeaveNet.PodNetwork == null;
+    const policies = await explainPolicies(source, destination, port, hasRules, context);
     const refusals = await askPacketFilter(
       { source, destination, port: wanted, report, attachments },
       context,
@@ -125,17 +126,22 @@ interface Policies {
   readonly lines: readonly string[];
 }
 
-/** The router knows all pods of the cluster, and decides by their addresses. */
+/** The router knows all rules, or all pods of the cluster, and decides by addresses. */
 async function explainPolicies(
   source: Endpoint,
   destination: Endpoint,
   port: string,
+  hasRules: boolean,
   { router }: CommandContext,
 ): Promise<Policies> {
-  if (source.address === null || destination.address === null) {
-    return { allowed: null, lines: ['apply between workloads only'] };
-  }
+  const [from, to] = [source, destination].map(({ address, peer }) => address ?? peer ?? '');
   try {
+    const byRules =
+      hasRules && (await router.explainRules(from ?? '', to ?? '', port || `${USUAL_PORT}`));
+    if (byRules) return byRules;
+    if (source.address === null || destination.address === null) {
+      return { allowed: null, lines: ['apply between workloads only'] };
+    }
     return await router.explainPolicies(source.address, destination.address, port);
   } catch (error) {
     if (isAbsent(error)) return { allowed: null, lines: ['none on this host'] };

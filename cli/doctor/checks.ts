@@ -13,11 +13,15 @@ import {
   warning,
 } from '../../api/findings.js';
 import type { Report } from '../../api/report.js';
+import { refusedLine } from '../../api/rules.js';
 import { errorText } from '../../core/errors.js';
 import { hostOf, parseTargetAddress } from '../../core/target-address.js';
 import { CommandFailure } from '../exit.js';
 import { aboutPackets, trialsFor } from './packet-findings.js';
 import type { Sources } from './sources.js';
+
+/** `weave allow` lists more. */
+const SHOWN_REFUSALS = 5;
 
 /** @param refused what the packet filter of this host refuses */
 type Check = (
@@ -82,6 +86,13 @@ const CHECKS: Readonly<Record<string, Check>> = {
   },
   async multicast(_see, report) {
     return aboutMulticast(report);
+  },
+  async rules(_see, { WeaveNet: own }) {
+    const { Unenforced: gaps = [], Refused: refused = [] } = own?.Rules ?? {};
+    return [
+      ...gaps.map((host) => warning('rules', `not enforced on ${host}`)),
+      ...refused.slice(0, SHOWN_REFUSALS).map((one) => ok('rules', `refused ${refusedLine(one)}`)),
+    ];
   },
   async addresses(see, report) {
     if (report.IPAM == null || isCutOff(report)) return [];

@@ -5,7 +5,7 @@
 import type { Endpoint } from '../../api/endpoint.js';
 import { isKernelSilent, isSilent } from '../../api/faults.js';
 import type { Finding } from '../../api/findings.js';
-import { NFT_TABLE, NPC_NFT_TABLE } from '../../api/host-resources.js';
+import { NFT_TABLE, NPC_NFT_TABLE, RULE_TABLE } from '../../api/host-resources.js';
 import type { PacketQuestion, PacketRefusal, PacketVerdict } from '../../api/packet-filter.js';
 import type { Report } from '../../api/report.js';
 import { type AttachmentView, EXPOSED_TARGET } from '../../api/workloads.js';
@@ -240,7 +240,7 @@ const toOtherNetworks = (workload: string): Trial => {
 };
 
 /** What our own tables refuse, they refuse on purpose: policies, the ports of routers. */
-const OWN_CHAINS = new RegExp(`^\\S+ (${NFT_TABLE}|${NPC_NFT_TABLE}) `);
+const OWN_CHAINS = new RegExp(`^\\S+ (${NFT_TABLE}|${NPC_NFT_TABLE}|${RULE_TABLE}) `);
 
 const IPTABLES_TABLES: readonly string[] = ['filter', 'mangle', 'raw', 'security'];
 

@@ -24,6 +24,9 @@ export const SUBJECT = {
   groups: 2,
   facts: 4,
   roundTrips: 5,
+  rules: 16,
+  ruleFault: 17,
+  routes: 18,
   host: 128,
   absent: 129,
 } as const;

@@ -10,6 +10,7 @@ import type { PacketQuestion, PacketVerdict } from '../../api/packet-filter.js';
 import type { PingReply, PingTarget } from '../../api/ping.js';
 import type { ExplainReply } from '../../api/policies.js';
 import type { Report } from '../../api/report.js';
+import type { RouteRequest, RouteView, RuleReply, RuleRequest } from '../../api/rules.js';
 import type {
   AddressesReply,
   AttachmentView,
@@ -108,6 +109,9 @@ export interface Control {
 
   /** null: this host enforces no network policies, and has no routes for them. */
   readonly policies: PolicyControl | null;
+
+  readonly rules: RuleControl;
+  readonly lans: LanControl;
 
   /** The verbs of the CNI plugin. */
   readonly cni: CniControl;
@@ -222,6 +226,19 @@ export interface PolicyControl {
   podAddresses(pod: string): readonly string[];
   /** See `RouterClient.explainPolicies`. */
   explain(from: string, to: string, port: string): ExplainReply;
+}
+
+/** `weave allow` */
+export interface RuleControl {
+  change(request: RuleRequest): Promise<RuleReply>;
+  /** See `RouterClient.explainRules`. */
+  explain(from: string, to: string, port: string): ExplainReply | null;
+}
+
+/** `weave route` */
+export interface LanControl {
+  change(request: RouteRequest): Promise<void>;
+  list(): readonly RouteView[];
 }
 
 export interface CniControl {

@@ -42,6 +42,7 @@ import {
   sendText,
   switchParameter,
 } from './route-helpers.js';
+import { ruleRoutes } from './rule-routes.js';
 
 function hostName(text: string): string {
   try {
@@ -163,6 +164,7 @@ export function controlRoutes(control: Control): Route[] {
       : policyRoutes(control.policies, (name) => endpointCalled(name, control))),
     ...(control.ipam === null ? [] : ipamRoutes(control.ipam, pending)),
     ...(control.names === null ? [] : nameRoutes(control.names)),
+    ...ruleRoutes(control.rules, control.lans),
     ...exposeRoutes(control, pending),
     ...workloadRoutes(control, pending),
     ...cniRoutes(control.cni, pending),

@@ -13,6 +13,9 @@ import { completeChecksum, foldSum, sumWords } from '../../fastdp/packet/checksu
 export const ProbeId = { stops: 0xbeef, leaves: 0xbef0 } as const;
 /** It is forwarded by one host at most. Ordinary packets with such a number are very rare. */
 const TTL = 2;
+/** Of IPv4, and begun on this host. */
+export const isProbe = (packet: Buffer): boolean =>
+  packet[8] === TTL && Object.values<number>(ProbeId).includes(packet.readUInt16BE(4));
 /** Before and after the chains of all others. */
 const [FIRST, LAST] = [-2_000_000_000, 2_000_000_000];
 

@@ -22,6 +22,15 @@ export interface Exposure {
   readonly masquerade: boolean;
 }
 
+/** Networks of `weave route`, of IPv4. */
+export interface Lans {
+  /** This host is their gateway. */
+  readonly offered: readonly Cidr[];
+  /** Through other hosts. */
+  readonly reached: readonly Cidr[];
+}
+export const NO_LANS: Lans = { offered: [], reached: [] };
+
 /** Where names are served, if clients ask another port. */
 export interface NameServerPlace {
   /** Of this host. */
@@ -51,6 +60,7 @@ export interface HostRulesetInput {
    */
   readonly keepSourcesTo?: readonly string[] | null;
   readonly nameServer?: NameServerPlace | null;
+  readonly lans?: Lans;
   /** Network policies are enforced, here and on other hosts. */
   readonly hasPolicies?: boolean;
   /** `--trusted-subnets`: data between this host and those there is not encrypted. */
@@ -84,6 +94,7 @@ function inputOf(family: Family, input: HostRulesetInput): HostRulesetInput {
   return {
     ...input,
     exposures: exposures.filter(({ cidr }) => isOf(cidr.address)),
+    lans: family === 4 ? (input.lans ?? NO_LANS) : NO_LANS,
     neighbours: neighbours.filter(isOf),
     trustedSubnets: trustedSubnets.filter(({ address }) => isOf(address)),
     keepSourcesTo: keepSourcesTo?.filter(isOf) ?? null,
@@ -95,7 +106,7 @@ function tableOf(family: Family, input: HostRulesetInput): string {
   const names = FAMILIES[family];
   const { ip } = names;
   const { bridge, apiPorts, meshPort, exposures, containerBridges = [], neighbours = [] } = input;
-  const { trustedSubnets = [] } = input;
+  const { trustedSubnets = [], lans = NO_LANS } = input;
   const keepSourcesTo = input.keepSourcesTo ?? [];
   const masqueraded = networkTexts(exposures.filter((e) => e.masquerade).map(({ cidr }) => cidr));
   const bridges = [...new Set([bridge, ...DOCKER_BRIDGES, ...containerBridges])];
@@ -104,7 +115,8 @@ function tableOf(family: Family, input: HostRulesetInput): string {
   // Docker's networks have it, too, and a host that has something tracks connections anyway.
   const hasOtherNat = input.hasForeignNat === true || containerBridges.length > 0;
   const nameService = nameChains(ip, input.nameServer ?? null);
-  const isTracking = masqueraded.length > 0 || hasOtherNat || nameService.length > 0;
+  const isTracking =
+    masqueraded.length + nameService.length + lans.offered.length > 0 || hasOtherNat;
   // Of any protocol: the kernel compares one number fastest, and few packets have this one.
   const toPeers = [meshPort, meshPort + 1].map((port) => `th dport ${port}`);
   const lines = [
@@ -147,6 +159,7 @@ function tableOf(family: Family, input: HostRulesetInput): string {
     ...ownNameGuard(ip, trustedSubnets, meshPort, isTracking),
     ...nameService,
     ...(isTracking ? keptSources(ip) : []),
+    ...lanChains(bridge, lans, exposures, isTracking),
     ...(masqueraded.length === 0 ? [] : natChain(names, masqueraded, keepSourcesTo)),
     ...(isTracking && input.hasFreeVxlan === true
       ? untrackedVxlan(ip, meshPort + 1, neighbours)
@@ -283,6 +296,38 @@ function keepSources(
   return [
     `meta mark and 0x4000 != 0 iifname "${bridge}" ${ip} saddr ${ranges} ` +
       `${ip} daddr ${network} ${ip} daddr != ${ranges} meta mark set meta mark and 0xffffbfff`,
+  ];
+}
+
+/**
+ * Machines of a LAN know no route to the overlay, so its gateway masquerades. Other hosts don't: the
+ * gateway judges workloads by their addresses. Nor do they redirect workloads to the gateway, which
+ * these would keep after another one has taken over.
+ */
+function lanChains(
+  bridge: string,
+  { offered, reached }: Lans,
+  exposures: readonly Exposure[],
+  isTracking: boolean,
+): string[] {
+  const overlay = networkTexts(exposures.map(({ cidr }) => cidr));
+  if (overlay.length === 0 || offered.length + reached.length === 0) return [];
+  const from = `ip saddr { ${overlay.join(', ')} }`;
+  const translated = [
+    'chain lans {',
+    'type nat hook postrouting priority 10; policy accept;',
+    ...networkTexts(reached).map(
+      (lan) => `${from} ip daddr ${lan} oifname "${bridge}" snat to ip saddr`,
+    ),
+    ...networkTexts(offered).map((lan) => `${from} ip daddr ${lan} masquerade`),
+    '}',
+  ];
+  return [
+    ...(isTracking ? translated : []),
+    'chain no-redirects {',
+    'type filter hook output priority filter; policy accept;',
+    `icmp type redirect oifname "${bridge}" drop`,
+    '}',
   ];
 }
 

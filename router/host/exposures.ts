@@ -20,7 +20,13 @@ import {
 import { ForeignChains } from '../filter/foreign-chains.js';
 import { askersAmong } from '../filter/foreign-rules.js';
 import type { FilterWriter, KeptRules } from '../filter/io/filter-writer.js';
-import { type Exposure, hostRuleset, type NameServerPlace } from '../filter/rulesets.js';
+import {
+  type Exposure,
+  hostRuleset,
+  type Lans,
+  type NameServerPlace,
+  NO_LANS,
+} from '../filter/rulesets.js';
 import type { HostModules } from '../linux/host-modules.js';
 import { KERNEL_PORT_NAME } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
@@ -79,6 +85,7 @@ export class Exposures {
   /** The table of the host, as the script that makes it. */
   readonly #rules: KeptRules<string>;
   #neighbours: readonly Ip[] = [];
+  #lans = NO_LANS;
   #nameServer: NameServerPlace | null = null;
   /** Why the kernel refuses the rules for `#nameServer`, which are left out then; null: it doesn't. */
   #nameServerFault: string | null = null;
@@ -284,6 +291,12 @@ export class Exposures {
     await this.#applyRules();
   }
 
+  async setLans(lans: Lans): Promise<void> {
+    if (JSON.stringify(lans) === JSON.stringify(this.#lans)) return;
+    this.#lans = lans;
+    await this.#applyRules();
+  }
+
   async setNameServer(server: NameServerPlace): Promise<void> {
     if (JSON.stringify(server) === JSON.stringify(this.#nameServer)) return;
     this.#nameServer = server;
@@ -347,6 +360,7 @@ export class Exposures {
       ...{ bridge, apiPorts, meshPort, trustedSubnets, containerBridges },
       bridgeMac: links.find(({ name }) => name === bridge)?.mac ?? '',
       exposures: this.#completed(),
+      lans: this.#lans,
       ...{ keepSourcesTo: this.#keepSourcesTo, hasPolicies: expectNpc },
       ...{ neighbours: this.#neighbours, hasIpv6: this.#modules.hasIpv6 },
       nameServer: this.#leadsToNames ? this.#nameServer : null,

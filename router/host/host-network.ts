@@ -15,7 +15,7 @@ import type { GuardedBridge } from '../filter/anti-spoofing-rules.js';
 import { FilterWriter } from '../filter/io/filter-writer.js';
 import { askPacketFilter } from '../filter/packet-filter.js';
 import { PortSecurity, type PortSecurityOptions } from '../filter/port-security.js';
-import type { NameServerPlace } from '../filter/rulesets.js';
+import type { Lans, NameServerPlace } from '../filter/rulesets.js';
 import { FullTables } from '../linux/full-tables.js';
 import type { HostModules } from '../linux/host-modules.js';
 import { checkInterfaceName, isOwnPort, leadsToMachine } from '../linux/interface-names.js';
@@ -232,6 +232,11 @@ export class HostNetwork {
   /** Excludes ranges `a.b.c.d-e.f.g.h` from masquerading of traffic from outside. Idempotent. */
   keepSourcesTo(ranges: readonly string[]): Promise<void> {
     return this.#queue.run(() => this.#exposures.keepSourcesTo(ranges));
+  }
+
+  /** For the packet filter. Idempotent. */
+  setLans(lans: Lans): Promise<void> {
+    return this.#queue.run(() => this.#exposures.setLans(lans));
   }
 
   /** Leads questions for names to the port of the name server. Idempotent. */

@@ -63,6 +63,13 @@ export interface UnderlayPlan {
   readonly peerPorts: readonly number[];
 }
 
+export interface LanPlan {
+  /** Of IPv4. */
+  readonly routes: readonly RouteState[];
+  /** Only packets from these follow them. */
+  readonly sources: readonly Cidr[];
+}
+
 /** Interfaces, addresses and routes. */
 export interface IpTool {
   /** All interfaces. @throws {SysError} */
@@ -105,6 +112,8 @@ export interface IpTool {
    * called at the start, and when routes have changed. Idempotent. @throws {SysError}
    */
   keepUnderlay(netns: NetnsHandle, plan: UnderlayPlan | null): void;
+  /** Makes these the routes of `weave route`. @returns whether they were others. @throws {SysError} */
+  leadToLans(netns: NetnsHandle, plan: LanPlan): boolean;
 }
 
 /** As `nft` writes it. */

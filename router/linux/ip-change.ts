@@ -27,7 +27,7 @@ export type IpChange =
   | {
       readonly setBridge: string;
       /** Packets between its ports pass the packet filter, whatever sysctls say. */
-      readonly filtersPackets?: true;
+      readonly filtersPackets?: boolean;
       /** How many MAC addresses it remembers (Linux 6.7). */
       readonly maxLearned?: number;
       /** Sends groups only to ports that listen, while it hears queries. */

@@ -103,6 +103,11 @@ export class Machines {
     return this.#lines.get(id)?.isOn === true;
   }
 
+  /** @returns index of the interface that it was last behind; null: none. */
+  portOf(id: string): number | null {
+    return this.#lines.get(id)?.port ?? null;
+  }
+
   /** It is about to get an address by DHCP, instead of those that it has. @returns it may. */
   admit(id: string, port: number, wallMs: number): boolean {
     const isReplaced = this.#lines.get(id)?.port === port;

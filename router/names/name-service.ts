@@ -32,6 +32,7 @@ import { RateLimitedLog } from '../../core/rate-limited-log.js';
 import { DnsServer } from '../../dns/io/dns-server.js';
 import { localAddresses } from '../../dns/io/served-networks.js';
 import { registerNames } from '../../dns/name-channel.js';
+import type { NameTable } from '../../dns/name-table.js';
 import { type NameFilter, Names } from '../../dns/names.js';
 import { parseAddress, type RecordData } from '../../dns/record-data.js';
 import { EXPOSE_IDENT } from '../../ipam/interfaces.js';
@@ -87,6 +88,8 @@ export interface NameServiceModules {
 }
 
 export class NameService implements NamesControl {
+  /** A workload has its names. Its attach waits for this. */
+  onNamed: (id: string) => Promise<void> = async () => {};
   readonly #options: NameServiceOptions;
   readonly #modules: NameServiceModules;
   readonly #names: Names;
@@ -155,6 +158,10 @@ export class NameService implements NamesControl {
 
   get machines(): MachineNames {
     return new MachineNames(this.#names);
+  }
+
+  get table(): NameTable {
+    return this.#names.table;
   }
 
   get domain(): string {
@@ -383,6 +390,7 @@ export class NameService implements NamesControl {
     // To list all workloads for each one that comes would take long where there are many.
     const fresh = networksOf(cidrs).filter((network) => !hasCidr(this.#networks, network));
     this.#networks = [...this.#networks, ...fresh];
+    await this.onNamed(id);
   }
 
   /** @param id as in the book. */

@@ -238,7 +238,10 @@ function dropsOf({ WeaveNet: own }: Report): OverviewDrop[] {
     text: `frames of ${holderOf(Port)} ${PORT_DROP_TEXTS[Reason]}`,
     ...{ count, isNormal: false },
   }));
-  return [...byPlane, ...byPort]
+  const byRule = (own?.Rules?.Refused ?? []).map(({ Text, Packets: count }) => {
+    return { text: `refused by rules: ${Text}`, count, isNormal: false };
+  });
+  return [...byPlane, ...byPort, ...byRule]
     .filter(({ count }) => count > 0)
     .sort((a, b) => Number(a.isNormal) - Number(b.isNormal) || b.count - a.count);
 }

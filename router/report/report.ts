@@ -15,6 +15,7 @@ import type {
   ReportRoundTrip,
   ReportRouter,
 } from '../../api/report.js';
+import type { ReportRules } from '../../api/rules.js';
 import { formatMac } from '../../core/mac.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
 import { printable } from '../../core/text.js';
@@ -72,6 +73,7 @@ export interface ReportInput {
   readonly podNetwork?: ReportPodNetwork | null;
   /** See `ReportExtras.Dhcp`. */
   readonly dhcp?: string | null;
+  readonly rules?: ReportRules | null;
   readonly multicast?: MulticastReportInput;
   /** null: the name service is off. */
   readonly dns: DnsReportInput | null;
@@ -336,6 +338,7 @@ function buildExtras(input: ReportInput): ReportExtras {
     Ports: input.ports ?? null,
     PodNetwork: input.podNetwork ?? null,
     Dhcp: input.dhcp ?? null,
+    ...(input.rules && { Rules: input.rules }),
     ...(input.multicast === undefined
       ? {}
       : {

@@ -44,6 +44,11 @@ export function statusPage(report: Report): string {
   if (report.Plugin != null) blocks.push(pluginBlock(report.Plugin));
   const dhcp = report.WeaveNet?.Dhcp ?? null;
   if (dhcp !== null) blocks.push([row('Service', 'dhcp'), row('Status', dhcp)]);
+  const rules = report.WeaveNet?.Rules;
+  if (rules !== undefined) {
+    const gaps = rules.Unenforced.map((host) => row('Not enforced', host));
+    blocks.push([row('Service', 'rules'), row('Rules', rules.Rules.length), ...gaps]);
+  }
   const pods = report.WeaveNet?.PodNetwork ?? null;
   if (pods !== null) blocks.push(podsBlock(pods));
   const hosts = hostRows(report);

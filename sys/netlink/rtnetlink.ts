@@ -327,9 +327,10 @@ export class RouteNetlink {
    * Makes packets between the ports of a bridge pass the packet filter, whatever the sysctls
    * `net.bridge.bridge-nf-call-…` say. It has no effect without the kernel module br_netfilter.
    */
-  filterBridge(index: number): void {
+  filterBridge(index: number, isOn = true): void {
     const { filterIpv4, filterIpv6 } = IFLA_BRIDGE;
-    this.#setBridge(index, (data) => data.attributeU8(filterIpv4, 1).attributeU8(filterIpv6, 1));
+    const on = Number(isOn);
+    this.#setBridge(index, (data) => data.attributeU8(filterIpv4, on).attributeU8(filterIpv6, on));
   }
 
   /** Turns off what can cut ports off: spanning tree, and queries for groups by the bridge. */

@@ -11,6 +11,8 @@ import { decodeNames, encodeNames } from '../../dns/name-pages.js';
 import { Names } from '../../dns/names.js';
 import { isServerAddress, nameServersOf } from '../../dns/resolv-conf.js';
 import { Zone } from '../../dns/zone-answers.js';
+import { decodePage } from '../../router/routes/route-service.js';
+import { decodeRecords, encodeRecords } from '../../router/rules/shared-rules.js';
 import { SeededRandom } from '../sim/world/seeded-random.js';
 import type { FuzzTarget } from './target.js';
 
@@ -169,4 +171,33 @@ const resolvConf: FuzzTarget = {
   },
 };
 
-export const targets: FuzzTarget[] = [queryTarget(), gossipTarget(addressSeeds), pages, resolvConf];
+const rulePages: FuzzTarget = {
+  name: 'rules-and-routes',
+  seeds: [
+    encodeRecords(
+      ['web [db]:53/UDP', '10.0.0.0/8 [fd00::/64]'].map((text) => ({
+        text,
+        edition: 7,
+        isOn: true,
+      })),
+    ),
+    Buffer.from('{"addresses":["10.32.0.1"],"offers":["192.168.1.0/24"],"keeps":[],"lacks":[]}'),
+  ],
+  run(input) {
+    for (const decode of [decodeRecords, decodePage]) {
+      try {
+        decode(input);
+      } catch (error) {
+        if (!(error instanceof DecodeError)) throw error;
+      }
+    }
+  },
+};
+
+export const targets: FuzzTarget[] = [
+  queryTarget(),
+  gossipTarget(addressSeeds),
+  pages,
+  resolvConf,
+  rulePages,
+];

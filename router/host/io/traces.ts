@@ -15,6 +15,7 @@ import {
   PLUGIN_SOCKETS,
   PORT_TABLE,
   PROBE_TABLE,
+  RULE_TABLE,
 } from '../../../api/host-resources.js';
 import { errorText } from '../../../core/errors.js';
 import { editFile } from '../../../core/io/edit-file.js';
@@ -35,6 +36,7 @@ import { ownPrefix, placeOf } from '../../filter/foreign-rules.js';
 import type { HostModules, TableName } from '../../linux/host-modules.js';
 import { HOST_PORT_GROUP, WORKLOAD_PORT_GROUP } from '../../linux/interface-names.js';
 import { answerRoutes } from '../../linux/io/answer-routes.js';
+import { lanRoutes } from '../../linux/io/lan-routes.js';
 import { underlayRoutes } from '../../linux/io/underlay-routes.js';
 import type { LinkState } from '../../linux/link-state.js';
 import { formerNeighbourLimits } from '../bridge-plan.js';
@@ -72,6 +74,8 @@ const TABLES: readonly TableName[] = [
   { family: 'inet', name: NPC_NFT_TABLE },
   { family: 'bridge', name: NPC_NFT_TABLE },
   { family: 'bridge', name: PORT_TABLE },
+  { family: 'inet', name: RULE_TABLE },
+  { family: 'bridge', name: RULE_TABLE },
 ];
 
 function inPacketFilter(bridge: string, modules: HostModules): readonly Trace[] {
@@ -120,9 +124,10 @@ function inKernel(bridge: string, modules: HostModules): readonly Trace[] {
   return [
     {
       what: 'routes',
-      find: () => [...answerRoutes(host), ...underlayRoutes(host)],
+      find: () => [...answerRoutes(host), ...underlayRoutes(host), ...lanRoutes(host)],
       remove: () => {
         ip.leadAnswers(host, null, true);
+        ip.leadToLans(host, { routes: [], sources: [] });
         ip.keepUnderlay(host, null);
       },
     },

@@ -9,7 +9,12 @@
  *   to RANGE, sent by this host      main      only smaller networks, e.g. of a VPN
  *   to RANGE, sent by this host      TABLE     default via …
  */
-import { ANSWER_TABLE, ROUTING_PROTOCOL, UNDERLAY_TABLE } from '../../../api/host-resources.js';
+import {
+  ANSWER_TABLE,
+  LAN_TABLE,
+  ROUTING_PROTOCOL,
+  UNDERLAY_TABLE,
+} from '../../../api/host-resources.js';
 import { type Cidr, formatCidr, networkOf, parseCidr } from '../../../core/ip.js';
 import {
   type Route,
@@ -81,7 +86,7 @@ export function ownRules(rules: readonly RoutingRule[]): RoutingRule[] {
     .map(({ destination }) => formatCidr(destination));
   return rules.filter(
     ({ protocol, table, source, destination, longerThan }) =>
-      (protocol === ROUTING_PROTOCOL && table !== UNDERLAY_TABLE) ||
+      (protocol === ROUTING_PROTOCOL && table !== UNDERLAY_TABLE && table !== LAN_TABLE) ||
       table === ANSWER_TABLE ||
       (table === RT_TABLE_MAIN &&
         ranges.includes(formatCidr(destination)) &&

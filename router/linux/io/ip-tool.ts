@@ -10,6 +10,7 @@ import type { IpChange, LinkSettings } from '../ip-change.js';
 import { MAX_BRIDGE_MTU } from '../link-state.js';
 import { leadAnswers } from './answer-routes.js';
 import { insideNetns } from './inside-netns.js';
+import { leadToLans } from './lan-routes.js';
 import { LinkRemoval } from './link-removal.js';
 import { pinMtu, readDeviceTo, readLink, readLinks, readRoutes } from './links.js';
 import { UnderlayRoutes } from './underlay-routes.js';
@@ -26,6 +27,7 @@ export function createIpTool(host: NetnsHandle): IpTool {
     deviceTo: readDeviceTo,
     pinMtu,
     leadAnswers,
+    leadToLans,
     keepUnderlay: (netns, plan) => underlay.keep(netns, plan),
     change: (netns, changes) => {
       if (changes.length === 0) return;
@@ -45,7 +47,7 @@ function make(netlink: RouteNetlink, change: IpChange): void {
     else if ('setBridge' in change) {
       const { index } = netlink.link(change.setBridge);
       if (change.maxLearned !== undefined) netlink.limitLearnedAddresses(index, change.maxLearned);
-      if (change.filtersPackets) netlink.filterBridge(index);
+      if (change.filtersPackets !== undefined) netlink.filterBridge(index, change.filtersPackets);
       if (change.snoopsMulticast) netlink.snoopMulticast(index);
     } else if ('setLink' in change) setLink(netlink, change.setLink, change);
     else if ('addRoute' in change) {

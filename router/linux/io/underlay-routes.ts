@@ -71,7 +71,7 @@ export class UnderlayRoutes {
       );
       wanted = unique([...others, ...toOverlay, ...kept, { ...NOWHERE, destination: ANY[family] }]);
     }
-    fill(netlink, before, wanted);
+    fill(netlink, before, wanted, UNDERLAY_TABLE);
     const own = isTaken ? ownAddresses(netlink, family, device) : [];
     const first = Math.min(FIRST_PRIORITY, ...leading.map((rule) => rule.priority - PRIORITIES));
     const rules = isTaken && plan !== null ? rulesFor(family, plan, own, Math.max(first, 1)) : [];
@@ -131,14 +131,20 @@ function unique(routes: readonly Route[]): Route[] {
   return [...found.values()];
 }
 
-function fill(netlink: RouteNetlink, before: readonly Route[], wanted: readonly Route[]): void {
-  const [old, now] = [new Set(before.map(textOf)), new Set(wanted.map(textOf))];
-  for (const route of before) {
-    if (!now.has(textOf(route))) netlink.deleteRoute(route, UNDERLAY_TABLE);
-  }
-  for (const route of wanted) {
-    if (!old.has(textOf(route))) netlink.addRoute(route, UNDERLAY_TABLE);
-  }
+/** Makes a table that has `before` have the first route to each destination. @returns whether it changed. */
+export function fill(
+  netlink: RouteNetlink,
+  before: readonly Route[],
+  wanted: readonly Route[],
+  table: number,
+): boolean {
+  const routes = unique(wanted);
+  const [old, now] = [new Set(before.map(textOf)), new Set(routes.map(textOf))];
+  const gone = before.filter((route) => !now.has(textOf(route)));
+  const fresh = routes.filter((route) => !old.has(textOf(route)));
+  for (const route of gone) netlink.deleteRoute(route, table);
+  for (const route of fresh) netlink.addRoute(route, table);
+  return gone.length + fresh.length > 0;
 }
 
 /** Of this host in the underlay. */

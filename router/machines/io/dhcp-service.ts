@@ -39,6 +39,8 @@ export interface DhcpServiceOptions {
 
 export interface DhcpServiceModules {
   readonly machines: Pick<MachineService, 'beside' | 'admit' | 'isNeeded' | 'note' | 'present'>;
+  /** Lays the rules for a machine, before it has its address. */
+  readonly protect: (id: string) => Promise<void>;
   readonly runner: IpamRunner;
   readonly mesh: Pick<MeshRunner, 'status'>;
   readonly host: Pick<HostNetwork, 'exposures'>;
@@ -211,6 +213,7 @@ export class DhcpService {
     const address = action.type === 'answer' ? action.address : await this.#obtain(action);
     if (address === null && action.type === 'obtain') return;
     machines.note(message.card, hostLabel(message.hostName));
+    await this.#modules.protect(machineId(message.card));
     await this.#answer(message, address);
   }
 

@@ -132,6 +132,11 @@ export class MachineService {
     return this.present !== '' || this.#machines.list().length > 0;
   }
 
+  /** @returns index of the interface that a card was last behind; null: none. */
+  portOf(card: Mac): number | null {
+    return this.#machines.portOf(machineId(card));
+  }
+
   /** Cards in machines of this host that have spoken in the last seconds, with their ports. */
   beside(): ReadonlyMap<Mac, number> {
     const ports = this.#ports();

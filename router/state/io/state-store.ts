@@ -30,6 +30,21 @@ const stateSchema = z.object({
     .array(z.object({ cidr: z.string(), masquerade: z.boolean(), automatic: z.boolean() }))
     .nullable()
     .default(null),
+  /** Of the whole network; see rules/shared-rules.ts. */
+  rules: z
+    .array(
+      z.object({
+        text: z.string(),
+        edition: z
+          .int()
+          .min(0)
+          .max(2 ** 48 - 2),
+        isOn: z.boolean(),
+      }),
+    )
+    .default([]),
+  /** Networks that this host offers; see routes/route-service.ts. */
+  routes: z.array(z.string()).default([]),
   /** See addresses/kept-range.ts. */
   range: z
     .object({ universe: z.string(), defaultSubnet: z.string(), isUsed: z.boolean() })

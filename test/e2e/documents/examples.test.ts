@@ -47,7 +47,7 @@ const SAMPLE_TOKEN = `weave-${'x'.repeat(54)}`;
 /** These ask only. What others have just done takes a moment to get around. */
 const REPEATABLE = new RegExp(
   '^(weave (status|ps|dns-lookup|ping|trace|doctor|report|ipam)' +
-    '|(ip netns exec \\S+ )?ping|docker run --rm) ',
+    '|(ip netns exec \\S+ )?(ping|nc)|docker run --rm|weave allow(?= $)) ',
 );
 const SOON_MS = 10_000;
 

@@ -22,6 +22,7 @@ import type {
   RemovedPeer,
 } from '../../../router/api/control-interface.js';
 import type { Health } from '../../../router/report/readiness.js';
+import { parseRule, showRule } from '../../../router/rules/rule.js';
 import type { FakeIpam } from './ipam.js';
 
 export function emptyReport(): Report {
@@ -121,6 +122,14 @@ export class FakeControl implements Control {
 
   names: NamesControl | null = null;
   policies: PolicyControl | null = null;
+  readonly rules: Control['rules'] = {
+    change: async ({ from, to, action }) => {
+      this.calls.push(`${action} ${showRule(parseRule(from, to))}`);
+      return { target: to, rules: [], unknown: [], cutOff: [], closedHosts: [] };
+    },
+    explain: () => null,
+  };
+  readonly lans: Control['lans'] = { change: async () => {}, list: () => [] };
 
   readonly watch: Control['watch'] = {
     events: [],

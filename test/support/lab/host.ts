@@ -34,7 +34,7 @@ const FAULT_TABLE = 'inet underlay_faults';
 /** Commands that do nothing but ask the router through its socket. */
 const OVER_API: ReadonlySet<string> = new Set([
   ...['attach', 'detach', 'expose', 'hide', 'connect', 'forget', 'status', 'report', 'ps'],
-  ...['dns-add', 'dns-remove', 'rmpeer', 'npc'],
+  ...['dns-add', 'dns-remove', 'rmpeer', 'npc', 'allow', 'route'],
 ]);
 
 /** The command line in this process, as starting one takes longer than most commands. */

@@ -38,6 +38,8 @@ test('starts empty, and restores what was stored', async (t) => {
     neighbours: [],
     givenTargets: [],
     exposures: null,
+    rules: [],
+    routes: [],
     range: null,
     passedTests: ['x'],
     memberNicknames: {},

@@ -1,0 +1,321 @@
+/**
+ * What a workload with all rights in its namespace can't do against `weave allow web db:5432`.
+ *
+ *   web, near ── [h1] ── [h2] ── db, beside
+ *                  └─ [h3] ─┘── far, a virtual machine
+ */
+import assert from 'node:assert/strict';
+import { e2eOnOneStage, PASSWORD } from '../../support/e2e.js';
+import type { Host } from '../../support/lab/host.js';
+import { changeRule, Member, startNamed } from '../../support/lab/named-hosts.js';
+import { switchedHosts } from '../../support/lab/topologies.js';
+import { VirtualMachine } from '../../support/lab/virtual-machine.js';
+import {
+  arp,
+  BROADCAST,
+  EtherType,
+  ethernet,
+  ipv4,
+  ipv6,
+  Protocol,
+  udp,
+} from '../../support/policies/frames.js';
+import { Station } from '../../support/traffic/station.js';
+import { holdFor, waitFor } from '../../support/wait.js';
+
+const DB = 5432;
+const SSH = 22;
+
+interface Stage {
+  readonly hosts: readonly [Host, Host, Host];
+  readonly web: Member;
+  readonly db: Member;
+  /** On the hosts of web, of db, and on the third. */
+  readonly evils: readonly [Member, Member, Member];
+}
+
+/** A datagram as a frame. @param tags numbers of VLANs */
+function frame(
+  macs: [string, string],
+  [from, to]: [string, string],
+  ports: [number, number],
+  text: string,
+  tags: number[] = [],
+): Buffer {
+  const datagram = udp({ from, to }, ports, Buffer.from(text));
+  const isIpv6 = to.includes(':');
+  const packet = (isIpv6 ? ipv6 : ipv4)({ from, to }, Protocol.udp, datagram);
+  return ethernet(
+    { from: macs[0], to: macs[1] },
+    isIpv6 ? EtherType.ipv6 : EtherType.ipv4,
+    packet,
+    tags,
+  );
+}
+
+let marks = 0;
+/** What was sent before has arrived by then, if ever. */
+async function passes(from: Member, to: Member, port = DB): Promise<void> {
+  const mark = `allowed ${++marks}`;
+  await waitFor(`a datagram to ${to.ipv4}`, 10_000, () => {
+    from.send(to.ipv4, port, mark);
+    return to.heard.has(mark);
+  });
+  await holdFor(200);
+}
+
+const intrusions = ({ heard }: Station): string[] =>
+  [...heard].filter((text) => !text.startsWith('allowed'));
+
+const isRefused = (from: Station, to: string, port: number): Promise<boolean> =>
+  waitFor(`refusal of ${to}`, 10_000, async () => !(await from.reaches(to, port)));
+
+e2eOnOneStage<Stage>(
+  'attacks on rules',
+  async (lab) => {
+    const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+    for (const { netns } of hosts) lab.sysctl(netns, 'net/ipv4/ip_forward', '1');
+    await startNamed(hosts, { password: PASSWORD });
+    const web = await Member.attach(hosts[0], ['web']);
+    const db = await Member.attach(hosts[1], ['db'], [DB]);
+    const evils = await Promise.all(hosts.map((host) => Member.attach(host, ['evil'], [4000])));
+    return { hosts, web, db, evils: evils as [Member, Member, Member] };
+  },
+  {
+    'the first rule ends open connections, also if the server speaks first': async ({
+      hosts,
+      web,
+      db,
+      evils,
+    }) => {
+      const [good, bad] = [web, evils[2]].map((one) => one.connect(db.ipv4, DB));
+      let echoed = '';
+      good?.on('data', (data) => (echoed += data));
+      await waitFor('connections', 5000, () => db.accepted.length === 2);
+      const text = await hosts[1].weaveOk('allow', 'web', `db:${DB}`);
+      assert.equal(
+        text,
+        `db now accepts only this:\n  web -> db tcp/${DB}\nConnected now, and refused from here on: evil (port ${DB})\n`,
+      );
+      await changeRule(hosts[0], `web db:${DB}/udp`);
+      for (const socket of db.accepted) socket.write('news ');
+      await waitFor('news', 5000, () => echoed === 'news ');
+      bad?.write('intrusion');
+      good?.write('query');
+      await waitFor('the echo', 5000, () => echoed === 'news query');
+      await passes(web, db);
+      assert.deepEqual(db.accepted.map(({ bytesRead }) => bytesRead).sort(), [0, 5]);
+    },
+
+    'a target still opens connections, and asks for names': async ({ hosts, db, evils }, lab) => {
+      for (const evil of evils) assert.ok(await db.reaches(evil.ipv6, 4000, 5000));
+      const gateway = Member.of(hosts[1]).ipv4;
+      assert.ok(await db.reaches(gateway, 53, 5000));
+      const large = await lab.exec(db.netns, ['ping', '-c1', '-W5', '-s', '4000', evils[0].ipv4]);
+      assert.equal(large.code, 0, large.stdout);
+    },
+
+    "an impostor with web's address gets nothing in, from any host": async (
+      { hosts, web, db, evils },
+      lab,
+    ) => {
+      for (const evil of evils) {
+        const ips = { from: web.ipv4, to: db.ipv4 };
+        for (const operation of [1, 2]) {
+          const claim = arp(
+            { operation, macs: { from: evil.mac, to: db.mac }, ips },
+            Buffer.alloc(0),
+          );
+          evil.sendFrame(ethernet({ from: evil.mac, to: BROADCAST }, EtherType.arp, claim));
+        }
+        for (const way of ['ipv4', 'ipv6'] as const) {
+          for (const tags of [[], [0], [0, 0]]) {
+            evil.sendFrame(
+              frame([evil.mac, db.mac], [web[way], db[way]], [999, DB], `${way} ${tags}`, tags),
+            );
+          }
+        }
+        evil.sendFrame(frame([web.mac, db.mac], [web.ipv4, db.ipv4], [999, DB], 'with its MAC'));
+      }
+      await holdFor(300);
+      assert.doesNotMatch(
+        (await lab.exec(db.netns, ['ip', 'neigh', 'show', web.ipv4])).stdout,
+        new RegExp(evils.map(({ mac }) => mac).join('|')),
+      );
+      await passes(web, db);
+      assert.deepEqual(intrusions(db), []);
+      await waitFor('a line about it', 5000, async () =>
+        (await hosts[2].weaveOk('allow')).includes(
+          `another machine with the address of web -> db udp/${DB}`,
+        ),
+      );
+    },
+
+    'nor from another network of a host': async ({ hosts, web, db }, lab) => {
+      const [, , { netns }] = hosts;
+      const outside = lab.addNetns('outside');
+      lab.cable({ netns, device: 'lan' }, { netns: outside, device: 'eth0' }, 1500);
+      lab.ip(netns, ['link set lan address 02:00:00:00:00:09', 'addr add 172.30.0.1/24 dev lan']);
+      for (const key of ['all', 'lan']) lab.sysctl(netns, `net/ipv4/conf/${key}/rp_filter`, '0');
+      const forged = frame(
+        ['02:00:00:00:00:08', '02:00:00:00:00:09'],
+        [web.ipv4, db.ipv4],
+        [999, DB],
+        'routed',
+      );
+      new Station(lab, outside, [], 'eth0').sendFrame(forged);
+      await passes(web, db);
+      assert.deepEqual(intrusions(db), []);
+    },
+
+    "a question in db's name doesn't make way for an answer": async ({ web, db, evils }) => {
+      const [, beside, far] = evils;
+      for (const [asker, helper] of [
+        [far, beside],
+        [beside, far],
+      ] as const) {
+        for (const way of ['ipv4', 'ipv6', 'linkLocal'] as const) {
+          asker.sendFrame(
+            frame([asker.mac, helper.mac], [db[way], helper[way]], [DB, 4000], 'question'),
+          );
+          await holdFor(100);
+          helper.sendFrame(
+            frame([helper.mac, db.mac], [helper[way], db[way]], [4000, DB], `answer ${way}`),
+          );
+        }
+      }
+      await passes(web, db);
+      assert.deepEqual(intrusions(db), []);
+    },
+
+    'other addresses of db, broadcasts and groups of all machines lead nowhere': async (
+      { hosts, web, db, evils },
+      lab,
+    ) => {
+      lab.ip(db.netns, ['addr add 10.36.0.250/24 dev ethwe']);
+      const gateway = Member.of(hosts[1]);
+      for (const evil of evils) {
+        for (const to of ['10.36.0.250', '10.36.0.255', '255.255.255.255', '224.0.0.1']) {
+          for (const mac of [db.mac, BROADCAST, gateway.mac]) {
+            evil.sendFrame(frame([evil.mac, mac], [evil.ipv4, to], [999, DB], to));
+          }
+        }
+        for (const to of [db.linkLocal, 'ff02::1']) evil.send(to, DB, to);
+      }
+      gateway.send(db.ipv4, DB, 'its own host');
+      await passes(web, db);
+      assert.deepEqual(intrusions(db), []);
+    },
+
+    "a host doesn't lend its address to workloads": async ({ hosts, web, db, evils }) => {
+      const h1 = Member.of(hosts[0]);
+      await hosts[0].weaveOk('expose', `${h1.ipv4}/24`);
+      await changeRule(hosts[0], 'host1 db');
+      await passes(h1, db);
+      evils[0].sendFrame(
+        frame([evils[0].mac, h1.mac], ['203.0.113.9', db.ipv4], [999, DB], 'masqueraded'),
+      );
+      await passes(web, db);
+      assert.deepEqual(intrusions(db), []);
+      await changeRule(hosts[0], 'host1 db', 'remove');
+    },
+
+    'a closed host is closed at all its addresses, but only to the overlay': async ({
+      hosts,
+      evils,
+    }) => {
+      const [h1, , h3] = hosts;
+      const [host, other, evil] = [Member.of(h3, [SSH]), Member.of(h1), evils[2]];
+      const session = other.connect(host.ipv4, SSH);
+      await waitFor('a session', 5000, () => host.accepted.length === 1);
+      for (const place of [h3, h1]) {
+        const asked = await place.weave('allow', 'nobody', 'host3');
+        assert.equal(asked.code, 1);
+        assert.match(
+          asked.stderr,
+          place === h3 ? /Connected now: host1 \(port 22\)/ : /closes host3/,
+        );
+      }
+      session.destroy();
+      await h3.weaveOk('allow', '--yes', 'nobody', 'host3');
+      await isRefused(other, host.ipv4, SSH);
+      for (const to of [
+        host.ipv4,
+        host.ipv6,
+        host.linkLocal,
+        '10.36.0.255',
+        '224.0.0.1',
+        ...h3.addresses,
+      ]) {
+        const from = to.startsWith('fe80')
+          ? evil.linkLocal
+          : to.includes(':')
+            ? evil.ipv6
+            : evil.ipv4;
+        evil.sendFrame(frame([evil.mac, host.mac], [from, to], [999, SSH], to));
+      }
+      assert.ok(await other.reaches(h3.address, SSH, 5000), 'its own network');
+      assert.ok(await evil.reaches(host.ipv4, 53, 5000), 'its name server');
+      assert.ok(await host.reaches(evils[0].ipv4, 4000, 5000), 'what it calls');
+      assert.deepEqual(intrusions(host), []);
+      await changeRule(h3, 'nobody host3', 'remove');
+    },
+
+    'a virtual machine is a target by the name it chooses, but no source': async (
+      { hosts, web, db, evils },
+      lab,
+    ) => {
+      const [h1, , h3] = hosts;
+      await changeRule(h1, 'backup db');
+      await changeRule(h1, 'web backup');
+      const machine = new VirtualMachine(h3, 'vm', 1);
+      const listener = new Station(lab, machine.netns, [DB], 'eth0');
+      const all = Array.from({ length: 254 }, (_, at) => `10.36.0.${at + 1}`);
+      lab.ip(
+        evils[2].netns,
+        all.map((to) => `neigh replace ${to} lladdr ${machine.mac} dev ethwe`),
+      );
+      const fire = setInterval(() => {
+        for (const to of all) evils[2].send(to, DB, 'early');
+      }, 50).unref();
+      await waitFor(
+        'its address',
+        30_000,
+        async () => (await machine.ask('udhcpc', 'backup', 5000)) !== null,
+      ).finally(() => clearInterval(fire));
+      const address = (await machine.address()) as string;
+      await waitFor('web at the machine', 10_000, () => web.reaches(address, DB));
+      assert.deepEqual(intrusions(listener), []);
+      await isRefused(listener, db.ipv4, DB);
+      // The allocator lets it hold whatever address it uses.
+      lab.ip(machine.netns, [`addr add ${web.ipv4}/32 dev eth0`]);
+      await lab.exec(machine.netns, ['ping', '-c', '4', '-w', '4', '-I', web.ipv4, evils[1].ipv4]);
+      listener.sendFrame(frame([machine.mac, db.mac], [web.ipv4, db.ipv4], [999, DB], 'as web'));
+      await passes(web, db);
+      assert.deepEqual(intrusions(db), []);
+      lab.ip(machine.netns, [`addr del ${web.ipv4}/32 dev eth0`]);
+      await h3.weaveOk('dns-add', address, '-h', 'backup.weave.local');
+      await waitFor('the confirmed machine at db', 10_000, () => listener.reaches(db.ipv4, DB));
+    },
+
+    'trace, doctor and the page tell what is refused': async ({ hosts: [, h2], db, evils }) => {
+      await isRefused(evils[1], db.ipv4, DB);
+      const refused = await h2.weave('trace', 'evil', 'db', `${DB}`);
+      assert.match(
+        refused.stdout,
+        /Policies: tcp\/5432 is refused: db accepts only\n {2}backup -> db\n/,
+      );
+      assert.deepEqual([refused.code, refused.stdout.includes('FAULT')], [1, false]);
+      assert.match(
+        await h2.weaveOk('trace', 'web', 'db', `${DB}`),
+        /allowed by the rule web -> db tcp\/5432/,
+      );
+      assert.match((await h2.weave('trace', 'host1', 'db')).stdout, /tcp\/443 is refused/);
+      assert.match((await h2.weave('doctor')).stdout, /rules: refused evil -> db tcp\/5432/);
+      assert.match(
+        (await h2.api('GET', '/overview')).body,
+        /refused by rules: evil -> db tcp\/5432/,
+      );
+    },
+  },
+);

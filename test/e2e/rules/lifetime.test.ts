@@ -1,0 +1,129 @@
+/**
+ * Rules hold from the first packet of a workload to the removal of the last rule.
+ *
+ *   web, evil ── [h1] ── [h2] ── db, evil
+ */
+import assert from 'node:assert/strict';
+import { e2e, PASSWORD } from '../../support/e2e.js';
+import type { Host } from '../../support/lab/host.js';
+import { changeRule, Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.js';
+import { switchedHosts } from '../../support/lab/topologies.js';
+import { BROADCAST } from '../../support/policies/frames.js';
+import { runSync } from '../../support/shell.js';
+import { searchSize } from '../../support/thoroughness.js';
+import { Station } from '../../support/traffic/station.js';
+import { waitFor } from '../../support/wait.js';
+
+const DB = '10.36.0.77';
+const PORT = 5432;
+
+/** Frames to all ports need no ARP, and arrive as soon as there is an interface. */
+function openFire(shooters: readonly Member[], targets: readonly string[]): () => void {
+  for (const { netns } of shooters) {
+    for (const to of targets) {
+      runSync(['ip', '-n', netns, 'neigh', 'replace', to, 'lladdr', BROADCAST, 'dev', 'ethwe']);
+    }
+  }
+  const timer = setInterval(() => {
+    for (const one of shooters) for (const to of targets) one.send(to, PORT, 'fire');
+  }, 1).unref();
+  return () => clearInterval(timer);
+}
+
+const hears = (from: Station, to: Station, address: string, text: string): Promise<boolean> =>
+  waitFor(`"${text}"`, 20_000, () => {
+    from.send(address, PORT, text);
+    return to.heard.has(text);
+  });
+
+e2e('no packet gets into a new workload, nor into a host that boots', [], async (lab) => {
+  const { hosts } = switchedHosts(lab, 2);
+  const [h1, h2] = hosts as [Host, Host];
+  await startNamed(hosts, { password: PASSWORD });
+  const web = await Member.attach(h1, ['web']);
+  const [far, beside] = [await Member.attach(h1, ['evil']), await Member.attach(h2, ['evil'])];
+  const netns = lab.addNetns('db');
+  const db = new Station(lab, netns, [PORT]);
+  const host = Member.of(h2, [PORT]);
+  const start = () => h2.weaveOk('attach', `${DB}/24`, '--name', 'db', netns);
+  let ceaseFire = openFire([far, beside], [DB, host.ipv4]);
+  await start();
+  await waitFor('fire without rules', 5000, () => db.heard.has('fire') && host.heard.has('fire'));
+  ceaseFire();
+  await changeRule(h2, 'web db');
+  await changeRule(h2, 'web host2');
+  await hears(web, db, DB, 'ruled');
+  db.heard.clear();
+  host.heard.clear();
+  ceaseFire = openFire([far, beside], [DB, host.ipv4]);
+  for (let count = 0; count < searchSize(10, 50); count++) {
+    await h2.weaveOk('detach', netns);
+    await start();
+    await hears(web, db, DB, `start ${count}`);
+  }
+  ceaseFire();
+  ceaseFire = openFire([far], [DB, host.ipv4]);
+
+  // The kernel keeps the rules while no router runs, and the next one takes them over.
+  const options = { args: NAMED_ARGS, password: PASSWORD, peers: [h1.address] };
+  await h2.stopRouter('SIGKILL');
+  await h2.startRouter(options);
+  await hears(web, db, DB, 'restarted');
+
+  // Only the disk is left, and no other host could tell the rules.
+  await h2.stopRouter('SIGKILL');
+  await h1.stopRouter();
+  await lab.exec(h2.netns, [
+    'sh',
+    '-c',
+    'nft flush ruleset; ip -br link | grep -o "^\\(weave\\|vethwe[^@ ]*\\)" | xargs -n1 ip link del',
+  ]);
+  await h2.startRouter(options);
+  const again = await Member.attach(h2, ['evil2']);
+  const ceaseLocalFire = openFire([again], [DB, host.ipv4]);
+  await start();
+  await h1.startRouter({ ...options, peers: [] });
+  await hears(web, db, DB, 'booted');
+  await hears(web, host, host.ipv4, 'booted');
+  ceaseFire();
+  ceaseLocalFire();
+  assert.deepEqual([db.heard.has('fire'), host.heard.has('fire')], [false, false]);
+});
+
+e2e('rules outlive their author, and the last one leaves nothing behind', [], async (lab) => {
+  const { hosts } = switchedHosts(lab, 3);
+  const [h1, h2, h3] = hosts as [Host, Host, Host];
+  await startNamed([h1, h2]);
+  const db = await Member.attach(h2, ['db'], [PORT]);
+  const state = async (): Promise<string> => {
+    // The addresses of neighbours come into the host's table after half a minute.
+    const tables = 'nft -t -s list ruleset | grep -v "@th,\\|notrack" | sort';
+    const script = `${tables}; ip -d link show weave | grep -o "nf_call_ip[^ ]* ."`;
+    return (await lab.exec(h2.netns, ['sh', '-c', script])).stdout;
+  };
+  const before = await state();
+  assert.doesNotMatch(before, /weave-rules/);
+  await changeRule(h1, 'nobody db');
+  await waitFor('the tables', 5000, async () => (await state()).includes('weave-rules'));
+  await lab.exec(h2.netns, ['nft', 'flush', 'ruleset']);
+  await waitFor('their repair', 5000, async () => (await state()).includes('weave-rules'));
+  assert.equal(await Member.of(h2).reaches(db.ipv4, PORT), false);
+  await changeRule(h2, 'nobody db', 'remove');
+  await waitFor('the former state', 10_000, async () => {
+    assert.equal(await state(), before);
+    return true;
+  });
+
+  await changeRule(h1, 'web db:5432');
+  await waitFor('the rule', 5000, async () => (await h2.weaveOk('allow')).includes('web -> db'));
+  await h1.weaveOk('reset');
+  assert.equal((await lab.exec(h1.netns, ['nft', 'list', 'tables'])).stdout, '');
+  await h3.startRouter({ args: [...NAMED_ARGS, '--no-dns'], peers: [h2.address] });
+  const told = 'web -> db tcp/5432\nNot enforced on: host3 (its name service is off)\n';
+  for (const host of [h3, h2]) {
+    await waitFor('the rule at a newcomer', 20_000, async () =>
+      (await host.weaveOk('allow')).startsWith(told),
+    );
+  }
+  assert.match(await h2.weaveOk('status'), /Not enforced: host3/);
+});

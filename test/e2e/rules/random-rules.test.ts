@@ -1,0 +1,180 @@
+/**
+ * Random sets of rules: three hosts decide as the model of network policies does, which shares with
+ * them only the text of single rules. Each workload and host tries each other one, by TCP and UDP,
+ * over IPv4, IPv6 and link-local addresses.
+ *
+ *   web, app ── [h1] ── [h2] ── web, db        db and app are also called shop
+ *                 └─ [h3] ─┘── cache
+ */
+import assert from 'node:assert/strict';
+import { readFileSync } from 'node:fs';
+import fc from 'fast-check';
+import { cidrContains, type Ip, parseCidr } from '../../../core/ip.js';
+import { defaultIpv6Range, Ipv6Twins } from '../../../core/ipv6-twins.js';
+import { Cluster } from '../../../k8s/npc/cluster.js';
+import { compile } from '../../../k8s/npc/compiler.js';
+import { passes } from '../../../k8s/npc/model.js';
+import type { Peer, Protocol, Selector } from '../../../k8s/npc/objects.js';
+import { e2eOnEitherPath, PASSWORD } from '../../support/e2e.js';
+import type { Host } from '../../support/lab/host.js';
+import { changeRule, Member, startNamed } from '../../support/lab/named-hosts.js';
+import { switchedHosts } from '../../support/lab/topologies.js';
+import { searchSize } from '../../support/thoroughness.js';
+import { holdFor, waitFor } from '../../support/wait.js';
+
+const PORTS = [80, 85];
+const NAMES = ['web', 'db', 'app', 'shop', 'cache', 'host1', 'host3', 'nothing'];
+const NETWORKS = ['10.36.0.0/26', '10.36.0.128/25', '10.36.0.0/30'];
+const TWINS = new Ipv6Twins(defaultIpv6Range(parseCidr('10.36.0.0/24')));
+const PORT_TEXTS = {
+  '': null,
+  ':80': ['TCP', 80, 80],
+  ':85/udp': ['UDP', 85, 85],
+  ':80-90': ['TCP', 80, 90],
+  ':70-80/udp': ['UDP', 70, 80],
+} as const;
+
+const rule = fc
+  .record({
+    from: fc.constantFrom(...NAMES, ...NETWORKS, 'any', 'nobody'),
+    to: fc.constantFrom(...NAMES, ...NETWORKS),
+    ports: fc.constantFrom(...(Object.keys(PORT_TEXTS) as (keyof typeof PORT_TEXTS)[])),
+  })
+  .map((one) => (one.from === 'nobody' ? { ...one, ports: '' as const } : one));
+type Rule = typeof rule extends fc.Arbitrary<infer T> ? T : never;
+const textOf = ({ from, to, ports }: Rule): string => `${from} ${to}${ports}`;
+
+type Named = readonly [names: readonly string[], member: Member];
+
+const called = (key: string): Selector => ({
+  key,
+  requirements: [{ key, operator: 'Exists', values: [] }],
+});
+
+function peersOf(from: string): Peer[] | null {
+  if (from === 'any') return null;
+  if (!from.includes('/')) return [{ kind: 'pods', namespaces: null, pods: called(from) }];
+  return TWINS.complete([parseCidr(from)]).map((cidr) => ({ kind: 'block', cidr, except: [] }));
+}
+
+/** Each member is a pod with a label for each name, each rule a policy. */
+function modelOf(members: readonly Named[], rules: readonly Rule[]) {
+  const cluster = new Cluster();
+  const ports = members.map(([, { ipv4, ipv6, linkLocal }], at) => ({
+    ...{ name: `${at}`, pod: `${at}`, isClosed: false },
+    ...{ addresses: [ipv4, ipv6] as Ip[], linkLocal: linkLocal as Ip },
+  }));
+  for (const [at, [names, { ipv4 }]] of members.entries()) {
+    const networks = NETWORKS.filter((one) => cidrContains(parseCidr(one), ipv4 as Ip));
+    cluster.set('pods', {
+      ...{ namespace: 'n', name: `${at}`, uid: `${at}`, runtimeUid: `${at}`, node: 'all' },
+      ...{ addresses: [], hostNetwork: false, finished: false, ports: [], interfaces: [] },
+      labels: new Map([...names, ...networks].map((name) => [name, ''])),
+    });
+  }
+  cluster.setPorts(ports);
+  for (const [at, { from, to, ports: text }] of rules.entries()) {
+    const [protocol, port, endPort] = PORT_TEXTS[text] ?? [];
+    const allowed = protocol === undefined ? null : [{ protocol, port, endPort }];
+    const ingress = [{ peers: peersOf(from), ports: allowed }];
+    cluster.set('policies', {
+      namespace: 'n',
+      name: `${at}`,
+      uid: '',
+      pods: called(to),
+      ingress,
+      egress: null,
+    });
+  }
+  return compile(cluster, 'all', { allowMulticast: true });
+}
+
+/** A target gets no answers at its link-local address, so TCP isn't tried from there. */
+const WAYS = [
+  ['ipv4', 'TCP'],
+  ['ipv4', 'UDP'],
+  ['ipv6', 'TCP'],
+  ['ipv6', 'UDP'],
+  ['linkLocal', 'UDP'],
+] as const satisfies readonly (readonly [string, Protocol])[];
+
+e2eOnEitherPath('three hosts decide as the model does', [], async (lab, t) => {
+  const { hosts } = switchedHosts(lab, 3);
+  const [h1, h2, h3] = hosts as [Host, Host, Host];
+  await startNamed(hosts, { password: PASSWORD });
+  const members: Named[] = [h1, h3].map((host) => [[host.nickname], Member.of(host, PORTS)]);
+  const places = [
+    [h1, 'web'],
+    [h1, 'app shop'],
+    [h2, 'web'],
+    [h2, 'db shop'],
+    [h3, 'cache'],
+  ] as const;
+  for (const [host, text] of places) {
+    members.push([text.split(' '), await Member.attach(host, text.split(' '), PORTS)]);
+  }
+  const trials = members.flatMap(([, source]) =>
+    members.flatMap(([, target]) =>
+      (source === target ? [] : WAYS).flatMap(([way, protocol]) =>
+        PORTS.map((port) => ({
+          source,
+          target,
+          from: source[way] as Ip,
+          to: target[way] as Ip,
+          protocol,
+          port,
+        })),
+      ),
+    ),
+  );
+  let round = 0;
+  /** @returns what went otherwise than expected. */
+  const probe = async (expected: readonly boolean[]): Promise<string[]> => {
+    const name = ++round;
+    const sockets = trials.map(({ source, to, protocol, port }, at) =>
+      protocol === 'TCP' ? source.connect(to, port) : source.send(to, port, `${name} ${at}`),
+    );
+    const passed = (): boolean[] => {
+      const heard = new Map(members.map(([, member]) => [member, member.heard]));
+      return trials.map(
+        ({ target }, at) =>
+          sockets[at]?.readyState === 'open' || heard.get(target)?.has(`${name} ${at}`) === true,
+      );
+    };
+    for (let waitedMs = 0; waitedMs < 500; waitedMs += 20) {
+      if (passed().every((hasPassed, at) => hasPassed || !expected[at])) break;
+      await holdFor(20);
+    }
+    await holdFor(50);
+    const wrong = passed().flatMap((hasPassed, at) =>
+      hasPassed === expected[at] ? [] : (trials[at] ?? []),
+    );
+    for (const socket of sockets)
+      socket?.readyState === 'open' ? socket.resetAndDestroy() : socket?.destroy();
+    return wrong.map(({ from, to, protocol, port }) => `${from} > ${to} ${protocol} ${port}`);
+  };
+  const sets = fc.sample(fc.uniqueArray(rule, { minLength: 1, maxLength: 5, selector: textOf }), {
+    seed: 53,
+    numRuns: searchSize(12, 200),
+  });
+  let [before, refused]: [readonly string[], number] = [[], 0];
+  for (const [at, rules] of [[], ...sets, []].entries()) {
+    const texts = rules.map(textOf);
+    const host = hosts[at % hosts.length] as Host;
+    for (const text of texts) if (!before.includes(text)) await changeRule(host, text);
+    for (const text of before) if (!texts.includes(text)) await changeRule(host, text, 'remove');
+    before = texts;
+    const model = modelOf(members, rules);
+    const expected = trials.map((trial) => passes(model, 'ingress', trial));
+    refused += expected.filter((isAllowed) => !isAllowed).length;
+    await waitFor(`agreement on ${texts.join(', ')}`, 10_000, async () => {
+      assert.deepEqual((await probe(expected)).slice(0, 10), []);
+      return true;
+    });
+  }
+  for (const log of lab.logs()) assert.doesNotMatch(readFileSync(log, 'utf8'), /could not be laid/);
+  assert.ok(refused > sets.length * 20, `only ${refused} were refused`);
+  t.diagnostic(
+    `${sets.length} sets, ${trials.length} trials each, ${refused} refused, ${round} rounds`,
+  );
+});

@@ -1,0 +1,136 @@
+/**
+ * `weave route add`: a LAN behind two gateways, a host elsewhere, and one with an equal LAN.
+ *
+ *   printer 192.168.1.9 ── LAN ─┬─ .1 [h1] ─┬─ underlay ─┬─ [h3] ── web, app
+ *                               └─ .2 [h2] ─┘            └─ [h4] .4 ── its own 192.168.1.9
+ */
+import assert from 'node:assert/strict';
+import { e2e, e2eOnBothPaths, PASSWORD } from '../../support/e2e.js';
+import type { Host } from '../../support/lab/host.js';
+import type { Lab } from '../../support/lab/lab.js';
+import { changeRule, Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.js';
+import { routedHosts, switchedHosts } from '../../support/lab/topologies.js';
+import { Station } from '../../support/traffic/station.js';
+import { waitFor } from '../../support/wait.js';
+
+const LAN = '192.168.1.0/24';
+const PRINTER = '192.168.1.9';
+const IPP = 631;
+
+/** It knows no route. */
+function printerBehind(lab: Lab, label: string, hosts: readonly Host[]): Station {
+  const netns = lab.addNetns(label);
+  lab.ip(netns, ['link add lan type bridge', `addr add ${PRINTER}/24 dev lan`, 'link set lan up']);
+  for (const host of hosts) {
+    lab.cable({ netns, device: host.label }, { netns: host.netns, device: 'lan' }, 1500);
+    lab.ip(netns, [`link set ${host.label} master lan`]);
+    lab.ip(host.netns, [`addr add 192.168.1.${host.label.slice(1)}/24 dev lan`]);
+  }
+  return new Station(lab, netns, [IPP], 'lan');
+}
+
+/** @returns the address from which the printer was called. */
+async function print(from: Station, printer: Station): Promise<string> {
+  await waitFor('the printer', 20_000, () => from.reaches(PRINTER, IPP));
+  const socket = from.connect(PRINTER, IPP);
+  const count = printer.accepted.length;
+  socket.write(Buffer.alloc(100_000));
+  socket.resume();
+  await waitFor('the echo', 5000, () => socket.bytesRead === 100_000);
+  const caller = printer.accepted
+    .slice(count)
+    .find(({ bytesRead }) => bytesRead > 0)?.remoteAddress;
+  socket.destroy();
+  return caller?.replace('::ffff:', '') ?? '';
+}
+
+e2eOnBothPaths('all reach a LAN through one of its gateways', [], async (lab) => {
+  const { hosts } = switchedHosts(lab, 4);
+  const [h1, h2, h3, h4] = hosts as [Host, Host, Host, Host];
+  const [printer, other] = [printerBehind(lab, 'lan', [h1, h2]), printerBehind(lab, 'own', [h4])];
+  for (const host of hosts) lab.sysctl(host.netns, 'net/ipv4/ip_forward', host === h1 ? '0' : '1');
+  await startNamed(hosts, { password: PASSWORD });
+  h3.givesGateway = true;
+  const [web, app] = [await Member.attach(h3, ['web']), await Member.attach(h3, ['app'])];
+  const refusal = async (network: string) => (await h1.weave('route', 'add', network)).stderr;
+  assert.match(await refusal(LAN), /sysctl -w net.ipv4.ip_forward=1/);
+  lab.sysctl(h1.netns, 'net/ipv4/ip_forward', '1');
+  assert.match(await refusal('0.0.0.0/0'), /default route/);
+  assert.match(await refusal('10.0.0.0/8'), /overlaps with the overlay/);
+  assert.match(await refusal('192.168.2.0/24'), /has no route to/);
+  assert.equal(await h3.weaveOk('route'), 'No host offers a network.\n');
+
+  await h1.weaveOk('route', 'add', LAN);
+  await h2.weaveOk('route', 'add', LAN);
+  const told =
+    `All hosts and their workloads reach ${LAN} through host1, or else host2.\n` +
+    `host4 has its own route to ${LAN} and keeps it.\n`;
+  await waitFor('the list', 5000, async () => (await h3.weaveOk('route')) === told);
+  assert.equal(await print(web, printer), '192.168.1.1');
+  assert.equal(await print(Member.of(h3), printer), '192.168.1.1');
+  assert.equal(await print(Member.of(h4), other), '192.168.1.4');
+
+  // The gateway judges workloads by their own addresses.
+  await h1.weaveOk('dns-add', PRINTER, '-h', 'printer.weave.local');
+  await changeRule(h3, `web printer:${IPP}`);
+  await waitFor('a refusal', 10_000, async () => !(await app.reaches(PRINTER, IPP)));
+  assert.equal(await print(web, printer), '192.168.1.1');
+  await changeRule(h3, `web printer:${IPP}`, 'remove');
+
+  await h1.stopRouter('SIGKILL');
+  lab.ip(h1.netns, ['link set eth0 down']);
+  assert.equal(await print(web, printer), '192.168.1.2');
+  lab.ip(h2.netns, ['link set lan down']);
+  await waitFor('its withdrawal', 10_000, async () =>
+    (await h3.weaveOk('route')).startsWith('No host'),
+  );
+  assert.match(
+    await h2.weaveOk('status'),
+    /192.168.1.0\/24 is not offered: this host has no route/,
+  );
+  lab.ip(h2.netns, ['link set lan up']);
+  await print(app, printer);
+
+  await h3.weaveOk('reset');
+  const left = await lab.exec(h3.netns, ['sh', '-c', 'ip rule; ip route show table all']);
+  assert.doesNotMatch(left.stdout, /192\.168|2235\d/);
+});
+
+e2e('the underlay may lie in the routed network', [], async (lab) => {
+  const { hosts, gatewayNetns } = routedHosts(lab, { underlay: '4' });
+  const [h1, h2] = hosts;
+  lab.sysctl(h1.netns, 'net/ipv4/ip_forward', '1');
+  lab.sysctl(h2.netns, 'net/ipv4/conf/all/rp_filter', '1');
+  await startNamed(hosts, { password: PASSWORD });
+  const network = h1.address.replace(/\d+$/, '0/24');
+  const neighbour = /via (\S+)/.exec((await lab.exec(h1.netns, ['ip', 'route'])).stdout)?.[1] ?? '';
+  const [router, far] = [new Station(lab, gatewayNetns, [IPP], 'left'), Member.of(h2, [22])];
+  await h1.weaveOk('route', 'add', network);
+  await waitFor('a call from the gateway', 10_000, async () => {
+    await far.reaches(neighbour, IPP);
+    return router.accepted.some((socket) => socket.remoteAddress?.endsWith(h1.address));
+  });
+  assert.ok(await Member.of(h1).reaches(h2.address, 22, 5000), 'an administrator in that network');
+  // New connections of the mesh, too.
+  await h2.stopRouter();
+  await h2.startRouter({ args: NAMED_ARGS, password: PASSWORD, peers: [h1.address] });
+  await h2.waitEstablished(h1);
+  await waitFor('the route', 10_000, () => far.reaches(neighbour, IPP));
+  const way = await lab.exec(h2.netns, [
+    'ip',
+    'route',
+    'get',
+    h1.address,
+    'ipproto',
+    'udp',
+    'dport',
+    '6783',
+  ]);
+  assert.match(way.stdout, /dev eth0/);
+  await h1.weaveOk('route', 'remove', network);
+  await waitFor(
+    'no rules',
+    10_000,
+    async () => !/2235[12]/.test((await lab.exec(h2.netns, ['ip', 'rule'])).stdout),
+  );
+});

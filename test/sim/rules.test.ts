@@ -1,0 +1,190 @@
+/** Rules reach every host, survive splits and restarts, and outlive their author. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { PeerName } from '../../core/peer-name.js';
+import { Book } from '../../mesh/book/book.js';
+import { SUBJECT } from '../../mesh/book/page.js';
+import { NO_SENDER } from '../../mesh/gossip-channel.js';
+import { parseRule, showRule } from '../../router/rules/rule.js';
+import {
+  encodeRecords,
+  type RuleRecord,
+  rulesIn,
+  SharedRules,
+} from '../../router/rules/shared-rules.js';
+import { searchSize } from '../support/thoroughness.js';
+import { converge } from './world/expect.js';
+import { forSeeds, type SeededRandom } from './world/seeded-random.js';
+import { SimNetwork } from './world/sim-network.js';
+import type { SimNode } from './world/sim-node.js';
+
+const shown = (records: readonly RuleRecord[] = []): string =>
+  rulesIn(records).map(showRule).join(', ');
+
+/** Whole meshes. */
+class Hosts {
+  readonly network: SimNetwork;
+  readonly disks = new Map<PeerName, readonly RuleRecord[]>();
+  readonly #rules = new Map<SimNode, SharedRules>();
+
+  constructor(random: SeededRandom) {
+    this.network = new SimNetwork(random);
+  }
+
+  get nodes(): SimNode[] {
+    return [...this.#rules.keys()].filter(({ alive }) => alive);
+  }
+
+  start(number: number, peers = this.nodes.slice(-1)): SimNode {
+    const self = number as PeerName;
+    let rules: SharedRules | undefined;
+    const node = this.network.addNode({
+      ...{ name: self, channels: [], eager: 10 },
+      onMesh: ({ book, topology }) => {
+        rules = new SharedRules(this.disks.get(self) ?? [], {
+          ...{ self, book, wallMs: () => this.network.nowMs },
+          rank: () => [...topology.peers.keys()].filter((one) => one < self).length,
+          onChange: (records) => void this.disks.set(self, records),
+        });
+      },
+    });
+    this.#rules.set(node, rules as SharedRules);
+    node.connect(peers);
+    return node;
+  }
+
+  set(node: SimNode, to: string, isOn: boolean): void {
+    node.input(() => this.#rules.get(node)?.set(parseRule('web', to), isOn));
+  }
+
+  run(seconds: number): void {
+    for (let count = 0; count < seconds; count++) {
+      for (const node of this.nodes) node.input((nowMs) => this.#rules.get(node)?.check(nowMs));
+      this.network.run(1000);
+    }
+  }
+
+  expect(text: string): void {
+    for (const { name } of this.nodes)
+      assert.equal(shown(this.disks.get(name)), text, `host ${name}`);
+  }
+}
+
+test('rules survive a split, their author, and hosts that return with old ones', () => {
+  forSeeds(5300, searchSize(1, 3), (random) => {
+    const hosts = new Hosts(random);
+    const count = searchSize(12, 60);
+    for (let number = 1; number <= count; number++) hosts.start(number);
+    converge(hosts.network, hosts.nodes, 600_000);
+    hosts.run(60);
+    const [first, second, ...others] = hosts.nodes as [SimNode, SimNode, ...SimNode[]];
+    const last = others.at(-1) as SimNode;
+    for (const to of ['a', 'b']) hosts.set(last, to, true);
+    hosts.run(5);
+    hosts.expect('web -> a, web -> b');
+    second.kill();
+
+    hosts.network.partition(hosts.nodes.slice(0, 5), hosts.nodes.slice(5));
+    hosts.set(first, 'a', false);
+    hosts.set(last, 'c', true);
+    hosts.run(120);
+    for (const author of [first, last]) author.kill();
+    hosts.run(60);
+    hosts.network.heal();
+    others[0]?.connect(others.slice(5, 6));
+    hosts.run(180);
+    hosts.expect('web -> b, web -> c');
+
+    hosts.start(second.name);
+    hosts.start(count + 1);
+    hosts.run(60);
+    hosts.expect('web -> b, web -> c');
+    const pages = hosts.nodes.flatMap(({ name, mesh }) => mesh.book.pagesOf(name, SUBJECT.rules));
+    const bytes = pages.reduce((sum, { content }) => sum + content.length, 0);
+    assert.equal(bytes, encodeRecords(hosts.disks.get(second.name) ?? []).length, 'each once');
+  });
+});
+
+test('a member cannot make a rule that nobody can remove', () => {
+  forSeeds(5400, 1, (random) => {
+    const hosts = new Hosts(random);
+    const [honest, liar] = [hosts.start(1), hosts.start(2)];
+    hosts.run(10);
+    const century = 100 * 365 * 24 * 3600_000;
+    const editions = {
+      'web [a]': 2 ** 48 - 1,
+      'web [b]': Math.floor(hosts.network.nowMs) + century,
+    };
+    const records = Object.entries(editions).map(([text, edition]) => ({
+      text,
+      edition,
+      isOn: true,
+    }));
+    liar.input(() => liar.mesh.book.write(SUBJECT.rules, 9, encodeRecords(records)));
+    hosts.run(2);
+    assert.equal(shown(hosts.disks.get(honest.name)), 'web -> b');
+    hosts.set(honest, 'b', false);
+    hosts.start(3);
+    hosts.run(10);
+    hosts.expect('');
+  });
+});
+
+/** Whole meshes of this size take hours. Here a broadcast takes up to 2 s, ten hops of 200 ms. */
+test('among 1,000 books a rule costs one page, and few more when its author and the next are gone', () => {
+  forSeeds(5500, 1, (random) => {
+    let [nowMs, written] = [0, 0];
+    let underWay: { atMs: number; deliver: () => void }[] = [];
+    const present = new Set(Array.from({ length: 1000 }, (_, at) => (at + 1) as PeerName));
+    const clock = { nowMs: () => nowMs, wallMs: () => nowMs };
+    const hosts = [...present].map((self) => {
+      const isPresent = (host: PeerName): boolean => present.has(host);
+      const book = new Book({ self, keys: null, isPresent, count: () => {}, ...clock });
+      const disk = { text: '' };
+      const onChange = (records: readonly RuleRecord[]) =>
+        Object.assign(disk, { text: shown(records) });
+      const rules = new SharedRules([], { self, book, rank: () => self - 1, onChange, ...clock });
+      return { self, book, rules, disk };
+    });
+    for (const { self, book } of hosts) {
+      const broadcast: typeof NO_SENDER.broadcast = (data) => {
+        written += 1;
+        const [payload = new Uint8Array(0)] = data.encode();
+        for (const other of hosts.filter((one) => one.self !== self)) {
+          const deliver = () => other.book.onGossipBroadcast(payload, self, nowMs);
+          underWay.push({ atMs: nowMs + random.below(2000), deliver });
+        }
+      };
+      book.sender = { ...NO_SENDER, broadcast };
+    }
+    /** @param asleep so many of the first hosts are present, but repeat nothing. */
+    const run = (seconds: number, asleep = 0): void => {
+      for (const endMs = nowMs + seconds * 1000; nowMs < endMs; nowMs += 500) {
+        const due = underWay.filter(({ atMs }) => atMs <= nowMs);
+        underWay = underWay.filter(({ atMs }) => atMs > nowMs);
+        for (const { deliver } of due) deliver();
+        for (const { self, book, rules } of hosts.slice(asleep)) {
+          book.handleTimeout(nowMs);
+          if (present.has(self)) rules.check(nowMs);
+        }
+      }
+    };
+    hosts.at(-1)?.rules.set(parseRule('web', 'db'), true);
+    run(3);
+    assert.deepEqual(
+      [new Set(hosts.map(({ disk }) => disk.text)), written],
+      [new Set(['web -> db']), 1],
+    );
+    present.delete(1000 as PeerName);
+    for (const { book } of hosts) book.reviewSoon();
+    run(30, 3);
+    const holders = hosts.filter(({ self, book }) =>
+      book.pagesOf(self, SUBJECT.rules).some(({ content }) => content.length > 0),
+    );
+    assert.deepEqual(
+      holders.map(({ self }) => self),
+      [4, 1000],
+    );
+    assert.ok(written < 20, `${written} pages`);
+  });
+});

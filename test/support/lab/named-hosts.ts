@@ -1,0 +1,61 @@
+/** Hosts with addresses and names on the overlay, and workloads that have sockets in the test. */
+import { startMesh } from '../e2e.js';
+import { runSync } from '../shell.js';
+import { Station } from '../traffic/station.js';
+import { waitFor } from '../wait.js';
+import type { Host, RouterOptions } from './host.js';
+import type { Lab } from './lab.js';
+import { Workload } from './workload.js';
+
+export const NAMED_ARGS = ['--ipalloc-range', '10.36.0.0/24', '--no-expose=false'];
+
+/** A workload or a host on the overlay. */
+export class Member extends Station {
+  readonly netns: string;
+  readonly mac: string;
+  readonly ipv4: string;
+  readonly ipv6: string;
+  readonly linkLocal: string;
+
+  constructor(lab: Lab, netns: string, ports: readonly number[], device = 'ethwe') {
+    super(lab, netns, ports, device);
+    const text = runSync(['ip', '-n', netns, 'addr', 'show', 'dev', device]);
+    const find = (pattern: RegExp): string => pattern.exec(text)?.[1] ?? '';
+    this.netns = netns;
+    this.mac = find(/ether (\S+)/);
+    this.ipv4 = find(/inet ([\d.]+)/);
+    this.ipv6 = find(/inet6 (fd[\w:]+)/);
+    this.linkLocal = find(/inet6 (fe80[\w:]+)/);
+  }
+
+  static async attach(host: Host, names: readonly string[], ports: readonly number[] = []) {
+    const words = names.flatMap((name) => ['--name', name]);
+    const { netns } = await Workload.join(host, `${names[0]}-${host.label}`, ...words);
+    return new Member(host.lab, netns, ports);
+  }
+
+  static of(host: Host, ports: readonly number[] = []): Member {
+    return new Member(host.lab, host.netns, ports, 'weave');
+  }
+}
+
+export async function startNamed(
+  hosts: readonly Host[],
+  options: RouterOptions = {},
+): Promise<void> {
+  await startMesh(hosts, { args: NAMED_ARGS, ...options });
+  for (const host of hosts) {
+    await waitFor('names of all hosts', 20_000, async () => {
+      const status = await host.weaveOk('status');
+      return hosts.every(({ nickname }) => status.includes(`${nickname}.weave.local`));
+    });
+  }
+}
+
+/** As the command does, without its wait for other hosts. */
+export async function changeRule(host: Host, rule: string, action = 'add'): Promise<void> {
+  const [from, to] = rule.split(' ');
+  const body = JSON.stringify({ from, to, action });
+  const reply = await host.api('POST', '/rules', body, { 'Content-Type': 'application/json' });
+  if (reply.status !== 200) throw new Error(`${action} ${rule}: ${reply.body}`);
+}
