@@ -91,6 +91,7 @@ const BENCHMARKS = {
   npc: ['bench/npc/enforcement.js', {}],
   mesh: ['bench/mesh.js', {}],
   scale: ['bench/scale.js', {}],
+  messages: ['bench/messages.js', {}],
   ipam: ['bench/ipam/hosts.js', {}],
 };
 

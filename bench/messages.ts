@@ -1,0 +1,158 @@
+#!/usr/bin/env node
+/**
+ * `npm run bench -- messages`: for how long one message of a member keeps the main thread of its
+ * neighbour busy. Each kind is sent as large as a router of ours takes it, to a simulated host that
+ * runs the product's own machines. The figure is the longest step, in processor time.
+ */
+import { ByteWriter, utf8 } from '../core/bytes.js';
+import type { Ipv4 } from '../core/ipv4.js';
+import { MAX_CONTROL_FRAME_BYTES, MAX_PEERS } from '../core/limits.js';
+import type { PeerName } from '../core/peer-name.js';
+import { addressCodec } from '../dns/gossip-codec.js';
+import { encodeNames } from '../dns/name-pages.js';
+import { decodeState, encodeState, MAX_RING_ENTRIES } from '../ipam/peers/codec.js';
+import * as pages from '../mesh/book/page.js';
+import { makeCard } from '../mesh/members/card.js';
+import { encodeMessage, MAX_HOSTS } from '../mesh/members/messages.js';
+import { encodeChanges } from '../mesh/topology/changes-codec.js';
+import { encodeTopology } from '../mesh/topology/topology-codec.js';
+import { FullHost } from '../test/sim/world/full-host.js';
+import { SeededRandom } from '../test/sim/world/seeded-random.js';
+import { SimNetwork } from '../test/sim/world/sim-network.js';
+import { dataOf } from '../test/sim/world/thief.js';
+import { hostKeyOf } from '../test/support/members.js';
+import { entry, link, linkMap } from '../test/support/topology.js';
+import { alignColumns } from './report/table.js';
+
+const [RECEIVER, SENDER] = [1, 2] as PeerName[] as [PeerName, PeerName];
+/** The shortest counts: the first ones are compiled while they run. */
+const ROUNDS = 5;
+
+const times = <T>(count: number, make: (index: number) => T): T[] =>
+  Array.from({ length: count }, (_, index) => make(index));
+
+const names = (count: number, first = 0) =>
+  times(count, (index) => ({
+    ...({ type: 'A', data: '10.32.0.1', containerId: 'c', origin: SENDER } as const),
+    ...{ hostname: `n${first + index}.weave.local.`, version: 1, tombstone: 0 },
+  }));
+
+const entries = (count: number, links: number) =>
+  times(count, (index) =>
+    entry(100 + index, { connections: linkMap(times(links, (to) => link(100 + to))) }),
+  );
+
+const changes = (count: number, links: number): Uint8Array =>
+  encodeChanges(entries(count, links).map((one) => ({ kind: 'complete', entry: one })));
+
+function pagesOf(subject: number, content: (number: number) => Uint8Array): Uint8Array {
+  const signed = times(pages.MAX_PAGES_IN_MESSAGE, (number) => {
+    const page = { author: SENDER, subject, number, version: 2 ** 47, content: content(number) };
+    return { ...page, signature: pages.signPage(hostKeyOf(SENDER), page) };
+  });
+  return pages.encodePages(signed).next().value;
+}
+
+function ring(host: FullHost, count: number): Uint8Array {
+  const [payload] = host.allocator.completeState()?.encode() ?? [];
+  const state = decodeState(payload as Uint8Array);
+  const { entries: known, ...rest } = state.ring as NonNullable<typeof state.ring>;
+  const last = known.at(-1) as (typeof known)[number];
+  const more = times(count - known.length, (index) => ({
+    ...{ ...last, free: 0 },
+    token: (last.token + 1 + index) as Ipv4,
+  }));
+  return encodeState({ ...state, ring: { ...rest, entries: [...known, ...more] } });
+}
+
+type Kind = readonly [what: string, channel: string, payload: (sender: FullHost) => Uint8Array];
+
+const KINDS: readonly Kind[] = [
+  ['topology, 200 entries', 'topology', () => changes(200, 12)],
+  ['topology, as many links as fit', 'topology', () => changes(40, 400)],
+  ['topology, an entry with all links', 'topology', () => changes(1, MAX_PEERS - 10)],
+  ['topology of an original, 900 hosts', 'topology', () => encodeTopology(entries(900, 100))],
+  [
+    'full pages of names',
+    'book',
+    () => pagesOf(pages.SUBJECT.names, (number) => encodeNames(names(16, 16 * number))),
+  ],
+  [
+    'overfull pages of names',
+    'book',
+    () => pagesOf(pages.SUBJECT.names, (number) => encodeNames(names(700, 700 * number))),
+  ],
+  ['largest pages', 'book', () => pagesOf(99, () => new Uint8Array(pages.MAX_CONTENT_BYTES))],
+  [
+    'cards of members',
+    'cards',
+    () => {
+      const hosts = times(MAX_HOSTS, (index) => ({
+        card: makeCard((100 + index) as PeerName, hostKeyOf(SENDER).publicKey),
+        ...{ mark: 'ab'.repeat(16), vote: null },
+      }));
+      return encodeMessage({ kind: 'tell', hasMore: false, roster: null, hosts });
+    },
+  ],
+  [
+    '10,000 names of an original',
+    'nameserver',
+    () => addressCodec.encode({ timestamp: 1_700_000_000, entries: names(10_000) }),
+  ],
+  [
+    'digests',
+    'digests',
+    () => {
+      const want = new ByteWriter().u8(2).u8(8).bytes(utf8('topology'));
+      for (let key = 0; key < 80_000; key++) want.u48be(key);
+      return want.finish();
+    },
+  ],
+  ['ring of 3,000 ranges', 'IPallocation', (sender) => ring(sender, 3_000)],
+  ['largest ring', 'IPallocation', (sender) => ring(sender, MAX_RING_ENTRIES)],
+  ['largest message, unknown', 'other', () => new Uint8Array(MAX_CONTROL_FRAME_BYTES - 2_000)],
+];
+
+const cpuMs = (): number => {
+  const { user, system } = process.cpuUsage();
+  return (user + system) / 1000;
+};
+
+/** A step is an input with all that it makes the mesh do. @returns the longest so far, in ms */
+function watch({ node: { mesh } }: FullHost): () => number {
+  let [stepMs, longestMs] = [0, 0];
+  for (const name of ['handleBytes', 'handleTimeout', 'pollAction'] as const) {
+    const method = mesh[name].bind(mesh) as (...words: unknown[]) => unknown;
+    const timed = (...words: unknown[]): unknown => {
+      const startMs = cpuMs();
+      const result = method(...words);
+      stepMs = (name === 'pollAction' ? stepMs : 0) + cpuMs() - startMs;
+      longestMs = Math.max(longestMs, stepMs);
+      return result;
+    };
+    Object.assign(mesh, { [name]: timed });
+  }
+  return () => longestMs;
+}
+
+function measure([, name, make]: Kind): { bytes: number; ms: number } {
+  const options = { blockProbability: 0, cutsWrites: false, password: utf8('wfvAwt7sj') };
+  const network = new SimNetwork(new SeededRandom(1), options);
+  const receiver = new FullHost(network, { name: RECEIVER });
+  const sender = new FullHost(network, { name: SENDER });
+  sender.node.connect([receiver.node]);
+  network.run(5_000);
+  const payload = make(sender);
+  const channel = sender.node.mesh.registerChannel({ name, onGossip: () => null });
+  const longestMs = watch(receiver);
+  sender.node.input(() => channel.neighbours(dataOf(payload)));
+  network.run(2_000);
+  return { bytes: payload.length, ms: longestMs() };
+}
+
+const rows = KINDS.map((kind) => {
+  const results = times(ROUNDS, () => measure(kind));
+  const ms = Math.min(...results.map((one) => one.ms));
+  return [kind[0], ((results[0]?.bytes ?? 0) / 1000).toFixed(0), ms.toFixed(1)];
+});
+console.log(alignColumns([['message', 'KB', 'ms'], ...rows]));
