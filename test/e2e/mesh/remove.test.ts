@@ -6,14 +6,19 @@
 import assert from 'node:assert/strict';
 import { cpSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { ByteWriter, toHex } from '../../../core/bytes.js';
+import { parsePeerName } from '../../../core/peer-name.js';
+import { encodePages, MAX_VERSION, SUBJECT } from '../../../mesh/book/page.js';
 import { e2e, PASSWORD } from '../../support/e2e.js';
 import { type Host, ownRouter, type RouterKind } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
+import { projectRoot } from '../../support/vectors.js';
 import { waitFor } from '../../support/wait.js';
 
 /** From the command on, until every host has dropped the removed one. */
 const DROP_DEADLINE_MS = 5_000;
 const KNOWN_DEADLINE_MS = 15_000;
+const AGENT = join(projectRoot, 'dist/test/support/traffic/gossip-agent.js');
 
 /** The last `--name` counts. */
 const renamed: RouterKind = {
@@ -209,3 +214,31 @@ e2e(
     assert.equal(passwordOf(off), passwordOf(h1));
   },
 );
+
+e2e('an invented good-bye throws no host out with the next change', [], async (lab) => {
+  const hosts = switchedHosts(lab, 4).hosts as [Host, Host, Host, Host];
+  const [h1, h2, off, liar] = hosts;
+  const members = [h1, h2, off];
+  await startAll(members);
+  await off.stopRouter();
+  const hasLeft = new ByteWriter().u64be(1n).u8(2).finish();
+  const page = { author: parsePeerName(off.name), subject: SUBJECT.host, number: 0 };
+  const [payload] = encodePages([
+    { ...page, version: MAX_VERSION, content: hasLeft, signature: null },
+  ]);
+  const argv = [process.execPath, AGENT, h1.address, 'book', toHex(payload as Uint8Array)];
+  const { code, stderr } = await lab.exec(liar.netns, argv, { env: { WEAVE_PASSWORD: PASSWORD } });
+  assert.equal(code, 0, stderr);
+  await waitFor('the refusal', KNOWN_DEADLINE_MS, async () => {
+    return (await h1.report()).WeaveNet?.Counters['pages-forged'] === 1;
+  });
+  // Nor does what another member says of it in its own name.
+  await h2.weaveOk('forget', off.address);
+  assert.match(
+    await h1.weaveOk('password', 'rotate', '--yes'),
+    /host3 will get it when it returns/,
+  );
+  await start(off, [h1]);
+  for (const host of members) await waitNeighbours(host, members);
+  assert.equal(passwordOf(off), passwordOf(h1));
+});

@@ -1,0 +1,52 @@
+/**
+ * A peer that knows the password, connects to a router, and says one thing on a gossip channel.
+ *
+ *   WEAVE_PASSWORD=… node gossip-agent.js ADDRESS CHANNEL HEX
+ */
+import { connect } from 'node:net';
+import { fromHex, utf8 } from '../../../core/bytes.js';
+import type { PeerName } from '../../../core/peer-name.js';
+import { encodeGossip, TAG } from '../../../mesh/control-message.js';
+import { Connection } from '../../../mesh/peer/connection.js';
+import { systemRandom } from '../../../sys/random.js';
+import { membersOf } from '../members.js';
+
+const NAME = 0x66 as PeerName;
+const STAY_MS = 1_000;
+
+const [host = '', channel = '', hex = ''] = process.argv.slice(2);
+const socket = connect({ host, port: 6783 });
+const connection = new Connection(
+  {
+    doorkeeper: membersOf(NAME, utf8(process.env['WEAVE_PASSWORD'] ?? '')),
+    identity: { name: NAME, nickname: 'agent', uid: 1n, shortId: null },
+    connId: 1,
+    outbound: true,
+    minVersion: 2,
+    maxVersion: 2,
+    remoteAddr: `${host}:6783`,
+    localAddr: '',
+    trustsRemote: false,
+    overlays: ['sleeve'],
+    ciphers: ['nacl'],
+    extraFeatures: {},
+  },
+  { random: systemRandom },
+);
+
+function act(): void {
+  for (let next = connection.pollAction(); next !== null; next = connection.pollAction()) {
+    if (next.type === 'write') socket.write(next.bytes);
+    if (next.type !== 'introduced') continue;
+    connection.admit(0);
+    connection.send(TAG.gossip, encodeGossip({ channel, source: NAME, payload: fromHex(hex) }));
+    setTimeout(() => socket.end(), STAY_MS);
+  }
+}
+
+socket.on('data', (bytes) => {
+  connection.handleBytes(bytes, 0);
+  act();
+});
+connection.start(0);
+act();
