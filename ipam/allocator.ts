@@ -589,7 +589,7 @@ export class Allocator implements IpamMachine {
       mayConfirm: (peer) => this.#departures.mayConfirm(peer),
       send: (to, handshake) => {
         const payload = encodeUnicast({ type: 'handshake', handshake });
-        this.#signatures.signHandshake(to, handshake, payload);
+        this.#signatures.signHandshake(to, payload);
         this.#outbox.unicast(to, payload);
       },
       ping: (to) => this.#exchange.ping(to, this.#nowMs),

@@ -9,14 +9,13 @@
  * Source: docs/reference/ipam.md 7, 8, 10 to 13, 16, 17.
  */
 import type { Timeout } from '../core/clock.js';
-import type { HostKey } from '../core/crypto/host-key.js';
 import type { Cidr, Ipv4 } from '../core/ipv4.js';
 import type { LogFields } from '../core/log.js';
 import type { Mac } from '../core/mac.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { Random } from '../core/random.js';
 import type { GossipChannel, GossipData } from '../mesh/gossip-channel.js';
-import type { KeyBook, SignatureCheck } from '../mesh/members/statement.js';
+import type { KeyBook, SignatureCheck } from '../mesh/members/key-book.js';
 
 /** Name of the gossip channel, as the original has it. */
 export const IPAM_CHANNEL = 'IPallocation';
@@ -77,11 +76,6 @@ export interface IpamMeshView {
   admitsOriginals(): boolean;
 }
 
-/** Our own key, and those of the other members. */
-export interface IpamKeys extends KeyBook {
-  readonly hostKey: HostKey;
-}
-
 export interface IpamModules {
   readonly random: Random;
   readonly mesh: IpamMeshView;
@@ -91,7 +85,7 @@ export interface IpamModules {
    */
   readonly hasEnded?: (ident: string) => boolean;
   /** null: the network has no password, and so no keys: everybody is believed. */
-  readonly keys?: IpamKeys | null | undefined;
+  readonly keys?: KeyBook | null | undefined;
   readonly isSigned?: SignatureCheck | undefined;
 }
 

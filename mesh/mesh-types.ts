@@ -4,15 +4,14 @@ import type { Cidr, Ip } from '../core/ip.js';
 import type { Logger } from '../core/log.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { Random } from '../core/random.js';
+import type { KeyBook, SignatureCheck } from './members/key-book.js';
 import type { Members } from './members/members.js';
-import type { SignatureCheck } from './members/statement.js';
 import type { Overlay } from './overlay.js';
 import type { Cipher } from './peer/ciphers.js';
 import type { ProtocolVersion } from './peer/connection.js';
 import type { DialAction } from './peer/dial.js';
 import type { KnownPeer } from './peer/known-neighbours.js';
 import type { NameHolder } from './peer/name-claims.js';
-import type { TopologyKeys } from './topology/entry-signature.js';
 
 export interface MeshOptions {
   readonly name: PeerName;
@@ -45,7 +44,7 @@ export interface MeshOptions {
 export interface MeshModules {
   readonly random: Random;
   /** Instead of those of the members, for simulations without a password. */
-  readonly keys?: TopologyKeys;
+  readonly keys?: KeyBook;
   readonly isSigned?: SignatureCheck;
   /** Measures how long work takes, see RouteScheduler. The time of inputs is passed with them. */
   readonly clock?: Clock;

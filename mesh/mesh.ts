@@ -23,6 +23,7 @@ import { isOverlayTag } from './control-message.js';
 import { GOSSIP_INTERVAL_MS, Gossip } from './gossip/gossip.js';
 import type { AnyChannel, GossipSender, LinkSender } from './gossip-channel.js';
 import { CardsChannel } from './members/cards-channel.js';
+import type { KeyBook } from './members/key-book.js';
 import { MeshCounters } from './mesh-counters.js';
 import type { MeshAction, MeshModules, MeshOptions, NewSocket } from './mesh-types.js';
 import { Neighbours } from './neighbours.js';
@@ -41,11 +42,11 @@ import { SessionGossip } from './session-gossip.js';
 import { SessionOverlays } from './session-overlays.js';
 import type { MeshStatus } from './status.js';
 import { ChosenLinks, EAGER_FEATURE, fewLinkedNeighbours } from './topology/chosen-links.js';
-import type { EntrySignaturesModules } from './topology/entry-signature.js';
 import { callableAddress } from './topology/link-address.js';
 import type { PeerTable } from './topology/peer-table.js';
 import type { Routes } from './topology/routes.js';
 import { Topology } from './topology/topology.js';
+import { VersionLimits } from './topology/version-limits.js';
 
 /** All hosts find out at about the same time that another one is gone. */
 const RELEASE_DELAY_MS = 1_000;
@@ -115,10 +116,18 @@ export class Mesh {
     const nowMs = (): number => this.#nowMs;
     const onPending = (): void => this.onPending();
     const overlays = new OverlaySwitch({ overlays: modules.overlays, onPending });
-    const topology = this.#makeTopology(modules);
+    const keys = options.maxVersion < 3 ? null : (modules.keys ?? options.members);
+    this.book = new Book({
+      ...{ self: name, count, keys },
+      isSigned: modules.isSigned,
+      isPresent: (peer) => this.topology.peers.has(peer),
+      nowMs: () => modules.clock?.nowMs() ?? this.#nowMs,
+      wallMs: () => modules.clock?.wallMs() ?? 0,
+    });
+    const topology = this.#makeTopology(modules, keys);
     this.#overlays = overlays;
     this.#topology = topology;
-    const { table, routes, channel, signed } = topology;
+    const { table, routes, channel } = topology;
     this.#names = new NameClaims(options, {
       hostKey: (options.maxVersion >= 3 && options.members?.hostKey) || null,
       keyOf: (name) => options.members?.keyOf(name) ?? null,
@@ -154,6 +163,7 @@ export class Mesh {
         this.#cards?.tell(this.#keyless());
         this.#compareAfterRelease();
       },
+      onNewPassword: (nowMs) => topology.repeatSelf(nowMs),
       onAction: (action) => this.#actions.push(action),
       onAdmitted: (session, cipher, nowMs) => this.#handleAdmitted(session, cipher, nowMs),
       onMessage: (session, tag, payload, nowMs) =>
@@ -175,13 +185,6 @@ export class Mesh {
       onUnlinked: (peer) => {
         if (!table.peers.has(peer)) this.#forgetPeer(peer);
       },
-    });
-    this.book = new Book({
-      ...{ self: name, count, keys: this.#keysOf(modules).keys ?? null },
-      isSigned: modules.isSigned,
-      isPresent: (peer) => table.peers.has(peer),
-      nowMs: () => modules.clock?.nowMs() ?? this.#nowMs,
-      wallMs: () => modules.clock?.wallMs() ?? 0,
     });
     this.#standings = new Standings({
       ...{ self: name, nowMs, book: this.book },
@@ -214,7 +217,7 @@ export class Mesh {
     const { members, maxVersion } = options;
     this.#cards = members === null || maxVersion < 3 ? null : new CardsChannel(members);
     const { pairing, direct } = this.#relayed;
-    for (const own of [this.#names, pairing, direct, signed, this.#cards]) {
+    for (const own of [this.#names, pairing, direct, this.#cards]) {
       if (own !== null) own.sender = gossip.register(own);
     }
   }
@@ -501,20 +504,21 @@ export class Mesh {
     for (const listener of this.#peerGoneListeners) listener(peer);
   }
 
-  #keysOf({ keys, isSigned }: MeshModules): EntrySignaturesModules {
-    const { members, maxVersion } = this.#options;
-    return { isSigned, keys: maxVersion < 3 ? null : (keys ?? members) };
-  }
-
-  #makeTopology(modules: MeshModules): Topology {
-    const { random, clock } = modules;
+  #makeTopology({ random, clock }: MeshModules, keys: KeyBook | null): Topology {
     const { name, nickname, uid, shortId } = this.#options;
     return new Topology(
       { self: { name, nickname, uid, shortId } },
       {
         random,
         clock,
-        ...this.#keysOf(modules),
+        members:
+          keys &&
+          new VersionLimits({
+            self: name,
+            book: this.book,
+            hasKey: (host) => keys.keyOf(host) !== null,
+            onRaised: () => this.#topology.compareSoon(this.#nowMs),
+          }),
         onForwarding: (tables) => {
           this.#relayed.handleForwarding(tables);
           this.book.reviewSoon();

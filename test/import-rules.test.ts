@@ -91,7 +91,7 @@ function mayImport(from: string, target: string): boolean {
     'mesh/gossip-channel.ts',
     'mesh/book/page.ts',
     'mesh/status.ts',
-    'mesh/members/statement.ts',
+    'mesh/members/key-book.ts',
   ];
   return to === 'mesh' && meshInterfaces.includes(target);
 }

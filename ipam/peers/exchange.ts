@@ -146,7 +146,7 @@ export class Exchange {
         return;
       }
       case 'handshake':
-        if (!signatures.isHandshakeOf(source, message.handshake, payload, nowMs)) {
+        if (!signatures.isHandshakeOf(source, payload, nowMs)) {
           count('ipam-messages-forged');
           return;
         }

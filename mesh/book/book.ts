@@ -11,7 +11,7 @@
 import { strict as assert } from 'node:assert';
 import { equalBytes, toHex } from '../../core/bytes.js';
 import type { Timeout } from '../../core/clock.js';
-import { type HostKey, isSignedBy, NO_HOST_KEY } from '../../core/crypto/host-key.js';
+import { isSignedBy, NO_HOST_KEY } from '../../core/crypto/host-key.js';
 import { DecodeError } from '../../core/errors.js';
 import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -23,7 +23,7 @@ import {
   NO_SENDER,
   type StateParts,
 } from '../gossip-channel.js';
-import type { KeyBook, SignatureCheck } from '../members/statement.js';
+import type { KeyBook, SignatureCheck } from '../members/key-book.js';
 import {
   decodePages,
   digestOfPage,
@@ -67,7 +67,7 @@ const PAGE_BYTES = 400;
 export interface BookModules {
   readonly self: PeerName;
   /** null: the network has no password, and everybody is believed. */
-  readonly keys: (KeyBook & { readonly hostKey: HostKey }) | null;
+  readonly keys: KeyBook | null;
   readonly isSigned?: SignatureCheck | undefined;
   /** Whether the host is in the topology. */
   readonly isPresent: (host: PeerName) => boolean;

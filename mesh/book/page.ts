@@ -29,6 +29,7 @@ export const SUBJECT = {
   routes: 18,
   host: 128,
   absent: 129,
+  versionLimit: 140,
 } as const;
 
 export interface Page {
@@ -68,8 +69,8 @@ export type UnsignedPage = Omit<Page, 'signature'>;
 
 export const MAX_VERSION = 2 ** 48 - 1;
 export const MAX_CONTENT_BYTES = 32 * 1024;
-/** In one message: their signatures take some 4 ms to check. */
-export const MAX_PAGES_IN_MESSAGE = 24;
+/** In one message: their signatures take some 2 ms to check. */
+export const MAX_PAGES_IN_MESSAGE = 8;
 const LABEL = 'weave-net 3 page';
 
 export function* encodePages(pages: readonly Page[]): Generator<Uint8Array> {

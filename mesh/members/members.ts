@@ -40,6 +40,7 @@ import {
 } from './card.js';
 import { type ChosenKeys, chooseKeys } from './choose-keys.js';
 import type { Doorkeeper } from './doorkeeper.js';
+import type { KeyBook, SignatureCheck } from './key-book.js';
 import type { Refusal } from './messages.js';
 import {
   commonNumber,
@@ -54,7 +55,6 @@ import {
   replaces,
   writeRoster,
 } from './roster.js';
-import type { KeyBook, SignatureCheck } from './statement.js';
 
 /** Whose votes decide between two rosters: those with the lowest ids, so all choose the same. */
 export const JURY = 11;

@@ -26,7 +26,7 @@ import { DecodeError } from '../../core/errors.js';
 import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Vote } from './card.js';
-import type { SignatureCheck } from './statement.js';
+import type { SignatureCheck } from './key-book.js';
 
 const MAX_REPLACED = 256;
 export const MAX_REMOVED = 256;

@@ -84,7 +84,6 @@ export class RelayedPeers {
     return new Pairing(
       { name, ciphers },
       {
-        hostKey: members.hostKey,
         keys: members,
         random,
         onKey: (peer, key) => overlays.setPairKey(peer, key),

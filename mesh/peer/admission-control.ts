@@ -73,6 +73,8 @@ export interface AdmissionControlModules {
   readonly onPending: () => void;
   /** Save `members.state()`. */
   readonly onMembersChanged: () => void;
+  /** Hosts may have been removed. */
+  readonly onNewPassword: (nowMs: number) => void;
   readonly onAdmit: (
     session: Session,
     introduction: Introduction,
@@ -184,6 +186,7 @@ export class AdmissionControl {
       this.#reviewName(session, members, nowMs);
     if (members.passwordId === this.#passwordId) return;
     this.#passwordId = members.passwordId;
+    this.#modules.onNewPassword(nowMs);
     // An original lets in who knows the old one; and a caller may be a removed host.
     for (const session of [...this.#modules.table.all()]) {
       if (session.connection.isOriginal) this.#modules.close(session, NEW_PASSWORD, nowMs);

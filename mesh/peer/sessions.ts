@@ -71,6 +71,8 @@ export interface SessionsModules {
   readonly onPending: () => void;
   /** Save `members.state()`. */
   readonly onMembersChanged: () => void;
+  /** Hosts may have been removed. */
+  readonly onNewPassword: (nowMs: number) => void;
   /** Writes and closes. */
   readonly onAction: (action: MeshAction) => void;
   /** The peer was admitted. Messages can be sent to it after this returns. */

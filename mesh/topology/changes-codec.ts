@@ -3,22 +3,20 @@
  * that a peer has. The payload begins with a zero, which no gob stream does. For each peer:
  *
  *   flags u8 ‖ name ‖ version
- *   complete   uid u64 ‖ [short id u16] ‖ nickname ‖ [signature 64] ‖ links
- *   changes    uid's lowest 16 bits ‖ versions since ‖ sum u32 ‖ [signature 64]
- *              ‖ [gone ‖ gone × name] ‖ links
+ *   complete   uid u64 ‖ [short id u16] ‖ nickname ‖ links
+ *   changes    uid's lowest 16 bits ‖ versions since ‖ sum u32 ‖ [gone ‖ gone × name] ‖ links
  *   links      links × (name ‖ flags u8 ‖ [host] ‖ [port u16])
  *
  * A change concerns both ends of a link, and their neighbours, so the same few names come again and
  * again. The first time a name is 0 and a u48, later its place among the names of the payload, from
  * 1. A host is left out if it is the last one given for that name, a port if it is the usual one.
- * An IPv4 address takes four bytes. In brackets is what a flag announces. The signature is that of
- * the whole entry, see entry-signature.ts. Not every receiver can check it yet, hence the sum.
+ * An IPv4 address takes four bytes. In brackets is what a flag announces. The sum is that of the
+ * whole entry, so the receiver notices if it has applied changes to another one.
  *
  * Versions, counts and places are in LEB128: seven bits a byte, lowest first. Texts have their
  * length in front, u16.
  */
 import { ByteReader, ByteWriter, fromUtf8, utf8 } from '../../core/bytes.js';
-import { SIGNATURE_BYTES } from '../../core/crypto/host-key.js';
 import { DecodeError } from '../../core/errors.js';
 import { formatEndpoint, ipBytes, ipFromBytes, isIpv6, parseEndpoint } from '../../core/ip.js';
 import { BASE_PORT, MAX_PEERS } from '../../core/limits.js';
@@ -30,7 +28,6 @@ import {
   MAX_CONNECTIONS_PER_PEER,
   MAX_NICKNAME_LENGTH,
   MAX_REMOTE_ADDRESS_LENGTH,
-  MAX_TOTAL_LINKS,
 } from './topology-codec.js';
 
 /** A complete entry. */
@@ -47,8 +44,6 @@ export interface ChangedEntry extends Pick<PeerEntry, 'name' | 'version'> {
   readonly since: bigint;
   readonly links: readonly PeerLink[];
   readonly gone: readonly PeerName[];
-  /** Of the result. */
-  readonly signature: Uint8Array | null;
   /** `sumOfEntry` of the result. */
   readonly sum: number;
 }
@@ -57,7 +52,7 @@ export type EntryNews = CompleteEntry | ChangedEntry;
 export type DecodedNews = { readonly kind: 'complete'; readonly entry: DecodedPeer } | ChangedEntry;
 
 /** What news says about an entry before its links. */
-export type EntryHead = Pick<PeerEntry, 'name' | 'uid' | 'version' | 'shortId' | 'signature'>;
+export type EntryHead = Pick<PeerEntry, 'name' | 'uid' | 'version' | 'shortId'>;
 
 export type ReceivedHead = (
   | (EntryHead & { readonly kind: 'complete' })
@@ -67,10 +62,14 @@ export type ReceivedHead = (
   readonly isEarly: boolean;
 };
 
+/** Of an update that is sent or read at once, and one entry more: a millisecond or two. */
+export const PART_BYTES = 12 * 1024;
+/** A link takes two bytes at least. */
+const MAX_PART_LINKS = PART_BYTES / 2 + MAX_CONNECTIONS_PER_PEER;
 const MARK = 0;
 const MAX_UINT64 = 2n ** 64n - 1n;
 const MAX_SAFE = BigInt(Number.MAX_SAFE_INTEGER);
-const FLAG = { complete: 1, shortId: 2, early: 4, gone: 8, signed: 16 } as const;
+const FLAG = { complete: 1, shortId: 2, early: 4, gone: 8 } as const;
 const LINK_FLAG = { outbound: 1, established: 2, host: 4, ipv4: 8, port: 16 } as const;
 
 /** Tells incarnations of a peer apart, nearly always; `sumOfEntry` covers the rest. */
@@ -112,8 +111,7 @@ export class ChangesWriter {
 
   write(one: EntryNews, isEarly = false): this {
     const { name, version } = one.kind === 'complete' ? one.entry : one;
-    const { signature } = one.kind === 'complete' ? one.entry : one;
-    const common = (isEarly ? FLAG.early : 0) + (signature === null ? 0 : FLAG.signed);
+    const common = isEarly ? FLAG.early : 0;
     if (one.kind === 'complete') {
       const { uid, shortId, nickname, connections } = one.entry;
       this.#bytes.u8(FLAG.complete + common + (shortId === null ? 0 : FLAG.shortId));
@@ -122,10 +120,7 @@ export class ChangesWriter {
       this.#bytes.u64be(uid);
       if (shortId !== null) this.#bytes.u16be(shortId);
       writeText(this.#bytes, nickname);
-      if (signature !== null) this.#bytes.bytes(signature);
-      // In one order for all, as it is signed.
-      const links = [...connections.values()].sort((a, b) => a.remotePeer - b.remotePeer);
-      this.#writeLinks(links);
+      this.#writeLinks([...connections.values()]);
       return this;
     }
     const { uidMark, since, sum, gone, links } = one;
@@ -135,7 +130,6 @@ export class ChangesWriter {
     this.#bytes.u16be(uidMark);
     writeLeb128(this.#bytes, version - since);
     this.#bytes.u32be(sum);
-    if (signature !== null) this.#bytes.bytes(signature);
     if (gone.length > 0) writeLeb128(this.#bytes, gone.length);
     for (const peer of gone) this.#writeName(peer);
     this.#writeLinks(links);
@@ -231,26 +225,23 @@ class ChangesReader {
     const name = this.#names[this.#readPlace()] as PeerName;
     const version = readLeb128(bytes);
     const isEarly = (flags & FLAG.early) !== 0;
-    const isSigned = (flags & FLAG.signed) !== 0;
     if ((flags & FLAG.complete) !== 0) {
       const uid = bytes.u64be();
       const shortId = (flags & FLAG.shortId) === 0 ? null : bytes.u16be();
       const nickname = bytes.bytes(bytes.u16be());
-      const signature = isSigned ? bytes.bytes(SIGNATURE_BYTES) : null;
-      if (isKnown({ kind: 'complete', name, uid, version, shortId, signature, isEarly })) {
+      if (isKnown({ kind: 'complete', name, uid, version, shortId, isEarly })) {
         this.#readLinks(null);
         return null;
       }
       const connections = new Map<PeerName, PeerLink>();
       this.#readLinks((link) => connections.set(link.remotePeer, link));
-      const known = { name, uid, version, shortId, signature: copyOf(signature), connections };
+      const known = { name, uid, version, shortId, connections };
       const text = clip(fromUtf8(nickname), MAX_NICKNAME_LENGTH);
       return { kind: 'complete', entry: { ...known, nickname: text } };
     }
     const head = { kind: 'changes', name, version, uidMark: bytes.u16be() } as const;
     const since = version - readLeb128(bytes);
     const sum = bytes.u32be();
-    const signature = isSigned ? bytes.bytes(SIGNATURE_BYTES) : null;
     const gone: PeerName[] = [];
     const goneCount = (flags & FLAG.gone) === 0 ? 0 : countOf(bytes);
     while (gone.length < goneCount) gone.push(this.#names[this.#readPlace()] as PeerName);
@@ -260,7 +251,7 @@ class ChangesReader {
     }
     const links: PeerLink[] = [];
     this.#readLinks((link) => links.push(link));
-    return { ...head, since, signature: copyOf(signature), sum, gone, links };
+    return { ...head, since, sum, gone, links };
   }
 
   /** @returns an index of #names. */
@@ -276,7 +267,7 @@ class ChangesReader {
     const bytes = this.#bytes;
     const count = countOf(bytes);
     this.#linkCount += count;
-    if (this.#linkCount > MAX_TOTAL_LINKS) throw tooManyLinks(this.#linkCount);
+    if (this.#linkCount > MAX_PART_LINKS) throw tooManyLinks(this.#linkCount);
     for (let left = count; left > 0; left--) {
       const place = this.#readPlace();
       const flags = bytes.u8();
@@ -307,10 +298,6 @@ function writeLeb128(writer: ByteWriter, value: bigint | number): void {
   for (; rest > 0x7f; rest = Math.floor(rest / 0x80)) writer.u8((rest % 0x80) | 0x80);
   writer.u8(rest);
 }
-
-/** It is kept for longer than the payload. */
-const copyOf = (signature: Uint8Array | null): Uint8Array | null =>
-  signature === null ? null : new Uint8Array(signature);
 
 /** 64 bits. @throws {DecodeError} `number-too-large`, `truncated` */
 function readLeb128(reader: ByteReader): bigint {

@@ -28,7 +28,7 @@ interface Change {
 }
 
 /** Of the entry when it was found out, and the round that it goes back to. */
-interface LastNews extends Pick<PeerEntry, 'uid' | 'version' | 'shortId' | 'signature'> {
+interface LastNews extends Pick<PeerEntry, 'uid' | 'version' | 'shortId'> {
   readonly oldest: Round;
   readonly news: EntryNews;
 }
@@ -79,22 +79,21 @@ export class EntryHistory {
   newsOf(entry: PeerEntry): EntryNews {
     const [oldest] = this.#rounds;
     if (oldest === undefined || this.isNew) return { kind: 'complete', entry };
-    const { uid, version, shortId, signature } = entry;
+    const { uid, version, shortId } = entry;
     const last = this.#last;
     const isSame =
       last?.oldest === oldest &&
       last.uid === uid &&
       last.version === version &&
-      last.shortId === shortId &&
-      last.signature === signature;
+      last.shortId === shortId;
     if (isSame) return last.news;
     const news = this.#newsSince(oldest, entry);
-    this.#last = { uid, version, shortId, signature, oldest, news };
+    this.#last = { uid, version, shortId, oldest, news };
     return news;
   }
 
   #newsSince({ version: told, shortId: toldId }: Round, entry: PeerEntry): EntryNews {
-    const { name, uid, version, shortId, connections, signature } = entry;
+    const { name, uid, version, shortId, connections } = entry;
     const since = told > this.#since ? told : this.#since;
     const changes = this.#changes.filter((change) => change.version > since);
     const names = [...new Set(changes.flatMap(({ links }) => links))];
@@ -103,19 +102,19 @@ export class EntryHistory {
     const links = names.flatMap((peer) => connections.get(peer) ?? []);
     const gone = names.filter((peer) => !connections.has(peer));
     const head = { name, version, uidMark: uidMark(uid) };
-    return { kind: 'changes', ...head, since, links, gone, signature, sum: sumOfEntry(entry) };
+    return { kind: 'changes', ...head, since, links, gone, sum: sumOfEntry(entry) };
   }
 }
 
 /** @returns null if the entry is not one that the changes can be applied to. */
 export function applyChanges(known: PeerEntry, changes: ChangedEntry): DecodedPeer | null {
-  const { version, since, links, gone, signature, sum } = changes;
+  const { version, since, links, gone, sum } = changes;
   if (uidMark(known.uid) !== changes.uidMark || known.version < since) return null;
   const connections = new Map(known.connections);
   for (const peer of gone) connections.delete(peer);
   for (const link of links) connections.set(link.remotePeer, link);
   const { name, uid, shortId, nickname } = known;
-  const changed = { name, uid, version, shortId, nickname, connections, signature };
+  const changed = { name, uid, version, shortId, nickname, connections };
   return sumOfEntry(changed) === sum ? changed : null;
 }
 

@@ -25,6 +25,4 @@ export interface PeerEntry {
   readonly shortId: number | null;
   /** BOUNDED by MAX_PEERS (one per remote peer), and MAX_TOTAL_LINKS for all entries together. */
   readonly connections: ReadonlyMap<PeerName, PeerLink>;
-  /** 64 bytes, see entry-signature.ts. null: the host has no key, or an original told us. */
-  readonly signature: Uint8Array | null;
 }

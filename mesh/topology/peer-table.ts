@@ -1,11 +1,10 @@
 /**
  * The table of known peers: one entry per peer, with the connections that this peer itself reports.
  * Only the owner of an entry raises its version; all others keep the newest version seen, so
- * that all copies converge in whatever order updates arrive. A host with a key signs its entry, and
- * no unsigned version of it is taken.
+ * that all copies converge in whatever order updates arrive. Any member can invent a version, which
+ * the owner then overtakes: see version-limits.ts.
  * Source: docs/reference/wire-protocol.md 3.10, 4.2, 4.3, 6.
  */
-import { ByteReader } from '../../core/bytes.js';
 import { digestOfNumbers } from '../../core/crypto/digest.js';
 import { DecodeError, ProtocolError } from '../../core/errors.js';
 import { MAX_PEERS } from '../../core/limits.js';
@@ -22,7 +21,6 @@ import {
   uidMark,
 } from './changes-codec.js';
 import { applyChanges, changedLinks, EntryHistory } from './entry-history.js';
-import { EntrySignatures, type EntrySignaturesModules } from './entry-signature.js';
 import type { PeerEntry, PeerLink } from './peer-entry.js';
 import { ShortIds } from './short-ids.js';
 import {
@@ -33,6 +31,7 @@ import {
   MAX_TOTAL_LINKS,
   maxEncodedBytes,
 } from './topology-codec.js';
+import type { VersionLimits } from './version-limits.js';
 
 export type { PeerEntry, PeerLink } from './peer-entry.js';
 
@@ -46,8 +45,10 @@ export interface PeerTableOptions {
   };
 }
 
-export interface PeerTableModules extends EntrySignaturesModules {
+export interface PeerTableModules {
   readonly random: Random;
+  /** Of a network with a password; without one, everybody is believed. */
+  readonly members?: VersionLimits | null;
 }
 
 /** Consequences of a change that the caller has to deal with. */
@@ -67,8 +68,6 @@ export interface UpdateResult extends TopologyEffects {
   readonly missing: ReadonlySet<PeerName>;
   /** Names of peers that are known from the links of others only, since this update. */
   readonly linked: ReadonlySet<PeerName>;
-  /** Hosts with a key of which the update has newer versions, but no signature. */
-  readonly unsigned: ReadonlyMap<PeerName, EntryHead>;
   /** Names of entries that the sender has in the version that we have now. */
   readonly shared: ReadonlySet<PeerName>;
   /** Names of entries that their authors will tell to all neighbours in a moment. */
@@ -95,13 +94,9 @@ export interface CollectResult extends TopologyEffects {
  * it likes. Only where there are keys at all.
  */
 export const MAX_STRANGERS = 1_000;
+const MAX_PREMATURE = 100;
 const MAX_VERSION = 2n ** 64n - 1n;
 const MAX_UID = MAX_VERSION;
-/**
- * Originals repeat whatever is said of us, and believe us again once we have overtaken it. Without
- * our signature that ends here: nobody else can use up the other half of our versions.
- */
-const MAX_UNSIGNED_VERSION = 2n ** 63n;
 
 interface MutableEntry extends PeerEntry {
   nickname: string;
@@ -109,8 +104,6 @@ interface MutableEntry extends PeerEntry {
   version: bigint;
   shortId: number | null;
   connections: Map<PeerName, PeerLink>;
-  /** Our own entry is signed only when it is sent. */
-  signature: Uint8Array | null;
   history: EntryHistory;
 }
 
@@ -124,7 +117,7 @@ export class PeerTable {
   readonly shortIds = new ShortIds();
   readonly #self: MutableEntry;
   readonly #random: Random;
-  readonly #signatures: EntrySignatures;
+  readonly #members: PeerTableModules['members'];
   /** BOUNDED by MAX_PEERS: an update that would exceed it is refused completely. */
   readonly #peers = new Map<PeerName, MutableEntry>();
   #linkCount = 0;
@@ -137,14 +130,19 @@ export class PeerTable {
   readonly #undigested = new Set<MutableEntry>();
   /** Links have ended, or entries came, since the last collection. */
   #mayHaveGarbage = false;
+  /** Have come since the last collection. BOUNDED as #peers. */
+  readonly #unproven = new Set<PeerName>();
+  /**
+   * Collected before any link led to them. An original announces its own links up to a second after
+   * it has relayed the entries behind them, and can't be asked again. BOUNDED by MAX_PREMATURE.
+   */
+  readonly #premature = new Map<PeerName, DecodedPeer>();
   readonly #counters = {
     'topology-updates': 0,
     'topology-updates-refused': 0,
     'topology-entries-improved': 0,
     'topology-entries-stale': 0,
-    'topology-entries-unsigned': 0,
     'topology-entries-forged': 0,
-    'topology-checks-postponed': 0,
     'topology-strangers-refused': 0,
     'topology-own-incarnations': 0,
     'topology-own-entry-forged': 0,
@@ -154,8 +152,7 @@ export class PeerTable {
 
   constructor(options: PeerTableOptions, modules: PeerTableModules) {
     this.#random = modules.random;
-    this.#signatures = new EntrySignatures(modules);
-    // Others cut it as well, and the signature covers it.
+    this.#members = modules.members;
     const nickname = clip(options.self.nickname, MAX_NICKNAME_LENGTH);
     this.#self = { ...emptyEntry(options.self.name), ...options.self, nickname };
     this.self = this.#self;
@@ -254,14 +251,12 @@ export class PeerTable {
 
   /**
    * Merges a topology payload into the table, of either kind (topology-codec, changes-codec).
-   * @param mayCheck is asked before a signature is checked; if it refuses, the entry is `missing`
    * @throws {DecodeError} if it is malformed or exceeds a limit; the table is unchanged then.
    */
-  applyUpdate(payload: Uint8Array, mayCheck: () => boolean = () => true): UpdateResult {
+  applyUpdate(payload: Uint8Array): UpdateResult {
     let update: readonly DecodedPeer[];
     let refused: ReadonlySet<PeerName>;
     const missing = new Set<PeerName>();
-    const unsigned = new Map<PeerName, EntryHead>();
     const shared = new Set<PeerName>();
     const early = new Set<PeerName>();
     let stale = 0;
@@ -269,8 +264,7 @@ export class PeerTable {
       const isKnown = (head: ReceivedHead): boolean => {
         if (head.isEarly) early.add(head.name);
         const known = this.#peers.get(head.name);
-        if (known === undefined || !isStale(head, known)) return false;
-        if (this.#isDoubtful(known, mayCheck)) return false;
+        if (known === undefined || !isStale(head, known) || !this.#isCredible(known)) return false;
         if (isSameVersion(head, known)) shared.add(head.name);
         stale++;
         return true;
@@ -278,7 +272,7 @@ export class PeerTable {
       const news = isChangesPayload(payload)
         ? decodeChanges(payload, isKnown)
         : decodeTopology(payload).map((entry) => ({ kind: 'complete', entry }) as const);
-      update = this.#credible(news, { missing, unsigned, mayCheck });
+      update = this.#withPremature(this.#credible(news, missing));
       refused = this.#refuseStrangers(update);
       if (refused.size > 0) update = update.filter(({ name }) => !refused.has(name));
       this.#checkLimits(update, refused);
@@ -295,8 +289,8 @@ export class PeerTable {
     for (const peer of update) {
       received.add(peer.name);
       if (peer.name === this.#self.name) {
-        if (this.#meetOurselves(peer, effects, mayCheck)) rival = peer;
-      } else if (this.#take(peer, effects, mayCheck)) improved.add(peer.name);
+        if (this.#meetOurselves(peer, effects)) rival = peer;
+      } else if (this.#take(peer, effects)) improved.add(peer.name);
     }
     const linked = this.#addMissingTargets(update, refused);
     this.#claimShortId(effects);
@@ -305,7 +299,7 @@ export class PeerTable {
       const entry = this.#peers.get(name);
       if (entry?.version === version && entry.uid === uid) shared.add(name);
     }
-    return { received, improved, missing, linked, unsigned, shared, early, rival, ...effects };
+    return { received, improved, missing, linked, shared, early, rival, ...effects };
   }
 
   /** Encodes the current entries of the given peers; zero bytes if none of them is known. */
@@ -338,7 +332,6 @@ export class PeerTable {
       if (done) break;
       const entry = this.#peers.get(name);
       if (entry === undefined) continue;
-      if (entry === this.#self) this.#sign();
       writer.write(isComplete ? { kind: 'complete', entry } : entry.history.newsOf(entry), isEarly);
     }
     return writer.finish();
@@ -361,7 +354,6 @@ export class PeerTable {
 
   /** Of all entries, by name. Placeholders have none: they say nothing that others could lack. */
   digests(): ReadonlyMap<PeerName, bigint> {
-    this.#sign();
     for (const entry of this.#undigested) {
       if (isPlaceholder(entry)) this.#digests.delete(entry.name);
       else this.#digests.set(entry.name, digestOfEntry(entry));
@@ -409,12 +401,16 @@ export class PeerTable {
     for (const entry of this.#peers.values()) {
       if (reached.has(entry.name)) continue;
       removed.push(entry.name);
+      if (this.#unproven.has(entry.name) && this.#premature.size < MAX_PREMATURE) {
+        this.#premature.set(entry.name, { ...entry });
+      }
       this.#peers.delete(entry.name);
       this.#digests.delete(entry.name);
       this.#undigested.delete(entry);
       this.#linkCount -= entry.connections.size;
       this.#setShortId(entry, null, effects);
     }
+    this.#unproven.clear();
     this.#counters['topology-peers-collected'] += removed.length;
     if (removed.length > 0) {
       this.#changedLinks = null;
@@ -424,59 +420,51 @@ export class PeerTable {
     return { removed, ...effects };
   }
 
+  /** They are too old by now: their hosts may have started again. */
+  forgetPremature(): void {
+    this.#premature.clear();
+  }
+
+  /** @param update gets the entries that have come before its links to them */
+  #withPremature(update: DecodedPeer[]): DecodedPeer[] {
+    // The loop also visits what it adds.
+    for (const { connections } of this.#premature.size === 0 ? [] : update) {
+      for (const target of connections.keys()) {
+        const entry = this.#premature.get(target);
+        if (entry !== undefined) update.push(entry);
+        this.#premature.delete(target);
+      }
+    }
+    return update;
+  }
+
   /**
-   * Adds to news what we have already, and leaves out what the hosts themselves haven't said.
-   * @param lists.missing receives entries of which the complete one may help
+   * Adds to news what we have already, and leaves out what can't be of the hosts themselves.
+   * @param missing receives entries of which the complete one may help
    */
-  #credible(
-    news: readonly DecodedNews[],
-    lists: {
-      readonly missing: Set<PeerName>;
-      readonly unsigned: Map<PeerName, EntryHead>;
-      readonly mayCheck: () => boolean;
-    },
-  ): DecodedPeer[] {
+  #credible(news: readonly DecodedNews[], missing: Set<PeerName>): DecodedPeer[] {
     const peers: DecodedPeer[] = [];
     for (const one of news) {
       const isComplete = one.kind === 'complete';
       const { name } = isComplete ? one.entry : one;
       const known = this.#peers.get(name);
       const peer = isComplete ? one.entry : known === undefined ? null : applyChanges(known, one);
-      if (peer === null) {
-        lists.missing.add(name);
-        continue;
-      }
-      const isOwn = name === this.#self.name;
-      const verdict = isOwn ? 'keyless' : this.#signatures.judge(peer, lists.mayCheck);
-      if (verdict === 'signed' || verdict === 'keyless') peers.push(peer);
-      // Or the changes have led to another entry than the one that was signed.
-      else if (verdict === 'postponed' || !isComplete) lists.missing.add(name);
-      else if (verdict === 'forged') this.#counters['topology-entries-forged'] += 1;
-      else if (peer.version > 0n && (known === undefined || isNewer(peer, known))) {
-        this.#counters['topology-entries-unsigned'] += 1;
-        lists.unsigned.set(name, peer);
-      }
-      if (verdict === 'postponed') this.#counters['topology-checks-postponed'] += 1;
+      if (peer === null) missing.add(name);
+      else if (this.#isCredible(peer)) peers.push(peer);
+      else this.#counters['topology-entries-forged'] += 1;
     }
     return peers;
   }
 
-  /** Its host has a key, and has not signed this: it came before the card, or from a handshake. */
-  #isDoubtful(known: MutableEntry, mayCheck: () => boolean): boolean {
-    if (known === this.#self) return false;
-    const verdict = this.#signatures.judge(known, mayCheck);
-    return verdict === 'unsigned' || verdict === 'forged';
-  }
-
-  /** Others are about to see our entry. */
-  #sign(): void {
-    this.#self.signature ??= this.#signatures.sign(this.#self);
+  /** An entry in the table may not be, if it came before the key of its host. */
+  #isCredible({ name, version }: EntryHead): boolean {
+    return this.#members?.allows(name, version) ?? true;
   }
 
   /** @returns names that get no entry here. Links to them stay, and lead nowhere. */
   #refuseStrangers(update: readonly DecodedPeer[]): ReadonlySet<PeerName> {
     const fresh = new Set<PeerName>();
-    const isStranger = (name: PeerName): boolean => this.#signatures.isStranger(name);
+    const isStranger = (name: PeerName): boolean => this.#members?.hasKey(name) === false;
     for (const { name, connections } of update) {
       for (const one of [name, ...connections.keys()]) {
         if (!this.#peers.has(one) && isStranger(one)) fresh.add(one);
@@ -519,15 +507,8 @@ export class PeerTable {
    * is there, so we overtake it like the others.
    * @returns whether it is newer than ours, and of another run.
    */
-  #meetOurselves(peer: DecodedPeer, effects: MutableEffects, mayCheck: () => boolean): boolean {
+  #meetOurselves(peer: DecodedPeer, effects: MutableEffects): boolean {
     const self = this.#self;
-    if (peer.version >= MAX_UNSIGNED_VERSION) {
-      const verdict = this.#signatures.judgeOwn(peer, mayCheck);
-      if (verdict !== 'signed' && verdict !== 'keyless') {
-        this.#counters['topology-own-entry-forged'] += 1;
-        return false;
-      }
-    }
     const isForged = peer.uid === self.uid;
     if (isForged) {
       if (peer.version <= self.version) return false;
@@ -548,17 +529,17 @@ export class PeerTable {
   /** Of two copies of this machine, memory included, each becomes a run of its own. */
   renew(): void {
     this.#self.uid = this.#random.uint64() || 1n;
-    this.#tellAnew();
+    this.repeat();
   }
 
   /** This host is called otherwise from now on. */
   rename(nickname: string): void {
     this.#self.nickname = clip(nickname, MAX_NICKNAME_LENGTH);
-    this.#tellAnew();
+    this.repeat();
   }
 
-  /** Neighbours are to get our complete entry. */
-  #tellAnew(): void {
+  /** All are to get our complete entry, in a new version. */
+  repeat(): void {
     const self = this.#self;
     advance(self);
     self.history = new EntryHistory(self.version);
@@ -566,15 +547,18 @@ export class PeerTable {
   }
 
   /** @returns true if the entry was new or newer. */
-  #take(peer: DecodedPeer, effects: MutableEffects, mayCheck: () => boolean): boolean {
+  #take(peer: DecodedPeer, effects: MutableEffects): boolean {
     const known = this.#peers.get(peer.name);
-    if (known !== undefined && !isNewer(peer, known) && !this.#isDoubtful(known, mayCheck)) {
+    if (known !== undefined && !isNewer(peer, known) && this.#isCredible(known)) {
       this.#counters['topology-entries-stale'] += 1;
       return false;
     }
     const entry = known ?? this.#addPlaceholder(peer.name);
     this.#noteChange(entry);
-    if (known === undefined) this.#mayHaveGarbage = true;
+    if (known === undefined) {
+      this.#mayHaveGarbage = true;
+      this.#unproven.add(peer.name);
+    }
     for (const remote of entry.connections.keys()) {
       if (!peer.connections.has(remote)) this.#mayHaveGarbage = true;
     }
@@ -586,7 +570,6 @@ export class PeerTable {
     entry.uid = peer.uid;
     entry.nickname = peer.nickname;
     entry.connections = peer.connections;
-    entry.signature = peer.signature;
     this.#changedLinks?.add(peer.name);
     this.#setShortId(entry, peer.shortId, effects);
     return true;
@@ -640,21 +623,21 @@ export class PeerTable {
 
   #noteChange(entry: MutableEntry): void {
     this.#revision += 1;
-    entry.signature = null;
     this.#undigested.add(entry);
+    if (entry === this.#self) this.#members?.cover(entry.version);
   }
 
   /** @param links of ours that have changed */
   #raiseVersion(links: readonly PeerName[]): void {
-    this.#noteChange(this.#self);
     advance(this.#self);
+    this.#noteChange(this.#self);
     this.#self.history.noteLinks(this.#self.version, links);
   }
 }
 
 function emptyEntry(name: PeerName): MutableEntry {
   const nothing = { nickname: '', uid: 0n, version: 0n, shortId: null, connections: new Map() };
-  return { name, ...nothing, signature: null, history: new EntryHistory(0n) };
+  return { name, ...nothing, history: new EntryHistory(0n) };
 }
 
 /**
@@ -666,16 +649,12 @@ function advance(entry: MutableEntry): void {
   else if (entry.uid < MAX_UID) entry.uid += 1n;
 }
 
-/**
- * Peers choose their own uid, and only they could gain by two versions with one digest. Of the
- * signature a part is enough to tell whether another host has none, or a wrong one.
- */
-function digestOfEntry({ name, uid, version, shortId, signature }: PeerEntry): bigint {
+/** Peers choose their own uid, and only they could gain by two versions with one digest. */
+function digestOfEntry({ name, uid, version, shortId }: PeerEntry): bigint {
   const [low, high] = [name % 0x1_0000_0000, Math.floor(name / 0x1_0000_0000)];
   const words = [uid, uid >> 32n, version, version >> 32n];
   const numbers = words.map((word) => Number(BigInt.asUintN(32, word)));
-  const proof = signature === null ? 0 : new ByteReader(signature).u32be();
-  return digestOfNumbers(low, high, shortId ?? -1, proof, ...numbers);
+  return digestOfNumbers(low, high, shortId ?? -1, ...numbers);
 }
 
 function isPlaceholder(entry: PeerEntry): boolean {
@@ -693,12 +672,9 @@ function isSameVersion(head: ReceivedHead, { uid, version }: PeerEntry): boolean
   return isSame && head.version === version;
 }
 
-/** Whether the table lacks it, if the host itself has said so. */
-export function isNewer(peer: EntryHead, known: PeerEntry): boolean {
+function isNewer(peer: EntryHead, known: PeerEntry): boolean {
   if (peer.version !== known.version) return peer.version > known.version;
   if (peer.uid !== known.uid) return peer.uid > known.uid;
-  // With protocol 1 the handshake has no short id; it arrives later with gossip. So does a
-  // signature that an original has dropped.
-  const hasMore = peer.signature !== null && known.signature === null;
-  return hasMore || (peer.shortId !== null && known.shortId === null);
+  // With protocol 1 the handshake has no short id; it arrives later with gossip.
+  return peer.shortId !== null && known.shortId === null;
 }

@@ -6,9 +6,8 @@
 import { DecodeError, ProtocolError } from '../../core/errors.js';
 import { cutValues } from '../../core/gob/cut.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { TokenBucket } from '../../core/rate-limit.js';
 import type { GossipChannel, GossipData, StateParts } from '../gossip-channel.js';
-import { isChangesPayload } from './changes-codec.js';
+import { isChangesPayload, PART_BYTES } from './changes-codec.js';
 import type { PeerTable, UpdateResult } from './peer-table.js';
 
 export const TOPOLOGY_CHANNEL = 'topology';
@@ -17,8 +16,8 @@ export const TOPOLOGY_CHANNEL = 'topology';
 const MAX_MESSAGE_BYTES = 8 * 1024 * 1024;
 /** Larger updates are sent in pieces of this size, because encoding blocks the event loop. */
 const PIECE_BYTES = 1024 * 1024;
-/** The same between routers of ours, and for what is received: some 200 entries. */
-export const PART_BYTES = 32 * 1024;
+/** What originals send is cut into parts of this size. Their links take more bytes than ours. */
+const ORIGINAL_PART_BYTES = 32 * 1024;
 /** A part may end with an entry that has a link to every peer. */
 const MAX_CHANGES_BYTES = 384 * 1024;
 
@@ -30,11 +29,6 @@ const BYTES_PER_NAME = 40;
  */
 const MAX_CHANGED_PEERS = 32;
 const MAX_NEW_PEERS = 8;
-/** Signatures that one neighbour can make us check. */
-const CHECK_STOCK = { capacity: 1_000, refillMs: 1 } as const;
-const MAX_BUDGETS = 1_024;
-/** In one message: they take up to 50 ms. Timers and other neighbours have their turn after it. */
-const MAX_CHECKS = 250;
 
 /** Which neighbours have told us the present version of an entry. */
 export type ToldBy = ReadonlyMap<PeerName, ReadonlySet<PeerName>>;
@@ -153,8 +147,6 @@ export class TopologyChannel implements GossipChannel {
   /** One for each peer. */
   readonly parts: StateParts;
   readonly #modules: TopologyChannelModules;
-  /** Checks left to neighbours, and to those who once were. BOUNDED by MAX_BUDGETS. */
-  readonly #budgets = new Map<PeerName, TokenBucket>();
 
   constructor(modules: TopologyChannelModules) {
     this.#modules = modules;
@@ -182,7 +174,7 @@ export class TopologyChannel implements GossipChannel {
 
   cut(payload: Uint8Array): Iterable<Uint8Array> {
     // Of each peer a summary and its links. Routers of ours send parts already.
-    return isChangesPayload(payload) ? [payload] : cutValues(payload, PART_BYTES, 2);
+    return isChangesPayload(payload) ? [payload] : cutValues(payload, ORIGINAL_PART_BYTES, 2);
   }
 
   /** @throws {DecodeError} the table is unchanged then. */
@@ -217,21 +209,8 @@ export class TopologyChannel implements GossipChannel {
     if (isChangesPayload(payload) && payload.length > MAX_CHANGES_BYTES) {
       throw new DecodeError('topology-too-large', `${payload.length} bytes of topology changes`);
     }
-    const budget = this.#budgetOf(sender, nowMs);
-    let left = MAX_CHECKS;
-    const mayCheck = (): boolean => left-- > 0 && budget.tryTake(nowMs);
-    const result = this.#modules.topology.applyUpdate(payload, mayCheck);
+    const result = this.#modules.topology.applyUpdate(payload);
     this.#modules.onUpdate(result, sender, nowMs);
     return result;
-  }
-
-  #budgetOf(sender: PeerName, nowMs: number): TokenBucket {
-    let budget = this.#budgets.get(sender);
-    if (budget === undefined) {
-      if (this.#budgets.size >= MAX_BUDGETS) this.#budgets.clear();
-      budget = new TokenBucket(CHECK_STOCK, nowMs);
-      this.#budgets.set(sender, budget);
-    }
-    return budget;
   }
 }

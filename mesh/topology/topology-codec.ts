@@ -114,7 +114,6 @@ function toPeer(summary: Summary, list: readonly ConnectionSummary[]): DecodedPe
     version: summary.Version,
     shortId: summary.HasShortID ? summary.ShortID : null,
     connections,
-    signature: null,
   };
 }
 

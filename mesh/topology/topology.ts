@@ -5,22 +5,23 @@
  * 3.13, 6 and 7.
  *
  *   linkAdded ─> linkEstablished ─> linkRemoved      our own links, one per neighbour
- *   channel, signed                                  gossip about the links of other peers
+ *   channel                                          gossip about the links of other peers
  *
  * Changes come in bursts, so most consequences are delayed and follow once for a whole burst.
  */
 import { type Clock, earliest, type Timeout } from '../../core/clock.js';
 import type { Ip } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
 import type { GossipChannel, LinkSender } from '../gossip-channel.js';
 import type { ForwardingTables } from '../overlay.js';
-import { encodeChanges } from './changes-codec.js';
-import type { EntrySignaturesModules } from './entry-signature.js';
 import { toLinkAddress } from './link-address.js';
-import { PeerTable, type PeerTableOptions, type UpdateResult } from './peer-table.js';
+import {
+  PeerTable,
+  type PeerTableModules,
+  type PeerTableOptions,
+  type UpdateResult,
+} from './peer-table.js';
 import { RouteScheduler } from './route-scheduler.js';
-import { SignedChannel } from './signed-channel.js';
 import { TopologyChannel } from './topology-channel.js';
 
 /** Delay between the first change of our own entry in a burst and the gossip about it to all. */
@@ -45,6 +46,8 @@ const CALLED_DELAY_MS = 500;
 /** An author that has told us first has told all its neighbours by then, or is gone. */
 const EARLY_MS = UPDATE_DELAY_MS + 2 * RELAY_DELAY_MS;
 const COLLECTION_DELAY_MS = 1_000;
+/** For which entries are kept that have come before the links to them. */
+const PREMATURE_MS = 2 * UPDATE_DELAY_MS;
 const MAX_COLLECTION_DELAY_MS = 10_000;
 /** Garbage collection visits some 15,000 links per millisecond; the pause is a few times that. */
 const LINKS_PER_COLLECTION_PAUSE_MS = 5_000;
@@ -64,8 +67,7 @@ export interface NewLink {
   readonly comparesDigests: boolean;
 }
 
-export interface TopologyModules extends EntrySignaturesModules {
-  readonly random: Random;
+export interface TopologyModules extends PeerTableModules {
   readonly clock?: Clock | undefined;
   /** New tables for the data path. */
   readonly onForwarding: (tables: ForwardingTables) => void;
@@ -85,8 +87,6 @@ export class Topology {
   readonly routes: RouteScheduler;
   /** The gossip channel of the topology, to be registered by the mesh. */
   readonly channel: GossipChannel;
-  /** Another one to be registered; null: this host has no key. */
-  readonly signed: SignedChannel | null;
   readonly #modules: TopologyModules;
   readonly #channel: TopologyChannel;
   #sender: LinkSender | null = null;
@@ -113,6 +113,7 @@ export class Topology {
   #fetchAtMs: number | null = null;
   #collectAtMs: number | null = null;
   #collectedMs = Number.NEGATIVE_INFINITY;
+  #forgetAtMs: number | null = null;
   #incompleteSinceMs: number | null = null;
 
   constructor(options: PeerTableOptions, modules: TopologyModules) {
@@ -142,7 +143,6 @@ export class Topology {
       onUpdate: (result, sender, nowMs) => this.#handleUpdate(result, sender, nowMs),
     });
     this.channel = this.#channel;
-    this.signed = (modules.keys ?? null) === null ? null : this.#makeSigned();
   }
 
   /** Call before the first link is added. @param sender sends gossip on `channel`. */
@@ -199,10 +199,21 @@ export class Topology {
     this.#tellNeighbours([], nowMs);
   }
 
+  /** Replaces what a removed host may have invented about us, with the version that we have. */
+  repeatSelf(nowMs: number): void {
+    this.table.repeat();
+    this.#tellNeighbours([], nowMs);
+  }
+
   /** This machine was copied, memory included. */
   renewSelf(nowMs: number): void {
     this.table.renew();
     this.#tellNeighbours([], nowMs);
+  }
+
+  /** With all neighbours, as some may lack more than what they were told. */
+  compareSoon(nowMs: number): void {
+    this.#settleAtMs ??= nowMs + SETTLE_DELAY_MS;
   }
 
   handleTimeout(nowMs: number): void {
@@ -224,7 +235,10 @@ export class Topology {
       this.#sender?.compare(null);
     }
     if (this.#fetchAtMs !== null && nowMs >= this.#fetchAtMs) this.#fetchMissing();
-    this.signed?.handleTimeout(nowMs);
+    if (this.#forgetAtMs !== null && nowMs >= this.#forgetAtMs) {
+      this.#forgetAtMs = null;
+      this.table.forgetPremature();
+    }
     this.routes.handleTimeout(nowMs);
   }
 
@@ -236,7 +250,8 @@ export class Topology {
     const settle = wakeUp(compareAtMs === Infinity ? null : compareAtMs, 'topology comparison');
     const early = wakeUp(this.#earlyAtMs, 'early news');
     const own = earliest(earliest(update, collection), earliest(earliest(fetch, settle), early));
-    return earliest(earliest(own, this.signed?.nextTimeout() ?? null), this.routes.nextTimeout());
+    const forget = wakeUp(this.#forgetAtMs, 'premature entries');
+    return earliest(earliest(own, forget), this.routes.nextTimeout());
   }
 
   /** Our own links changed. @param others entries to send to neighbours together with ours */
@@ -251,21 +266,6 @@ export class Topology {
     }
     this.#ownAtMs ??= nowMs + UPDATE_DELAY_MS;
     this.#updateAtMs ??= this.#ownAtMs;
-  }
-
-  #makeSigned(): SignedChannel {
-    const { self } = this.table;
-    return new SignedChannel({
-      topology: this.table,
-      random: this.#modules.random,
-      onClaim: (uid, version, nowMs) => {
-        const entry = { ...self, uid, version, connections: new Map(), signature: null };
-        const payload = encodeChanges([{ kind: 'complete', entry }]);
-        this.#channel.onGossip(payload, self.name, nowMs);
-      },
-      canReach: (peer, nowMs) => this.routes.forGossip(nowMs).unicastHop(peer) !== undefined,
-      onAnswer: (payload, source, nowMs) => this.#channel.onGossip(payload, source, nowMs),
-    });
   }
 
   #greet(nowMs: number): void {
@@ -287,17 +287,16 @@ export class Topology {
     const news = this.#channel.news(names, this.#changed);
     this.#changed = isOwnDue ? new Map() : new Map([[self, new Set()]]);
     if (news === null) return;
-    if (news.isBulk === true) this.#settleAtMs ??= nowMs + SETTLE_DELAY_MS;
+    if (news.isBulk === true) this.compareSoon(nowMs);
     this.#sender?.some(news, BULK_NEIGHBOURS);
   }
 
   /** An update of another peer was merged into the table. */
   #handleUpdate(result: UpdateResult, sender: PeerName, nowMs: number): void {
-    const { improved, selfChanged, missing, linked, unsigned, shared, early } = result;
+    const { improved, selfChanged, missing, linked, shared, early } = result;
     for (const name of missing) this.#missing.set(name, sender);
     for (const name of linked) this.#linked.set(name, sender);
     if (missing.size + linked.size > 0) this.#fetchAtMs ??= nowMs + RELAY_DELAY_MS;
-    this.signed?.want(unsigned, nowMs);
     const news = [...improved].filter((name) => !early.has(name));
     for (const name of shared) if (!early.has(name) && this.#early.has(name)) news.push(name);
     for (const name of improved) if (early.has(name)) this.#early.add(name);
@@ -376,6 +375,7 @@ export class Topology {
     const { removed, selfChanged } = this.table.collectGarbage();
     if (selfChanged) this.#tellNeighbours([], nowMs);
     if (removed.length === 0) return;
+    this.#forgetAtMs ??= nowMs + PREMATURE_MS;
     this.routes.request(nowMs);
     for (const name of removed) this.#modules.onPeerRemoved(name);
   }

@@ -16,14 +16,10 @@ import type { Logger } from '../../core/log.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import { Allocator } from '../../ipam/allocator.js';
-import {
-  EXPOSE_IDENT,
-  type IpamKeys,
-  type IpamMeshView,
-  type StrandedStatus,
-} from '../../ipam/interfaces.js';
+import { EXPOSE_IDENT, type IpamMeshView, type StrandedStatus } from '../../ipam/interfaces.js';
 import { IpamRunner } from '../../ipam/io/runner.js';
 import { readClocks } from '../../ipam/io/standstill.js';
+import type { KeyBook } from '../../mesh/members/key-book.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import type { IpamControl } from '../api/control-interface.js';
 import type { HostNetwork } from '../host/host-network.js';
@@ -54,7 +50,7 @@ export interface AddressServiceOptions {
 export interface AddressServiceModules {
   readonly mesh: Mesh;
   /** null: the network has no password. */
-  readonly members: IpamKeys | null;
+  readonly members: KeyBook | null;
   readonly host: HostNetwork;
   readonly hostModules: HostModules;
   readonly workloads: BookRunner;

@@ -1,6 +1,5 @@
 /** Topology updates of hostile peers, against the table, the routes and the connection maker. */
 import { ByteReader } from '../../core/bytes.js';
-import { HostKey } from '../../core/crypto/host-key.js';
 import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { Dialer } from '../../mesh/peer/dial.js';
@@ -8,22 +7,24 @@ import { encodeChanges } from '../../mesh/topology/changes-codec.js';
 import { PeerTable } from '../../mesh/topology/peer-table.js';
 import { computeRoutes } from '../../mesh/topology/routes.js';
 import { encodeTopology } from '../../mesh/topology/topology-codec.js';
+import { VersionLimits } from '../../mesh/topology/version-limits.js';
 import { entry, link, linkMap, seededRandom } from '../support/topology.js';
 import type { FuzzTarget } from './target.js';
 
 const SELF = 1 as PeerName;
 
 const OWNER = 5 as PeerName;
-const [hostKey, ownerKey] = [1, 2].map((seed) => new HostKey(new Uint8Array(32).fill(seed)));
-const keys = {
-  hostKey: hostKey as HostKey,
-  keyOf: (name: PeerName) => (name === OWNER ? (ownerKey as HostKey).publicKey : null),
-};
+const members = new VersionLimits({
+  self: SELF,
+  book: { follow: () => {}, write: () => {} },
+  hasKey: (name) => name === OWNER,
+  onRaised: () => {},
+});
 
 function newTable(): PeerTable {
   const topology = new PeerTable(
     { self: { name: SELF, nickname: 'self', uid: 100n, shortId: 7 } },
-    { random: seededRandom(1), keys },
+    { random: seededRandom(1), members },
   );
   topology.introduce(2 as PeerName, 'two', 200n, 8);
   topology.addConnection(link(2));
@@ -37,7 +38,7 @@ function check(topology: PeerTable): void {
   const { shortId } = topology.self;
   if (!topology.shortIds.owns(SELF, shortId)) throw new Error('we use a short id of another peer');
   const owner = topology.peers.get(OWNER);
-  if ((owner?.uid ?? 0n) !== 0n && owner?.version !== 1n) throw new Error('a forged entry counts');
+  if ((owner?.version ?? 0n) > 2n ** 32n) throw new Error('a forged entry counts');
   topology.collectGarbage();
   for (const peer of topology.peers.values()) {
     for (const target of peer.connections.keys()) {
@@ -98,6 +99,7 @@ function cut(input: Uint8Array): Uint8Array[] {
 const updates = [
   encodeTopology([entry(2, { shortId: 7, connections: linkMap([link(1), link(3)]) }), entry(3)]),
   encodeTopology([entry(1, { uid: 9n, version: 40n }), entry(2, { version: 3n, shortId: 60000 })]),
+  encodeTopology([entry(OWNER, { version: 2n ** 32n, connections: linkMap([link(2)]) })]),
   encodeTopology([entry(4, { connections: linkMap([link(2, { outbound: false })]) })]),
 ];
 
@@ -107,19 +109,10 @@ const changes = [
   encodeChanges([
     {
       ...{ kind: 'changes', name: 3 as PeerName, uidMark: 1, version: 2n, since: 1n },
-      ...{ links: [], gone: [1 as PeerName], signature: null, sum: 0 },
+      ...{ links: [], gone: [1 as PeerName], sum: 0 },
     },
   ]),
 ];
-
-/** One that its host has signed. */
-const signed = (() => {
-  const self = { name: OWNER, nickname: 'owner', uid: 9n, shortId: 3 };
-  const modules = { random: seededRandom(3), keys: { ...keys, hostKey: ownerKey as HostKey } };
-  const table = new PeerTable({ self }, modules);
-  table.addConnection(link(2));
-  return table.encodeNews([OWNER], true);
-})();
 
 function joined(parts: readonly Uint8Array[]): Uint8Array {
   const bytes = parts.flatMap((part) => [part.length >> 8, part.length & 255, ...part]);
@@ -131,7 +124,7 @@ export const targets: FuzzTarget[] = [
   { name: 'topology-updates', seeds: [joined(updates)], run: (input) => applyAndUse(cut(input)) },
   {
     name: 'topology-changes',
-    seeds: [joined(changes), joined([signed])],
+    seeds: [joined(changes)],
     run: (input) => applyAndUse(cut(input)),
   },
 ];

@@ -12,7 +12,6 @@ import { Members } from '../../mesh/members/members.js';
 import { encodeMessage } from '../../mesh/members/messages.js';
 import { encodeNameMessage } from '../../mesh/peer/name-claims.js';
 import { encodeChanges } from '../../mesh/topology/changes-codec.js';
-import { EntrySignatures } from '../../mesh/topology/entry-signature.js';
 import { hostKeyOf, networkPassword } from '../support/members.js';
 import { searchSize } from '../support/thoroughness.js';
 import { entry, link, linkMap } from '../support/topology.js';
@@ -56,9 +55,7 @@ class Impersonator {
     const { self } = this.victim.mesh.topology;
     const links = linkMap([link(this.#node.name)]);
     const forged = entry(self.name, { uid: UID, version: self.version + 9n, connections: links });
-    const keys = { hostKey: this.#key, keyOf: () => null };
-    const signature = new EntrySignatures({ keys }).sign(forged);
-    this.#say('topology', encodeChanges([{ kind: 'complete', entry: { ...forged, signature } }]));
+    this.#say('topology', encodeChanges([{ kind: 'complete', entry: forged }]));
   }
 
   /** That it keeps the name. */
@@ -100,7 +97,11 @@ test('a member that claims the name of another host gets nothing but its own car
     let isBackMs = 0;
     for (let round = 0; round < 400; round++) {
       if (isCardShown) impersonator.showCard();
-      impersonator.showEntry();
+      // Its links mislead the others while it invents them, and no longer.
+      if (round >= 120 && round < 240) {
+        impersonator.showEntry();
+        isBackMs = Math.max(isBackMs, network.nowMs + 5_000);
+      }
       impersonator.claimName();
       if (round === 200) {
         const newcomer = network.addNode({ name: 7 as PeerName });

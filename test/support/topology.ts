@@ -41,7 +41,6 @@ export function entry(name: number, fields: Partial<PeerEntry> = {}): PeerEntry 
     version: 1n,
     shortId: null,
     connections: new Map(),
-    signature: null,
     ...fields,
   };
 }

@@ -8,10 +8,10 @@ import { HostKey, isSignedBy } from '../../../core/crypto/host-key.js';
 import { parseNetworkPassword } from '../../../core/crypto/network-password.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { MembersExchange, type Rejection } from '../../../mesh/members/exchange.js';
+import type { SignatureCheck } from '../../../mesh/members/key-book.js';
 import { Members, type MembersState } from '../../../mesh/members/members.js';
 import { decodeMessage } from '../../../mesh/members/messages.js';
 import { readRoster } from '../../../mesh/members/roster.js';
-import type { SignatureCheck } from '../../../mesh/members/statement.js';
 import { SeededRandom } from './seeded-random.js';
 
 /** The password of every network here. */

@@ -12,7 +12,6 @@ import { MAX_VERSION } from '../../../ipam/ring/ring.js';
 import { encodePages, signPage } from '../../../mesh/book/page.js';
 import type { AnyChannel, GossipData, GossipSender } from '../../../mesh/gossip-channel.js';
 import { encodeChanges } from '../../../mesh/topology/changes-codec.js';
-import { EntrySignatures } from '../../../mesh/topology/entry-signature.js';
 import { encodeTopology } from '../../../mesh/topology/topology-codec.js';
 import { entry, link, linkMap } from '../../support/topology.js';
 import type { SimNetwork } from './sim-network.js';
@@ -27,14 +26,13 @@ const HOSTNAME = 'stolen.weave.local.';
 type Lie = (thief: Thief, victim: PeerName, heard: Uint8Array) => Uint8Array;
 
 const LIES: Readonly<Record<string, Lie>> = {
-  topology: ({ network: { random }, node, keys }, victim) => {
+  topology: ({ network: { random }, node }, victim) => {
     const links = random.chance(0.5) ? [] : [link(node.name)];
     const uid = random.pick([LAST, node.mesh.topology.peers.get(victim)?.uid ?? 1n]);
-    const version = random.pick([LAST, LAST / 2n, 1_000n]);
+    const version = random.pick([LAST, LAST / 2n, 2n ** 32n, 1_000n]);
     const forged = entry(victim, { uid, version, shortId: 1, connections: linkMap(links) });
     if (random.chance(0.5)) return encodeTopology([forged]);
-    const signature = new EntrySignatures({ keys }).sign(forged);
-    return encodeChanges([{ kind: 'complete', entry: { ...forged, signature } }]);
+    return encodeChanges([{ kind: 'complete', entry: forged }]);
   },
   nameserver: ({ network: { random } }, origin) => {
     const record = { type: 'A', data: '10.32.0.1', hostname: HOSTNAME, containerId: 'c' } as const;
@@ -55,14 +53,13 @@ const LIES: Readonly<Record<string, Lie>> = {
   book: ({ network: { random }, keys }, author, heard) => {
     if (random.chance(0.3)) return heard;
     const content = random.pick([new Uint8Array(0), utf8('stolen'), new Uint8Array(9).fill(1)]);
-    const subject = random.pick([1, 2, 77, 128]);
+    const subject = random.pick([1, 2, 77, 128, 140]);
     const page = { author, subject, number: 0, version: 2 ** 48 - 1, content };
     const signature = random.chance(0.8) ? signPage(keys.hostKey, page) : null;
     return encodePages([{ ...page, signature }]).next().value ?? heard;
   },
   'peer-names': damaged,
   pair: damaged,
-  signed: damaged,
 };
 
 /** What somebody has said, but for a byte. */
@@ -136,7 +133,7 @@ export class Thief {
   }
 }
 
-function dataOf(payload: Uint8Array): GossipData {
+export function dataOf(payload: Uint8Array): GossipData {
   const data: GossipData = { encode: () => [payload], merge: () => data };
   return data;
 }

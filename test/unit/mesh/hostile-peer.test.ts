@@ -206,8 +206,7 @@ test('a neighbour of before is turned away while invented peers fill the topolog
 test('a message that describes another host, in its last version, does not part the two', () => {
   const { say, pass, mesh } = rig();
   const self = { name: victim, nickname: 'victim', uid: 7n, shortId: 50 };
-  const keys = { hostKey: hostKeyOf(victim), keyOf };
-  const there = new PeerTable({ self }, { random: new SeededRandom(3), keys });
+  const there = new PeerTable({ self }, { random: new SeededRandom(3) });
   there.addConnection(link(theirs));
   const tell = (payload: Uint8Array): void =>
     say(4, encodeGossip({ channel: 'topology', source: theirs, payload }));
@@ -215,9 +214,7 @@ test('a message that describes another host, in its last version, does not part 
   tell(there.encodeNews([victim], true));
   const last = 2n ** 64n - 1n;
   const invented = entry(victim, { uid: last, version: last });
-  for (const signature of [null, new Uint8Array(64)]) {
-    tell(encodeChanges([{ kind: 'complete', entry: { ...invented, signature } }]));
-  }
+  tell(encodeChanges([{ kind: 'complete', entry: invented }]));
   tell(encodeTopology([invented]));
   pass(31_000);
   assert.deepEqual(mesh.topology.peers.get(victim)?.connections, there.self.connections);

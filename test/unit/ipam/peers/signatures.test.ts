@@ -25,14 +25,14 @@ const thief = signaturesOf(THIEF);
 
 test('a handshake counts for the host that it was signed for, as it was signed', () => {
   const payload = encodeUnicast({ type: 'handshake', handshake: HANDSHAKE });
-  host.signHandshake(OTHER, HANDSHAKE, payload);
-  assert.ok(other.isHandshakeOf(HOST, HANDSHAKE, payload, 0));
-  assert.ok(!thief.isHandshakeOf(HOST, HANDSHAKE, payload, 0), 'sent to somebody else');
-  assert.ok(!other.isHandshakeOf(THIEF, HANDSHAKE, payload, 0), 'in another name');
-  assert.ok(!other.isHandshakeOf(ORIGINAL, HANDSHAKE, payload, 0), 'of a host without a card');
+  host.signHandshake(OTHER, payload);
+  assert.ok(other.isHandshakeOf(HOST, payload, 0));
+  assert.ok(!thief.isHandshakeOf(HOST, payload, 0), 'sent to somebody else');
+  assert.ok(!other.isHandshakeOf(THIEF, payload, 0), 'in another name');
+  assert.ok(!other.isHandshakeOf(ORIGINAL, payload, 0), 'of a host without a card');
   const changed = payload.slice();
   changed[SIGNATURE.end + 200] = (changed[SIGNATURE.end + 200] ?? 0) ^ 1;
-  assert.ok(!other.isHandshakeOf(HOST, HANDSHAKE, changed, 0));
+  assert.ok(!other.isHandshakeOf(HOST, changed, 0));
 });
 
 test('a word about ranges counts with all that it says', () => {

@@ -40,8 +40,7 @@ class Host {
     this.pairing = new Pairing(
       { name, ciphers },
       {
-        hostKey: KEYS.get(name) as HostKey,
-        keys: { keyOf: () => this.theirKey?.publicKey ?? null },
+        keys: { hostKey: KEYS.get(name) as HostKey, keyOf: () => this.theirKey?.publicKey ?? null },
         random: new SeededRandom(name % 100),
         onKey: (_, key) => this.keys.push({ ...key, key: key.key.slice() }),
         onMtu: (_, mtu) => this.mtus.push(mtu),

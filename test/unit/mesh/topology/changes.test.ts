@@ -43,7 +43,7 @@ test('both kinds of news survive the round trip, and damaged bytes are refused',
     { kind: 'complete', entry: complete },
     {
       ...{ kind: 'changes', name, uidMark: 65_535, version: 2n ** 64n - 1n, since: 7n },
-      ...{ links, gone: [9 as PeerName], signature: null, sum: 2 ** 32 - 1 },
+      ...{ links, gone: [9 as PeerName], sum: 2 ** 32 - 1 },
     },
   ];
   const payload = encodeChanges(news);
@@ -73,7 +73,7 @@ test('what is skipped as known still tells the names and hosts for the rest', ()
       const name = (1 + index) as PeerName;
       if (random.chance(0.5)) return { kind: 'complete', entry: entry(name, { connections }) };
       const gone = [(20 + random.below(9)) as PeerName].filter(() => random.chance(0.5));
-      const change = { uidMark: 1, version: 9n, since: 7n, signature: null, sum: 5 };
+      const change = { uidMark: 1, version: 9n, since: 7n, sum: 5 };
       return { kind: 'changes', name, ...change, links: [...connections.values()], gone };
     });
     const nameOf = (one: EntryNews) => (one.kind === 'complete' ? one.entry.name : one.name);

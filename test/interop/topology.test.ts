@@ -1,6 +1,6 @@
 /**
- * Two hosts of ours know each other's keys, and only an original is left between them. It drops the
- * signatures from the topology, so each asks the other one for what has changed.
+ * Two hosts of ours know each other's keys, and only an original is left between them. One starts again,
+ * and overtakes the entry of its last run, which the original repeats.
  *
  *   [h1] ── [h2: original] ── [h3]
  */
@@ -12,7 +12,7 @@ import { waitFor } from '../support/wait.js';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
 
-e2e('news of a host behind an original arrive with its signature', ['iptables'], async (lab, t) => {
+e2e('news of a host behind an original arrive after its restart', ['iptables'], async (lab, t) => {
   if (binary === '') {
     t.skip(`needs ${REAL_ROUTER_VARIABLE}, the path of the original's weaver`);
     return;

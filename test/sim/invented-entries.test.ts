@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { utf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { GossipChannel, GossipData } from '../../mesh/gossip-channel.js';
+import type { GossipChannel } from '../../mesh/gossip-channel.js';
 import { Members } from '../../mesh/members/members.js';
 import { encodeTopology } from '../../mesh/topology/topology-codec.js';
 import { hostKeyOf, membersOf, networkPassword } from '../support/members.js';
@@ -12,22 +12,24 @@ import { converge } from './world/expect.js';
 import { forSeeds, SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
 import type { SimNode } from './world/sim-node.js';
+import { dataOf } from './world/thief.js';
 
 const MINUTE = 60_000;
 const LAST = 2n ** 64n - 1n;
 const ORIGINAL = { maxVersion: 2 } as const;
 
+const SILENT: GossipChannel = {
+  name: 'topology',
+  onGossip: () => null,
+  onGossipBroadcast: () => null,
+  onGossipUnicast: () => {},
+  completeState: () => null,
+};
+
 /** From now on the host says this of the topology, and nothing else. */
 function lie(liar: SimNode, payload: Uint8Array): void {
-  const data: GossipData = { encode: () => [payload], merge: () => data };
-  const channel: GossipChannel = {
-    name: 'topology',
-    onGossip: () => null,
-    onGossipBroadcast: () => null,
-    onGossipUnicast: () => {},
-    completeState: () => data,
-  };
-  liar.mesh.registerChannel(channel).neighbours(data);
+  const data = dataOf(payload);
+  liar.mesh.registerChannel({ ...SILENT, completeState: () => data }).neighbours(data);
 }
 
 /** The highest version there is, and no links: 300 bytes. */
@@ -46,7 +48,7 @@ function mesh(random: SeededRandom, kind: { readonly maxVersion?: 2 }): [SimNetw
 const canAllReach = (nodes: readonly SimNode[], victim: SimNode): boolean =>
   nodes.every((node) => node === victim || node.mesh.routes.unicast.has(victim.name));
 
-test('a member that describes another host parts nobody', () => {
+test('a member cannot use up the versions of another host', () => {
   forSeeds(9600, 5, (random) => {
     for (const kind of [ORIGINAL, {}]) {
       const [network, nodes] = mesh(random, kind);
@@ -57,8 +59,25 @@ test('a member that describes another host parts nobody', () => {
         if (kind === ORIGINAL) continue;
         assert.ok(canAllReach(others, victim), `after ${second} s`);
       }
-      // The attack is a real one: only signatures help.
+      // The attack is a real one: only the limit helps.
       assert.equal(canAllReach(others, victim), kind !== ORIGINAL);
+    }
+  });
+});
+
+test('what a member invents about another host lasts for seconds, however often it tries', () => {
+  forSeeds(9650, 3, (random) => {
+    const [network, nodes] = mesh(random, {});
+    const [victim, liar, ...others] = nodes as [SimNode, SimNode, ...SimNode[]];
+    const sender = liar.mesh.registerChannel(SILENT);
+    for (let round = 0; round < 8; round++) {
+      const version = victim.mesh.topology.self.version + 2n ** 32n - random.pick([99n, 2n ** 31n]);
+      const uid = random.pick([LAST, victim.mesh.topology.self.uid]);
+      sender.neighbours(dataOf(encodeTopology([entry(victim.name, { uid, version })])));
+      network.run(4_000);
+      assert.ok(victim.mesh.topology.self.version > version);
+      assert.ok(canAllReach(others, victim), `round ${round}`);
+      assert.equal(victim.lostTo, null);
     }
   });
 });
@@ -83,7 +102,7 @@ function halves(random: SeededRandom, password: Uint8Array | null = null) {
 }
 
 test('routers on both sides of an original know each other, also after a restart', () => {
-  forSeeds(9700, 10, (random) => {
+  forSeeds(9700, 16, (random) => {
     const { network, nodes, original } = halves(random);
     const all = (): SimNode[] => [...nodes, original];
     converge(network, all(), 10_000);
@@ -164,4 +183,25 @@ test('an original that repeats an invention changes nothing between hosts with k
     network.run(2 * MINUTE);
     assert.ok(canAllReach(nodes, victim));
   });
+});
+
+test('an invention with the very version of its victim ends when the liar is removed', () => {
+  const password = utf8('secret');
+  const network = new SimNetwork(new SeededRandom(1), { blockProbability: 0 });
+  const members = [1, 2, 3, 4].map((name) => membersOf(name as PeerName, password));
+  const nodes = members.map((one, i) =>
+    network.addNode({ name: (i + 1) as PeerName, members: one, discovery: false }),
+  );
+  const [victim, middle, other, liar] = nodes as [SimNode, SimNode, SimNode, SimNode];
+  for (const node of [victim, other, liar]) node.connect([middle]);
+  converge(network, nodes, MINUTE);
+  victim.mesh.rename('new', network.nowMs);
+  const { uid, version, shortId } = victim.mesh.topology.self;
+  lie(liar, encodeTopology([entry(victim.name, { uid, version, shortId })]));
+  network.run(MINUTE);
+  const seen = (): string | undefined => other.mesh.topology.peers.get(victim.name)?.nickname;
+  assert.notEqual(seen(), 'new');
+  members[2]?.remove([liar.name]);
+  network.runUntil(() => seen() === 'new', 5_000, 'the true entry');
+  converge(network, [victim, middle, other], 5_000);
 });
