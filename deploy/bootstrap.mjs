@@ -102,6 +102,7 @@ const SOAK_TESTS = {
   isolation: 'bench/soak/isolation.js',
   hosts: 'bench/soak/hosts.js',
   homes: 'bench/soak/homes.js',
+  wire: 'bench/soak/wire.js',
   cluster: 'bench/soak/cluster.js',
 };
 
