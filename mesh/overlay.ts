@@ -108,7 +108,7 @@ export type OverlayEvent =
     }
   /** Answers `renewKey`: what the neighbour seals with the key of this epoch can be opened. */
   | { readonly type: 'key-ready'; readonly connId: number; readonly epoch: number }
-  /** Large packets may no longer reach the neighbour; for overlays with `testPath`. */
+  /** Packets, or large ones, may no longer reach the neighbour; for overlays with `testPath`. */
   | { readonly type: 'path-in-doubt'; readonly connId: number }
   /** The overlay cannot be used for this connection. `code` is stable, `reason` is for people. */
   | {

@@ -15,10 +15,11 @@ const VXLAN_HEADER_BYTES = 8;
 export const vxlanOverheadBytes = (remote: Ip): number =>
   (isIpv6(remote) ? 40 : 20) + UDP_HEADER_BYTES + VXLAN_HEADER_BYTES;
 const UDP_HEADER_BYTES = 8;
-const MIN_FRAME_BYTES = 28;
-/**
- * `WNK` and a version: a router of ours, which sends a heartbeat every second and knows all tags.
- */
+/** The kernel's program reads so many. */
+const MIN_FRAME_BYTES = 30;
+/** Lengths of frames by which routers of ours find out whether a path still works both ways. */
+export const SHORT_HEARTBEAT = { answer: MIN_FRAME_BYTES, question: MIN_FRAME_BYTES + 1 } as const;
+/** `WNK` and a version: a router of ours, whose heartbeats follow the frames. It knows all tags. */
 const MARK = 0x574e_4b01;
 /** Where the rest of the frame begins that the kernel notes (HEARTBEATS in layout.ts). */
 const REST_AT = 22;
@@ -34,6 +35,9 @@ export const HeartbeatTag = {
   alive: 3,
   /** "One is overdue: send another, and find out whether long ones still pass". Only ours know it. */
   overdue: 4,
+  /** Question and answer that measure a round trip. Only ours know them. */
+  echo: 5,
+  echoed: 6,
 } as const;
 
 /** The datagram for one heartbeat. */

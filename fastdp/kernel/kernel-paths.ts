@@ -17,6 +17,7 @@ import { type Ip, isIpv6, isLinkLocal, parseIp, toIp } from '../../core/ip.js';
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { ForwardingTables, OverlayEvent, OverlayPeering } from '../../mesh/overlay.js';
+import { LOOK_MS } from './answer-watch.js';
 import { readHeartbeat, vxlanOverheadBytes } from './heartbeat.js';
 import { ANY_VNI, makeVni, vniDestination, vniSource } from './layout.js';
 import { type PathAction, PathLifecycle } from './path-lifecycle.js';
@@ -29,9 +30,8 @@ export const REPLACE_MS = 5_000;
  * hear of it later.
  */
 const RETIRE_MS = 10_000;
-/** How often the kernel is asked for heartbeats: while a new path is awaited, and otherwise. */
+/** How often the kernel is asked for heartbeats while a new path is awaited. */
 const FAST_POLL_MS = 50;
-const POLL_MS = 500;
 const LINGER_CHECK_MS = 1_000;
 /** Longest frame of the kernel's device with its Ethernet header; see VXLAN_MTU. */
 const MAX_FRAME_BYTES = 65_450 + 14;
@@ -62,6 +62,12 @@ export interface NotedHeartbeats {
   readonly rest: Uint8Array;
 }
 
+/** That the kernel has exchanged with a peer so far. */
+export interface Frames {
+  readonly framesSent: number;
+  readonly framesReceived: number;
+}
+
 /** The kernel's tables as io/kernel-tables.ts has them. */
 export interface PathTables {
   setRoute(shortId: number, route: KernelRoute): void;
@@ -71,6 +77,7 @@ export interface PathTables {
   expectHeartbeats(uid: bigint): void;
   ignoreHeartbeats(uid: bigint): void;
   heartbeats(uid: bigint): NotedHeartbeats | null;
+  traffic(shortId: number): Frames;
 }
 
 export interface KernelPathsOptions {
@@ -106,7 +113,9 @@ interface Path {
   readonly overheadBytes: number;
   /** Frames must go to no other address than that of the connection. */
   readonly isPinned: boolean;
+  /** As of the last look, as `frames`. */
   heartbeats: number;
+  frames: Frames | null;
   confirmedMs: number | null;
   /** Where frames may come from, and whether they may be those of others; null: nowhere. */
   admitted: { readonly remoteIp: Ip; readonly relays: boolean } | null;
@@ -200,7 +209,14 @@ export class KernelPaths {
       ...{ connId, peer: remotePeer, uid: connectionUid },
       isPinned: peering.isPinned === true,
       ...{ lifecycle: new PathLifecycle({ remoteIp, maxFrameBytes }), localIp, overheadBytes },
-      ...{ heartbeats: 0, confirmedMs: null, admitted: null, used: null, shownInUse: false },
+      ...{
+        heartbeats: 0,
+        frames: null,
+        confirmedMs: null,
+        admitted: null,
+        used: null,
+        shownInUse: false,
+      },
     });
   }
 
@@ -218,7 +234,7 @@ export class KernelPaths {
     const path = this.#paths.get(connId);
     if (path === undefined) return;
     // Its first heartbeat may be here already, and then both directions work now.
-    this.#takeHeartbeats(path, nowMs);
+    this.#look(path, nowMs);
     path.lifecycle.handleControl(subTag, data, nowMs);
     this.#drain(path, nowMs);
   }
@@ -256,8 +272,15 @@ export class KernelPaths {
 
   setForwarding({ shortIds, unicast }: ForwardingTables, nowMs: number): void {
     this.#shortIds = shortIds ?? new Map();
+    const before = this.#unicast;
     this.#unicast = unicast;
-    for (const path of this.#paths.values()) this.#begin(path, nowMs);
+    for (const path of this.#paths.values()) {
+      const { peer, lifecycle } = path;
+      this.#begin(path, nowMs);
+      if (before.get(peer) !== peer || (unicast.get(peer) ?? peer) === peer) continue;
+      lifecycle.giveUp('sleeve has lost its link, too', nowMs);
+      this.#drain(path, nowMs);
+    }
     this.#enterAll(nowMs);
   }
 
@@ -283,7 +306,7 @@ export class KernelPaths {
 
   handleTimeout(nowMs: number): void {
     for (const path of [...this.#paths.values()]) {
-      this.#takeHeartbeats(path, nowMs);
+      this.#look(path, nowMs);
       const timeout = path.lifecycle.nextTimeout();
       if (timeout !== null && timeout.atMs <= nowMs) path.lifecycle.handleTimeout(nowMs);
       this.#drain(path, nowMs);
@@ -328,9 +351,17 @@ export class KernelPaths {
     this.#pollAtMs ??= nowMs + FAST_POLL_MS;
   }
 
-  #takeHeartbeats(path: Path, nowMs: number): void {
+  #look(path: Path, nowMs: number): void {
     if (path.lifecycle.state === 'prepared') return;
-    const noted = this.#modules.tables.heartbeats(path.uid);
+    const { tables } = this.#modules;
+    const shortId = this.#shortIds.get(path.peer);
+    const [before, now] = [path.frames, shortId === undefined ? null : tables.traffic(shortId)];
+    path.frames = now;
+    if (before !== null && now !== null) {
+      const haveLeft = now.framesSent !== before.framesSent;
+      path.lifecycle.handleFrames(haveLeft, now.framesReceived !== before.framesReceived, nowMs);
+    }
+    const noted = tables.heartbeats(path.uid);
     if (noted === null || noted.count === path.heartbeats) return;
     path.heartbeats = noted.count;
     if (path.isPinned && noted.remoteIp !== path.lifecycle.remoteIp) return;
@@ -490,7 +521,7 @@ export class KernelPaths {
     for (const { lifecycle, confirmedMs } of this.#paths.values()) {
       if (lifecycle.state === 'prepared') continue;
       const isNew = lifecycle.state === 'probing' && nowMs - (confirmedMs ?? 0) < REPLACE_MS;
-      inMs = Math.min(inMs ?? POLL_MS, isNew ? FAST_POLL_MS : POLL_MS);
+      inMs = Math.min(inMs ?? LOOK_MS, isNew ? FAST_POLL_MS : LOOK_MS);
     }
     this.#pollAtMs = inMs === null ? null : nowMs + inMs;
   }

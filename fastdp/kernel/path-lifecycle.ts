@@ -7,28 +7,38 @@
  * Heartbeats are as long as the longest frame that is to pass, with the don't-fragment bit. While
  * nobody answers, shorter ones are tried, too. Source: docs/reference/wire-protocol.md 11.2.
  *
- * One heartbeat that is missing may mean that the path has become narrower. So the other end is
- * told to send another, and sleeve finds out there what passes (`setLongest`).
+ * Between routers of ours, heartbeats follow the frames: an idle path costs nothing. While frames
+ * flow, two things are watched:
  *
- * Silence alone does not tell whether the path or the router at its other end has failed. In the
- * second case the kernels go on, and nothing else would carry the frames. So a router of ours is
- * asked over the control connection, and the path is left if it answers.
+ *   frames leave, nothing comes   The other end is asked by short heartbeats. If it doesn't answer,
+ *                                 sleeve tests its link, too, and the path is left (answer-watch.ts).
+ *   frames come, no heartbeat     The path may have become narrower: sleeve finds out what passes
+ *                                 (`setLongest`). Or the other router stands still while its kernel
+ *                                 goes on. So the path is left only if that router answers over TCP.
  */
 import { earliest, type Timeout } from '../../core/clock.js';
 import type { Ip } from '../../core/ip.js';
-import { HeartbeatTag } from './heartbeat.js';
+import { AnswerWatch, LOOK_MS, MAX_ROUND_TRIP_MS } from './answer-watch.js';
+import { HeartbeatTag, SHORT_HEARTBEAT } from './heartbeat.js';
 
 const FIRST_WAITS_MS = [50, 100, 200];
 const PROBE_MS = 500;
-const HEARTBEAT_MS = 1_000;
-/** Routers of ours send one every second; the original every ten, and gives up after 60. */
+/** A port that has been closed for so many tries will mostly stay so. */
+const TRIES_BEFORE_REST = 60;
+const REST_MS = 30_000;
+/** While frames flow. */
+const HEARTBEAT_MS = 500;
+/** A heartbeat is due with the next frame then, whenever the two ends look. */
+const DUE_MS = HEARTBEAT_MS + 2 * LOOK_MS;
+/** From then on until the other end is asked, again and again, and until it counts as silent. */
+const ASK_MS = 300;
 const OURS_SILENT_MS = 5_000;
+/** Of questions and answers, so that a path that loses a third of them stays. */
+const COPIES = 3;
+/** The original sends a heartbeat every ten seconds, and gives up after 60. */
 const ORIGINAL_SILENT_MS = 60_000;
-/** One of ours is missing then, also if it was noticed late that the last one was here. */
-const OURS_OVERDUE_MS = 1_250;
-const ASK_MS = 500;
-/** So often the way to an original router is tested, which does not tell what it misses. */
-const TEST_ORIGINAL_MS = 10_000;
+/** So often an original gets one, and the way there is tested: it doesn't tell what it misses. */
+const ORIGINAL_HEARTBEAT_MS = 10_000;
 /** For the heartbeat that the other end sends together with `alive`. */
 const LAST_CHANCE_MS = 500;
 /** Heartbeats without an answer before shorter ones are tried. */
@@ -66,14 +76,23 @@ export class PathLifecycle {
   #heartbeatAtMs: number | null = null;
   #retryFullAtMs: number | null = null;
   #askAtMs: number | null = null;
-  #testedMs = 0;
+  /** When the other end counts as silent, unless a heartbeat arrives before. */
+  #silentAtMs: number | null = null;
+  readonly #answers = new AnswerWatch();
+  #echoSentMs = 0;
+  /** Frames have left since the look before. */
+  #isSending = false;
+  /** Of the last long heartbeat in each direction, and the last question. */
+  #sentMs = Number.NEGATIVE_INFINITY;
+  #heardMs = Number.NEGATIVE_INFINITY;
+  #askedMs = Number.NEGATIVE_INFINITY;
   #sent = 0;
   /** 0: none yet. */
   #shortestSent = 0;
   /** The longest frame that the other end has told of; 0 while it does not hear us. */
   #heardBytes = 0;
-  /** When we heard the other end last; null: never, or not for too long. */
-  #lastHeardMs: number | null = null;
+  /** Heartbeats of the other end arrive. */
+  #isHeard = false;
   /** When the path is left unless a heartbeat arrives before. */
   #leaveAtMs: number | null = null;
   /** The longest heartbeat received, as told to the other end. */
@@ -93,11 +112,6 @@ export class PathLifecycle {
 
   get remoteIp(): Ip {
     return this.#remoteIp;
-  }
-
-  /** Its heartbeats arrive. */
-  get isHeard(): boolean {
-    return this.#lastHeardMs !== null;
   }
 
   confirm(nowMs: number): void {
@@ -124,49 +138,87 @@ export class PathLifecycle {
     }
   }
 
+  /** To be called at each look at the kernel's counters, before `handleHeartbeat`. */
+  handleFrames(haveLeft: boolean, haveCome: boolean, nowMs: number): void {
+    this.#isSending = haveLeft;
+    if (this.#state !== 'in-use' || !this.#isOurs) return;
+    const isFirst = !this.#answers.isAsking;
+    this.#answers.handleFrames(haveLeft, haveCome, nowMs);
+    if (this.#leaveIfDead(nowMs)) return;
+    // The kernel notes only the last heartbeat, so one kind goes at a time. Long ones ask, too.
+    if (haveLeft && nowMs >= this.#sentMs + HEARTBEAT_MS) {
+      this.#heartbeatAtMs = nowMs;
+      this.#askedMs = nowMs;
+    } else if (this.#answers.isAsking && nowMs >= this.#askedMs + LOOK_MS / 2) {
+      this.#askedMs = nowMs;
+      this.#sendShort(SHORT_HEARTBEAT.question, isFirst ? 1 : COPIES);
+    }
+    if (haveCome) this.#expectHeartbeat(nowMs);
+  }
+
+  /** The other end is sending frames. */
+  #expectHeartbeat(nowMs: number): void {
+    if (!this.#isHeard || nowMs < this.#heardMs + DUE_MS) return;
+    this.#askAtMs ??= nowMs + ASK_MS;
+    this.#silentAtMs ??= nowMs + OURS_SILENT_MS - DUE_MS;
+  }
+
   /** A valid heartbeat arrived since the last call. @param frameBytes its length. */
   handleHeartbeat(remoteIp: Ip, frameBytes: number, isOurs: boolean, nowMs: number): void {
     if (this.#state === 'prepared') return;
     this.#isOurs = isOurs;
-    if (this.#lastHeardMs === null || remoteIp !== this.#remoteIp) {
+    if (isOurs && this.#handleShort(frameBytes, nowMs)) return;
+    if (!this.#isHeard || remoteIp !== this.#remoteIp) {
       // Routers of ours relay by sleeve.
       this.#actions.push({ type: 'admit', remoteIp, relays: !isOurs });
     }
     const hasMoved = remoteIp !== this.#remoteIp;
     this.#remoteIp = remoteIp;
-    if (this.#lastHeardMs === null || frameBytes > this.#toldBytes) {
+    if (!this.#isHeard && this.#sent > TRIES_BEFORE_REST) this.#startOver(nowMs);
+    // The other end may wait for one.
+    if (!this.#isHeard) this.#heartbeatAtMs ??= nowMs;
+    if (frameBytes > this.#toldBytes) {
       const data = Uint8Array.of(frameBytes >> 8, frameBytes & 0xff);
       this.#actions.push({ type: 'control', subTag: HeartbeatTag.heard, data });
     }
     // Should they become longer again, the other end wants to hear of it.
     this.#toldBytes = frameBytes;
-    this.#lastHeardMs = nowMs;
-    this.#askAtMs = isOurs ? nowMs + OURS_OVERDUE_MS : null;
+    this.#isHeard = true;
+    this.#heardMs = nowMs;
+    this.#silentAtMs = isOurs ? null : nowMs + ORIGINAL_SILENT_MS;
+    this.#askAtMs = null;
     this.#leaveAtMs = null;
     if (hasMoved && this.#state === 'in-use') this.#state = 'probing';
     this.#tryUse(nowMs);
+  }
+
+  /** Either direction may have failed: both ends have to hear each other again. */
+  giveUp(reason: string, nowMs: number): void {
+    if (this.#state !== 'in-use' || !this.#isOurs) return;
+    this.#tellSilent();
+    this.#startOver(nowMs);
+    this.#leave(reason);
   }
 
   /** Any content. */
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void {
     if (this.#state === 'prepared') return;
     if (subTag === HeartbeatTag.silent) {
-      // Starts over, from the longest heartbeats on.
-      this.#heardBytes = 0;
-      this.#sent = 0;
-      this.#shortestSent = 0;
-      this.#retryFullAtMs = null;
-      this.#heartbeatAtMs = nowMs;
-      const answer = new Uint8Array(0);
-      this.#actions.push({ type: 'control', subTag: HeartbeatTag.alive, data: answer });
-      this.#leave('the other end does not hear us');
+      this.#startOver(nowMs);
+      this.#forgetHeard();
+      this.#tell(HeartbeatTag.alive);
+      this.#leave('the other end has no answer');
     }
     if (subTag === HeartbeatTag.overdue) {
       this.#heartbeatAtMs = nowMs;
       this.#actions.push({ type: 'doubt' });
     }
-    if (subTag === HeartbeatTag.alive && this.#lastHeardMs === null) {
+    if (subTag === HeartbeatTag.alive && !this.#isHeard) {
       this.#leaveAtMs = nowMs + LAST_CHANCE_MS;
+    }
+    if (subTag === HeartbeatTag.echo) this.#tell(HeartbeatTag.echoed);
+    if (subTag === HeartbeatTag.echoed) {
+      this.#answers.roundTripMs = Math.min(nowMs - this.#echoSentMs, MAX_ROUND_TRIP_MS);
     }
     if (subTag !== HeartbeatTag.heard) return;
     // The original does not say which: the shortest so far passes if any did.
@@ -184,27 +236,24 @@ export class PathLifecycle {
     next = earliest(next, timeoutAt(this.#retryFullAtMs, 'kernel-path-retry'));
     next = earliest(next, timeoutAt(this.#leaveAtMs, 'kernel-path-left'));
     next = earliest(next, timeoutAt(this.#askAtMs, 'kernel-heartbeat-overdue'));
-    const silentAtMs = this.#lastHeardMs === null ? null : this.#lastHeardMs + this.#silenceMs;
-    return earliest(next, timeoutAt(silentAtMs, 'kernel-path-silence'));
+    next = earliest(next, timeoutAt(this.#answers.deadlineMs, 'kernel-frames-unanswered'));
+    return earliest(next, timeoutAt(this.#silentAtMs, 'kernel-path-silence'));
   }
 
   /** Heartbeats received until now must have been handed in before. */
   handleTimeout(nowMs: number): void {
     if (this.#state === 'prepared') return;
-    if (this.#lastHeardMs !== null && nowMs >= this.#lastHeardMs + this.#silenceMs) {
-      this.#lastHeardMs = null;
-      this.#toldBytes = 0;
-      this.#askAtMs = null;
-      const data = new Uint8Array(0);
-      this.#actions.push({ type: 'control', subTag: HeartbeatTag.silent, data });
-      if (!this.#isOurs) this.#leaveSilent();
+    if (this.#answers.handleTimeout(nowMs)) this.#actions.push({ type: 'doubt' });
+    this.#leaveIfDead(nowMs);
+    if (nowMs >= (this.#silentAtMs ?? Infinity)) {
+      this.#tellSilent();
+      if (!this.#isOurs) this.#leaveSilent(nowMs);
     }
-    if (this.#askAtMs !== null && nowMs >= this.#askAtMs) {
+    if (nowMs >= (this.#askAtMs ?? Infinity)) {
       this.#askAtMs = nowMs + ASK_MS;
-      const data = new Uint8Array(0);
-      this.#actions.push({ type: 'control', subTag: HeartbeatTag.overdue, data });
+      this.#tell(HeartbeatTag.overdue);
     }
-    if (this.#leaveAtMs !== null && nowMs >= this.#leaveAtMs) this.#leaveSilent();
+    if (this.#leaveAtMs !== null && nowMs >= this.#leaveAtMs) this.#leaveSilent(nowMs);
     if (this.#retryFullAtMs !== null && nowMs >= this.#retryFullAtMs) {
       this.#retryFullAtMs = nowMs + RETRY_FULL_MS;
       this.#actions.push({ type: 'send-heartbeat', frameBytes: this.#fullBytes });
@@ -216,8 +265,49 @@ export class PathLifecycle {
     return this.#actions.shift() ?? null;
   }
 
-  get #silenceMs(): number {
-    return this.#isOurs ? OURS_SILENT_MS : ORIGINAL_SILENT_MS;
+  #leaveIfDead(nowMs: number): boolean {
+    const { isDead } = this.#answers;
+    if (isDead) this.giveUp('no answer to our frames', nowMs);
+    return isDead;
+  }
+
+  /** Frames are answer enough. @returns whether it says nothing else. */
+  #handleShort(frameBytes: number, nowMs: number): boolean {
+    if (frameBytes === SHORT_HEARTBEAT.question) this.#expectHeartbeat(nowMs);
+    if (frameBytes === SHORT_HEARTBEAT.answer) this.#answers.handleAnswer();
+    else if (this.#state === 'in-use' && !this.#isSending) {
+      this.#sendShort(SHORT_HEARTBEAT.answer, COPIES);
+    }
+    return frameBytes <= SHORT_HEARTBEAT.question;
+  }
+
+  #sendShort(frameBytes: number, copies: number): void {
+    for (let i = 0; i < copies; i++) this.#actions.push({ type: 'send-heartbeat', frameBytes });
+  }
+
+  #tell(subTag: number): void {
+    this.#actions.push({ type: 'control', subTag, data: new Uint8Array(0) });
+  }
+
+  #tellSilent(): void {
+    this.#forgetHeard();
+    this.#tell(HeartbeatTag.silent);
+  }
+
+  #forgetHeard(): void {
+    this.#isHeard = false;
+    this.#toldBytes = 0;
+    this.#askAtMs = null;
+    this.#silentAtMs = null;
+  }
+
+  /** From the longest heartbeats on, until the other end says that it hears one. */
+  #startOver(nowMs: number): void {
+    this.#heardBytes = 0;
+    this.#sent = 0;
+    this.#shortestSent = 0;
+    this.#retryFullAtMs = null;
+    this.#heartbeatAtMs = nowMs;
   }
 
   #sendHeartbeat(nowMs: number): void {
@@ -227,29 +317,38 @@ export class PathLifecycle {
     const frameBytes = this.#heardBytes > 0 ? this.#heardBytes : (sizes[step] as number);
     this.#shortestSent = Math.min(this.#shortestSent || frameBytes, frameBytes);
     this.#actions.push({ type: 'send-heartbeat', frameBytes });
-    if (!this.#isOurs && this.#state === 'in-use' && nowMs >= this.#testedMs + TEST_ORIGINAL_MS) {
-      this.#testedMs = nowMs;
+    this.#sentMs = nowMs;
+    if (this.#state !== 'in-use') {
+      const probeMs = this.#sent < TRIES_BEFORE_REST ? PROBE_MS : REST_MS;
+      this.#heartbeatAtMs = nowMs + (FIRST_WAITS_MS[this.#sent] ?? probeMs);
+      this.#sent += 1;
+    } else if (this.#isOurs) this.#heartbeatAtMs = null;
+    else {
+      this.#heartbeatAtMs = nowMs + ORIGINAL_HEARTBEAT_MS;
       this.#actions.push({ type: 'doubt' });
     }
-    const probeMs = FIRST_WAITS_MS[this.#sent] ?? PROBE_MS;
-    this.#sent += 1;
-    this.#heartbeatAtMs = nowMs + (this.#heardBytes > 0 ? HEARTBEAT_MS : probeMs);
   }
 
   #tryUse(nowMs: number): void {
-    if (this.#state !== 'probing' || this.#heardBytes === 0 || this.#lastHeardMs === null) return;
+    if (this.#state !== 'probing' || this.#heardBytes === 0 || !this.#isHeard) return;
     this.#state = 'in-use';
     this.#retryFullAtMs = this.#heardBytes < this.#fullBytes ? nowMs + RETRY_FULL_MS : null;
+    this.#echoSentMs = nowMs;
+    if (this.#isOurs) this.#tell(HeartbeatTag.echo);
     const { remoteIp } = this;
     this.#actions.push({ type: 'use', remoteIp, maxFrameBytes: this.#heardBytes });
   }
 
-  #leaveSilent(): void {
+  #leaveSilent(nowMs: number): void {
     this.#leaveAtMs = null;
-    this.#leave(`no heartbeat for ${this.#silenceMs / 1000} s`);
+    this.#heartbeatAtMs ??= nowMs;
+    this.#leave(
+      `no heartbeat for ${(this.#isOurs ? OURS_SILENT_MS : ORIGINAL_SILENT_MS) / 1000} s`,
+    );
   }
 
   #leave(reason: string): void {
+    this.#answers.handleAnswer();
     if (this.#state !== 'in-use') return;
     this.#state = 'probing';
     this.#actions.push({ type: 'leave', reason });

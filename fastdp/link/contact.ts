@@ -65,6 +65,8 @@ export interface Contact {
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void;
   /** To be called every WATCH_MS while frames flow on any link. */
   watch(nowMs: number): void;
+  /** Frames that pass beside this link, in the kernel, get no answer. */
+  doubt?(nowMs: number): void;
   nextTimeout(): Timeout | null;
   handleTimeout(nowMs: number): void;
   pollAction(): ContactAction | null;

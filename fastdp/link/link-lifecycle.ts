@@ -219,9 +219,10 @@ export class LinkLifecycle {
     this.#collect(nowMs);
   }
 
-  /** Large packets may no longer arrive. */
+  /** Packets, or large ones, may no longer arrive. */
   handleDoubt(nowMs: number): void {
     if (this.#state !== 'established') return;
+    this.#contact.doubt?.(nowMs);
     this.#pmtu.handleDoubt(nowMs);
     this.#collect(nowMs);
   }

@@ -42,6 +42,8 @@ const QUESTIONS = 3;
 const REPEAT_MS = 50;
 /** So long the questions may remain without an answer, or twice as long as answers take. */
 const SILENT_MS = 750;
+/** Frames at fewer looks in a row are no stream, and their end is not worth a question. */
+const STREAM_LOOKS = 3;
 const MAX_PATIENCE_MS = 5_000;
 /**
  * Most translating routers forget a port from which nothing has left for 30 s. The leading end asks
@@ -80,6 +82,8 @@ export class OurContact implements Contact {
   /** How often, since then. */
   #asked = 0;
   #framesSent = 0;
+  /** Looks in a row at which frames had left. */
+  #busyLooks = 0;
   #received = 0;
   #sent = 0;
   #keepUntilMs = 0;
@@ -160,8 +164,16 @@ export class OurContact implements Contact {
     const { framesSent } = this.#options.traffic;
     const isSending = framesSent !== this.#framesSent;
     this.#framesSent = framesSent;
+    // It may have been answers to frames that no longer come. So both ends notice at the same time.
+    const hasStreamEnded = this.#busyLooks >= STREAM_LOOKS;
+    this.#busyLooks = isSending ? this.#busyLooks + 1 : 0;
     if (!this.#works || this.#hears(nowMs) || this.#silentSinceMs !== null) return;
-    if (isSending) this.#doubt(nowMs);
+    if (isSending || hasStreamEnded) this.#doubt(nowMs);
+  }
+
+  doubt(nowMs: number): void {
+    this.#hears(nowMs);
+    if (this.#works && this.#silentSinceMs === null) this.#doubt(nowMs);
   }
 
   nextTimeout(): Timeout | null {

@@ -22,7 +22,7 @@ export const SETTLE_MS = 100;
  */
 export const ENOUGH_LOST = 10;
 export const MAX_ROUNDS = 12;
-export const VERIFY_INTERVAL_MS = 2_000;
+export const VERIFY_INTERVAL_MS = 1_000;
 export const RAISE_INTERVAL_MS = 5 * 60_000;
 /** From a smaller path MTU to the first attempt at a larger one. */
 export const REPAIRED_MS = 10_000;

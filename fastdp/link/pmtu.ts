@@ -6,7 +6,7 @@
  *
  *   idle ──start──▶ probe ──EMSGSIZE──▶ verify ──answered──▶ verified
  *                     │ no answer       │   ▲                 │
- *                     ▼                 │   └─ every 2 s of ──┘
+ *                     ▼                 │   └─ every 1 s of ──┘
  *                   sweep ◀──no answer──┘      traffic
  *                     └──▶ sweeps of the sizes between ──▶ verified
  *

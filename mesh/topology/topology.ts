@@ -26,6 +26,8 @@ import { TopologyChannel } from './topology-channel.js';
 
 /** Delay between the first change of our own entry in a burst and the gossip about it to all. */
 export const UPDATE_DELAY_MS = 1_000;
+/** The same if a link no longer carries frames. */
+const LOSS_DELAY_MS = 20;
 /**
  * Delay before news of other peers is relayed. When many hosts start, each hears of hundreds of
  * changes within a second, and would tell all of them one by one.
@@ -182,7 +184,12 @@ export class Topology {
     if (!this.table.setEstablished(name, works)) return;
     this.#linksChanged([], nowMs);
     // Frames take only links that both ends report, so the neighbour waits for this.
-    this.#sender?.neighbour(name, this.#channel.earlyNews());
+    if (works) this.#sender?.neighbour(name, this.#channel.earlyNews());
+    else {
+      // It may hear of it only through others, and sends its frames in vain until then.
+      this.#ownAtMs = Math.min(this.#ownAtMs ?? Infinity, nowMs + LOSS_DELAY_MS);
+      this.#updateAtMs = Math.min(this.#updateAtMs ?? Infinity, this.#ownAtMs);
+    }
   }
 
   /** The connection to the neighbour ended, and no other one has taken its place. */

@@ -34,8 +34,9 @@ export function e2eOnOneStage<Stage>(
   name: string,
   prepare: (lab: Lab) => Promise<Stage>,
   tests: Readonly<Record<string, (stage: Stage, lab: Lab, t: TestContext) => Promise<void>>>,
+  { isInKernel = false } = {},
 ): void {
-  e2e(name, [], async (lab, t) => {
+  (isInKernel ? e2eInKernel : e2e)(name, [], async (lab, t) => {
     const stage = await prepare(lab);
     for (const [title, body] of Object.entries(tests)) {
       await t.test(title, (inner) => lab.explain(inner, () => body(stage, lab, inner)));

@@ -96,10 +96,10 @@ e2e('a path that goes silent is left for sleeve and taken again', [], async (lab
   const fault =
     'add table inet no_vxlan; add chain inet no_vxlan in { type filter hook input priority 0; }';
   lab.nft(h2.netns, `${fault}; add rule inet no_vxlan in udp dport 6784 drop`);
-  await waitOverlays(h1, h2, 'sleeve');
   await waitFor('answer by sleeve', ANSWER_LIMIT_MS, () => w1.reaches(w2.address));
-  assert.match(await statusLine(h1, h2), /sleeve .*\(no fastdp: the other end does not hear us\)$/);
-  assert.match(await statusLine(h2, h1), /sleeve .*\(no fastdp: no heartbeat for 5 s\)$/);
+  await waitOverlays(h1, h2, 'sleeve');
+  assert.match(await statusLine(h1, h2), /sleeve .*\(no fastdp: no answer to our frames\)$/);
+  assert.match(await statusLine(h2, h1), /sleeve .*\(no fastdp: the other end has no answer\)$/);
   const lost = await lossDuring(w1, w2, async () => {
     lab.nft(h2.netns, 'delete table inet no_vxlan');
     await waitOverlays(h1, h2, 'fastdp');
@@ -110,7 +110,7 @@ e2e('a path that goes silent is left for sleeve and taken again', [], async (lab
   assert.match(body, /^weave_mesh_events_total\{event="overlay-switched"\} [2-9]$/m);
   assert.match(
     readFileSync(h1.router?.logPath ?? '', 'utf8'),
-    /overlay of a connection changed .*overlay=sleeve .*does not hear us/,
+    /overlay of a connection changed .*overlay=sleeve .*no answer to our frames/,
   );
 });
 

@@ -6,6 +6,7 @@ import { type Ip, parseIp } from '../../../core/ip.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { vxlanOverheadBytes } from '../../../fastdp/kernel/heartbeat.js';
 import {
+  type Frames,
   type KernelPair,
   KernelPaths,
   type KernelRoute,
@@ -22,13 +23,14 @@ import type { SimNetwork } from './sim-network.js';
 import type { Underlay } from './underlay.js';
 
 const WORKLOAD_MTU = 1376;
-/** `WNK`, as the heartbeats of our routers have it. */
 const NOBODY = parseIp('0.0.0.0');
+/** `WNK`, as the heartbeats of our routers have it. */
 const MARK = [0x57, 0x4e, 0x4b, 1];
 
 class Tables implements PathTables {
   readonly routes = new Map<number, KernelRoute>();
   readonly noted = new Map<bigint, NotedHeartbeats>();
+  readonly frames = { framesSent: 0, framesReceived: 0 };
 
   setRoute(shortId: number, route: KernelRoute): void {
     this.routes.set(shortId, route);
@@ -52,6 +54,10 @@ class Tables implements PathTables {
 
   heartbeats(uid: bigint): NotedHeartbeats | null {
     return this.noted.get(uid) ?? null;
+  }
+
+  traffic(): Frames {
+    return { ...this.frames };
   }
 }
 
@@ -97,7 +103,11 @@ export class KernelPath implements Overlay {
   forward(bytes: number, arrive: () => void): boolean {
     const [route] = this.#tables.routes.values();
     if (route === undefined || bytes > route.maxFrameBytes) return false;
-    this.#underlay.send(this.#number, bytes + vxlanOverheadBytes(this.#ip), true, arrive);
+    this.#tables.frames.framesSent += 1;
+    this.#underlay.send(this.#number, bytes + vxlanOverheadBytes(this.#ip), true, () => {
+      (this.#others.get(route.remoteIp) as KernelPath).#tables.frames.framesReceived += 1;
+      arrive();
+    });
     return true;
   }
 

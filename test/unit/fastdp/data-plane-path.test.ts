@@ -107,7 +107,7 @@ test('a path that narrows is followed, with and without ICMP, and widened again'
   assert.equal(a.attributes.get(aId)?.['mtu'], 1414);
 });
 
-test('an idle path is left alone, a busy one is tested every two seconds', () => {
+test('an idle path is left alone, a busy one is tested every second', () => {
   const here = pair('nacl');
   greet(here);
   const { network, a } = here;
@@ -123,7 +123,7 @@ test('an idle path is left alone, a busy one is tested every two seconds', () =>
     network.run(100);
   }
   const added = tests() - before;
-  assert.ok(added >= 4 && added <= 5, `${added} tests in 10 s`);
+  assert.ok(added >= 9 && added <= 10, `${added} tests in 10 s`);
 });
 
 test('the paths to idle neighbours wake a router up together', () => {
@@ -139,7 +139,7 @@ test('the paths to idle neighbours wake a router up together', () => {
     const timeout = hub.plane.nextTimeout();
     if (timeout?.reason === 'pmtu-verified') wakeUps.add(timeout.atMs);
   }
-  assert.ok(wakeUps.size <= 6, `${wakeUps.size} times in 10 s`);
+  assert.ok(wakeUps.size <= 11, `${wakeUps.size} times in 10 s`);
 });
 
 test('loss alone does not narrow the path for good', () => {

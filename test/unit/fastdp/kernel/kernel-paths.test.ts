@@ -7,6 +7,7 @@ import { test } from 'node:test';
 import { type Ip, parseIp } from '../../../../core/ip.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import {
+  type Frames,
   type KernelPair,
   KernelPaths,
   type KernelRoute,
@@ -34,6 +35,7 @@ class Tables implements PathTables {
   readonly routes = new Map<number, KernelRoute>();
   readonly pairs = new Map<string, number>();
   readonly noted = new Map<bigint, NotedHeartbeats>();
+  readonly frames = { framesSent: 0, framesReceived: 0 };
 
   setRoute(shortId: number, route: KernelRoute): void {
     this.routes.set(shortId, route);
@@ -62,6 +64,10 @@ class Tables implements PathTables {
   heartbeats(uid: bigint): NotedHeartbeats | null {
     return this.noted.get(uid) ?? null;
   }
+
+  traffic(): Frames {
+    return { ...this.frames };
+  }
 }
 
 interface End {
@@ -70,8 +76,13 @@ interface End {
   paths: KernelPaths;
   readonly events: OverlayEvent[];
   readonly other: () => End;
-  /** Heartbeats that leave from here and are longer than this are lost. */
+  /** Heartbeats and frames that leave from here and are longer than this are lost. */
   passes: number;
+  /** Its workloads send short frames all the time, or one for each that comes. */
+  workloads: 'send' | 'answer' | 'idle';
+  /** Its router does nothing, while its kernel goes on. */
+  standsStill: boolean;
+  heartbeatsSent: number;
   isOriginal: boolean;
 }
 
@@ -92,6 +103,8 @@ class Network {
   #addEnd(peer: PeerName, other: () => End): End {
     const tables = new Tables();
     const end: End = { peer, tables, other, events: [], passes: 65535, isOriginal: false } as never;
+    end.workloads = peer === A ? 'send' : 'answer';
+    end.heartbeatsSent = 0;
     end.paths = this.makePaths(end);
     return end;
   }
@@ -105,6 +118,7 @@ class Network {
         underlayMtu: () => 1500,
         sendHeartbeat: ({ vni }, uid, frameBytes) => {
           const other = end.other();
+          end.heartbeatsSent += 1;
           const noted = other.tables.noted.get(uid);
           if (frameBytes > end.passes || noted === undefined) return;
           assert.equal(vni, makeVni(SHORT.get(end.peer) ?? 0, SHORT.get(other.peer) ?? 0));
@@ -158,9 +172,11 @@ class Network {
   run(durationMs: number): void {
     const untilMs = this.nowMs + durationMs;
     for (;;) {
-      const wakeUps = [this.a, this.b].map((end) => end.paths.nextTimeout()?.atMs ?? untilMs);
+      const running = [this.a, this.b].filter((end) => !end.standsStill);
+      const wakeUps = running.map((end) => end.paths.nextTimeout()?.atMs ?? untilMs);
       this.nowMs = Math.max(this.nowMs, Math.min(untilMs, ...wakeUps));
-      for (const end of [this.a, this.b]) {
+      for (const end of [this.a, this.b]) if (end.workloads === 'send') this.#sendFrame(end);
+      for (const end of running) {
         end.paths.handleTimeout(this.nowMs);
         this.#pass(end);
       }
@@ -168,10 +184,19 @@ class Network {
     }
   }
 
+  #sendFrame(end: End): void {
+    if (routeTo(end) === undefined) return;
+    end.tables.frames.framesSent += 1;
+    if (end.passes === 0) return;
+    const other = end.other();
+    other.tables.frames.framesReceived += 1;
+    if (other.workloads === 'answer') this.#sendFrame(other);
+  }
+
   #pass(end: End): void {
     for (let event = end.paths.pollEvent(); event !== null; event = end.paths.pollEvent()) {
       end.events.push(event);
-      if (event.type !== 'control') continue;
+      if (event.type !== 'control' || end.other().standsStill) continue;
       const data = end.isOriginal ? new Uint8Array(0) : event.data;
       if (end.isOriginal && event.subTag !== 0) continue;
       end.other().paths.handleControl(event.connId, event.subTag, data, this.nowMs);
@@ -221,22 +246,49 @@ test('a tunnel leads to no link-local address, as it names no interface', () => 
   }
 });
 
-test('a path that stops answering is left within seconds and taken up again', () => {
+for (const [broken, workloads] of [
+  ['a', 'answer'],
+  ['b', 'answer'],
+  ['a', 'idle'],
+  ['b', 'idle'],
+  ['a', 'send'],
+] as const) {
+  test(`what leaves ${broken} is lost, workloads of b ${workloads}: left in time`, () => {
+    const network = new Network();
+    const { a, b } = network;
+    b.workloads = workloads;
+    network.connect();
+    network.run(60_000);
+    assert.deepEqual(kinds(a), ['established']);
+    assert.ok(![...a.events, ...b.events].some(({ type }) => type === 'path-in-doubt'));
+    network[broken].passes = 0;
+    network.run(1_600);
+    assert.deepEqual([routeTo(a), routeTo(b)], [undefined, undefined]);
+    network.run(10_000);
+    network[broken].passes = 65535;
+    network.run(1_500);
+    for (const end of [a, b]) assert.deepEqual(kinds(end), ['established', 'held', 'established']);
+  });
+}
+
+test('an idle path costs nothing, and a closed port two heartbeats a minute', () => {
   const network = new Network();
   const { a, b } = network;
+  const sentInTenMinutes = (): number => {
+    network.run(60_000);
+    const before = a.heartbeatsSent;
+    network.run(600_000);
+    return a.heartbeatsSent - before;
+  };
+  a.workloads = 'idle';
   network.connect();
-  network.run(60_000);
+  assert.equal(sentInTenMinutes(), 0);
   assert.deepEqual(kinds(a), ['established']);
-  a.passes = 0;
-  network.run(7_000);
-  assert.equal(routeTo(a), undefined);
-  assert.equal(routeTo(b), undefined);
-  assert.deepEqual(kinds(a), ['established', 'held']);
-  a.passes = 65535;
-  network.run(1_500);
-  assert.ok(routeTo(a));
-  assert.ok(routeTo(b));
-  assert.deepEqual(kinds(b), ['established', 'held', 'established']);
+  [a.passes, b.passes, a.workloads] = [0, 0, 'send'];
+  assert.equal(sentInTenMinutes(), 20);
+  [a.passes, b.passes] = [65535, 65535];
+  network.run(31_000);
+  assert.ok(routeTo(a) && routeTo(b));
 });
 
 test('a path stays while the router at its other end does not respond at all', () => {
@@ -244,11 +296,15 @@ test('a path stays while the router at its other end does not respond at all', (
   const { a, b } = network;
   network.connect();
   network.run(1_000);
-  b.passes = 0;
-  b.paths.handleControl = () => {};
+  b.standsStill = true;
   network.run(30_000);
   assert.ok(routeTo(a), 'the kernels go on without it, and sleeve would not');
-  b.passes = 65535;
+  for (const workloads of ['idle', 'send'] as const) {
+    a.workloads = workloads;
+    network.run(10_000);
+    assert.ok(routeTo(a), 'also after a pause');
+  }
+  b.standsStill = false;
   network.run(2_000);
   assert.deepEqual(kinds(a), ['established']);
 });

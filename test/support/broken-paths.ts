@@ -1,0 +1,179 @@
+/**
+ * Every way in which a path can break, while frames flow: from the last frame to the next one it
+ * takes two seconds at most. Hosts have both families; h3 and h4 can relay.
+ *
+ *   w1 ── [h1] ═══ switch ═══ [h2] ── w2
+ *               [h3]   [h4]
+ */
+import assert from 'node:assert/strict';
+import type { TestContext } from 'node:test';
+import { attachOneEach, PASSWORD } from './e2e.js';
+import { type Host, ownRouter, type RouterKind } from './lab/host.js';
+import type { Lab } from './lab/lab.js';
+import { switchedHosts } from './lab/topologies.js';
+import type { Workload } from './lab/workload.js';
+import { PingStream, pingArguments } from './traffic/ping-stream.js';
+import { holdFor, patient, waitFor } from './wait.js';
+
+const MAX_PAUSE_MS = 2_000;
+const BROKEN_MS = 4_000;
+const MTU = 1_500;
+const HEAL_MS = 40_000;
+
+type Hosts = readonly [Host, Host, Host, Host];
+
+interface Fault {
+  /** What is broken already while the frames begin to flow. */
+  readonly before?: (hosts: Hosts) => void;
+  /** @param relay the host to which h1 gives the frames for h2 */
+  readonly begin?: (hosts: Hosts, relay: Host) => void;
+  /** The switch drops longer packets for h2, without ICMP. */
+  readonly mtu?: number;
+  /** Of the pings' data. */
+  readonly bytes?: number;
+  /** The path is bad, not dead, so the hosts must go on using it. */
+  readonly stays?: boolean;
+}
+
+/** @param what of that which arrives at the host, e.g. `udp dport 6783`. */
+function drop(host: Host, ...what: readonly string[]): void {
+  host.lab.nft(
+    host.netns,
+    `table inet broken {
+      chain arrive {
+        type filter hook prerouting priority -450;
+        ${what.map((one) => `iifname eth0 ${one} drop`).join('\n')}
+      }
+    }`,
+  );
+}
+
+const addressOf = ({ addresses }: Host, family: 4 | 6): string =>
+  addresses.find((ip) => ip.includes(':') === (family === 6)) ?? '';
+
+/** What arrives from another host. */
+const from = (host: Host, family: 4 | 6): string =>
+  `${family === 4 ? 'ip' : 'ip6'} saddr ${addressOf(host, family)}`;
+const fromAll = (host: Host, what: string): string[] =>
+  ([4, 6] as const).map((family) => `${from(host, family)} ${what}`);
+
+function part([h1, h2]: Hosts): void {
+  h1.block(h2);
+  h2.block(h1);
+}
+
+function stopUdp([h1, h2]: Hosts): void {
+  drop(h1, ...fromAll(h2, 'meta l4proto udp'));
+  drop(h2, ...fromAll(h1, 'meta l4proto udp'));
+}
+
+const FAULTS: Readonly<Record<string, Fault>> = {
+  'nothing from h1 arrives at h2': { begin: ([h1, h2]) => h2.block(h1) },
+  'nothing from h2 arrives at h1': { begin: ([h1, h2]) => h1.block(h2) },
+  'nothing passes between them': { begin: part },
+  'IPv4 fails, one way': { begin: ([h1, h2]) => drop(h2, from(h1, 4)) },
+  'IPv6 fails, both ways': {
+    begin: ([h1, h2]) => {
+      drop(h1, from(h2, 6));
+      drop(h2, from(h1, 6));
+    },
+  },
+  'UDP fails, both ways': { begin: stopUdp },
+  'the port of VXLAN closes': { begin: ([, h2]) => drop(h2, 'udp dport 6784') },
+  'TCP fails': { begin: ([h1, h2]) => drop(h2, ...fromAll(h1, 'meta l4proto tcp')) },
+  'long packets get lost': { bytes: 1_300, mtu: 1_320 },
+  'a third of all packets gets lost': { stays: true, begin: ([, h2]) => h2.lose(33) },
+  'the relay is cut off': {
+    before: stopUdp,
+    begin: ([h1, h2], relay) => relay.block(h1, h2),
+  },
+  'the router of the relay stands still': {
+    before: stopUdp,
+    begin: (_hosts, relay) => relay.router?.kill('SIGSTOP'),
+  },
+};
+
+export interface Stage {
+  readonly hosts: Hosts;
+  readonly workloads: readonly Workload[];
+  readonly switchNetns: string;
+}
+
+/** @param relays the kind of h3 and h4 */
+export async function prepareHosts(lab: Lab, relays: RouterKind = ownRouter): Promise<Stage> {
+  const kinds = [ownRouter, ownRouter, relays, relays];
+  const { hosts: all, switchNetns } = switchedHosts(lab, 4, { kinds, underlay: 'both' });
+  const hosts = all as unknown as Hosts;
+  for (const [index, host] of hosts.entries()) {
+    const peers = hosts.slice(0, index).map((other) => addressOf(other, 4));
+    await host.startRouter({ password: PASSWORD, peers });
+  }
+  await waitWhole(hosts);
+  const workloads = await attachOneEach(hosts.slice(0, 2));
+  const [w1, w2] = workloads as [Workload, Workload];
+  await waitFor('answer', 10_000, () => w1.reaches(w2.address));
+  return { hosts, workloads, switchNetns };
+}
+
+async function waitWhole(hosts: Hosts): Promise<void> {
+  const [h1, h2] = hosts;
+  for (const host of [h1, h2]) {
+    for (const other of hosts) if (other !== host) await host.waitEstablished(other, HEAL_MS);
+  }
+  if (h1.lab.kernelForwards) await h1.waitOverlay(h2, 'fastdp');
+}
+
+async function nextHop([h1, h2, ...relays]: Hosts): Promise<Host> {
+  const { Via } =
+    (await h1.report()).Router.UnicastRoutes?.find(({ Dest }) => Dest === h2.name) ?? {};
+  return relays.find(({ name }) => name === Via) ?? h2;
+}
+
+const timesHeld = async (host: Host): Promise<number> =>
+  (await host.report()).WeaveNet?.Counters['overlay-held'] ?? 0;
+
+async function breakPath(
+  fault: Fault,
+  { hosts, workloads, switchNetns }: Stage,
+  label: string,
+): Promise<number> {
+  const [h1, h2] = hosts;
+  const [w1, w2] = workloads as [Workload, Workload];
+  const argv = [...pingArguments(w2.address), '-s', `${fault.bytes ?? 56}`];
+  const setMtu = (mtu: number): void => h1.lab.ip(switchNetns, [`link set h2 mtu ${mtu}`]);
+  fault.before?.(hosts);
+  const stream = new PingStream(h1.lab.start(w1.netns, argv, { label }));
+  const flows = (): boolean => stream.countSince(Date.now() - 1_000) > 0;
+  try {
+    await waitFor('answers', 5_000, () => stream.answered().length > 50);
+    const [relay, held, startedMs] = [await nextHop(hosts), await timesHeld(h1), Date.now()];
+    assert.equal(relay === h2, fault.before === undefined);
+    fault.begin?.(hosts, relay);
+    setMtu(fault.mtu ?? MTU);
+    await holdFor(BROKEN_MS);
+    await waitFor('answers', MAX_PAUSE_MS, flows);
+    if (fault.stays) assert.equal(await timesHeld(h1), held, 'the path was left');
+    return stream.longestPause(startedMs - 500).ms;
+  } finally {
+    stream.stop();
+    setMtu(MTU);
+    for (const host of hosts) {
+      host.heal();
+      host.lab.nft(host.netns, 'table inet broken {}\ndelete table inet broken');
+      host.router?.kill('SIGCONT');
+    }
+    await waitWhole(hosts);
+  }
+}
+
+/** For `e2eOnOneStage`. Each prints its pause. */
+export const BROKEN_PATHS = Object.fromEntries(
+  Object.entries(FAULTS).map(([name, fault], index) => [
+    name,
+    async (stage: Stage, _lab: Lab, t: TestContext) => {
+      const pauseMs = await breakPath(fault, stage, `ping-${index}`);
+      t.diagnostic(`${pauseMs} ms`);
+      assert.ok(pauseMs <= patient(MAX_PAUSE_MS), `no answer for ${pauseMs} ms`);
+    },
+  ]),
+);
