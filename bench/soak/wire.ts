@@ -1,7 +1,7 @@
 #!/usr/bin/env node
 /**
- * What hosts cost on the wire, by tcpdump, with Ethernet headers: while no frames flow, and when one
- * more joins. Needs root and some 100 MB of memory for each host.
+ * What hosts cost on the wire, by tcpdump, with Ethernet headers: while no frames flow, and when
+ * one more joins. Needs root and some 100 MB of memory for each host.
  *
  *   node dist/bench/soak/wire.js [--hosts 12] [--minutes 60] [--in-kernel] [--sizes]
  */

@@ -11,7 +11,7 @@
  * flow, two things are watched:
  *
  *   frames leave, nothing comes   The other end is asked by short heartbeats. If it doesn't answer,
- *                                 sleeve tests its link, too, and the path is left (answer-watch.ts).
+ *                                 sleeve tests its link, too, and the path is left.
  *   frames come, no heartbeat     The path may have become narrower: sleeve finds out what passes
  *                                 (`setLongest`). Or the other router stands still while its kernel
  *                                 goes on. So the path is left only if that router answers over TCP.
