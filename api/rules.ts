@@ -5,8 +5,9 @@ export interface RuleRequest {
   readonly from: string;
   /** `TO[:PORT]` */
   readonly to: string;
-  /** `try` changes nothing, and tells what `add` would do. */
-  readonly action: 'add' | 'remove' | 'try';
+  readonly action: 'add' | 'remove';
+  /** Changes nothing, and tells what would happen. */
+  readonly isDryRun?: boolean | undefined;
 }
 
 export interface RuleReply {
@@ -15,9 +16,9 @@ export interface RuleReply {
   readonly rules: readonly string[];
   /** Names in the rule that have no address at present. */
   readonly unknown: readonly string[];
-  /** Who has a TCP connection to the target that the rule ends, as far as this host sees. */
+  /** Who has a TCP connection to the target that the change ends, as far as this host sees. */
   readonly cutOff: readonly string[];
-  /** Hosts that were open, and that the rule closes. */
+  /** Hosts that accept less after the change. */
   readonly closedHosts: readonly { readonly name: string; readonly isThisHost: boolean }[];
 }
 

@@ -17,7 +17,7 @@ const listed = (title: string, items: readonly string[]): string[] =>
 export const allow: Command = {
   name: 'allow',
   summary: 'let a workload or host accept only what its rules allow; list the rules',
-  usage: ['allow', 'allow [--yes] FROM TO[:PORT]', 'allow --remove FROM TO[:PORT]'],
+  usage: ['allow', 'allow [--yes] FROM TO[:PORT]', 'allow [--yes] --remove FROM TO[:PORT]'],
   options: [
     ['FROM', "a name of workloads or of a host, an address, a network, 'any' or 'nobody'"],
     ['TO', 'a name, an address or a network; without a rule it accepts everything'],
@@ -34,17 +34,18 @@ export const allow: Command = {
     }
     const { router } = context;
     const isNew = !switches.has('remove');
-    if (isNew && !switches.has('yes')) {
-      await askFirst(await router.changeRule({ from, to, action: 'try' }), context);
+    const request = { from, to, action: isNew ? 'add' : 'remove' } as const;
+    if (!switches.has('yes')) {
+      await askFirst(await router.changeRule({ ...request, isDryRun: true }), context);
     }
-    const reply = await router.changeRule({ from, to, action: isNew ? 'add' : 'remove' });
+    const reply = await router.changeRule(request);
     const { target, rules, unknown, cutOff } = reply;
     const report = await laterReport(context);
     const lines = [
       rules.length === 0 ? `${target} has no rules now.` : `${target} now accepts only this:`,
       ...indented(rules),
       ...listed('No workload or host has this name yet', isNew ? unknown : []),
-      ...listed('Connected now, and refused from here on', isNew ? cutOff : []),
+      ...listed('Connected now, and refused from here on', cutOff),
       ...gapsIn(report),
     ];
     const unenforced = report.WeaveNet?.Rules?.Unenforced ?? [];
@@ -81,7 +82,9 @@ async function askFirst(
   const risky = closedHosts.filter(({ isThisHost }) => !isThisHost || cutOff.length > 0);
   if (risky.length === 0) return;
   const names = risky.map(({ name }) => name).join(', ');
-  context.note(`This closes ${names} to the overlay: other sessions than the allowed ones end.`);
+  context.note(
+    `This closes ${names} to the overlay, except for what rules allow. Other sessions end.`,
+  );
   for (const line of listed('Connected now', cutOff)) context.note(line);
   const answer = await context.host.confirm(`Close ${names}?`);
   if (answer === true) return;

@@ -8,7 +8,8 @@ const word = z.string().max(300);
 const ruleRequest = z.strictObject({
   from: word,
   to: word,
-  action: z.enum(['add', 'remove', 'try']),
+  action: z.enum(['add', 'remove']),
+  isDryRun: z.boolean().optional(),
 });
 const routeRequest = z.strictObject({ network: word, action: z.enum(['add', 'remove']) });
 

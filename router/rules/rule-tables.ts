@@ -20,7 +20,7 @@ import type { Rule } from '../../k8s/npc/ruleset.js';
 import type { Table } from '../filter/table-change.js';
 import { HOST_PORT_GROUP, HOST_PORT_PREFIX } from '../linux/interface-names.js';
 import { type Groups, type Holder, isChosen } from './groups.js';
-import { type AllowRule, ANY, NOBODY } from './rule.js';
+import { type AllowRule, ANY, isName } from './rule.js';
 
 export const RULE_TABLES = [
   { family: 'inet', name: RULE_TABLE },
@@ -72,7 +72,6 @@ const ipOf = (family: Family): string => (family === 4 ? 'ip' : 'ip6');
 const both = (rule: (ip: string, family: Family) => string): string[] =>
   FAMILIES.map((family) => rule(ipOf(family), family));
 const idOf = (end: string): string => digest(end).slice(0, 12);
-const isName = (end: string): boolean => !end.includes('/') && end !== ANY && end !== NOBODY;
 
 type Sets = Table['sets'];
 type Chains = Table['chains'];
@@ -283,6 +282,10 @@ function portTable(groups: Groups, facts: BridgeFacts, sets: Sets, chains: Chain
     sets: {
       ...sets,
       ...Object.fromEntries(own),
+      ...addressSets(
+        'machines',
+        facts.machines.flatMap(({ addresses }) => addresses),
+      ),
       known: { type: 'iface_index', elements: known.map(({ index }) => `${index}`) },
       ports: { type: 'iface_index : verdict', elements: verdicts },
     },
@@ -333,6 +336,8 @@ function portTable(groups: Groups, facts: BridgeFacts, sets: Sets, chains: Chain
           'oif vmap @ports',
           `oifname "${HOST_PORT_PREFIX}*" accept`,
           `oifname "${INTERFACE_PREFIX}*" goto closed`,
+          // A machine may start while no router runs. Other such ports are on other bridges.
+          'ip daddr @machines4 goto by-address',
         ],
       },
     },

@@ -26,6 +26,8 @@ export interface AllowRule {
 
 const invalid = (text: string): RequestError => new RequestError('rule-invalid', text);
 
+export const isName = (end: string): boolean => !end.includes('/') && end !== ANY && end !== NOBODY;
+
 /** @param end of a rule. @returns null: it is a name. */
 export const networkIn = (end: string): Cidr | null => (end.includes('/') ? parseCidr(end) : null);
 
@@ -56,8 +58,8 @@ function parseEnd(text: string, domain: string): string {
     throw invalid(`${text} is every address: write "${ANY}" as a source, or a smaller network`);
   }
   const name = shortName(text, domain);
-  const isName = name.length <= MAX_NAME_CHARS && /^(?![\d.]+$)\w[\w.-]*$/.test(name);
-  if (!isName || !canParse(parseHostName)(text)) {
+  const isValid = name.length <= MAX_NAME_CHARS && /^(?![\d.]+$)\w[\w.-]*$/.test(name);
+  if (!isValid || !canParse(parseHostName)(text)) {
     throw invalid(`expected a name, an address or a network, got "${excerpt(text)}"`);
   }
   return name;

@@ -12,14 +12,15 @@ import type { Checks } from '../../../core/io/checks.js';
 import { type Ip, parseCidr, toIp } from '../../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
 import { clip, printable } from '../../../core/text.js';
+import { isLive, type NameEntry } from '../../../dns/name-entry.js';
 import { SUBJECT } from '../../../mesh/book/page.js';
 import type { Mesh } from '../../../mesh/mesh.js';
 import { deleteTables } from '../../filter/table-change.js';
 import type { StateStore } from '../../state/io/state-store.js';
 import { Groups, type Holder } from '../groups.js';
-import { type AllowRule, ANY, NOBODY, parseRule, showRule } from '../rule.js';
+import { type AllowRule, isName, parseRule, showRule } from '../rule.js';
 import { RULE_TABLES } from '../rule-tables.js';
-import { rulesIn, SharedRules } from '../shared-rules.js';
+import { type RuleRecord, rulesIn, SharedRules } from '../shared-rules.js';
 import {
   type EnforcerModules,
   type EnforcerOptions,
@@ -29,7 +30,7 @@ import {
 } from './rule-enforcer.js';
 import { incomingConnections } from './tcp-connections.js';
 
-const MAX_FAULT_CHARS = 300;
+const MAX_TEXT_CHARS = 300;
 
 export interface RuleServiceOptions extends EnforcerOptions {
   /** Why this host enforces no rules, e.g. `a node of Kubernetes`; null: it does. */
@@ -74,13 +75,11 @@ export class RuleService {
     const { store, hostModules } = this.#modules;
     const { nft, netns } = hostModules;
     const isOurs = ({ table }: { table: string }): boolean => table === RULE_TABLES[0].name;
-    const hadTables = nft.listChains(netns.host).some(isOurs);
-    this.#hasTables = hadTables;
+    this.#hasTables = nft.listChains(netns.host).some(isOurs);
+    const isFresh = !this.#hasTables;
     this.#rules = rulesIn(store.state.rules);
     await this.#switch();
-    if (hadTables) return;
-    this.#enforcer?.enforce();
-    await this.#enforcer?.settle();
+    if (isFresh) await this.#enforcer?.settle();
   }
 
   /** Before the mesh starts. */
@@ -94,14 +93,10 @@ export class RuleService {
       rank: () =>
         [...topology.peers.keys()].filter((one) => one < self && book.isAuthor(one)).length,
       wallMs: () => clock.wallMs(),
-      onChange: (records) => {
-        store.update({ rules: [...records] });
-        this.#rules = rulesIn(records);
-        this.#switch().catch(() => {});
-      },
+      onChange: (records) => this.#take(records),
     });
     book.follow(SUBJECT.ruleFault, {
-      decode: (content) => printable(clip(fromUtf8(content), MAX_FAULT_CHARS)),
+      decode: (content) => printable(clip(fromUtf8(content), MAX_TEXT_CHARS)),
       onPages: (host, [text]) => (text ? this.#faults.set(host, text) : this.#faults.delete(host)),
     });
     this.#network = { mesh, shared, knowsOthers };
@@ -125,10 +120,22 @@ export class RuleService {
     await this.#enforcer?.admit(id);
   }
 
+  #take(records: readonly RuleRecord[]): void {
+    const { store, log } = this.#modules;
+    store.update({ rules: [...records] });
+    const before = new Set(this.#rules.map(showRule));
+    this.#rules = rulesIn(records);
+    const added = this.#rules.map(showRule).filter((text) => !before.delete(text));
+    const [plus, minus] = [added, [...before]].map((all) => clip(all.join(', '), MAX_TEXT_CHARS));
+    if (plus || minus) log.info('the rules have changed', { added: plus, removed: minus });
+    // The next check tries again.
+    this.#switch().catch(() => {});
+  }
+
   async #check(): Promise<void> {
     const { mesh, shared, knowsOthers } = this.#network as Network;
     shared.check(this.#modules.clock.nowMs());
-    if (this.#hasTables && this.#enforcer === null) await this.#switch();
+    if (this.#enforcer === null) await this.#switch();
     if (knowsOthers()) this.#enforcer?.enforce();
     this.#enforcer?.check();
     const own = this.#enforcer?.fault ?? null;
@@ -136,7 +143,7 @@ export class RuleService {
     const fault = this.#rules.length === 0 ? '' : (this.#options.exemption ?? own ?? '');
     if (fault === this.#toldFault) return;
     this.#toldFault = fault;
-    mesh.book.write(SUBJECT.ruleFault, 0, utf8(clip(fault, MAX_FAULT_CHARS)));
+    mesh.book.write(SUBJECT.ruleFault, 0, utf8(clip(fault, MAX_TEXT_CHARS)));
   }
 
   #switch(): Promise<void> {
@@ -164,18 +171,25 @@ export class RuleService {
   }
 
   /** @throws {RequestError} */
-  async change({ from, to, action }: RuleRequest): Promise<RuleReply> {
-    const { store, log } = this.#modules;
+  async change({ from, to, action, isDryRun = false }: RuleRequest): Promise<RuleReply> {
+    const { store } = this.#modules;
     const residents = this.#residents;
     if (residents === null) {
       throw new RequestError('names-off', 'rules need the name service, which is off here', 409);
     }
     const rule = parseRule(from, to, residents.names.domain);
+    const others = this.#rules.filter((one) => showRule(one) !== showRule(rule));
     const before = this.#groups(residents);
-    const effect = await this.#effect(rule, before, this.#groups(residents, rule), residents);
-    if (action !== 'try') {
+    const after = this.#groups(residents, action === 'add' ? [...others, rule] : others);
+    // A first rule takes something away, and so does the removal of any but the last.
+    const isNarrowed = (holder: Holder): boolean =>
+      after.targetsOf(holder).length > 0 &&
+      (action === 'add'
+        ? before.targetsOf(holder).length === 0
+        : before.targetsOf(holder).includes(rule.to));
+    const effect = await this.#effect(isNarrowed, after, residents);
+    if (!isDryRun) {
       this.#network?.shared.set(rule, action === 'add');
-      log.info(action === 'add' ? 'added a rule' : 'removed a rule', { rule: showRule(rule) });
       await Promise.all([this.#switching, store.flush()]);
       await this.#enforcer?.settle();
       await this.#check();
@@ -184,50 +198,46 @@ export class RuleService {
         throw new RequestError('rules-unsaved', text, 503);
       }
     }
-    const isUnknown = (end: string): boolean =>
-      ![ANY, NOBODY, ...selfOf(this.#modules, residents).labels].includes(end) &&
-      !end.includes('/') &&
-      (end === rule.to ? before.entriesOf(end).length : before.given(end).size) === 0;
+    const isOwn = selfOf(this.#modules, residents).labels.includes(rule.to);
+    const unknown = [
+      ...(before.given(rule.from).size > 0 ? [] : [rule.from]),
+      ...(isOwn || before.entriesOf(rule.to).length > 0 ? [] : [rule.to]),
+    ];
     return {
       ...effect,
       target: rule.to,
       rules: this.#rules.filter((one) => one.to === rule.to).map(showRule),
-      unknown: [...new Set([rule.from, rule.to])].filter(isUnknown),
+      unknown: [...new Set(unknown)].filter(isName),
     };
   }
 
-  /** Of a new rule on hosts, and on the connections that end on this one. */
-  async #effect(rule: AllowRule, before: Groups, after: Groups, residents: Residents) {
+  /** Of a change on hosts, and on the connections that end on this one. */
+  async #effect(isNarrowed: (holder: Holder) => boolean, after: Groups, residents: Residents) {
     const { host, hostModules } = this.#modules;
+    const { table } = residents.names;
     const self = selfOf(this.#modules, residents);
-    const isClosing = (holder: Holder): boolean =>
-      before.targetsOf(holder).length === 0 && after.targetsOf(holder).length > 0;
-    const cutIn = (path: string | null, holder: Holder, isOverlay: (from: Ip) => boolean) => {
-      if (!isClosing(holder)) return [];
-      const netns = path === null ? hostModules.netns.host : hostModules.netns.open(path);
-      try {
-        return incomingConnections(netns)
-          .filter(({ from }) => isOverlay(from) && !holder.addresses.includes(from))
-          .filter((one) => !after.judge(holder, { ...one, protocol: 'TCP' }).isAllowed)
-          .map(({ from, port }) => `${after.nameOf(from)} (port ${port})`);
-      } finally {
-        if (path !== null) netns.close();
-      }
-    };
-    const isOverlay = (from: Ip): boolean => host.routes.overlayNetworkOf(from) !== null;
-    const ofWorkloads = (await host.attachments()).flatMap(({ netnsPath, cidrs }) => {
-      const addresses = cidrs.map((cidr) => parseCidr(cidr).address);
-      return cutIn(netnsPath, { addresses, labels: [] }, (from) => !/^(127\.|::1$)/.test(from));
-    });
-    const others = [...residents.names.table.all()]
-      .filter(({ containerId, tombstone }) => containerId === HOST_IDENT && tombstone === 0)
-      .filter(({ type, origin }) => type === 'A' && origin !== residents.names.table.localPeer)
-      .filter(({ data }) => isClosing({ addresses: [data as Ip], labels: [] }))
+    const cutIn = (path: string | null, holder: Holder): string[] =>
+      (isNarrowed(holder) ? incomingConnections(path, hostModules.netns) : [])
+        .filter(({ from, to }) => from !== to)
+        // Those over the host's own networks, or a container's, aren't judged.
+        .filter(({ from, to }) =>
+          path === null
+            ? host.routes.overlayNetworkOf(from) !== null
+            : holder.addresses.includes(to),
+        )
+        .filter((one) => !after.judge(holder, { ...one, protocol: 'TCP' }).isAllowed)
+        .map(({ from, port }) => `${after.nameOf(from)} (port ${port})`);
+    const ofWorkloads = (await host.attachments()).flatMap(({ netnsPath, cidrs }) =>
+      cutIn(netnsPath, { addresses: cidrs.map((cidr) => parseCidr(cidr).address), labels: [] }),
+    );
+    const others = hostsIn(residents)
+      .filter(({ origin }) => origin !== table.localPeer)
+      .filter(({ data }) => isNarrowed({ addresses: [data as Ip], labels: [] }))
       .map(({ data }) => ({ name: after.nameOf(data as Ip), isThisHost: false }));
-    const own = { name: self.labels[0] ?? rule.to, isThisHost: true };
+    const own = isNarrowed(self) ? [{ name: residents.nickname(), isThisHost: true }] : [];
     return {
-      cutOff: [...new Set([...cutIn(null, self, isOverlay), ...ofWorkloads])],
-      closedHosts: [...(isClosing(self) ? [own] : []), ...others],
+      cutOff: [...new Set([...cutIn(null, self), ...ofWorkloads])],
+      closedHosts: [...own, ...others],
     };
   }
 
@@ -257,12 +267,8 @@ export class RuleService {
     return { allowed: isAllowed, lines };
   }
 
-  #addressOf(end: string, { names }: Residents): Ip {
-    const isIt = (origin: PeerName): boolean => formatPeerName(origin) === end;
-    const host = [...names.table.all()].find(
-      (one) =>
-        one.containerId === HOST_IDENT && one.type === 'A' && !one.tombstone && isIt(one.origin),
-    );
+  #addressOf(end: string, residents: Residents): Ip {
+    const host = hostsIn(residents).find(({ origin }) => formatPeerName(origin) === end);
     const address = toIp(host?.data ?? end);
     if (address !== null) return address;
     throw new RequestError('endpoint-invalid', `${clip(end, 100)} has no name on the overlay`);
@@ -284,7 +290,12 @@ export class RuleService {
     };
   }
 
-  #groups({ names }: Residents, ...more: AllowRule[]): Groups {
-    return new Groups([...this.#rules, ...more], names, this.#modules.hostModules.twins);
+  #groups({ names }: Residents, rules = this.#rules): Groups {
+    return new Groups(rules, names, this.#modules.hostModules.twins);
   }
 }
+
+const hostsIn = ({ names }: Residents): NameEntry[] =>
+  [...names.table.all()].filter(
+    (entry) => entry.containerId === HOST_IDENT && entry.type === 'A' && isLive(entry),
+  );

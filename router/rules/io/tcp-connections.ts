@@ -2,16 +2,18 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { endianness } from 'node:os';
 import { type Ip, ipFromBytes } from '../../../core/ip.js';
-import type { NetnsHandle } from '../../linux/host-modules.js';
+import type { NetnsTool } from '../../linux/host-modules.js';
 import { insideNetns } from '../../linux/io/inside-netns.js';
 
 const FILES = ['tcp', 'tcp6'].map((name) => `/proc/thread-self/net/${name}`);
 const [ESTABLISHED, LISTENING] = ['01', '0A'];
 
-/** @returns those that others have opened. */
-export function incomingConnections(netns: NetnsHandle): { from: Ip; to: Ip; port: number }[] {
-  const read = (): string[] => FILES.filter(existsSync).map((path) => readFileSync(path, 'latin1'));
-  const rows = insideNetns(netns, read)
+/** @param path of the namespace; null: the host's. @returns those that others have opened. */
+export function incomingConnections(
+  path: string | null,
+  netns: NetnsTool,
+): { from: Ip; to: Ip; port: number }[] {
+  const rows = readTables(path, netns)
     .flatMap((text) => text.trim().split('\n').slice(1))
     .map((line) => {
       const [, local = '', remote = '', state] = line.trim().split(/\s+/);
@@ -21,6 +23,16 @@ export function incomingConnections(netns: NetnsHandle): { from: Ip; to: Ip; por
   return rows
     .filter(({ state, port }) => state === ESTABLISHED && served.has(port))
     .map(({ local, remote, port }) => ({ from: addressOf(remote), to: addressOf(local), port }));
+}
+
+function readTables(path: string | null, netns: NetnsTool): string[] {
+  const read = (): string[] => FILES.filter(existsSync).map((file) => readFileSync(file, 'latin1'));
+  try {
+    return insideNetns({ ...netns.host, path: path ?? netns.host.path }, read);
+  } catch {
+    // The workload has just ended.
+    return [];
+  }
 }
 
 /** @param text `0100007F:0016`, in words of 32 bits as the processor has them. */

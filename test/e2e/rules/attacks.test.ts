@@ -75,6 +75,9 @@ e2eOnOneStage<Stage>(
   async (lab) => {
     const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
     for (const { netns } of hosts) lab.sysctl(netns, 'net/ipv4/ip_forward', '1');
+    // As on hosts without Docker: connections between workloads aren't tracked before the first rule.
+    for (const key of ['iptables', 'ip6tables'])
+      lab.sysctl(hosts[1].netns, `net/bridge/bridge-nf-call-${key}`, '0');
     await startNamed(hosts, { password: PASSWORD });
     const web = await Member.attach(hosts[0], ['web']);
     const db = await Member.attach(hosts[1], ['db'], [DB]);
@@ -222,6 +225,7 @@ e2eOnOneStage<Stage>(
 
     'a closed host is closed at all its addresses, but only to the overlay': async ({
       hosts,
+      web,
       evils,
     }) => {
       const [h1, , h3] = hosts;
@@ -254,6 +258,17 @@ e2eOnOneStage<Stage>(
             : evil.ipv4;
         evil.sendFrame(frame([evil.mac, host.mac], [from, to], [999, SSH], to));
       }
+      await changeRule(h3, 'web host3');
+      for (const tags of [[], [0], [0, 0]]) {
+        evil.sendFrame(
+          frame([evil.mac, host.mac], [web.ipv4, host.ipv4], [999, SSH], `${tags}`, tags),
+        );
+      }
+      await passes(web, host, SSH);
+      const admin = web.connect(host.ipv4, SSH);
+      await waitFor('another session', 5000, () => admin.readyState === 'open');
+      assert.match((await h3.weave('allow', '--remove', 'web', 'host3')).stderr, /web \(port 22\)/);
+      await changeRule(h3, 'web host3', 'remove');
       assert.ok(await other.reaches(h3.address, SSH, 5000), 'its own network');
       assert.ok(await evil.reaches(host.ipv4, 53, 5000), 'its name server');
       assert.ok(await host.reaches(evils[0].ipv4, 4000, 5000), 'what it calls');

@@ -8,11 +8,12 @@ import { e2e, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { changeRule, Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
+import { VirtualMachine } from '../../support/lab/virtual-machine.js';
 import { BROADCAST } from '../../support/policies/frames.js';
 import { runSync } from '../../support/shell.js';
 import { searchSize } from '../../support/thoroughness.js';
 import { Station } from '../../support/traffic/station.js';
-import { waitFor } from '../../support/wait.js';
+import { holdFor, waitFor } from '../../support/wait.js';
 
 const DB = '10.36.0.77';
 const PORT = 5432;
@@ -126,4 +127,30 @@ e2e('rules outlive their author, and the last one leaves nothing behind', [], as
     );
   }
   assert.match(await h2.weaveOk('status'), /Not enforced: host3/);
+});
+
+e2e('a virtual machine that starts while no router runs has its rules', [], async (lab) => {
+  const [host] = switchedHosts(lab, 1).hosts as [Host];
+  await startNamed([host]);
+  const [web, evil] = [await Member.attach(host, ['web']), await Member.attach(host, ['evil'])];
+  const machine = new VirtualMachine(host, 'vm', 1);
+  const db = new Station(lab, machine.netns, [PORT], 'eth0');
+  const configure = () => lab.ip(machine.netns, [`addr add ${DB}/24 dev eth0`]);
+  configure();
+  await waitFor('its address in the list', 10_000, async () => {
+    await lab.exec(machine.netns, ['ip', 'neigh', 'flush', 'all']);
+    db.send(web.ipv4, PORT, 'hello');
+    return (await host.weaveOk('ps')).includes(DB);
+  });
+  await host.weaveOk('dns-add', DB, '-h', 'db.weave.local');
+  await changeRule(host, 'web db');
+  await host.stopRouter();
+  const ceaseFire = openFire([evil], [DB]);
+  machine.switchOff();
+  machine.switchOn();
+  configure();
+  await hears(web, db, DB, 'started');
+  await holdFor(200);
+  ceaseFire();
+  assert.deepEqual([...db.heard], ['started']);
 });
