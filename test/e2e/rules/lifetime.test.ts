@@ -97,9 +97,7 @@ e2e('rules outlive their author, and the last one leaves nothing behind', [], as
   await startNamed([h1, h2]);
   const db = await Member.attach(h2, ['db'], [PORT]);
   const state = async (): Promise<string> => {
-    // The addresses of neighbours come into the host's table after half a minute.
-    const tables = 'nft -t -s list ruleset | grep -v "@th,\\|notrack" | sort';
-    const script = `${tables}; ip -d link show weave | grep -o "nf_call_ip[^ ]* ."`;
+    const script = 'nft list tables | sort; ip -d link show weave | grep -o "nf_call_ip[^ ]* ."';
     return (await lab.exec(h2.netns, ['sh', '-c', script])).stdout;
   };
   const before = await state();
