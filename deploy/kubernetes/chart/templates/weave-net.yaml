@@ -1,5 +1,10 @@
 # With the default values the result equals base/weave-net.yaml, and with `secondNetwork` also
 # beside/weave-beside.yaml; a test compares them.
+{{- with lookup "apps/v1" "DaemonSet" .Release.Namespace "weave-net" }}
+{{- if ne $.Values.secondNetwork (contains "SECOND_NETWORK" (toJson .spec.template.spec.containers)) }}
+{{- fail "secondNetwork cannot change, as the running routers would lose their rights: keep its value, or remove Weave Net first (docs/kubernetes.md)" }}
+{{- end }}
+{{- end }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
