@@ -224,6 +224,52 @@ step(
   },
 );
 
+step('the name of a service follows its pods through every change', async (now) => {
+  const { cluster, nodes } = now;
+  const metadata = { name: 'cameras', annotations: { 'weave.works/network': 'true' } };
+  await cluster.apply([
+    { apiVersion: 'v1', kind: 'Service', metadata, spec: { clusterIP: 'None' } },
+  ]);
+  const expectNamed = async (names: readonly string[]): Promise<void> => {
+    const pods = await podsReady(now, names);
+    const addresses = names.map((name) => net1Of(pods.get(name)).ips[0]).sort();
+    await waitFor(`the addresses of ${names}`, LIMIT_MS, async () => {
+      const text = await cluster.kubectlOk(
+        ...['get', 'endpointslices', '-l', 'kubernetes.io/service-name=cameras'],
+        ...['-o', 'jsonpath={.items[?(@.addressType=="IPv4")].endpoints[*].addresses[*]}'],
+      );
+      assert.deepEqual(text.split(' ').sort(), addresses);
+      return true;
+    });
+  };
+  await expectNamed(['a', 'b']);
+  await cluster.apply([pod('c', nodes[0], 'true')]);
+  await expectNamed(['a', 'b', 'c']);
+  await cluster.kubectlOk('delete', 'pod', 'c');
+  await expectNamed(['a', 'b']);
+  await cluster.kubectlOk('delete', 'service', 'cameras');
+});
+
+step('a pod gets only a free address of the range, and its event says so', async (now, t) => {
+  const { cluster, nodes } = now;
+  const addresses = ['10.96.0.1', '8.8.8.8', nodes[1].address, '198.18.7.7', '198.18.255.255'];
+  const names = addresses.map((_, index) => `greedy-${index}`);
+  await cluster.apply(names.map((name, index) => pod(name, nodes[0], addresses[index])));
+  for (const [index, name] of names.entries()) {
+    const event = await waitFor(`the event of ${name}`, LIMIT_MS, async () => {
+      const text = await cluster.kubectlOk(
+        ...['get', 'events', '--field-selector', `type=Warning,involvedObject.name=${name}`],
+        ...['-o', 'jsonpath={.items[*].message}'],
+      );
+      return text.includes(`${addresses[index]}`) && text;
+    });
+    t.diagnostic(event);
+  }
+  const { stdout } = await nodes[0].exec(['ip', '-all', 'netns', 'exec', 'ip', '-4', '-o', 'addr']);
+  for (const address of addresses) assert.ok(!stdout.includes(` ${address}/`), address);
+  await cluster.kubectlOk('delete', 'pods', ...names);
+});
+
 step('a host outside joins with one line', async (now) => {
   const { cluster, nodes, lab } = now;
   const netns = cluster.addMachine('outside', OUTSIDE);

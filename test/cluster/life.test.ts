@@ -7,9 +7,8 @@
  */
 import assert from 'node:assert/strict';
 import { existsSync, readdirSync } from 'node:fs';
-import { join } from 'node:path';
 import { after, test } from 'node:test';
-import { Cluster, manifestText } from '../support/cluster/cluster.js';
+import { CHART, Cluster, manifestText } from '../support/cluster/cluster.js';
 import { COREDNS_IMAGE, installDns, OUTSIDE } from '../support/cluster/dns.js';
 import { buildProgramImage } from '../support/cluster/images.js';
 import type { ClusterNode } from '../support/cluster/node.js';
@@ -20,7 +19,6 @@ import { WRONG_SETTINGS } from '../support/cluster/wrong-settings.js';
 import { Lab } from '../support/lab/lab.js';
 import { requireTun } from '../support/requirements.js';
 import { PingStream, pingArguments } from '../support/traffic/ping-stream.js';
-import { projectRoot } from '../support/vectors.js';
 import { underLoad, waitFor } from '../support/wait.js';
 
 const LIMIT_MS = 120_000;
@@ -219,6 +217,11 @@ step('commands of guides for Weave Net 2 work', async ({ cluster, first }) => {
   assert.match(await weave('status', 'connections'), /established/);
   assert.match(await weave('status', 'ipam'), /node-2/);
   assert.match(await weave('ps'), /weave:expose/);
+  assert.match(await weave('ps'), /^default\/alone /m);
+  assert.match(
+    await weave('trace', 'default/a', 'default/b', '8080/tcp'),
+    /default\/b.* on node-2/,
+  );
   assert.match(await weave('status', 'npc'), /Status: enforcing/);
   const logs = await cluster.kubectlOk('logs', '-n', 'kube-system', pod, 'weave');
   assert.match(logs, /node has a network/);
@@ -301,40 +304,33 @@ step(
   'Helm installs it again; updates interrupt traffic only for a moment',
   async (now, log, skip) => {
     const { cluster } = now;
-    const program = findProgram('helm');
-    if (program === null) {
+    if (findProgram('helm') === null) {
       skip('needs the program helm');
       return;
     }
-    const helm = async (...words: string[]): Promise<void> => {
-      const argv = [program, ...words, '--namespace', 'kube-system'];
-      const { code, stderr } = await cluster.run(argv);
-      assert.equal(code, 0, `${argv.join(' ')}: ${stderr}`);
-    };
     const system = (kind: string, words: readonly string[], path: string): Promise<string> =>
       cluster.kubectlOk('get', kind, '-n', 'kube-system', ...words, '-o', `jsonpath=${path}`);
     const password = (): Promise<string> => system('secret', ['weave-password'], '{.data}');
     const mtu = (): Promise<string> =>
       system('pods', ['-l', 'name=weave-net'], '{..env[?(@.name=="WEAVE_MTU")].value}');
-    const chart = join(projectRoot, 'deploy/kubernetes/chart');
     await cluster.delete(MANIFEST);
-    await helm('install', 'weave-net', chart, '--set-string', 'env.WEAVE_MTU=1300');
+    await cluster.helmOk('install', CHART, '--set-string', 'env.WEAVE_MTU=1300');
     await cluster.waitRollout();
     const created = await password();
     assert.match(created, /password/);
     // Its pods are older than the installation.
     const ping = await pingAcross(now, 'ping-update');
-    await helm('upgrade', 'weave-net', chart, '--set-string', 'env.WEAVE_MTU=1310');
+    await cluster.helmOk('upgrade', CHART, '--set-string', 'env.WEAVE_MTU=1310');
     await cluster.waitRollout();
     assert.equal(await mtu(), '1310 1310');
-    await helm('rollback', 'weave-net');
+    await cluster.helmOk('rollback');
     await cluster.waitRollout();
     assert.equal(await mtu(), '1300 1300');
     ping.stop();
     log(`no answer for ${ping.longestPauseMs()} ms`);
     assert.ok(ping.longestPauseMs() <= underLoad(UPDATE_PAUSE_MS));
     assert.equal(await password(), created, 'the first node had filled it in');
-    uninstall = () => helm('uninstall', 'weave-net', '--wait');
+    uninstall = () => cluster.helmOk('uninstall', '--wait');
   },
 );
 

@@ -1,7 +1,7 @@
 /**
- * A newcomer never harms those who run: each setting of the DaemonSet is rolled out with a wrong
- * value in a running cluster, and taken back. Takes half an hour; `WRONG_SETTINGS=image,HOSTNAME`
- * chooses some.
+ * A newcomer never harms those who run: each setting of DaemonSet and chart is rolled out with a
+ * wrong value in a running cluster, and taken back. Takes most of an hour;
+ * `WRONG_SETTINGS=image,HOSTNAME` chooses some.
  *
  *   br0 ┬─ node-1
  *       ├─ node-2   the first that the controller chooses gets the newcomer
@@ -9,10 +9,11 @@
  */
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
-import { Cluster, manifestText } from '../support/cluster/cluster.js';
-import { requirePrograms } from '../support/cluster/programs.js';
+import { CHART, Cluster } from '../support/cluster/cluster.js';
+import { findProgram, requirePrograms } from '../support/cluster/programs.js';
 import { rollOutWrong } from '../support/cluster/wrong-rollout.js';
 import {
+  type Mistake,
   type PodSpec,
   WRONG_SETTINGS,
   type WrongSetting,
@@ -28,16 +29,17 @@ let lab: Lab | null = null;
 let cluster: Cluster | null = null;
 after(() => lab?.close());
 
-function rollsOut(name: string, setting: Exclude<WrongSetting, string>): void {
+function rollsOut(name: string, setting: Mistake): void {
   test(`wrong: ${name}`, async (t) => {
     const programs = requirePrograms(t);
     if (programs === null || !requireTun(t)) return;
+    if (findProgram('helm') === null) return t.skip('needs the program helm');
     lab ??= new Lab();
     const ours = lab;
     await ours.explain(t, async () => {
       if (cluster === null) {
-        cluster = await Cluster.start(ours, programs, { nodes: 3 });
-        await cluster.apply(manifestText('base/weave-net.yaml'));
+        cluster = await Cluster.start(ours, programs, { nodes: 3, smallDisks: true });
+        await cluster.helmOk('install', CHART, '--set', 'env.EXTRA_ARGS=--cipher=aes-256-gcm');
         await cluster.waitRollout();
       }
       const { reached, quietMs, pauseMs, reason } = await rollOutWrong(cluster, setting);
@@ -47,16 +49,21 @@ function rollsOut(name: string, setting: Exclude<WrongSetting, string>): void {
 }
 
 // What a router can do without reaches all nodes, which takes minutes: all of it at once.
-const harmless = new Map<string, (spec: PodSpec) => void>();
+const changes = new Map<string, (spec: PodSpec) => void>();
+const values = new Map<string, readonly string[]>();
 for (const name of chosen) {
   const setting = settingOf(name);
   if (typeof setting === 'string') test(`wrong: ${name}`, (t) => t.skip(setting));
-  else if (setting.rolls) harmless.set(name, setting.change);
-  else rollsOut(name, setting);
+  else if (!setting.rolls) rollsOut(name, setting);
+  else if (setting.change) changes.set(name, setting.change);
+  else values.set(name, setting.values ?? []);
 }
-if (harmless.size > 0) {
+if (values.size > 0) {
+  rollsOut([...values.keys()].join(', '), { values: [...values.values()].flat(), rolls: true });
+}
+if (changes.size > 0) {
   const change = (spec: PodSpec): void => {
-    for (const one of harmless.values()) one(spec);
+    for (const one of changes.values()) one(spec);
   };
-  rollsOut([...harmless.keys()].join(', '), { change, rolls: true });
+  rollsOut([...changes.keys()].join(', '), { change, rolls: true });
 }

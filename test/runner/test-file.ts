@@ -12,7 +12,7 @@ import { withOuterNetwork } from '../support/outer-network.js';
 import type { ResultLine } from './results-reporter.js';
 
 /** A file that hangs fails after this time instead of stopping the run. */
-const FILE_TIMEOUT_MS = 20 * 60_000;
+const minutesFor = (file: string): number => (file.endsWith('/newcomer.test.js') ? 90 : 20);
 /**
  * Named network namespaces, the files in /etc that programs in them see instead of ours, what a
  * router of this machine has, and sockets of container runtimes.
@@ -76,7 +76,7 @@ export async function runTestFile(file: string): Promise<FileResult> {
       ...[`--test-reporter=${reporter('results')}`, `--test-reporter-destination=${resultsPath}`],
       file,
     ];
-    const end = await runToEnd(argv, outputPath, folder);
+    const end = await runToEnd(argv, outputPath, folder, minutesFor(file));
     const results = readResults(resultsPath);
     const failed = results.flatMap((line) => (line.kind === 'failed' ? [line.name] : []));
     const tests = results.filter((line) => line.kind !== 'cpu').length;
@@ -101,7 +101,12 @@ const reporter = (name: string): string =>
   fileURLToPath(new URL(`./${name}-reporter.js`, import.meta.url));
 
 /** @returns how it ended, in words. */
-function runToEnd(argv: readonly string[], outputPath: string, folder: string): Promise<string> {
+function runToEnd(
+  argv: readonly string[],
+  outputPath: string,
+  folder: string,
+  minutes: number,
+): Promise<string> {
   const [program = '', ...args] = argv;
   const output = openSync(outputPath, 'w');
   const network = openSync('/proc/self/ns/net', 'r');
@@ -119,9 +124,9 @@ function runToEnd(argv: readonly string[], outputPath: string, folder: string): 
   };
   running.add(abort);
   const deadline = setTimeout(() => {
-    end = `did not end within ${FILE_TIMEOUT_MS / 60_000} minutes`;
+    end = `did not end within ${minutes} minutes`;
     kill();
-  }, FILE_TIMEOUT_MS);
+  }, minutes * 60_000);
   return new Promise((resolve) => {
     const finish = (how: string): void => {
       clearTimeout(deadline);

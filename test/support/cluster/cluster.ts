@@ -5,7 +5,7 @@
  *   control plane 198.51.100.100 ── br0 ┬─ node-1 198.51.100.1    and, or instead,
  *                                       └─ node-2 198.51.100.2 …  2001:db8:51::/64
  */
-import { mkdirSync, readFileSync } from 'node:fs';
+import { cpSync, mkdirSync, readFileSync, renameSync, rmSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import type { Family, Ip } from '../../../core/ip.js';
@@ -16,9 +16,11 @@ import { makeCertificates } from './certificates.js';
 import { buildImages } from './images.js';
 import { type ClusterNetwork, NETWORKS, SERVER_NUMBER } from './networks.js';
 import { ClusterNode } from './node.js';
-import { type Programs, searchPath } from './programs.js';
+import { findProgram, type Programs, searchPath } from './programs.js';
 
 const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../../../..');
+export const CHART = join(projectRoot, 'deploy/kubernetes/chart');
+const STORE = 'http://127.0.0.1:2379';
 const START_LIMIT_MS = 120_000;
 
 export interface ClusterOptions {
@@ -34,6 +36,8 @@ export interface ClusterOptions {
   readonly images?: (folder: string) => readonly string[];
   /** Names of nodes whose container runtime doesn't tell when pods start. */
   readonly silent?: readonly string[];
+  /** The routers' state is on small disks of its own, which a test can fill. */
+  readonly smallDisks?: boolean;
 }
 
 /** As `kubectl get pod -o json` has it, as far as tests look. */
@@ -75,6 +79,7 @@ export class Cluster {
   readonly #programs: Programs;
   readonly #keys: string;
   readonly #netns: string;
+  #controlPlane: BackgroundProcess[] = [];
 
   private constructor(lab: Lab, programs: Programs, options: ClusterOptions) {
     this.#lab = lab;
@@ -114,6 +119,7 @@ export class Cluster {
           keys: this.#keys,
           proxyMode: options.nftables?.includes(name) ? 'nftables' : 'iptables',
           isBare: options.bare?.includes(name) ?? false,
+          hasSmallDisk: options.smallDisks ?? false,
           isSilent: options.silent?.includes(name) ?? false,
         }),
     );
@@ -173,6 +179,18 @@ export class Cluster {
     const { code, stdout, stderr } = await this.kubectl(...args);
     if (code !== 0) throw new Error(`kubectl ${args.join(' ')} ended with ${code}: ${stderr}`);
     return stdout;
+  }
+
+  /** For the release `weave-net`. @param command such as `upgrade`. */
+  helm(command: string, ...words: string[]): Promise<RunResult> {
+    const program = findProgram('helm') ?? 'helm';
+    return this.run([program, command, 'weave-net', ...words, '--namespace', 'kube-system']);
+  }
+
+  /** @throws Error with what Helm said. */
+  async helmOk(command: string, ...words: string[]): Promise<void> {
+    const { code, stderr } = await this.helm(command, ...words);
+    if (code !== 0) throw new Error(`helm ${command} ended with ${code}: ${stderr}`);
   }
 
   /** @param objects manifests, or the text of a file with some. */
@@ -245,21 +263,57 @@ export class Cluster {
     await waitFor(`rollout of ${name}`, limitMs, isDone, KUBECTL_INTERVAL_MS);
   }
 
-  async #startControlPlane(): Promise<void> {
+  /** Stops the control plane for a copy of its store. */
+  async backUp(): Promise<void> {
+    await this.#stopControlPlane();
+    const { folder } = this.#lab;
+    cpSync(join(folder, 'etcd'), join(folder, 'backup'), { recursive: true });
+    await this.#startControlPlane();
+  }
+
+  /**
+   * Sets the store back to `backUp`.
+   * @param changes so many are made in it before the API server starts: its versions grow by them.
+   */
+  async restore(changes: number): Promise<void> {
+    await this.#stopControlPlane();
+    const { folder } = this.#lab;
+    rmSync(join(folder, 'etcd'), { recursive: true });
+    renameSync(join(folder, 'backup'), join(folder, 'etcd'));
+    await this.#startControlPlane(changes);
+  }
+
+  async #stopControlPlane(): Promise<void> {
+    for (const part of this.#controlPlane.splice(0).reverse()) {
+      // The store is the last one, and has to write its files.
+      part.kill(part.logPath.endsWith('etcd.log') ? 'SIGTERM' : 'SIGKILL');
+      await part.ended;
+    }
+  }
+
+  async #changeStore(count: number): Promise<void> {
+    const script = `for (let i = 0; i < ${count}; i += 1)
+      await fetch('${STORE}/v3/kv/put', { method: 'POST', body: '{"key":"eA=="}' });`;
+    await waitFor('changes of the store', START_LIMIT_MS, async () => {
+      return (await this.run([process.execPath, '--input-type=module', '-e', script])).code === 0;
+    });
+  }
+
+  async #startControlPlane(changes = 0): Promise<void> {
     const key = (name: string): string => join(this.#keys, name);
     const start = (
       name: 'etcd' | 'kube-apiserver' | 'kube-controller-manager' | 'kube-scheduler',
       args: readonly string[],
-    ) => this.#lab.start(this.#netns, [this.#programs[name], ...args], { label: name });
+    ) => this.#controlPlane.push(this.start([this.#programs[name], ...args], name));
     const peers = 'http://127.0.0.1:2380';
-    const clients = 'http://127.0.0.1:2379';
     start('etcd', [
       ...[`--data-dir=${join(this.#lab.folder, 'etcd')}`, '--unsafe-no-fsync'],
-      ...[`--listen-client-urls=${clients}`, `--advertise-client-urls=${clients}`],
+      ...[`--listen-client-urls=${STORE}`, `--advertise-client-urls=${STORE}`],
       `--listen-peer-urls=${peers}`,
     ]);
+    if (changes > 0) await this.#changeStore(changes);
     start('kube-apiserver', [
-      ...[`--etcd-servers=${clients}`, `--advertise-address=${this.address}`, '--bind-address=::'],
+      ...[`--etcd-servers=${STORE}`, `--advertise-address=${this.address}`, '--bind-address=::'],
       `--service-cluster-ip-range=${this.networks.map(({ serviceRange }) => serviceRange).join()}`,
       ...['--allow-privileged=true', '--kubelet-preferred-address-types=InternalIP'],
       '--service-account-issuer=https://kubernetes.default.svc.cluster.local',

@@ -38,6 +38,8 @@ export interface NodeOptions {
   readonly isBare: boolean;
   /** Its runtime doesn't tell when pods start. */
   readonly isSilent: boolean;
+  /** /var/lib/weave is 4 MB of memory, which a reboot empties. */
+  readonly hasSmallDisk: boolean;
 }
 
 /** On the host's disk, by the folder in `#folder` that holds it. */
@@ -225,6 +227,7 @@ export class ClusterNode {
       'mount -t tmpfs -o mode=755 tmpfs /run',
       'mkdir -p /run/lock /run/netns',
       ...disk,
+      ...(this.#options.hasSmallDisk ? ['mount -t tmpfs -o size=4m tmpfs /var/lib/weave'] : []),
       `mount --bind ${folder}/machine-id /etc/machine-id`,
       ...(this.#options.isBare ? [] : ['mount --make-rshared /']),
       `hostname ${this.name}`,

@@ -5,10 +5,10 @@
 import assert from 'node:assert/strict';
 import { PingStream } from '../traffic/ping-stream.js';
 import { holdFor, underLoad, waitFor } from '../wait.js';
-import { type Cluster, isReady, type PodView } from './cluster.js';
+import { CHART, type Cluster, isReady, type PodView } from './cluster.js';
 import type { ClusterNode } from './node.js';
 import { ask, inPod, readyPods, WEB_PORT, webPod } from './web.js';
-import type { PodSpec, WrongSetting } from './wrong-settings.js';
+import type { Mistake, PodSpec } from './wrong-settings.js';
 
 const LIMIT_MS = 180_000;
 /** One that works is ready by then. Most say earlier why they don't. */
@@ -20,6 +20,8 @@ const FAULT = /^ERRO|waiting until=|not taking over yet/;
 const PAUSE_MS = 3_000;
 /** While nothing happens to the two nodes. */
 const QUIET_MS = 1_000;
+const DAEMON_SET = ['-n', 'kube-system', 'ds/weave-net'];
+const FILLER = '/var/lib/weave/filler';
 const REVISION = 'controller-revision-hash';
 
 export interface Outcome {
@@ -59,24 +61,18 @@ const nameOf = ({ name }: ClusterNode): string => `web-${name}`;
  * Traffic between the other nodes goes on, the rollout stops at the first one whose old router
  * serves it, `rollout undo` heals, and pods that start meanwhile have a network.
  */
-export async function rollOutWrong(
-  cluster: Cluster,
-  setting: Exclude<WrongSetting, string>,
-): Promise<Outcome> {
-  const inSystem = ['-n', 'kube-system', 'ds/weave-net'];
+export async function rollOutWrong(cluster: Cluster, setting: Mistake): Promise<Outcome> {
+  const password = await passwordOf(cluster);
   const before = new Set((await weavePods(cluster)).map(revisionOf));
   const startedMs = Date.now();
   const pings = await pingAll(cluster);
-  const text = await cluster.kubectlOk('get', ...inSystem, '-o', 'jsonpath={.spec.template.spec}');
-  const spec = JSON.parse(text) as PodSpec;
-  setting.change(spec);
-  const patch = JSON.stringify([{ op: 'replace', path: '/spec/template/spec', value: spec }]);
-  await cluster.kubectlOk('patch', ...inSystem, '--type=json', '-p', patch);
+  if (setting.fillsDisks) await onAllNodes(cluster, `cat /dev/zero > ${FILLER}`);
+  const refusal = await make(cluster, setting);
 
   const newcomers = async (): Promise<readonly Revised[]> =>
     (await weavePods(cluster)).filter((pod) => !before.has(revisionOf(pod)));
   let reached: readonly string[] = [];
-  let reason = '';
+  let reason = refusal ?? '';
   const isOver = async (): Promise<boolean> => {
     const [first] = await newcomers();
     if (first === undefined) return false;
@@ -86,13 +82,14 @@ export async function rollOutWrong(
   let started = '';
   try {
     if (setting.rolls) await cluster.waitRollout('weave-net', LIMIT_MS);
-    else {
+    else if (refusal === null) {
       const endMs = Date.now() + underLoad(HOLD_MS);
       while (!(await isOver()) && Date.now() < endMs) await holdFor(POLL_MS);
     }
     const pods = await newcomers();
     reached = pods.flatMap(({ spec: { nodeName } }) => nodeName ?? []);
-    started = await startNewPod(cluster, reached[0]);
+    // Without a disk no router gives out an address.
+    if (!setting.fillsDisks) started = await startNewPod(cluster, reached[0]);
     reason ||= pods[0] === undefined ? 'no pod was made' : await reasonOf(cluster, pods[0]);
     if (!setting.rolls) {
       const now = await weavePods(cluster);
@@ -104,9 +101,13 @@ export async function rollOutWrong(
       assert.ok(!wrong.some(isReady), `the new pod is ready: ${reason}`);
     }
   } finally {
-    await cluster.kubectlOk('rollout', 'undo', ...inSystem);
+    if (setting.change) await cluster.kubectlOk('rollout', 'undo', ...DAEMON_SET);
+    else if (refusal === null) await cluster.helmOk('rollback', '--force-conflicts');
     await cluster.waitRollout('weave-net', LIMIT_MS);
+    if (setting.fillsDisks) await onAllNodes(cluster, `rm ${FILLER}`);
   }
+  await waitFor('the password', LIMIT_MS, async () => (await passwordOf(cluster)) === password);
+  started ||= await startNewPod(cluster, reached[0]);
   await reachByOther(cluster, started);
   await cluster.kubectlOk('delete', 'pod', '--force', '--wait=false', started);
   for (const stream of pings.values()) stream.stop();
@@ -121,6 +122,27 @@ export async function rollOutWrong(
   assert.ok(pauseMs <= underLoad(PAUSE_MS), `no answer for ${pauseMs} ms`);
   return { reached, quietMs, pauseMs, reason };
 }
+
+/** @returns why Helm refuses it; null: the rollout begins. */
+async function make(cluster: Cluster, { change, values = [] }: Mistake): Promise<string | null> {
+  if (change === undefined) {
+    const words = ['--reuse-values', '--force-conflicts', '--set', values.join()];
+    const { code, stderr } = await cluster.helm('upgrade', CHART, ...words);
+    return code === 0 ? null : stderr.trim();
+  }
+  const path = 'jsonpath={.spec.template.spec}';
+  const spec = JSON.parse(await cluster.kubectlOk('get', ...DAEMON_SET, '-o', path)) as PodSpec;
+  change(spec);
+  const patch = JSON.stringify([{ op: 'replace', path: '/spec/template/spec', value: spec }]);
+  await cluster.kubectlOk('patch', ...DAEMON_SET, '--type=json', '-p', patch);
+  return null;
+}
+
+const onAllNodes = (cluster: Cluster, script: string): Promise<unknown> =>
+  Promise.all(cluster.nodes.map((node) => node.exec(['sh', '-c', script])));
+
+const passwordOf = (cluster: Cluster): Promise<string> =>
+  cluster.kubectlOk('get', '-n', 'kube-system', 'secret/weave-password', '-o', 'jsonpath={.data}');
 
 /** It has ended, or can't even start. */
 const hasFailed = ({ status }: Revised): boolean =>

@@ -15,13 +15,18 @@ interface Container {
   env: { name: string; value?: string; valueFrom?: object }[];
 }
 
-/**
- * `rolls`: the router can do without, so the rollout goes on. A text: Kubernetes itself removes the
- * pods then, as users may want.
- */
-export type WrongSetting =
-  | string
-  | { readonly change: (spec: PodSpec) => void; readonly rolls?: boolean };
+export interface Mistake {
+  readonly change?: (spec: PodSpec) => void;
+  /** For `helm upgrade --set`, which changes rights and secrets, too. */
+  readonly values?: readonly string[];
+  /** The nodes have no room for their state while it is rolled out. */
+  readonly fillsDisks?: boolean;
+  /** The router can do without, so the rollout goes on. */
+  readonly rolls?: boolean;
+}
+
+/** A text: Kubernetes itself removes the pods then, as users may want. */
+export type WrongSetting = string | Mistake;
 
 function containerOf({ containers }: PodSpec): Container {
   const [container] = containers;
@@ -29,21 +34,21 @@ function containerOf({ containers }: PodSpec): Container {
   return container;
 }
 
-const ofPod = (field: string, value: unknown, rolls = false): WrongSetting => ({
+const ofPod = (field: string, value: unknown, rolls = false): Mistake => ({
   change: (spec) => {
     spec[field] = value;
   },
   rolls,
 });
 
-const ofContainer = (field: string, value: unknown, rolls = false): WrongSetting => ({
+const ofContainer = (field: string, value: unknown, rolls = false): Mistake => ({
   change: (spec) => {
     containerOf(spec)[field] = value;
   },
   rolls,
 });
 
-const variable = (name: string, value: string, rolls = false): WrongSetting => ({
+const variable = (name: string, value: string, rolls = false): Mistake => ({
   change: (spec) => {
     const container = containerOf(spec);
     container.env = [...container.env.filter((one) => one.name !== name), { name, value }];
@@ -52,7 +57,7 @@ const variable = (name: string, value: string, rolls = false): WrongSetting => (
 });
 
 /** A folder that only the new pod has. */
-const volume = (name: string, rolls = false): WrongSetting => ({
+const volume = (name: string, rolls = false): Mistake => ({
   change: (spec) => {
     spec.volumes = spec.volumes.map((one) => (one.name === name ? { name, emptyDir: {} } : one));
   },
@@ -64,7 +69,19 @@ const variables = (values: Readonly<Record<string, string>>, rolls = false) =>
     Object.entries(values).map(([name, value]) => [name, variable(name, value, rolls)]),
   );
 
+const chartValues = (values: Readonly<Record<string, string>>, rolls = false) =>
+  Object.fromEntries(
+    Object.entries(values).map(([name, value]) => [name, { values: [`${name}=${value}`], rolls }]),
+  );
+
 export const WRONG_SETTINGS: Readonly<Record<string, WrongSetting>> = {
+  // Other values of the chart are fields below, by the same names.
+  ...chartValues({ 'passwordSecret.name': 'other', 'passwordSecret.key': 'other' }),
+  ...chartValues({ 'passwordSecret.create': 'false', secondNetwork: 'true' }),
+  ...chartValues({ 'cni.binDir': '/opt/cni/other', 'cni.confDir': '/etc/cni/other' }, true),
+  ...chartValues({ policies: 'false' }, true),
+  podAnnotations: { values: ['podAnnotations.scrape=perhaps'], rolls: true },
+
   // It contains the services.
   ...variables({ IPALLOC_RANGE: '10.96.0.0/12' }),
   ...variables({ IPALLOC_RANGE6: 'fd00:bad::/64', KUBE_PEERS: '203.0.113.9' }),
@@ -77,8 +94,10 @@ export const WRONG_SETTINGS: Readonly<Record<string, WrongSetting>> = {
   ...variables({ WEAVE_STATUS_ADDR: ':10250' }, true),
   ...variables({ DB_PREFIX: '/elsewhere/weave-net', HOST_ROOT: '/elsewhere', HOSTNAME: 'nobody' }),
   ...variables({ EXTRA_ARGS: '--port=7000', KUBERNETES_SERVICE_HOST: '203.0.113.9' }),
-  // Of the chart, as `secondNetwork`.
   ...variables({ SECOND_NETWORK: '1' }),
+  'no password': variable('WEAVE_PASSWORD', ''),
+  // The cluster of the test doesn't accept it.
+  cipher: variable('EXTRA_ARGS', '--cipher=nacl'),
   // Only the first start of a cluster looks at them.
   ...variables({ IPALLOC_INIT: 'seed=82:00:00:00:00:99' }, true),
   ...variables({ PASSWORD_SECRET: 'kube-system/absent/password' }, true),
@@ -91,8 +110,11 @@ export const WRONG_SETTINGS: Readonly<Record<string, WrongSetting>> = {
   readinessProbe: ofContainer('readinessProbe', { exec: { command: ['false'] } }),
   startupProbe: ofContainer('startupProbe', { exec: { command: ['false'] }, periodSeconds: 1 }),
   resources: ofContainer('resources', { requests: { cpu: '1000' } }),
+  'memory limit': ofContainer('resources', { limits: { memory: '48Mi' } }),
+  'processor limit': ofContainer('resources', { limits: { cpu: '10m' } }),
   securityContext: ofContainer('securityContext', { capabilities: { add: ['NET_ADMIN'] } }),
 
+  'full disk': { ...variable('CONN_LIMIT', '100'), fillsDisks: true },
   'volume ready': volume('ready', true),
   'volume state': volume('state'),
   'volume run': volume('run'),

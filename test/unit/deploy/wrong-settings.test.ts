@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { parseAllDocuments } from 'yaml';
+import { parse, parseAllDocuments } from 'yaml';
 import { manifestText } from '../../support/cluster/cluster.js';
 import { type PodSpec, WRONG_SETTINGS } from '../../support/cluster/wrong-settings.js';
 import { projectRoot } from '../../support/vectors.js';
@@ -11,7 +11,7 @@ import { projectRoot } from '../../support/vectors.js';
 /** Changed with the entries that they refer to. */
 const PARTS = ['containers', 'volumes', 'name', 'env', 'volumeMounts'];
 
-test('each setting of manifest and manual has a wrong value', () => {
+test('each setting of manifest, chart and manual has a wrong value', () => {
   const objects = parseAllDocuments(manifestText('base/weave-net.yaml')).map((one) => one.toJS());
   const spec: PodSpec = objects.find(({ kind }) => kind === 'DaemonSet').spec.template.spec;
   const [container = { env: [] }] = spec.containers;
@@ -19,7 +19,13 @@ test('each setting of manifest and manual has a wrong value', () => {
   const table = /## Settings\n[^|]*((?:\|.*\n)+)/.exec(manual)?.[1] ?? '';
   const variables = table.split('\n').flatMap((row) => row.split('|')[1]?.match(/`\w+`/g) ?? []);
   assert.ok(variables.length > 15);
+  const values: Record<string, object> = parse(manifestText('chart/values.yaml'));
   const settings = [
+    ...Object.entries(values).flatMap(([key, value]) => {
+      if (PARTS.includes(key)) return [];
+      const inner = key in WRONG_SETTINGS ? [] : Object.keys(value);
+      return inner.length === 0 ? key : inner.map((name) => `${key}.${name}`);
+    }),
     ...variables.map((text) => text.slice(1, -1)),
     ...container.env.map(({ name }) => name),
     ...spec.volumes.map(({ name }) => `volume ${name}`),
