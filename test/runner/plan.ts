@@ -21,6 +21,8 @@ export const LONGEST: readonly string[] = [
   'e2e/router/alerts',
   'e2e/router/package',
   'e2e/overlay/faults',
+  'e2e/overlay/paths',
+  'e2e/overlay/paths-in-kernel',
   'e2e/page/page',
   'e2e/overlay/one-way',
   'e2e/ipam/mesh',
