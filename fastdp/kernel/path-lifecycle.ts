@@ -10,11 +10,11 @@
  * Between routers of ours, heartbeats follow the frames: an idle path costs nothing. While frames
  * flow, two things are watched:
  *
- *   frames leave, nothing comes   The other end is asked by short heartbeats. If it doesn't answer,
- *                                 sleeve tests its link, too, and the path is left.
+ *   frames leave, nothing comes   Short heartbeats ask the other end. If it doesn't answer, sleeve
+ *                                 tests its link, too, and the path is left.
  *   frames come, no heartbeat     The path may have become narrower: sleeve finds out what passes
  *                                 (`setLongest`). Or the other router stands still while its kernel
- *                                 goes on. So the path is left only if that router answers over TCP.
+ *                                 goes on. So the path is left only if it answers over TCP.
  */
 import { earliest, type Timeout } from '../../core/clock.js';
 import type { Ip } from '../../core/ip.js';
