@@ -71,8 +71,8 @@ export function judgeHosts(report: Report): JudgedHost[] {
   const routes = new Map((router.UnicastRoutes ?? []).map(({ Dest, Via }) => [Dest, Via]));
   const judge = (name: string, nickname: string, absentSeconds: number | null): JudgedHost => {
     const connection = connections.to(name);
-    const address = connection === null ? '' : connections.addressOf(connection);
-    const host = { name, nickname: nickname || known.get(name) || address || name, connection };
+    const address = () => (connection === null ? '' : connections.addressOf(connection));
+    const host = { name, nickname: nickname || known.get(name) || address() || name, connection };
     if (name === router.Name) return { ...host, ...ok('self') };
     const direct = connection === null ? null : connections.judge(connection);
     if (direct !== null && connections.isEstablished(connection)) return { ...host, ...direct };

@@ -109,8 +109,25 @@ export interface NetworkEvent {
 export interface NetworkPast {
   /** By peer name. */
   readonly hosts: { readonly [peer: string]: HostHistory };
-  /** Milliseconds between other hosts, as these say, by the peer names of both. */
-  readonly roundTrips: { readonly [from: string]: { readonly [to: string]: number } };
+  /**
+   * What each other host has measured, by its peer name. In base64, as 300 hosts have up to 90,000:
+   *
+   *   n × (peer u48 ‖ steps u8)        leastMs · step ^ steps
+   */
+  readonly roundTrips: { readonly [from: string]: string };
+}
+
+export const ROUND_TRIP = { leastMs: 0.1, step: 1.25 } as const;
+
+/** @returns milliseconds by peer name. */
+export function readRoundTrips(base64: string): ReadonlyMap<string, number> {
+  const bytes = [...atob(base64)].map((char) => char.charCodeAt(0));
+  const found = new Map<string, number>();
+  for (let at = 0; at + 7 <= bytes.length; at += 7) {
+    const name = bytes.slice(at, at + 6).map((byte) => byte.toString(16).padStart(2, '0'));
+    found.set(name.join(':'), ROUND_TRIP.leastMs * ROUND_TRIP.step ** (bytes[at + 6] as number));
+  }
+  return found;
 }
 
 /**

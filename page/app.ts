@@ -1,8 +1,10 @@
 /** Asks the router for its overview every few seconds, and shows it. */
-import { LEVELS, type Level } from '../api/host-state.js';
+import { LEVELS } from '../api/host-state.js';
 import type { NetworkPast, Overview, OverviewHost } from '../api/overview.js';
 import { namesOf, type Rates, ratesBetween, rateText, timeText } from '../api/overview-texts.js';
-import { byId, html, show, svg } from './elements.js';
+import { formatDuration } from '../core/duration.js';
+import { Distances } from './distances.js';
+import { byId, copyable, html, show, svg } from './elements.js';
 import { hourCharts } from './hour.js';
 import { MAX_CORNERS } from './layout.js';
 import { drawMap } from './map.js';
@@ -21,6 +23,7 @@ import {
 } from './tables.js';
 
 const INTERVAL_MS = 3_000;
+const HIDDEN_INTERVAL_MS = 30_000;
 const HISTORY_INTERVAL_MS = 60_000;
 /** The others are in the table of hosts, where they come first. */
 const MAX_PROBLEMS = 6;
@@ -31,11 +34,8 @@ const ICON_COLOURS = { ok: '%230b7a75', warning: '%23b26a00', fault: '%23c4262e'
 const search = byId('search') as HTMLInputElement;
 const place = byId('map-place');
 const map = svg('svg', { id: 'map', role: 'listbox', 'aria-label': 'Hosts; arrow keys move' });
-const pair = html('p', { class: 'note', 'aria-live': 'polite' });
-const matrix = new Matrix((from, to) => {
-  pair.textContent = matrix.describe(from, to);
-});
-place.append(map, matrix.canvas, pair);
+const matrix = new Matrix(showPair);
+place.append(map, matrix.canvas);
 let overview: Overview | null = null;
 /** Peer name, or address of an unknown host. */
 let chosen: string | null = null;
@@ -43,7 +43,9 @@ let rates: ReadonlyMap<string | null, Rates> = new Map();
 let lastMs = 0;
 let history: NetworkPast = { hosts: {}, roundTrips: {} };
 let historyMs = 0;
+const distances = new Distances();
 
+const hostsText = (count: number): string => `${count} ${count === 1 ? 'host' : 'hosts'}`;
 const idOf = ({ name, nickname }: OverviewHost): string => name ?? nickname;
 
 function render(): void {
@@ -64,19 +66,20 @@ function render(): void {
   const isLarge = hosts.length > MAX_CORNERS;
   const state = {
     ...{ width: place.clientWidth, chosen: index < 0 ? null : index, rates },
-    ...{ found: wanted === '' ? null : found, roundTrips: history.roundTrips },
+    ...{ found: wanted === '' ? null : found, distances },
   };
+  document.body.classList.toggle('large', isLarge);
   map.toggleAttribute('hidden', isLarge);
-  matrix.canvas.hidden = !isLarge;
+  for (const part of [matrix.canvas, byId('legend'), byId('pair')]) part.hidden = !isLarge;
   byId('map-title').textContent = isLarge ? 'Round trips' : 'Map';
   if (isLarge) matrix.draw(overview, state);
   else drawMap(map, overview, state);
-  const order = [...found].sort(
-    (a, b) => LEVELS.indexOf(levelAt(b)) - LEVELS.indexOf(levelAt(a)) || a - b,
-  );
+  const ranks = hosts.map(rankOf);
+  const order = [...found].sort((a, b) => (ranks[b] ?? 0) - (ranks[a] ?? 0) || a - b);
+  const [[usualVersion = null] = []] = versionsOf(hosts);
   const toHostRow = (at: number): HTMLElement => {
     const host = hosts[at] as OverviewHost;
-    return hostRow(host, at, rates.get(host.name), history.hosts[host.name ?? '']);
+    return hostRow(host, at, rates.get(host.name), history.hosts[host.name ?? ''], usualVersion);
   };
   fillTable('hosts', order, toHostRow, 'No host matches');
   const shown = workloads.filter(({ name, address, host }) =>
@@ -98,22 +101,51 @@ function render(): void {
   showDetails(index);
 }
 
-const levelAt = (index: number): Level => overview?.hosts[index]?.level ?? 'ok';
+/** It is well now. */
+const wasFaulty = ({ name, level }: OverviewHost): boolean =>
+  level === 'ok' && (history.hosts[name ?? '']?.levels ?? []).some((one) => one && one !== 'ok');
+
+/** What deserves a look comes first, as the table of a large network is cut. */
+const rankOf = (host: OverviewHost, index: number): number =>
+  4 * LEVELS.indexOf(host.level) + 2 * Number(distances.slow.has(index)) + Number(wasFaulty(host));
+
+/** With the number of their hosts, the most frequent first. */
+function versionsOf(hosts: readonly OverviewHost[]): (readonly [string, number])[] {
+  const counts = new Map<string, number>();
+  for (const { version } of hosts) {
+    if (version !== null) counts.set(version, (counts.get(version) ?? 0) + 1);
+  }
+  return [...counts].sort((a, b) => b[1] - a[1]);
+}
+
+function showPair(from: number, to: number): void {
+  const names = [from, to].map((at) => overview?.hosts[at]?.nickname ?? '');
+  // Hosts choose their nicknames, and this is pasted into a shell.
+  const isPlain = from !== to && names.every((name) => /^\w[\w.-]*$/.test(name));
+  const trace = isPlain ? [html('p', {}, copyable(`weave trace ${names.join(' ')}`, 'code'))] : [];
+  show(byId('pair'), [html('p', {}, matrix.describe(from, to)), ...trace]);
+}
 
 function showVerdict(now: Overview): void {
   const { summary, problems, hosts } = now;
   const [self] = hosts;
   const title = byId('summary');
-  title.textContent = summary.text;
+  // A screen reader would read it again.
+  if (title.textContent !== summary.text) title.textContent = summary.text;
   title.className = summary.level;
   document.title = `${summary.text} · Weave Net`;
   const dot = `<circle cx='4' cy='4' r='4' fill='${ICON_COLOURS[summary.level]}'/>`;
   const icon = `<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 8 8'>${dot}</svg>`;
   byId('icon').setAttribute('href', `data:image/svg+xml,${icon}`);
-  const names = [self?.nickname, self?.address, self?.dnsName];
-  const shown = names.flatMap((name) => (name == null ? [] : [html('span', {}, name)]));
-  show(byId('own'), shown);
-  byId('facts').textContent = factsOf(hosts).join('  ·  ');
+  const own = [self?.address, self?.dnsName].flatMap((text) =>
+    text == null ? [] : copyable(text),
+  );
+  show(byId('own'), [html('span', {}, self?.nickname ?? ''), ...own]);
+  const lines = [factsOf(hosts), notesOf(now)].filter((line) => line.length > 0);
+  show(
+    byId('facts'),
+    lines.map((line) => html('p', {}, ...line.map((one) => html('span', {}, one)))),
+  );
   const isAlone = hosts.length === 1;
   document.body.classList.toggle('alone', isAlone);
   if (isAlone) (byId('add') as HTMLDetailsElement).open = true;
@@ -132,7 +164,6 @@ function factsOf(hosts: readonly OverviewHost[]): string[] {
   const plain = paths.filter(({ encrypted }) => !encrypted).length;
   const times = paths.flatMap(({ milliseconds: ms }) => (ms === null ? [] : [ms]));
   const median = times.sort((a, b) => a - b)[Math.floor(times.length / 2)];
-  const versions = new Set(hosts.flatMap(({ version }) => version ?? []));
   const used = hosts.reduce((sum, { addressesInUse }) => sum + (addressesInUse ?? 0), 0);
   return [
     ...(paths.length === 0
@@ -141,9 +172,27 @@ function factsOf(hosts: readonly OverviewHost[]): string[] {
         ? ['Encrypted']
         : [plain === paths.length ? 'Not encrypted' : `${plain} connections not encrypted`]),
     ...(median === undefined ? [] : [`${timeText(median)} median round trip`]),
-    ...(versions.size < 2 ? [] : [`Versions differ: ${[...versions].sort().join(', ')}`]),
     ...(used === 0 ? [] : [`${used.toLocaleString('en')} addresses in use`]),
   ];
+}
+
+/** Worth knowing, but nothing to repair. */
+function notesOf(now: Overview): string[] {
+  const slow = [...distances.slow];
+  const faulty = now.hosts.flatMap((host, index) => (wasFaulty(host) ? index : []));
+  const versions = versionsOf(now.hosts).map(
+    ([version, count]) => `${version} (${hostsText(count)})`,
+  );
+  const slowest = timeText(slow[0]?.[1] ?? 0);
+  return [
+    slow.length > 0 &&
+      `Slower than the rest: ${namesOf(
+        now,
+        slow.map(([at]) => at),
+      )} (${slow.length > 1 ? 'up to ' : ''}${slowest})`,
+    faulty.length > 0 && `Recovered in the last hour: ${namesOf(now, faulty)}`,
+    versions.length > 1 && `Versions differ: ${versions.join(', ')}`,
+  ].filter((note) => note !== false);
 }
 
 function showDetails(index: number): void {
@@ -152,23 +201,24 @@ function showDetails(index: number): void {
   details.hidden = host === undefined;
   if (host === undefined) return;
   const { name, address, dnsName, fingerprint, version, path } = host;
-  const { linkCount, fault, addressesInUse } = host;
+  const { linkCount, fault, addressesInUse, uptimeSeconds } = host;
   const hour = history.hosts[name ?? ''];
   const rate = rates.get(name) ?? null;
   const own = (overview?.workloads ?? []).filter((workload) => workload.host === index);
   const names = own.slice(0, MAX_OWN_WORKLOADS).map((one) => `${one.name} (${one.address})`);
   const size = path?.mtu == null ? '' : `, MTU ${path.mtu}`;
-  const facts: readonly (readonly [string, string | null])[] = [
+  const facts: readonly (readonly [string, Node | string | null])[] = [
     ['Problem', fault || null],
-    ['Address', address],
-    ['DNS name', dnsName],
-    ['Peer name', name],
+    ['Address', address && copyable(address)],
+    ['DNS name', dnsName && copyable(dnsName)],
+    ['Peer name', name && copyable(name)],
     ['Key', fingerprint],
     ['Version', version],
-    ['Underlay', path?.underlay ?? null],
+    ['Uptime', uptimeSeconds === null ? null : formatDuration(1000 * uptimeSeconds)],
+    ['Underlay', path && copyable(path.underlay)],
     ['Traffic', rate && `${rateText(rate.sent)} sent, ${rateText(rate.received)} received`],
     ['Path', path && `${path.overlay}, ${path.encrypted ? '' : 'not '}encrypted${size}`],
-    ['Connections', `${linkCount} ${linkCount === 1 ? 'host' : 'hosts'}`],
+    ['Connections', hostsText(linkCount)],
     ['Addresses in use', addressesInUse === null ? null : String(addressesInUse)],
     ['Workloads', names.join(', ') || 'none with a name'],
   ];
@@ -192,18 +242,22 @@ async function ask(path: string): Promise<unknown> {
 }
 
 async function refresh(): Promise<void> {
+  // A tab in the background costs the router less, and its title stays true.
+  const isResting = document.hidden && performance.now() - lastMs < HIDDEN_INTERVAL_MS;
+  if (isResting && overview !== null) return void setTimeout(refresh, INTERVAL_MS);
   try {
     const next = (await ask('/overview')) as Overview;
     const nowMs = performance.now();
     const [, ...others] = next.hosts;
     const isNew = others.some(({ name }) => name !== null && !(name in history.hosts));
     // In a large network it is long.
-    if (isNew || nowMs - historyMs > HISTORY_INTERVAL_MS) {
+    if (overview === null || nowMs - historyMs > HISTORY_INTERVAL_MS / (isNew ? 6 : 1)) {
       history = (await ask('/history')) as NetworkPast;
       historyMs = nowMs;
     }
     if (overview !== null) rates = ratesBetween(overview, next, (nowMs - lastMs) / 1000);
     [overview, lastMs] = [next, nowMs];
+    distances.update(next.hosts, history.roundTrips);
     render();
   } catch {
     byId('summary').textContent = 'The router does not answer; what you see below is old';
@@ -218,14 +272,21 @@ function choose(element: Element | null): void {
   if (host === undefined) return;
   chosen = idOf(host) === chosen ? null : idOf(host);
   render();
+  byId('details').scrollIntoView({ block: 'nearest' });
+}
+
+/** Browsers have `navigator.clipboard` only for HTTPS and localhost. */
+function copy(button: Element): void {
+  getSelection()?.selectAllChildren(button);
+  if (!document.execCommand('copy')) return;
+  getSelection()?.removeAllRanges();
+  button.setAttribute('title', 'Copied');
 }
 
 document.addEventListener('click', ({ target }) => {
-  const button = (target as Element).closest('[data-copy]');
+  const button = (target as Element).closest('.copy');
   if (button !== null) {
-    void navigator.clipboard
-      .writeText(button.getAttribute('data-copy') ?? '')
-      .then(() => button.setAttribute('title', 'Copied'));
+    copy(button);
     return;
   }
   const list = (target as Element).closest('[data-all]')?.getAttribute('data-all') ?? null;
@@ -254,5 +315,7 @@ document.addEventListener('keydown', (event) => {
   }
 });
 search.addEventListener('input', render);
+// The matrix is painted.
+matchMedia('(prefers-color-scheme: dark)').addEventListener('change', render);
 new ResizeObserver(render).observe(place);
 void refresh();

@@ -39,7 +39,7 @@ export function svg(
 export const copyable = (text: string, tag = 'span'): HTMLElement =>
   html(
     'button',
-    { type: 'button', class: 'copy', title: 'Copy', 'data-copy': text, 'data-key': `copy-${text}` },
+    { type: 'button', class: 'copy', title: 'Copy', 'data-key': `copy-${text}` },
     html(tag, {}, text),
   );
 

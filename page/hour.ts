@@ -8,6 +8,7 @@ type Figures = readonly (number | null)[];
 const MINUTE_PX = 2;
 const SPARK_PX = 22;
 const CHART_PX = 44;
+const FAULT_PX = 4;
 /** Traffic is shown from a kilobyte a minute to a hundred gigabytes, each tenfold as a step. */
 const BYTES_LOG = { least: 3, most: 11 };
 
@@ -25,7 +26,7 @@ export function sparkline(hour: HostHistory): Element {
     'svg',
     {
       ...{ class: 'spark', viewBox: `0 0 ${levels.length * MINUTE_PX} ${SPARK_PX}`, role: 'img' },
-      'aria-label': describe(hour),
+      ...{ preserveAspectRatio: 'none', 'aria-label': describe(hour) },
     },
     svg('title', {}, describe(hour)),
     svg('path', { class: 'traffic', d: areaOf(traffic, SPARK_PX) }),
@@ -67,8 +68,8 @@ export function hourCharts({ levels, milliseconds, lossPercent, bytes }: HostHis
             ...{ class: 'chart', viewBox: `0 0 ${width} ${CHART_PX}`, role: 'img' },
             ...{ preserveAspectRatio: 'none', 'aria-label': text },
           },
-          ...barsOf(levels, CHART_PX),
           svg('path', { class: 'traffic', d: areaOf(heights, CHART_PX) }),
+          ...barsOf(levels, FAULT_PX),
         ),
       );
     }),

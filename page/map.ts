@@ -12,18 +12,19 @@ const MAX_NAME_PX = 150;
 const FONT = '13px system-ui, sans-serif';
 const pen = document.createElement('canvas').getContext('2d');
 
-function widthOf(text: string): number {
+function widthOf(text: string, font = FONT): number {
   if (pen === null) return 8 * text.length;
-  pen.font = FONT;
+  pen.font = font;
   return pen.measureText(text).width;
 }
 
-/** @returns the text, or what of it fits. */
-function shorten(text: string, pixels: number): string {
-  if (widthOf(text) <= pixels) return text;
-  let length = text.length - 1;
-  while (length > 1 && widthOf(`${text.slice(0, length)}…`) > pixels) length -= 1;
-  return `${text.slice(0, length)}…`;
+/** @returns the text, or what of it fits. The names of hosts often differ at their end only. */
+export function shorten(text: string, pixels: number, font = FONT): string {
+  let short = text;
+  for (let kept = text.length >> 1; kept > 0 && widthOf(short, font) > pixels; kept--) {
+    short = `${text.slice(0, kept)}…${text.slice(-kept)}`;
+  }
+  return short;
 }
 
 export interface MapState {
@@ -39,7 +40,7 @@ export function drawMap(map: Element, overview: Overview, state: MapState): void
   const { width, chosen, found } = state;
   const { hosts } = overview;
   const texts = hosts.flatMap((host) => [host.nickname, secondLineOf(host)]);
-  const longest = Math.max(...texts.map(widthOf));
+  const longest = Math.max(...texts.map((text) => widthOf(text)));
   const wanted = Math.min(Math.max(longest + LABEL_GAP_PX, MIN_NAME_PX), MAX_NAME_PX);
   const names = Math.min(wanted, 0.3 * width);
   // A host alone sees where the next one will be.

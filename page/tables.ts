@@ -11,6 +11,7 @@ import type {
   OverviewWorkload,
 } from '../api/overview.js';
 import { eventText, type Rates, rateText, STATE_TEXTS, timeText } from '../api/overview-texts.js';
+import { formatDuration } from '../core/duration.js';
 import { byId, copyable, html, show, svg } from './elements.js';
 import { sparkline } from './hour.js';
 import { markOf } from './map.js';
@@ -65,13 +66,17 @@ export function hostButton(host: OverviewHost | undefined, index: number, place:
   return html('button', attributes, host.nickname);
 }
 
+/** @param usualVersion that of most hosts, which rows leave out */
 export function hostRow(
   host: OverviewHost,
   index: number,
   rates: Rates | undefined,
   hour: HostHistory | undefined,
+  usualVersion: string | null,
 ): HTMLElement {
-  const { level, state, path, address } = host;
+  const { level, state, path, address, version, uptimeSeconds: up } = host;
+  const name = cell(hostButton(host, index, 'host'));
+  if (version !== null && version !== usualVersion) name.append(html('small', {}, version));
   const stateCell = cell(mark(level, state), `state ${level}`);
   stateCell.append(STATE_TEXTS[state]);
   const { milliseconds: ms = null, lossPercent: loss = null } = path ?? {};
@@ -79,15 +84,22 @@ export function hostRow(
   const number = (text: string | null, label: string, kind = ''): HTMLElement =>
     cell(text ?? '–', `number${text === null ? ' none' : ''}${kind}`, label);
   return row(
-    cell(hostButton(host, index, 'host')),
+    name,
     stateCell,
     cell(hour === undefined ? '' : sparkline(hour), hour === undefined ? 'none' : 'hour'),
     cell(address === null ? '–' : copyable(address), address === null ? 'none' : 'address'),
     number(ms === null ? null : timeText(ms), 'RTT', state === 'slow' ? ' warning' : ''),
     number(loss === null ? null : `${loss} %`, 'loss', state === 'lossy' ? ' warning' : ''),
     number(load < 100 ? null : rateText(load), 'traffic'),
+    number(up === null ? null : uptimeText(up), 'up'),
   );
 }
+
+/** Its largest unit. */
+const uptimeText = (seconds: number): string =>
+  formatDuration(1000 * seconds)
+    .split(' ', 2)
+    .join(' ');
 
 /** @param hosts with their names as buttons */
 export function problemItem(
@@ -95,17 +107,18 @@ export function problemItem(
   hosts: readonly (Node | string)[],
 ): HTMLElement {
   const title = html('strong', {}, ...hosts, ':');
-  const remedy = fix === null ? [] : [html('p', { class: 'fix' }, ...withCode(fix))];
-  const body = html('div', {}, html('p', {}, title, ` ${text}`), ...remedy);
+  // A remedy without quotes is a command as a whole.
+  const quoted = fix === null || QUOTED.test(fix) ? fix : `'${fix}'`;
+  const remedy = quoted === null ? [] : [html('p', { class: 'fix' }, ...withCode(quoted))];
+  const body = html('div', {}, html('p', {}, title, ...withCode(` ${text}`)), ...remedy);
   return html('li', { class: level }, mark(level), body);
 }
 
-/** Commands stand in quotes; a text without any is one as a whole. */
-function withCode(text: string): (Node | string)[] {
-  const parts = text.split(/'([^']+)'/);
-  if (parts.length === 1) return [copyable(text, 'code')];
-  return parts.map((part, index) => (index % 2 === 1 ? copyable(part, 'code') : part));
-}
+/** Commands stand in quotes. An apostrophe is none. */
+const QUOTED = /(?<!\w)'([^']+)'(?!\w)/;
+
+const withCode = (text: string): (Node | string)[] =>
+  text.split(QUOTED).map((part, index) => (index % 2 === 1 ? copyable(part, 'code') : part));
 
 export const workloadRow = (
   { name, address, host }: OverviewWorkload,
@@ -119,17 +132,20 @@ export const workloadRow = (
 
 export function eventRow(event: NetworkEvent): HTMLElement {
   const { atSeconds, level, host } = event;
-  const sentence = cell(html('b', {}, host), level === 'ok' ? '' : level);
+  // It is past, so only its mark has a colour.
+  const sentence = html('td', {}, ...(level === 'ok' ? [] : [mark(level)]), html('b', {}, host));
   sentence.append(eventText(event));
-  return row(cell(whenText(atSeconds), 'when'), sentence);
+  const when = cell(whenText(atSeconds), 'when');
+  when.title = new Date(1000 * atSeconds).toLocaleString('en-GB');
+  return row(when, sentence);
 }
 
-/** The day is given if it wasn't today. */
+/** The time of the last 24 hours, else the day. */
 function whenText(seconds: number): string {
   const date = new Date(1000 * seconds);
   const time = date.toLocaleTimeString('en-GB', { hour: '2-digit', minute: '2-digit' });
-  if (date.toDateString() === new Date().toDateString()) return time;
-  return `${date.toLocaleDateString('en-GB', { day: 'numeric', month: 'short' })} ${time}`;
+  if (Date.now() - date.getTime() < 86_400_000) return time;
+  return date.toLocaleDateString('en-GB', { day: 'numeric', month: 'short' });
 }
 
 export const flowRow = ({ from, to, service, bytesPerSecond }: OverviewFlow): HTMLElement =>

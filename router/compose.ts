@@ -171,7 +171,7 @@ export class RouterRun {
     this.#storeRun(found, frames, peers);
     this.#watchHost(found, peers);
     control.setReady(true);
-    control.watch.start(control.report);
+    control.watch.start(control.report, () => peers.members?.passwordId ?? '');
     await this.#serveWorkloads(control, workloads, services);
     const service = this.#notifyServiceManager(found.name, frames.overlay);
     await peers.peering.connected;

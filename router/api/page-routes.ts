@@ -50,6 +50,7 @@ export function overviewRoutes(control: Control): Route[] {
     ] as const);
     return buildOverview(report, attachments, ok ? null : text, control.watch.events);
   });
+  const history = shared(async () => control.watch.history);
   return [
     {
       method: 'GET',
@@ -59,7 +60,7 @@ export function overviewRoutes(control: Control): Route[] {
     {
       method: 'GET',
       path: ApiPath.history,
-      handle: (_request, reply) => sendJson(reply, control.watch.history),
+      handle: async (_request, reply) => sendJson(reply, await history()),
     },
   ];
 }

@@ -60,14 +60,27 @@ export function buildOverview(
 export interface Glimpse extends Pick<Overview, 'version' | 'hosts' | 'removed'> {
   /** Of this host. */
   readonly warnings: readonly string[];
+  /** Peer names of relayed hosts to which a direct connection has failed. */
+  readonly detours: ReadonlySet<string | null>;
+  /** Changes with the password; empty: there is none. */
+  readonly passwordId: string;
 }
 
-export const glimpseOf = (report: Report): Glimpse => ({
-  version: report.Version,
-  hosts: hostsOf(report, judgeHosts(report), [], []),
-  removed: removedHosts(report),
-  warnings: warningsOf(report),
-});
+export function glimpseOf(report: Report, passwordId = ''): Glimpse {
+  const judged = judgeHosts(report);
+  const failed = judged.filter(
+    ({ state, connection }) => state === 'relayed' && connection !== null,
+  );
+  const behindNat = (report.WeaveNet?.Detours ?? []).map(({ Peer }) => Peer);
+  return {
+    version: report.Version,
+    hosts: hostsOf(report, judged, [], []),
+    removed: removedHosts(report),
+    warnings: warningsOf(report),
+    detours: new Set([...failed.map(({ name }) => name), ...behindNat]),
+    passwordId,
+  };
+}
 
 const warningsOf = (report: Report): readonly string[] => [
   ...(report.WeaveNet?.Warnings ?? []),
@@ -93,7 +106,11 @@ function hostsOf(
     const owner = owners.get(name ?? '');
     const used = owner === undefined ? null : owner.Addresses - owner.Free;
     return {
-      ...{ name, nickname, state, level, fault },
+      name,
+      nickname,
+      state,
+      level,
+      fault,
       address: entry?.Address ?? (state === 'self' ? (cidr?.replace(/\/.*/, '') ?? null) : null),
       dnsName: entry?.Hostname.replace(/\.$/, '') ?? null,
       fingerprint: fingerprints.get(name ?? '') ?? null,
@@ -138,7 +155,9 @@ function pathOf(
   const { Overlay = null, RoundTrip = null } = own?.Connections[index] ?? {};
   const mtu = Attrs?.['mtu'];
   return {
-    ...{ underlay, overlay: Overlay, encrypted: !isPlain(Attrs, router.Encryption) },
+    underlay,
+    overlay: Overlay,
+    encrypted: !isPlain(Attrs, router.Encryption),
     mtu: typeof mtu === 'number' ? mtu : null,
     milliseconds: RoundTrip?.Milliseconds ?? null,
     lossPercent: RoundTrip?.LossPercent ?? null,

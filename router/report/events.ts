@@ -14,6 +14,8 @@ const MAX_EVENTS = 50;
 const GONE_AFTER_MS = 2 * 60_000;
 /** A warning that comes and goes is one event. */
 const WARNING_REST_MS = 10 * 60_000;
+const STOPPED = 'was stopped';
+const RELAYED = 'is relayed by other hosts';
 
 /** What outlives a restart. */
 export interface EventRecord {
@@ -23,12 +25,14 @@ export interface EventRecord {
   readonly hosts: Readonly<Record<string, string>>;
   /** Of this program; empty: it hasn't run before. */
   readonly version: string;
+  /** See `Glimpse`. */
+  readonly passwordId: string;
 }
 
 interface Known {
   readonly nickname: string;
   readonly seenMs: number;
-  /** IP address at which it was reached last. */
+  /** `ip:port` at which it was reached last. */
   readonly underlay: string | null;
   /** Of the last look; empty: well. */
   readonly state: string;
@@ -45,14 +49,16 @@ export class Events {
   /** By peer name. BOUNDED by the hosts of the network. */
   readonly #hosts = new Map<string, Known>();
   #formerVersion: string;
+  #passwordId: string;
   /** null: before the first look. */
   #removed: readonly string[] | null = null;
   /** When each was seen last. BOUNDED by the different warnings of this program. */
   readonly #warnings = new Map<string, number>();
 
-  constructor({ events, hosts, version }: EventRecord, nowMs: number) {
+  constructor({ events, hosts, version, passwordId }: EventRecord, nowMs: number) {
     this.#list = events;
     this.#formerVersion = version;
+    this.#passwordId = passwordId;
     const fresh = { seenMs: nowMs, underlay: null, state: '', toldState: null, version: null };
     for (const [name, nickname] of Object.entries(hosts)) {
       this.#hosts.set(name, { ...fresh, nickname });
@@ -66,7 +72,10 @@ export class Events {
 
   get record(): EventRecord {
     const hosts = [...this.#hosts].map(([name, { nickname }]) => [name, nickname]);
-    return { events: this.#list, hosts: Object.fromEntries(hosts), version: this.#formerVersion };
+    return {
+      ...{ events: this.#list, hosts: Object.fromEntries(hosts) },
+      ...{ version: this.#formerVersion, passwordId: this.#passwordId },
+    };
   }
 
   /** To be called every few seconds. @returns new events, the oldest first. */
@@ -81,9 +90,12 @@ export class Events {
       this.#formerVersion = now.version;
     }
     this.#findRemoved(now, add);
+    const isRotated = ![now.passwordId, ''].includes(this.#passwordId) && now.passwordId !== '';
+    if (isRotated) add('ok', own, "has the network's new password");
+    this.#passwordId = now.passwordId;
     for (const host of others) {
       if (host.name === null) continue;
-      const known = this.#compare(host, this.#hosts.get(host.name), nowMs, add);
+      const known = this.#compare(host, now.detours.has(host.name), nowMs, add);
       if (known !== null) this.#hosts.set(host.name, known);
     }
     for (const [name, { seenMs, nickname }] of this.#hosts) {
@@ -98,25 +110,30 @@ export class Events {
   }
 
   /** @returns null if it never belonged to the network. */
-  #compare(host: OverviewHost, known: Known | undefined, nowMs: number, add: Add): Known | null {
+  #compare(host: OverviewHost, isDetour: boolean, nowMs: number, add: Add): Known | null {
+    const known = this.#hosts.get(host.name ?? '');
     const { nickname, level, fault, path } = host;
     if (known === undefined && level !== 'ok') return null;
     if (known === undefined) add('ok', nickname, 'has joined');
-    const underlay = path === null ? null : hostOf(path.underlay);
+    const underlay = path?.underlay ?? null;
     const before = known?.underlay ?? null;
     if (underlay !== null && before !== null && underlay !== before) {
-      add('ok', nickname, `is reached at ${underlay} now, no longer at ${before}`);
+      const [now, then] = [underlay, before].map(hostOf);
+      if (now !== then) add('ok', nickname, `is reached at ${now} now, no longer at ${then}`);
     }
     const version = host.version ?? known?.version ?? null;
     if (known?.version != null && version !== known.version) {
       add('ok', nickname, `was updated to ${version}`);
     }
-    const isWell = level === 'ok' && host.state !== 'stopped';
+    // Most hosts of a large network are relayed until they have something to send.
+    const isRelayed = host.state === 'relayed' && (isDetour || known?.toldState === 'relayed');
+    const isWell = level === 'ok' && host.state !== 'stopped' && !isRelayed;
     const state = isWell ? '' : host.state;
     let { toldState = '' } = known ?? {};
     // A first attempt is no fault yet, and after a start there is one for each host.
     if (state !== toldState && state === known?.state && state !== 'connecting') {
-      const text = isWell ? 'has recovered' : fault || 'was stopped';
+      const recovery = toldState === 'relayed' ? 'is connected directly' : 'has recovered';
+      const text = isWell ? recovery : fault || (isRelayed ? RELAYED : STOPPED);
       if (toldState !== null || !this.#isKnown({ level, host: nickname, text })) {
         add(level, nickname, text);
       }
@@ -128,8 +145,8 @@ export class Events {
   /** After a restart: the last event about the host says the same. */
   #isKnown({ level, host, text }: Omit<NetworkEvent, 'atSeconds'>): boolean {
     const last = this.#list.find((event) => event.host === host);
-    if (text === 'was stopped') return last?.text === text;
-    return (last?.level ?? 'ok') === level && last?.text !== 'was stopped';
+    if (text === STOPPED || text === RELAYED) return last?.text === text;
+    return (last?.level ?? 'ok') === level && last?.text !== STOPPED;
   }
 
   #findRemoved({ removed }: Glimpse, add: Add): void {

@@ -1,4 +1,5 @@
 /** Looks at the network every ten seconds, so that the status page can show what was. */
+import { isDeepStrictEqual } from 'node:util';
 import type { NetworkEvent, NetworkPast } from '../../api/overview.js';
 import { eventText } from '../../api/overview-texts.js';
 import type { Report } from '../../api/report.js';
@@ -41,10 +42,11 @@ export class NetworkWatch {
     return { hosts: this.#history.hosts, roundTrips: this.#modules.roundTrips.report() };
   }
 
-  start(report: () => Promise<Report>): void {
+  /** @param passwordId see `Glimpse`; it stays out of the report, which every user may read. */
+  start(report: () => Promise<Report>, passwordId: () => string): void {
     const { checks, store, clock, log, roundTrips } = this.#modules;
     checks.every(INTERVAL_MS, 'the network', async () => {
-      const glimpse = glimpseOf(await report());
+      const glimpse = glimpseOf(await report(), passwordId());
       this.#history.look(glimpse, clock.nowMs());
       const measured = glimpse.hosts.flatMap(({ name, path }): [string, number | null][] =>
         name === null || path === null ? [] : [[name, path.milliseconds]],
@@ -52,7 +54,8 @@ export class NetworkWatch {
       roundTrips.measured(new Map(measured), clock.nowMs());
       const news = this.#events.look(glimpse, clock.nowMs(), clock.wallMs());
       for (const event of news) log.info(`${event.host}${eventText(event)}`);
-      if (news.length > 0) store.update({ record: this.#events.record });
+      const { record } = this.#events;
+      if (!isDeepStrictEqual(record, store.state.record)) store.update({ record });
     });
   }
 }

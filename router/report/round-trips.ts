@@ -1,16 +1,14 @@
 /**
  * Round trips between all hosts, for the matrix of the status page: each host says on a page of the
  * network's book what it has measured. It does so in steps of a quarter, and rarely, so an idle
- * network stays quiet.
- *
- *   n × (peer u48 ‖ step u8)        0.1 ms · 1.25 ^ step
+ * network stays quiet. The router only passes these pages on: api/overview.ts has their form.
  */
-import { ByteReader, ByteWriter } from '../../core/bytes.js';
+import { type NetworkPast, ROUND_TRIP } from '../../api/overview.js';
+import { ByteWriter } from '../../core/bytes.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import { type PageBook, SUBJECT } from '../../mesh/book/page.js';
 
-const LEAST_MS = 0.1;
-const STEP = 1.25;
+const { leastMs: LEAST_MS, step: STEP } = ROUND_TRIP;
 /** Three steps are nearly twice as much. */
 const WORTH_TELLING = 3;
 const INTERVAL_MS = 10 * 60_000;
@@ -25,7 +23,7 @@ const stepOf = (milliseconds: number): number =>
 export class RoundTrips {
   readonly #book: PageBook;
   /** BOUNDED by the book, which has one page for each host. */
-  readonly #others = new Map<PeerName, Steps>();
+  readonly #others = new Map<PeerName, Uint8Array>();
   #told: Steps = new Map();
   #nextMs: number;
 
@@ -33,7 +31,7 @@ export class RoundTrips {
     this.#book = book;
     this.#nextMs = nowMs + FIRST_MS;
     book.follow(SUBJECT.roundTrips, {
-      decode: readSteps,
+      decode: (content) => content,
       onPages: (host, [said]) => {
         if (said === undefined) this.#others.delete(host);
         else this.#others.set(host, said);
@@ -59,24 +57,12 @@ export class RoundTrips {
     this.#nextMs = nowMs + INTERVAL_MS;
   }
 
-  /** Milliseconds between two other hosts, by their peer names. */
-  report(): { readonly [from: string]: { readonly [to: string]: number } } {
-    const toText = (steps: Steps): { [to: string]: number } =>
-      Object.fromEntries(
-        [...steps].map(([to, step]) => [
-          formatPeerName(to),
-          Number((LEAST_MS * STEP ** step).toPrecision(2)),
-        ]),
-      );
+  report(): NetworkPast['roundTrips'] {
     return Object.fromEntries(
-      [...this.#others].map(([from, steps]) => [formatPeerName(from), toText(steps)]),
+      [...this.#others].map(([from, page]) => [
+        formatPeerName(from),
+        Buffer.from(page).toString('base64'),
+      ]),
     );
   }
-}
-
-function readSteps(content: Uint8Array): Steps {
-  const reader = new ByteReader(content);
-  const steps = new Map<PeerName, number>();
-  while (reader.remaining > 0) steps.set(reader.u48be() as PeerName, reader.u8());
-  return steps;
 }

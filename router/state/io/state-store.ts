@@ -67,8 +67,9 @@ const stateSchema = z.object({
         .readonly(),
       hosts: z.record(z.string(), z.string()),
       version: z.string(),
+      passwordId: z.string().default(''),
     })
-    .default({ events: [], hosts: {}, version: '' }),
+    .default({ events: [], hosts: {}, version: '', passwordId: '' }),
   /** The last peer name that this host has left to another one, which had it before. */
   lostName: z
     .object({

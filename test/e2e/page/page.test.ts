@@ -6,7 +6,6 @@ import assert from 'node:assert/strict';
 import { mkdirSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import type { Report } from '../../../api/report.js';
 import { silentLogger } from '../../../core/log.js';
 import { ApiCounters } from '../../../router/api/counters.js';
 import { ApiServer } from '../../../router/api/server.js';
@@ -24,6 +23,7 @@ import { switchedHosts } from '../../support/lab/topologies.js';
 
 const pictures = process.env['WEAVE_SCREENSHOTS'] ?? '';
 const WIDE: View = { width: 1280, height: 800, scheme: 'light' };
+const TRAFFIC = "document.querySelector('#hosts [data-label=traffic]:not(.none)')";
 const PHONE: View = { width: 390, height: 844, scheme: 'dark' };
 
 /** Those of docs/status-page/, with some traffic. */
@@ -34,16 +34,16 @@ async function takePictures(
   faults: Faults,
 ): Promise<void> {
   const views: readonly (readonly [string, number, View])[] = [
-    ['three-hosts', 3, { ...WIDE, height: 640 }],
-    ['30-hosts', 30, WIDE],
+    ['three-hosts', 3, { ...WIDE, height: 720 }],
+    ['30-hosts', 30, { ...WIDE, height: 1010 }],
+    ['300-hosts', 300, { ...WIDE, height: 880, scheme: 'dark' }],
   ];
-  for (const [name, wanted, view] of views.filter((one) => one[1] === count)) {
-    control.base = madeUpNetwork(wanted, faults, 60);
+  for (const [name, , view] of views.filter((one) => one[1] === count)) {
     await browser.view(view);
-    await browser.waitFor('traffic', `/[1-9] [kM]bit/.test(${textOf('hosts')})`);
+    control.base = madeUpNetwork(count, faults, 3);
+    await browser.waitFor('traffic', TRAFFIC);
     mkdirSync(pictures, { recursive: true });
     await browser.screenshot(join(resolve(pictures), `${name}.webp`));
-    control.base = madeUpNetwork(wanted, faults);
   }
 }
 
@@ -57,7 +57,7 @@ e2e('three running hosts, one of which dies', [], async (lab, t) => {
   const args = ['--sample-flows', '--ipalloc-range', '10.32.0.0/16'];
   await startMesh(hosts, { password: PASSWORD, args });
   const [w1, w2] = await attachOneEach(hosts);
-  const [h1, , h3] = hosts as [Host, Host, Host];
+  const [h1, h2, h3] = hosts as [Host, Host, Host];
   const address = (await h1.weaveOk('expose')).trim();
   const browser = await Browser.open(t, program, h1.netns, 'http://127.0.0.1:6782/');
   await browser.view(WIDE);
@@ -66,7 +66,7 @@ e2e('three running hosts, one of which dies', [], async (lab, t) => {
   await browser.waitFor('round trips', `/ ms/.test(${textOf('map')})`);
   const ping = ['ping', '-n', '-i', '0.05', '-s', '1300', w2?.address ?? ''];
   lab.start(w1?.netns ?? '', ping, { label: 'ping' });
-  await browser.waitFor('throughput', `/[1-9][\\d.]* [kM]bit/.test(${textOf('hosts')})`);
+  await browser.waitFor('throughput', TRAFFIC);
   await browser.waitFor('flows', `/${w2?.address}icmp[\\d.]+ [kM]bit/.test(${textOf('flows')})`);
   await h3.stopRouter('SIGKILL');
   // The topology forgets it, the page doesn't, and neither do the others that judge.
@@ -87,13 +87,19 @@ e2e('three running hosts, one of which dies', [], async (lab, t) => {
   );
   const metrics = (await h1.api('GET', '/metrics')).body;
   assert.match(metrics, /^weave_hosts\{state="stopped"\} 1$/m);
+  const uptimes = "[...document.querySelectorAll('#hosts [data-label=up]:not(.none)')]";
+  await browser.waitFor('the uptimes of two hosts', `${uptimes}.length === 2`);
+  assert.match(await browser.evaluate(`${uptimes}[1].textContent`), /^\d+ (s|min)$/);
+  await h2.weaveOk('password', 'rotate');
+  await browser.waitFor('password', `/host1 has the .* new password/.test(${textOf('events')})`);
   assert.deepEqual(browser.complaints, [], 'no error, and nothing that the policy refuses');
 });
 
 /** Serves made-up networks. */
-async function openMadeUp(t: TestContext, program: string, first: Report) {
+async function openMadeUp(t: TestContext, program: string, count: number, faults: Faults = {}) {
   const control = new FakeControl();
-  control.base = first;
+  control.base = madeUpNetwork(count, faults);
+  Object.assign(control.watch, madeUpPast(count, faults, Date.now() / 1000));
   const server = new ApiServer(
     {
       ...{ http: null, metrics: null, socketPath: null },
@@ -150,11 +156,13 @@ const OVERFLOW = 'document.documentElement.scrollWidth - document.documentElemen
 test('readable with 1, 3, 30 and 300 hosts, on a phone and a desk, by day and night', async (t) => {
   const program = requireBrowser(t);
   if (program === null) return;
-  const { control, browser } = await openMadeUp(t, program, madeUpNetwork(1));
+  const { control, browser } = await openMadeUp(t, program, 1);
   for (const count of [1, 3, 12, 30, 80, 300]) {
-    const faults = count < 30 ? {} : { stopped: 17, lossy: 6, oneWay: [7, 23] as const };
+    const faults = count < 30 ? {} : { stopped: 17, lossy: 6, slow: 24, oneWay: [7, 23] as const };
     control.base = madeUpNetwork(count, faults);
     Object.assign(control.watch, madeUpPast(count, faults, Date.now() / 1000));
+    // It asks for the past only once a minute.
+    await browser.evaluate('location.reload()');
     const isLarge = count > 12;
     await browser.waitFor(`${count} hosts`, `new RegExp('${count} hosts|second').test(${summary})`);
     for (const view of [WIDE, PHONE]) {
@@ -182,7 +190,7 @@ test('faults among 300 hosts stand out, search and keyboard lead to a host', asy
   const program = requireBrowser(t);
   if (program === null) return;
   const faults = { stopped: 42, lossy: 6, oneWay: [7, 123] } as const;
-  const { browser } = await openMadeUp(t, program, madeUpNetwork(300, faults));
+  const { browser } = await openMadeUp(t, program, 300, faults);
   await browser.view(WIDE);
   await browser.waitFor('summary', `/^1 of 300 hosts/.test(${summary})`);
   assert.equal(await browser.evaluate(summary), "1 of 300 hosts can't be reached");
@@ -210,7 +218,37 @@ test('faults among 300 hosts stand out, search and keyboard lead to a host', asy
   for (const key of ['ArrowDown', 'ArrowDown', 'ArrowRight']) await browser.press(key);
   await browser.waitFor(
     'a pair',
-    `/-node-.* – .*-node-.*: not measured/.test(${textOf('map-place')})`,
+    `/^(ams-\\S+) – (ams-\\S+): 0\\.\\d+ msweave trace \\1 \\2$/.test(${textOf('pair')})`,
   );
+  await browser.evaluate(`document.addEventListener('copy', () => {
+    window.copied = getSelection().toString();
+  }); document.querySelector('#pair button').focus()`);
+  await browser.press('Enter');
+  await browser.waitFor('a copy', '/^weave trace \\S+ \\S+\\s*$/.test(window.copied)');
   assert.deepEqual(browser.complaints, []);
+});
+
+/** @returns texts of these elements, as far as they are on the first screen. */
+const inSight = (selector: string): string =>
+  `[...document.querySelectorAll('${selector}')]
+    .filter((one) => one.getBoundingClientRect().bottom < innerHeight).map((one) => one.textContent)`;
+
+test('a slow host among 300, and a short fault long ago, show without a click', async (t) => {
+  const program = requireBrowser(t);
+  if (program === null) return;
+  // Only the others have measured the slow one.
+  const { browser } = await openMadeUp(t, program, 300, { slow: 211, relayed: 211 });
+  await browser.waitFor('summary', `${summary} === 'All 300 hosts are connected'`);
+  t.diagnostic(`shown after ${await browser.evaluate('Math.round(performance.now())')} ms`);
+  const [slow, away] = [211, 224].map(nicknameOf);
+  for (const view of [PHONE, WIDE]) {
+    await browser.view(view);
+    const notes = (await browser.evaluate<string[]>(inSight('#facts span'))).join('; ');
+    assert.match(notes, new RegExp(`Slower than the rest: ${slow} \\(\\d{3} ms\\);`));
+    assert.match(notes, new RegExp(`Recovered in the last hour: ${away}$`));
+  }
+  const rows = await browser.evaluate<string[]>(inSight('#hosts tr'));
+  assert.match(rows[0] ?? '', new RegExp(`^${slow}relayed`));
+  assert.match(rows[1] ?? '', new RegExp(`^${away}connectedFaults in 1 of the last 60 minutes`));
+  assert.equal((await browser.evaluate<string[]>(inSight('#hosts rect.fault'))).length, 1);
 });

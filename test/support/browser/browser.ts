@@ -70,7 +70,7 @@ export class Browser {
       [
         ...[...within, program, '--headless=new', '--remote-debugging-pipe', '--no-sandbox'],
         ...['--disable-gpu', '--disable-dev-shm-usage', '--no-first-run', '--no-proxy-server'],
-        ...[`--user-data-dir=${profile}`, 'about:blank'],
+        ...[`--user-data-dir=${profile}`, '--hide-scrollbars', 'about:blank'],
       ],
       profile,
     );

@@ -1,7 +1,8 @@
 /** The report of a router in a network of any size, all of whose hosts are connected. */
 import type { Level } from '../../../api/host-state.js';
-import type { HostHistory, NetworkPast } from '../../../api/overview.js';
+import { type HostHistory, type NetworkPast, ROUND_TRIP } from '../../../api/overview.js';
 import type { Report } from '../../../api/report.js';
+import { ByteWriter } from '../../../core/bytes.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
 import type { Control } from '../../../router/api/control-interface.js';
 import { emptyReport } from '../fakes/control.js';
@@ -12,6 +13,10 @@ export interface Faults {
   readonly stopped?: number;
   /** 12 % of the packets to it get lost. */
   readonly lossy?: number;
+  /** It takes 180 ms longer from everywhere, which is no fault yet, and has an older version. */
+  readonly slow?: number;
+  /** The first host can't connect to it, and others relay. */
+  readonly relayed?: number;
   /** Between these, only the first has heard the other. */
   readonly oneWay?: readonly [number, number];
 }
@@ -19,71 +24,75 @@ export interface Faults {
 /** What the router remembers of it: one host was away for a minute half an hour ago. */
 export function madeUpPast(count: number, faults: Faults, nowSeconds: number): Control['watch'] {
   const minutes = Array.from({ length: 60 }, (_, at) => at);
+  const away = count - 1 - (count >> 2);
   const hours = Array.from({ length: count - 1 }, (_, index): [string, HostHistory] => {
     const host = index + 1;
     const isFaulty = (at: number): boolean =>
-      host === faults.stopped ? at > 54 : host === AWAY && at === 30;
+      host === faults.stopped ? at > 54 : host === away && at === 30;
     const wave = (at: number): number => 1 + 0.3 * Math.sin((at + 7 * host) / 5);
     const history = {
       levels: minutes.map((at): Level => {
         if (isFaulty(at)) return 'fault';
         return host === faults.lossy && at > 48 ? 'warning' : 'ok';
       }),
-      milliseconds: minutes.map((at) => (isFaulty(at) ? null : millisecondsOf(host) * wave(at))),
+      milliseconds: minutes.map((at) =>
+        isFaulty(at) ? null : between(0, host, faults) * wave(at),
+      ),
       lossPercent: minutes.map((at) => (host === faults.lossy && at > 48 ? 12 : 0)),
       bytes: minutes.map((at) => (isFaulty(at) ? 0 : 10 ** (4 + (host % 4)) * wave(at))),
     };
     return [nameOf(host), history];
   });
-  const away = nicknameOf(AWAY);
   const events: readonly (readonly [minutes: number, Level, host: string, text: string])[] = [
     [5, 'fault', nicknameOf(faults.stopped ?? 2), 'unreachable: no router is running there'],
     [11, 'warning', nicknameOf(faults.lossy ?? 1), '12 % packet loss'],
-    [29, 'ok', away, 'has recovered'],
-    [30, 'fault', away, 'unreachable: connection timed out'],
+    [29, 'ok', nicknameOf(away), 'has recovered'],
+    [30, 'fault', nicknameOf(away), 'unreachable: connection timed out'],
     [64, 'ok', nicknameOf(count - 1), 'has joined'],
     [1500, 'ok', 'old-node', `was removed by ${nicknameOf(0)}`],
   ];
   return {
-    history: { hosts: Object.fromEntries(hours), roundTrips: madeUpRoundTrips(count) },
+    history: { hosts: Object.fromEntries(hours), roundTrips: madeUpRoundTrips(count, faults) },
     events: events
-      .filter(([, level]) => level === 'ok' || faults.stopped !== undefined)
+      .filter(([age]) => count > 1 && (age > 20 || faults.stopped !== undefined))
       .map(([age, level, host, text]) => ({
         ...{ atSeconds: nowSeconds - 60 * age, level, host, text },
       })),
   };
 }
 
-/** Five sites. */
-function madeUpRoundTrips(count: number): NetworkPast['roundTrips'] {
-  const siteOf = (host: number): number => host % SITES.length;
-  const between = (a: number, b: number): number =>
-    siteOf(a) === siteOf(b) ? 0.4 : 12 * Math.abs(siteOf(a) - siteOf(b));
-  const all = Array.from({ length: count }, (_, index) => index);
-  return Object.fromEntries(
-    all.map((from) => [
-      nameOf(from),
-      Object.fromEntries(all.map((to) => [nameOf(to), between(from, to)])),
-    ]),
-  );
+/** Milliseconds, among five sites. */
+function between(a: number, b: number, { slow }: Faults): number {
+  const far = Math.abs((a % SITES.length) - (b % SITES.length));
+  return 0.2 + (((a + b) * 7) % 17) / 40 + 11 * far + (a === slow || b === slow ? 180 : 0);
 }
 
-const AWAY = 2;
+function madeUpRoundTrips(count: number, faults: Faults): NetworkPast['roundTrips'] {
+  const all = Array.from({ length: count }, (_, at) => at).filter((at) => at !== faults.stopped);
+  const pageOf = (from: number): string => {
+    const writer = new ByteWriter();
+    for (const to of all.filter((one) => one !== from)) {
+      const factor = between(from, to, faults) / ROUND_TRIP.leastMs;
+      writer.u48be(FIRST_NAME + to).u8(Math.round(Math.log(factor) / Math.log(ROUND_TRIP.step)));
+    }
+    return Buffer.from(writer.finish()).toString('base64');
+  };
+  return Object.fromEntries(all.slice(1).map((from) => [nameOf(from), pageOf(from)]));
+}
+
+const FIRST_NAME = 0x7a00_0000_0001;
 const SITES = ['ams', 'fra', 'lhr', 'sin', 'nyc'];
 
 export const nicknameOf = (index: number): string =>
   `${SITES[index % SITES.length]}-node-${Math.floor(index / SITES.length) + 1}`;
-const millisecondsOf = (index: number): number =>
-  0.2 + ((index * 7) % 17) / 10 + (index % SITES.length) * 11;
-const nameOf = (index: number): string =>
-  formatPeerName((0x7a00_0000_0000 + index + 1) as PeerName);
+const nameOf = (index: number): string => formatPeerName((FIRST_NAME + index) as PeerName);
 const addressOf = (index: number): string => `192.0.${2 + (index >> 8)}.${(index + 1) & 255}:6783`;
 const overlayOf = (index: number, part: number): string =>
   `10.${32 + part}.${index >> 8}.${(index + 1) & 255}`;
 
 /** @param seconds since the router began to count traffic */
 export function madeUpNetwork(count: number, faults: Faults = {}, seconds = 0): Report {
-  const { stopped = -1, lossy = -1, oneWay: [from, to] = [-1, -1] } = faults;
+  const { stopped = -1, lossy = -1, relayed = -1, oneWay: [from, to] = [-1, -1] } = faults;
   const base = emptyReport();
   const all = Array.from({ length: count }, (_, index) => index);
   const present = all.filter((index) => index !== stopped);
@@ -102,7 +111,7 @@ export function madeUpNetwork(count: number, faults: Faults = {}, seconds = 0): 
     ...{ Overlay: 'sleeve', Peer: nameOf(index) },
     ErrorCode: index === stopped ? 'tcp-econnrefused' : null,
     RoundTrip: {
-      Milliseconds: millisecondsOf(index),
+      Milliseconds: between(0, index, faults),
       ...{ LossPercent: index === lossy ? 12 : 0, Probes: 150, TotalProbes: 150, TotalLost: 0 },
       AnsweredBy: 'datagram' as const,
     },
@@ -122,10 +131,12 @@ export function madeUpNetwork(count: number, faults: Faults = {}, seconds = 0): 
     ...base,
     Router: {
       ...{ ...base.Router, Name: nameOf(0), NickName: nicknameOf(0), Peers: peers },
-      UnicastRoutes: present.slice(1).map((at) => ({ Dest: nameOf(at), Via: nameOf(at) })),
+      UnicastRoutes: present
+        .slice(1)
+        .map((at) => ({ Dest: nameOf(at), Via: nameOf(at === relayed ? count - 1 : at) })),
       Connections: others.map((index) => ({
         ...{ Address: addressOf(index), Outbound: true },
-        ...(index === stopped
+        ...(index === stopped || index === relayed
           ? { State: 'failed', Info: 'connection refused', Attrs: null }
           : {
               State: 'established',
@@ -149,6 +160,10 @@ export function madeUpNetwork(count: number, faults: Faults = {}, seconds = 0): 
     },
     WeaveNet: {
       ...{ Warnings: [], Connections: extras, Ipam: { Owners: owners } },
+      Routers: present.map((index) => ({
+        ...{ Peer: nameOf(index), Version: index === faults.slow ? '3.0.0' : '3.0.1' },
+        UptimeSeconds: index % 7 === 5 ? 4000 * index : 86_400 * (12 + (index % 30)),
+      })),
       Hosts: present.map((index) => ({
         ...{ Peer: nameOf(index), Hostname: `${nicknameOf(index)}.weave.local.` },
         Address: overlayOf(index, 0),

@@ -12,7 +12,7 @@ import {
 } from '../../../support/browser/made-up-network.js';
 
 const LOOK_MS = 10_000;
-const NOTHING: EventRecord = { events: [], hosts: {}, version: '' };
+const NOTHING: EventRecord = { events: [], hosts: {}, version: '', passwordId: '' };
 const [, one, two, three] = [0, 1, 2, 3].map(nicknameOf);
 
 /** @returns a function that looks at a network some times. Its result is what is new. */
@@ -54,6 +54,24 @@ test('a restart loses no event and repeats none; an update is one', () => {
   assert.deepEqual(see(3), [`${two} has recovered`]);
   assert.deepEqual(see(3, {}, 2, { version: '3.1.0' }), [`${nicknameOf(0)} was updated to 3.1.0`]);
   assert.equal(later.list.length, 5);
+});
+
+test('a new password is an event, also if it came while the router was off', () => {
+  const events = new Events(NOTHING, 0);
+  const news = [`${nicknameOf(0)} has the network's new password`];
+  assert.deepEqual(watcher(events)(1, {}, 2, { passwordId: 'a' }), []);
+  assert.deepEqual(watcher(events)(1, {}, 2, { passwordId: 'b' }), news);
+  assert.deepEqual(watcher(new Events(events.record, 0))(1, {}, 2, { passwordId: 'b' }), []);
+  assert.deepEqual(watcher(new Events(events.record, 0))(1, {}, 2, { passwordId: 'c' }), news);
+});
+
+test('a host is relayed if its connection fails, and not if it needs none', () => {
+  const see = watcher(new Events(NOTHING, 0));
+  see(3);
+  assert.deepEqual(see(3, { relayed: 1 }, 3, { detours: new Set() }), []);
+  assert.deepEqual(see(3, { relayed: 1 }, 3), [`${one} is relayed by other hosts`]);
+  assert.deepEqual(see(3, { relayed: 1 }, 3, { detours: new Set() }), [], 'between attempts');
+  assert.deepEqual(see(3), [`${one} is connected directly`]);
 });
 
 test('an hour of each connection, the worst of each minute', () => {

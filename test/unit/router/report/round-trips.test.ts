@@ -1,6 +1,7 @@
 /** What hosts tell each other about round trips, and how rarely. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { readRoundTrips } from '../../../../api/overview.js';
 import { type PeerName, parsePeerName } from '../../../../core/peer-name.js';
 import type { Page, PageBook, Reader } from '../../../../mesh/book/page.js';
 import { RoundTrips } from '../../../../router/report/round-trips.js';
@@ -37,7 +38,7 @@ test('a page comes with the first measurements, and when one has changed by half
   const said = decode(pages[1] as Uint8Array, {} as Page);
   const author = parsePeerName(SELF) as PeerName;
   onPages(author, [said]);
-  const milliseconds = trips.report()[SELF]?.[ONE] ?? 0;
+  const milliseconds = readRoundTrips(trips.report()[SELF] ?? '').get(ONE) ?? 0;
   assert.ok(Math.abs(milliseconds - 25) < 4, `${milliseconds}`);
   onPages(author, []);
   assert.deepEqual(trips.report(), {});

@@ -44,7 +44,7 @@ test('starts empty, and restores what was stored', async (t) => {
     passedTests: ['x'],
     memberNicknames: {},
     lostName: null,
-    record: { events: [], hosts: {}, version: '' },
+    record: { events: [], hosts: {}, version: '', passwordId: '' },
   });
   assert.equal(statSync(store.path).mode & 0o777, 0o600);
 });
