@@ -36,8 +36,13 @@ const EVERYBODY = '255.255.255.255' as Ip;
 const LEASE_S = 24 * 3600;
 /** Machines renew their lease in these intervals. */
 const RENEWAL_S = 600;
-/** By which our routers know each other's questions. */
-export const SEARCH_VENDOR = 'weave-net-search';
+/**
+ * For which all routers search for other servers; locally administered. A server that pings each
+ * address before it offers it then does so once, and one answer serves all routers.
+ */
+export const SEARCH_CARD = 0x02_57_4e_44_00_00 as Mac;
+/** For people who read the log of that server. */
+const SEARCH_VENDOR = 'weave-net-search';
 
 export interface DhcpMessage {
   /** One of `DhcpType`. */
@@ -54,7 +59,6 @@ export interface DhcpMessage {
   readonly server: Ip | null;
   /** What the machine calls itself; empty: nothing. */
   readonly hostName: string;
-  readonly vendor: string;
   /** To be repeated in the answer (RFC 6842); empty: none. */
   readonly client: Uint8Array;
 }
@@ -91,12 +95,11 @@ export function parseDhcp(frame: Uint8Array): DhcpMessage {
     const bytes = options.get(option);
     return bytes?.length === 4 ? known(bytes) : null;
   };
-  const text = (option: number): string => fromUtf8(options.get(option) ?? new Uint8Array());
   return {
     ...{ isReply, transaction, card, current },
     type: options.get(Option.type)?.[0] ?? 0,
     ...{ wanted: address(Option.wanted), server: address(Option.server) },
-    ...{ hostName: text(Option.hostName), vendor: text(Option.vendor) },
+    hostName: fromUtf8(options.get(Option.hostName) ?? new Uint8Array()),
     client: options.get(Option.client) ?? new Uint8Array(),
   };
 }
@@ -152,13 +155,13 @@ export function dhcpReply(
 }
 
 /** Asks whether there is a server, without wanting an address. The answer goes to everybody. */
-export function dhcpSearch(card: Mac, transaction: number): Uint8Array {
-  const head = { isReply: false, transaction, card, current: null, given: null };
+export function dhcpSearch(mac: Mac, transaction: number): Uint8Array {
+  const head = { isReply: false, transaction, card: SEARCH_CARD, current: null, given: null };
   const message = bootp(head, [
     [Option.type, Uint8Array.of(DhcpType.discover)],
     [Option.vendor, utf8(SEARCH_VENDOR)],
   ]);
-  const from = { mac: card, address: ANY };
+  const from = { mac, address: ANY };
   const ports = [CLIENT_PORT, SERVER_PORT] as const;
   return inFrame(message, { from, to: EVERYBODY, mac: BROADCAST_MAC, ports });
 }

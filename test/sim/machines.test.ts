@@ -63,7 +63,7 @@ class Scene {
     const { card } = machine;
     const message = {
       ...{ type: 0, isReply: false, transaction: 1, card, current: null, wanted: null },
-      ...{ server: null, hostName: '', vendor: '', client: new Uint8Array(), ...rest },
+      ...{ server: null, hostName: '', client: new Uint8Array(), ...rest },
     };
     for (const host of this.world.up) {
       const server = this.#servers.get(host) as DhcpServer;

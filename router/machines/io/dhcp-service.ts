@@ -25,7 +25,7 @@ import {
   dhcpReply,
   dhcpSearch,
   parseDhcp,
-  SEARCH_VENDOR,
+  SEARCH_CARD,
 } from '../dhcp-message.js';
 import { type DhcpAction, DhcpServer } from '../dhcp-server.js';
 import { machineId } from '../machines.js';
@@ -63,8 +63,6 @@ const ANSWER_MS = 4_000;
 /** Another server has ended if it is silent so often. */
 const MAX_UNANSWERED = 5;
 const OBTAIN_MS = 10_000;
-/** Locally administered. */
-const SEARCH_CARD = 0x02_57_4e_44_00_00;
 
 export class DhcpService {
   readonly #options: DhcpServiceOptions;
@@ -167,13 +165,12 @@ export class DhcpService {
   }
 
   #handle(message: DhcpMessage, nowMs: number): void {
-    const { isReply, transaction, server, vendor, card } = message;
-    if (isReply) {
-      const { number } = this.#search;
-      if (transaction === number && server) this.#other = { address: server, search: number };
-      return;
+    const { isReply, server, card } = message;
+    // Also a late answer, or one to another router.
+    if (card === SEARCH_CARD && isReply && server !== null) {
+      this.#other = { address: server, search: this.#search.number };
     }
-    if (vendor === SEARCH_VENDOR) return;
+    if (card === SEARCH_CARD || isReply) return;
     const isBeside = this.#beside.has(card);
     this.#isUsed ||= isBeside;
     if (this.#other !== null || nowMs < this.#readyMs) return;
@@ -198,9 +195,7 @@ export class DhcpService {
     this.#search = { number, atMs: nowMs, ports: this.#modules.machines.present, reach };
     this.#readyMs = Math.min(this.#readyMs, nowMs + ANSWER_MS);
     this.#settledMs = Math.min(this.#settledMs, nowMs + SETTLING_MS);
-    // The bridge would not take back what has its own address.
-    const card = (SEARCH_CARD + (number % 0x1_0000)) as Mac;
-    sendFrame(this.#options.bridge, dhcpSearch(card, number));
+    sendFrame(this.#options.bridge, dhcpSearch(parseMac(this.#bridge().mac), number));
   }
 
   async #perform(action: DhcpAction): Promise<void> {

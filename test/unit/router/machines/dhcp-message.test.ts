@@ -20,7 +20,7 @@ test('a question is read, and the answer has what a machine needs', () => {
     { ...question, client: Buffer.from(question.client).toString('hex') },
     {
       ...{ type: DhcpType.discover, isReply: false, transaction: 0x12345678, card: MAC },
-      ...{ current: null, wanted: null, server: null, hostName: 'web1', vendor: 'udhcp 1.35.0' },
+      ...{ current: null, wanted: null, server: null, hostName: 'web1' },
       client: '01525400000001',
     },
   );

@@ -22,7 +22,7 @@ function ask(
   });
   const message = {
     ...{ type: DhcpType.discover, isReply: false, transaction: 1, card: CARD, current: null },
-    ...{ wanted: null, server: null, hostName: '', vendor: '', client: new Uint8Array() },
+    ...{ wanted: null, server: null, hostName: '', client: new Uint8Array() },
   };
   const said: string[] = [];
   const listen = (moment: string): void => {
