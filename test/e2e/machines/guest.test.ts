@@ -19,6 +19,7 @@ import { waitFor } from '../../support/wait.js';
 const MAC = '52:54:00:00:00:01';
 /** More than the guest's host owns at first, so it hands out all that it has. */
 const WORKLOADS = 300;
+const AT_ONCE = 4;
 const ARGS = ['--ipalloc-range', '10.36.0.0/23', '--ipalloc-init', 'consensus=2'];
 
 /** It remembers no lease. @returns what switches it off. */
@@ -55,10 +56,11 @@ e2e('a guest keeps its address while 300 workloads come', ['linux.uml', 'udhcpc'
   const off = `guest ${MAC} ${address}/23 (off)`;
   await waitFor('its end', 5_000, async () => (await h1.weaveOk('ps')).includes(off));
   // Most only take an address, which is faster.
-  const attached = searchSize(3, WORKLOADS);
+  const attached = searchSize(AT_ONCE, WORKLOADS);
   const given = await allocateMany(h1, WORKLOADS - attached, 4);
-  for (let count = 0; count < attached; count++) {
-    given.push((await Workload.join(h1, `w${count}`)).cidr);
+  for (let count = 0; count < attached; count += AT_ONCE) {
+    const batch = Array.from({ length: AT_ONCE }, (_, at) => Workload.join(h1, `w${count + at}`));
+    given.push(...(await Promise.all(batch)).map(({ cidr }) => cidr));
   }
   assert.equal(new Set([...given, `${address}/23`]).size, WORKLOADS + 1);
   const switchOffAgain = switchOn(h1, 2);

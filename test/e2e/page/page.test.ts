@@ -157,12 +157,14 @@ test('readable with 1, 3, 30 and 300 hosts, on a phone and a desk, by day and ni
   const program = requireBrowser(t);
   if (program === null) return;
   const { control, browser } = await openMadeUp(t, program, 1);
+  await browser.waitFor('the page', `/second/.test(${summary})`);
   for (const count of [1, 3, 12, 30, 80, 300]) {
     const faults = count < 30 ? {} : { stopped: 17, lossy: 6, slow: 24, oneWay: [7, 23] as const };
     control.base = madeUpNetwork(count, faults);
     Object.assign(control.watch, madeUpPast(count, faults, Date.now() / 1000));
     // It asks for the past only once a minute.
-    await browser.evaluate('location.reload()');
+    await browser.evaluate('window.isOld = true; location.reload()');
+    await browser.waitFor('the new page', '!window.isOld');
     const isLarge = count > 12;
     await browser.waitFor(`${count} hosts`, `new RegExp('${count} hosts|second').test(${summary})`);
     for (const view of [WIDE, PHONE]) {
