@@ -247,10 +247,11 @@ test('a slow host among 300, and a short fault long ago, show without a click', 
     await browser.view(view);
     const notes = (await browser.evaluate<string[]>(inSight('#facts span'))).join('; ');
     assert.match(notes, new RegExp(`Slower than the rest: ${slow} \\(\\d{3} ms\\);`));
-    assert.match(notes, new RegExp(`Recovered in the last hour: ${away}$`));
+    assert.match(notes, new RegExp(`Recovered in the last hour: ${away};`));
+    assert.match(notes, /Versions differ: 3.0.1 \(299 hosts\), 3.0.0 \(1 host\)$/);
   }
   const rows = await browser.evaluate<string[]>(inSight('#hosts tr'));
-  assert.match(rows[0] ?? '', new RegExp(`^${slow}relayed`));
+  assert.match(rows[0] ?? '', new RegExp(`^${slow}3.0.0relayed`));
   assert.match(rows[1] ?? '', new RegExp(`^${away}connectedFaults in 1 of the last 60 minutes`));
   assert.equal((await browser.evaluate<string[]>(inSight('#hosts rect.fault'))).length, 1);
 });
