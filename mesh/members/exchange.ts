@@ -273,9 +273,11 @@ export class MembersExchange {
   ): void {
     if (theirs === null) this.#send(from, { kind: 'refuse', reason: refusal });
     if (theirs === null && !isLast) return;
-    // Of two ends that refuse each other, the one that was removed hears so.
+    // Of two ends that refuse each other, the one that was removed or has the older password
+    // hears so.
+    const isOutdated = this.#modules.members.isOutdated(from.meeting?.ask?.roster ?? '');
     const rejection =
-      theirs === null || refusal === 'removed'
+      theirs === null || refusal === 'removed' || (isOutdated && theirs !== 'removed')
         ? { reason: refusal, byPeer: false }
         : { reason: theirs, byPeer: true };
     this.#modules.onDecided(from.connId, rejection, nowMs);

@@ -44,6 +44,7 @@ import type { KeyBook, SignatureCheck } from './key-book.js';
 import type { Refusal } from './messages.js';
 import {
   commonNumber,
+  firstIdOf,
   firstRoster,
   isFor,
   joinRosters,
@@ -278,6 +279,11 @@ export class Members implements Doorkeeper, KeyBook {
     const { tag } = firstRoster(secretOf(password));
     const isKnown = this.#roster.tag === tag || this.#roster.replaced.has(tag);
     return isKnown && equalBytes(password.door, this.door);
+  }
+
+  /** @param id of a roster. @returns whether its host knows nothing but a former password. */
+  isOutdated(id: string): boolean {
+    return [...this.#roster.replaced.keys()].some((tag) => firstIdOf(tag) === id);
   }
 
   /** Stays the same, also after a restart, until the password changes. */

@@ -75,7 +75,7 @@ export interface Roster extends RosterContent {
 export function firstRoster(secret: Uint8Array): Roster {
   const nothing = { members: new Map(), replaced: new Map(), removed: new Map() };
   const content = { ...nothing, number: 0, secret };
-  const id = shortHash(fromHex(tagOf(secret)));
+  const id = firstIdOf(tagOf(secret));
   return complete(content, { id, author: '', bytes: new Uint8Array() });
 }
 
@@ -195,6 +195,9 @@ function complete(content: RosterContent, rest: Pick<Roster, 'id' | 'author' | '
   const aliases = new Set([...content.replaced.keys(), tag].map(aliasOf));
   return { ...content, ...rest, tag, alias: aliasOf(tag), aliases };
 }
+
+/** Of the roster that a host follows while it knows nothing but the password. */
+export const firstIdOf = (tag: string): string => shortHash(fromHex(tag));
 
 const tagOf = (secret: Uint8Array): string =>
   toHex(createHmac('sha256', secret).update(TAG_LABEL).digest().subarray(0, TAG_BYTES));
