@@ -1,7 +1,15 @@
 /** What the overlay and the other networks of this host take from each other by routes. */
 import { errorText } from '../../core/errors.js';
-import { parseHostCidr } from '../../core/host-cidr.js';
-import { type Cidr, cidrContains, type Ip, isIpv6, networkOf, parseCidr } from '../../core/ip.js';
+import { hasCidr, parseHostCidr } from '../../core/host-cidr.js';
+import {
+  bitsOf,
+  type Cidr,
+  cidrContains,
+  type Ip,
+  isIpv6,
+  networkOf,
+  parseCidr,
+} from '../../core/ip.js';
 import type { HostModules } from '../linux/host-modules.js';
 import type { RouteState } from '../linux/link-state.js';
 import type { AddressCheck, ExposureRecord } from './exposures.js';
@@ -20,7 +28,7 @@ const MAX_ROUTES = 20_000;
 const MAX_PEER_PORTS = 16;
 
 export interface HostRoutesModules
-  extends Pick<HostModules, 'ip' | 'netns' | 'twins' | 'complaints'> {
+  extends Pick<HostModules, 'ip' | 'netns' | 'twins' | 'complaints' | 'log'> {
   /** Of this host on the overlay. */
   readonly exposures: () => readonly ExposureRecord[];
   /** Other hosts of the mesh. */
@@ -55,15 +63,37 @@ export class HostRoutes {
   check(): void {
     if (this.#areMany) return;
     const { ip, netns, complaints } = this.#modules;
-    const foreign = this.#foreign();
+    const all = this.#routes();
+    const foreign = this.#foreign(all);
     this.#areMany = foreign.length > MAX_ROUTES;
     const exposed = this.#exposed();
+    this.#restore(exposed, all);
     const parts = divertedParts(exposed, foreign);
     const deviceTo = (address: Ip): string => ip.deviceTo(netns.host, address);
     const diverted = parts.length > 0 ? parts : ruledAway(exposed, this.#bridge, deviceTo);
     complaints.set('routes into the overlay', diverted);
     this.#keepUnderlay(exposed);
     this.leadAnswers(true);
+  }
+
+  /** Network managers flush routes that they don't know. The kernel makes ours with the address. */
+  #restore(exposed: readonly Cidr[], routes: readonly RouteState[]): void {
+    const { ip, netns, log } = this.#modules;
+    const dev = this.#bridge;
+    const destinations = routes.map(({ destination }) => destination);
+    const bare = exposed.filter(
+      (cidr) => cidr.prefixLength < bitsOf(cidr.address) && !hasCidr(destinations, networkOf(cidr)),
+    );
+    const bridge = bare.length === 0 ? null : ip.link(netns.host, dev);
+    // In a VRF, its routes are in another table.
+    const hasRoutes = bridge?.up && bridge.master === null;
+    const lost = hasRoutes ? bridge.addresses.filter((cidr) => hasCidr(bare, cidr)) : [];
+    if (lost.length === 0) return;
+    log.warn('the route to the overlay was removed by other software; adding it again');
+    ip.change(netns.host, [
+      ...lost.map((cidr) => ({ deleteAddress: cidr, dev })),
+      ...lost.map((cidr) => ({ addAddress: cidr, dev })),
+    ]);
   }
 
   /** A default route over the overlay would cut this host off from all others. */
@@ -157,9 +187,12 @@ export class HostRoutes {
     return twins.complete(exposures().map(({ cidr }) => parseCidr(cidr)));
   }
 
-  #foreign(): readonly RouteState[] {
+  #routes(): readonly RouteState[] {
     const { ip, netns } = this.#modules;
-    const routes = [...ip.routes(netns.host, 4), ...ip.routes(netns.host, 6)];
+    return [...ip.routes(netns.host, 4), ...ip.routes(netns.host, 6)];
+  }
+
+  #foreign(routes = this.#routes()): readonly RouteState[] {
     return routes.filter(({ device }) => device !== this.#bridge);
   }
 }

@@ -67,7 +67,7 @@ export interface RouteState {
   readonly destination: Cidr;
   /** Name of the interface; empty for routes that lead nowhere. */
   readonly device: string;
-  /** null: the destination is reached directly, or over several. */
+  /** null: the destination is reached directly. */
   readonly gateway: Ip | null;
 }
 

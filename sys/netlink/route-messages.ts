@@ -51,9 +51,9 @@ const NEXT_HOP_BYTES = 8;
 
 export interface Route {
   readonly destination: Cidr;
-  /** Index of the interface, the first one of several; 0 for routes that lead nowhere. */
+  /** Index of the interface; 0 for routes that lead nowhere. */
   readonly device: number;
-  /** Next hop of the same family; null: directly on the interface, or over several. */
+  /** Next hop of the same family; null: directly on the interface. */
   readonly gateway: Ip | null;
 }
 
@@ -94,22 +94,30 @@ const cidrOf = (family: Family, bytes: Buffer | undefined, prefixLength: number)
   prefixLength,
 });
 
-/** @returns null: of another family or table. */
-export function parseRoute(body: Buffer, family: Family, table: number): Route | null {
-  if (!isOf(body, family)) return null;
+/** @returns one for each of its ways; none if it is of another family or table. */
+export function parseRoutes(body: Buffer, family: Family, table: number): Route[] {
+  if (!isOf(body, family)) return [];
   // Most hosts have one large table, that of their own addresses and broadcasts.
-  if (body.readUInt8(4) !== (table > 255 ? RT_TABLE_COMPAT : table)) return null;
+  if (body.readUInt8(4) !== (table > 255 ? RT_TABLE_COMPAT : table)) return [];
   const attributes = parseAttributes(body.subarray(ROUTE_BODY_BYTES));
-  if (attributes.get(RTA_TABLE)?.readUInt32LE(0) !== table) return null;
-  // Of several ways the first: `struct rtnexthop`, with its length in front, and attributes.
-  const ways = attributes.get(RTA_MULTIPATH);
-  const way = ways && parseAttributes(ways.subarray(NEXT_HOP_BYTES, ways.readUInt16LE(0)));
-  const gateway = attributes.get(RTA_GATEWAY) ?? way?.get(RTA_GATEWAY);
-  return {
-    destination: cidrOf(family, attributes.get(RTA_DST), body.readUInt8(1)),
-    device: attributes.get(RTA_OIF)?.readUInt32LE(0) ?? ways?.readInt32LE(4) ?? 0,
-    gateway: gateway === undefined ? null : ipFromBytes(gateway),
-  };
+  if (attributes.get(RTA_TABLE)?.readUInt32LE(0) !== table) return [];
+  const destination = cidrOf(family, attributes.get(RTA_DST), body.readUInt8(1));
+  const by = (device: number, gateway?: Buffer): Route => ({
+    ...{ destination, device, gateway: gateway === undefined ? null : ipFromBytes(gateway) },
+  });
+  let ways = attributes.get(RTA_MULTIPATH);
+  if (ways === undefined) {
+    return [by(attributes.get(RTA_OIF)?.readUInt32LE(0) ?? 0, attributes.get(RTA_GATEWAY))];
+  }
+  const routes: Route[] = [];
+  // Each is a `struct rtnexthop`, with its length in front, and attributes.
+  while (ways.length >= NEXT_HOP_BYTES) {
+    const length = Math.max(ways.readUInt16LE(0), NEXT_HOP_BYTES);
+    const gateway = parseAttributes(ways.subarray(NEXT_HOP_BYTES, length)).get(RTA_GATEWAY);
+    routes.push(by(ways.readInt32LE(4), gateway));
+    ways = ways.subarray(length);
+  }
+  return routes;
 }
 
 /** @returns null: of another family, or it leads to no table. */

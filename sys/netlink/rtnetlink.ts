@@ -27,7 +27,7 @@ import {
   AF_OF,
   deviceOf,
   isOf,
-  parseRoute,
+  parseRoutes,
   parseRule,
   type Route,
   type RoutingRule,
@@ -88,6 +88,11 @@ const IFLA_BRIDGE = {
   maxLearned: 49,
 } as const;
 const IFLA_VXLAN = { learning: 7, port: 15, collectMetadata: 25 } as const;
+/** By the kind of tunnel. Source: linux/if_link.h, linux/if_tunnel.h. */
+const REMOTE_ATTRIBUTES: Readonly<Record<string, readonly number[]>> = {
+  ...{ vxlan: [2, 16], geneve: [2, 7], ipip: [3], sit: [3], ip6tnl: [3] },
+  ...{ gre: [7], gretap: [7], ip6gre: [7], ip6gretap: [7] },
+};
 const IFA_ADDRESS = 1;
 const IFA_LOCAL = 2;
 const IFA_BROADCAST = 4;
@@ -115,7 +120,7 @@ export interface Link {
   readonly group: number;
   /** `veth`, `bridge`, …; empty for physical ones. */
   readonly kind: string;
-  /** Index of the other end, in its namespace; 0 for none. */
+  /** Index of the other end, in its namespace, or of the interface below; 0 for none. */
   readonly peerIndex: number;
   /** By which this namespace refers to that of the other end; null: the same namespace. */
   readonly peerNetnsId: number | null;
@@ -125,6 +130,8 @@ export interface Link {
   readonly getsAllGroups: boolean;
   /** UDP port of a VXLAN device, 0 for others. */
   readonly vxlanPort: number;
+  /** Address of the far end of a tunnel; null for others, and where there are several. */
+  readonly remote: Ip | null;
   /** Options of a bridge, null for others. */
   readonly bridge: BridgeOptions | null;
 }
@@ -439,7 +446,7 @@ export class RouteNetlink {
     const request = (): NetlinkWriter =>
       new NetlinkWriter(RTM_GETROUTE, DUMP).u8(AF_OF[family], 0, 0, 0, 0, 0, 0, 0).u32(0);
     const messages = this.#socket.dump(request, 'list of routes');
-    return messages.flatMap(({ body }) => parseRoute(body, family, table) ?? []);
+    return messages.flatMap(({ body }) => parseRoutes(body, family, table));
   }
 
   /**
@@ -538,6 +545,7 @@ function parseLink({ body }: NetlinkMessage): Link {
     hairpin: portOption(IFLA_BRIDGE_PORT.mode) === 1,
     getsAllGroups: portOption(IFLA_BRIDGE_PORT.multicastRouter) === PERMANENT_ROUTER,
     vxlanPort: kind === 'vxlan' ? vxlanPort(options) : 0,
+    remote: remoteOf(kind, options),
     bridge: kind === 'bridge' && options !== undefined ? parseBridge(options) : null,
   };
 }
@@ -551,6 +559,14 @@ function parseBridge(data: Buffer): BridgeOptions {
     multicastQuerier: isOn(IFLA_BRIDGE.multicastQuerier),
     filtersPackets: isOn(IFLA_BRIDGE.filterIpv4) && isOn(IFLA_BRIDGE.filterIpv6),
   };
+}
+
+function remoteOf(kind: string, data: Buffer | undefined): Ip | null {
+  const types = REMOTE_ATTRIBUTES[kind];
+  if (types === undefined || data === undefined) return null;
+  const attributes = parseAttributes(data);
+  const [bytes] = types.flatMap((type) => attributes.get(type) ?? []);
+  return bytes === undefined ? null : ipFromBytes(bytes);
 }
 
 function vxlanPort(data: Buffer | undefined): number {

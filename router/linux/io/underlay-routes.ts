@@ -21,7 +21,7 @@ import {
   type Route,
   type RoutingRule,
 } from '../../../sys/netlink/route-messages.js';
-import type { RouteNetlink } from '../../../sys/netlink/rtnetlink.js';
+import type { Link, RouteNetlink } from '../../../sys/netlink/rtnetlink.js';
 import type { NetnsHandle, UnderlayPlan } from '../host-modules.js';
 import { withNetlink } from './with-netlink.js';
 
@@ -52,31 +52,30 @@ export class UnderlayRoutes {
 
   #keepFamily(netlink: RouteNetlink, family: Family, plan: UnderlayPlan | null): readonly Route[] {
     const before = netlink.routes(family, UNDERLAY_TABLE);
-    const device = plan === null ? -1 : netlink.link(plan.bridge).index;
+    const links = netlink.links();
+    const overlay = overlayDevices(links, plan);
     const all = netlink.routes(family).filter((route) => route.device !== 0);
-    const others = all.filter((route) => route.device !== device);
-    const over = all.filter((route) => route.device === device);
+    const others = all.filter((route) => !overlay.has(route.device));
+    const over = all.filter((route) => overlay.has(route.device));
     // Workloads may use these ports, too.
     const toOverlay = over.filter((route) => isOfOverlay(route.destination, plan));
-    const leading = rulesOver(netlink, family, device, plan);
+    const leading = rulesOver(netlink, family, overlay, plan);
     const isTaken = over.length > toOverlay.length || leading.length > 0;
-    let wanted: readonly Route[] = [];
-    if (isTaken) {
-      // After a restart only the table knows.
-      const earlier = this.#known.length > 0 ? this.#known : before;
-      const devices = new Set(netlink.links().map(({ index }) => index));
-      const kept = earlier.filter(
-        ({ destination, device: former }) =>
-          familyOf(destination.address) === family && devices.has(former) && former !== device,
-      );
-      wanted = unique([...others, ...toOverlay, ...kept, { ...NOWHERE, destination: ANY[family] }]);
-    }
+    const devices = new Set(links.flatMap(({ index }) => (overlay.has(index) ? [] : index)));
+    // After a restart only the table knows.
+    const kept = (this.#known.length > 0 ? this.#known : before).filter(
+      ({ destination, device }) => familyOf(destination.address) === family && devices.has(device),
+    );
+    const last = { ...NOWHERE, destination: ANY[family] };
+    const wanted = isTaken ? unique([...others, ...toOverlay, ...kept, last]) : [];
     fill(netlink, before, wanted, UNDERLAY_TABLE);
-    const own = isTaken ? ownAddresses(netlink, family, device) : [];
+    const own = isTaken ? ownAddresses(netlink, family, devices) : [];
     const first = Math.min(FIRST_PRIORITY, ...leading.map((rule) => rule.priority - PRIORITIES));
     const rules = isTaken && plan !== null ? rulesFor(family, plan, own, Math.max(first, 1)) : [];
     setRules(netlink, family, rules);
-    return isTaken ? wanted.filter((route) => route.device !== 0) : others;
+    if (isTaken) return wanted.filter((route) => route.device !== 0);
+    // Users delete the default route first, and add the other one later.
+    return unique([...others, ...kept.filter(({ destination }) => destination.prefixLength === 0)]);
   }
 }
 
@@ -94,11 +93,21 @@ export const underlayRoutes = (netns: NetnsHandle): string[] =>
 const ownRules = (netlink: RouteNetlink, family: Family): readonly RoutingRule[] =>
   netlink.rules(family).filter(({ table }) => table === UNDERLAY_TABLE);
 
+/** The bridge, interfaces on top of it such as VLANs, and tunnels to an address on the overlay. */
+function overlayDevices(links: readonly Link[], plan: UnderlayPlan | null): ReadonlySet<number> {
+  const bridge = links.find(({ name }) => name === plan?.bridge);
+  const isOver = ({ index, peerIndex, peerNetnsId, remote }: Link): boolean =>
+    index === bridge?.index ||
+    (peerIndex === bridge?.index && peerNetnsId === null) ||
+    (remote !== null && (plan?.overlay ?? []).some((network) => cidrContains(network, remote)));
+  return new Set(links.filter(isOver).map(({ index }) => index));
+}
+
 /** Those of users that lead to another table with such a route. */
 const rulesOver = (
   netlink: RouteNetlink,
   family: Family,
-  device: number,
+  overlay: ReadonlySet<number>,
   plan: UnderlayPlan | null,
 ): readonly RoutingRule[] =>
   netlink
@@ -107,7 +116,7 @@ const rulesOver = (
     .filter(({ table }) =>
       netlink
         .routes(family, table)
-        .some((route) => route.device === device && !isOfOverlay(route.destination, plan)),
+        .some((route) => overlay.has(route.device) && !isOfOverlay(route.destination, plan)),
     );
 
 const isOfOverlay = (destination: Cidr, plan: UnderlayPlan | null): boolean =>
@@ -148,10 +157,14 @@ export function fill(
 }
 
 /** Of this host in the underlay. */
-const ownAddresses = (netlink: RouteNetlink, family: Family, overlay: number): readonly Cidr[] =>
+const ownAddresses = (
+  netlink: RouteNetlink,
+  family: Family,
+  underlay: ReadonlySet<number>,
+): readonly Cidr[] =>
   netlink
     .addresses(family)
-    .filter((one) => ![LOOPBACK, overlay].includes(one.device) && !isLinkLocal(one))
+    .filter((one) => one.device !== LOOPBACK && underlay.has(one.device) && !isLinkLocal(one))
     .slice(0, MAX_OWN_ADDRESSES)
     .map(({ address }) => ({ address, prefixLength: bitsOf(address) }));
 

@@ -1,6 +1,6 @@
 /** Changes of interfaces, addresses and routes, against the kernel. */
 import assert from 'node:assert/strict';
-import { test } from 'node:test';
+import { type TestContext, test } from 'node:test';
 import { parseCidr, parseIp } from '../../../../../core/ip.js';
 import type { NetnsHandle } from '../../../../../router/linux/host-modules.js';
 import { createIpTool } from '../../../../../router/linux/io/ip-tool.js';
@@ -78,11 +78,8 @@ test('what the kernel calls an exchange is a bridge without a free port', (t) =>
   assert.throws(() => ip.change(netns, others), full);
 });
 
-test("rules and routes for the overlay leave those of others, and follow the router's port", (t) => {
-  if (!requireNetns(t)) return;
+function hostWithOverlay(t: TestContext) {
   const netns = addNetns(t, 'h');
-  const host = handle(netns.path);
-  const ip = createIpTool(host);
   for (const [name, address] of [
     ['eth0', '198.51.100.1/24'],
     ['br0', '10.2.0.1/16'],
@@ -92,6 +89,14 @@ test("rules and routes for the overlay leave those of others, and follow the rou
     netns.ip('link', 'set', name, 'up');
   }
   netns.ip('route', 'add', 'default', 'via', '198.51.100.254');
+  return netns;
+}
+
+test("rules and routes for the overlay leave those of others, and follow the router's port", (t) => {
+  if (!requireNetns(t)) return;
+  const netns = hostWithOverlay(t);
+  const host = handle(netns.path);
+  const ip = createIpTool(host);
   // As for a VPN, whose rules would take the overlay's network.
   netns.ip('rule', 'add', 'to', '10.2.0.0/16', 'lookup', 'main', 'priority', '100');
   const own = parseCidr('10.2.0.1/16');
@@ -133,3 +138,51 @@ test("rules and routes for the overlay leave those of others, and follow the rou
   ip.keepUnderlay(host, null);
   assert.doesNotMatch(netns.ip('rule'), /proto 87/);
 });
+
+/** Commands by which a user leads the world over the overlay; the router looks after each. */
+const ROUTES_OVER: Readonly<Record<string, readonly string[]>> = {
+  'the old route is deleted first': ['route del default', 'route add default via 10.2.0.2'],
+  'one way of two': [
+    'route replace default nexthop via 198.51.100.254 nexthop via 10.2.0.2 weight 256',
+  ],
+  'a better metric': [
+    ...['route add default via 198.51.100.254 metric 100', 'route del default metric 0'],
+    'route add default via 10.2.0.2 metric 5',
+  ],
+  'a next hop of its own': [
+    'nexthop add id 7 via 10.2.0.2 dev br0',
+    'route replace default nhid 7',
+  ],
+  'an interface on top of the bridge': [
+    ...['link add top link br0 type macvlan', 'link set top up'],
+    'route replace default via 10.2.0.2 dev top onlink',
+  ],
+  'a tunnel to another host': [
+    ...['link add top type vxlan id 5 remote 10.2.0.2 dstport 4789', 'link set top up'],
+    'route replace default dev top',
+  ],
+};
+
+for (const [name, commands] of Object.entries(ROUTES_OVER)) {
+  test(`the mesh keeps its way beside a route over the overlay: ${name}`, (t) => {
+    if (!requireNetns(t)) return;
+    const netns = hostWithOverlay(t);
+    const host = handle(netns.path);
+    const ip = createIpTool(host);
+    const plan = {
+      bridge: 'br0',
+      overlay: [parseCidr('10.2.0.0/16')],
+      meshPort: 6783,
+      peerPorts: [],
+    };
+    ip.keepUnderlay(host, plan);
+    for (const command of commands) {
+      netns.ip(...command.split(' '));
+      ip.keepUnderlay(host, plan);
+    }
+    const to = (port: string) =>
+      netns.ip('route', 'get', '203.0.113.1', 'ipproto', 'udp', 'dport', port);
+    assert.match(to('6783'), /via 198\.51\.100\.254 dev eth0 table 22351/);
+    assert.doesNotMatch(to('80'), /table 22351/);
+  });
+}
