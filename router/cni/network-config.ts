@@ -156,11 +156,7 @@ export function parseConfig(
   check(value['runtimeConfig'] ?? {}, Object.keys(runtimeConfig.shape), 'runtimeConfig.');
   if (config.bridge !== undefined && config.bridge !== ourBridge) {
     const text = `bridge: expected "${ourBridge}", the bridge of the router, got "${config.bridge}"`;
-    throw new CniError(
-      CniCode.invalidConfig,
-      text,
-      'leave it out, or start the router with --weave-bridge',
-    );
+    throw new CniError(CniCode.invalidConfig, text, 'leave it out');
   }
   return config;
 }

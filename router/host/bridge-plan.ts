@@ -110,8 +110,7 @@ function refuseForeign(bridge: string, existing: LinkState | undefined): void {
   }
   throw new WeaveError(
     'bridge-name-taken',
-    `the interface "${bridge}" exists but is not a bridge; remove it or choose another name with ` +
-      '--weave-bridge',
+    `the interface "${bridge}" exists but is not a bridge; rename or remove it`,
   );
 }
 

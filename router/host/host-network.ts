@@ -18,7 +18,7 @@ import { PortSecurity, type PortSecurityOptions } from '../filter/port-security.
 import type { Lans, NameServerPlace } from '../filter/rulesets.js';
 import { FullTables } from '../linux/full-tables.js';
 import type { HostModules } from '../linux/host-modules.js';
-import { checkInterfaceName, isOwnPort, leadsToMachine } from '../linux/interface-names.js';
+import { isOwnPort, leadsToMachine } from '../linux/interface-names.js';
 import { type Attachment, type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
 import { Bridge } from './bridge.js';
 import { BridgeFilter } from './bridge-filter.js';
@@ -36,7 +36,6 @@ import { Attachments } from './list-workloads.js';
 const MAX_WAITING_CALLS = 256;
 
 export interface HostNetworkOptions {
-  /** `--weave-bridge` */
   readonly bridge: string;
   /** `--docker-bridge` */
   readonly dockerBridges?: readonly string[];
@@ -98,10 +97,8 @@ export class HostNetwork {
     portRepairs: 0,
   };
 
-  /** @throws {ConfigError} for names and sizes that no interface can have. */
+  /** @throws {ConfigError} for sizes that no interface can have. */
   constructor(options: HostNetworkOptions, modules: HostModules) {
-    checkInterfaceName('--weave-bridge', options.bridge);
-    checkInterfaceName('the TAP device', options.tapName);
     checkMtu(options.mtu);
     const { bridge, tapName, mtu, apiPorts, meshPort, dnsPort } = options;
     this.#options = options;

@@ -5,7 +5,6 @@
  */
 import { createHash } from 'node:crypto';
 import { INTERFACE_PREFIX } from '../../api/host-resources.js';
-import { ConfigError } from '../../core/errors.js';
 
 /** IFNAMSIZ minus the terminating zero. */
 export const MAX_INTERFACE_NAME = 15;
@@ -64,14 +63,4 @@ const TAKEN_NAMES = ['lo', 'all', 'default'];
 export function isInterfaceName(name: string): boolean {
   if (TAKEN_NAMES.includes(name)) return false;
   return name.length <= MAX_INTERFACE_NAME && /^[A-Za-z_][A-Za-z0-9_.-]*$/.test(name);
-}
-
-/** @param field the option as the user writes it. @throws {ConfigError} */
-export function checkInterfaceName(field: string, name: string): void {
-  if (isInterfaceName(name)) return;
-  throw new ConfigError(
-    field,
-    `"${name.slice(0, 64)}" is not an interface name: expected a letter, then at most ` +
-      `${MAX_INTERFACE_NAME - 1} letters, digits, dots, dashes or underscores`,
-  );
 }

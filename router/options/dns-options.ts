@@ -60,9 +60,14 @@ function parseDnsListenAddress(text: string): DnsAddress {
   return { host, port: address.port, clientPort: address.port };
 }
 
-/** @throws {DecodeError} with the reason. */
+/** Resolvers answer for these themselves. Source: RFC 6761. */
+const TAKEN_DOMAINS = /(^|\.)(localhost|(in-addr|ip6)\.arpa)\.$/;
+
+/** @throws {Error} with the reason. */
 function parseDnsDomain(text: string): string {
-  return canonical(parseHostName(text));
+  const domain = canonical(parseHostName(text));
+  if (TAKEN_DOMAINS.test(domain)) throw new Error('expected a domain for names, like weave.local');
+  return domain;
 }
 
 /** `5s`, `500ms`, `1.5s`. @throws {Error} with what is expected. */

@@ -14,7 +14,7 @@ import {
 } from '../../api/defaults.js';
 import { DEFAULT_BRIDGE_NAME } from '../../api/host-resources.js';
 import { toMachineIp } from '../../core/host-cidr.js';
-import { familyOf } from '../../core/ip.js';
+import { familyOf, isIpv6, isLinkLocal } from '../../core/ip.js';
 import {
   BASE_PORT,
   DEFAULT_CONNECTION_LIMIT,
@@ -25,7 +25,6 @@ import { isGroupMac, type Mac } from '../../core/mac.js';
 import { type PeerName, parsePeerName } from '../../core/peer-name.js';
 import { DATA_PATH_PARTS } from '../../fastdp/io/offloads.js';
 import { CIPHERS } from '../../mesh/peer/ciphers.js';
-import { isInterfaceName } from '../linux/interface-names.js';
 import { dnsOptions } from './dns-options.js';
 import { dockerOptions } from './docker-options.js';
 import { ipamOptions } from './ipam-options.js';
@@ -61,11 +60,16 @@ const ciphers = text(`one or more of ${CIPHERS.join(', ')} separated by commas`,
 });
 
 /** One of each family at most. */
-const localAddresses = text('an IPv4 address, an IPv6 address, or both with a comma', (value) => {
-  const texts = value === '' ? [] : value.split(',');
-  const addresses = texts.flatMap((one) => toMachineIp(one.trim()) ?? []);
-  return new Set(addresses.map(familyOf)).size === texts.length ? addresses : undefined;
-});
+const localAddresses = text(
+  'an IPv4 address, an IPv6 address (not link-local), or both with a comma',
+  (value) => {
+    const texts = value === '' ? [] : value.split(',');
+    const addresses = texts
+      .flatMap((one) => toMachineIp(one.trim()) ?? [])
+      .filter((address) => !isIpv6(address) || !isLinkLocal({ address }));
+    return new Set(addresses.map(familyOf)).size === texts.length ? addresses : undefined;
+  },
+);
 
 /**
  * All zeros mean an unknown peer, so others refuse that one. The bridge gets it as its MAC address,
@@ -80,9 +84,13 @@ const nickname = text('a printable text of at most 255 bytes', (value) =>
   Buffer.byteLength(value) <= 255 && !/[\p{Cc}\u2028\u2029]/u.test(value) ? value : undefined,
 );
 
-const interfaceName = text(
-  'an interface name (a letter, then at most 14 letters, digits, dots, dashes, underscores)',
-  (value) => (isInterfaceName(value) ? value : undefined),
+/**
+ * The original's script passes it, always with this name. Network managers, firewalls and remedies
+ * know the bridge by it, and so do commands while no router runs.
+ */
+const bridgeName = text(
+  `"${DEFAULT_BRIDGE_NAME}", as the bridge can't have another name`,
+  (value) => (value === DEFAULT_BRIDGE_NAME ? value : undefined),
 );
 
 const protocolVersion = text(
@@ -182,8 +190,8 @@ const kubernetes = {
 
 const workloads = {
   'weave-bridge': value(
-    interfaceName,
-    'bridge that workloads are connected to',
+    bridgeName,
+    'for scripts of Weave Net 2; the bridge has no other name',
     DEFAULT_BRIDGE_NAME,
   ),
   mtu: value(

@@ -33,6 +33,7 @@ import {
   optionGroups,
   optionSpecs,
 } from './option-table.js';
+import { sharedListeners } from './own-listeners.js';
 import { CREDENTIAL_NAME, type FileReader, type PasswordSource, readPassword } from './password.js';
 import { isWeakPassword } from './password-strength.js';
 import { withSettings } from './save-settings.js';
@@ -345,6 +346,7 @@ function checkTogether(
   peers: readonly string[],
   errors: ConfigError[],
 ): void {
+  errors.push(...sharedListeners(values));
   if (values.resume && peers.length > 0) {
     errors.push(new ConfigFault('--resume', 'cannot be combined with a list of peers'));
   }

@@ -14,7 +14,7 @@ import type { LoadedConfig, StartRequest } from '../options/router-config.js';
 const LIVE: ReadonlySet<string> = new Set(['log-level', 'log-format', 'sample-flows']);
 
 /** By these a new process finds the running one and what it has. */
-const NOT_HANDED_OVER: ReadonlySet<string> = new Set(['bridge', 'db-prefix', 'socket']);
+const NOT_HANDED_OVER: ReadonlySet<string> = new Set(['db-prefix', 'socket']);
 
 export interface ReloadModules {
   /** Reads all sources again. */

@@ -1,11 +1,15 @@
 /** Explains a failed start. */
-import { errorText, WeaveError } from '../../core/errors.js';
+import { errorCode, errorText, WeaveError } from '../../core/errors.js';
+import { whyTaken } from '../../core/listen-address.js';
 import type { RouterConfig } from '../options/router-config.js';
 
 /** @returns the text for whoever started the router, with a hint if another one is running. */
 export function startFailureText(error: unknown, config: RouterConfig): string {
   const isDenied = /\b(EACCES|EPERM)\b/.test(errorText(error));
   if (isDenied && process.getuid?.() !== 0) return `${errorText(error)}; run weaver as root`;
+  if (config.host.length > 0 && /EADDRNOTAVAIL/i.test(`${errorCode(error)} ${errorText(error)}`)) {
+    return `--host ${config.host.join(',')}: ${whyTaken('EADDRNOTAVAIL')}; see 'ip -br address'`;
+  }
   if (!(error instanceof WeaveError)) return errorText(error);
   const inUse = ['tcp-eaddrinuse', 'udp-port-in-use'].includes(error.code);
   if (!inUse) return error.message;

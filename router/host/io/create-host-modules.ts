@@ -21,7 +21,6 @@ export interface HostModulesOptions {
   readonly ipv6Range?: Cidr | null;
   /** Of the bridge; null: an existing one keeps its own. */
   readonly mtu?: number | null;
-  /** `--weave-bridge` */
   readonly bridge?: string;
 }
 

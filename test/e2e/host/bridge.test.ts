@@ -246,9 +246,6 @@ test('an interface of another kind under the name of the bridge is refused', asy
   const rig = await HostRig.create(t);
   await rig.ip('tuntap', 'add', 'dev', 'weave', 'mode', 'tun');
   await assert.rejects(rig.up(), hasCode('bridge-name-taken'));
-  for (const bridge of ['', 'a name', 'a/b', 'sixteen-letters-', 'we;ve', '1st']) {
-    assert.throws(() => rig.network({ bridge }), hasCode('config-invalid'), bridge);
-  }
   assert.throws(() => rig.network({ mtu: 12 }), hasCode('config-invalid'));
 });
 

@@ -34,7 +34,7 @@ test('files that the service does not see are refused', () => {
   for (const option of ['--password-file=/root/pw', '--tlscert=/home/me/cert.pem']) {
     assert.throws(() => expectVisible([option]), /can't access \/home.* where --/);
   }
-  expectVisible(['--password-file=/etc/weave/password', '--weave-bridge=home']);
+  expectVisible(['--password-file=/etc/weave/password', '--nickname=home']);
 });
 
 test('the unit of Weave Net 2 is told from that of this version', () => {

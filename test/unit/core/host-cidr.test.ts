@@ -5,7 +5,7 @@ import fc from 'fast-check';
 import { networkTexts, parseHostCidr } from '../../../core/host-cidr.js';
 import { formatCidr, parseCidr } from '../../../core/ip.js';
 import {
-  checkInterfaceName,
+  isInterfaceName,
   MAX_INTERFACE_NAME,
   workloadPortName,
 } from '../../../router/linux/interface-names.js';
@@ -50,11 +50,11 @@ test('every namespace has a unique and valid port name', () => {
   fc.assert(
     fc.property(inode, inode, (a, b) => {
       const name = workloadPortName(a);
-      checkInterfaceName('port', name);
+      assert.ok(isInterfaceName(name));
       assert.equal(name.length, MAX_INTERFACE_NAME);
       assert.equal(name === workloadPortName(b), a === b);
     }),
   );
   // Numbers of more than 36 bits would not fit as digits.
-  checkInterfaceName('port', workloadPortName(2 ** 52));
+  assert.ok(isInterfaceName(workloadPortName(2 ** 52)));
 });

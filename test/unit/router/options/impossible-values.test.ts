@@ -18,7 +18,7 @@ const LISTEN = ['224.0.0.1:80', '10.0.0.300:80', ':65536', 'host', LONG_SOCKET];
 /** null: any text works. Switches have no entry. */
 const IMPOSSIBLE: Partial<Record<OptionName, readonly string[] | null>> = {
   config: [MISSING],
-  host: ['224.0.0.1', 'ff02::1', '255.255.255.255', '10.0.0.1,10.0.0.2', 'host1'],
+  host: ['224.0.0.1', 'ff02::1', '255.255.255.255', '10.0.0.1,10.0.0.2', 'host1', 'fe80::1'],
   port: ['0', '65535', '70000'],
   name: ['00:00:00:00:00:00', 'ff:ff:ff:ff:ff:ff', '01:00:5e:00:00:01'],
   nickname: ['a\nb', 'x'.repeat(256)],
@@ -33,7 +33,7 @@ const IMPOSSIBLE: Partial<Record<OptionName, readonly string[] | null>> = {
   'trusted-subnets': ['224.0.0.0/8', 'ff00::/8', '10.0.0.0/33'],
   'port-security': ['on'],
   'npc-metrics-addr': LISTEN,
-  'weave-bridge': ['lo', 'all', 'default', 'name-of-a-bridge'],
+  'weave-bridge': ['lo', 'home'],
   mtu: ['100', '65536'],
   socket: ['weave.sock', LONG_SOCKET],
   'http-addr': LISTEN,
@@ -54,7 +54,7 @@ const IMPOSSIBLE: Partial<Record<OptionName, readonly string[] | null>> = {
   'ipalloc-default-subnet': ['10.99.0.0/16', '224.0.0.0/8'],
   'ipalloc-init': ['consensus=-1', 'seed=host1', 'observer=3', 'dictator'],
   'ipalloc-reclaim-after': ['10s', '400d', '-5m'],
-  'dns-domain': ['weave..local', 'weave local.', 'x'.repeat(64)],
+  'dns-domain': ['weave..local', 'weave local.', 'x'.repeat(64), 'localhost', 'in-addr.arpa'],
   'dns-listen-address': ['224.0.0.1:53', '10.0.0.1:0', '10.0.0.1:65536', '10.0.0.300:53'],
   'dns-ttl': ['-1', '86401'],
   'dns-allow': ['224.0.0.0/4', 'ff00::/8', '10.0.0.0/33'],
@@ -120,4 +120,27 @@ test('no option takes a value that can not work', () => {
     check('WEAVE_EXPOSE_IP', value, () => refusal(['--kubernetes'], env));
   }
   assert.deepEqual(problems, []);
+});
+
+test('no two options name the same port or socket', () => {
+  const ports = [
+    'dns-listen-address',
+    'http-addr',
+    'status-addr',
+    'metrics-addr',
+    'npc-metrics-addr',
+  ];
+  const sockets = ['socket', 'plugin-mesh-socket', 'plugin-socket', 'H', 'status-addr'];
+  const groups = [
+    ['--port=7000', ...ports.map((name) => `--${name}=127.0.0.1:7000`)],
+    sockets.map((name) => `${name === 'H' ? '-' : '--'}${name}=/run/x.sock`),
+  ];
+  for (const words of groups) {
+    for (const [index, word] of words.entries()) {
+      for (const other of words.slice(index + 1)) {
+        assert.match(refusal(['--expect-npc', word, other]), /(7000|x\.sock) is also that of --/);
+      }
+    }
+  }
+  assert.match(refusal(['--port=6784']), /^--port: port 6784 is also that of --http-addr/);
 });

@@ -58,7 +58,7 @@ test('variables count, and the arguments in EXTRA_ARGS more', () => {
     ...{ IPALLOC_RANGE: '10.40.0.0/16', IPALLOC_INIT: 'seed=7a:00:00:00:00:01' },
     IPALLOC_RANGE6: 'fd00:10:244::/56',
     ...{ CONN_LIMIT: '30', DB_PREFIX: '/state/x', HOST_ROOT: '/h', WEAVE_MTU: '1300' },
-    ...{ WEAVE_STATUS_ADDR: ':6783', WEAVE_METRICS_ADDR: '127.0.0.1:1' },
+    ...{ WEAVE_STATUS_ADDR: ':6790', WEAVE_METRICS_ADDR: '127.0.0.1:1' },
     ...{ WEAVE_PASSWORD: 'secret-4711', KUBE_PEERS: ' 192.0.2.1  192.0.2.2 ' },
     ...{ EXPECT_NPC: '0', NO_MASQ_LOCAL: '0', HAIRPIN_MODE: 'false' },
     ...{ WEAVE_EXPOSE_IP: '10.40.0.1/16', PASSWORD_SECRET: 'kube-system/weave-password/password' },
@@ -73,7 +73,7 @@ test('variables count, and the arguments in EXTRA_ARGS more', () => {
   assert.ok(!config.fastdp);
   assert.deepEqual([config.dbPrefix, config.procPath, config.mtu], ['/state/x', '/h/proc', 1300]);
   assert.equal(config.metrics?.kind === 'tcp' && config.metrics.port, 1);
-  assert.equal(config.status?.kind === 'tcp' && config.status.port, 6783);
+  assert.equal(config.status?.kind === 'tcp' && config.status.port, 6790);
   assert.ok(!config.expectNpc && !config.noMasqLocal);
   assert.deepEqual(config.kubernetes, {
     ...{ nodeName: 'node-a', exposeCidr: '10.40.0.1/16', hairpin: false, followsNodes: false },
