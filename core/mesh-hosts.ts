@@ -11,7 +11,13 @@ export const HOSTS_FILE = '/etc/hosts';
  * keeps the names, so no line is left behind and leads to another host later.
  */
 const MARK = 'kept-by.weave-net';
-const isOurs = (line: string): boolean => line.split(/\s+/).includes(MARK);
+/** The file may have a million lines of others. */
+const isOurs = (line: string): boolean => line.includes(MARK) && line.split(/\s+/).includes(MARK);
+const HAS_SHORT_NAME = /\s[^\s.]+(\s|#|$)/;
+
+/** Of a line of the file. */
+export const namesIn = (line: string): string[] =>
+  line.replace(/#.*/, '').trim().split(/\s+/).slice(1);
 
 export const hostLine = (address: string, name: string): string =>
   `${address}\t${name.replace(/\.$/, '')} ${MARK}`;
@@ -29,8 +35,7 @@ function withShortNames(
   others: readonly string[],
   hostName: string,
 ): string[] {
-  const namesIn = (line: string) => line.replace(/#.*/, '').trim().split(/\s+/).slice(1);
-  const taken = new Set(others.flatMap(namesIn));
+  const taken = new Set(others.filter((line) => HAS_SHORT_NAME.test(line)).flatMap(namesIn));
   taken.add(hostName.toLowerCase().split('.')[0] ?? '');
   return own.map((line) => {
     const short = /\t([^.]+)\./.exec(line)?.[1] ?? '';

@@ -38,7 +38,7 @@ import { readBridgeMac } from './host/bridge.js';
 import { KERNEL_PORT_NAME } from './linux/interface-names.js';
 import { MachineService, type MachineServiceModules } from './machines/io/machine-service.js';
 import { MulticastService } from './multicast/io/multicast-service.js';
-import { findHostsFile } from './names/io/hosts-file.js';
+import { findHostsRoot } from './names/io/hosts-file.js';
 import type { NameService, NameServiceModules } from './names/name-service.js';
 import type { RouterConfig } from './options/router-config.js';
 import { Peering, sharedFeatures } from './peering.js';
@@ -442,7 +442,7 @@ export class RouterRun {
         range,
         engineSockets,
         namesHost: exposesItself,
-        hostsFile: findHostsFile(hostRoot),
+        hostsRoot: findHostsRoot(hostRoot),
       },
       modules,
     );

@@ -55,6 +55,9 @@ export const reset: Command = {
         );
       }
     } else {
+      if (!context.host.isRoot) {
+        throw new CommandFailure(EXIT.failed, "weave must be run as 'root' when run locally");
+      }
       // As after an earlier reset, or before the first launch: scripts begin with a reset.
       if (!switches.has('force') && context.host.findTraces().length > 0) {
         throw new CommandFailure(
@@ -62,9 +65,6 @@ export const reset: Command = {
           'ERROR: weave is not running; unable to remove from cluster.\n' +
             "Use 'weave reset --force' to clean up this host nevertheless.",
         );
-      }
-      if (!context.host.isRoot) {
-        throw new CommandFailure(EXIT.failed, "weave must be run as 'root' when run locally");
       }
       problems.push(...context.host.cleanUp());
     }

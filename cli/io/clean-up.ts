@@ -6,6 +6,7 @@ import { spawnSync } from 'node:child_process';
 import { fileURLToPath } from 'node:url';
 import { DEFAULT_DB_PREFIX } from '../../api/defaults.js';
 import { removeStoredFiles, storedFiles } from '../../api/io/stored-files.js';
+import { CommandFailure, EXIT } from '../exit.js';
 
 /** Has the list of all that a router can leave. */
 const CLEAN_UP = fileURLToPath(new URL('../../router/clean-up.js', import.meta.url));
@@ -17,11 +18,12 @@ function run(...options: string[]): { readonly lines: string[]; readonly fault: 
   return { lines, fault: status === 0 ? null : (error?.message ?? stderr.trim()) };
 }
 
-/** @returns `KIND: NAME` of each thing, also of stored files. */
-export const findTraces = (): string[] => [
-  ...run().lines,
-  ...storedFiles(DEFAULT_DB_PREFIX).map((path) => `stored state: ${path}`),
-];
+/** @returns `KIND: NAME` of each thing, also of stored files. @throws {CommandFailure} */
+export function findTraces(): string[] {
+  const { lines, fault } = run();
+  if (fault !== null) throw new CommandFailure(EXIT.failed, fault);
+  return [...lines, ...storedFiles(DEFAULT_DB_PREFIX).map((path) => `stored state: ${path}`)];
+}
 
 /** @returns a message for each thing that could not be removed. */
 export function cleanUpHost(): string[] {

@@ -1,14 +1,28 @@
-/** Changes a text file that others read meanwhile, and that may be mounted elsewhere, too. */
+/**
+ * Reads and changes text files that belong to others. Anything may be in their place: a pipe or a
+ * device would block this process for ever.
+ */
 import {
   closeSync,
   constants,
+  existsSync,
   fchmodSync,
   fstatSync,
   ftruncateSync,
   openSync,
   readFileSync,
+  statSync,
   writeSync,
 } from 'node:fs';
+
+/** Lists of advertisers make an /etc/hosts of some ten megabytes. */
+const MAX_BYTES = 128 * 1024 * 1024;
+
+/** @returns null if no regular file of at most that size is there. @throws {Error} e.g. EACCES */
+export function readIfFile(path: string, maxBytes = MAX_BYTES): string | null {
+  const stat = existsSync(path) ? statSync(path) : null;
+  return stat?.isFile() && stat.size <= maxBytes ? readFileSync(path, 'latin1') : null;
+}
 
 export interface EditOptions {
   /** Make one that everybody can read if there is none. */
@@ -18,7 +32,7 @@ export interface EditOptions {
 }
 
 /**
- * The file stays the same one, and is never empty in between.
+ * The file stays the same one, as it may be mounted elsewhere, too, and is never empty in between.
  * @throws {Error} of the file system, and for a link: it could lead anywhere.
  */
 export function editFile(
@@ -33,6 +47,7 @@ export function editFile(
     if ((mode & constants.S_IFMT) !== constants.S_IFREG) {
       throw new Error(`${path} is not a regular file`);
     }
+    if (size > MAX_BYTES) throw new Error(`${path} is larger than ${MAX_BYTES} bytes`);
     const before = readFileSync(file, encoding);
     const after = edit(before);
     if (after === before) return;

@@ -5,15 +5,17 @@
 import {
   chmodSync,
   existsSync,
+  lstatSync,
   mkdirSync,
   readdirSync,
-  readFileSync,
+  readlinkSync,
   rmdirSync,
   rmSync,
   statSync,
   writeFileSync,
 } from 'node:fs';
-import { basename, dirname, join } from 'node:path';
+import { basename, dirname, join, resolve } from 'node:path';
+import { readIfFile } from './edit-file.js';
 
 /** Where a namespace can ask for names. */
 export interface Resolver {
@@ -25,8 +27,9 @@ const NETNS_FOLDERS = ['/run/netns', '/var/run/netns'];
 const SETTINGS = '/etc/netns';
 /** Resolvers ignore it, and programs that write the file anew without comments keep it. */
 const MARK = 'options kept-by-weave-net';
-const isOurs = (file: string): boolean =>
-  existsSync(file) && readFileSync(file, 'utf8').split('\n').includes(MARK);
+const isOurs = (file: string): boolean => readIfFile(file)?.split('\n').includes(MARK) ?? false;
+/** As many as Linux follows. */
+const MAX_LINKS = 40;
 
 /** @returns the files that `setResolver` has written. */
 export function writtenResolvers(root: string): string[] {
@@ -45,6 +48,16 @@ export function hostRootOf(netnsInode: number): string | null {
   } catch {
     return null;
   }
+}
+
+/** @returns where a file of the host is. Links would lead out of `root`, into our own files. */
+export function hostFile(root: string, path: string): string {
+  let at = path;
+  for (let links = 0; links < MAX_LINKS; links++) {
+    if (!lstatSync(`${root}${at}`, { throwIfNoEntry: false })?.isSymbolicLink()) break;
+    at = resolve(dirname(at), readlinkSync(`${root}${at}`));
+  }
+  return `${root}${at}`;
 }
 
 /**

@@ -2,8 +2,9 @@
  * Reads the host's resolv.conf and notices changes by polling its modification time and inode.
  * Unlike watching, this works if the file is replaced, is a symbolic link, or does not exist yet.
  */
-import { readFileSync, statSync } from 'node:fs';
+import { statSync } from 'node:fs';
 import { errorCode, errorText } from '../../core/errors.js';
+import { readIfFile } from '../../core/io/edit-file.js';
 import { Repetition } from '../../core/io/shared-ticks.js';
 import type { Logger } from '../../core/log.js';
 import { nameServersOf } from '../resolv-conf.js';
@@ -46,8 +47,9 @@ export class ResolvConfFile {
       const { mtimeMs, ino, size } = statSync(this.#path);
       const seen = `${mtimeMs} ${ino} ${size}`;
       if (seen === this.#seen) return;
-      if (size > MAX_FILE_BYTES) throw new Error(`larger than ${MAX_FILE_BYTES} bytes`);
-      const servers = nameServersOf(readFileSync(this.#path, 'utf8'));
+      const text = readIfFile(this.#path, MAX_FILE_BYTES);
+      if (text === null) throw new Error(`not a file, or larger than ${MAX_FILE_BYTES} bytes`);
+      const servers = nameServersOf(text);
       this.#seen = seen;
       this.#lastError = '';
       this.#onServers(servers);

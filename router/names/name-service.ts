@@ -66,8 +66,8 @@ export interface NameServiceOptions {
   readonly engineSockets: readonly string[];
   /** This host gets a name by itself: its nickname in the mesh. */
   readonly namesHost: boolean;
-  /** Where the names of hosts go, `/etc/hosts`; null: nowhere. */
-  readonly hostsFile: string | null;
+  /** The names of hosts go into `etc/hosts` there; null: nowhere. */
+  readonly hostsRoot: string | null;
 }
 
 export interface NameServiceModules {
@@ -143,9 +143,9 @@ export class NameService implements NamesControl {
       twins: modules.hostModules.twins,
       log,
     });
-    const { namesHost, hostsFile } = options;
+    const { namesHost, hostsRoot } = options;
     this.#startedMs = clock.nowMs();
-    this.#hostsFile = hostsFile === null ? null : new HostsFile(hostsFile, modules.complaints);
+    this.#hostsFile = hostsRoot === null ? null : new HostsFile(hostsRoot, modules.complaints);
     const others = {
       nickname: () => mesh.topology.self.nickname,
       addresses: () => this.#ownAddresses(),

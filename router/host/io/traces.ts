@@ -17,9 +17,14 @@ import {
   PROBE_TABLE,
   RULE_TABLE,
 } from '../../../api/host-resources.js';
-import { errorText } from '../../../core/errors.js';
-import { editFile } from '../../../core/io/edit-file.js';
-import { hostRootOf, removeResolver, writtenResolvers } from '../../../core/io/netns-resolver.js';
+import { errorCode, errorText, WeaveError } from '../../../core/errors.js';
+import { editFile, readIfFile } from '../../../core/io/edit-file.js';
+import {
+  hostFile,
+  hostRootOf,
+  removeResolver,
+  writtenResolvers,
+} from '../../../core/io/netns-resolver.js';
 import { HOSTS_FILE, meshHosts, withMeshHosts } from '../../../core/mesh-hosts.js';
 import type { ListedChain } from '../../../core/nftables.js';
 import {
@@ -154,15 +159,15 @@ function inKernel(bridge: string, modules: HostModules): readonly Trace[] {
 
 /** @param root where the host's files are. */
 function inFiles(root: string): readonly Trace[] {
-  const hosts = `${root}${HOSTS_FILE}`;
+  const hosts = (): string => hostFile(root, HOSTS_FILE);
   const sockets = Object.values(PLUGIN_SOCKETS);
   /** Its name follows from `WantedBy` in the unit. */
   const unit = '/etc/systemd/system/multi-user.target.wants/weave.service';
   return [
     {
       what: `lines in ${HOSTS_FILE}`,
-      find: () => (existsSync(hosts) ? meshHosts(readFileSync(hosts, 'latin1')) : []),
-      remove: () => editFile(hosts, (text) => withMeshHosts(text, []), { encoding: 'latin1' }),
+      find: () => meshHosts(readIfFile(hosts()) ?? ''),
+      remove: () => editFile(hosts(), (text) => withMeshHosts(text, []), { encoding: 'latin1' }),
     },
     files('name servers of network namespaces', () => writtenResolvers(root), removeResolver),
     files('sockets of Docker plugins', () => {
@@ -171,9 +176,7 @@ function inFiles(root: string): readonly Trace[] {
       const idle = sockets.filter((path) => !used.includes(path));
       return idle.map((path) => `${root}${path}`).filter(existsSync);
     }),
-    files('start at boot', () =>
-      existsSync(unit) && isOwnUnit(readFileSync(unit, 'utf8')) ? [`${root}${unit}`] : [],
-    ),
+    files('start at boot', () => (isOwnUnit(readIfFile(unit) ?? '') ? [`${root}${unit}`] : [])),
     cniConfiguration(`${root}/etc/cni/net.d`),
     cniPlugins(`${root}/opt/cni/bin`),
   ];
@@ -225,32 +228,40 @@ function linkTarget(path: string): string {
 }
 
 /** A kernel without a feature has nothing of ours in it. */
-function found({ find }: Trace): readonly string[] {
+const NO_SUCH_FEATURE = ['EPROTONOSUPPORT', 'EAFNOSUPPORT', 'EOPNOTSUPP', 'EINVAL'];
+
+/** @throws {WeaveError} `traces-unknown` */
+function found({ what, find }: Trace): readonly string[] {
   try {
     return find();
-  } catch {
-    return [];
+  } catch (error) {
+    const { cause = error } = error as Error;
+    if (NO_SUCH_FEATURE.includes(errorCode(cause))) return [];
+    throw new WeaveError('traces-unknown', `cannot look for ${what}: ${errorText(error)}`);
   }
 }
 
-/** @returns a line for each thing that is there, as often as it is there. */
+/** @returns a line for each thing that is there, as often as it is there. @throws {WeaveError} */
 export const listTraces = (traces: readonly Trace[]): string[] =>
   traces.flatMap((trace) => found(trace).map((one) => `${trace.what}: ${one}`));
 
-/** @returns a message for each that could not be removed. */
+/** @returns a message for each that could not be removed, or not be looked for. */
 export async function removeTraces(traces: readonly Trace[]): Promise<string[]> {
   const problems: string[] = [];
   for (const trace of traces) {
-    if (found(trace).length === 0) continue;
-    let reason = 'another program has put them back';
-    try {
-      await trace.remove();
-    } catch (error) {
-      reason = errorText(error);
-    }
-    const left = found(trace);
-    if (left.length > 0)
-      problems.push(`cannot remove ${trace.what} (${left.join(', ')}): ${reason}`);
+    await remove(trace).catch((error: unknown) => problems.push(errorText(error)));
   }
   return problems;
+}
+
+async function remove(trace: Trace): Promise<void> {
+  if (found(trace).length === 0) return;
+  let reason = 'another program has put them back';
+  try {
+    await trace.remove();
+  } catch (error) {
+    reason = errorText(error);
+  }
+  const left = found(trace).join(', ');
+  if (left !== '') throw new Error(`cannot remove ${trace.what} (${left}): ${reason}`);
 }

@@ -7,42 +7,46 @@ import { hostname } from 'node:os';
 import type { Complaints } from '../../../core/complaints.js';
 import { errorText } from '../../../core/errors.js';
 import { editFile } from '../../../core/io/edit-file.js';
-import { hostRootOf } from '../../../core/io/netns-resolver.js';
+import { hostFile, hostRootOf } from '../../../core/io/netns-resolver.js';
 import { HOSTS_FILE, withMeshHosts } from '../../../core/mesh-hosts.js';
 
 /**
  * @param hostRoot `--host-root`
- * @returns null for a router in a network namespace of its own: the file belongs to the first one.
+ * @returns the folder with `etc`; null for a router in a network namespace of its own: the file
+ *   belongs to the first one.
  */
-export function findHostsFile(hostRoot: string): string | null {
-  const root = hostRoot || hostRootOf(statSync('/proc/self/ns/net').ino);
-  return root === null ? null : `${root}${HOSTS_FILE}`;
+export const findHostsRoot = (hostRoot: string): string | null =>
+  hostRoot || hostRootOf(statSync('/proc/self/ns/net').ino);
+
+/** Changes with the file. */
+function versionOf(path: string): string {
+  const stat = statSync(path, { throwIfNoEntry: false });
+  return `${stat?.ino} ${stat?.size} ${stat?.ctimeMs}`;
 }
 
-/** So many calls with the same lines pass until the file is looked at again. */
-const LOOK_EVERY = 10;
-
 export class HostsFile {
-  readonly #path: string;
+  readonly #root: string;
   readonly #complaints: Complaints;
-  #written: string | null = null;
-  #rests = 0;
+  /** The lines, and the version of the file that has them. */
+  #written = '';
 
-  constructor(path: string, complaints: Complaints) {
-    this.#path = path;
+  constructor(root: string, complaints: Complaints) {
+    this.#root = root;
     this.#complaints = complaints;
   }
 
   /** @param lines see `withMeshHosts`. Others may have written the file anew. */
   write(lines: readonly string[]): void {
-    const text = lines.join('\n');
-    if (text === this.#written && ++this.#rests % LOOK_EVERY !== 0) return;
-    this.#written = text;
     try {
-      editFile(this.#path, (text) => withMeshHosts(text, lines, hostname()), {
-        create: lines.length > 0,
-        encoding: 'latin1',
-      });
+      const path = hostFile(this.#root, HOSTS_FILE);
+      const state = (): string => [versionOf(path), hostname(), ...lines].join('\n');
+      if (state() !== this.#written) {
+        editFile(path, (text) => withMeshHosts(text, lines, hostname()), {
+          create: lines.length > 0,
+          encoding: 'latin1',
+        });
+        this.#written = state();
+      }
       this.#complaints.set(HOSTS_FILE, null);
     } catch (error) {
       const isGone = lines.length === 0 && (error as NodeJS.ErrnoException).code === 'ENOENT';

@@ -49,6 +49,7 @@ const STATE = [
     '\\( -type f -exec md5sum {} + \\) -o -print | sort',
 ];
 
+const ROUTES = '(ip route show dev weave; ip -6 route show dev weave root fd00::/8) | sort';
 const TEXTS = '$(ls /etc/hosts /etc/netns/blue/resolv.conf 2> /dev/null || true)';
 /** Our rules for routing as arguments of `ip rule add`, without who has made them. */
 const OWN_RULES = (priority: string) =>
@@ -76,6 +77,8 @@ const DISTURBANCES: Readonly<Record<string, string>> = {
     sed -i 's/#.*//; /^$/d' ${TEXTS} /opt/cni/bin/weave-net
     nft -s list ruleset | sed -E 's/ comment "[^"]*"//' > /tmp/ruleset
     nft flush ruleset && nft -f /tmp/ruleset`,
+  'flushed by a network manager': `
+    ip route flush dev weave; ip -6 route flush dev weave root fd00::/8`,
   'changed by a monitoring tool': `
     for port in $(ip -o link | grep -o 'vethwe[^:@]*'); do
       ip link set $port alias "uplink of $port"
@@ -152,15 +155,17 @@ for (const [attach, kinds] of Object.entries(WORKLOADS)) {
 
     const traces = await launch(machine, attach, kinds);
     assert.deepEqual([...new Set(traces)], traces, 'each once');
+    const routes = (): Promise<string> => machine.run(ROUTES);
+    const ownRoutes = await waitFor('a route', REPAIR_MS, async () => (await routes()) || null);
     for (const [name, script] of Object.entries(DISTURBANCES)) {
       await machine.run(script);
       let now: readonly string[] = [];
       const isRepaired = async (): Promise<boolean> => {
         now = await machine.traces();
-        return now.join() === traces.join();
+        return now.join() === traces.join() && (await routes()) === ownRoutes;
       };
-      await waitFor('repair', REPAIR_MS, isRepaired).catch(() =>
-        assert.deepEqual(now, traces, name),
+      await waitFor('repair', REPAIR_MS, isRepaired).catch(async () =>
+        assert.deepEqual([now, await routes()], [traces, ownRoutes], name),
       );
       assert.match(await machine.weave('ps'), /^blue .*10\./m, name);
     }
@@ -172,6 +177,8 @@ for (const [attach, kinds] of Object.entries(WORKLOADS)) {
     const pid = await machine.weave("report -f '{{.WeaveNet.Process.Pid}}'");
     await machine.run(`kill -KILL ${pid}`);
     for (const script of Object.values(DISTURBANCES)) await machine.run(script);
+    const blind = `setpriv --bounding-set -net_admin ${process.execPath} ${CLEAN_UP}`;
+    await assert.rejects(machine.run(blind), /cannot look for rules/);
     await machine.weave('reset --force');
     assert.deepEqual(await machine.traces(), ['']);
   });

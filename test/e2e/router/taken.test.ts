@@ -106,6 +106,34 @@ e2e('the router starts whatever is in the places of its state', [], async (lab) 
   );
 });
 
+e2e("the router runs whatever is in the places of other programs' files", [], async (lab) => {
+  const [h1] = switchedHosts(lab, 1).hosts as [Host];
+  h1.givesGateway = true;
+  const kinds = { ...KINDS, link: (path: string) => symlinkSync('/etc/real', path) };
+  for (const [index, [kind, make]] of Object.entries(kinds).entries()) {
+    const [root, name] = [join(h1.folder, `root${index}`), lab.addNetns(`w${index}`)];
+    for (const folder of [`etc/netns/${name}`, `run/netns/${name}`]) {
+      mkdirSync(join(root, folder), { recursive: true });
+    }
+    writeFileSync(join(root, 'etc/real'), '');
+    for (const file of ['hosts', 'resolv.conf', `netns/${name}/resolv.conf`]) {
+      make(join(root, 'etc', file));
+    }
+    const args = [...RANGE, '--no-expose=false', `--host-root=${root}`];
+    await h1.startRouter({
+      password: PASSWORD,
+      args: [...args, `--resolv-conf=${root}/etc/resolv.conf`],
+    });
+    await h1.weaveOk('attach', name);
+    await waitFor(`/etc/hosts as a ${kind}`, DEADLINE_MS, async () =>
+      kind === 'link'
+        ? readFileSync(join(root, 'etc/real'), 'utf8').includes('host1.weave.local')
+        : (await h1.weaveOk('status')).includes('/etc/hosts cannot be written'),
+    );
+    await h1.stopRouter();
+  }
+});
+
 /** As with CIFS and 9p. */
 const withoutSync: RouterKind = {
   argv: (host, options) => {

@@ -34,7 +34,7 @@ test('to attach a workload does not list the others', async () => {
       },
       ...{ localPeer: 1 as PeerName, bridge: 'weave', range: null },
       ...{ engineSockets: [], dockerBridges: [] },
-      ...{ namesHost: false, hostsFile: null },
+      ...{ namesHost: false, hostsRoot: null },
     },
     modules,
   );
