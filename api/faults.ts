@@ -2,7 +2,7 @@
  * What can be wrong on a host and between hosts, and what repairs it: one row for each code. `weave
  * doctor`, `weave status`, the status page and /readyz all take their sentences from here.
  */
-import { parseEndpoint } from '../core/ip.js';
+import { formatEndpoint, type Ip, parseEndpoint } from '../core/ip.js';
 import { hostOf } from '../core/target-address.js';
 import { DEFAULT_BRIDGE_NAME as BRIDGE } from './host-resources.js';
 import type { ReportConnection, ReportExtras } from './report.js';
@@ -49,6 +49,10 @@ const comeTogether: Remedy = (host, port, standing) =>
 const comeBack: Remedy = () =>
   "run 'weave join-token' on another host; then run 'weave stop' and the printed line on this one";
 
+/** @param host as the status shows it */
+const forget = (host: string, port: number): string =>
+  `'weave forget ${port === DEFAULT_PORT ? host : formatEndpoint({ ip: host as Ip, port })}'`;
+
 const checkRoute: Remedy = (host) => `check the route with 'ip route get ${host}'`;
 
 /** Those of connections have the code with which the connection failed. */
@@ -62,10 +66,6 @@ const FAULTS = {
     text: 'no router is running on this host, and another program is using port 6783',
     fix: () =>
       "'ss -lntup sport = :6783' names it: stop it, or run 'weave launch --port PORT' on all hosts",
-  },
-  traces: {
-    text: 'the last router has left things that the next one uses',
-    fix: () => 'weave reset --force',
   },
   'not-root': { text: "couldn't look", fix: () => 'sudo weave doctor' },
   'forwarding-off': {
@@ -163,7 +163,7 @@ const FAULTS = {
   },
   'original-over-ipv6': {
     text: 'it runs Weave Net 2, whose data needs IPv4',
-    fix: (host) => `run 'weave forget ${host}', then 'weave connect IPV4_ADDRESS'`,
+    fix: (host, port) => `run ${forget(host, port)}, then 'weave connect IPV4_ADDRESS'`,
   },
   'name-collision': {
     text: 'it runs Weave Net 2 with the peer name of another host, as copied disks have',
@@ -261,11 +261,12 @@ export function explainFault(
   if (code === null) return { fault: Info.trim() || State, fix: null };
   const { text, fix } = faultOf(code);
   const reason = code === 'no-datagrams' ? (extra?.OverlayReason ?? null) : null;
-  const host = hostOf(Address);
+  // A name without an address is known only as it was written.
+  const host = code === 'unresolvable' ? Address : hostOf(Address);
   const port = (Outbound && parseEndpoint(Address)?.port) || DEFAULT_PORT;
   // Of hosts that have never answered, only the user's own list of peers tells.
   const isUnknown = Outbound && extra?.Peer === null && /^tcp-/.test(code);
-  const orForget = `; if no such host exists any more, run 'weave forget ${host}' here`;
+  const orForget = `; if no such host exists any more, run ${forget(host, port)} here`;
   return {
     fault: `${text}${reason === null ? '' : ` (${reason})`}`,
     fix: `${fix(host, port, standing)}${isUnknown ? orForget : ''}`,

@@ -92,6 +92,15 @@ export function portOf(text: string): number | null {
   return port === undefined ? null : Number(port);
 }
 
+/** For commands that call a host themselves. @throws {RequestError} for the name of a service */
+export function portNumber({ text, port }: TargetText, fallback: number): number {
+  if (port === null || /^\d+$/.test(port)) return Number(port ?? fallback);
+  throw new RequestError(
+    'target-invalid',
+    `invalid peer name "${text}": give the port as a number`,
+  );
+}
+
 /** @param port numeric */
 export function withPort(text: string, port: number): string {
   const { ip, host } = parseTargetAddress(text);

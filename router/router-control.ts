@@ -433,7 +433,7 @@ export class RouterControl implements Control {
     const { mesh, unresolved } = this.#modules;
     const items: ConnectItem[] = [];
     const faults: string[] = [];
-    const results = await Promise.allSettled(peers.map((text) => resolveTarget(text)));
+    const results = await Promise.allSettled(peers.map((text) => this.#resolve(text)));
     for (const result of results) {
       if (result.status === 'fulfilled') items.push(result.value);
       else faults.push(errorText(result.reason));
@@ -447,13 +447,28 @@ export class RouterControl implements Control {
     return faults;
   }
 
+  /** The mesh never runs through itself. @throws {RequestError} */
+  async #resolve(text: string): Promise<ConnectItem> {
+    const item = await resolveTarget(text);
+    const networks = item.ips.map((ip) => this.#modules.host.routes.overlayNetworkOf(ip));
+    const [network] = networks;
+    if (!network || networks.includes(null)) return item;
+    throw new RequestError(
+      'target-invalid',
+      `${text} is in the overlay's network ${formatCidr(network)}; give that host's address on the ` +
+        'underlay. If this is the one, all hosts need another --ipalloc-range',
+    );
+  }
+
   async forget(peers: readonly string[]): Promise<readonly string[]> {
     const { unresolved, mesh, store } = this.#modules;
     const { targets: named, connections } = mesh.status();
     const called = connections.flatMap(({ address }) => [address, ipOf(address) ?? '']);
     const targets = new Set([...named, ...unresolved.texts, ...called]);
-    unresolved.forget(peers);
     mesh.forget(peers);
+    // Names may have been forgotten by their address.
+    const left = new Set(mesh.status().targets);
+    unresolved.forget([...peers, ...named.filter((text) => !left.has(text))]);
     await store.flush();
     return peers.filter((peer) => !targets.has(targetKey(peer)));
   }

@@ -25,7 +25,9 @@ export const forget: Command = {
   name: 'forget',
   summary: 'stop connecting to peers; existing connections stay',
   usage: ['forget PEER...'],
-  options: [['PEER', 'as given to launch or connect']],
+  options: [
+    ['PEER', "as given to launch or connect, or its address in 'weave status connections'"],
+  ],
   async run(words, context) {
     const { positionals: peers } = await parseWords(words);
     if (peers.length === 0) throw new UsageFailure('expected a peer');

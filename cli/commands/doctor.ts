@@ -1,6 +1,7 @@
 /** `weave doctor`: what is wrong with this host and its connections, and what repairs it. */
 import type { Finding } from '../../api/findings.js';
-import { parseTargetAddress } from '../../core/target-address.js';
+import { BASE_PORT } from '../../core/limits.js';
+import { parseTargetAddress, portNumber } from '../../core/target-address.js';
 import { type Command, printResult } from '../command-interface.js';
 import { diagnose } from '../doctor/checks.js';
 import { sourcesOf } from '../doctor/sources.js';
@@ -19,7 +20,7 @@ export const doctor: Command = {
     const [name = null, ...others] = positionals;
     if (others.length > 0)
       throw new UsageFailure(`expected one host, got ${positionals.join(' ')}`);
-    if (name !== null) parseTargetAddress(name);
+    if (name !== null) portNumber(parseTargetAddress(name), BASE_PORT);
     const findings = await diagnose(sourcesOf(context), name, context.host.isRoot);
     const verdict = verdictOf(findings);
     printResult(context, `${findings.map(line).join('')}\n${verdict ?? 'No faults found.'}\n`, {

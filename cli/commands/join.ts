@@ -6,7 +6,7 @@
 import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
 import { MAX_TOKEN_SECONDS, SHARED_OPTIONS } from '../../api/join.js';
 import { parseDuration } from '../../core/duration.js';
-import { parseTargetAddress, withPort } from '../../core/target-address.js';
+import { parseTargetAddress, portNumber, withPort } from '../../core/target-address.js';
 import { excerpt, printable } from '../../core/text.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { CommandFailure, commandFailure, EXIT, UsageFailure } from '../exit.js';
@@ -78,7 +78,7 @@ export const join: Command = {
     if (peer === undefined || peer.startsWith('-')) {
       throw new UsageFailure("expected PEER, as 'weave join-token' prints it there");
     }
-    parseTargetAddress(peer);
+    portNumber(parseTargetAddress(peer), DEFAULT_PORT);
     if (!context.host.isRoot) {
       throw new CommandFailure(EXIT.failed, "weave must be run as 'root' when run locally");
     }

@@ -15,7 +15,8 @@ import {
 import type { Report } from '../../api/report.js';
 import { refusedLine } from '../../api/rules.js';
 import { errorText } from '../../core/errors.js';
-import { hostOf, parseTargetAddress } from '../../core/target-address.js';
+import { BASE_PORT } from '../../core/limits.js';
+import { hostOf, parseTargetAddress, portNumber, withPort } from '../../core/target-address.js';
 import { CommandFailure } from '../exit.js';
 import { aboutPackets, trialsFor } from './packet-findings.js';
 import type { Sources } from './sources.js';
@@ -41,7 +42,10 @@ function aboutMissingRouter(see: Sources): Finding {
 /** Of a host without a router. */
 function aboutTraces(see: Sources): Finding[] {
   const kinds = [...new Set(see.traces().map((trace) => trace.replace(/:.*/s, '')))].join(', ');
-  return kinds === '' ? [] : [known('ok', 'traces', 'traces', { after: `: ${kinds}` })];
+  // No remedy: a reset would cost all workloads their interfaces.
+  return kinds === ''
+    ? []
+    : [ok('traces', `the next router uses what the last one has left: ${kinds}`)];
 }
 
 /** Of a host with a router, by what they are about. */
@@ -123,15 +127,21 @@ async function askPacketFilter(see: Sources, report: Report): Promise<readonly F
 /** The host that the user named. */
 async function aboutPeer(see: Sources, name: string, report: Report | null): Promise<Finding[]> {
   const about = `host ${name}`;
-  const code = await see.callPeer(name);
+  const target = parseTargetAddress(name);
+  const address = target.ip ?? (await see.resolve(target.host)) ?? target.host;
+  // No router answers on the overlay, to which names of hosts lead.
+  if (report?.WeaveNet?.Hosts?.some((host) => host.Address === address)) {
+    return [ok(about, 'it belongs to this network')];
+  }
+  const number = portNumber(target, report?.Router.Port ?? BASE_PORT);
+  const code = await see.callPeer(withPort(name, number));
   if (code !== null) {
-    const { host, port } = parseTargetAddress(name);
-    return [
-      known('fault', about, code, { host, number: Number(port ?? 6783), standing: 'connected' }),
-    ];
+    // `ip route get` takes no names.
+    const host = code === 'tcp-ehostunreach' ? address : target.host;
+    return [known('fault', about, code, { host, number, standing: 'connected' })];
   }
   const isConnected = (report?.Router.Connections ?? []).some(
-    ({ Address, State }) => hostOf(Address) === hostOf(name) && State === 'established',
+    ({ Address, State }) => hostOf(Address) === address && State === 'established',
   );
   return [
     isConnected || report === null

@@ -25,6 +25,8 @@ export function sourcesOf({ host, router }: CommandContext) {
     askPacketFilter: (packets: readonly PacketQuestion[]) => router.askPacketFilter(packets),
     /** @throws {CommandFailure} if the name server does not answer. */
     askName: async (name: string) => host.lookUp(name, await router.dnsAddressAndPort()),
+    /** null: the name has no IPv4 address. */
+    resolve: (name: string) => host.resolve(name),
     callPeer: (peer: string) => host.callPeer(peer),
     /** What routers have left on this host, `KIND: NAME` each. */
     traces: () => host.findTraces(),

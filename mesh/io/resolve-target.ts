@@ -1,17 +1,19 @@
 /** Resolves targets that the user specified: `host[:port]` → IP addresses for the dialer. */
 import { lookup, Resolver } from 'node:dns/promises';
-import { existsSync, readFileSync } from 'node:fs';
-import { readFile } from 'node:fs/promises';
 import { setTimeout } from 'node:timers/promises';
 import { errorText, RequestError } from '../../core/errors.js';
+import { readIfFile } from '../../core/io/edit-file.js';
 import { type Ip, isIpv6, isLinkLocal, toIp } from '../../core/ip.js';
-import { HOSTS_FILE } from '../../core/mesh-hosts.js';
+import { HOSTS_FILE, meshHosts, namesIn } from '../../core/mesh-hosts.js';
 import { parseTargetAddress } from '../../core/target-address.js';
 import type { ConnectItem } from '../peer/direct-peers.js';
 
 /** The system's resolver may be busy with other names. */
 const PATIENCE_MS = 2_000;
 const SERVICES_FILE = '/etc/services';
+const RESOLVER_FILE = '/etc/resolv.conf';
+/** In which a name is searched. */
+const MAX_DOMAINS = 6;
 
 /** Of those that a name has. */
 const MAX_ADDRESSES = 16;
@@ -23,38 +25,57 @@ export async function resolveTarget(text: string): Promise<ConnectItem> {
   const target = parseTargetAddress(text);
   const { ip, host, port } = target;
   const ips = ip === null ? await resolveHost(host) : [ip];
-  return { text: target.text, ips, port: port === null ? null : await portOf(port) };
+  return { text: target.text, ips, port: port === null ? null : portOf(port) };
 }
 
 async function resolveHost(host: string): Promise<readonly Ip[]> {
-  const bySystem = lookup(host, { all: true }).then((all) => all.map(({ address }) => address));
-  const addresses = await Promise.race([bySystem, setTimeout(PATIENCE_MS, null, { ref: false })])
-    .then((found) => found ?? Promise.any([bySystem, lookUpDirectly(host)]))
-    .catch((error: unknown) => {
-      const [first = error] = error instanceof AggregateError ? error.errors : [];
-      throw new RequestError('target-unresolved', `lookup ${host}: ${lookupText(first)}`);
-    });
+  const addresses = await lookUp(host).catch((error: unknown) => {
+    const [first = error] = error instanceof AggregateError ? error.errors : [];
+    throw new RequestError('target-unresolved', `lookup ${host}: ${lookupText(first)}`);
+  });
   const found = orderAddresses(addresses);
   if (found.length > 0) return found;
   throw new RequestError('target-unresolved', `lookup ${host}: no such host`);
 }
 
+async function lookUp(host: string): Promise<readonly string[]> {
+  const name = host.toLowerCase();
+  const text = readIfFile(HOSTS_FILE) ?? '';
+  const lines = text.includes(name) ? text.split('\n').filter((one) => one.includes(name)) : [];
+  const named = lines.filter((line) => namesIn(line).includes(name));
+  const ours = meshHosts(named.join('\n')).map(addressIn);
+  const given = named.map(addressIn).filter((address) => !ours.includes(address));
+  const directly = async () => (given.length > 0 ? given : await askNameServers(host));
+  if (ours.length > 0) {
+    // The system would answer with our own line, which leads into the overlay.
+    const outside = (await directly().catch(() => [])).filter((one) => !ours.includes(one));
+    if (outside.length > 0) return outside;
+    throw new Error("known on the overlay only; give that host's address on the underlay");
+  }
+  const bySystem = lookup(host, { all: true }).then((all) => all.map(({ address }) => address));
+  const found = await Promise.race([bySystem, setTimeout(PATIENCE_MS, null, { ref: false })]);
+  return found ?? (await Promise.any([bySystem, directly()]));
+}
+
+const addressIn = (line: string): string => line.trim().split(/\s/)[0] ?? '';
+
 /**
  * The system's resolver takes one of two threads for each name, so names that nobody answers for keep
- * all others waiting. This one doesn't.
+ * all others waiting. This one doesn't. Source: resolv.conf(5).
  */
-async function lookUpDirectly(host: string): Promise<string[]> {
-  const hosts = existsSync(HOSTS_FILE) ? readFileSync(HOSTS_FILE, 'utf8') : '';
-  const given = hosts
-    .split('\n')
-    .map((line) => line.replace(/#.*/, '').trim().split(/\s+/))
-    .flatMap(([ip = '', ...names]) => (names.includes(host) ? [ip] : []));
-  if (given.length > 0) return given;
+async function askNameServers(host: string): Promise<string[]> {
+  const lists = (readIfFile(RESOLVER_FILE) ?? '').match(/(?<=^(search|domain)[ \t]).*/gm);
+  const domains = lists?.at(-1)?.match(/\S+/g)?.slice(0, MAX_DOMAINS) ?? [];
+  const longer = domains.map((domain) => `${host}.${domain}`);
   const resolver = new Resolver({ timeout: PATIENCE_MS, tries: 2 });
-  const answers = [resolver.resolve6(host), resolver.resolve4(host)];
-  await Promise.any(answers);
-  const settled = await Promise.allSettled(answers);
-  return settled.flatMap((answer) => (answer.status === 'fulfilled' ? answer.value : []));
+  let failure: unknown;
+  for (const name of host.includes('.') ? [host, ...longer] : [...longer, host]) {
+    const answers = await Promise.allSettled([resolver.resolve6(name), resolver.resolve4(name)]);
+    const found = answers.flatMap((one) => (one.status === 'fulfilled' ? one.value : []));
+    if (found.length > 0) return found;
+    failure = answers.find((one) => one.status === 'rejected')?.reason;
+  }
+  throw failure;
 }
 
 /**
@@ -80,9 +101,9 @@ function lookupText(error: unknown): string {
 }
 
 /** A number, or the name of a TCP service in /etc/services. */
-async function portOf(port: string): Promise<number> {
+function portOf(port: string): number {
   if (/^\d+$/.test(port)) return Number(port);
-  const table = await readFile(SERVICES_FILE, 'utf8').catch(() => '');
+  const table = readIfFile(SERVICES_FILE) ?? '';
   for (const line of table.split('\n')) {
     const [name, value, ...aliases] = line.replace(/#.*/, '').trim().split(/\s+/);
     const [number, protocol] = (value ?? '').split('/');

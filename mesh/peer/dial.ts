@@ -215,15 +215,16 @@ export class Dialer {
   }
 
   /**
-   * Removes direct peers by their exact text. Open connections stay.
+   * Removes direct peers by their text or address. Open connections stay.
    * @returns the absent peers that were there
    */
   forget(texts: readonly string[], nowMs: number): PeerName[] {
     const absent: PeerName[] = [];
     for (const text of texts.map(targetKey)) {
+      const named = this.#directPeers.find(text);
+      for (const peer of named) this.#directPeers.delete(peer.text);
       // Neighbours that the user has not named are shown by their address.
-      const ips = this.#directPeers.get(text)?.ips ?? [ipOf(text) ?? text];
-      this.#directPeers.delete(text);
+      const ips = named.length > 0 ? named.flatMap(({ ips }) => ips) : [ipOf(text) ?? text];
       absent.push(...this.#known.forgetAt(ips));
     }
     this.#look(nowMs);

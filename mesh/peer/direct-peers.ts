@@ -2,7 +2,8 @@
  * The peers that the user has named. A name may lead to several addresses, mostly one of each
  * family: together they are one target, which the dialer knows by the first of them.
  */
-import { formatEndpoint, type Ip } from '../../core/ip.js';
+import { formatEndpoint, type Ip, parseEndpoint, toIp } from '../../core/ip.js';
+import { BASE_PORT } from '../../core/limits.js';
 
 /** A direct peer whose host name has been resolved. */
 export interface ConnectItem {
@@ -43,8 +44,14 @@ export class DirectPeers {
     this.#index = null;
   }
 
-  get(text: string): ConnectItem | undefined {
-    return this.#items.get(text);
+  /** @param text as the user wrote it, or else one of its addresses as the status shows them. */
+  find(text: string): readonly ConnectItem[] {
+    const exact = this.#items.get(text);
+    if (exact !== undefined) return [exact];
+    const { ip, port } = parseEndpoint(text) ?? { ip: toIp(text), port: BASE_PORT };
+    return this.all().filter(
+      (peer) => ip !== null && peer.ips.includes(ip) && (peer.port ?? this.#ownPort) === port,
+    );
   }
 
   delete(text: string): void {

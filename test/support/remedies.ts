@@ -39,6 +39,8 @@ interface Story {
   readonly told?: RegExp;
   /** It is told to those who name the other host. */
   readonly isAsked?: boolean;
+  /** Of a remedy for two cases, the second one applies. */
+  readonly isOtherCase?: boolean;
   /** Where the quoted commands are to be pasted. */
   readonly on?: 'here' | 'there' | 'both';
   /** What the remedy leaves to people: to choose a value, to stop a program that was named. */
@@ -81,6 +83,9 @@ const stopNamed = (output: string): string =>
   `kill ${/pid=(\d+)/.exec(output)?.[1]}; rm /run/other`;
 const ufw = (...opened: string[]): string =>
   `${opened.map((port) => `ufw allow ${port}; `).join('')}ufw --force enable`;
+/** Otherwise a host's own datagrams open its firewall for those of the other one. */
+const STATELESS = `nft 'table ip stateless { chain pre {
+  type filter hook prerouting priority -300; udp dport 6783 notrack; }; }'`;
 /** `there` has another program instead of a router. */
 const otherProgram: Story = {
   happen: async (scene) => {
@@ -98,7 +103,7 @@ const ownUplink = `sysctl -w net.ipv4.ip_forward=1
 const noUplink = 'ip rule delete priority 50; ip link delete uplink; ip route delete default';
 const toService = /refuses connections from the overlay to TCP port 8000/;
 
-export type Remedy = FaultCode | AddressFaultCode | Opening;
+export type Remedy = FaultCode | AddressFaultCode | Opening | 'no-such-host';
 
 /** The compiler wants a row for each; a string says why there is no story. */
 const REMEDIES: Readonly<Record<Remedy, Story | string>> = {
@@ -107,10 +112,6 @@ const REMEDIES: Readonly<Record<Remedy, Story | string>> = {
   'port-taken': {
     happen: ({ here }) => here.ok(`weave stop; ${listen(6783)}`),
     rest: ({ here }, output) => here.ok(`${stopNamed(output)}; weave launch`),
-  },
-  traces: {
-    happen: ({ here }) => here.ok(killRouter),
-    rest: together,
   },
   'not-root': 'it needs no test: `sudo` is not ours',
   'forwarding-off': {
@@ -136,7 +137,14 @@ const REMEDIES: Readonly<Record<Remedy, Story | string>> = {
     rest: ({ here, target }) => here.ok(`ip route del unreachable ${target}`),
     isCheap: true,
   },
-  unresolvable: { happen: relaunch(`${PASSWORD} no-such-host.invalid`, PASSWORD) },
+  unresolvable: { happen: relaunch(`${PASSWORD} no-such-host.invalid:7000`, PASSWORD) },
+  'no-such-host': {
+    happen: ({ here, target }) =>
+      here.ok(`echo ${target} gone >> /etc/hosts; weave connect gone:7000`),
+    told: /no router is running there/,
+    isOtherCase: true,
+    isCheap: true,
+  },
   'not-weave': {
     ...otherProgram,
     rest: ({ there }) => there.ok(`${stopOther} weave launch ${PASSWORD}`),
@@ -152,13 +160,15 @@ const REMEDIES: Readonly<Record<Remedy, Story | string>> = {
   'not-connected': {
     happen: async (scene) => {
       await reset(scene);
-      for (const host of [scene.here, scene.there]) await host.ok(`weave launch ${PASSWORD}`);
+      // Or both would have the same address, and tell for minutes that one has changed.
+      await scene.here.ok(`weave launch ${PASSWORD} --no-expose`);
+      await scene.there.ok(`weave launch ${PASSWORD}`);
     },
     isAsked: true,
   },
   namesake: 'minutes must pass; unit/api/host-state has the fault',
   'no-datagrams': {
-    happen: relaunch(PASSWORD, PASSWORD, ufw('6783/tcp'), ufw('6783/tcp')),
+    happen: relaunch(PASSWORD, PASSWORD, '', `${STATELESS}; ${ufw('6783/tcp')}`),
     on: 'both',
   },
   'addresses-first': 'it ends by itself; the remedy only looks',
@@ -166,7 +176,15 @@ const REMEDIES: Readonly<Record<Remedy, Story | string>> = {
   'password-only-theirs': { happen: relaunch('--password-file=', PASSWORD) },
   'password-only-ours': { happen: relaunch(PASSWORD, '--password-file=') },
   removed: { happen: ({ there, nickname }) => there.ok(`weave remove --yes ${nickname}`) },
-  'new-password': 'open: its story fails, perhaps by a fault of `weave join-token`',
+  'new-password': {
+    happen: async (scene) => {
+      const { here, there, target } = scene;
+      await together(scene);
+      await here.ok('weave reset --force; rm -rf /etc/weave');
+      await there.ok('weave password rotate --yes');
+      await here.type(`weave launch ${PASSWORD} ${target}`);
+    },
+  },
   'missed-password': 'it takes a third host; the remedy is that of password-only-ours',
   'original-over-ipv6': 'it takes a router of Weave Net 2',
   'name-collision': 'it takes a router of Weave Net 2',
@@ -207,7 +225,7 @@ const REMEDIES: Readonly<Record<Remedy, Story | string>> = {
     tidy: ({ here }) => here.ok(noUplink),
     isCheap: true,
   },
-  firewalld: 'it needs systemd; boot/promises pastes it',
+  firewalld: 'it needs systemd; boot/manual pastes it',
   ufw: {
     happen: ({ here }) => here.ok(`${listen(8000)} ${ufw('6783')}`),
     told: toService,
@@ -251,8 +269,9 @@ async function isWell({ here, there }: Scene): Promise<boolean> {
 }
 
 /** Does what the remedy says. @returns what the commands print */
-async function paste(fix: string, scene: Scene, on: Story['on'] = 'here'): Promise<string> {
+async function paste(fix: string, scene: Scene, story: Story): Promise<string> {
   const { here, there } = scene;
+  const { on = 'here', isOtherCase = false } = story;
   const join = /'(weave [^']+)' and the printed line on (th(?:is|e other)\b)?/.exec(fix);
   if (join !== null) {
     const [old, newcomer] = join[2] === undefined ? [here, there] : [there, here];
@@ -260,8 +279,7 @@ async function paste(fix: string, scene: Scene, on: Story['on'] = 'here'): Promi
     await newcomer.ok(join[1] as string);
     return await newcomer.ok(line);
   }
-  // What follows is for another case.
-  const [advice = ''] = fix.split('; if no such host exists');
+  const advice = fix.split('; if no such host exists')[isOtherCase ? 1 : 0] ?? '';
   const quoted = [...advice.matchAll(/(?<=^|[ (])'([^']+)'/g)].map(([, one]) => one as string);
   const isCommand = /^(weave|ip|ufw|nft|sysctl|iptables) /.test(fix);
   // Those with a word like HOST are for people.
@@ -274,7 +292,7 @@ async function paste(fix: string, scene: Scene, on: Story['on'] = 'here'): Promi
 }
 
 async function play(name: string, story: Story, scene: Scene): Promise<void> {
-  const { happen, told, isAsked = false, on, rest, tidy } = story;
+  const { happen, told, isAsked = false, rest, tidy } = story;
   await happen(scene);
   const text = told ?? faultOf(name as FaultCode).text;
   const isIt = (one: Finding): boolean =>
@@ -287,7 +305,7 @@ async function play(name: string, story: Story, scene: Scene): Promise<void> {
     return found;
   };
   const { state, fix } = await waitFor(`word on ${name}`, DEADLINE_MS, find, LOOK_INTERVAL_MS);
-  const output = await paste(fix ?? '', scene, on);
+  const output = await paste(fix ?? '', scene, story);
   const isRepaired = async (): Promise<boolean> => {
     // Of what is no fault, `isWell` says nothing.
     if (state === 'ok' && (await look()).some(isIt)) throw new Error('it is still told');

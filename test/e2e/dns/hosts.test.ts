@@ -4,7 +4,7 @@
  *   [h1] ── switch ── [h2], each with an /etc/hosts of its own
  */
 import assert from 'node:assert/strict';
-import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { mkdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { e2e, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
@@ -82,6 +82,42 @@ e2e('two hosts find each other by name, again after a reboot', [], async (lab) =
   await h1.router?.ended;
   assert.equal(readFileSync(hostsFile(h1), 'utf8'), ORIGINAL);
 });
+
+e2e(
+  'a peer is called on the underlay, though its name leads into the overlay',
+  ['dnsmasq'],
+  async (lab) => {
+    const { hosts } = switchedHosts(lab, 2, { underlay: '4' });
+    const [h1, h2] = hosts as [Host, Host];
+    prepare(hosts);
+    const folder = `/etc/netns/${h2.netns}`;
+    mkdirSync(folder, { recursive: true });
+    symlinkSync(hostsFile(h2), `${folder}/hosts`);
+    writeFileSync(`${folder}/resolv.conf`, `nameserver ${h1.address}\nsearch corp.test\n`);
+    const server = [
+      '--no-daemon',
+      '--no-resolv',
+      '--no-hosts',
+      '--conf-file=/dev/null',
+      '--local=/#/',
+    ];
+    const record = `--host-record=host1.corp.test,${h1.address}`;
+    lab.start(h1.netns, ['dnsmasq', ...server, record], { label: 'name server' });
+    await start(h1);
+    await start(h2, [h1.address]);
+    const inside = await addressOf(h2, 'host1');
+    await h2.weaveOk('connect', '--replace', 'host1');
+    for (const peer of [inside, 'host1.weave.local']) {
+      assert.match((await h2.weave('connect', peer)).stderr, /that host's address on the underlay/);
+    }
+    assert.match((await h2.weave('doctor', 'host1')).stdout, /^ok +host host1: it belongs/m);
+    // The lines of a router that was killed are still there.
+    await h2.stopRouter('SIGKILL');
+    await start(h2, ['host1']);
+    assert.equal((await h2.waitEstablished(h1)).Address, `${h1.address}:6783`);
+    assert.ok(!(await h2.weaveOk('status', 'connections')).includes(inside));
+  },
+);
 
 e2e('two hosts that both ran alone end with two addresses', [], async (lab) => {
   const { hosts } = switchedHosts(lab, 2);

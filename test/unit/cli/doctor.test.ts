@@ -29,6 +29,7 @@ const HEALTHY: Sources = {
   attachments: async () => [],
   askPacketFilter: async () => [],
   askName: async () => [],
+  resolve: async () => null,
   callPeer: async () => null,
   traces: () => [],
 };
@@ -99,7 +100,7 @@ test('no source fails without a word: what it was needed for is not called fine'
       throw new Error(`${name} is not permitted`);
     };
     const found = await Promise.all(
-      scenes.map((scene) => diagnose({ ...HEALTHY, ...scene, [name]: fail }, '192.0.2.9', true)),
+      scenes.map((scene) => diagnose({ ...HEALTHY, ...scene, [name]: fail }, 'host9', true)),
     );
     const told = found.flat().filter(({ state }) => state === 'unknown');
     assert.match(told[0]?.text ?? name, /^couldn't look, because \w+ is not permitted$/);
@@ -173,6 +174,33 @@ test('each fault of a connection has its sentence and its remedy, for doctor and
   assert.match(`${silent.text} ${silent.fix}`, /get through \(no echo\) open UDP port 6783/);
   const named = await problemIn({ callPeer: async () => 'tcp-etimedout' }, '192.0.2.9:7000');
   assert.match(`${named.text} ${named.fix}`, /^no answer .*'ufw allow 7000\/tcp'/);
+});
+
+test('a HOST is called where routers answer, and its remedy takes an address', async () => {
+  const base = emptyReport();
+  const WeaveNet = { Warnings: [], Connections: [], Hosts: [{ Address: '10.32.0.2' }] };
+  const report = { ...base, Router: { ...base.Router, Port: 7000 }, WeaveNet } as unknown as Report;
+  const called: string[] = [];
+  const sources: Partial<Sources> = {
+    report: async () => report,
+    resolve: async (name) => (name === 'member' ? '10.32.0.2' : '192.0.2.9'),
+    callPeer: async (peer) => {
+      called.push(peer);
+      return 'tcp-ehostunreach';
+    },
+  };
+  assert.deepEqual(await problemsIn(sources, 'member'), []);
+  assert.match((await problemIn(sources, 'other')).fix ?? '', /'ip route get 192\.0\.2\.9'/);
+  assert.deepEqual(called, ['other:7000']);
+});
+
+test('no remedy for a stopped router takes workloads off the network', async () => {
+  const sources = { ...HEALTHY, report: async () => null, traces: () => ['interfaces: weave'] };
+  const findings = await diagnose(sources, null, true);
+  assert.deepEqual(
+    findings.flatMap(({ fix }) => fix ?? []),
+    ['weave launch'],
+  );
 });
 
 test('what is printed as a command is one, for each fault and each standing', async () => {
