@@ -1,7 +1,7 @@
 /**
  * Machines that boot systemd, with the package: copies of one installed disk are hosts of their
- * own, and frames pass with each cipher. Reboots are in first-minutes.test.ts, upgrades in
- * debian-package.test.ts.
+ * own, and frames pass with each cipher. Reboots and upgrades are in first-minutes.test.ts, the
+ * rest of the manual in manual.test.ts.
  *
  *   w ── [p1] 192.0.2.1 ── bridge ── 192.0.2.2 [p2] ── w       p2 is a copy of p1's disk
  */

@@ -203,7 +203,8 @@ const REMEDIES: Readonly<Record<Remedy, Story | string>> = {
   'no-owners': {
     happen: async (scene) => {
       await reset(scene);
-      await scene.here.ok(`weave launch ${PASSWORD} --ipalloc-init=consensus=3 --no-expose`);
+      // The vote begins when the host asks for its own address.
+      await scene.here.ok(`weave launch ${PASSWORD} --ipalloc-init=consensus=3`);
     },
     told: /nobody owns addresses yet/,
     rest: together,

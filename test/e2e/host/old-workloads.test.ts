@@ -165,6 +165,12 @@ const EVENTS: Readonly<Record<string, (stage: Stage) => Promise<unknown>>> = {
     await host.weaveOk('hide', `${before[0]}/16`);
   },
   'frames may be longer': (stage) => stage.restart({ mtu: ['--mtu', '1390'] }),
+  'the bridge is deleted': async ({ lab, host }) => {
+    lab.ip(host.netns, ['link del weave']);
+    await waitFor('a new one', 20_000, async () => {
+      return (await lab.exec(host.netns, ['ip', 'route', 'show', 'dev', 'weave'])).stdout !== '';
+    });
+  },
   [HIDDEN]: ({ host }) => host.weaveOk('hide'),
   'and has an address again': ({ host }) => host.weaveOk('expose', '10.36.100.2/16'),
   'it forwards IPv6': async ({ lab, host }) => {

@@ -5,6 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { mkdirSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { attachOneEach, e2e, PASSWORD, waitFullMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
@@ -68,7 +69,15 @@ e2e(
   },
 );
 
-e2e('of a name with both families the one that works is used', [], async (lab) => {
+/** What happens to IPv6, the favourite, at the host that is called. */
+const FAILURES: Readonly<Record<string, string>> = {
+  'no answer': 'tcp dport 6783 drop',
+  'TCP passes, but no UDP': 'udp dport 6783 drop',
+  'the connection is accepted, and then silent': 'tcp dport 6783 redirect to :7001',
+  'another program answers': 'tcp dport 6783 redirect to :7002',
+};
+
+e2e('of a name with both families the one that works is used', ['socat'], async (lab) => {
   const [h1, h2] = switchedHosts(lab, 2, { underlay: 'both' }).hosts as [Host, Host];
   const folder = `/etc/netns/${h2.netns}`;
   mkdirSync(folder, { recursive: true });
@@ -77,16 +86,23 @@ e2e('of a name with both families the one that works is used', [], async (lab) =
   const options = { password: PASSWORD, peers: ['first'], args: ['--no-discovery'] };
   await h2.startRouter(options);
   assert.equal((await h2.waitEstablished(h1)).Address, `[${h1.address}]:6783`);
-  await h2.stopRouter();
-  lab.nft(
-    h1.netns,
-    `table ip6 filter {
-      chain arrive {
-        type filter hook input priority 0;
-        tcp dport 6783 drop
-      }
-    }`,
-  );
-  await h2.startRouter(options);
-  assert.equal((await h2.waitEstablished(h1)).Address, `${h1.addresses[1]}:6783`);
+  const programs = { 7001: 'SYSTEM:sleep 600', 7002: 'SYSTEM:echo SSH-2.0-other' };
+  for (const [port, what] of Object.entries(programs)) {
+    lab.start(h1.netns, ['socat', `TCP6-LISTEN:${port},fork`, what], { label: `port ${port}` });
+  }
+  for (const [index, [failure, rule]] of Object.entries(FAILURES).entries()) {
+    await h2.stopRouter();
+    // Or it would call where it was connected last.
+    const args = [...options.args, '--db-prefix', join(h2.folder, `${index}-`)];
+    const type = rule.includes('redirect') ? 'nat' : 'filter';
+    lab.nft(
+      h1.netns,
+      `table ip6 way; delete table ip6 way
+      table ip6 way { chain arrive { type ${type} hook prerouting priority -100; ${rule}; }; }`,
+    );
+    await h2.startRouter({ ...options, args });
+    const { Address } = await h2.waitEstablished(h1, 30_000);
+    // Datagrams choose their way by themselves.
+    if (rule.startsWith('tcp')) assert.equal(Address, `${h1.addresses[1]}:6783`, failure);
+  }
 });

@@ -41,6 +41,7 @@ const MAKE_TREE = `
 mkdir -p $(dirname "$TREE"); exec 9> "$TREE.lock"; flock 9
 test -e "$TREE" && exit
 rm -rf "$TREE.new"
+unset TMPDIR # The tree lacks that folder, and scripts of packages would fail.
 debootstrap --variant=minbase --include=${PACKAGES} bookworm "$TREE.new" "$@" >&2
 export DEBIAN_FRONTEND=noninteractive
 chroot "$TREE.new" apt-get install -qy --no-install-recommends ${DOWNLOADS} ${SERVICES} >&2

@@ -1,0 +1,191 @@
+/**
+ * What the manual promises of a host, on machines that boot systemd and have the package: all else
+ * runs the router with rights that only resemble those of its unit. After each story both hosts
+ * have no faults.
+ *
+ *   w ── [p1] 192.0.2.1 ── gateway ── 198.51.100.2 [p2] ── w
+ */
+import assert from 'node:assert/strict';
+import { copyFileSync } from 'node:fs';
+import { test } from 'node:test';
+import { setTimeout } from 'node:timers/promises';
+import { Machine } from '../support/lab/machine.js';
+import { providePackages } from '../support/lab/packages.js';
+import { requireTool } from '../support/requirements.js';
+import { runOk } from '../support/shell.js';
+import { waitFor } from '../support/wait.js';
+
+const DEADLINE_MS = 15_000;
+const INTERVAL_MS = 1_000;
+/** Hosts that don't reach each other lose their connection within five seconds. */
+const ROUTED_MS = 8_000;
+const SETTINGS = '/etc/weave/weave.yaml';
+const NETWORKS = ['192.0.2', '198.51.100'];
+
+type Story = (p1: Machine, p2: Machine) => Promise<unknown>;
+
+/** Waits until a command prints that. */
+const sees = (machine: Machine, command: string, pattern: RegExp): Promise<string> =>
+  waitFor(
+    `${pattern} from ${command}`,
+    DEADLINE_MS,
+    async () => {
+      const { stdout, stderr } = await machine.sh(command);
+      assert.match(`${stdout}${stderr}`, pattern);
+      return stdout || stderr;
+    },
+    INTERVAL_MS,
+  );
+
+const WELL = /^(ok .*\n( +-> .*\n)?)*ok +hosts: 1 of 1 .*\n(ok .*\n( +-> .*\n)?)*\nNo faults found/;
+const pings = (machine: Machine, name: string, inside = 'ip netns exec w') =>
+  sees(machine, `${inside} ping -c 1 -W 1 ${name}`, /1 received/);
+const serve = (name: string, address: string): string =>
+  `systemd-run --collect --unit ${name} busybox httpd -f -p ${address}`;
+
+/** Pastes the remedies of all warnings and faults, once that one is among them. */
+async function follow(machine: Machine, finding: RegExp): Promise<void> {
+  const text = await sees(machine, 'weave doctor', finding);
+  for (const [, fix = ''] of text.matchAll(/^(?:warning|FAULT).*\n +-> (.*)/gm)) {
+    await machine.ok(fix);
+  }
+}
+
+const GROUP = `import socket; s = socket.socket(type=socket.SOCK_DGRAM); group = ("239.1.2.3", 5000)`;
+const LISTEN = `${GROUP}; s.bind(group); s.settimeout(5)
+s.setsockopt(0, socket.IP_ADD_MEMBERSHIP, socket.inet_aton(group[0]) + bytes(4)); print(s.recv(9))`;
+const SEND = `${GROUP}; import time
+while True: s.sendto(b"hello", group); time.sleep(0.1)`;
+
+const STORIES: Readonly<Record<string, Story>> = {
+  'the package has alert rules and dashboard, and the command helps': async (p1) => {
+    await p1.ok('cd /usr/share/weave-net; test -s alerts.yaml && test -s dashboard.json');
+    await sees(p1, 'weave --version', /^weave 3/);
+    await sees(p1, 'weave statsu', /did you mean 'weave status'/);
+    await sees(p1, 'weaver --check-config --ipalloc-range 224.0.0.0/8', /a multicast address/);
+    await sees(p1, 'weaver --check-config 2001:db8::1:6783', /write \[2001:db8::1\]:6783/);
+  },
+  'hosts and workloads have names, also without the domain': async (p1) => {
+    await pings(p1, 'p2', '');
+    await pings(p1, 'w2');
+    await sees(p1, 'weave doctor p2', /No faults found/);
+  },
+  'a host gets another name': async (p1, p2) => {
+    await p2.ok('hostnamectl set-hostname db1');
+    await pings(p1, 'db1', '');
+    await p2.ok('hostnamectl set-hostname p2');
+    await pings(p1, 'p2', '');
+  },
+  'multicast reaches the other host': async (p1, p2) => {
+    await p1.ok(`systemd-run --collect --unit sender ip netns exec w python3 -c '${SEND}'`);
+    await sees(p2, `ip netns exec w python3 -c '${LISTEN}'`, /b'hello'/);
+    await p1.ok('systemctl stop sender');
+  },
+  'a virtual machine gets an address': async (p1) => {
+    await p1.ok(`ip netns add vm; ip link add vnet0 type veth peer name eth0 netns vm
+      ip link set vnet0 master weave up; ip -n vm link set eth0 up`);
+    await sees(p1, 'ip netns exec vm busybox udhcpc -fnq -i eth0 -s /bin/true', /lease of 10\./);
+    await p1.ok('ip link del vnet0');
+  },
+  'ufw closes a service': async (p1) => {
+    await p1.ok(`${serve('web', '8080')}; ufw allow 6783; ufw --force enable`);
+    await follow(p1, /refuses connections from the overlay to TCP port 8080/);
+    await sees(p1, 'weave doctor', WELL);
+    await p1.ok('systemctl stop web; ufw --force reset');
+  },
+  'firewalld closes a service': async (p1, p2) => {
+    await p2.ok(`${serve('web', '8080')}; systemctl start firewalld`);
+    await follow(p2, /refuses connections from the overlay to TCP port 8080/);
+    await sees(p2, 'weave doctor', WELL);
+    await sees(p1, 'ip netns exec w busybox wget -O- http://p2:8080/', /404/);
+    await p2.ok('systemctl stop web firewalld');
+  },
+  'another program has the port of the status page': async (p1) => {
+    await p1.ok(`weave stop; ${serve('other', '127.0.0.1:6782')}`);
+    await sees(p1, 'ss -Hlnt', /:6782/);
+    await p1.ok('weave launch');
+    await sees(p1, 'weave status', /no status page/);
+    await p1.ok('systemctl stop other');
+  },
+  'a router that is killed comes back, and remembers its events': async (p1) => {
+    await sees(p1, 'weave events', /p2.*has joined/);
+    await p1.ok('systemctl kill --signal KILL weave');
+    await sees(p1, 'systemctl show -p NRestarts weave', /=1/);
+    await sees(p1, 'weave events', /p2.*has joined/);
+    await pings(p1, 'w2');
+  },
+  'a hidden host says what its workloads lack': async (p1) => {
+    await p1.ok('weave hide');
+    await sees(p1, 'weave status', /no default route and no name server/);
+    await p1.ok('weave expose');
+    await pings(p1, 'w2');
+  },
+  'another range is not taken while workloads have addresses': async (p1) => {
+    await p1.ok(`cp ${SETTINGS} /root/before; echo 'ipalloc-range: 10.99.0.0/16' >> ${SETTINGS}
+      systemctl reload weave`);
+    await sees(p1, 'weave status', /10\.99\.0\.0\/16 is not in force/);
+    await pings(p1, 'w2');
+    await p1.ok(`cp /root/before ${SETTINGS}; systemctl reload weave`);
+  },
+  'the default route leads over the overlay': async (p1, p2) => {
+    const exit = (await p2.ok('weave expose')).trim();
+    await p1.ok(`ip route del default; sleep 4; ip route add default via ${exit} dev weave`);
+    await setTimeout(ROUTED_MS);
+    await pings(p1, 'w2');
+    await p1.ok('ip route replace default via 192.0.2.254');
+  },
+  'a report of bugs has no secrets': async (p1) => {
+    const report = await p1.ok(`cd /root; WEAVE_X=s3cr3t AWS_SECRET_ACCESS_KEY=s3cr3t \
+      weave bugreport --file report >/dev/null; cat report`);
+    assert.match(report, /p2/);
+    const password = (await p1.ok('cat /etc/weave/password')).trim();
+    assert.ok(!report.includes('s3cr3t') && !report.includes(password));
+  },
+  'without a password the kernel forwards the frames': async (p1, p2) => {
+    for (const machine of [p1, p2]) await machine.ok('weave stop');
+    await p1.ok('weave launch --password=');
+    await p2.ok('weave launch --password= 192.0.2.1');
+    await sees(p1, 'weave status connections', /established +fastdp/);
+    await pings(p1, 'w2');
+  },
+  'rules that were saved and restored do not pile up, and go with a reset': async (p1, p2) => {
+    await p2.ok('iptables -P FORWARD DROP');
+    await sees(p2, 'iptables -S FORWARD', /weave/);
+    const once = await p2.ok('iptables -S');
+    await p2.ok('iptables-save > /root/rules; iptables -F; iptables-restore -n < /root/rules');
+    await p2.ok('iptables-restore -n < /root/rules');
+    await waitFor('each rule once', DEADLINE_MS, async () => (await p2.ok('iptables -S')) === once);
+    await p2.ok('weave reset');
+    assert.doesNotMatch(await p2.ok('iptables-save; nft list ruleset; cat /etc/hosts'), /weave/);
+    await sees(p1, 'weave doctor', /No faults found/);
+    await p2.ok('weave launch --password= 192.0.2.1');
+  },
+};
+
+test('packaged hosts do what the manual says', async (t) => {
+  const built = requireTool(t, 'busybox') ? await providePackages(t) : null;
+  if (built === null) return;
+  const [p1, p2] = [await Machine.boot(t, built), await Machine.boot(t, built)];
+  if (p1 === null || p2 === null) return;
+  const settings = ['ip_forward=1', 'conf.all.send_redirects=0', 'conf.cable.send_redirects=0'];
+  await runOk(['sysctl', '-w', ...settings.map((setting) => `net.ipv4.${setting}`)]);
+  for (const [index, machine] of [p1, p2].entries()) {
+    const [network, number] = [NETWORKS[index], index + 1];
+    await runOk(['ip', 'address', 'add', `${network}.254/24`, 'dev', built.bridge]);
+    copyFileSync('/bin/busybox', machine.fileOf('/usr/bin/busybox'));
+    await machine.ok(`set -e
+      systemd-id128 new > /etc/machine-id; hostname p${number}
+      rm -f /etc/resolv.conf; echo nameserver ${network}.254 > /etc/resolv.conf
+      ip addr add ${network}.${number}/24 dev host0; ip link set host0 up
+      ip route add default via ${network}.254; ip netns add w
+      dpkg --install /mnt/${built.deb}`);
+  }
+  await p1.ok('weave launch; weave attach w');
+  await p2.ok(`${await p1.ok('weave join-token')}weave attach --name w2 w`);
+  for (const [name, story] of Object.entries(STORIES)) {
+    await t.test(name, async () => {
+      await story(p1, p2);
+      for (const machine of [p1, p2]) await sees(machine, 'weave doctor', WELL);
+    });
+  }
+});
