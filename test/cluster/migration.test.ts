@@ -130,7 +130,9 @@ test('a cluster of Weave Net 2 is replaced node by node', async (t) => {
     );
     for (const node of cluster.nodes) installOriginalPlugin(node, weaveutil);
     await cluster.apply([original, pod('a', first.name), pod('b', second.name)]);
-    await cluster.waitRollout();
+    // kubectl knows no rollout of pods that are replaced by hand.
+    for (const node of cluster.nodes)
+      await waitFor('the original', LIMIT_MS, () => cluster.podOn(node));
     const before = await addressesOf(cluster);
     const [a = '', b = ''] = ['a', 'b'].map((name) => before.get(name));
     const ping = async (from: string, to: string): Promise<boolean> =>
