@@ -174,7 +174,7 @@ export function grow(options: GrowthOptions, modules: GrowthModules): Growth {
   onProgress(`${kilobytes(idleBytes)} in an idle minute, heap ${kilobytes(heapBytes)}`);
   const links = Math.max(...world.living.map(({ mesh }) => mesh.topology.self.connections.size));
 
-  let nameBytes = 0;
+  const costs: number[] = [];
   for (let i = 0; i < NAME_CHANGES; i++) {
     const { names } = hosts[network.random.below(count)] as FullHost;
     const register = () => {
@@ -182,9 +182,11 @@ export function grow(options: GrowthOptions, modules: GrowthModules): Growth {
     };
     const isKnown = () =>
       hosts.every((host) => [...host.names.table.lookUp(`new${i}.weave.local.`)].length === 1);
-    nameBytes += world.change(register, isKnown).bytes / NAME_CHANGES;
+    costs.push(world.change(register, isKnown).bytes);
   }
-  onProgress(`${kilobytes(nameBytes)} for a new name`);
+  // The median: all hosts have started at once, so they all renew their keys during one of these.
+  const nameBytes = costs.sort((a, b) => a - b)[NAME_CHANGES >> 1] as number;
+  onProgress(`${nameBytes.toFixed(0)} bytes for a new name`);
   const joined = world.change(
     () => world.start(count + 1),
     () => world.isOne(),
