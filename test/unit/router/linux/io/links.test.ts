@@ -99,6 +99,7 @@ test('routes of the main table, with the interface that they lead to', (t) => {
         ['10.3.0.1/32', 'eth1', '10.2.1.9'],
         ['10.4.0.0/16', '', null],
         ['10.5.0.0/16', 'eth1', '10.2.1.8'],
+        ['10.5.0.0/16', 'eth0', '10.1.1.8'],
       ] as const
     ).map(([destination, device, gateway]) => ({
       ...{ destination: parseCidr(destination), device },
