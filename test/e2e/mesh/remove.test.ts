@@ -63,10 +63,13 @@ async function waitNeighbours(
   });
 }
 
+/** The router runs meanwhile, and renames the files that it is writing. */
+const isState = (path: string): boolean => !/(\.sock|\.new|lock)$/.test(path);
+
 /** All that root of a host can copy. @returns puts it back */
 function copyDisk(host: Host): () => void {
   const copy = join(host.lab.folder, `copy-of-${host.label}`);
-  cpSync(host.folder, copy, { recursive: true, filter: (path) => !path.endsWith('.sock') });
+  cpSync(host.folder, copy, { recursive: true, filter: isState });
   return () => cpSync(copy, host.folder, { recursive: true });
 }
 
@@ -166,7 +169,6 @@ e2e(
     await start(second, [h2], passwordOf(stolen));
     for (const host of hosts) await waitNeighbours(host, hosts);
     const disk = join(lab.folder, 'disk-of-the-member');
-    const isState = (path: string): boolean => !path.endsWith('.sock') && !path.endsWith('lock');
     cpSync(member.folder, disk, { recursive: true, filter: isState });
     const unsure = await h1.weave('remove', '--yes', stolen.nickname);
     assert.match(unsure.stderr, /may have joined with what was on host4: .*host5 /);
