@@ -45,12 +45,13 @@ e2e('loss and a narrow network show', [], async (lab) => {
   lab.ip(switchNetns, ['link set h2 mtu 1300']);
   assert.match(await h1.weaveOk('ping', 'host2', '--sweep'), /Packets above 1024 bytes are lost/);
   lab.ip(switchNetns, ['link set h2 mtu 1500']);
-  const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+  // No frames flow yet, or the link would be given up before the command has started.
   h2.block(h1);
   const silent = await h1.weave('ping', 'host2', '--count', '2', '--interval', '0.1');
   assert.equal(silent.code, 1);
   assert.match(silent.stdout, /100 % loss\nno reply from the host; run 'weave doctor'/);
   h2.heal();
+  const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
   // It is measured where frames flow.
   lab.start(w1.netns, ['ping', '-i', '0.05', w2.address], { label: 'ping' });
   h2.lose(40);

@@ -140,6 +140,10 @@ e2e('a virtual machine that starts while no router runs has its rules', [], asyn
     db.send(web.ipv4, PORT, 'hello');
     return (await host.weaveOk('ps')).includes(DB);
   });
+  // `ps` looks into the namespace, so it shows the address before the machine holds it.
+  await waitFor('the claim', 10_000, async () => {
+    return (await host.api('GET', '/ip')).body.includes(DB);
+  });
   await host.weaveOk('dns-add', DB, '-h', 'db.weave.local');
   await changeRule(host, 'web db');
   await host.stopRouter();
