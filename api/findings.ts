@@ -62,7 +62,8 @@ export function refusalIn({ Router: router, WeaveNet: own }: Report) {
   const extras = own?.Connections ?? [];
   return explainRefusal(
     (router.Connections ?? []).map(({ State: state }, index) => ({
-      ...{ state, code: extras[index]?.ErrorCode ?? null },
+      state,
+      code: extras[index]?.ErrorCode ?? null,
     })),
   );
 }

@@ -119,7 +119,12 @@ async function measure(contender: Contender, sealed: boolean, seconds: number): 
     return {
       contender: contenderLabel,
       sealed,
-      ...{ startMs, handshakeMs, idleMegabytes, megabits, routerCpus, retransmits },
+      startMs,
+      handshakeMs,
+      idleMegabytes,
+      megabits,
+      routerCpus,
+      retransmits,
     };
   } finally {
     lab.close();

@@ -34,7 +34,9 @@ const times = <T>(count: number, make: (index: number) => T): T[] =>
 const names = (count: number, first = 0) =>
   times(count, (index) => ({
     ...({ type: 'A', data: '10.32.0.1', containerId: 'c', origin: SENDER } as const),
-    ...{ hostname: `n${first + index}.weave.local.`, version: 1, tombstone: 0 },
+    hostname: `n${first + index}.weave.local.`,
+    version: 1,
+    tombstone: 0,
   }));
 
 const entries = (count: number, links: number) =>
@@ -59,7 +61,8 @@ function ring(host: FullHost, count: number): Uint8Array {
   const { entries: known, ...rest } = state.ring as NonNullable<typeof state.ring>;
   const last = known.at(-1) as (typeof known)[number];
   const more = times(count - known.length, (index) => ({
-    ...{ ...last, free: 0 },
+    ...last,
+    free: 0,
     token: (last.token + 1 + index) as Ipv4,
   }));
   return encodeState({ ...state, ring: { ...rest, entries: [...known, ...more] } });
@@ -89,7 +92,8 @@ const KINDS: readonly Kind[] = [
     () => {
       const hosts = times(MAX_HOSTS, (index) => ({
         card: makeCard((100 + index) as PeerName, hostKeyOf(SENDER).publicKey),
-        ...{ mark: 'ab'.repeat(16), vote: null },
+        mark: 'ab'.repeat(16),
+        vote: null,
       }));
       return encodeMessage({ kind: 'tell', hasMore: false, roster: null, hosts });
     },

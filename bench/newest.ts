@@ -21,7 +21,8 @@ const MAX_OLDER = 6;
 
 function runTool(tool: string, args: readonly string[]) {
   const { status, stdout, stderr, error } = spawnSync(tool, args, {
-    ...{ encoding: 'utf8', timeout: BUILD_TIMEOUT_MS },
+    encoding: 'utf8',
+    timeout: BUILD_TIMEOUT_MS,
     env: { ...process.env, GOBIN: PROGRAMS },
   });
   const fault = error?.message ?? stderr.trim().split('\n').at(-1) ?? `${tool} failed`;

@@ -118,8 +118,14 @@ function parse(argv: readonly string[]) {
       minutes: { type: 'string', default: '12' },
       only: { type: 'string' },
       out: { type: 'string' },
-      ...{ jumbo: off, quick: off, engines: off, check: off, list: off, help: off },
-      ...{ micro: off, 'no-micro': off },
+      jumbo: off,
+      quick: off,
+      engines: off,
+      check: off,
+      list: off,
+      help: off,
+      micro: off,
+      'no-micro': off,
     },
   }).values;
 }

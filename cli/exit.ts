@@ -36,8 +36,10 @@ export class UsageFailure extends CommandFailure {
 }
 
 const UNREACHABLE_EXIT = {
-  ...{ refused: EXIT.refused, foreign: EXIT.refused },
-  ...{ timeout: EXIT.timeout, denied: EXIT.failed },
+  refused: EXIT.refused,
+  foreign: EXIT.refused,
+  timeout: EXIT.timeout,
+  denied: EXIT.failed,
 };
 const REFUSED_EXIT: ReadonlyMap<number, number> = new Map([
   [Refusal.badInput, EXIT.badInput],

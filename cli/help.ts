@@ -35,7 +35,8 @@ export function commandHelp({ usage, summary, options = [] }: Command): string {
 /** For programs: one command, or all. */
 export function helpData(groups: readonly CommandGroup[], command: Command | undefined): unknown {
   const describe = ({ name, summary, usage, options = [] }: Command): object => ({
-    ...{ name, summary },
+    name,
+    summary,
     usage: usage.map((form) => `weave ${form}`),
     options: options.map(([option, meaning]) => ({ option, meaning })),
   });

@@ -28,8 +28,13 @@ const PROGRAMS = {
 
 for (const [outfile, entry] of Object.entries(PROGRAMS)) {
   await build({
-    ...{ entryPoints: [join(root, entry)], outfile: join(dist, outfile), bundle: true },
-    ...{ platform: 'node', format: 'esm', target: 'node20', banner: { js: REQUIRE } },
+    entryPoints: [join(root, entry)],
+    outfile: join(dist, outfile),
+    bundle: true,
+    platform: 'node',
+    format: 'esm',
+    target: 'node20',
+    banner: { js: REQUIRE },
     // These load native code, WebAssembly or files from their own folders.
     external: ['koffi', 'sodium-native', 'libsodium-wrappers', 'pino', 'yaml'],
     logLevel: 'warning',
@@ -38,8 +43,13 @@ for (const [outfile, entry] of Object.entries(PROGRAMS)) {
 
 // The status page, see page/README.md.
 await build({
-  ...{ entryPoints: [join(root, 'page/app.ts')], outfile: join(dist, 'page/app.js'), bundle: true },
-  ...{ format: 'esm', target: 'es2022', minify: true, logLevel: 'warning' },
+  entryPoints: [join(root, 'page/app.ts')],
+  outfile: join(dist, 'page/app.js'),
+  bundle: true,
+  format: 'esm',
+  target: 'es2022',
+  minify: true,
+  logLevel: 'warning',
 });
 for (const file of ['index.html', 'style.css'])
   copyFileSync(join(root, 'page', file), join(dist, 'page', file));

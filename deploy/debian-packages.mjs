@@ -11,16 +11,25 @@ export const RUN_TOOLS = { ip: 'iproute2', nft: 'nftables', nsenter: 'util-linux
 export const DEMO_TOOLS = { iperf3: 'iperf3', ping: 'iputils-ping' };
 /** For hosts in network namespaces: tests, measurements, long runs. */
 export const LAB_TOOLS = {
-  ...{ ...DEMO_TOOLS, tcpdump: 'tcpdump', socat: 'socat', bridge: 'iproute2' },
-  ...{ dig: 'bind9-dnsutils', dnsmasq: 'dnsmasq-base', busybox: 'busybox-static' },
+  ...DEMO_TOOLS,
+  tcpdump: 'tcpdump',
+  socat: 'socat',
+  bridge: 'iproute2',
+  dig: 'bind9-dnsutils',
+  dnsmasq: 'dnsmasq-base',
+  busybox: 'busybox-static',
   // A kernel as a process, for what this machine's may lack; `kmod` loads its modules.
-  ...{ 'linux.uml': 'user-mode-linux', kmod: 'kmod', iptables: 'iptables' },
+  'linux.uml': 'user-mode-linux',
+  kmod: 'kmod',
+  iptables: 'iptables',
   conntrack: 'conntrack',
 };
 const ARM64 = '/usr/aarch64-linux-gnu';
 /** For deploy/package/libaegis.sh, which compiles for arm64 as well. */
 export const PACKAGE_TOOLS = {
-  ...{ pip3: 'python3-pip', gcc: 'gcc', '/usr/include/string.h': 'libc6-dev' },
+  pip3: 'python3-pip',
+  gcc: 'gcc',
+  '/usr/include/string.h': 'libc6-dev',
   ...(process.arch === 'x64' && {
     'aarch64-linux-gnu-gcc': 'gcc-aarch64-linux-gnu',
     [`${ARM64}/include/string.h`]: 'libc6-dev-arm64-cross',
@@ -38,14 +47,25 @@ const CONTAINERS = { containerd: 'containerd', runc: 'runc' };
 export const TEST_TOOLS = {
   sim: PACKAGE_TOOLS,
   unit: {
-    ...{ ...PACKAGE_TOOLS, ping: 'iputils-ping', socat: 'socat', iptables: 'iptables' },
-    ...{ openssl: 'openssl', rpmbuild: 'rpm', zsh: 'zsh', fish: 'fish', gpg: 'gpg' },
-    ...{ 'apt-ftparchive': 'apt-utils', createrepo_c: 'createrepo-c', dnf: 'dnf' },
+    ...PACKAGE_TOOLS,
+    ping: 'iputils-ping',
+    socat: 'socat',
+    iptables: 'iptables',
+    openssl: 'openssl',
+    rpmbuild: 'rpm',
+    zsh: 'zsh',
+    fish: 'fish',
+    gpg: 'gpg',
+    'apt-ftparchive': 'apt-utils',
+    createrepo_c: 'createrepo-c',
+    dnf: 'dnf',
     kubectl: 'kubernetes-client',
     ...services({ promtool: 'prometheus' }),
   },
   e2e: {
-    ...{ ...LAB_TOOLS, ...PACKAGE_TOOLS, ...PLUGINS },
+    ...LAB_TOOLS,
+    ...PACKAGE_TOOLS,
+    ...PLUGINS,
     ...{
       logrotate: 'logrotate',
       openssl: 'openssl',
@@ -53,31 +73,48 @@ export const TEST_TOOLS = {
       chromium: 'chromium',
     },
     // What virtual machines ask with. None of them starts a service.
-    ...{ udhcpc: 'udhcpc', dhclient: 'isc-dhcp-client', dhcpcd: 'dhcpcd-base' },
+    udhcpc: 'udhcpc',
+    dhclient: 'isc-dhcp-client',
+    dhcpcd: 'dhcpcd-base',
     // Programs for arm64.
     ...(process.arch === 'x64' && {
       'qemu-aarch64': 'qemu-user',
       [`${ARM64}/lib/libstdc++.so.6`]: 'libstdc++6-arm64-cross',
     }),
     ...services({
-      ...{ ufw: 'ufw', firewalld: 'firewalld', 'dbus-daemon': 'dbus-daemon' },
-      ...{ miniupnpd: 'miniupnpd-nftables', prometheus: 'prometheus', ...CONTAINERS },
-      ...{ dockerd: 'docker.io', docker: 'docker-cli', 'docker-compose': 'docker-compose' },
-      ...{ podman: 'podman', '/usr/lib/podman/netavark': 'netavark' },
+      ufw: 'ufw',
+      firewalld: 'firewalld',
+      'dbus-daemon': 'dbus-daemon',
+      miniupnpd: 'miniupnpd-nftables',
+      prometheus: 'prometheus',
+      ...CONTAINERS,
+      dockerd: 'docker.io',
+      docker: 'docker-cli',
+      'docker-compose': 'docker-compose',
+      podman: 'podman',
+      '/usr/lib/podman/netavark': 'netavark',
       // The only program in containers, so one that needs libraries will not do.
       '/var/lib/dpkg/info/busybox-static.list': 'busybox-static',
     }),
   },
   /** Kubernetes itself comes by test/support/cluster/programs.ts. */
   cluster: {
-    ...{ ...PLUGINS, busybox: 'busybox-static', openssl: 'openssl', pkill: 'procps' },
-    ...{ ping: 'iputils-ping', iptables: 'iptables', ...services(CONTAINERS) },
+    ...PLUGINS,
+    busybox: 'busybox-static',
+    openssl: 'openssl',
+    pkill: 'procps',
+    ping: 'iputils-ping',
+    iptables: 'iptables',
+    ...services(CONTAINERS),
   },
   interop: { ...LAB_TOOLS, ethtool: 'ethtool', ...services({ dockerd: 'docker.io' }) },
   /** They boot a Debian of their own. */
   boot: {
-    ...{ ...LAB_TOOLS, ...PACKAGE_TOOLS, rpmbuild: 'rpm' },
-    ...{ debootstrap: 'debootstrap', 'systemd-nspawn': 'systemd-container' },
+    ...LAB_TOOLS,
+    ...PACKAGE_TOOLS,
+    rpmbuild: 'rpm',
+    debootstrap: 'debootstrap',
+    'systemd-nspawn': 'systemd-container',
   },
 };
 /** Other overlay networks, which `npm run bench` compares with this one. */

@@ -17,7 +17,9 @@ const MAX_OF_A_KIND = 20;
 
 /** @param code null: it ends by itself. @param subject for the remedy */
 const found = (text: string, code: IpamFaultCode | null = null, subject = ''): IpamFinding => ({
-  ...{ code, text, subject },
+  code,
+  text,
+  subject,
 });
 
 export function explain(parts: StatusParts, status: IpamStatus, nowMs: number): IpamFinding[] {

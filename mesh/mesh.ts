@@ -118,7 +118,9 @@ export class Mesh {
     const overlays = new OverlaySwitch({ overlays: modules.overlays, onPending });
     const keys = options.maxVersion < 3 ? null : (modules.keys ?? options.members);
     this.book = new Book({
-      ...{ self: name, count, keys },
+      self: name,
+      count,
+      keys,
       isSigned: modules.isSigned,
       isPresent: (peer) => this.topology.peers.has(peer),
       nowMs: () => modules.clock?.nowMs() ?? this.#nowMs,
@@ -144,7 +146,11 @@ export class Mesh {
       onLost: (holder) => this.#loseName(holder),
     });
     const sessions = new Sessions(this.#options, {
-      ...{ random, counters, log, names: this.#names, onPending },
+      random,
+      counters,
+      log,
+      names: this.#names,
+      onPending,
       view: {
         shortId: () => table.self.shortId,
         nickname: () => table.self.nickname,
@@ -177,17 +183,25 @@ export class Mesh {
     });
     this.#sessions = sessions;
     this.#paths = new SessionOverlays(this.#options, {
-      ...{ overlays, sessions, topology, dataHold: () => this.dataHold() },
+      overlays,
+      sessions,
+      topology,
+      dataHold: () => this.dataHold(),
       onSeen: (nowMs) => this.#relayed.handleSeen(nowMs),
     });
     this.#relayed = new RelayedPeers(this.#options, {
-      ...{ random, overlays, sessions: sessions.table, count },
+      random,
+      overlays,
+      sessions: sessions.table,
+      count,
       onUnlinked: (peer) => {
         if (!table.peers.has(peer)) this.#forgetPeer(peer);
       },
     });
     this.#standings = new Standings({
-      ...{ self: name, nowMs, book: this.book },
+      self: name,
+      nowMs,
+      book: this.book,
       uidOf: (peer) => table.peers.get(peer)?.uid ?? 0n,
       onNews: () => {
         this.#relayed.direct?.review((peer) => !this.isExcused(peer));
@@ -195,7 +209,13 @@ export class Mesh {
       },
     });
     this.#neighbours = new Neighbours(this.#options, {
-      ...{ random, chosen, sessions, topology: table, standings: this.#standings, nowMs, count },
+      random,
+      chosen,
+      sessions,
+      topology: table,
+      standings: this.#standings,
+      nowMs,
+      count,
       canReach: (peer) => this.canReach(peer),
       onTargets: (action) => this.#actions.push(action),
     });
@@ -563,7 +583,12 @@ export class Mesh {
     const { name, nickname, uid, shortId } = introduction;
     const digests = introduction.digests && this.#options.maxVersion >= 3;
     const link = {
-      ...{ name, nickname, uid, shortId, remoteTcpAddr: remoteAddr, outbound },
+      name,
+      nickname,
+      uid,
+      shortId,
+      remoteTcpAddr: remoteAddr,
+      outbound,
       ipv4: publicIpv4(introduction.addresses),
     };
     const isStranger = this.#topology.linkAdded({ ...link, comparesDigests: digests }, nowMs);

@@ -65,8 +65,11 @@ function render(): void {
   showVerdict(overview);
   const isLarge = hosts.length > MAX_CORNERS;
   const state = {
-    ...{ width: place.clientWidth, chosen: index < 0 ? null : index, rates },
-    ...{ found: wanted === '' ? null : found, distances },
+    width: place.clientWidth,
+    chosen: index < 0 ? null : index,
+    rates,
+    found: wanted === '' ? null : found,
+    distances,
   };
   document.body.classList.toggle('large', isLarge);
   map.toggleAttribute('hidden', isLarge);

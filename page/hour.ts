@@ -25,8 +25,11 @@ export function sparkline(hour: HostHistory): Element {
   return svg(
     'svg',
     {
-      ...{ class: 'spark', viewBox: `0 0 ${levels.length * MINUTE_PX} ${SPARK_PX}`, role: 'img' },
-      ...{ preserveAspectRatio: 'none', 'aria-label': describe(hour) },
+      class: 'spark',
+      viewBox: `0 0 ${levels.length * MINUTE_PX} ${SPARK_PX}`,
+      role: 'img',
+      preserveAspectRatio: 'none',
+      'aria-label': describe(hour),
     },
     svg('title', {}, describe(hour)),
     svg('path', { class: 'traffic', d: areaOf(traffic, SPARK_PX) }),
@@ -65,8 +68,11 @@ export function hourCharts({ levels, milliseconds, lossPercent, bytes }: HostHis
         svg(
           'svg',
           {
-            ...{ class: 'chart', viewBox: `0 0 ${width} ${CHART_PX}`, role: 'img' },
-            ...{ preserveAspectRatio: 'none', 'aria-label': text },
+            class: 'chart',
+            viewBox: `0 0 ${width} ${CHART_PX}`,
+            role: 'img',
+            preserveAspectRatio: 'none',
+            'aria-label': text,
           },
           svg('path', { class: 'traffic', d: areaOf(heights, CHART_PX) }),
           ...barsOf(levels, FAULT_PX),

@@ -54,9 +54,12 @@ export function drawMap(map: Element, overview: Overview, state: MapState): void
       {
         class: `${host.level} ${host.state}${found?.has(index) === false ? ' faded' : ''}`,
         transform: `translate(${places[index]?.x} ${places[index]?.y})`,
-        ...{ role: 'option', 'data-key': `map-${host.name ?? host.nickname}`, 'data-host': index },
+        role: 'option',
+        'data-key': `map-${host.name ?? host.nickname}`,
+        'data-host': index,
         // One stop for the tab key; arrow keys move on.
-        ...{ tabindex: index === (chosen ?? 0) ? 0 : -1, 'aria-selected': `${index === chosen}` },
+        tabindex: index === (chosen ?? 0) ? 0 : -1,
+        'aria-selected': `${index === chosen}`,
         'aria-label': `${host.nickname}, ${measureOf(host)}`,
       },
       svg('title', {}, `${host.nickname}: ${measureOf(host)}`),

@@ -54,7 +54,10 @@ export class Matrix {
     });
     canvas.addEventListener('keydown', (event) => {
       const steps: Readonly<Record<string, readonly [number, number]>> = {
-        ...{ ArrowRight: [0, 1], ArrowLeft: [0, -1], ArrowDown: [1, 0], ArrowUp: [-1, 0] },
+        ArrowRight: [0, 1],
+        ArrowLeft: [0, -1],
+        ArrowDown: [1, 0],
+        ArrowUp: [-1, 0],
       };
       const step = steps[event.key];
       if (step === undefined) return;

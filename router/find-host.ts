@@ -34,7 +34,9 @@ export async function findHost(context: RunContext): Promise<Host> {
         engineSockets,
         config.kubernetes === null ? undefined : () => podNames(procPath),
       ),
-      ...{ ipv6Range: ipam?.ipv6Range ?? null, bridge, mtu },
+      ipv6Range: ipam?.ipv6Range ?? null,
+      bridge,
+      mtu,
     },
     surroundings,
   );

@@ -79,7 +79,10 @@ async function run(first: LoadedConfig): Promise<void> {
     // Loaded here, so that --help and --check-config answer without loading the whole router.
     const { Router } = await import('./router.js');
     const successor = new Successor({
-      ...{ program: process.argv[1] ?? '', given, running: version, log },
+      program: process.argv[1] ?? '',
+      given,
+      running: version,
+      log,
       installed: () => packageVersion(import.meta.url),
     });
     const started = new Router(loaded, {
@@ -105,7 +108,8 @@ async function run(first: LoadedConfig): Promise<void> {
     router = started;
     const reload = new Reload(loaded, {
       read: readConfig,
-      ...{ log, complaints },
+      log,
+      complaints,
       replace: () => successor.start(),
       setLog: (changed) => {
         log.target = createLog(changed);
@@ -235,8 +239,11 @@ const given = concealSecrets('weaver');
 let told: GivenSecrets['env'] = {};
 const readConfig = (): StartRequest =>
   interpretStart({
-    ...{ ...given, env: { ...given.env, ...told } },
-    ...{ readFile: readLocalFile, hostName: hostname(), version },
+    ...given,
+    env: { ...given.env, ...told },
+    readFile: readLocalFile,
+    hostName: hostname(),
+    version,
   });
 
 async function main(): Promise<void> {

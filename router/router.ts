@@ -138,8 +138,10 @@ export class Router {
     this.#nameHolder = null;
     const { config, store, surroundings } = this.#context;
     const options = {
-      ...{ dbPrefix: config.dbPrefix, isOption: config.name !== null },
-      ...{ former, holder },
+      dbPrefix: config.dbPrefix,
+      isOption: config.name !== null,
+      former,
+      holder,
     };
     await leaveName(options, { store, ...surroundings });
     this.#run = this.#makeRun();

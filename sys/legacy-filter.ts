@@ -20,8 +20,13 @@ const SIZE_AT = 80;
 const ENTRIES_AT = 40;
 /** Within `struct ipt_entry`. */
 const ENTRY = {
-  ...{ sourceMask: 8, interfaceIn: 16, interfaceOut: 32, protocol: 80 },
-  ...{ targetOffset: 88, nextOffset: 90, bytes: 112 },
+  sourceMask: 8,
+  interfaceIn: 16,
+  interfaceOut: 32,
+  protocol: 80,
+  targetOffset: 88,
+  nextOffset: 90,
+  bytes: 112,
 } as const;
 const INTERFACE_NAME_BYTES = 16;
 /** Within `struct xt_standard_target`; other targets have a name. */
@@ -129,7 +134,10 @@ function parse(info: Memory, entries: Memory): LegacyFilter {
     at += next;
   }
   return {
-    ...{ dropsInput: drops(HOOKS.input), dropsForwarded: drops(HOOKS.forward) },
-    ...{ acceptedFrom, droppedTo, openPorts },
+    dropsInput: drops(HOOKS.input),
+    dropsForwarded: drops(HOOKS.forward),
+    acceptedFrom,
+    droppedTo,
+    openPorts,
   };
 }

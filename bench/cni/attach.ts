@@ -41,12 +41,19 @@ function contendersOn({ socketPath, folder }: Host): Contender[] {
   const config = { cniVersion: '1.0.0', name: 'weave', type: 'weave-net' };
   const env = { WEAVE_SOCKET: socketPath, WEAVE_CNI_STATE: join(folder, 'cni') };
   const ipam = {
-    ...{ type: 'host-local', subnet: '10.88.0.0/16', dataDir: join(folder, 'host-local') },
+    type: 'host-local',
+    subnet: '10.88.0.0/16',
+    dataDir: join(folder, 'host-local'),
     routes: [{ dst: '0.0.0.0/0' }],
   };
   const reference = {
-    ...{ cniVersion: '1.0.0', name: 'reference', type: 'bridge', bridge: 'cni0' },
-    ...{ isGateway: true, hairpinMode: true, ipam },
+    cniVersion: '1.0.0',
+    name: 'reference',
+    type: 'bridge',
+    bridge: 'cni0',
+    isGateway: true,
+    hairpinMode: true,
+    ipam,
   };
   const packaged = { label: 'package', argv: [PACKAGED], env, config };
   return [

@@ -36,8 +36,12 @@ function call(contender: Contender, command: string, pod: string): Promise<numbe
   return new Promise((resolve, reject) => {
     const child = spawn(program, args, {
       env: {
-        ...{ PATH: process.env['PATH'], CNI_PATH: '/usr/lib/cni', CNI_COMMAND: command },
-        ...{ CNI_CONTAINERID: pod, CNI_NETNS: `/run/netns/${pod}`, CNI_IFNAME: 'eth0' },
+        PATH: process.env['PATH'],
+        CNI_PATH: '/usr/lib/cni',
+        CNI_COMMAND: command,
+        CNI_CONTAINERID: pod,
+        CNI_NETNS: `/run/netns/${pod}`,
+        CNI_IFNAME: 'eth0',
         ...contender.env,
       },
     });

@@ -68,7 +68,11 @@ function makeRunner(dbPrefix: string): IpamRunner {
   const localPeer = 1 as PeerName;
   const machine = new Allocator(
     {
-      ...{ localPeer, nickname: 'host1', uid: 1n, universe: UNIVERSE, defaultSubnet: UNIVERSE },
+      localPeer,
+      nickname: 'host1',
+      uid: 1n,
+      universe: UNIVERSE,
+      defaultSubnet: UNIVERSE,
       init: { mode: 'seed', peers: [localPeer] },
       reclaimAfterMs: null,
     },

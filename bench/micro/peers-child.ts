@@ -59,7 +59,10 @@ async function startPeer(index: number): Promise<void> {
   );
   const tcp = new Tcp({ addresses: [parseIp(host)], port: PORT }, { log: silentLogger });
   const runner = new MeshRunner({
-    ...{ mesh, tcp, clock: systemClock, log: silentLogger },
+    mesh,
+    tcp,
+    clock: systemClock,
+    log: silentLogger,
     onNameLost: () => {},
     onMembersChanged: () => {},
     onTargetsChanged: () => {},

@@ -69,19 +69,25 @@ export const ratioToField = (
 ) => medianRatio(samples, system, key, bestOfField(better));
 
 const atLeast = (what: string, limit: number, value: number | null): Target => ({
-  ...{ what, value, digits: 2 },
+  what,
+  value,
+  digits: 2,
   wanted: `at least ${limit}`,
   reached: value === null ? null : value >= limit,
 });
 
 const atMost = (what: string, limit: number, value: number | null): Target => ({
-  ...{ what, value, digits: 2 },
+  what,
+  value,
+  digits: 2,
   wanted: `at most ${limit}`,
   reached: value === null ? null : value <= limit,
 });
 
 const below = (what: string, limit: number, value: number | null, digits: number): Target => ({
-  ...{ what, value, digits },
+  what,
+  value,
+  digits,
   wanted: `below ${limit}`,
   reached: value === null ? null : value < limit,
 });
@@ -126,7 +132,9 @@ export function targetsOf(samples: readonly Sample[], micro: MicroFigures): Targ
     ),
     atLeast('AES, 64-byte frames/s / best of field', 2, toField('ours-aes', 'smallFps')),
     {
-      ...{ what: 'AES, flood ping mean / best of field', value: flood, digits: 2 },
+      what: 'AES, flood ping mean / best of field',
+      value: flood,
+      digits: 2,
       wanted: 'at most 1',
       // Judged as printed, with two digits.
       reached: flood === null ? null : Math.round(flood * 100) <= 100,

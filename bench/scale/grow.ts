@@ -219,9 +219,20 @@ export function grow(options: GrowthOptions, modules: GrowthModules): Growth {
   const healedMs = world.until(() => world.isOne());
   onProgress(`one mesh ${seconds(healedMs)} after two halves see each other`);
   return {
-    ...{ lossyMs: lossy.ms, fifthMs: fifth.ms, healedMs },
-    ...{ hosts: count, links, oneMeshMs, idleBytes, nameBytes, heapBytes, idleCpuMs, startCpuMs },
-    ...{ newcomerMs: joined.ms, newcomerBytes: joined.bytes },
-    ...{ deadMs: died.ms, deadBytes: died.bytes },
+    lossyMs: lossy.ms,
+    fifthMs: fifth.ms,
+    healedMs,
+    hosts: count,
+    links,
+    oneMeshMs,
+    idleBytes,
+    nameBytes,
+    heapBytes,
+    idleCpuMs,
+    startCpuMs,
+    newcomerMs: joined.ms,
+    newcomerBytes: joined.bytes,
+    deadMs: died.ms,
+    deadBytes: died.bytes,
   };
 }

@@ -127,7 +127,9 @@ export class LivingCluster {
     const longest = pauses.reduce((a, b) => (b.ms > a.ms ? b : a));
     const from = longest.startedAtMs - MARGIN_MS;
     return {
-      ...{ event, node: node.name, pauseMs: longest.ms },
+      event,
+      node: node.name,
+      pauseMs: longest.ms,
       log: this.#logs(from, from + longest.ms + 2 * MARGIN_MS, longest.startedAtMs),
       faults: await this.#faults(startedAtMs),
     };
@@ -272,7 +274,8 @@ const server = (name: string, nodeName: string): object => ({
   kind: 'Pod',
   metadata: { name, labels: { app: name } },
   spec: {
-    ...{ nodeName, terminationGracePeriodSeconds: 0 },
+    nodeName,
+    terminationGracePeriodSeconds: 0,
     containers: [container(`echo open > /www/index.html; exec httpd -f -p ${PORT} -h /www`)],
   },
 });

@@ -66,7 +66,8 @@ export const nebula: System = {
   group: 'field',
   needs: { nebula: 'nebula', 'nebula-cert': 'nebula' },
   source: {
-    ...{ tool: 'go', module: 'github.com/slackhq/nebula' },
+    tool: 'go',
+    module: 'github.com/slackhq/nebula',
     programs: ['/cmd/nebula', '/cmd/nebula-cert'],
   },
   start: async (setting) => {

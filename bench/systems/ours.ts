@@ -39,8 +39,11 @@ const OVER_IPV4: readonly Variant[] = [
   { id: 'ours-nacl', label: 'ours, NaCl', cipher: 'nacl', flags: [NACL, []] },
   { id: 'ours-plain', label: 'ours, plaintext', cipher: 'none', flags: [['--no-fastdp'], []] },
   {
-    ...{ id: 'ours-kernel', label: 'ours, plaintext in the kernel', cipher: 'none' },
-    ...{ flags: [[]], overlay: 'fastdp' },
+    id: 'ours-kernel',
+    label: 'ours, plaintext in the kernel',
+    cipher: 'none',
+    flags: [[]],
+    overlay: 'fastdp',
   },
 ];
 const VARIANTS: readonly Variant[] = [
@@ -64,8 +67,11 @@ function engine(name: string, flags: readonly string[]): Variant[] {
     label: string,
     lists: readonly (readonly string[])[],
   ): Variant => ({
-    ...{ id: `ours-${id}-${name}`, label: `ours, ${label} ${flags.join(' ')}`, cipher },
-    ...{ flags: lists, optional: true },
+    id: `ours-${id}-${name}`,
+    label: `ours, ${label} ${flags.join(' ')}`,
+    cipher,
+    flags: lists,
+    optional: true,
   });
   return [
     variant('aes-256-gcm', 'aes', 'AES-256-GCM', [[...AES, ...flags]]),

@@ -22,7 +22,9 @@ export const wireguardGo: System = {
   group: 'field',
   needs: { 'wireguard-go': 'wireguard-go', wg: 'wireguard-tools' },
   source: {
-    ...{ tool: 'go', module: 'golang.zx2c4.com/wireguard', programs: [''] },
+    tool: 'go',
+    module: 'golang.zx2c4.com/wireguard',
+    programs: [''],
     rename: ['wireguard', 'wireguard-go'],
   },
   start: async (setting) => {

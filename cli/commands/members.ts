@@ -118,16 +118,24 @@ function hostsOf({ Router, WeaveNet }: Report): readonly KnownHost[] {
   }
   const withKey = members.Hosts.map(
     ({ Peer, NickName, Fingerprint, LetInBy, NewSince, HasLeft }) => ({
-      ...{ peer: Peer, nickname: NickName, fingerprint: Fingerprint, letInBy: LetInBy },
-      ...{ hasLeft: HasLeft, newSince: NewSince },
+      peer: Peer,
+      nickname: NickName,
+      fingerprint: Fingerprint,
+      letInBy: LetInBy,
+      hasLeft: HasLeft,
+      newSince: NewSince,
       ...overlayNameOf(Peer, WeaveNet),
     }),
   );
   const known = new Set(withKey.map(({ peer }) => peer));
   const others = (Router.Peers ?? []).filter(({ Name }) => !known.has(Name));
   const withoutKey = others.map(({ Name, NickName }) => ({
-    ...{ peer: Name, nickname: NickName, fingerprint: null, letInBy: null },
-    ...{ hasLeft: false, newSince: null },
+    peer: Name,
+    nickname: NickName,
+    fingerprint: null,
+    letInBy: null,
+    hasLeft: false,
+    newSince: null,
     ...overlayNameOf(Name, WeaveNet),
   }));
   return [...withKey, ...withoutKey];
@@ -142,8 +150,14 @@ function overlayNameOf(peer: string, extras: Report['WeaveNet']) {
 /** With who has removed them. */
 const removedHosts = ({ WeaveNet }: Report): readonly (KnownHost & { removedBy: string })[] =>
   (WeaveNet?.Members?.Removed ?? []).map(({ Peer, NickName, Fingerprint, RemovedBy }) => ({
-    ...{ peer: Peer, nickname: NickName, fingerprint: Fingerprint },
-    ...{ address: '', hostname: '', letInBy: null, newSince: null, hasLeft: true },
+    peer: Peer,
+    nickname: NickName,
+    fingerprint: Fingerprint,
+    address: '',
+    hostname: '',
+    letInBy: null,
+    newSince: null,
+    hasLeft: true,
     removedBy: RemovedBy,
   }));
 

@@ -96,7 +96,12 @@ class Run {
     const lossPercent = Math.round((1000 * (count - answered.length)) / count) / 10;
     const advice = answered.length === 0 ? await this.#explainSilence(peer) : null;
     const summary = {
-      ...{ target: label, address, peer, probes: count, answers: answered.length, lossPercent },
+      target: label,
+      address,
+      peer,
+      probes: count,
+      answers: answered.length,
+      lossPercent,
       least: answered[0] ?? null,
       median: answered[answered.length >> 1] ?? null,
       most: answered.at(-1) ?? null,

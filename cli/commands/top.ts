@@ -76,7 +76,9 @@ function compare(before: Overview, now: Overview, seconds: number): TopView {
   const load = ({ rates: { sent, received } }: TopHost): number => sent + received;
   const dropped = new Map(before.drops.map(({ text, count }) => [text, count]));
   return {
-    ...{ summary: now.summary, problems: now.problems, flows: now.flows },
+    summary: now.summary,
+    problems: now.problems,
+    flows: now.flows,
     hosts: now.hosts
       .slice(1)
       .map((host) => ({ ...host, rates: rates.get(host.name) ?? IDLE }))

@@ -73,7 +73,8 @@ export function trialsFor(facts: TrialFacts): Trial[] {
       : [
           switched({
             ...client(unusedIn(workload, inUse) ?? SOMEWHERE),
-            ...{ to: addressOf(workload), toPort: HTTPS },
+            to: addressOf(workload),
+            toPort: HTTPS,
           }),
         ]),
   ];
@@ -226,11 +227,15 @@ const toOtherNetworks = (workload: string): Trial => {
   return {
     packet: { ...client(workload), to: SOMEWHERE, toPort: HTTPS },
     passage: {
-      ...{ ...common, what: 'packets of workloads to other networks' },
-      ...{ ufw: 'route allow in on weave', iptables: '-i weave', nft: 'iifname "weave"' },
+      ...common,
+      what: 'packets of workloads to other networks',
+      ufw: 'route allow in on weave',
+      iptables: '-i weave',
+      nft: 'iifname "weave"',
     },
     answer: {
-      ...{ ...common, what: 'answers of other networks to workloads' },
+      ...common,
+      what: 'answers of other networks to workloads',
       ufw: 'route allow out on weave',
       // `iptables` can't list what `nft` writes for states of connections.
       iptables: '-o weave -m conntrack --ctstate ESTABLISHED,RELATED',

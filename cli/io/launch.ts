@@ -151,7 +151,8 @@ export function launch(request: LaunchRequest, program: string): Launched {
     throw error;
   }
   return {
-    ...{ pid: launched.pid, notes },
+    pid: launched.pid,
+    notes,
     exited: () => {
       const end = launched.exited();
       if (end !== null) restore();

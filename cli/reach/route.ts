@@ -25,7 +25,11 @@ export interface LegDetails {
 
 /** A link without a connection, between hosts that have keys. */
 const THROUGH_NAT: LegDetails = {
-  ...{ overlay: 'sleeve', encrypted: true, mtu: null, milliseconds: null, lossPercent: null },
+  overlay: 'sleeve',
+  encrypted: true,
+  mtu: null,
+  milliseconds: null,
+  lossPercent: null,
 };
 
 /** @returns peer names from the first to the last; null: there is no way. */

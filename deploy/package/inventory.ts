@@ -99,14 +99,22 @@ function listOf(root: string, parts: readonly Part[], isForeign: boolean): Sbom 
   const isKept = (ref: string): boolean => ref === own || inside.has(ref);
   const version = NODE_VERSION;
   const node: Component = {
-    ...{ 'bom-ref': `node@${version}`, type: 'platform', name: 'node', version },
-    ...{ purl: `pkg:generic/node@${version}`, licenses: [{ license: { id: 'MIT' } }] },
+    'bom-ref': `node@${version}`,
+    type: 'platform',
+    name: 'node',
+    version,
+    purl: `pkg:generic/node@${version}`,
+    licenses: [{ license: { id: 'MIT' } }],
   };
   const ciphers = parts
     .filter(({ name }) => name === CIPHER)
     .map(({ name, version: own }) => ({
-      ...{ 'bom-ref': `${name}@${own}`, type: 'library', name, version: own },
-      ...{ purl: `pkg:pypi/${name}@${own}`, licenses: [{ license: { id: 'MIT' } }] },
+      'bom-ref': `${name}@${own}`,
+      type: 'library',
+      name,
+      version: own,
+      purl: `pkg:pypi/${name}@${own}`,
+      licenses: [{ license: { id: 'MIT' } }],
     }));
   return {
     ...head,

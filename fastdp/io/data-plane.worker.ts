@@ -120,7 +120,10 @@ function openLoop(
     const libraries = [ciphers.secretbox, ciphers.aead, ciphers.aegis];
     const cryptoLibrary = libraries.flatMap((made) => made?.library ?? []).join(', ');
     report({
-      ...{ type: 'ready', tapName, port: udp[0]?.port ?? 0, cryptoLibrary },
+      type: 'ready',
+      tapName,
+      port: udp[0]?.port ?? 0,
+      cryptoLibrary,
       offloads: offloads.status(),
     });
     return loop;

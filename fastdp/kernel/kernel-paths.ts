@@ -206,17 +206,19 @@ export class KernelPaths {
     const overheadBytes = vxlanOverheadBytes(remoteIp);
     const maxFrameBytes = longestFrame(this.#modules.underlayMtu(remoteIp, localIp), overheadBytes);
     this.#paths.set(connId, {
-      ...{ connId, peer: remotePeer, uid: connectionUid },
+      connId,
+      peer: remotePeer,
+      uid: connectionUid,
       isPinned: peering.isPinned === true,
-      ...{ lifecycle: new PathLifecycle({ remoteIp, maxFrameBytes }), localIp, overheadBytes },
-      ...{
-        heartbeats: 0,
-        frames: null,
-        confirmedMs: null,
-        admitted: null,
-        used: null,
-        shownInUse: false,
-      },
+      lifecycle: new PathLifecycle({ remoteIp, maxFrameBytes }),
+      localIp,
+      overheadBytes,
+      heartbeats: 0,
+      frames: null,
+      confirmedMs: null,
+      admitted: null,
+      used: null,
+      shownInUse: false,
     });
   }
 

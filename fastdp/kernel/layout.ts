@@ -29,8 +29,12 @@ export const ADDRESSES = { keyBytes: 8, valueBytes: 8, seen: 4 } as const;
  * from. Before Linux 6.0 it ends there, and the kernel chooses that address.
  */
 export const TUNNEL_KEY = {
-  ...{ bytes: 44, oldBytes: 28 },
-  ...{ vni: 0, remote: 4, ttl: 21, local: 28 },
+  bytes: 44,
+  oldBytes: 28,
+  vni: 0,
+  remote: 4,
+  ttl: 21,
+  local: 28,
 } as const;
 
 /** Of the helpers for tunnel keys. Without a UDP checksum packets over IPv6 would be refused. */

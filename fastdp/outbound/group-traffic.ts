@@ -81,7 +81,13 @@ export class GroupTraffic {
     const all = [...this.#streams.values()].flatMap((streams) => [...streams.values()]);
     return all.map(
       ({ mac, group, frames, bytes, copies, unaskedCopies, droppedCopies, ...rest }) => ({
-        ...{ mac: mac as Mac, group, frames, bytes, copies, unaskedCopies, droppedCopies },
+        mac: mac as Mac,
+        group,
+        frames,
+        bytes,
+        copies,
+        unaskedCopies,
+        droppedCopies,
         framesPerSecond: nowMs - rest.lastMs > SILENCE_MS ? 0 : rest.framesPerSecond,
       }),
     );

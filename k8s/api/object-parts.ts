@@ -20,8 +20,10 @@ export function runtimeUidOf(uid: string, annotation: unknown): string {
 export const conditions = z
   .array(
     z.object({
-      ...{ type: z.string(), status: z.string() },
-      ...{ reason: z.string().nullish(), message: z.string().nullish() },
+      type: z.string(),
+      status: z.string(),
+      reason: z.string().nullish(),
+      message: z.string().nullish(),
     }),
   )
   .nullish();

@@ -33,7 +33,9 @@ export interface PodCondition {
 }
 
 export const connectedCondition = (interfaces: readonly PodInterface[]): PodCondition => ({
-  ...{ type: POD_NETWORK, status: 'True', reason: 'Connected' },
+  type: POD_NETWORK,
+  status: 'True',
+  reason: 'Connected',
   message: JSON.stringify(
     interfaces.map(({ interface: name, mac, ips }) => ({ interface: name, mac, ips })),
   ),
@@ -41,7 +43,10 @@ export const connectedCondition = (interfaces: readonly PodInterface[]): PodCond
 
 /** @param fault a sentence for the pod's owner. */
 export const refusedCondition = (fault: string): PodCondition => ({
-  ...{ type: POD_NETWORK, status: 'False', reason: 'NotConnected', message: fault },
+  type: POD_NETWORK,
+  status: 'False',
+  reason: 'NotConnected',
+  message: fault,
 });
 
 /** @returns none if the pod isn't connected, or the condition is malformed. */

@@ -230,7 +230,12 @@ export class Compiler {
         isSame((pod) => FAMILIES.flatMap((family) => source.elementsOf(pod, family))),
     );
     return {
-      ...{ revision, pods: judged, local, selected, active, elements: new Map(elements) },
+      revision,
+      pods: judged,
+      local,
+      selected,
+      active,
+      elements: new Map(elements),
       isolated: { ingress: null, egress: null },
     };
   }

@@ -41,7 +41,9 @@ const containers = list(
 );
 
 const conditionSchema = z.object({
-  ...{ type: text, status: text, message: z.string().nullish() },
+  type: text,
+  status: text,
+  message: z.string().nullish(),
 });
 
 const podSchema = z.object({
@@ -120,7 +122,8 @@ export function parseNode(raw: unknown, twins: Ipv6Twins): Parsed<Node> {
     }
     const bridges = bridge === null ? [] : [{ address: bridge, prefixLength: bitsOf(bridge) }];
     return {
-      ...{ name: meta.name, uid: meta.uid ?? '' },
+      name: meta.name,
+      uid: meta.uid ?? '',
       addresses: told.flatMap(({ address }) => toIp(address) ?? []),
       bridges: twins.complete(bridges).map(({ address }) => address),
     };

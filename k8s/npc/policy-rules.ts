@@ -192,7 +192,10 @@ function nodesIn(
     );
   };
   const source: SetSource = {
-    ...{ hash, type: 'address', namespaces: null, podsKey: `nodes ${hash}` },
+    hash,
+    type: 'address',
+    namespaces: null,
+    podsKey: `nodes ${hash}`,
     nameOf: (one) => `${NODES_SET}${one}-${hash}`,
     elementsOf: () => [],
     elementsOfNode: ({ addresses, bridges }, one) =>

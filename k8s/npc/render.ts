@@ -59,7 +59,8 @@ function ownSets(
   return FAMILIES.map((family) => {
     const own = addresses.filter((address) => familyOf(address) === family);
     return {
-      ...{ name: `${OWN_SET}${family}`, family },
+      name: `${OWN_SET}${family}`,
+      family,
       elements: new Set(own.map(toItself)),
     };
   });

@@ -18,8 +18,11 @@ export const decodeSandboxes = (bytes: Uint8Array): readonly Omit<Sandbox, 'netn
   new Message(bytes).messages(1).map((sandbox) => {
     const metadata = sandbox.message(2);
     return {
-      ...{ id: sandbox.text(1), annotations: sandbox.map(6) },
-      ...{ name: metadata.text(1), uid: metadata.text(2), namespace: metadata.text(3) },
+      id: sandbox.text(1),
+      annotations: sandbox.map(6),
+      name: metadata.text(1),
+      uid: metadata.text(2),
+      namespace: metadata.text(3),
     };
   });
 

@@ -79,7 +79,10 @@ function sandboxOf(pod: Message): Sandbox {
   const namespaces = pod.message(8).messages(5);
   const network = namespaces.find((one) => one.text(1) === HOST_NETWORK_TYPE);
   return {
-    ...{ id: pod.text(1), name: pod.text(2), uid: pod.text(3), namespace: pod.text(4) },
+    id: pod.text(1),
+    name: pod.text(2),
+    uid: pod.text(3),
+    namespace: pod.text(4),
     annotations: pod.map(6),
     netns: network?.text(2) || null,
   };

@@ -92,7 +92,11 @@ export function decodePages(payload: Uint8Array): Page[] {
     const signature = reader.bytes(reader.u8());
     const content = reader.bytes(reader.u16be());
     pages.push({
-      ...{ author, subject, number, version, content },
+      author,
+      subject,
+      number,
+      version,
+      content,
       signature: signature.length === 0 ? null : signature,
     });
     if (pages.length > MAX_PAGES_IN_MESSAGE || content.length > MAX_CONTENT_BYTES) {

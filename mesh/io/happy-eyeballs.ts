@@ -11,7 +11,9 @@ export const HEAD_START_MS = 250;
 /** How much a failure tells about the other host; by default, all. */
 const MEANING: Readonly<Record<string, number>> = {
   // This host has no such addresses, or no route.
-  ...{ ENETUNREACH: 0, EADDRNOTAVAIL: 0, EAFNOSUPPORT: 0 },
+  ENETUNREACH: 0,
+  EADDRNOTAVAIL: 0,
+  EAFNOSUPPORT: 0,
   ETIMEDOUT: 1,
 };
 const ALL = 2;

@@ -120,7 +120,10 @@ export class LanNeighbours {
     const { name, port, atMs } = announcement;
     if (name === this.#options.name) return;
     const neighbour = this.#neighbours.get(name) ?? {
-      ...{ lastMs: -1, heardMs: nowMs, ips: [], text: null },
+      lastMs: -1,
+      heardMs: nowMs,
+      ips: [],
+      text: null,
     };
     const isKnownIp = neighbour.ips.includes(source);
     const isSame = atMs === neighbour.lastMs && nowMs - neighbour.heardMs <= SAME_WITHIN_MS;

@@ -156,7 +156,9 @@ export class MembersExchange {
       digest: digests.theirs,
       toldDigest: digests.own,
       askedMs: nowMs,
-      ...{ settledDigest: '', after: 0, toldVote: 0 },
+      settledDigest: '',
+      after: 0,
+      toldVote: 0,
       questions: new TokenBucket(PACE, nowMs),
       answers: new TokenBucket(PACE, nowMs),
     };

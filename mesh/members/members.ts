@@ -244,8 +244,13 @@ export class Members implements Doorkeeper, KeyBook {
     return [
       ...cards.map((card) => this.#describe(card)),
       ...gone.map(([id, { name, by }]) => ({
-        ...{ name, id, fingerprint: formatFingerprint(fromHex(id)), isMember: false },
-        ...{ letInBy: null, newSinceMs: null, removedBy: by },
+        name,
+        id,
+        fingerprint: formatFingerprint(fromHex(id)),
+        isMember: false,
+        letInBy: null,
+        newSinceMs: null,
+        removedBy: by,
       })),
     ];
   }
@@ -254,7 +259,10 @@ export class Members implements Doorkeeper, KeyBook {
     const isEstablished =
       id === this.#self.id || this.#roster.members.has(id) || this.#ownGuests.has(id);
     return {
-      ...{ name, id, fingerprint: formatFingerprint(fromHex(id)), isMember: true },
+      name,
+      id,
+      fingerprint: formatFingerprint(fromHex(id)),
+      isMember: true,
       letInBy: letInBy === UNKNOWN_PEER ? null : letInBy,
       newSinceMs: isEstablished ? null : (this.#hosts.get(id)?.seenMs ?? null),
       removedBy: null,
@@ -391,7 +399,9 @@ export class Members implements Doorkeeper, KeyBook {
   cards(): readonly HostRecord[] {
     const { secret } = this.#roster;
     return [...this.#hosts.values()].map(({ card }) => ({
-      ...{ card, mark: markOf(secret, card.id), vote: null },
+      card,
+      mark: markOf(secret, card.id),
+      vote: null,
     }));
   }
 

@@ -291,18 +291,34 @@ export class DirectLinks implements AnyChannel {
     const [first, ...others] = endpoints as readonly [Endpoint, ...Endpoint[]];
     this.#modules.overlays.prepare(
       {
-        ...{ connId, localPeer: this.#self, remotePeer: peer, outbound: this.#self < peer },
-        ...{ connectionUid, cipher, sessionKey },
-        ...{ localIp: '', remoteIp: first.ip, remotePort: first.port, others, isDirect: true },
+        connId,
+        localPeer: this.#self,
+        remotePeer: peer,
+        outbound: this.#self < peer,
+        connectionUid,
+        cipher,
+        sessionKey,
+        localIp: '',
+        remoteIp: first.ip,
+        remotePort: first.port,
+        others,
+        isDirect: true,
       },
       [OLD_STYLE_OVERLAY],
     );
     wipe(sessionKey);
     const dueAtMs = nowMs + (roundTripMs === null ? GO_MS : roundTripMs / 2);
     const link: Link = {
-      ...{ peer, connId, epoch, macKey, state: 'waiting', dueAtMs },
+      peer,
+      connId,
+      epoch,
+      macKey,
+      state: 'waiting',
+      dueAtMs,
       isPrecise: others.every(({ ip }) => ip === first.ip),
-      ...{ sent: 0, received: 0, newEpoch: null },
+      sent: 0,
+      received: 0,
+      newEpoch: null,
     };
     this.#links.set(connId, link);
     return link;
@@ -409,8 +425,14 @@ export class DirectLinks implements AnyChannel {
     const known = this.#pairs.get(peer);
     if (known !== undefined) return known;
     const pair: Pair = {
-      ...{ link: null, activeMs: nowMs, failures: 0, restUntilMs: 0 },
-      ...{ ours: '', theirs: '', askAtMs: null, fault: null },
+      link: null,
+      activeMs: nowMs,
+      failures: 0,
+      restUntilMs: 0,
+      ours: '',
+      theirs: '',
+      askAtMs: null,
+      fault: null,
       attempts: new TokenBucket(ATTEMPTS, nowMs),
     };
     this.#pairs.set(peer, pair);

@@ -243,7 +243,9 @@ export class NameClaims implements AnyChannel {
     if (this.#asked.has(uid)) return true;
     const question = encodeNameMessage({
       ...newcomer,
-      ...{ kind: 'question', about: 0n, proof: NO_PROOF },
+      kind: 'question',
+      about: 0n,
+      proof: NO_PROOF,
     });
     if (this.sender?.unicast(newcomer.name, question) !== true) return false;
     this.#asked.set(uid, nowMs + PATIENCE_MS);

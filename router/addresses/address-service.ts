@@ -107,16 +107,26 @@ export class AddressService implements IpamControl {
     const uid = random.uint64() || 1n;
     const machine = new Allocator(
       {
-        ...{ localPeer, nickname, uid, init, reclaimAfterMs },
-        ...{ universe: toIpv4Cidr(universe), defaultSubnet: toIpv4Cidr(defaultSubnet) },
+        localPeer,
+        nickname,
+        uid,
+        init,
+        reclaimAfterMs,
+        universe: toIpv4Cidr(universe),
+        defaultSubnet: toIpv4Cidr(defaultSubnet),
       },
       {
-        ...{ random, mesh: view, keys: modules.members },
+        random,
+        mesh: view,
+        keys: modules.members,
         hasEnded: (ident) => workloads.book.isResting(ident),
       },
     );
     this.runner = new IpamRunner({
-      ...{ machine, store: this.#store, clock, log },
+      machine,
+      store: this.#store,
+      clock,
+      log,
       readClocks,
       prober: modules.probes,
       twins: modules.hostModules.twins,

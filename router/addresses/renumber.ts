@@ -93,7 +93,8 @@ export class Renumbering {
       } catch (error) {
         const fields = { address, holder: stray.ident, code: errorCode(error) };
         log.error('could not replace an address that another host also has', {
-          ...{ ...fields, error: errorText(error) },
+          ...fields,
+          error: errorText(error),
         });
         await this.#release(stray);
       }

@@ -90,8 +90,10 @@ export const packetFilterRequest = z.strictObject({
   packets: z
     .array(
       z.strictObject({
-        ...{ from: ipText.nullable(), fromPort: portNumber },
-        ...{ to: ipText.nullable(), toPort: portNumber },
+        from: ipText.nullable(),
+        fromPort: portNumber,
+        to: ipText.nullable(),
+        toPort: portNumber,
         protocol: z.enum(['tcp', 'udp'], 'expected tcp or udp'),
       }),
     )

@@ -61,14 +61,17 @@ export class CniService {
     this.#network = new PodNetwork(options, { ...hostModules, connector });
     this.#verbs = new CniVerbs({
       network: this.#network,
-      ...{ addresses: ipam, twins: hostModules.twins, families },
+      addresses: ipam,
+      twins: hostModules.twins,
+      families,
       expose: (subnet, signal) => this.#expose(subnet, signal),
       ready: () => this.#control?.ready() ?? false,
       onConnected: (ident, port, { addresses, routes }) => {
         workloads.expect(ident, port);
         workloads.wish(ident, { ...NO_WISH, cidrs: addresses.map(formatCidr) });
         const texts = routes.map(({ destination, gateway }) => ({
-          ...{ destination: formatCidr(destination), gateway },
+          destination: formatCidr(destination),
+          gateway,
         }));
         workloads.lead(ident, texts);
       },
@@ -78,7 +81,9 @@ export class CniService {
     this.#workloadStore = workloadStore;
     this.#boot = `${bootId()} ${hostModules.netns.host.inode}`;
     this.#leftovers = new CniLeftovers(folder, {
-      ...{ log, complaints, checks },
+      log,
+      complaints,
+      checks,
       perform: async (request) =>
         'result' in (await this.#verbs.run(request, new AbortController().signal)),
     });

@@ -336,7 +336,10 @@ export interface GuardedBridge {
 }
 
 export const EMPTY_BRIDGE: GuardedBridge = {
-  ...{ mtu: DEFAULT_MTU, mac: '00:00:00:00:00:00', otherPorts: [], hasNetworks: false },
+  mtu: DEFAULT_MTU,
+  mac: '00:00:00:00:00:00',
+  otherPorts: [],
+  hasNetworks: false,
 };
 
 /** What the table shall hold. */

@@ -79,7 +79,9 @@ export class ForeignChains {
   async apply(networks: readonly string[], links: readonly LinkState[]): Promise<boolean> {
     let repaired = false;
     const wanted = {
-      ...{ bridge: this.#bridge, dnsPort: this.#dnsPort, networks },
+      bridge: this.#bridge,
+      dnsPort: this.#dnsPort,
+      networks,
       bridgeMac: links.find(({ name }) => name === this.#bridge)?.mac ?? '',
       askers: askersAmong(links, this.#bridge, this.#dockerBridges),
     };

@@ -37,7 +37,9 @@ export const textOf = ({ parts, comment }: PortElement): string =>
   (comment === undefined ? '' : ` comment ${JSON.stringify(comment)}`);
 
 export const toKernel = ({ set, parts, comment }: PortElement): SetElement => ({
-  ...{ table: PORT_TABLE, set, key: Buffer.concat(parts.map(({ bytes }) => bytes)) },
+  table: PORT_TABLE,
+  set,
+  key: Buffer.concat(parts.map(({ bytes }) => bytes)),
   ...(comment === undefined ? {} : { comment }),
 });
 
@@ -122,7 +124,10 @@ export function filedPorts(list: (set: string) => readonly ListedElement[]): Pod
   return list('pods').map((one) => {
     const name = nameIn(one);
     return {
-      ...{ name, pod: one.comment, isClosed: closed.has(name), mac: (macs.get(name) ?? 0) as Mac },
+      name,
+      pod: one.comment,
+      isClosed: closed.has(name),
+      mac: (macs.get(name) ?? 0) as Mac,
       addresses: addresses.get(name) ?? [],
     };
   });

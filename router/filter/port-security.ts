@@ -73,7 +73,9 @@ export class PortSecurity {
       tables: [{ family: 'bridge', name: PORT_TABLE }],
       gatherMs: 0,
       rules: {
-        ...{ start: compile, compile, renderAll: (rules) => portRuleset(rules) },
+        start: compile,
+        compile,
+        renderAll: (rules) => portRuleset(rules),
         renderChange: portChange,
         adapt: (error) => this.#adaptToOldNft(error),
       },
@@ -205,7 +207,9 @@ export class PortSecurity {
   #compile(): PortRules {
     const ports = [...this.#ports.values()];
     return {
-      ...{ ports, bridge: this.#bridge, isOldNft: this.#isOldNft },
+      ports,
+      bridge: this.#bridge,
+      isOldNft: this.#isOldNft,
       hasClosed: ports.some(({ isClosed }) => isClosed) || this.#trafficMs < this.#penaltyEndMs,
       isForPods: this.#options.expectNpc,
       allowsRouters: this.#options.allowsRouters ?? false,
@@ -276,7 +280,9 @@ export class PortSecurity {
   report(): ReportPorts {
     const dropped = (set: string, reason: DropReason) =>
       [...(this.#list((list) => countsIn(list(set))) ?? [])].map(([port, frames]) => ({
-        ...{ Port: port, Reason: reason, Frames: frames },
+        Port: port,
+        Reason: reason,
+        Frames: frames,
       }));
     return {
       State: this.#state,

@@ -416,7 +416,9 @@ export const multicastGuard = (
   interfaceName: string,
   addresses: readonly Cidr[],
 ): MulticastGuard => ({
-  ...{ table: NFT_TABLE, chain: guardChain(interfaceName), interfaceName },
+  table: NFT_TABLE,
+  chain: guardChain(interfaceName),
+  interfaceName,
   // Neighbours that speak IPv6 find each other by multicast.
   networks: networkTexts(addresses.filter(({ address }) => !isIpv6(address))).map(parseCidr),
 });

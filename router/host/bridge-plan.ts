@@ -159,7 +159,10 @@ export function isOrphan({ name, kind, master }: LinkState): boolean {
 
 /** Puts it back; the kernel has forgotten its options as a port. */
 export const adoptionOf = ({ name, alias }: LinkState, bridge: string): IpChange => ({
-  ...{ setLink: name, master: bridge, hairpin: alias.startsWith(ATTACHMENT_PREFIX), up: true },
+  setLink: name,
+  master: bridge,
+  hairpin: alias.startsWith(ATTACHMENT_PREFIX),
+  up: true,
 });
 
 /**

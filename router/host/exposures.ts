@@ -112,7 +112,9 @@ export class Exposures {
       ],
       gatherMs: 0,
       rules: {
-        ...{ start: compile, compile, renderAll: (script) => script },
+        start: compile,
+        compile,
+        renderAll: (script) => script,
         renderChange: (before, after) => (before === after ? null : after),
         adapt: (error) => this.#goWithoutNames(error),
       },
@@ -129,7 +131,9 @@ export class Exposures {
 
   list(): ExposureRecord[] {
     return [...this.#exposures].map(([cidr, { masquerade, automatic }]) => ({
-      ...{ cidr, masquerade, automatic },
+      cidr,
+      masquerade,
+      automatic,
     }));
   }
 
@@ -357,12 +361,18 @@ export class Exposures {
       ({ name }) => name !== 'lo' && name !== bridge && !containerBridges.includes(name),
     );
     return hostRuleset({
-      ...{ bridge, apiPorts, meshPort, trustedSubnets, containerBridges },
+      bridge,
+      apiPorts,
+      meshPort,
+      trustedSubnets,
+      containerBridges,
       bridgeMac: links.find(({ name }) => name === bridge)?.mac ?? '',
       exposures: this.#completed(),
       lans: this.#lans,
-      ...{ keepSourcesTo: this.#keepSourcesTo, hasPolicies: expectNpc },
-      ...{ neighbours: this.#neighbours, hasIpv6: this.#modules.hasIpv6 },
+      keepSourcesTo: this.#keepSourcesTo,
+      hasPolicies: expectNpc,
+      neighbours: this.#neighbours,
+      hasIpv6: this.#modules.hasIpv6,
       nameServer: this.#leadsToNames ? this.#nameServer : null,
       hasForeignNat: this.#foreign.hasNat,
       hasFreeVxlan: this.#foreign.isInputOpen && hasKernelPort,

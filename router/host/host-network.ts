@@ -123,7 +123,11 @@ export class HostNetwork {
     this.portSecurity = new PortSecurity(options.portSecurity, modules, this.filter, onPortRepair);
     this.#exposures = new Exposures(
       {
-        ...{ bridge, apiPorts, meshPort, dnsPort, store: options.exposureStore },
+        bridge,
+        apiPorts,
+        meshPort,
+        dnsPort,
+        store: options.exposureStore,
         dockerBridges: options.dockerBridges ?? [],
         trustedSubnets: options.trustedSubnets ?? [],
         expectNpc: options.portSecurity.expectNpc,

@@ -11,12 +11,31 @@ import { foldSum, sumWords } from '../../fastdp/packet/checksum.js';
 
 /** Option 53. */
 export const DhcpType = {
-  ...{ discover: 1, offer: 2, request: 3, decline: 4, ack: 5, nak: 6, release: 7, inform: 8 },
+  discover: 1,
+  offer: 2,
+  request: 3,
+  decline: 4,
+  ack: 5,
+  nak: 6,
+  release: 7,
+  inform: 8,
 } as const;
 
 const Option = {
-  ...{ mask: 1, gateway: 3, nameServer: 6, hostName: 12, domain: 15, mtu: 26, wanted: 50 },
-  ...{ leaseTime: 51, type: 53, server: 54, renewal: 58, rebinding: 59, vendor: 60, client: 61 },
+  mask: 1,
+  gateway: 3,
+  nameServer: 6,
+  hostName: 12,
+  domain: 15,
+  mtu: 26,
+  wanted: 50,
+  leaseTime: 51,
+  type: 53,
+  server: 54,
+  renewal: 58,
+  rebinding: 59,
+  vendor: 60,
+  client: 61,
   end: 255,
 } as const;
 
@@ -96,9 +115,13 @@ export function parseDhcp(frame: Uint8Array): DhcpMessage {
     return bytes?.length === 4 ? known(bytes) : null;
   };
   return {
-    ...{ isReply, transaction, card, current },
+    isReply,
+    transaction,
+    card,
+    current,
     type: options.get(Option.type)?.[0] ?? 0,
-    ...{ wanted: address(Option.wanted), server: address(Option.server) },
+    wanted: address(Option.wanted),
+    server: address(Option.server),
     hostName: fromUtf8(options.get(Option.hostName) ?? new Uint8Array()),
     client: options.get(Option.client) ?? new Uint8Array(),
   };

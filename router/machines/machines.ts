@@ -140,7 +140,8 @@ export class Machines {
   note(id: string, label: string | null, wallMs: number): void {
     const line = this.#lines.get(id);
     this.#lines.set(id, {
-      ...{ port: null, isOn: false },
+      port: null,
+      isOn: false,
       ...line,
       label: label ?? line?.label ?? null,
       seenMs: wallMs,

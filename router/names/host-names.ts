@@ -94,7 +94,9 @@ export class HostNames {
     // Somebody else may have got the plain one meanwhile.
     const former = this.#former === `${label}.${names.domain}` ? null : this.#former;
     return chooseName(names, {
-      ...{ label, present: present ?? former, end },
+      label,
+      present: present ?? former,
+      end,
       isOther: ({ origin, containerId }) => origin !== localPeer || containerId !== HOST_IDENT,
       isAhead: ({ origin, containerId }) => containerId !== HOST_IDENT || origin < localPeer,
     });

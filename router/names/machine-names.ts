@@ -44,7 +44,9 @@ export class MachineNames {
   #choose(id: string, label: string): string {
     const present = [...this.#names.table.entriesOfContainer(id)][0]?.hostname ?? null;
     return chooseName(this.#names, {
-      ...{ label, present, end: id.replaceAll(':', '').slice(-4) },
+      label,
+      present,
+      end: id.replaceAll(':', '').slice(-4),
       isOther: ({ containerId }) => containerId !== id,
       isAhead: ({ containerId }) => !containerId.startsWith(MACHINE_PREFIX) || containerId < id,
     });

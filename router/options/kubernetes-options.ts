@@ -53,12 +53,16 @@ const isSecond = (env: Environment): boolean => /^(1|true)$/i.test(env['SECOND_N
 
 /** The cluster has its own names and containers, and the set-up of the node exposes its address. */
 const FIXED = {
-  ...{ 'take-over': 'true', 'no-dns': 'true', 'no-expose': 'true', 'docker-api': '' },
+  'take-over': 'true',
+  'no-dns': 'true',
+  'no-expose': 'true',
+  'docker-api': '',
 } as const satisfies Partial<Record<OptionName, string>>;
 
 /** Hosts outside look up pods. Nobody asks this node, so that no rules lead to its name server. */
 const SECOND = {
-  ...{ 'no-dns': 'false', 'dns-listen-address': '127.0.0.1:6787' },
+  'no-dns': 'false',
+  'dns-listen-address': '127.0.0.1:6787',
 } as const satisfies Partial<Record<OptionName, string>>;
 
 const words = (text = ''): string[] => text.split(/\s+/).filter((word) => word !== '');

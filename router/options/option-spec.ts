@@ -25,7 +25,10 @@ export const value = <Schema extends z.ZodType>(
   fallback = '',
   env?: string,
 ): OptionSpec<Schema> => ({
-  ...{ schema, switch: false, default: fallback, meaning },
+  schema,
+  switch: false,
+  default: fallback,
+  meaning,
   ...(env === undefined ? {} : { env }),
 });
 export const flag = (meaning: string, env?: string) => ({

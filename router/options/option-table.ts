@@ -280,8 +280,16 @@ export const optionGroups: Readonly<Record<string, Readonly<Record<string, Optio
 };
 
 export const optionSpecs = {
-  ...{ ...general, ...hosts, ...security, ...workloads, ...ipamOptions },
-  ...{ ...dnsOptions, ...operation, ...dataPath, ...dockerOptions, ...kubernetes },
+  ...general,
+  ...hosts,
+  ...security,
+  ...workloads,
+  ...ipamOptions,
+  ...dnsOptions,
+  ...operation,
+  ...dataPath,
+  ...dockerOptions,
+  ...kubernetes,
 };
 
 export type OptionName = keyof typeof optionSpecs;

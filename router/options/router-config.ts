@@ -270,7 +270,14 @@ function loadConfig(
   const words = wordsOf(settings);
   const options = Object.freeze({ ...values, password: '' });
   const loaded = Object.freeze({
-    ...{ config, password, passwordFile, warnings, withoutEffect, given, words, options },
+    config,
+    password,
+    passwordFile,
+    warnings,
+    withoutEffect,
+    given,
+    words,
+    options,
   });
   return { loaded, errors };
 }

@@ -43,7 +43,8 @@ async function pingAddress(text: string, modules: PingModules): Promise<PingRepl
   const mac = formatMac(answer.mac);
   const peer = await peerOf(answer.mac, modules);
   return {
-    ...{ milliseconds: rounded(answer.milliseconds), mac },
+    milliseconds: rounded(answer.milliseconds),
+    mac,
     peer: peer === null ? null : formatPeerName(peer),
   };
 }

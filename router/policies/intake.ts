@@ -101,7 +101,9 @@ export class Intake {
     const { name, namespace, uid, version } = metadataOf(raw);
     const isNamespaced = NAMESPACED.has(kind);
     return this.#modules.cluster.delete(kind, {
-      ...{ name, uid, version },
+      name,
+      uid,
+      version,
       ...(isNamespaced ? { namespace: namespace === '' ? 'default' : namespace } : {}),
     });
   }

@@ -107,8 +107,12 @@ export class PolicyService {
     this.#complaints = complaints;
     const sources = options.isSecond ? SECOND_NETWORK : CLUSTER_NETWORK;
     this.#intake = new Intake({
-      ...{ sources, cluster: this.#cluster, twins: options.twins, counters: this.#counters },
-      ...{ log, complaints },
+      sources,
+      cluster: this.#cluster,
+      twins: options.twins,
+      counters: this.#counters,
+      log,
+      complaints,
       onChange: () => this.#noteChange(),
     });
     this.kinds = (Object.keys(sources) as Kind[]).map((kind) => {
@@ -279,7 +283,8 @@ export class PolicyService {
     const { version, nodeName } = this.#options;
     const counters = this.#counters;
     return {
-      ...{ version, node: nodeName },
+      version,
+      node: nodeName,
       ...this.#state(),
       closedPorts: (this.#cluster.ports ?? []).filter(({ isClosed }) => isClosed).length,
       objects: {
@@ -314,7 +319,9 @@ export class PolicyService {
 }
 
 const policyPort = ({ name, pod, mac, addresses, isClosed }: PodPort): PolicyPort => ({
-  ...{ name, pod, isClosed },
+  name,
+  pod,
+  isClosed,
   addresses,
   linkLocal: ipFromBytes(linkLocalAddress(mac)),
 });

@@ -255,7 +255,8 @@ function dropsOf({ WeaveNet: own }: Report): OverviewDrop[] {
   });
   const byPort = (own?.Ports?.Dropped ?? []).map(({ Port, Reason, Frames: count }) => ({
     text: `frames of ${holderOf(Port)} ${PORT_DROP_TEXTS[Reason]}`,
-    ...{ count, isNormal: false },
+    count,
+    isNormal: false,
   }));
   const byRule = (own?.Rules?.Refused ?? []).map(({ Text, Packets: count }) => {
     return { text: `refused by rules: ${Text}`, count, isNormal: false };

@@ -73,8 +73,10 @@ export class Events {
   get record(): EventRecord {
     const hosts = [...this.#hosts].map(([name, { nickname }]) => [name, nickname]);
     return {
-      ...{ events: this.#list, hosts: Object.fromEntries(hosts) },
-      ...{ version: this.#formerVersion, passwordId: this.#passwordId },
+      events: this.#list,
+      hosts: Object.fromEntries(hosts),
+      version: this.#formerVersion,
+      passwordId: this.#passwordId,
     };
   }
 

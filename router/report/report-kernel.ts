@@ -53,6 +53,10 @@ export function withKernelTraffic(
 }
 
 const NO_TRAFFIC = {
-  ...{ framesSent: 0, bytesSent: 0, framesReceived: 0, bytesReceived: 0 },
-  ...{ datagramsSent: 0, datagramsReceived: 0 },
+  framesSent: 0,
+  bytesSent: 0,
+  framesReceived: 0,
+  bytesReceived: 0,
+  datagramsSent: 0,
+  datagramsReceived: 0,
 };

@@ -29,7 +29,8 @@ export function reportMulticast(
   const known = new Map(workloads.map((one) => [one.mac, one]));
   const nameOf = (mac: Mac): string => printable(known.get(formatMac(mac))?.name ?? formatMac(mac));
   const host = (peer: PeerName) => ({
-    ...{ Peer: formatPeerName(peer), NickName: nicknames.get(peer) ?? '' },
+    Peer: formatPeerName(peer),
+    NickName: nicknames.get(peer) ?? '',
   });
   const dropped = new Map(
     ports?.Dropped.flatMap(({ Port, Reason, Frames }) =>

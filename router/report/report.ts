@@ -322,7 +322,8 @@ function buildExtras(input: ReportInput): ReportExtras {
     })),
     Members: input.members == null ? null : reportMembers(input.members),
     Routers: [...(input.facts ?? [])].map(([peer, { version, startedSeconds }]) => ({
-      ...{ Peer: formatPeerName(peer), Version: version },
+      Peer: formatPeerName(peer),
+      Version: version,
       UptimeSeconds: Math.max(0, Math.floor(input.wallMs / 1000) - startedSeconds),
     })),
     Counters: mapOf(mesh.counters),
@@ -385,7 +386,9 @@ function buildExtras(input: ReportInput): ReportExtras {
     Ipam: input.ipam == null ? null : buildIpamExtras(input.ipam),
     Docker: input.docker == null ? null : reportContainers(input.docker),
     Hosts: (input.hosts ?? []).map(({ peer, hostname, address }) => ({
-      ...{ Peer: formatPeerName(peer), Hostname: printable(hostname), Address: address },
+      Peer: formatPeerName(peer),
+      Hostname: printable(hostname),
+      Address: address,
     })),
     OwnAddress: {
       Address: input.ownAddress?.address ?? null,

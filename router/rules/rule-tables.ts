@@ -92,7 +92,8 @@ export function ruleTables(groups: Groups, facts: BridgeFacts): readonly Table[]
   const held = facts.ports.filter((port) => groups.targetsOf(port).length > 0);
   const ofHost = facts.self !== null && groups.targetsOf(facts.self).length > 0 ? [facts.self] : [];
   const reached = groups.targets.filter(isName).map((to) => ({
-    ...{ to, addresses: addressesOfTarget(to, groups, facts) },
+    to,
+    addresses: addressesOfTarget(to, groups, facts),
   }));
   const sets: Sets = Object.assign(
     addressSets('guarded', [...relied, ...[...held, ...ofHost].flatMap((one) => one.addresses)]),

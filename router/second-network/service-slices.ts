@@ -130,7 +130,8 @@ function endpointOf(
   const { namespace, name, uid } = pod;
   return [
     {
-      ...{ addresses: [address], conditions: { ready: pod.isReady || areAllReady } },
+      addresses: [address],
+      conditions: { ready: pod.isReady || areAllReady },
       // A name with dots is none for a host.
       ...(/^[a-z0-9-]{1,63}$/.test(name) ? { hostname: name } : {}),
       targetRef: { kind: 'Pod', namespace, name, uid },

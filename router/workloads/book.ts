@@ -33,8 +33,13 @@ export interface Wish {
 }
 
 export const NO_WISH: Wish = {
-  ...{ cidrs: [], isExact: false, multicastRoute: false, anycast: false },
-  ...{ names: [], nameless: [], hosts: null },
+  cidrs: [],
+  isExact: false,
+  multicastRoute: false,
+  anycast: false,
+  names: [],
+  nameless: [],
+  hosts: null,
 };
 
 /** A route of a workload that leads through this host; configuration.ts chooses the gateway. */
@@ -399,11 +404,21 @@ export class Book {
       return known;
     }
     const line: Line = {
-      ...{ id, port: null, engine: this.#view.engineOf(id), wish: null, state: 'running' },
+      id,
+      port: null,
+      engine: this.#view.engineOf(id),
+      wish: null,
+      state: 'running',
       routes: [],
-      ...{ endedAtMs: 0, portCountsAtMs: 0 },
-      ...{ isDoubtful: false, isDetached: false, attaching: 'no', isBehind: false },
-      ...{ asked: [], fault: null, retryAtMs: 0 },
+      endedAtMs: 0,
+      portCountsAtMs: 0,
+      isDoubtful: false,
+      isDetached: false,
+      attaching: 'no',
+      isBehind: false,
+      asked: [],
+      fault: null,
+      retryAtMs: 0,
     };
     this.#lines.set(id, line);
     return line;

@@ -22,7 +22,8 @@ export interface Configuration {
 
 /** Default routes of both families. */
 export const ROUTES_OUT: readonly RouteOut[] = ['0.0.0.0/0', '::/0'].map((destination) => ({
-  ...{ destination, gateway: null },
+  destination,
+  gateway: null,
 }));
 
 /** @param cidrs of the workload, of both families. */
@@ -42,7 +43,8 @@ export function wantedConfiguration(
     return addresses.find(isBeside)?.address ?? null;
   };
   const wanted = routes.map(({ destination }) => ({
-    ...{ destination, gateway: gatewayOf(familyOf(parseCidr(destination).address)) },
+    destination,
+    gateway: gatewayOf(familyOf(parseCidr(destination).address)),
   }));
   const [gateway] = wanted.flatMap((route) => route.gateway ?? []);
   return { routes: wanted, resolver: gateway === undefined ? null : resolverBeside(gateway) };

@@ -261,7 +261,12 @@ export class Connector {
     const { netns, interfaceName, mac, mtu, alias } = plan;
     const name = plan.portName ?? portNameFor(alias, netns);
     const pair = {
-      ...{ port: name, bridge: this.#bridge, name: interfaceName, netns, mac, mtu },
+      port: name,
+      bridge: this.#bridge,
+      name: interfaceName,
+      netns,
+      mac,
+      mtu,
       ...(alias === '' ? {} : { alias }),
     };
     const add = (): Port => {
@@ -306,7 +311,10 @@ export class Connector {
     sysctl.writeAll(netns.host, portSettings(name));
     ip.change(netns.host, [
       {
-        ...{ setLink: name, group: WORKLOAD_PORT_GROUP, hairpin, up: true },
+        setLink: name,
+        group: WORKLOAD_PORT_GROUP,
+        hairpin,
+        up: true,
         ...(port.master === null ? { master: this.#bridge } : {}),
         // Another program may have changed it, or the router was killed before it had set it.
         ...(port.alias !== alias && isPods(alias) ? { alias } : {}),

@@ -41,7 +41,8 @@ export class WeaveAttach {
       const found = this.#connector.find(netns, WORKLOAD_INTERFACE, '');
       const addresses = this.#modules.twins.reduce(found?.link.addresses ?? []);
       return {
-        ...{ ident, addresses },
+        ident,
+        addresses,
         portName: found?.port.name ?? workloadPortName(netns.inode),
         isHalfAttached: found !== null && addresses.length === 0,
       };
@@ -66,10 +67,15 @@ export class WeaveAttach {
     }
     return await this.#inside(target, async (netns) => {
       const { link, routedElsewhere } = await this.#connector.attach({
-        ...{ netns, interfaceName: WORKLOAD_INTERFACE, alias: aliasOf(target) },
+        netns,
+        interfaceName: WORKLOAD_INTERFACE,
+        alias: aliasOf(target),
         addresses: this.#modules.twins.complete(addresses),
         routes: multicastRoute ? [MULTICAST_ROUTE] : [],
-        ...{ mac: null, mtu: null, pod: null, guardsMulticast: true },
+        mac: null,
+        mtu: null,
+        pod: null,
+        guardsMulticast: true,
         // Only pods call services that may lead back to themselves. Others would get their own
         // broadcasts back, by which a bridge inside learns that all its ports are out here.
         hairpin: false,

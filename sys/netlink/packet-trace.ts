@@ -11,8 +11,16 @@ import { GENERIC_BYTES, NFTABLES } from './nftables-attributes.js';
 const GROUP = 9;
 const MESSAGE_TRACE = (NFTABLES << 8) | 17;
 const TRACE = {
-  ...{ table: 1, chain: 2, handle: 3, type: 4, verdict: 5, id: 6 },
-  ...{ network: 8, transport: 9, output: 12, policy: 16 },
+  table: 1,
+  chain: 2,
+  handle: 3,
+  type: 4,
+  verdict: 5,
+  id: 6,
+  network: 8,
+  transport: 9,
+  output: 12,
+  policy: 16,
 } as const;
 const TYPE_POLICY = 1;
 const VERDICT_CODE = 1;

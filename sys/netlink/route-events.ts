@@ -9,8 +9,13 @@ import { NETLINK_ROUTE } from './netlink.js';
 import { parseAttributes, parseMessages, textOf } from './netlink-message.js';
 
 const RTNLGRP = {
-  ...{ link: 1, ipv4Address: 5, ipv4Route: 7, ipv4Rule: 8 },
-  ...{ ipv6Address: 9, ipv6Route: 11, ipv6Rule: 19 },
+  link: 1,
+  ipv4Address: 5,
+  ipv4Route: 7,
+  ipv4Rule: 8,
+  ipv6Address: 9,
+  ipv6Route: 11,
+  ipv6Rule: 19,
 } as const;
 const RTM_NEWLINK = 16;
 const RTM_DELLINK = 17;

@@ -103,7 +103,9 @@ export function parseRoutes(body: Buffer, family: Family, table: number): Route[
   if (attributes.get(RTA_TABLE)?.readUInt32LE(0) !== table) return [];
   const destination = cidrOf(family, attributes.get(RTA_DST), body.readUInt8(1));
   const by = (device: number, gateway?: Buffer): Route => ({
-    ...{ destination, device, gateway: gateway === undefined ? null : ipFromBytes(gateway) },
+    destination,
+    device,
+    gateway: gateway === undefined ? null : ipFromBytes(gateway),
   });
   let ways = attributes.get(RTA_MULTIPATH);
   if (ways === undefined) {

@@ -90,8 +90,15 @@ const IFLA_BRIDGE = {
 const IFLA_VXLAN = { learning: 7, port: 15, collectMetadata: 25 } as const;
 /** By the kind of tunnel. Source: linux/if_link.h, linux/if_tunnel.h. */
 const REMOTE_ATTRIBUTES: Readonly<Record<string, readonly number[]>> = {
-  ...{ vxlan: [2, 16], geneve: [2, 7], ipip: [3], sit: [3], ip6tnl: [3] },
-  ...{ gre: [7], gretap: [7], ip6gre: [7], ip6gretap: [7] },
+  vxlan: [2, 16],
+  geneve: [2, 7],
+  ipip: [3],
+  sit: [3],
+  ip6tnl: [3],
+  gre: [7],
+  gretap: [7],
+  ip6gre: [7],
+  ip6gretap: [7],
 };
 const IFA_ADDRESS = 1;
 const IFA_LOCAL = 2;

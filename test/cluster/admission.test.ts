@@ -167,7 +167,9 @@ test('routers may write what they have to, on their own nodes only', async (t) =
     const annotations = { 'weave.works/network': 'true' };
     const metadata = (name: string) => ({ namespace: 'default', name, annotations });
     const pod = (name: string, nodeName: string) => ({
-      ...{ apiVersion: 'v1', kind: 'Pod', metadata: metadata(name) },
+      apiVersion: 'v1',
+      kind: 'Pod',
+      metadata: metadata(name),
       spec: { nodeName, containers: [{ name: 'a', image: 'none' }] },
     });
     await cluster.apply([
@@ -188,7 +190,7 @@ test('routers may write what they have to, on their own nodes only', async (t) =
       pod: find(name),
       interfaces: [{ interface: 'weave0', mac: '02:00:00:00:00:01', ips }],
     });
-    const service = { ...{ namespace: 'default', name: 'db', uid: 'u' }, labels: [] };
+    const service = { namespace: 'default', name: 'db', uid: 'u', labels: [] };
     const services = [{ ...service, areAllReady: true }];
 
     const conditions = new PodApi(own.client, 'node-1');

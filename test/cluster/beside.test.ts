@@ -61,7 +61,8 @@ function step(name: string, body: (stage: Stage, t: TestContext) => Promise<void
     await ours.explain(t, async () => {
       if (stage === null) {
         const cluster = await Cluster.start(ours, programs, {
-          ...{ nodes: 3, silent: ['node-3'] },
+          nodes: 3,
+          silent: ['node-3'],
         });
         await installOtherNetwork(cluster.nodes, programs);
         stage = { cluster, nodes: cluster.nodes as unknown as Stage['nodes'], lab: ours };
@@ -76,7 +77,8 @@ const pod = (name: string, node: ClusterNode, annotation?: string): object => ({
   apiVersion: 'v1',
   kind: 'Pod',
   metadata: {
-    ...{ name, labels: { app: name } },
+    name,
+    labels: { app: name },
     ...(annotation === undefined ? {} : { annotations: { 'weave.works/network': annotation } }),
   },
   spec: {
@@ -87,7 +89,8 @@ const pod = (name: string, node: ClusterNode, annotation?: string): object => ({
       : { readinessGates: [{ conditionType: 'weave.works/network' }] }),
     containers: [
       {
-        ...{ name: 'web', image: BUSYBOX_IMAGE },
+        name: 'web',
+        image: BUSYBOX_IMAGE,
         command: [
           ...['sh', '-c'],
           `ip addr > /www/first; echo ${name} > /www/index.html; exec httpd -f -p ${PORT} -h /www`,
@@ -294,7 +297,9 @@ step('policies for this network hold, and those for the other one do not', async
   ]);
   await cluster.apply(manifestText('beside/multi-networkpolicies.yaml'));
   const policy = {
-    ...{ apiVersion: 'k8s.cni.cncf.io/v1beta1', kind: 'MultiNetworkPolicy', spec },
+    apiVersion: 'k8s.cni.cncf.io/v1beta1',
+    kind: 'MultiNetworkPolicy',
+    spec,
     metadata: { name: 'p', annotations: { 'k8s.v1.cni.cncf.io/policy-for': 'weave' } },
   };
   assert.equal(await ask(now, 'a', '198.18.7.7'), 'b');

@@ -71,7 +71,8 @@ async function start(lab: Lab, cluster: Cluster): Promise<Stage> {
     const pod = (name: string): Ip => parseIp(pods.get(name)?.status.podIPs?.[index]?.ip ?? '');
     const service = (name: string): Ip => parseIp(services.get(name)?.[index] ?? '');
     return {
-      ...{ family: familyOf(outside), outside },
+      family: familyOf(outside),
+      outside,
       pods: { a: pod('a'), near: pod('near'), far: pod('far') },
       services: { a: service('a'), far: service('far') },
       nodes: [first.addresses[index] as Ip, second.addresses[index] as Ip],
@@ -81,7 +82,9 @@ async function start(lab: Lab, cluster: Cluster): Promise<Stage> {
     for (const ip of Object.values(pods)) assert.equal(familyOf(ip), family);
   }
   const places = {
-    ...{ a: inPod(cluster, 'a'), near: inPod(cluster, 'near'), far: inPod(cluster, 'far') },
+    a: inPod(cluster, 'a'),
+    near: inPod(cluster, 'near'),
+    far: inPod(cluster, 'far'),
     'node-1': (argv: readonly string[]) => first.exec(argv),
     outside: (argv: readonly string[]) => cluster.run(argv),
   };
@@ -136,7 +139,9 @@ async function checkConnections({ places, families }: Stage): Promise<void> {
 }
 
 const policy = (name: string, spec: object): object => ({
-  ...{ apiVersion: 'networking.k8s.io/v1', kind: 'NetworkPolicy', metadata: { name } },
+  apiVersion: 'networking.k8s.io/v1',
+  kind: 'NetworkPolicy',
+  metadata: { name },
   spec,
 });
 const selecting = (app: string): object => ({ podSelector: { matchLabels: { app } } });
@@ -166,7 +171,8 @@ async function checkPolicies(stage: Stage): Promise<void> {
     });
   await expect('no policy', ['a', 'near', 'node-1'].map(inAll).join(' '));
   const ingress = (...from: object[]): object => ({
-    ...{ ...selecting('far'), policyTypes: ['Ingress'] },
+    ...selecting('far'),
+    policyTypes: ['Ingress'],
     ingress: from.length === 0 ? [] : [{ from }],
   });
   await cluster.apply([policy('far', ingress())]);

@@ -97,7 +97,8 @@ const pod = (name: string, nodeName: string): object => ({
   kind: 'Pod',
   metadata: { name },
   spec: {
-    ...{ nodeName, terminationGracePeriodSeconds: 0 },
+    nodeName,
+    terminationGracePeriodSeconds: 0,
     containers: [{ name: 'main', image: BUSYBOX_IMAGE, command: ['sleep', '1000000'] }],
   },
 });
@@ -148,7 +149,8 @@ test('a cluster of Weave Net 2 is replaced node by node', async (t) => {
     const annotations = { 'kube-peers.weave.works/peers': JSON.stringify({ Peers: peers }) };
     await cluster.apply([
       {
-        ...{ apiVersion: 'v1', kind: 'ConfigMap' },
+        apiVersion: 'v1',
+        kind: 'ConfigMap',
         metadata: { name: 'weave-net', namespace: 'kube-system', annotations },
       },
     ]);

@@ -57,7 +57,8 @@ async function checkNetwork(t: TestContext, families: readonly Family[]): Promis
   try {
     await lab.explain(t, async () => {
       const cluster = await Cluster.start(lab, programs, {
-        ...{ nodes: 2, families },
+        nodes: 2,
+        families,
         images: (folder) => [
           buildTestImage(folder),
           buildProgramImage(folder, coredns, [COREDNS_IMAGE]),

@@ -86,7 +86,10 @@ export function querySeeds(): Uint8Array[] {
   return all.flatMap((name) =>
     (['A', 'AAAA', 'SRV', 'PTR', 'NULL'] as const).map((type, i) =>
       encode({
-        ...{ type: 'query', id: 4711, flags: 0x0100, questions: [{ name, type }] },
+        type: 'query',
+        id: 4711,
+        flags: 0x0100,
+        questions: [{ name, type }],
         additionals: i % 2 === 0 ? [] : [opt],
       }),
     ),

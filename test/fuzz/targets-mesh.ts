@@ -183,7 +183,12 @@ function membersSeeds(): Uint8Array[] {
   return [
     encodeMessage({ kind: 'tell', hasMore: false, roster, hosts: [self, other.own] }),
     encodeMessage({
-      ...{ kind: 'ask', digest, self, roster: author.rosterId, after: 0, parts: [1n, 2n] },
+      kind: 'ask',
+      digest,
+      self,
+      roster: author.rosterId,
+      after: 0,
+      parts: [1n, 2n],
     }),
     encodeMessage({ kind: 'refuse', reason: 'removed' }),
   ];

@@ -56,7 +56,11 @@ const pages: FuzzTarget = {
   ],
   run(input) {
     const book = new Book({
-      ...{ self: US, keys: null, isPresent: () => true, nowMs: () => 0, wallMs: () => 0 },
+      self: US,
+      keys: null,
+      isPresent: () => true,
+      nowMs: () => 0,
+      wallMs: () => 0,
       count: () => {},
     });
     const table = new MulticastTable(US, { book, hosts: () => [US, OTHER], uidOf: () => 5n }, 0);

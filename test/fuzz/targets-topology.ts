@@ -108,8 +108,14 @@ const changes = [
   encodeChanges([{ kind: 'complete', entry: entry(3, { connections: linkMap([link(1)]) }) }]),
   encodeChanges([
     {
-      ...{ kind: 'changes', name: 3 as PeerName, uidMark: 1, version: 2n, since: 1n },
-      ...{ links: [], gone: [1 as PeerName], sum: 0 },
+      kind: 'changes',
+      name: 3 as PeerName,
+      uidMark: 1,
+      version: 2n,
+      since: 1n,
+      links: [],
+      gone: [1 as PeerName],
+      sum: 0,
     },
   ]),
 ];

@@ -27,7 +27,8 @@ test('whatever happens, all have the same pages in the end, each by its author',
       const pages = new Map<PeerName, readonly string[]>();
       heard.set(name, pages);
       return network.addNode({
-        ...{ name, channels: [] },
+        name,
+        channels: [],
         onMesh: ({ book }) =>
           book.follow(SUBJECTS[0], {
             decode: fromUtf8,

@@ -54,10 +54,13 @@ function start(random: SeededRandom, hosts: number, targetsOf: (host: PeerName) 
   const targets = new Map<PeerName, number>();
   const world = new IpamWorld(
     {
-      ...{ hosts, universe: parseCidr('10.32.0.0/24'), apart: true },
+      hosts,
+      universe: parseCidr('10.32.0.0/24'),
+      apart: true,
       targets: (host) => targets.get(host) ?? 0,
       init: () => ({ mode: 'consensus', peers: 1 }),
-      ...{ reclaimAfterMs: null, loss: random.pick([0, 0, 0.1]) },
+      reclaimAfterMs: null,
+      loss: random.pick([0, 0, 0.1]),
       maxDelayMs: random.pick([5, 50, 200]),
     },
     random,

@@ -49,7 +49,9 @@ function forge(
   const token = (inner.start + random.below(inner.end - inner.start)) as Ipv4;
   const isWhole = random.chance(0.5) || ring.entries.some((entry) => entry.token === token);
   const claim = (entry: RingEntry): RingEntry => ({
-    ...{ token: entry.token, peer: heir, free: 0 },
+    token: entry.token,
+    peer: heir,
+    free: 0,
     version: Math.min(version(entry.version), MAX_VERSION),
   });
   const added = { token, peer: heir, version: version(0), free: 0 };
@@ -85,11 +87,14 @@ function makeWorld(
 ): { world: IpamWorld; absent: IpamHost } {
   const world = new IpamWorld(
     {
-      ...{ hosts: random.pick([5, 6, 8]), universe: parseCidr('10.32.0.0/24') },
+      hosts: random.pick([5, 6, 8]),
+      universe: parseCidr('10.32.0.0/24'),
       init: (peers, host) =>
         peers.includes(host) ? { mode: 'seed', peers } : { mode: 'observer' },
       keys: new HostKeys(),
-      ...{ reclaimAfterMs: null, loss: 0, maxDelayMs: random.pick([1, 20, 100]) },
+      reclaimAfterMs: null,
+      loss: 0,
+      maxDelayMs: random.pick([1, 20, 100]),
       ...options,
     },
     random,
@@ -149,12 +154,10 @@ test('a member that claims the ranges of a living host gets none of them', () =>
       steal(
         world,
         {
-          ...{
-            thief,
-            victim,
-            owned,
-            heir: random.pick([thief.name, thief.name, absent.name, INVENTED]),
-          },
+          thief,
+          victim,
+          owned,
+          heir: random.pick([thief.name, thief.name, absent.name, INVENTED]),
           version: random.pick<Theft['version']>([
             (version) => version,
             (version) => version + 1,
@@ -188,9 +191,13 @@ test('a host that joins and hears the thief first soon knows better', () => {
     assert.ok(thief !== undefined && victim !== undefined);
     const before = new Map(world.up.map((host) => [host, showRanges(host)]));
     const theft: Theft = {
-      ...{ thief, victim, heir: thief.name, version: () => MAX_VERSION },
+      thief,
+      victim,
+      heir: thief.name,
+      version: () => MAX_VERSION,
       owned: victim.ownRanges(victim.status()),
-      ...{ receivers: [], oath: 'greedy' },
+      receivers: [],
+      oath: 'greedy',
     };
     const state = forge(theft, world.options.keys as HostKeys, random);
     thief.isMute = random.chance(0.5);

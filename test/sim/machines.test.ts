@@ -62,8 +62,16 @@ class Scene {
   #ask(machine: Machine, rest: Partial<DhcpMessage>): void {
     const { card } = machine;
     const message = {
-      ...{ type: 0, isReply: false, transaction: 1, card, current: null, wanted: null },
-      ...{ server: null, hostName: '', client: new Uint8Array(), ...rest },
+      type: 0,
+      isReply: false,
+      transaction: 1,
+      card,
+      current: null,
+      wanted: null,
+      server: null,
+      hostName: '',
+      client: new Uint8Array(),
+      ...rest,
     };
     for (const host of this.world.up) {
       const server = this.#servers.get(host) as DhcpServer;

@@ -39,10 +39,14 @@ class Hosts {
     const self = number as PeerName;
     let rules: SharedRules | undefined;
     const node = this.network.addNode({
-      ...{ name: self, channels: [], eager: 10 },
+      name: self,
+      channels: [],
+      eager: 10,
       onMesh: ({ book, topology }) => {
         rules = new SharedRules(this.disks.get(self) ?? [], {
-          ...{ self, book, wallMs: () => this.network.nowMs },
+          self,
+          book,
+          wallMs: () => this.network.nowMs,
           rank: () => [...topology.peers.keys()].filter((one) => one < self).length,
           onChange: (records) => void this.disks.set(self, records),
         });

@@ -48,7 +48,10 @@ class World {
   constructor(random: SeededRandom) {
     this.#random = random;
     this.containers = Array.from({ length: COUNT }, (_, index) => ({
-      ...{ id: `${index}`.repeat(64), state: 'stopped', port: null, isWanted: false },
+      id: `${index}`.repeat(64),
+      state: 'stopped',
+      port: null,
+      isWanted: false,
     }));
     this.#startRouter();
   }

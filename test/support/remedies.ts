@@ -154,7 +154,8 @@ const REMEDIES: Readonly<Record<Remedy, Story | string>> = {
   'multicast-limit': 'it is for the authors of the program that sends',
   'multicast-copies': 'it only looks',
   'other-program': {
-    ...{ ...otherProgram, isAsked: true },
+    ...otherProgram,
+    isAsked: true,
     rest: ({ there }, output) => there.ok(`${stopNamed(output)}; weave launch ${PASSWORD}`),
   },
   'not-connected': {
@@ -327,7 +328,8 @@ async function bootPair(hosts: readonly Host[], names: Readonly<Record<string, s
 export function playRemedies(isCheap: boolean): void {
   e2e('what a remedy says repairs its fault', ['ufw', 'ss', 'iptables'], async (lab, t) => {
     const { hosts } = switchedHosts(lab, 2 * PAIRS, {
-      ...{ network: { ...NEAR, ipv4: '192.0.2.' }, underlay: '4' },
+      network: { ...NEAR, ipv4: '192.0.2.' },
+      underlay: '4',
     });
     const names = Object.fromEntries(hosts.map(({ nickname, address }) => [nickname, address]));
     const stories = Object.entries(REMEDIES).flatMap(([name, story]) =>

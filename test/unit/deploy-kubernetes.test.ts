@@ -132,8 +132,10 @@ test('the service account has the rights of the calls that are made, and no othe
   assert.deepEqual(password?.['rules'], [
     // Whoever may create secrets here can have the token of any account.
     {
-      ...{ apiGroups: [''], resources: ['secrets'] },
-      ...{ resourceNames: ['weave-password'], verbs: ['get', 'update'] },
+      apiGroups: [''],
+      resources: ['secrets'],
+      resourceNames: ['weave-password'],
+      verbs: ['get', 'update'],
     },
   ]);
 });
@@ -149,7 +151,8 @@ test('a second network has no part in nodes and in files of the host', () => {
     { apiGroups: [''], resources: ['events'], verbs: ['create'] },
     { apiGroups: [''], resources: ['services'], verbs },
     {
-      ...{ apiGroups: ['discovery.k8s.io'], resources: ['endpointslices'] },
+      apiGroups: ['discovery.k8s.io'],
+      resources: ['endpointslices'],
       verbs: ['list', 'create', 'patch', 'delete'],
     },
   ]);
@@ -236,7 +239,8 @@ chartTest('in another namespace, too, the first node may store the password', (r
   assert.deepEqual(role, secret);
   // The record of peers has one place for all versions.
   assert.deepEqual(placeOf('Role', 'weave-net'), {
-    ...{ name: 'weave-net', namespace: 'kube-system' },
+    name: 'weave-net',
+    namespace: 'kube-system',
     labels,
   });
 });
@@ -279,7 +283,8 @@ chartTest('values of the chart reach the container as text', (render) => {
 
 chartTest('the pods of the chart run where and as people want', (render) => {
   const wanted = {
-    ...{ imagePullSecrets: [{ name: 'registry' }], tolerations: [{ key: 'gpu' }] },
+    imagePullSecrets: [{ name: 'registry' }],
+    tolerations: [{ key: 'gpu' }],
     nodeSelector: { 'kubernetes.io/os': 'linux', pool: 'web' },
     affinity: { nodeAffinity: { requiredDuringSchedulingIgnoredDuringExecution: null } },
   };

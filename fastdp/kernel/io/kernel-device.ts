@@ -45,8 +45,10 @@ const MAX_PAIRS = 16_384;
 export const VXLAN_MTU = 65_450;
 
 const array = (valueBytes: number, maxEntries: number): MapShape => ({
-  ...{ type: 'array', keyBytes: 4 },
-  ...{ valueBytes, maxEntries },
+  type: 'array',
+  keyBytes: 4,
+  valueBytes,
+  maxEntries,
 });
 const SHAPES: Readonly<Record<keyof MapFds, MapShape>> = {
   addresses: ADDRESSES_SHAPE,

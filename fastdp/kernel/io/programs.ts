@@ -51,8 +51,13 @@ const Helper = {
 } as const;
 /** Fields of `struct __sk_buff`. */
 const Packet = {
-  ...{ length: 0, vlanPresent: 20, priority: 32, data: 76, dataEnd: 80 },
-  ...{ segments: 164, segmentBytes: 176 },
+  length: 0,
+  vlanPresent: 20,
+  priority: 32,
+  data: 76,
+  dataEnd: 80,
+  segments: 164,
+  segmentBytes: 176,
 } as const;
 /** Of bpf_redirect: the device receives the frame instead of sending it. */
 const RECEIVES = 1;

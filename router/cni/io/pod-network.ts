@@ -78,7 +78,10 @@ export class PodNetwork {
     const netns = this.#open(path);
     try {
       const { port, link, routedElsewhere } = await this.#modules.connector.attach({
-        ...{ ...wishes, netns, interfaceName: ifName, alias: ident },
+        ...wishes,
+        netns,
+        interfaceName: ifName,
+        alias: ident,
         guardsMulticast: false,
       });
       const inner = { name: ifName, mac: link.mac, sandbox: path };

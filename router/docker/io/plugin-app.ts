@@ -138,7 +138,8 @@ function ipamRoutes(ipam: IpamDriver): Record<string, Handler> {
     ),
     '/IpamDriver.ReleasePool': () => ({}),
     '/IpamDriver.RequestAddress': handler(requestAddress, async (request) => ({
-      ...{ Address: await ipam.requestAddress(request), Data: {} },
+      Address: await ipam.requestAddress(request),
+      Data: {},
     })),
     '/IpamDriver.ReleaseAddress': handler(address, async (request) => {
       await ipam.releaseAddress(request);

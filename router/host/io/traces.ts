@@ -206,7 +206,8 @@ const files = (
   find: () => string[],
   remove = (path: string): void => rmSync(path, { recursive: true, force: true }),
 ): Trace => ({
-  ...{ what, find },
+  what,
+  find,
   remove: () => {
     for (const path of find()) remove(path);
   },

@@ -162,7 +162,8 @@ export class ClusterMember {
     const [gone, membership] = [this.#gone, this.#membership];
     if (gone === null || membership === null || !this.#nodes.isComplete) return;
     const view = {
-      ...{ record: membership.record, nodes: this.#nodes.names },
+      record: membership.record,
+      nodes: this.#nodes.names,
       isReady: (node: string) => this.#nodes.stateOf(node)?.isReady ?? false,
       isMember: (peer: string) => members.isMember(peer),
     };

@@ -101,7 +101,10 @@ export async function findHostFiles(
   // Folders of the other network aren't mounted, and rarely needed: see `installForMultus`.
   const hostRoot = kubernetes?.isSecond ? join(procPath, '1/root') : mounted;
   return new HostFiles({
-    ...{ hostRoot, dbPrefix, log, hairpin: kubernetes?.hairpin ?? true },
+    hostRoot,
+    dbPrefix,
+    log,
+    hairpin: kubernetes?.hairpin ?? true,
     runtime: await findRuntimeFolders(mountedFolders(hostRoot), procPath, log, sleep),
     pluginPath: env['WEAVE_PLUGIN'] || DEFAULT_PLUGIN,
     runFolder: dirname(socketPath ?? DEFAULT_SOCKET_PATH),

@@ -119,7 +119,10 @@ export async function prepareNode(
   const member = new ClusterMember(
     { nodeName, followsNodes, otherPeers: config.peers },
     {
-      ...{ api, log, clock: systemClock, random },
+      api,
+      log,
+      clock: systemClock,
+      random,
       onListed: (peer, record) => {
         origin.note(peer, record).catch((error: unknown) => {
           log.warn('could not store the peer name of this node', { error: errorText(error) });
@@ -452,7 +455,9 @@ export class KubernetesNode {
         hide: async (cidr) => void (await router.hide([cidr])),
       },
       cluster: { node: () => member.ownNode(), networkAvailable },
-      ...{ exposed, complaints, log },
+      exposed,
+      complaints,
+      log,
     });
     for (const [name, check] of Object.entries(upkeep.checks)) {
       checks.every(UPKEEP_INTERVAL_MS, name, check);

@@ -15,7 +15,11 @@ const log = createLogger(
 const readFile = () => ({ ok: false, missing: true, text: '' }) as const;
 const { env } = process;
 const request = interpretStart({
-  ...{ argv: ['--kubernetes'], env, readFile, hostName: '', version: '' },
+  argv: ['--kubernetes'],
+  env,
+  readFile,
+  hostName: '',
+  version: '',
 });
 if (request.kind === 'run') {
   const host = await findHostFiles(request.loaded.config, env, log);

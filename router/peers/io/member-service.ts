@@ -82,7 +82,9 @@ export class MemberService {
       return isNode ? { ...member, newSinceMs: null } : member;
     });
     return {
-      ...{ localPeer: mesh.status().name, members: list, passwordFile },
+      localPeer: mesh.status().name,
+      members: list,
+      passwordFile,
       nicknames: this.#nicknames(),
       isGoneForGood: (peer) => mesh.isGoneForGood(peer),
     };

@@ -54,11 +54,20 @@ export class UnresolvedTargets {
   /** One for each target that has not resolved, for the status. */
   connections(): readonly ConnectionStatus[] {
     return [...this.#waiting].map(([text, lastError]) => ({
-      ...{ state: lastError === null ? 'waiting' : 'failed', address: text, outbound: true },
-      ...{ peer: null, encrypted: false, attributes: {} },
-      ...{ overlay: null, overlayReason: null, overlayFault: null },
-      ...{ lastError, retryAt: this.#retryAtMs, protocolVersion: null },
-      ...{ ipv6Range: null, isOriginal: false },
+      state: lastError === null ? 'waiting' : 'failed',
+      address: text,
+      outbound: true,
+      peer: null,
+      encrypted: false,
+      attributes: {},
+      overlay: null,
+      overlayReason: null,
+      overlayFault: null,
+      lastError,
+      retryAt: this.#retryAtMs,
+      protocolVersion: null,
+      ipv6Range: null,
+      isOriginal: false,
     }));
   }
 

@@ -71,7 +71,9 @@ export class SliceWriter {
   async #listOwn(): Promise<Map<string, string>> {
     if (this.#written !== null) return this.#written;
     const found = await this.#client.json({
-      ...{ method: 'GET', path: `${GROUP}/endpointslices`, right: 'list endpointslices' },
+      method: 'GET',
+      path: `${GROUP}/endpointslices`,
+      right: 'list endpointslices',
       query: new URLSearchParams({ labelSelector: nodeLabel(this.#nodeName) }),
     });
     const paths = listSchema.parse(found).items.map(({ metadata }) => pathOf(metadata));

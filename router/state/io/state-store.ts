@@ -60,8 +60,10 @@ const stateSchema = z.object({
       events: z
         .array(
           z.object({
-            ...{ atSeconds: z.number(), level: z.enum(LEVELS) },
-            ...{ host: z.string(), text: z.string() },
+            atSeconds: z.number(),
+            level: z.enum(LEVELS),
+            host: z.string(),
+            text: z.string(),
           }),
         )
         .readonly(),

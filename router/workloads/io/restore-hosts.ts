@@ -21,7 +21,9 @@ export async function restoreHosts(
     hosts?.change((text) => addToHosts(text, { names: hosts.names, addresses, others }));
   } catch (error) {
     log.warn('/etc/hosts of a restarted container lacks what it had', {
-      ...{ container: container.slice(0, 12), code: errorCode(error), error: errorText(error) },
+      container: container.slice(0, 12),
+      code: errorCode(error),
+      error: errorText(error),
     });
   }
 }

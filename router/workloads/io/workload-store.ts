@@ -21,8 +21,12 @@ const workload = z.object({
   engine: z.string().nullable(),
   wish: z
     .object({
-      ...{ cidrs: texts, names: texts, nameless: texts },
-      ...{ isExact: z.boolean(), multicastRoute: z.boolean(), anycast: z.boolean() },
+      cidrs: texts,
+      names: texts,
+      nameless: texts,
+      isExact: z.boolean(),
+      multicastRoute: z.boolean(),
+      anycast: z.boolean(),
       hosts: z.object({ own: z.boolean(), others: texts }).nullable(),
     })
     .nullable(),
@@ -46,7 +50,9 @@ const lease = z.object({
   isReleased: z.boolean(),
   endpoint: z
     .object({
-      ...{ id: z.string(), network: z.string(), sandbox: z.string() },
+      id: z.string(),
+      network: z.string(),
+      sandbox: z.string(),
       hasMulticastRoute: z.boolean(),
     })
     .nullable(),
@@ -152,6 +158,12 @@ export class WorkloadStore {
 }
 
 const EMPTY: Content = {
-  ...{ peer: 0, boot: '', workloads: [], machines: [], names: [], leases: [], networks: [] },
+  peer: 0,
+  boot: '',
+  workloads: [],
+  machines: [],
+  names: [],
+  leases: [],
+  networks: [],
   reconnections: [],
 };

@@ -85,7 +85,10 @@ e2e('bandwidth limits what a pod receives and sends', ['tc'], async (lab, t) => 
   const chain = await listOn(t, h1, [{ type: 'weave-net' }, bandwidth]);
   if (chain === null) return;
   const wish = {
-    ...{ ingressRate: RATE, ingressBurst: BURST, egressRate: RATE, egressBurst: BURST },
+    ingressRate: RATE,
+    ingressBurst: BURST,
+    egressRate: RATE,
+    egressBurst: BURST,
   };
   const [slow, free] = ['slow', 'free'].map((id) => ({ id, netns: lab.addNetns(id) })) as [
     { id: string; netns: string },
@@ -109,11 +112,15 @@ e2e('bandwidth limits what a pod receives and sends', ['tc'], async (lab, t) => 
 e2e('addresses of host-local, with a port of the host', ['iptables'], async (lab, t) => {
   const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
   const range = {
-    ...{ subnet: '10.77.0.0/24', rangeStart: '10.77.0.20', rangeEnd: '10.77.0.29' },
+    subnet: '10.77.0.0/24',
+    rangeStart: '10.77.0.20',
+    rangeEnd: '10.77.0.29',
     gateway: '10.77.0.1',
   };
   const ipam = {
-    ...{ type: 'host-local', dataDir: `${h1.folder}/host-local`, ranges: [[range]] },
+    type: 'host-local',
+    dataDir: `${h1.folder}/host-local`,
+    ranges: [[range]],
     routes: [{ dst: '0.0.0.0/0' }],
   };
   const chain = await listOn(t, h1, [{ type: 'weave-net', ipam }, PORTMAP]);

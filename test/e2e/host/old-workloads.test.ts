@@ -84,14 +84,18 @@ class Stage {
     return {
       netns: async () => `/proc/${await docker.pidOf(name)}/ns/net`,
       // Its engine writes what `docker run` was told into its resolv.conf.
-      ...{ interfaceName, name, resolvers: '' },
+      interfaceName,
+      name,
+      resolvers: '',
       end: () => docker.ok('rm', '-f', name),
     };
   }
 }
 
 const named = (name: string): Pick<Sample, 'netns' | 'name' | 'resolvers'> => ({
-  ...{ netns: () => `/run/netns/${name}`, name, resolvers: `/etc/netns/${name}/resolv.conf` },
+  netns: () => `/run/netns/${name}`,
+  name,
+  resolvers: `/etc/netns/${name}/resolv.conf`,
 });
 
 const KINDS: Readonly<Record<string, (stage: Stage) => Promise<Sample>>> = {

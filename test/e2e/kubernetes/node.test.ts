@@ -38,7 +38,8 @@ e2e(
     const data = { password: Buffer.from(KUBE_PASSWORD).toString('base64') };
     api.put('secrets', { metadata: { name: 'weave-password' }, data } as never);
     const old = node.start({
-      ...{ LABEL: 'old', PASSWORD_SECRET: 'kube-system/weave-password/password' },
+      LABEL: 'old',
+      PASSWORD_SECRET: 'kube-system/weave-password/password',
     });
     const patch = await waitFor('the condition', LIMIT_MS, () => api.patches[0]);
     assert.equal(patch.path, '/api/v1/nodes/node-a/status');
@@ -148,7 +149,9 @@ e2e('an update with a wrong password ends at a node whose old pod goes on', [], 
   const old = node.start({ LABEL: 'old', KUBE_PEERS: h2.address });
   await waitFor('readiness', LIMIT_MS, () => node.readiness('old') === 'ok');
   const wrong = node.start({
-    ...{ LABEL: 'wrong', KUBE_PEERS: h2.address, WEAVE_PASSWORD: 'another password' },
+    LABEL: 'wrong',
+    KUBE_PEERS: h2.address,
+    WEAVE_PASSWORD: 'another password',
     // Its rehearsal has that clock, too, and needs some seconds on a busy machine.
     ...fasterClock(3),
   });
@@ -226,7 +229,8 @@ e2e('the configuration waits for network policies', [], async (lab, t) => {
   t.after(() => older.down());
   const node = new KubeNode(h1, 'node-a', api.url);
   const pod = node.start({
-    ...{ EXPECT_NPC: '1', WEAVE_EXPOSE_IP: '10.44.7.7/16' },
+    EXPECT_NPC: '1',
+    WEAVE_EXPOSE_IP: '10.44.7.7/16',
     // Another program has it, and the node works all the same.
     WEAVE_METRICS_ADDR: new URL(api.url).host,
   });

@@ -43,7 +43,10 @@ class Pods {
       status: { phase: hasStarted ? 'Running' : 'Pending' },
     } as never);
     return {
-      ...{ id: `${name}-id`, uid: `uid-${name}`, namespace: 'shop', name },
+      id: `${name}-id`,
+      uid: `uid-${name}`,
+      namespace: 'shop',
+      name,
       annotations: new Map(Object.entries(annotations)),
       netns: `/run/netns/${netns}`,
     };

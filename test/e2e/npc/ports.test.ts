@@ -43,8 +43,12 @@ import { waitFor } from '../../support/wait.js';
 const LIMIT_MS = 20_000;
 const NODE = 'node1';
 const NO_PORTS: PortRules = {
-  ...{ ports: [], bridge: EMPTY_BRIDGE },
-  ...{ hasClosed: false, isForPods: false, isOldNft: false, allowsRouters: false },
+  ports: [],
+  bridge: EMPTY_BRIDGE,
+  hasClosed: false,
+  isForPods: false,
+  isOldNft: false,
+  allowsRouters: false,
 };
 const DESTINATION_OPTIONS = 60;
 
@@ -85,7 +89,9 @@ class PortStage {
     await Promise.all(stage.pods.map(({ agent }) => agent.ready));
     const ports = stage.pods.map((pod) => ({ ...pod, name: portOf(pod.name), pod: pod.name }));
     const filed = ports.map(({ name, mac, ip, pod }) => ({
-      ...{ name, pod, isClosed: false },
+      name,
+      pod,
+      isClosed: false,
       mac: parseMac(mac),
       addresses: [parseIp(ip)],
     }));
@@ -93,8 +99,11 @@ class PortStage {
     const cluster = clusterOf(stage.pods, policy);
     cluster.setPorts(
       ports.map((port) => ({
-        ...{ name: port.name, pod: port.pod, isClosed: false },
-        ...{ addresses: [parseIp(port.ip)], linkLocal: parseIp(port.ipv6) },
+        name: port.name,
+        pod: port.pod,
+        isClosed: false,
+        addresses: [parseIp(port.ip)],
+        linkLocal: parseIp(port.ipv6),
       })),
     );
     lab.nft(stage.host, renderAll(compile(cluster, NODE, { allowMulticast: false })));

@@ -102,7 +102,9 @@ async function openMadeUp(t: TestContext, program: string, count: number, faults
   Object.assign(control.watch, madeUpPast(count, faults, Date.now() / 1000));
   const server = new ApiServer(
     {
-      ...{ http: null, metrics: null, socketPath: null },
+      http: null,
+      metrics: null,
+      socketPath: null,
       status: { kind: 'tcp', host: '127.0.0.1', port: 0 },
     },
     { control, counters: new ApiCounters(), callerOf: null, log: silentLogger },

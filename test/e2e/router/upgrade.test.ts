@@ -84,7 +84,9 @@ e2e('a router with a wrong setting does not take over', [], async (lab) => {
   for (const [name, setting, reason] of WRONG) {
     const { password = PASSWORD, more = [] } = setting;
     const wrong = h1.spawnRouter({
-      ...{ password, peers: [h2.address], env: fasterClock(3) },
+      password,
+      peers: [h2.address],
+      env: fasterClock(3),
       args: [...args, '--take-over', '--no-dns', ...more],
     });
     assert.equal(await wrong.ended, 1, name);

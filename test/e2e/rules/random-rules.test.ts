@@ -61,14 +61,25 @@ function peersOf(from: string): Peer[] | null {
 function modelOf(members: readonly Named[], rules: readonly Rule[]) {
   const cluster = new Cluster();
   const ports = members.map(([, { ipv4, ipv6, linkLocal }], at) => ({
-    ...{ name: `${at}`, pod: `${at}`, isClosed: false },
-    ...{ addresses: [ipv4, ipv6] as Ip[], linkLocal: linkLocal as Ip },
+    name: `${at}`,
+    pod: `${at}`,
+    isClosed: false,
+    addresses: [ipv4, ipv6] as Ip[],
+    linkLocal: linkLocal as Ip,
   }));
   for (const [at, [names, { ipv4 }]] of members.entries()) {
     const networks = NETWORKS.filter((one) => cidrContains(parseCidr(one), ipv4 as Ip));
     cluster.set('pods', {
-      ...{ namespace: 'n', name: `${at}`, uid: `${at}`, runtimeUid: `${at}`, node: 'all' },
-      ...{ addresses: [], hostNetwork: false, finished: false, ports: [], interfaces: [] },
+      namespace: 'n',
+      name: `${at}`,
+      uid: `${at}`,
+      runtimeUid: `${at}`,
+      node: 'all',
+      addresses: [],
+      hostNetwork: false,
+      finished: false,
+      ports: [],
+      interfaces: [],
       labels: new Map([...names, ...networks].map((name) => [name, ''])),
     });
   }

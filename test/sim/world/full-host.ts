@@ -61,7 +61,9 @@ export class FullHost {
         reclaimAfterMs: null,
       },
       {
-        ...{ random, keys: this.members, isSigned: network.hostKeys.isSigned },
+        random,
+        keys: this.members,
+        isSigned: network.hostKeys.isSigned,
         mesh: {
           peers: () => peers().values(),
           uidOf: (peer) => peers().get(peer)?.uid ?? 0n,

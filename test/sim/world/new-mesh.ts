@@ -11,8 +11,14 @@ const nothing = (): void => {};
 
 /** Never establishes anything. */
 const quietOverlay = (): Overlay => ({
-  ...{ name: 'sleeve', onEvent: nothing, prepare: nothing, confirm: nothing, stop: nothing },
-  ...{ handleControl: nothing, setForwarding: nothing, forgetPeer: nothing },
+  name: 'sleeve',
+  onEvent: nothing,
+  prepare: nothing,
+  confirm: nothing,
+  stop: nothing,
+  handleControl: nothing,
+  setForwarding: nothing,
+  forgetPeer: nothing,
 });
 
 export interface NewMeshOptions extends Partial<MeshOptions> {
@@ -27,10 +33,18 @@ export function newMesh(
 ): Mesh {
   return new Mesh(
     {
-      ...{ nickname: `host${options.name}`, uid: BigInt(options.name), shortId: 1, port: 6783 },
-      ...{ members: membersOf(options.name, password), minVersion: 1, maxVersion: 3 },
-      ...{ discovery: true, connLimit: 200 },
-      ...{ trustedSubnets: [], ciphers: ['aes-256-gcm', 'nacl'], extraFeatures: {} },
+      nickname: `host${options.name}`,
+      uid: BigInt(options.name),
+      shortId: 1,
+      port: 6783,
+      members: membersOf(options.name, password),
+      minVersion: 1,
+      maxVersion: 3,
+      discovery: true,
+      connLimit: 200,
+      trustedSubnets: [],
+      ciphers: ['aes-256-gcm', 'nacl'],
+      extraFeatures: {},
       ...options,
     },
     { random: new SeededRandom(1), overlays: [quietOverlay()], log: silentLogger, ...modules },

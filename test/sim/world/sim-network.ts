@@ -14,8 +14,11 @@ import type { SimHost, SimNetworkOptions, SimWorld } from './sim-world.js';
 import type { SlowLink } from './slow-link.js';
 
 const DEFAULTS: SimNetworkOptions = {
-  ...{ minLatencyMs: 1, maxLatencyMs: 40 },
-  ...{ blockProbability: 0.1, cutsWrites: true, password: null },
+  minLatencyMs: 1,
+  maxLatencyMs: 40,
+  blockProbability: 0.1,
+  cutsWrites: true,
+  password: null,
 };
 const DIAL_TIMEOUT_MS = 30_000;
 const CHECK_MS = 250;

@@ -81,7 +81,8 @@ export class Thief {
     this.network = network;
     this.keys = { hostKey: new HostKey(network.random.bytes(32)), keyOf: () => null };
     this.node = network.addNode({
-      ...{ name, channels: [] },
+      name,
+      channels: [],
       onMesh: (mesh) => {
         for (const channel of Object.keys(LIES)) {
           this.#senders.set(channel, mesh.registerChannel(this.#liar(channel)));

@@ -55,7 +55,9 @@ export class TwoHosts {
       const kernel = new KernelPath(this.network, this.underlay, name, kernels);
       const options = { password, ciphers, channels: [], dataPaths: [kernel, sleeve] };
       const host = {
-        ...{ node: this.network.addNode({ name, ...options }), sleeve, kernel },
+        node: this.network.addNode({ name, ...options }),
+        sleeve,
+        kernel,
         received: 0,
       };
       sleeve.onFrame = (frame) => {

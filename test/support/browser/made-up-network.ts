@@ -56,7 +56,10 @@ export function madeUpPast(count: number, faults: Faults, nowSeconds: number): C
     events: events
       .filter(([age]) => count > 1 && (age > 20 || faults.stopped !== undefined))
       .map(([age, level, host, text]) => ({
-        ...{ atSeconds: nowSeconds - 60 * age, level, host, text },
+        atSeconds: nowSeconds - 60 * age,
+        level,
+        host,
+        text,
       })),
   };
 }
@@ -98,44 +101,70 @@ export function madeUpNetwork(count: number, faults: Faults = {}, seconds = 0): 
   const present = all.filter((index) => index !== stopped);
   const others = all.slice(1);
   const peers = present.map((index) => ({
-    ...{ Name: nameOf(index), NickName: nicknameOf(index), UID: 1, ShortID: index, Version: 1 },
+    Name: nameOf(index),
+    NickName: nicknameOf(index),
+    UID: 1,
+    ShortID: index,
+    Version: 1,
     Connections: present
       .filter((other) => other !== index && !(index === to && other === from))
       .map((other) => ({
-        ...{ Name: nameOf(other), NickName: nicknameOf(other), Address: addressOf(other) },
-        ...{ Outbound: true, Established: true },
+        Name: nameOf(other),
+        NickName: nicknameOf(other),
+        Address: addressOf(other),
+        Outbound: true,
+        Established: true,
       })),
   }));
   const extras = others.map((index) => ({
-    ...{ Address: addressOf(index), OverlayReason: null, FastdpFault: null, ProtocolVersion: 3 },
-    ...{ Overlay: 'sleeve', Peer: nameOf(index) },
+    Address: addressOf(index),
+    OverlayReason: null,
+    FastdpFault: null,
+    ProtocolVersion: 3,
+    Overlay: 'sleeve',
+    Peer: nameOf(index),
     ErrorCode: index === stopped ? 'tcp-econnrefused' : null,
     RoundTrip: {
       Milliseconds: between(0, index, faults),
-      ...{ LossPercent: index === lossy ? 12 : 0, Probes: 150, TotalProbes: 150, TotalLost: 0 },
+      LossPercent: index === lossy ? 12 : 0,
+      Probes: 150,
+      TotalProbes: 150,
+      TotalLost: 0,
       AnsweredBy: 'datagram' as const,
     },
   }));
   const traffic = others.map((index) => ({
-    ...{ Peer: nameOf(index), NickName: nicknameOf(index), FramesSent: 1, FramesReceived: 1 },
-    ...{ BytesSent: seconds * 10 ** (2 + ((index * 3) % 5)), DatagramsSent: 1 },
-    ...{ BytesReceived: seconds * 10 ** (2 + ((index * 7) % 6)), DatagramsReceived: 1 },
+    Peer: nameOf(index),
+    NickName: nicknameOf(index),
+    FramesSent: 1,
+    FramesReceived: 1,
+    BytesSent: seconds * 10 ** (2 + ((index * 3) % 5)),
+    DatagramsSent: 1,
+    BytesReceived: seconds * 10 ** (2 + ((index * 7) % 6)),
+    DatagramsReceived: 1,
   }));
   const owners = all.map((index) => ({
-    ...{ Peer: nameOf(index), NickName: nicknameOf(index), Addresses: 1024 },
-    ...{ Free: 1024 - ((index * 5) % 23) - 1, Reachable: index !== stopped },
+    Peer: nameOf(index),
+    NickName: nicknameOf(index),
+    Addresses: 1024,
+    Free: 1024 - ((index * 5) % 23) - 1,
+    Reachable: index !== stopped,
     UnreachableSeconds: index === stopped ? 340 : 0,
   }));
   const entry = { Tombstone: 0, Version: 1 };
   return {
     ...base,
     Router: {
-      ...{ ...base.Router, Name: nameOf(0), NickName: nicknameOf(0), Peers: peers },
+      ...base.Router,
+      Name: nameOf(0),
+      NickName: nicknameOf(0),
+      Peers: peers,
       UnicastRoutes: present
         .slice(1)
         .map((at) => ({ Dest: nameOf(at), Via: nameOf(at === relayed ? count - 1 : at) })),
       Connections: others.map((index) => ({
-        ...{ Address: addressOf(index), Outbound: true },
+        Address: addressOf(index),
+        Outbound: true,
         ...(index === stopped || index === relayed
           ? { State: 'failed', Info: 'connection refused', Attrs: null }
           : {
@@ -146,26 +175,39 @@ export function madeUpNetwork(count: number, faults: Faults = {}, seconds = 0): 
       })),
     },
     DNS: {
-      ...{ Domain: 'weave.local.', Upstream: [], Address: '', TTL: 1 },
+      Domain: 'weave.local.',
+      Upstream: [],
+      Address: '',
+      TTL: 1,
       Entries: present.flatMap((index) => [
         {
-          ...{ ...entry, Hostname: `shop-${index}.weave.local.`, Address: overlayOf(index, 8) },
-          ...{ Origin: nameOf(index), ContainerID: 'x' },
+          ...entry,
+          Hostname: `shop-${index}.weave.local.`,
+          Address: overlayOf(index, 8),
+          Origin: nameOf(index),
+          ContainerID: 'x',
         },
         {
-          ...{ ...entry, Hostname: `${nicknameOf(index)}.weave.local.` },
-          ...{ Address: overlayOf(index, 0), Origin: nameOf(index), ContainerID: 'weave:host' },
+          ...entry,
+          Hostname: `${nicknameOf(index)}.weave.local.`,
+          Address: overlayOf(index, 0),
+          Origin: nameOf(index),
+          ContainerID: 'weave:host',
         },
       ]),
     },
     WeaveNet: {
-      ...{ Warnings: [], Connections: extras, Ipam: { Owners: owners } },
+      Warnings: [],
+      Connections: extras,
+      Ipam: { Owners: owners },
       Routers: present.map((index) => ({
-        ...{ Peer: nameOf(index), Version: index === faults.slow ? '3.0.0' : '3.0.1' },
+        Peer: nameOf(index),
+        Version: index === faults.slow ? '3.0.0' : '3.0.1',
         UptimeSeconds: index % 7 === 5 ? 4000 * index : 86_400 * (12 + (index % 30)),
       })),
       Hosts: present.map((index) => ({
-        ...{ Peer: nameOf(index), Hostname: `${nicknameOf(index)}.weave.local.` },
+        Peer: nameOf(index),
+        Hostname: `${nicknameOf(index)}.weave.local.`,
         Address: overlayOf(index, 0),
       })),
       DataPlane: { Drops: { 'no-route': 17, 'mac-reflected': 4211, forged: 3 }, Traffic: traffic },

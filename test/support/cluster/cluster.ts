@@ -114,8 +114,11 @@ export class Cluster {
     this.nodes = places.map(
       ({ name }, index) =>
         new ClusterNode(lab, programs, {
-          ...{ name, number: index + 1, networks: this.networks },
-          ...{ switchNetns: this.#netns, images },
+          name,
+          number: index + 1,
+          networks: this.networks,
+          switchNetns: this.#netns,
+          images,
           keys: this.#keys,
           proxyMode: options.nftables?.includes(name) ? 'nftables' : 'iptables',
           isBare: options.bare?.includes(name) ?? false,

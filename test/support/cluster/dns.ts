@@ -10,7 +10,9 @@ import { CLUSTER_DOMAIN } from './node.js';
 export const COREDNS_IMAGE = 'lab.test/coredns:1';
 /** Known outside only. */
 export const OUTSIDE = {
-  ...{ name: 'www.outside.test', address: '192.0.2.80', address6: '2001:db8:80::80' },
+  name: 'www.outside.test',
+  address: '192.0.2.80',
+  address6: '2001:db8:80::80',
 } as const;
 
 /** @param program CoreDNS, whose image the nodes have. @param folder for settings. */
@@ -45,7 +47,9 @@ function manifests(cluster: Cluster): object[] {
     '}',
   ].join('\n');
   const container = {
-    ...{ name: 'coredns', image: COREDNS_IMAGE, args: ['-conf', '/etc/coredns/Corefile'] },
+    name: 'coredns',
+    image: COREDNS_IMAGE,
+    args: ['-conf', '/etc/coredns/Corefile'],
     command: ['/usr/bin/coredns'],
     volumeMounts: [{ name: 'config', mountPath: '/etc/coredns' }],
     readinessProbe: { httpGet: { path: '/ready', port: 8181 }, periodSeconds: 1 },
@@ -63,20 +67,25 @@ function manifests(cluster: Cluster): object[] {
     { apiVersion: 'v1', kind: 'ServiceAccount', metadata },
     { apiVersion: `${rbac}/v1`, kind: 'ClusterRole', metadata: { name: 'coredns' }, rules },
     {
-      ...{ apiVersion: `${rbac}/v1`, kind: 'ClusterRoleBinding', metadata: { name: 'coredns' } },
+      apiVersion: `${rbac}/v1`,
+      kind: 'ClusterRoleBinding',
+      metadata: { name: 'coredns' },
       roleRef: { apiGroup: rbac, kind: 'ClusterRole', name: 'coredns' },
       subjects: [{ kind: 'ServiceAccount', ...metadata }],
     },
     { apiVersion: 'v1', kind: 'ConfigMap', metadata, data: { Corefile: corefile } },
     {
-      ...{ apiVersion: 'apps/v1', kind: 'Deployment', metadata },
+      apiVersion: 'apps/v1',
+      kind: 'Deployment',
+      metadata,
       spec: {
         replicas: 2,
         selector: { matchLabels: labels },
         template: {
           metadata: { labels },
           spec: {
-            ...{ serviceAccountName: 'coredns', dnsPolicy: 'Default' },
+            serviceAccountName: 'coredns',
+            dnsPolicy: 'Default',
             terminationGracePeriodSeconds: 0,
             containers: [container],
             volumes: [{ name: 'config', configMap: { name: 'coredns' } }],
@@ -85,9 +94,12 @@ function manifests(cluster: Cluster): object[] {
       },
     },
     {
-      ...{ apiVersion: 'v1', kind: 'Service', metadata: { name: 'kube-dns', namespace } },
+      apiVersion: 'v1',
+      kind: 'Service',
+      metadata: { name: 'kube-dns', namespace },
       spec: {
-        ...{ selector: labels, ipFamilyPolicy: 'PreferDualStack' },
+        selector: labels,
+        ipFamilyPolicy: 'PreferDualStack',
         clusterIP: cluster.networks[0]?.dnsService,
         clusterIPs: cluster.networks.map(({ dnsService }) => dnsService),
         ports: ['UDP', 'TCP'].map((protocol) => ({

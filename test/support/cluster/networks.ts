@@ -21,15 +21,21 @@ export interface ClusterNetwork {
 
 export const NETWORKS: Readonly<Record<Family, ClusterNetwork>> = {
   4: {
-    ...{ prefixLength: 24, defaultRoute: '0.0.0.0/0' },
-    ...{ serviceRange: '10.96.0.0/16', clusterCidr: '10.244.0.0/16' },
-    ...{ apiService: '10.96.0.1' as Ip, dnsService: '10.96.0.10' as Ip },
+    prefixLength: 24,
+    defaultRoute: '0.0.0.0/0',
+    serviceRange: '10.96.0.0/16',
+    clusterCidr: '10.244.0.0/16',
+    apiService: '10.96.0.1' as Ip,
+    dnsService: '10.96.0.10' as Ip,
     host: (number) => `198.51.100.${number}` as Ip,
   },
   6: {
-    ...{ prefixLength: 64, defaultRoute: '::/0' },
-    ...{ serviceRange: 'fd00:10:96::/112', clusterCidr: 'fd00:10:244::/56' },
-    ...{ apiService: 'fd00:10:96::1' as Ip, dnsService: 'fd00:10:96::a' as Ip },
+    prefixLength: 64,
+    defaultRoute: '::/0',
+    serviceRange: 'fd00:10:96::/112',
+    clusterCidr: 'fd00:10:244::/56',
+    apiService: 'fd00:10:96::1' as Ip,
+    dnsService: 'fd00:10:96::a' as Ip,
     host: (number) => `2001:db8:51::${number}` as Ip,
   },
 };

@@ -22,7 +22,8 @@ export async function installOtherNetwork(
     }
     await connectPods(nodes, index);
     const ipam = {
-      ...{ type: 'host-local', ranges: [[{ subnet: rangeOf(index) }]] },
+      type: 'host-local',
+      ranges: [[{ subnet: rangeOf(index) }]],
       routes: [{ dst: '0.0.0.0/0' }],
     };
     const bridge = { type: 'bridge', bridge: 'cni0', isGateway: true, hairpinMode: true };
@@ -103,11 +104,14 @@ const DEFINITIONS = {
   kind: 'CustomResourceDefinition',
   metadata: { name: 'network-attachment-definitions.k8s.cni.cncf.io' },
   spec: {
-    ...{ group: 'k8s.cni.cncf.io', scope: 'Namespaced' },
+    group: 'k8s.cni.cncf.io',
+    scope: 'Namespaced',
     names: { kind: 'NetworkAttachmentDefinition', plural: 'network-attachment-definitions' },
     versions: [
       {
-        ...{ name: 'v1', served: true, storage: true },
+        name: 'v1',
+        served: true,
+        storage: true,
         schema: {
           openAPIV3Schema: {
             type: 'object',
@@ -128,8 +132,11 @@ export async function installMultus(cluster: Cluster, program: string): Promise<
     const [pluginPath = '', configPath = ''] = multusFiles(node);
     copyFileSync(program, pluginPath);
     const config = {
-      ...{ cniVersion: '0.4.0', name: 'multus', type: 'multus' },
-      ...{ kubeconfig: cluster.kubeconfig, clusterNetwork: join('/etc/cni/net.d', CONFIGURATION) },
+      cniVersion: '0.4.0',
+      name: 'multus',
+      type: 'multus',
+      kubeconfig: cluster.kubeconfig,
+      clusterNetwork: join('/etc/cni/net.d', CONFIGURATION),
     };
     writeFileSync(configPath, JSON.stringify(config));
   }

@@ -42,9 +42,12 @@ export function webPod(name: string, node: ClusterNode, options: WebPodOptions =
   const command = ['sh', '-c', serveCommand(name, '/www', hostNetworkPort)];
   const ports = hostPort === undefined ? [] : [{ containerPort: WEB_PORT, hostPort }];
   return {
-    ...{ apiVersion: 'v1', kind: 'Pod', metadata: { name, labels: { app: name } } },
+    apiVersion: 'v1',
+    kind: 'Pod',
+    metadata: { name, labels: { app: name } },
     spec: {
-      ...{ nodeName: node.name, terminationGracePeriodSeconds: 0 },
+      nodeName: node.name,
+      terminationGracePeriodSeconds: 0,
       hostNetwork: hostNetworkPort !== undefined,
       containers: [{ name: 'web', image: BUSYBOX_IMAGE, command, ports }],
     },

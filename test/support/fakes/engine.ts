@@ -68,7 +68,9 @@ export class FakeEngine {
     if (url.startsWith('/containers/json')) {
       const wanted = this.containers.filter(({ pid }) => pid > 0 || url.includes('all=true'));
       const listed = wanted.map(({ id, name, pid, links = [] }) => ({
-        ...{ Id: id, Names: [...links, `/${name}`], State: pid > 0 ? 'running' : 'exited' },
+        Id: id,
+        Names: [...links, `/${name}`],
+        State: pid > 0 ? 'running' : 'exited',
       }));
       response.end(JSON.stringify(listed));
       return;

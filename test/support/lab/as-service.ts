@@ -17,11 +17,20 @@ const PRELOAD = new URL('load-filter.js', import.meta.url).href;
 const ALLOW = 0x7fff_0000;
 const refuse = (errno: number): number => 0x0005_0000 | errno;
 const FAMILIES: Readonly<Record<string, number>> = {
-  ...{ AF_UNIX: 1, AF_INET: 2, AF_INET6: 10, AF_NETLINK: 16, AF_PACKET: 17 },
+  AF_UNIX: 1,
+  AF_INET: 2,
+  AF_INET6: 10,
+  AF_NETLINK: 16,
+  AF_PACKET: 17,
 };
 const NAMESPACES: Readonly<Record<string, number>> = {
-  ...{ mnt: 0x0002_0000, cgroup: 0x0200_0000, uts: 0x0400_0000, ipc: 0x0800_0000 },
-  ...{ user: 0x1000_0000, pid: 0x2000_0000, net: 0x4000_0000 },
+  mnt: 0x0002_0000,
+  cgroup: 0x0200_0000,
+  uts: 0x0400_0000,
+  ipc: 0x0800_0000,
+  user: 0x1000_0000,
+  pid: 0x2000_0000,
+  net: 0x4000_0000,
 };
 /** Its functions are found like those of the C library. */
 const FOR_ALL = 0x102;

@@ -157,10 +157,15 @@ export class CniChain {
   cacheOf(pod: Pod, wishes: Readonly<Record<string, unknown>>): readonly [string, string] {
     const config = { cniVersion: '1.0.0', name: 'weave', plugins: this.#plugins };
     const kept = {
-      ...{ kind: 'cniCacheV1', containerId: pod.id, ifName: 'eth0', networkName: 'weave' },
+      kind: 'cniCacheV1',
+      containerId: pod.id,
+      ifName: 'eth0',
+      networkName: 'weave',
       config: Buffer.from(JSON.stringify(config)).toString('base64'),
-      ...{ netns: `/run/netns/${pod.netns}`, cniArgs: [['K8S_POD_NAME', 'a']] },
-      ...{ capabilityArgs: wishes, result: this.#results.get(pod.id) },
+      netns: `/run/netns/${pod.netns}`,
+      cniArgs: [['K8S_POD_NAME', 'a']],
+      capabilityArgs: wishes,
+      result: this.#results.get(pod.id),
     };
     return [`weave-${pod.id}-eth0`, JSON.stringify(kept)];
   }
@@ -175,7 +180,9 @@ export class CniChain {
     const { lab, netns } = this.#host;
     const granted = Object.entries(wishes).filter(([name]) => capabilities[name] === true);
     const config = {
-      ...{ cniVersion: '1.0.0', name: 'weave', ...plugin },
+      cniVersion: '1.0.0',
+      name: 'weave',
+      ...plugin,
       ...(granted.length === 0 ? {} : { runtimeConfig: Object.fromEntries(granted) }),
       ...(prevResult === undefined ? {} : { prevResult }),
     };

@@ -45,7 +45,8 @@ async function runHere(
   const env = { ...process.env, ...variables };
   let [stdout, stderr] = ['', ''];
   const code = await run(words, {
-    ...{ env, host: createHostActions() },
+    env,
+    host: createHostActions(),
     connect: (endpoint) => httpTransport(endpointsToTry(endpoint, env)),
     stdout: (text) => {
       stdout += text;

@@ -260,7 +260,14 @@ async function churn(): Promise<void> {
 }
 
 const verbs: Readonly<Record<string, () => Promise<void>>> = {
-  ...{ strangers, partial, topology, invented, surrogates, control, deaf, churn },
+  strangers,
+  partial,
+  topology,
+  invented,
+  surrogates,
+  control,
+  deaf,
+  churn,
 };
 const chosen = verbs[verb];
 if (chosen === undefined) throw new Error(`unknown verb ${verb}`);

@@ -45,16 +45,22 @@ function reportOf(neighbours: readonly Neighbour[]): Report {
         .filter(({ isRelayed, state }) => isRelayed || state === 'established')
         .map(({ name, isRelayed }) => ({ Dest: name, Via: isRelayed ? 'relay' : name })),
       Connections: listed.map(({ address, state, outbound = true, encrypted = true }) => ({
-        ...{ Address: address, Outbound: outbound, State: state, Info: 'as in the status' },
+        Address: address,
+        Outbound: outbound,
+        State: state,
+        Info: 'as in the status',
         Attrs: state === 'established' ? { mtu: 1412, encrypted } : null,
       })),
     },
     WeaveNet: {
       Connections: listed.map((one) => ({
-        ...{ Address: one.address, ErrorCode: one.code ?? null, OverlayReason: null },
+        Address: one.address,
+        ErrorCode: one.code ?? null,
+        OverlayReason: null,
         Peer: one.isUnknown ? null : one.name,
         RoundTrip: {
-          ...{ Milliseconds: one.milliseconds ?? 0.3, LossPercent: one.lossPercent ?? 0 },
+          Milliseconds: one.milliseconds ?? 0.3,
+          LossPercent: one.lossPercent ?? 0,
           Probes: one.probes ?? 30,
         },
       })),
@@ -62,7 +68,10 @@ function reportOf(neighbours: readonly Neighbour[]): Report {
         Owners: all
           .filter(({ absent }) => absent !== undefined)
           .map(({ name, nickname, absent }) => ({
-            ...{ Peer: name, NickName: nickname, Reachable: false, UnreachableSeconds: absent },
+            Peer: name,
+            NickName: nickname,
+            Reachable: false,
+            UnreachableSeconds: absent,
           })),
       },
     },

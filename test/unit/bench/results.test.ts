@@ -5,7 +5,10 @@ import { ratioToField, ratioToVxlan, targetsOf } from '../../../bench/report/tar
 import { mediansOf, noValues, type Sample, type Values } from '../../../bench/sample.js';
 
 const sample = (system: string, round: number, values: Partial<Values>): Sample => ({
-  ...{ system, round, busyBefore: 0, notes: [] },
+  system,
+  round,
+  busyBefore: 0,
+  notes: [],
   values: { ...noValues(), ...values },
 });
 
@@ -30,11 +33,18 @@ const drifting: Sample[] = [1, 2].flatMap((round) => [
   sample('ours-kernel-ipv6', round, { tcp1Mbps: 13_500 * round }),
   sample('tinc', round, { tcp1Mbps: 1000 * round, smallFps: 50_000, floodMeanMs: 0.1 }),
   sample('openvpn', round, {
-    ...{ tcp1Mbps: 1300 * round, tcp4Mbps: 2000, smallFps: 80_000, floodMeanMs: 0.09 },
+    tcp1Mbps: 1300 * round,
+    tcp4Mbps: 2000,
+    smallFps: 80_000,
+    floodMeanMs: 0.09,
   }),
   sample('ours-aes', round, {
-    ...{ tcp1Mbps: 6500 * round, tcp4Mbps: 3000, smallFps: 150_000, floodMeanMs: 0.0899 },
-    ...{ loopDelayP99Ms: 12, residentIdleMb: 95 },
+    tcp1Mbps: 6500 * round,
+    tcp4Mbps: 3000,
+    smallFps: 150_000,
+    floodMeanMs: 0.0899,
+    loopDelayP99Ms: 12,
+    residentIdleMb: 95,
   }),
   sample('ours-plain', round, { tcp1Mbps: 9000 * round, loopDelayP99Ms: 25 }),
   sample('ours-nacl', round, { tcp1Mbps: 2600 * round }),

@@ -100,17 +100,23 @@ test('the report has what helps, whether or not a router runs', async (t) => {
 test('top shows rates, faults first, and fits the terminal', async (t) => {
   const { control, host, weave } = await fixture(t);
   const connection = (index: number, State: string) => ({
-    ...{ Address: `192.0.2.${index}:6783`, Outbound: true, State, Info: 'connection refused' },
+    Address: `192.0.2.${index}:6783`,
+    Outbound: true,
+    State,
+    Info: 'connection refused',
     Attrs: { name: 'sleeve', encrypted: true, mtu: 1412 },
   });
   const peerOf = (index: number): string => `82:00:00:00:00:${String(index).padStart(2, '0')}`;
   const all = Array.from({ length: 20 }, (_, index) => index + 2);
   const show = (bytes: number): void => {
     const Traffic = all.map((index) => ({
-      ...{ Peer: peerOf(index), BytesSent: bytes * index, BytesReceived: 0 },
+      Peer: peerOf(index),
+      BytesSent: bytes * index,
+      BytesReceived: 0,
     }));
     const Connections = all.map((index) => ({
-      ...{ Peer: peerOf(index), Overlay: 'sleeve' },
+      Peer: peerOf(index),
+      Overlay: 'sleeve',
       RoundTrip: { Milliseconds: 0.5, LossPercent: 0 },
     }));
     control.base = {
@@ -120,7 +126,9 @@ test('top shows rates, faults first, and fits the terminal', async (t) => {
         Connections: all.map((index) => connection(index, index === 9 ? 'failed' : 'established')),
       },
       WeaveNet: {
-        ...{ Warnings: [], Connections, DataPlane: { Drops: { forged: bytes }, Traffic } },
+        Warnings: [],
+        Connections,
+        DataPlane: { Drops: { forged: bytes }, Traffic },
       } as unknown as NonNullable<typeof control.base.WeaveNet>,
     };
   };

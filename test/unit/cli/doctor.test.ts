@@ -40,7 +40,11 @@ function withConnection(code: string, State = 'failed', reason: string | null = 
   const Address = '192.0.2.7:6783';
   const connection = { Address, Outbound: true, State, Info: 'as in the status', Attrs: null };
   const extra = {
-    ...{ Address, Overlay: null, OverlayReason: reason, ErrorCode: code, ProtocolVersion: null },
+    Address,
+    Overlay: null,
+    OverlayReason: reason,
+    ErrorCode: code,
+    ProtocolVersion: null,
   };
   return {
     ...base,

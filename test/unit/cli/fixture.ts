@@ -275,7 +275,11 @@ export function withPid<T extends { base: object }>(control: T, pid: number): vo
   control.base = {
     ...control.base,
     WeaveNet: {
-      ...{ Warnings: [], Connections: [], Counters: {}, ApiRejections: {}, DataPlane: null },
+      Warnings: [],
+      Connections: [],
+      Counters: {},
+      ApiRejections: {},
+      DataPlane: null,
       Process: { Pid: pid },
     },
   };

@@ -111,7 +111,10 @@ test('no command takes an argument that can not work', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
   control.names = new FakeNames();
   control.policies = {
-    ...{ page: () => '', report: () => null, metrics: async () => '', podAddresses: () => [] },
+    page: () => '',
+    report: () => null,
+    metrics: async () => '',
+    podAddresses: () => [],
     explain: (_from, _to, port) => {
       throw new RequestError('port-invalid', `expected PORT, got "${port}"`);
     },

@@ -90,7 +90,9 @@ test('launch passes the socket on and takes the password from the environment', 
   await weave(['launch', '--socket=/s', 'p', '--output=json'], { WEAVE_PASSWORD: 'env' });
   assert.deepEqual(host.launches, [
     {
-      ...{ options: ['--socket=/s', 'p'], password: 'env', logFile: '/var/log/weave.log' },
+      options: ['--socket=/s', 'p'],
+      password: 'env',
+      logFile: '/var/log/weave.log',
       isPermanent: true,
     },
   ]);

@@ -9,8 +9,12 @@ import { fixture } from './fixture.js';
 const name = (index: number): string => `82:00:00:00:00:0${index}`;
 
 const member = (index: number, letInBy: number | null = null): ReportMembers['Hosts'][number] => ({
-  ...{ Peer: name(index), NickName: `host${index}`, Fingerprint: `key-${index}` },
-  ...{ LetInBy: letInBy === null ? null : name(letInBy), NewSince: null, HasLeft: false },
+  Peer: name(index),
+  NickName: `host${index}`,
+  Fingerprint: `key-${index}`,
+  LetInBy: letInBy === null ? null : name(letInBy),
+  NewSince: null,
+  HasLeft: false,
 });
 
 /** @param letInBy the third host came by a token of this one */
@@ -18,12 +22,15 @@ async function network(t: TestContext, letInBy: number | null = null) {
   const made = await fixture(t);
   const { control } = made;
   const Members: ReportMembers = {
-    ...{ Fingerprint: 'key-1', PasswordFile: '/p', Removed: [] },
+    Fingerprint: 'key-1',
+    PasswordFile: '/p',
+    Removed: [],
     Hosts: [member(1), member(2), member(3, letInBy)],
   };
   control.base = { ...control.base, WeaveNet: { Members } as unknown as ReportExtras };
   return {
-    ...{ ...made, asked: control.removed },
+    ...made,
+    asked: control.removed,
     answer: (next: Partial<ChangeMembersReply>) => {
       control.membersReply = { ...control.membersReply, ...next };
     },

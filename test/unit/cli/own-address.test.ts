@@ -4,8 +4,12 @@ import { test } from 'node:test';
 import { chooseAddress } from '../../../cli/io/own-address.js';
 
 const ipv4 = (address: string) => ({
-  ...{ address, netmask: '255.255.255.0', mac: '02:00:00:00:00:01' },
-  ...{ family: 'IPv4' as const, internal: false, cidr: `${address}/24` },
+  address,
+  netmask: '255.255.255.0',
+  mac: '02:00:00:00:00:01',
+  family: 'IPv4' as const,
+  internal: false,
+  cidr: `${address}/24`,
 });
 /** A management controller, a network for storage, a LAN, Wi-Fi. */
 const INTERFACES = {

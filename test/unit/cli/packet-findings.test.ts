@@ -7,13 +7,18 @@ import { aboutPackets, type TrialFacts, trialsFor } from '../../../cli/doctor/pa
 import { emptyReport } from '../../support/fakes/control.js';
 
 const connection = (Address: string, State: string) => ({
-  ...{ Address, State, Outbound: true, Info: '', Attrs: null },
+  Address,
+  State,
+  Outbound: true,
+  Info: '',
+  Attrs: null,
 });
 const base = emptyReport();
 const report: Report = {
   ...base,
   Router: {
-    ...{ ...base.Router, Port: 6783 },
+    ...base.Router,
+    Port: 6783,
     Connections: [
       connection('192.0.2.2:6783', 'established'),
       connection('192.0.2.3:7000', 'pending'),
@@ -21,7 +26,10 @@ const report: Report = {
   },
 };
 const view = (target: string, cidr: string) => ({
-  ...{ target, container: null, mac: '02:00:00:00:00:01', cidrs: [cidr] },
+  target,
+  container: null,
+  mac: '02:00:00:00:00:01',
+  cidrs: [cidr],
 });
 const FACTS: TrialFacts = {
   report,
@@ -31,7 +39,10 @@ const FACTS: TrialFacts = {
 };
 
 const policyOf = (chain: string): PacketRefusal => ({
-  ...{ isAnswer: false, chain, rule: null, isRouted: true },
+  isAnswer: false,
+  chain,
+  rule: null,
+  isRouted: true,
 });
 
 /** What is said if only packets to this port and from there are refused. */
@@ -73,7 +84,11 @@ test('a host whose kernel hears nothing of another is told to open the port of t
   };
   const trials = trialsFor({ ...FACTS, report: inKernel as unknown as Report, attachments: [] });
   assert.deepEqual(trials[4]?.packet, {
-    ...{ protocol: 'udp', from: '192.0.2.2', fromPort: 49_152, to: null, toPort: 6784 },
+    protocol: 'udp',
+    from: '192.0.2.2',
+    fromPort: 49_152,
+    to: null,
+    toPort: 6784,
   });
   assert.equal(trials.length, 5);
 });

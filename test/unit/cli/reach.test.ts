@@ -14,21 +14,34 @@ const NAMES = ['82:00:00:00:00:01', '82:00:00:00:00:02', '82:00:00:00:00:03'] as
 const [H1, H2, H3] = NAMES;
 
 const to = (index: number, Established = true): ReportPeerConnection => ({
-  ...{ Name: NAMES[index - 1] as string, NickName: `host${index}`, Address: 'a:1' },
-  ...{ Outbound: true, Established },
+  Name: NAMES[index - 1] as string,
+  NickName: `host${index}`,
+  Address: 'a:1',
+  Outbound: true,
+  Established,
 });
 
 function meshReport(): Report {
   const base = emptyReport();
   const peer = (index: number, ...Connections: ReportPeerConnection[]) => ({
-    ...{ Name: NAMES[index - 1] as string, NickName: `host${index}` },
-    ...{ UID: 1, ShortID: index, Version: 1, Connections },
+    Name: NAMES[index - 1] as string,
+    NickName: `host${index}`,
+    UID: 1,
+    ShortID: index,
+    Version: 1,
+    Connections,
   });
   const Address = '192.0.2.2:6783';
   const round = { Milliseconds: 0.3, LossPercent: 0, Probes: 9, TotalProbes: 9, TotalLost: 0 };
   const own = {
-    ...{ Address, Overlay: 'sleeve', OverlayReason: null, FastdpFault: null, ErrorCode: null },
-    ...{ ProtocolVersion: 3, Peer: H2, RoundTrip: { ...round, AnsweredBy: 'datagram' } },
+    Address,
+    Overlay: 'sleeve',
+    OverlayReason: null,
+    FastdpFault: null,
+    ErrorCode: null,
+    ProtocolVersion: 3,
+    Peer: H2,
+    RoundTrip: { ...round, AnsweredBy: 'datagram' },
   };
   const entry = { Origin: H3, ContainerID: 'x', Version: 1, Tombstone: 0 };
   return {
@@ -39,17 +52,24 @@ function meshReport(): Report {
       UnicastRoutes: [{ Dest: H3, Via: H2 }],
       Connections: [
         {
-          ...{ Address, Outbound: true, State: 'established', Info: '' },
+          Address,
+          Outbound: true,
+          State: 'established',
+          Info: '',
           Attrs: { name: 'sleeve', encrypted: true, mtu: 1412 },
         },
       ],
     },
     DNS: {
-      ...{ Domain: 'weave.local.', Upstream: [], Address: '', TTL: 1 },
+      Domain: 'weave.local.',
+      Upstream: [],
+      Address: '',
+      TTL: 1,
       Entries: [{ ...entry, Hostname: 'web.weave.local.', Address: '10.32.0.9' }],
     },
     WeaveNet: {
-      ...{ Warnings: [], Connections: [own] },
+      Warnings: [],
+      Connections: [own],
       Members: { Hosts: NAMES.map((Peer) => ({ Peer })) },
     } as unknown as NonNullable<Report['WeaveNet']>,
   };

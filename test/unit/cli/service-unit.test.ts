@@ -19,7 +19,8 @@ test('a reset removes what weave launch has set, and nothing else', () => {
 
 test('settings that a launch does not name are shown', () => {
   const text = withSettings('mtu: 1400 # jumbo\npassword-file: /p\n', {
-    ...{ settings: [setting('dns-ttl', '7')], peers: ['192.0.2.1'] },
+    settings: [setting('dns-ttl', '7')],
+    peers: ['192.0.2.1'],
   });
   assert.deepEqual(otherSettings(text, ['--dns-ttl=7']), ['mtu: 1400']);
   assert.deepEqual(otherSettings(text, ['192.0.2.1']), ['mtu: 1400', 'dns-ttl: 7']);

@@ -5,7 +5,8 @@ import type { Report } from '../../../api/report.js';
 import { describeThisHost } from '../../../cli/this-host.js';
 
 const named = (number: number) => ({
-  ...{ Peer: `host${number}`, Hostname: `p${number}.weave.local.` },
+  Peer: `host${number}`,
+  Hostname: `p${number}.weave.local.`,
   Address: `10.32.0.${number}`,
 });
 type Hosts = readonly ReturnType<typeof named>[];

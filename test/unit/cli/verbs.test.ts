@@ -105,18 +105,19 @@ test('JSON output everywhere', async (t) => {
   assert.ok(whole.stdout.includes('"UID":9856658877133865692'));
   assert.deepEqual(await json('status', 'connections'), [
     {
-      ...{ Address: 'a:1', Overlay: null, OverlayReason: null, ErrorCode: 'refused' },
-      ...{
-        FastdpFault: null,
-        ProtocolVersion: 2,
-        Peer: null,
-        NickName: '',
-        RoundTrip: null,
-        Outbound: true,
-        State: 'failed',
-        Info: 'x',
-        Attrs: null,
-      },
+      Address: 'a:1',
+      Overlay: null,
+      OverlayReason: null,
+      ErrorCode: 'refused',
+      FastdpFault: null,
+      ProtocolVersion: 2,
+      Peer: null,
+      NickName: '',
+      RoundTrip: null,
+      Outbound: true,
+      State: 'failed',
+      Info: 'x',
+      Attrs: null,
     },
   ]);
   assert.deepEqual(await json('version'), { version: 'unreleased' });

@@ -94,9 +94,12 @@ test('apt and dnf find the newest package for their machine, and refuse changed 
     mkdirSync(join(etc, folder), { recursive: true });
   }
   const settings = {
-    ...{ 'Dir::Etc::sourcelist': `${etc}/list`, 'Dir::Etc::sourceparts': '-' },
-    ...{ 'Dir::State::lists': `${etc}/lists`, 'Dir::Cache': `${etc}/cache` },
-    ...{ 'APT::Architecture': 'arm64', 'APT::Sandbox::User': 'root' },
+    'Dir::Etc::sourcelist': `${etc}/list`,
+    'Dir::Etc::sourceparts': '-',
+    'Dir::State::lists': `${etc}/lists`,
+    'Dir::Cache': `${etc}/cache`,
+    'APT::Architecture': 'arm64',
+    'APT::Sandbox::User': 'root',
   };
   const options = Object.entries(settings).map((pair) => `--option=${pair.join('=')}`);
   const update = () => run(['apt-get', ...options, '--error-on=any', 'update']);

@@ -54,7 +54,10 @@ class Host {
     );
     const keyOf = (peer: PeerName) => world.keys.get(peer)?.publicKey ?? null;
     this.book = new Book({
-      ...{ self, keys: { hostKey, keyOf }, isPresent, ...clock },
+      self,
+      keys: { hostKey, keyOf },
+      isPresent,
+      ...clock,
       count: () => {},
     });
     const registerChannel = (channel: AnyChannel): GossipSender => {

@@ -72,7 +72,9 @@ function build(shape: Shape): Uint8Array {
     const source = nameFromHex(vector.src_name);
     const destination = nameFromHex(vector.dst_name);
     const reason = sealer.append({ link, source, destination }, shape.df, {
-      ...{ buffer: frame, offset: 0, bytes: frame.length },
+      buffer: frame,
+      offset: 0,
+      bytes: frame.length,
     });
     assert.equal(reason, DropReason.none);
   }

@@ -5,7 +5,10 @@ import type { IpamChange, IpamSnapshot, StoredHolder } from '../../../ipam/inter
 import { joinChanges } from '../../../ipam/snapshot.js';
 
 const holder = (ident: string, watched = false): StoredHolder => ({
-  ...{ ident, watched, cidrs: [], stranded: [] },
+  ident,
+  watched,
+  cidrs: [],
+  stranded: [],
 });
 
 function change(

@@ -16,11 +16,18 @@ function isLetIn(rotates: boolean): boolean {
   const mesh = newMesh({ name: 1 as PeerName, members });
   const caller = new Connection(
     {
-      ...{ connId: 1, outbound: true, minVersion: 1, maxVersion: 2, trustsRemote: false },
-      ...{ remoteAddr: '192.0.2.1:6783', localAddr: '192.0.2.2:40000' },
+      connId: 1,
+      outbound: true,
+      minVersion: 1,
+      maxVersion: 2,
+      trustsRemote: false,
+      remoteAddr: '192.0.2.1:6783',
+      localAddr: '192.0.2.2:40000',
       identity: { name: 2 as PeerName, nickname: '', uid: 2n, shortId: null },
       doorkeeper: membersOf(2 as PeerName, password),
-      ...{ overlays: ['sleeve'], ciphers: ['nacl'], extraFeatures: {} },
+      overlays: ['sleeve'],
+      ciphers: ['nacl'],
+      extraFeatures: {},
     },
     { random: new SeededRandom(2) },
   );

@@ -112,7 +112,9 @@ for (const [name, pattern] of Object.entries({ MEET, RENEW })) {
     const ends = ([0, 1] as const).map((side) => {
       const values = [...fills[side === 0 ? 'initiator' : 'responder']];
       return new NoiseHandshake(pattern, {
-        ...{ initiator: side === 0, prologue: fromHex(prologue), own: statics[side] },
+        initiator: side === 0,
+        prologue: fromHex(prologue),
+        own: statics[side],
         ...(pattern.knowsKeys
           ? { theirs: statics[1 - side]?.publicKey as Uint8Array }
           : { psks: [fill(fills['psk'])] }),

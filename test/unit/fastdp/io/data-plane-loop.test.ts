@@ -44,8 +44,12 @@ async function openLoop(t: TestContext): Promise<SteppedLoop> {
   const loop = withNetns(netns.path, () => {
     const options = { localPeer, port: 0, tapName: 'wtap', disabled: ['busy-poll'] as const };
     return new DataPlaneLoop(options, {
-      ...{ udp: [UdpPair.open({ port: 0 })], offloads: new Offloads() },
-      ...{ wake, secretbox, aead: loadAead(), log: silentLogger },
+      udp: [UdpPair.open({ port: 0 })],
+      offloads: new Offloads(),
+      wake,
+      secretbox,
+      aead: loadAead(),
+      log: silentLogger,
       nowMs: () => Math.floor(performance.now()),
       nextCommand: () => commands.shift(),
       report: (report) => reports.push(report),
@@ -106,8 +110,14 @@ test('broadcasts to many neighbours end a round early, and none is lost', async 
   const neighbours = Array.from({ length: NEIGHBOURS }, (_, i) => (i + 2) as PeerName);
   for (const [connId, remotePeer] of neighbours.entries()) {
     const peering = {
-      ...{ connId, localPeer, remotePeer, connectionUid: BigInt(connId), outbound: true },
-      ...{ localIp: '127.0.0.1', remoteIp: '127.0.0.1', remotePort: 9 },
+      connId,
+      localPeer,
+      remotePeer,
+      connectionUid: BigInt(connId),
+      outbound: true,
+      localIp: '127.0.0.1',
+      remoteIp: '127.0.0.1',
+      remotePort: 9,
       ...({ cipher: 'none', sessionKey: null } as const),
     };
     step({ type: 'prepare', peering }, { type: 'confirm', connId });

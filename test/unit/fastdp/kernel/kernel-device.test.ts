@@ -282,7 +282,9 @@ for (const [family, header] of [
     const remoteIp = parseIp(`${UNDERLAYS[family]}2`);
     a.host.ip('neigh', 'add', remoteIp, 'lladdr', '02:00:00:00:00:ff', 'dev', 'eth0');
     a.tables.setRoute(SHORT_B, {
-      ...{ remoteIp, localIp: a.ip, vni: makeVni(SHORT_A, SHORT_B) },
+      remoteIp,
+      localIp: a.ip,
+      vni: makeVni(SHORT_A, SHORT_B),
       maxFrameBytes: MAX_FRAME_BYTES[family],
     });
     a.addresses.setAddress(2 * 2 ** 40 + 2, SHORT_B);

@@ -225,8 +225,11 @@ for (const { family, ips, maxFrameBytes } of [
       const other = end.other().peer;
       const vni = makeVni(SHORT.get(end.peer) ?? 0, SHORT.get(other) ?? 0);
       assert.deepEqual(routeTo(end), {
-        ...{ remoteIp: ips(other), localIp: ips(end.peer) },
-        ...{ vni, maxFrameBytes, clamps: false },
+        remoteIp: ips(other),
+        localIp: ips(end.peer),
+        vni,
+        maxFrameBytes,
+        clamps: false,
       });
       const answers = makeVni(SHORT.get(other) ?? 0, SHORT.get(end.peer) ?? 0);
       assert.deepEqual([...end.tables.pairs.keys()], [`${ips(other)} ${answers}`]);

@@ -143,8 +143,14 @@ test('streams are counted by workload and group', () => {
   const [one, ...more] = a.plane.status(network.nowMs).streams;
   assert.deepEqual(more, []);
   assert.deepEqual(one, {
-    ...{ mac: MAC_A, group: '239.1.2.3', framesPerSecond: 200 },
-    ...{ frames: 300, bytes: 300 * 54, copies: 600, unaskedCopies: 300, droppedCopies: 0 },
+    mac: MAC_A,
+    group: '239.1.2.3',
+    framesPerSecond: 200,
+    frames: 300,
+    bytes: 300 * 54,
+    copies: 600,
+    unaskedCopies: 300,
+    droppedCopies: 0,
   });
   // A connection that only relays would replace stays for it.
   assert.deepEqual([...a.active], [b.name]);

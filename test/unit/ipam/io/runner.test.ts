@@ -228,7 +228,12 @@ test('an address that somebody on the network uses is not handed out', async () 
   };
   const store = { load: () => null, save: async () => {}, setAside: () => {} };
   const runner = new IpamRunner({
-    ...{ machine, store, clock, readClocks, prober, log: silentLogger },
+    machine,
+    store,
+    clock,
+    readClocks,
+    prober,
+    log: silentLogger,
   });
   runner.start(null, [], { unicast: () => true, broadcast: () => {}, neighbours: () => {} });
   const granted = runner.allocate(any('c1'));
@@ -260,7 +265,11 @@ test('an address that was decided on before a standstill is asked for again', as
   let seconds = 0;
   const readTimes = (): Clocks => ({ monotonicMs: 0, bootMs: seconds * 1000, wallMs: 0 });
   const runner = new IpamRunner({
-    ...{ machine, store, clock, readClocks: readTimes, log: silentLogger },
+    machine,
+    store,
+    clock,
+    readClocks: readTimes,
+    log: silentLogger,
   });
   runner.start(null, [], { unicast: () => true, broadcast: () => {}, neighbours: () => {} });
   const granted = runner.allocate(any('c1'));

@@ -194,10 +194,17 @@ export class ScriptedMachine implements IpamMachine {
 
   #persist(): void {
     const snapshot = {
-      ...{ localPeer: 1, universe: { start: 0, end: 1 }, ring: { seeds: [], entries: [] } },
-      ...{ vote: null, uid: '1', reclaimAfterMs: null },
+      localPeer: 1,
+      universe: { start: 0, end: 1 },
+      ring: { seeds: [], entries: [] },
+      vote: null,
+      uid: '1',
+      reclaimAfterMs: null,
       owned: this.#owned.map(({ ident, watched }) => ({
-        ...{ ident, watched, cidrs: [], stranded: [] },
+        ident,
+        watched,
+        cidrs: [],
+        stranded: [],
       })),
     };
     const whole = snapshot as IpamSnapshot;

@@ -124,7 +124,10 @@ const healing = {
   reclaimAfterMs: 600_000,
   ballot: { step: 'ask', target: 3 as PeerName, round: 2n ** 63n, reason: 'why' },
   word: {
-    ...{ uid: 5n, version: 6n, ring: 7n, owns: [{ start: 256, end: 2 ** 32 }] },
+    uid: 5n,
+    version: 6n,
+    ring: 7n,
+    owns: [{ start: 256, end: 2 ** 32 }],
     signature: Uint8Array.of(1, 2),
   },
 } as const;

@@ -12,9 +12,20 @@ const THIEF = 3 as PeerName;
 const ORIGINAL = 4 as PeerName;
 const WORD = { uid: 7n, version: 1n, ring: 5n, owns: [{ start: 256, end: 512 }] };
 const HANDSHAKE: Handshake = {
-  ...{ epoch: 9n, confirms: 0n, number: 3n, answers: 0n, word: WORD },
-  ...{ universe: { start: 0, end: 1024 }, readiness: 0, wantsRing: false, wantsWord: false },
-  ...{ uses: [], wanted: [], shared: [], gift: null, accepted: null },
+  epoch: 9n,
+  confirms: 0n,
+  number: 3n,
+  answers: 0n,
+  word: WORD,
+  universe: { start: 0, end: 1024 },
+  readiness: 0,
+  wantsRing: false,
+  wantsWord: false,
+  uses: [],
+  wanted: [],
+  shared: [],
+  gift: null,
+  accepted: null,
 };
 
 const keys = new HostKeys();

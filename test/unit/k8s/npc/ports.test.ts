@@ -30,7 +30,10 @@ function addPolicy(cluster: Cluster, app: string, spec: object): void {
 }
 
 const port = (name: string, pod: string, address: string, isClosed = false): PodPort => ({
-  ...{ name, pod, addresses: [parseIp(address)], isClosed },
+  name,
+  pod,
+  addresses: [parseIp(address)],
+  isClosed,
   linkLocal: parseIp(`fe80::${name.slice(-1)}`),
 });
 

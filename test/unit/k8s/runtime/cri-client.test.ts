@@ -66,7 +66,10 @@ test('the runtime tells which pods run, and where their networks are', async (t)
   });
   assert.deepEqual(await client.sandboxes(), [
     {
-      ...{ id: 'abc', uid: 'uid-1', namespace: 'shop', name: 'web' },
+      id: 'abc',
+      uid: 'uid-1',
+      namespace: 'shop',
+      name: 'web',
       annotations: new Map([['weave.works/network', 'true']]),
     },
   ]);

@@ -57,7 +57,10 @@ const CONFIGURED = '0000000100000012000000080000000102001206100f1a021001';
 const done = (call: string): string => `000000010000000c00000002000000${call}02001200`;
 
 const POD = {
-  ...{ id: 'sandbox0', name: 'pod-0', uid: 'uid-0', namespace: 'default' },
+  id: 'sandbox0',
+  name: 'pod-0',
+  uid: 'uid-0',
+  namespace: 'default',
   annotations: new Map([
     ['weave.works/network', 'true'],
     ['wait', '0'],
@@ -96,7 +99,10 @@ test('a plugin registers, gets all pods, and hears of those that start and end',
     runtime: 'fake 1.0',
     pods: [
       {
-        ...{ id: 'sandbox1000', name: 'pod-1000', uid: 'uid-1000', namespace: 'default' },
+        id: 'sandbox1000',
+        name: 'pod-1000',
+        uid: 'uid-1000',
+        namespace: 'default',
         annotations: new Map([['weave.works/network', 'true']]),
         netns: '/var/run/netns/cni-1000',
       },

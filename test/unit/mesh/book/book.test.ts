@@ -33,7 +33,9 @@ class Host {
     this.#world = world;
     const keyOf = (name: PeerName) => world.keys.get(name)?.publicKey ?? null;
     this.book = new Book({
-      ...{ self, nowMs: () => world.nowMs, wallMs: () => world.wallMs },
+      self,
+      nowMs: () => world.nowMs,
+      wallMs: () => world.wallMs,
       keys: world.hasKeys ? { hostKey: keyFor(self), keyOf } : null,
       isPresent: (name) => world.present.has(name),
       count: (event) => this.counts.push(event),

@@ -54,7 +54,10 @@ class EagerOverlay implements Overlay {
 
 const LOCAL = parseIp('127.0.0.1');
 const dialTo = (address: string): DialAction => ({
-  ...{ type: 'dial', target: address, addresses: [address], direct: true },
+  type: 'dial',
+  target: address,
+  addresses: [address],
+  direct: true,
 });
 
 let hosts = 10;
@@ -141,7 +144,10 @@ test('after a pause of the process, what has arrived is read before anything tim
   const events: string[] = [];
   let atMs = Number.POSITIVE_INFINITY;
   const mesh = {
-    ...{ start() {}, stop() {}, connect() {}, handleSocketClosed() {} },
+    start() {},
+    stop() {},
+    connect() {},
+    handleSocketClosed() {},
     pollAction: () => null,
     nextTimeout: () => ({ atMs, reason: 'read deadline' }),
     handleAccepted: () => events.push('accepted'),
@@ -152,8 +158,11 @@ test('after a pause of the process, what has arrived is read before anything tim
     },
   } as unknown as Mesh;
   const modules = {
-    ...{ clock: systemClock, log: silentLogger },
-    ...{ onNameLost: () => {}, onMembersChanged: () => {}, onTargetsChanged: () => {} },
+    clock: systemClock,
+    log: silentLogger,
+    onNameLost: () => {},
+    onMembersChanged: () => {},
+    onTargetsChanged: () => {},
   };
   const tcp = new Tcp({ addresses: [LOCAL], port: 0 }, modules);
   const runner = new MeshRunner({ mesh, tcp, ...modules });

@@ -15,8 +15,12 @@ import { networkPassword } from '../../../support/members.js';
 
 const RIGHT = utf8('open sesame');
 const OPTIONS: TrialOptions = {
-  ...{ password: networkPassword(RIGHT), ciphers: ['nacl'], addresses: [] },
-  ...{ minVersion: 1, maxVersion: 3, extraFeatures: {} },
+  password: networkPassword(RIGHT),
+  ciphers: ['nacl'],
+  addresses: [],
+  minVersion: 1,
+  maxVersion: 3,
+  extraFeatures: {},
 };
 
 async function call(

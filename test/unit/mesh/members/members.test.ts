@@ -82,7 +82,9 @@ test('ids, marks, votes, tags and rosters are as the reference says', () => {
   const removed = { name: nameOf(0xab), by: nameOf(0xab), number: 9 };
   const roster = writeRoster(
     {
-      ...{ number: 9, secret: SECRET, members: new Map([[card.id, card.name]]) },
+      number: 9,
+      secret: SECRET,
+      members: new Map([[card.id, card.name]]),
       replaced: new Map([[tag.toString('hex'), 8]]),
       removed: new Map([[card.id, removed]]),
     },
@@ -215,7 +217,8 @@ test('a neighbour that sends what it was not asked for, or out of turn, loses it
     members,
     send: (_connId, payload) => sent.push(decodeMessage(payload).kind),
     onDecided: () => assert.fail('nothing is decided'),
-    ...{ onChanged: () => {}, isReachable: () => true },
+    onChanged: () => {},
+    isReachable: () => true,
   });
   const host = { name: nameOf(2), publicKey: hostKeyOf(nameOf(2)).publicKey };
   exchange.meet(1, host, { own: 'a', theirs: 'b' }, 0);
@@ -232,7 +235,8 @@ test('a host that was removed a moment ago hears no new password, though its ses
     members: a,
     send: (_connId, payload) => sent.push(decodeMessage(payload).kind),
     onDecided: (connId) => exchange.forget(connId),
-    ...{ onChanged: () => {}, isReachable: () => true },
+    onChanged: () => {},
+    isReachable: () => true,
   });
   const host = { name: nameOf(2), publicKey: gone.hostKey.publicKey };
   assert.ok(exchange.meet(1, host, { own: 'a', theirs: 'a' }, 0));

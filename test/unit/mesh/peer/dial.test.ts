@@ -41,7 +41,10 @@ interface World {
 
 function setup(options: Partial<DialerOptions> = {}, seed = 1) {
   const world: World = {
-    ...{ connections: [], peers: [], connectedPeers: new Set(), chosen: EVERYBODY },
+    connections: [],
+    peers: [],
+    connectedPeers: new Set(),
+    chosen: EVERYBODY,
     standings: new Map(),
   };
   const self = 1 as PeerName;
@@ -68,7 +71,9 @@ function dials(dialer: Dialer): string[] {
 }
 
 const item = (text: string, ips: string, port: number | null = null) => ({
-  ...{ text, ips: ips.split(' ').map(parseIp), port },
+  text,
+  ips: ips.split(' ').map(parseIp),
+  port,
 });
 const stateOf = (dialer: Dialer, address: string) =>
   dialer.targets().find((target) => target.address === address);
@@ -508,7 +513,10 @@ test('a large topology is not searched again for every connection that ends', ()
     entry(p + 2, { connections: linkMap(Array.from({ length: 50 }, (_, i) => link(i + 2))) }),
   );
   const view = () => ({
-    ...{ ...world, self: 1 as PeerName, connectionCount: 0, chosen: EVERYBODY },
+    ...world,
+    self: 1 as PeerName,
+    connectionCount: 0,
+    chosen: EVERYBODY,
     standingOf: () => 'missing' as const,
   });
   const countingPeers = new Map(peers.map((peer) => [peer.name, peer]));

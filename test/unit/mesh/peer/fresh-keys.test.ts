@@ -31,8 +31,12 @@ class End {
     const [own, other] = initiator ? [CALLER, CALLED] : [CALLED, CALLER];
     this.machine = new FreshKeys(
       {
-        ...{ initiator, own, theirs: other.publicKey, binding },
-        ...{ seals: this.seals, random: systemRandom },
+        initiator,
+        own,
+        theirs: other.publicKey,
+        binding,
+        seals: this.seals,
+        random: systemRandom,
       },
       {
         send: (payload) => this.say(payload),

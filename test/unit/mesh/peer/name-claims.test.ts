@@ -18,7 +18,10 @@ function host(uid: bigint, hostKey: HostKey, isAlone = false, knowsOnlyOriginals
   const claims = new NameClaims(
     { name, nickname: `run ${uid}` },
     {
-      ...{ hostKey, uid: () => uid, isAlone: () => isAlone, isNew: () => false },
+      hostKey,
+      uid: () => uid,
+      isAlone: () => isAlone,
+      isNew: () => false,
       keyOf: () => ownKey.publicKey,
       onAnswer: (_, kept) => {
         state.answers.push(kept === null ? 'released' : 'kept');

@@ -42,8 +42,14 @@ test('both kinds of news survive the round trip, and damaged bytes are refused',
   const news: EntryNews[] = [
     { kind: 'complete', entry: complete },
     {
-      ...{ kind: 'changes', name, uidMark: 65_535, version: 2n ** 64n - 1n, since: 7n },
-      ...{ links, gone: [9 as PeerName], sum: 2 ** 32 - 1 },
+      kind: 'changes',
+      name,
+      uidMark: 65_535,
+      version: 2n ** 64n - 1n,
+      since: 7n,
+      links,
+      gone: [9 as PeerName],
+      sum: 2 ** 32 - 1,
     },
   ];
   const payload = encodeChanges(news);

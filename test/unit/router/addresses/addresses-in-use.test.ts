@@ -26,8 +26,15 @@ function host(
     attachments: () =>
       Promise.resolve(
         workloads.map(([ident, portName, cidrs]) => ({
-          ...{ ident, portName, cidrs, target: ident, netnsPath: `/run/netns/${ident}` },
-          ...{ interfaceName: 'eth0', mac: '02:00:00:00:00:01', mtuBytes: 1376, isUp: true },
+          ident,
+          portName,
+          cidrs,
+          target: ident,
+          netnsPath: `/run/netns/${ident}`,
+          interfaceName: 'eth0',
+          mac: '02:00:00:00:00:01',
+          mtuBytes: 1376,
+          isUp: true,
         })),
       ),
     portSecurity: {

@@ -16,8 +16,12 @@ import { waitFor } from '../../../support/wait.js';
 test('no data flows until the last workload has its new address, also after another meeting', async () => {
   const subnet = parseCidr('10.32.0.0/12');
   const mesh = {
-    ...{ dataHold: () => null, onPending: () => {}, topology: { peers: new Map() } },
-    ...{ canReach: () => false, isNameInDoubt: () => false, isExcused: () => false },
+    dataHold: () => null,
+    onPending: () => {},
+    topology: { peers: new Map() },
+    canReach: () => false,
+    isNameInDoubt: () => false,
+    isExcused: () => false,
   } as unknown as Mesh;
   const clock = { nowMs: () => 0, wallMs: () => 0 };
   const modules = { mesh, clock, random: systemRandom, log: silentLogger };
@@ -30,8 +34,11 @@ test('no data flows until the last workload has its new address, also after anot
   };
   const service = new AddressService(
     {
-      ...{ config: config as never, localPeer: 1 as PeerName, nickname: 'a' },
-      ...{ dbPrefix: '/nowhere/', keepSources: false },
+      config: config as never,
+      localPeer: 1 as PeerName,
+      nickname: 'a',
+      dbPrefix: '/nowhere/',
+      keepSources: false,
     },
     { ...modules, probes: {}, hostModules: {} } as unknown as AddressServiceModules,
   );

@@ -30,8 +30,12 @@ function lonelyRunner(): IpamRunner {
   const range = parseCidr('10.32.0.0/12');
   const machine = new Allocator(
     {
-      ...{ localPeer: self.name, nickname: self.nickname, uid: 1n },
-      ...{ universe: range, defaultSubnet: range, reclaimAfterMs: null },
+      localPeer: self.name,
+      nickname: self.nickname,
+      uid: 1n,
+      universe: range,
+      defaultSubnet: range,
+      reclaimAfterMs: null,
       init: { mode: 'consensus', peers: null },
     },
     {
@@ -49,7 +53,10 @@ function lonelyRunner(): IpamRunner {
   );
   const store = { load: () => null, save: async () => {}, setAside: () => {} };
   const runner = new IpamRunner({
-    ...{ machine, store, clock: systemClock, log: silentLogger },
+    machine,
+    store,
+    clock: systemClock,
+    log: silentLogger,
     readClocks,
   });
   runner.start(null, [], { unicast: () => false, broadcast: () => {}, neighbours: () => {} });

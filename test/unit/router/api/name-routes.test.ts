@@ -77,7 +77,8 @@ test('IPv6 addresses are stored, invalid ones refused', async () => {
   assert.equal((await put('/name/c1/fd00%3A%3A0001')).status, 204);
   assert.deepEqual(names.live(), ['a.weave.local. fd00::1 c1']);
   assert.deepEqual(await put('/name/c1/fd00:::1'), {
-    ...{ status: 400, contentType: 'text/plain; charset=utf-8' },
+    status: 400,
+    contentType: 'text/plain; charset=utf-8',
     body: 'invalid IP Address: fd00:::1\n',
   });
   const wrong = await put('/name/c1/10.0.0.1', { fqdn: 'a..weave.local' });
@@ -98,8 +99,13 @@ test('aliases and services can be registered', async () => {
   const list = await send({ method: 'GET', path: '/name', headers: accept });
   assert.deepEqual(JSON.parse(list.body), [
     {
-      ...{ ContainerID: 'c1', Origin: 142936511610881, Type: 'CNAME', Data: 'web.weave.local.' },
-      ...{ Hostname: 'alias.weave.local.', Version: 0, Tombstone: 0 },
+      ContainerID: 'c1',
+      Origin: 142936511610881,
+      Type: 'CNAME',
+      Data: 'web.weave.local.',
+      Hostname: 'alias.weave.local.',
+      Version: 0,
+      Tombstone: 0,
     },
   ]);
   assert.equal((await send({ method: 'DELETE', path: '/name/c1', form })).status, 204);

@@ -32,7 +32,10 @@ test('addresses of pods are released once after a boot, whenever the router is k
     };
     const service = new CniService({ bridge: 'weave', procPath: '/proc', dbPrefix }, {
       hostModules: { ip: { links: () => [], link: () => null }, netns: { host: { inode: 1 } } },
-      ...{ ipam: { runner }, workloadStore: open(), log: silentLogger, complaints },
+      ipam: { runner },
+      workloadStore: open(),
+      log: silentLogger,
+      complaints,
       checks: { every: () => () => {} },
     } as unknown as CniServiceModules);
     await service.start({ ready: () => true, expose: async () => [] });

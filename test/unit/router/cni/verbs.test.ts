@@ -60,7 +60,8 @@ class FakeHost implements VerbsNetwork {
       twins: this.twins,
       families: () => this.families,
       addresses: {
-        ...{ defaultSubnet: parseCidr('10.32.0.0/12'), universe: parseCidr('10.32.0.0/11') },
+        defaultSubnet: parseCidr('10.32.0.0/12'),
+        universe: parseCidr('10.32.0.0/11'),
         runner: {
           allocate: async ({ ident, subnet }) => {
             const known = this.held.get(ident);

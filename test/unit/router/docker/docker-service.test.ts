@@ -63,7 +63,10 @@ function makeService({
 test('a stopped container does not start with an address that another host has', async () => {
   const held = new Map([[parseIp(ADDRESS), ADDRESS]]);
   const lease: StoredLease = {
-    ...{ cidr: `${ADDRESS}/16`, isReleased: true, isForeign: false, endpoint: null },
+    cidr: `${ADDRESS}/16`,
+    isReleased: true,
+    isForeign: false,
+    endpoint: null,
     container: { id: 'c'.repeat(64), name: 'web', engine: '/run/docker.sock' },
   };
   const { service, leases } = makeService({ stored: [lease], held });

@@ -29,7 +29,8 @@ test('after a restart the port of a container is the new one, and its names are 
     host: {
       attachments: async () => [
         {
-          ...{ portName: `vethwed${endpoint.slice(0, 8)}`, isUp },
+          portName: `vethwed${endpoint.slice(0, 8)}`,
+          isUp,
           cidrs: ['10.36.0.1/21', 'fd00::a24:1/117', '10.99.0.1/24'],
         } as unknown as Attachment,
       ],

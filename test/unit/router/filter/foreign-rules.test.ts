@@ -169,7 +169,10 @@ test('of what this host receives, workloads are let in with questions for names 
 
 test('workloads with IPv6 addresses need the same rules for IPv6, and neighbour discovery', () => {
   const wanted = {
-    ...{ bridge: 'weave', bridgeMac: MAC, askers: ['weave'], dnsPort: 53 },
+    bridge: 'weave',
+    bridgeMac: MAC,
+    askers: ['weave'],
+    dnsPort: 53,
     networks: ['10.2.1.0/24', 'fd00::a02:100/120'],
   };
   const rulesOf = (listing: ListedChain): string[] =>

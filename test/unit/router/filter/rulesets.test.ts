@@ -154,7 +154,11 @@ test('only the router speaks to hosts in trusted subnets in the name of this one
 
 test('with IPv6 the same holds there, each family with its own addresses', () => {
   const input = {
-    ...{ bridge: 'weave', bridgeMac, apiPorts: [6784], meshPort: 6783, hasFreeVxlan: true },
+    bridge: 'weave',
+    bridgeMac,
+    apiPorts: [6784],
+    meshPort: 6783,
+    hasFreeVxlan: true,
     exposures: [exposure('10.2.1.1/24', true), exposure('fd00:2::1/108', true)],
     neighbours: [parseIp('192.0.2.2'), parseIp('2001:db8::2')],
     trustedSubnets: [parseCidr('198.51.100.0/24'), parseCidr('2001:db8:1::/48')],

@@ -65,7 +65,10 @@ test('workloads without a bridge are connected to the new one', () => {
   assert.deepEqual(
     changes.slice(1),
     ['vethwepl0000001', 'vethwed1234abcd', 'vethwl1234abcde'].map((name, index) => ({
-      ...{ setLink: name, master: 'weave', hairpin: index === 0, up: true },
+      setLink: name,
+      master: 'weave',
+      hairpin: index === 0,
+      up: true,
     })),
   );
 });

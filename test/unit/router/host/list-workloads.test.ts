@@ -18,8 +18,12 @@ const EMFILE = new SysError('open', 24, 'EMFILE');
 /** One workload. @param open whether the process is still there; may throw. */
 function rig(open: (pid: string) => boolean) {
   const port = link({
-    ...{ index: 5, name: 'vethwepl1', kind: 'veth', master: 'weave' },
-    ...{ peerIndex: 2, peerNetnsId: 0 },
+    index: 5,
+    name: 'vethwepl1',
+    kind: 'veth',
+    master: 'weave',
+    peerIndex: 2,
+    peerNetnsId: 0,
   });
   const bridge = link({ index: 3, name: 'weave', kind: 'bridge' });
   /** A health check with a lower number than the workload, since numbers begin anew some day. */
@@ -68,9 +72,13 @@ test('each of many namespaces is asked once, and others get their turn meanwhile
   const indexes = Array.from({ length: count }, (_, index) => index);
   const ports = indexes.map((index) =>
     link({
-      ...{ index: 10 + index, name: `vethwepl${index}`, kind: 'veth', master: 'weave' },
+      index: 10 + index,
+      name: `vethwepl${index}`,
+      kind: 'veth',
+      master: 'weave',
       // The last namespace is that of the first port.
-      ...{ peerIndex: 2, peerNetnsId: count - index },
+      peerIndex: 2,
+      peerNetnsId: count - index,
     }),
   );
   let asked = 0;

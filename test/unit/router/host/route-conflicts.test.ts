@@ -14,7 +14,8 @@ const routes = (...lines: readonly string[]) =>
   lines.map((line) => {
     const [destination = '', device = '', gateway] = line.split(' ');
     return {
-      ...{ destination: parseCidr(destination), device },
+      destination: parseCidr(destination),
+      device,
       gateway: gateway === undefined ? null : parseIp(gateway),
     };
   });

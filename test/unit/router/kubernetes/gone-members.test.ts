@@ -14,7 +14,8 @@ const view = (
       .filter((peer) => !former.includes(peer))
       .map((peer) => ({ peer, node: `node-${peer}` })),
     former: new Map(former.map((peer) => [peer, `node-${peer}`])),
-    ...{ takers: new Map(), isEncrypted: true },
+    takers: new Map(),
+    isEncrypted: true,
   },
   nodes: new Set(nodes.map((peer) => `node-${peer}`)),
   isReady: (node) => ready.some((peer) => node === `node-${peer}`),

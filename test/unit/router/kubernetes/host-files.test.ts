@@ -46,7 +46,12 @@ function fakeHost(t: TestContext, plugins = 'opt/cni/bin'): FakeHost {
   const runtime = { plugins: join(root, plugins), configurations: join(root, 'etc/cni/net.d') };
   return {
     files: new HostFiles({
-      ...{ hostRoot: root, runtime, pluginPath: plugin, dbPrefix, runFolder: run, hairpin: false },
+      hostRoot: root,
+      runtime,
+      pluginPath: plugin,
+      dbPrefix,
+      runFolder: run,
+      hairpin: false,
       log: silentLogger,
     }),
     bin: runtime.plugins,

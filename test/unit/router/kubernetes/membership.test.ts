@@ -219,7 +219,9 @@ describe('membership', () => {
     const replaced = { [A]: 'node-a', [B]: 'node-b', [C]: 'node-b' };
     const withdrawn = annotations(replaced);
     assert.deepEqual(rig.read(annotations(replaced, { [B]: A })), {
-      ...{ kind: 'write', annotations: withdrawn, resourceVersion: '1' },
+      kind: 'write',
+      annotations: withdrawn,
+      resourceVersion: '1',
     });
     // The new machine alone knows that it has another name than the old one.
     const other = new Membership({ peer: C, node: 'node-b' }, { random: () => 0.5 }, 0);
@@ -234,7 +236,9 @@ describe('membership', () => {
     assert.equal(other.pollAction()?.kind, 'read');
     other.handleRecord({ annotations: withdrawn, resourceVersion: '1', uid: UID }, 70_000);
     assert.deepEqual(other.pollAction(), {
-      ...{ kind: 'write', annotations: annotations(replaced, { [B]: C }), resourceVersion: '1' },
+      kind: 'write',
+      annotations: annotations(replaced, { [B]: C }),
+      resourceVersion: '1',
     });
   });
 
@@ -250,7 +254,9 @@ describe('membership', () => {
     rig.membership.handleConflict(rig.nowMs);
     const after = annotations({ [A]: 'node-a' }, {}, { [B]: 'node-b' });
     assert.deepEqual(rig.read(marked), {
-      ...{ kind: 'write', annotations: after, resourceVersion: '1' },
+      kind: 'write',
+      annotations: after,
+      resourceVersion: '1',
     });
   });
 

@@ -99,7 +99,9 @@ test('an emptied secret gets the password back from a node that runs', async () 
   const keeping = keepPassword({
     look: async () => looks[look] ?? null,
     store: async () => stored.push(look) > 0,
-    ...{ nodes: () => 3, random: () => 0.5, log: silentLogger },
+    nodes: () => 3,
+    random: () => 0.5,
+    log: silentLogger,
     sleep: async (ms) => {
       assert.equal(ms, look < 0 ? 10_000 : 30_000, 'in a large cluster the next look is far away');
       look += 1;
@@ -116,7 +118,9 @@ test('an old password in the secret gives way to the newest', async () => {
   const keeping = keepPassword({
     look: async () => (stored === 0 ? 'old' : 'current'),
     store: async () => ++stored > 0,
-    ...{ nodes: () => 1, random: () => 0.5, log: silentLogger },
+    nodes: () => 1,
+    random: () => 0.5,
+    log: silentLogger,
     sleep: async () => {
       if (stored > 0) throw over;
     },
@@ -137,7 +141,8 @@ test('a large cluster, too, soon fills a secret that is emptied after its start'
         [isStored, restoredMs] = [true, nowMs];
         return true;
       },
-      ...{ nodes: () => count, log: silentLogger },
+      nodes: () => count,
+      log: silentLogger,
       random: () => (node * 0.618 + ++looks * 0.377) % 1,
       sleep: (ms) => new Promise((wake) => sleepers.push({ atMs: nowMs + ms, wake })),
     });

@@ -9,8 +9,13 @@ import { newBoard } from '../../../support/board.js';
 const FORMER = '10.40.0.0/12';
 const NOW = '10.50.0.1/16';
 const WELL: NodeState = {
-  ...{ families: [4], isReady: true, denial: null, runtimeFault: null },
-  ...{ internal: [], bridgeAddress: '10.50.0.1', podCidrs: [] },
+  families: [4],
+  isReady: true,
+  denial: null,
+  runtimeFault: null,
+  internal: [],
+  bridgeAddress: '10.50.0.1',
+  podCidrs: [],
 };
 
 class FakeNode {
@@ -58,7 +63,8 @@ class FakeNode {
         },
       },
       exposed: [NOW],
-      ...{ complaints: this.board, log: silentLogger },
+      complaints: this.board,
+      log: silentLogger,
     };
     this.upkeep = new Upkeep(modules);
   }

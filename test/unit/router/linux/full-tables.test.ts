@@ -8,7 +8,10 @@ import {
 } from '../../../../router/linux/full-tables.js';
 
 const EMPTY: TableReadings = {
-  ...{ neighbourOverflows: 7, maxNeighbours: 1024, connections: 10, maxConnections: 1000 },
+  neighbourOverflows: 7,
+  maxNeighbours: 1024,
+  connections: 10,
+  maxConnections: 1000,
 };
 
 test('the overflows of all processors are added up', () => {

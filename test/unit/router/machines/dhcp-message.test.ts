@@ -19,15 +19,24 @@ test('a question is read, and the answer has what a machine needs', () => {
   assert.deepEqual(
     { ...question, client: Buffer.from(question.client).toString('hex') },
     {
-      ...{ type: DhcpType.discover, isReply: false, transaction: 0x12345678, card: MAC },
-      ...{ current: null, wanted: null, server: null, hostName: 'web1' },
+      type: DhcpType.discover,
+      isReply: false,
+      transaction: 0x12345678,
+      card: MAC,
+      current: null,
+      wanted: null,
+      server: null,
+      hostName: 'web1',
       client: '01525400000001',
     },
   );
   const from = { mac: parseMac('7a:00:00:00:00:01'), address: '10.32.0.1' as Ip };
   const settings = {
-    ...{ prefixLength: 12, gateway: from.address, nameServer: from.address },
-    ...{ domain: 'weave.local', mtuBytes: 1376 },
+    prefixLength: 12,
+    gateway: from.address,
+    nameServer: from.address,
+    domain: 'weave.local',
+    mtuBytes: 1376,
   };
   const frame = Buffer.from(dhcpReply(question, from, '10.32.0.7' as Ip, settings));
   // To the machine alone, from port 67 to 68, with a checksum that is right.

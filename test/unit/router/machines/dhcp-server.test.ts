@@ -21,8 +21,15 @@ function ask(
     isLost: (address) => lost.includes(address),
   });
   const message = {
-    ...{ type: DhcpType.discover, isReply: false, transaction: 1, card: CARD, current: null },
-    ...{ wanted: null, server: null, hostName: '', client: new Uint8Array() },
+    type: DhcpType.discover,
+    isReply: false,
+    transaction: 1,
+    card: CARD,
+    current: null,
+    wanted: null,
+    server: null,
+    hostName: '',
+    client: new Uint8Array(),
   };
   const said: string[] = [];
   const listen = (moment: string): void => {

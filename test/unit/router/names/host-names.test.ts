@@ -22,7 +22,9 @@ class Mesh {
     this.#tables.push(names);
     const host = { nickname, addresses: [`10.32.0.${peer}`], knowsOthers: true };
     const own = new HostNames(peer as PeerName, {
-      ...{ names, log: silentLogger, addresses: () => host.addresses },
+      names,
+      log: silentLogger,
+      addresses: () => host.addresses,
       nickname: () => host.nickname,
       knowsOthers: () => host.knowsOthers,
     });

@@ -24,17 +24,21 @@ test('to attach a workload does not list the others', async () => {
   const service = new NameService(
     {
       config: {
-        ...{
-          domain: 'weave.local.',
-          listen: { host: null, port: 53, clientPort: 53 },
-          ttlSeconds: 1,
-        },
-        ...{ upstreamTimeoutMs: 1000, resolvConfPath: null, allowed: [] },
+        domain: 'weave.local.',
+        listen: { host: null, port: 53, clientPort: 53 },
+        ttlSeconds: 1,
+        upstreamTimeoutMs: 1000,
+        resolvConfPath: null,
+        allowed: [],
         naming: { label: null, match: /(.*)/g, replacement: '$1' },
       },
-      ...{ localPeer: 1 as PeerName, bridge: 'weave', range: null },
-      ...{ engineSockets: [], dockerBridges: [] },
-      ...{ namesHost: false, hostsRoot: null },
+      localPeer: 1 as PeerName,
+      bridge: 'weave',
+      range: null,
+      engineSockets: [],
+      dockerBridges: [],
+      namesHost: false,
+      hostsRoot: null,
     },
     modules,
   );

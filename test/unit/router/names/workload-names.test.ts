@@ -15,8 +15,13 @@ const PLAIN: ContainerNaming = { label: null, match: /(.*)/g, replacement: '$1' 
 const ID = 'ab'.repeat(32);
 
 const container = (changed: Partial<ContainerInfo> = {}): ContainerInfo => ({
-  ...{ id: ID, isRunning: true, name: 'web', hostname: ID.slice(0, 12), domainname: '' },
-  ...{ labels: {}, ...changed },
+  id: ID,
+  isRunning: true,
+  name: 'web',
+  hostname: ID.slice(0, 12),
+  domainname: '',
+  labels: {},
+  ...changed,
 });
 
 test('the name is the full host name, a label, the host name or the container name', () => {

@@ -8,7 +8,10 @@ const NODE = { HOSTNAME: 'node-a' };
 
 const start = (env: Readonly<Record<string, string>>, ...argv: string[]) =>
   interpretStart({
-    ...{ argv: ['--kubernetes', ...argv], env, hostName: 'pod', version: '3' },
+    argv: ['--kubernetes', ...argv],
+    env,
+    hostName: 'pod',
+    version: '3',
     readFile: () => ({ ok: false, missing: true, text: '' }),
   });
 
@@ -22,8 +25,12 @@ test('defaults are those of the original', () => {
   const { config } = load(NODE);
   const { kubernetes, ipam } = config;
   assert.deepEqual(kubernetes, {
-    ...{ nodeName: 'node-a', exposeCidr: null, hairpin: true },
-    ...{ passwordSecret: null, followsNodes: true, isSecond: false },
+    nodeName: 'node-a',
+    exposeCidr: null,
+    hairpin: true,
+    passwordSecret: null,
+    followsNodes: true,
+    isSecond: false,
   });
   assert.equal(config.nickname, 'node-a');
   assert.equal(config.dbPrefix, '/weavedb/weave-net');
@@ -55,13 +62,22 @@ test('a second network has a range of its own, and names that no rules lead to',
 test('variables count, and the arguments in EXTRA_ARGS more', () => {
   const { config, password, given } = load({
     ...NODE,
-    ...{ IPALLOC_RANGE: '10.40.0.0/16', IPALLOC_INIT: 'seed=7a:00:00:00:00:01' },
+    IPALLOC_RANGE: '10.40.0.0/16',
+    IPALLOC_INIT: 'seed=7a:00:00:00:00:01',
     IPALLOC_RANGE6: 'fd00:10:244::/56',
-    ...{ CONN_LIMIT: '30', DB_PREFIX: '/state/x', HOST_ROOT: '/h', WEAVE_MTU: '1300' },
-    ...{ WEAVE_STATUS_ADDR: ':6790', WEAVE_METRICS_ADDR: '127.0.0.1:1' },
-    ...{ WEAVE_PASSWORD: 'secret-4711', KUBE_PEERS: ' 192.0.2.1  192.0.2.2 ' },
-    ...{ EXPECT_NPC: '0', NO_MASQ_LOCAL: '0', HAIRPIN_MODE: 'false' },
-    ...{ WEAVE_EXPOSE_IP: '10.40.0.1/16', PASSWORD_SECRET: 'kube-system/weave-password/password' },
+    CONN_LIMIT: '30',
+    DB_PREFIX: '/state/x',
+    HOST_ROOT: '/h',
+    WEAVE_MTU: '1300',
+    WEAVE_STATUS_ADDR: ':6790',
+    WEAVE_METRICS_ADDR: '127.0.0.1:1',
+    WEAVE_PASSWORD: 'secret-4711',
+    KUBE_PEERS: ' 192.0.2.1  192.0.2.2 ',
+    EXPECT_NPC: '0',
+    NO_MASQ_LOCAL: '0',
+    HAIRPIN_MODE: 'false',
+    WEAVE_EXPOSE_IP: '10.40.0.1/16',
+    PASSWORD_SECRET: 'kube-system/weave-password/password',
     EXTRA_ARGS: '--conn-limit=40 --no-fastdp',
   });
   assert.deepEqual(config.peers, ['192.0.2.1', '192.0.2.2']);
@@ -76,7 +92,10 @@ test('variables count, and the arguments in EXTRA_ARGS more', () => {
   assert.equal(config.status?.kind === 'tcp' && config.status.port, 6790);
   assert.ok(!config.expectNpc && !config.noMasqLocal);
   assert.deepEqual(config.kubernetes, {
-    ...{ nodeName: 'node-a', exposeCidr: '10.40.0.1/16', hairpin: false, followsNodes: false },
+    nodeName: 'node-a',
+    exposeCidr: '10.40.0.1/16',
+    hairpin: false,
+    followsNodes: false,
     isSecond: false,
     passwordSecret: { namespace: 'kube-system', name: 'weave-password', key: 'password' },
   });
@@ -89,7 +108,10 @@ test('variables count, and the arguments in EXTRA_ARGS more', () => {
 test('a cluster without a password does not get that of the host', () => {
   const start = (env: Readonly<Record<string, string>>): LoadedConfig => {
     const request = interpretStart({
-      ...{ argv: ['--kubernetes'], env: { ...NODE, ...env }, hostName: 'pod', version: '3' },
+      argv: ['--kubernetes'],
+      env: { ...NODE, ...env },
+      hostName: 'pod',
+      version: '3',
       readFile: (path) =>
         path === '/etc/weave/weave.yaml'
           ? { ok: false, missing: true, text: '' }

@@ -12,11 +12,15 @@ test('a password behind a link to nowhere is not taken for none', (t) => {
   const link = join(folder, 'password');
   symlinkSync('/run/secrets/not-mounted', link);
   assert.deepEqual(readLocalFile(link), {
-    ...{ ok: false, missing: false, text: `${link} is a link to a file that does not exist` },
+    ok: false,
+    missing: false,
+    text: `${link} is a link to a file that does not exist`,
   });
   for (const path of [join(folder, 'none'), `${link}.old/x`]) {
     assert.deepEqual(readLocalFile(path), {
-      ...{ ok: false, missing: true, text: `${path} does not exist` },
+      ok: false,
+      missing: true,
+      text: `${path} does not exist`,
     });
   }
 });

@@ -14,7 +14,9 @@ trusted-subnets:
 function save(text: string | null, argv: readonly string[], env: Record<string, string> = {}) {
   const request = interpretStart({
     argv: ['--save-config', ...argv],
-    ...{ env, hostName: 'host1', version: '3' },
+    env,
+    hostName: 'host1',
+    version: '3',
     readFile: (path) => {
       if (path === '/etc/weave/password')
         return { ok: true, text: 'a-long-password\n', mode: 0o600 };

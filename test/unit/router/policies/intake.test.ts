@@ -58,7 +58,10 @@ test('on the second network pods have the addresses of their status, and policie
     twins: new Ipv6Twins(null),
   };
   const intake = new Intake({
-    ...{ ...modules, sources: SECOND_NETWORK, complaints: newBoard(), onChange: () => {} },
+    ...modules,
+    sources: SECOND_NETWORK,
+    complaints: newBoard(),
+    onChange: () => {},
   });
   const interfaces = [{ interface: 'net1', mac: '02:00:00:00:00:07', ips: ['198.18.0.7'] }];
   const told = connectedCondition(interfaces);
@@ -83,11 +86,16 @@ test('on the second network pods have the addresses of their status, and policie
     ]);
   const addresses = [...cluster.pods.values()].map((one) => [one.name, one.addresses.join()]);
   assert.deepEqual(Object.fromEntries(addresses), {
-    ...{ with: '198.18.0.7', without: '', thief: '', refused: '' },
+    with: '198.18.0.7',
+    without: '',
+    thief: '',
+    refused: '',
   });
   const policy = (name: string, networks?: string): object => ({
     metadata: {
-      ...{ name, namespace: 'x', uid: name },
+      name,
+      namespace: 'x',
+      uid: name,
       ...(networks && { annotations: { 'k8s.v1.cni.cncf.io/policy-for': networks } }),
     },
     spec: {},

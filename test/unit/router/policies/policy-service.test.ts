@@ -24,7 +24,10 @@ test('rules for ports go when ports are not filed any more', async () => {
     };
     const service = new PolicyService(
       {
-        ...{ version: '', nodeName: 'a', bridge: 'weave', allowMulticast: false },
+        version: '',
+        nodeName: 'a',
+        bridge: 'weave',
+        allowMulticast: false,
         isSecond: false,
         twins: new Ipv6Twins(null),
       },

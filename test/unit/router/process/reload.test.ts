@@ -8,9 +8,14 @@ import { Reload } from '../../../../router/process/reload.js';
 import { newBoard } from '../../../support/board.js';
 
 const STARTED: LoadedConfig = {
-  ...{ config: { peers: [] } as unknown as LoadedConfig['config'], options: {} },
-  ...{ password: utf8('one'), passwordFile: '/p', warnings: [], withoutEffect: [] },
-  ...{ given: '', words: [] },
+  config: { peers: [] } as unknown as LoadedConfig['config'],
+  options: {},
+  password: utf8('one'),
+  passwordFile: '/p',
+  warnings: [],
+  withoutEffect: [],
+  given: '',
+  words: [],
 };
 
 test('for what a running process keeps, a new one takes over where that is possible', async () => {

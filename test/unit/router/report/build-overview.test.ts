@@ -18,8 +18,14 @@ const HOSTS: Readonly<Record<string, Partial<JudgedHost>>> = {
 
 const hostsOf = (kinds: string): JudgedHost[] =>
   kinds.split(' ').map((kind, index) => ({
-    ...{ name: `${index}`, nickname: `host${index}`, connection: null },
-    ...{ state: 'connected', level: 'ok', fault: '', fix: null, ...HOSTS[kind] },
+    name: `${index}`,
+    nickname: `host${index}`,
+    connection: null,
+    state: 'connected',
+    level: 'ok',
+    fault: '',
+    fix: null,
+    ...HOSTS[kind],
   }));
 
 test('the headline names the worst, and nothing else', () => {
@@ -39,14 +45,16 @@ test('the headline names the worst, and nothing else', () => {
   }
   const notReady = summarize(hostsOf('self good'), [], 'the router is starting', 1);
   assert.deepEqual(notReady, {
-    ...{ level: 'fault', text: "This host isn't ready: the router is starting" },
+    level: 'fault',
+    text: "This host isn't ready: the router is starting",
   });
   const betweenOthers = (state: number) =>
     summarize(hostsOf('self good good'), [1, 2, state], null, 0).level;
   assert.equal(betweenOthers(LinkState.oneWay), 'warning');
   assert.equal(betweenOthers(LinkState.pending), 'ok', 'this host relays');
   assert.deepEqual(summarize(hostsOf('self good'), [], null, 2), {
-    ...{ level: 'warning', text: 'Both hosts are connected; 2 warnings' },
+    level: 'warning',
+    text: 'Both hosts are connected; 2 warnings',
   });
 });
 

@@ -13,8 +13,14 @@ import { connection, input, mesh } from './report-rig.js';
 
 const own = mesh().name;
 const member = (name: number, changed: Partial<Member> = {}): Member => ({
-  ...{ name: name as PeerName, id: `id${name}`, fingerprint: `key-${name}`, isMember: true },
-  ...{ letInBy: null, newSinceMs: null, removedBy: null, ...changed },
+  name: name as PeerName,
+  id: `id${name}`,
+  fingerprint: `key-${name}`,
+  isMember: true,
+  letInBy: null,
+  newSinceMs: null,
+  removedBy: null,
+  ...changed,
 });
 
 test('members and removed hosts are listed with their keys and by whom', () => {

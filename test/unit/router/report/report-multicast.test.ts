@@ -19,8 +19,15 @@ const GROUP = '239.1.2.3';
 const WORKLOADS = [{ mac: '02:00:00:00:00:01', name: 'camera', portName: 'vethwepl1' }];
 
 const stream = (changed: Partial<GroupStream> = {}): GroupStream => ({
-  ...{ mac: camera, group: GROUP, framesPerSecond: 25_000, frames: 100, bytes: 130_000 },
-  ...{ copies: 200, unaskedCopies: 50, droppedCopies: 0, ...changed },
+  mac: camera,
+  group: GROUP,
+  framesPerSecond: 25_000,
+  frames: 100,
+  bytes: 130_000,
+  copies: 200,
+  unaskedCopies: 50,
+  droppedCopies: 0,
+  ...changed,
 });
 
 function reportInput(streams: readonly GroupStream[], dropped: ReportPorts['Dropped'] = []) {
@@ -63,7 +70,8 @@ test('groups are listed with senders, listeners, and why others get them', async
     '',
   ]);
   assert.deepEqual(buildOverview(report, [], null).groups[0], {
-    ...{ group: GROUP, from: ['camera, 25000 frames/s'] },
+    group: GROUP,
+    from: ['camera, 25000 frames/s'],
     to: ['host1 (02:00:00:00:00:02)', 'host2'],
   });
   const text = await metrics(parts);

@@ -88,22 +88,35 @@ const ipamStatus: IpamStatus = {
   vote: null,
   entries: [
     {
-      ...{ token: parseIpv4('10.32.0.0'), size: 128, peer: one, nickname: 'host\u00071' },
-      ...{ known: true, version: 4 },
+      token: parseIpv4('10.32.0.0'),
+      size: 128,
+      peer: one,
+      nickname: 'host\u00071',
+      known: true,
+      version: 4,
     },
   ],
   owners: [
     {
-      ...{ peer: one, nickname: 'host1', addresses: 128, free: 125 },
-      ...{ reachable: false, isExcused: false, unreachableMs: 90_400 },
+      peer: one,
+      nickname: 'host1',
+      addresses: 128,
+      free: 125,
+      reachable: false,
+      isExcused: false,
+      unreachableMs: 90_400,
     },
   ],
   pendingClaims: [{ ident: 'c3', cidr: parseCidr('10.32.0.9/24') }],
   pendingAllocates: [{ ident: 'c1', subnet: parseCidr('10.32.0.0/25') }],
   conflicts: [
     {
-      ...{ start: parseIpv4('10.32.0.128'), end: parseIpv4('10.32.0.160') },
-      ...{ ours: one, theirs: one, sinceMs: 5_000, reason: 'two peers own it' },
+      start: parseIpv4('10.32.0.128'),
+      end: parseIpv4('10.32.0.160'),
+      ours: one,
+      theirs: one,
+      sinceMs: 5_000,
+      reason: 'two peers own it',
     },
   ],
   stranded: [{ ident: 'c4', cidr: parseCidr('10.32.0.200/24'), owner: one }],
@@ -133,8 +146,12 @@ test('the allocator in report, warnings and metrics', async () => {
     DefaultSubnet: '10.32.0.0/25',
     Entries: [
       {
-        ...{ Token: '10.32.0.0', Size: 128, Peer: '82:00:00:00:00:01', Nickname: 'host\\u00071' },
-        ...{ IsKnownPeer: true, Version: 4 },
+        Token: '10.32.0.0',
+        Size: 128,
+        Peer: '82:00:00:00:00:01',
+        Nickname: 'host\\u00071',
+        IsKnownPeer: true,
+        Version: 4,
       },
     ],
     PendingClaims: [{ Ident: 'c3', CIDR: { Addr: '10.32.0.9', PrefixLen: 24 } }],
@@ -176,14 +193,18 @@ test('names that are missing here, and resolvers that do not answer, are no secr
   const origin = parsePeerName('7a:00:00:00:00:02');
   const entry = { origin, containerId: 'c', type: 'A', data: '10.0.0.1', version: 0 } as const;
   const entries = ['a.Weave.Local.', 'b.corp.'].map((hostname, tombstone) => ({
-    ...{ ...entry, hostname, tombstone },
+    ...entry,
+    hostname,
+    tombstone,
   }));
   assert.deepEqual(warningsOf({ ...dns, entries }), [], 'removed names are missing rightly');
   const others = entries.map((one) => ({ ...one, tombstone: 0 }));
   const server = { ...dns.server, silent: ['192.0.2.53'], emptyResolvConf: '/etc/resolv.conf' };
   const [file, resolver, skew, domain, ...rest] = warningsOf({
     ...dns,
-    ...{ entries: others, server, clockSkewS: 1800 },
+    entries: others,
+    server,
+    clockSkewS: 1800,
   });
   assert.match(file ?? '', /^\/etc\/resolv\.conf has no resolver that can be asked/);
   assert.match(resolver ?? '', /^the resolver 192\.0\.2\.53 does not answer/);

@@ -125,7 +125,11 @@ export function input(changed: Partial<ReportInput> = {}): ReportInput {
 export const PROCESS: ProcessFigures = {
   eventLoopDelay: { median: 0.001, p99: 0.002, max: 0.003 },
   cpuSeconds: { user: 7000, system: 5000 },
-  ...{ residentBytes: 1e8, virtualBytes: 1e9, openFiles: 30, maxFiles: 1024, startSeconds: 1.7e9 },
+  residentBytes: 1e8,
+  virtualBytes: 1e9,
+  openFiles: 30,
+  maxFiles: 1024,
+  startSeconds: 1.7e9,
 };
 
 export function metrics(

@@ -79,8 +79,13 @@ test('peers without a connection are listed after the connections, with who rela
 
 test('round trip and loss stand in the report, the status and the metrics', async () => {
   const link = {
-    ...{ peer: two, roundTripMs: 0.3141, probes: 150, lost: 3 },
-    ...{ totalProbes: 1000, totalLost: 4, answersByDatagram: true },
+    peer: two,
+    roundTripMs: 0.3141,
+    probes: 150,
+    lost: 3,
+    totalProbes: 1000,
+    totalLost: 4,
+    answersByDatagram: true,
   };
   const measured = (change: { roundTripMs?: number | null; lost?: number }) => ({
     dataPlane: { ...dataPlane, links: [{ ...link, ...change }] },

@@ -14,7 +14,11 @@ import { LostAttachments } from '../../../../router/second-network/lost-attachme
 import { parseWish } from '../../../../router/second-network/pod-annotation.js';
 
 const SANDBOX: Sandbox = {
-  ...{ id: 's1', uid: 'u1', namespace: 'x', name: 'a', annotations: new Map() },
+  id: 's1',
+  uid: 'u1',
+  namespace: 'x',
+  name: 'a',
+  annotations: new Map(),
   netns: '/run/netns/a',
 };
 const { signal } = new AbortController();
@@ -57,8 +61,13 @@ test('a pod gets one interface, however many ask for it, and its routes stay', a
   const [request, ...others] = cni.asked;
   assert.equal(others.length, 0);
   assert.deepEqual(request, {
-    ...{ plugin: 'weave-net', command: 'ADD', containerId: 's1', pod: 'u1' },
-    ...{ netns: '/run/netns/a', ifName: 'net1', arguments: {} },
+    plugin: 'weave-net',
+    command: 'ADD',
+    containerId: 's1',
+    pod: 'u1',
+    netns: '/run/netns/a',
+    ifName: 'net1',
+    arguments: {},
     config: { cniVersion: '1.1.0', name: 'weave', ipam: { routes: [{ dst: '224.0.0.0/4' }] } },
   });
   await connector.disconnect('s1');

@@ -14,8 +14,16 @@ function connected(
   change: Partial<ConnectedNodePod['pod']> = {},
 ): ConnectedNodePod {
   const pod = {
-    ...{ namespace: 'x', name, uid: `uid-${name}`, runtimeUid: name, annotation: 'true' },
-    ...{ hostNetwork: false, isEnding: false, hasStarted: true, isReady: true, condition: null },
+    namespace: 'x',
+    name,
+    uid: `uid-${name}`,
+    runtimeUid: name,
+    annotation: 'true',
+    hostNetwork: false,
+    isEnding: false,
+    hasStarted: true,
+    isReady: true,
+    condition: null,
     labels: new Map([['app', name[0] ?? '']]),
     ...change,
   };

@@ -6,14 +6,25 @@ import type { NodePod } from '../../../../router/second-network/node-pods.js';
 import { type FiledInterface, PodReview } from '../../../../router/second-network/pod-tasks.js';
 
 const pod = (name: string, change: Partial<NodePod> = {}): NodePod => ({
-  ...{ namespace: 'x', name, uid: name, runtimeUid: name, annotation: 'true' },
-  ...{ hostNetwork: false, isEnding: false, hasStarted: false, isReady: true, condition: null },
+  namespace: 'x',
+  name,
+  uid: name,
+  runtimeUid: name,
+  annotation: 'true',
+  hostNetwork: false,
+  isEnding: false,
+  hasStarted: false,
+  isReady: true,
+  condition: null,
   labels: new Map(),
   ...change,
 });
 
 const filed = (owner: string, ip = '198.18.0.1'): FiledInterface => ({
-  ...{ pod: owner, interface: 'net1', mac: '02:00:00:00:00:01', ips: [ip] },
+  pod: owner,
+  interface: 'net1',
+  mac: '02:00:00:00:00:01',
+  ips: [ip],
 });
 
 /** `connect NAME`, `tell NAME STATUS MESSAGE` */

@@ -16,7 +16,8 @@ function rig(first: readonly string[] | null) {
     host: { interfaceNames: async () => new Set(state.interfaces), attachments: async () => [] },
     namespaceExists: () => false,
     clock: { nowMs: () => state.nowMs, wallMs: () => 0 },
-    ...{ log: silentLogger, complaints },
+    log: silentLogger,
+    complaints,
     ports: () => state.ports,
   } as unknown as BookRunnerModules;
   return {

@@ -15,7 +15,9 @@ const SECOND = 1000;
 
 const wish = (changed: Partial<Wish> = {}): Wish => ({
   ...NO_WISH,
-  ...{ cidrs: ['10.36.0.1/16'], names: ['web.weave.local.'], ...changed },
+  cidrs: ['10.36.0.1/16'],
+  names: ['web.weave.local.'],
+  ...changed,
 });
 
 function rig(stored: readonly StoredWorkload[] = []) {

@@ -9,7 +9,8 @@ const cidrs = (texts: string) => texts.split(' ').filter(Boolean).map(parseCidr)
 
 function gateways(own: string, exposed: string, forwardsIpv6: boolean): string {
   const host = {
-    ...{ addresses: cidrs(exposed), forwardsIpv6 },
+    addresses: cidrs(exposed),
+    forwardsIpv6,
     resolverBeside: (address: string) => ({ address, search: 'weave.local.' }),
   };
   const { routes, resolver } = wantedConfiguration({ routes: ROUTES_OUT }, cidrs(own), host);

@@ -79,8 +79,16 @@ test('no two workloads are attached in the same turn of the event loop', async (
   };
   const one = new Connector('weave', { ip } as unknown as ConnectorModules);
   const plan = {
-    ...{ netns: WORKLOAD, interfaceName: 'eth0', alias: '', addresses: [], routes: [] },
-    ...{ mac: null, mtu: null, hairpin: false, pod: null, guardsMulticast: false },
+    netns: WORKLOAD,
+    interfaceName: 'eth0',
+    alias: '',
+    addresses: [],
+    routes: [],
+    mac: null,
+    mtu: null,
+    hairpin: false,
+    pod: null,
+    guardsMulticast: false,
   };
   const attaches = Array.from({ length: 50 }, () => assert.rejects(one.attach(plan)));
   const all = Promise.all(attaches).then(() => true);

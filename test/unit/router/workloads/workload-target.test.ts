@@ -33,8 +33,10 @@ function modules(open: string[]): TargetModules {
     announce: () => Promise.resolve(),
     isCaptured: () => false,
     readTables: () => ({
-      ...{ neighbourOverflows: null, maxNeighbours: null },
-      ...{ connections: null, maxConnections: null },
+      neighbourOverflows: null,
+      maxNeighbours: null,
+      connections: null,
+      maxConnections: null,
     }),
     legacyFilter: () => null,
   };

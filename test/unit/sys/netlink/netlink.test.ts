@@ -10,7 +10,10 @@ import {
 
 const RTM_NEWLINK = 16;
 const message = (type: number, text: string, flags = 0): NetlinkMessage => ({
-  ...{ type, flags, sequence: 1, port: 0 },
+  type,
+  flags,
+  sequence: 1,
+  port: 0,
   body: Buffer.from(text),
 });
 const [a, b] = [message(RTM_NEWLINK, 'a'), message(RTM_NEWLINK, 'b')];

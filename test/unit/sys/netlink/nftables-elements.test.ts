@@ -19,7 +19,9 @@ test('elements are changed in one transaction, and listed with what belongs to t
   t.after(() => elements.close());
   lab.nft(netns, ONE);
   const element = (name: string, more: object = {}) => ({
-    ...{ table: 't', set: 's', key: keyOf(name) },
+    table: 't',
+    set: 's',
+    key: keyOf(name),
     ...more,
   });
   elements.change(

@@ -38,7 +38,9 @@ test('chains with their hooks, and a fingerprint that changes with what the tabl
   lab.nft(netns, RULES);
   assert.deepEqual(withNetns(path, listChains), [
     {
-      ...{ family: 2, table: 't', name: 'input' },
+      family: 2,
+      table: 't',
+      name: 'input',
       hook: { number: 1, type: 'filter', dropsByDefault: true },
     },
     { family: 2, table: 't', name: 'inner', hook: null },

@@ -100,8 +100,13 @@ for (const { family, own, gateway, far, any } of [
     assert.deepEqual(netlink.routes(family, 7777), [defaultRoute]);
 
     const rule = {
-      ...{ priority: 100, source: cidr, destination: parseCidr(any), isOwn: true, table: 7777 },
-      ...{ longerThan: 3, protocol: 99 },
+      priority: 100,
+      source: cidr,
+      destination: parseCidr(any),
+      isOwn: true,
+      table: 7777,
+      longerThan: 3,
+      protocol: 99,
     };
     const count = netlink.rules(family).length;
     netlink.addRule(rule);

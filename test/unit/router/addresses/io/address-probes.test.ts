@@ -46,7 +46,9 @@ function rig() {
   const complaints = newBoard({ ...silentLogger, warn: (text) => warnings.push(text) });
   const probes = new AddressProbes('weave', {
     host: { routes: { machineWith: (ip) => (ip === '192.0.2.7' ? 'this host on "eth0"' : null) } },
-    ...{ clock: { nowMs: () => clock.ms, wallMs: () => 0 }, complaints, open },
+    clock: { nowMs: () => clock.ms, wallMs: () => 0 },
+    complaints,
+    open,
     sleep: async (ms) => {
       clock.ms += ms;
     },

@@ -56,10 +56,25 @@ test('a bridge, its ports and where they lead', (t) => {
   assert.deepEqual(
     { ...bridge, index: 0, mac: bridge.mac.length },
     {
-      ...{ index: 0, name: 'br0', kind: 'bridge', mac: 17, mtu: 1400, up: false, carrier: false },
-      ...{ master: null, peerIndex: null, peerName: null, peerNetnsId: null, hairpin: false },
-      ...{ alias: '', stp: false, multicastSnooping: true, filtersPackets: true },
-      ...{ getsAllGroups: false, multicastQuerier: false, group: 0 },
+      index: 0,
+      name: 'br0',
+      kind: 'bridge',
+      mac: 17,
+      mtu: 1400,
+      up: false,
+      carrier: false,
+      master: null,
+      peerIndex: null,
+      peerName: null,
+      peerNetnsId: null,
+      hairpin: false,
+      alias: '',
+      stp: false,
+      multicastSnooping: true,
+      filtersPackets: true,
+      getsAllGroups: false,
+      multicastQuerier: false,
+      group: 0,
       addresses: [parseCidr('10.1.1.1/24'), parseCidr('10.1.1.2/24')],
     },
   );
@@ -102,7 +117,8 @@ test('routes of the main table, with the interface that they lead to', (t) => {
         ['10.5.0.0/16', 'eth0', '10.1.1.8'],
       ] as const
     ).map(([destination, device, gateway]) => ({
-      ...{ destination: parseCidr(destination), device },
+      destination: parseCidr(destination),
+      device,
       gateway: gateway === null ? null : parseIp(gateway),
     })),
   );

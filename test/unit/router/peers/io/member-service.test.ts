@@ -106,7 +106,9 @@ test('addresses are released once no host sees the removed one, or the reason is
 test('what a removed host still owns is released later, by the host that removed it', async () => {
   const released: string[] = [];
   const one = (name: PeerName, removedBy: PeerName | null) => ({
-    ...{ name, removedBy, isMember: removedBy === null },
+    name,
+    removedBy,
+    isMember: removedBy === null,
   });
   const { made } = service({
     members: {

@@ -29,7 +29,10 @@ test('another version is started once, with the arguments of this one', async (t
   };
   const make = (installed: string, env: Record<string, string> = given.env): Successor =>
     new Successor({
-      ...{ program, given: { ...given, env }, running: '3.0.0', log },
+      program,
+      given: { ...given, env },
+      running: '3.0.0',
+      log,
       installed: () => installed,
     });
   assert.equal(make('3.0.0').upgrade(), false, 'the same version');
@@ -70,7 +73,10 @@ test('settings that change while it starts reach the new process', async (t) => 
   );
   const given = { argv: [], env: { NOTIFY_SOCKET: '/run/notify', SEEN: seen } };
   const successor = new Successor({
-    ...{ program, given, running: '3.0.0', log: silentLogger },
+    program,
+    given,
+    running: '3.0.0',
+    log: silentLogger,
     installed: () => '3.0.0',
   });
   const says = (text: string): Promise<unknown> =>

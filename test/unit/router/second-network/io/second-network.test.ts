@@ -53,8 +53,10 @@ async function start(t: TestContext, names: readonly string[]) {
   const network = new SecondNetwork(
     { nodeName: NODE, procPath: folder },
     {
-      ...{ client: new ApiClient({ KUBE_API: api.url }), clock: systemClock },
-      ...{ log: silentLogger, complaints },
+      client: new ApiClient({ KUBE_API: api.url }),
+      clock: systemClock,
+      log: silentLogger,
+      complaints,
     },
   );
   for (const name of names) {
@@ -64,10 +66,13 @@ async function start(t: TestContext, names: readonly string[]) {
   network.pods.replaceAll(
     names.map((name) => ({
       metadata: {
-        ...{ name, namespace: 'x', uid: name },
+        name,
+        namespace: 'x',
+        uid: name,
         annotations: { 'weave.works/network': 'true' },
       },
-      ...{ spec: {}, status: { phase: 'Running' } },
+      spec: {},
+      status: { phase: 'Running' },
     })),
   );
   const checks = new Checks(complaints);

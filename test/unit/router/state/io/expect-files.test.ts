@@ -30,8 +30,13 @@ const WITHOUT: Readonly<Partial<Record<FileKind, string>>> = {
 };
 const NAME = peerNameFromNumber(1);
 const ADDRESSES: IpamSnapshot = {
-  ...{ localPeer: 1, universe: { start: 0, end: 256 }, ring: { seeds: [1], entries: [] } },
-  ...{ owned: [], vote: null, uid: '7', reclaimAfterMs: null },
+  localPeer: 1,
+  universe: { start: 0, end: 256 },
+  ring: { seeds: [1], entries: [] },
+  owned: [],
+  vote: null,
+  uid: '7',
+  reclaimAfterMs: null,
 };
 
 /** All that routers write, on hosts and on nodes of Kubernetes. */
@@ -53,11 +58,17 @@ async function writeAll(dbPrefix: string): Promise<void> {
   const identity = { name: NAME, hostKey: new HostKey(random.bytes(32)) };
   const secrets = { password: 'sesame', options: {} };
   new JoinService({ dbPrefix, identity, secrets }, { ...modules, members: null }).issue({
-    ...{ validMs: 60_000, uses: 1 },
+    validMs: 60_000,
+    uses: 1,
   });
   const host = new HostFiles({
-    ...{ dbPrefix, log, hostRoot: '/none', pluginPath: '/none', runFolder: '/none' },
-    ...{ hairpin: false, runtime: { plugins: '/none', configurations: '/none' } },
+    dbPrefix,
+    log,
+    hostRoot: '/none',
+    pluginPath: '/none',
+    runFolder: '/none',
+    hairpin: false,
+    runtime: { plugins: '/none', configurations: '/none' },
   });
   await host.noteListed({ peer: '', record: '', cluster: null });
   await host.noteBridgeAddresses([]);

@@ -12,11 +12,18 @@ import { newBoard } from '../../../../support/board.js';
 import { waitFor } from '../../../../support/wait.js';
 
 const WEB = {
-  ...{ hostname: 'web.weave.local.', containerId: 'blue', type: 'AAAA' as const },
-  ...{ data: 'fd00::1', attached: true, isTwin: true },
+  hostname: 'web.weave.local.',
+  containerId: 'blue',
+  type: 'AAAA' as const,
+  data: 'fd00::1',
+  attached: true,
+  isTwin: true,
 };
 const LINE = {
-  ...{ id: 'c1', port: 'p1', engine: null, wish: { ...NO_WISH, cidrs: ['10.2.1.1/24'] } },
+  id: 'c1',
+  port: 'p1',
+  engine: null,
+  wish: { ...NO_WISH, cidrs: ['10.2.1.1/24'] },
   routes: [{ destination: '0.0.0.0/0', gateway: '10.2.1.9' }],
 };
 
