@@ -248,14 +248,13 @@ test('every folder of code has a README', () => {
   assert.deepEqual(missing, []);
 });
 
-test('every citation of docs/reference leads to a file and a heading that exist', () => {
+test('every citation of a specification leads to a file and a heading that exist', () => {
   const wrong: string[] = [];
   for (const { path, text } of files) {
     const prose = text.replace(/\n\s*(?:\*|\/\/) ?/g, ' ');
     for (const [, name = '', sections = ''] of prose.matchAll(CITATION)) {
       const headings = headingsOf(name);
-      if (headings === null)
-        wrong.push(`${path} cites docs/reference/${name}.md, which is missing`);
+      if (headings === null) wrong.push(`${path} cites docs/${name}.md, which is missing`);
       for (const [section] of sections.matchAll(/\d+(?:\.\d+)?/g)) {
         if (headings?.has(section) === false) wrong.push(`${path} cites ${name}.md ${section}`);
       }
@@ -268,11 +267,11 @@ test('every citation of docs/reference leads to a file and a heading that exist'
 
 /** `docs/reference/NAME.md 3, 4.1 to 4.3 and 7`: the name, and the sections behind it. */
 const CITATION =
-  /docs\/reference\/([a-z-]+)\.md((?: \d+(?:\.\d+)?)(?:(?:,| to| and) \d+(?:\.\d+)?)*)?/g;
+  /docs\/(protocol|reference\/[a-z-]+)\.md((?: \d+(?:\.\d+)?)(?:(?:,| to| and) \d+(?:\.\d+)?)*)?/g;
 
 /** @returns the numbers of a reference's headings, such as `4.1`; null: there is no such file. */
 function headingsOf(name: string): ReadonlySet<string> | null {
-  const path = join(projectRoot, 'docs/reference', `${name}.md`);
+  const path = join(projectRoot, 'docs', `${name}.md`);
   if (!existsSync(path)) return null;
   const numbers = readFileSync(path, 'utf8').matchAll(/^#+ (\d+(?:\.\d+)?)\.? /gm);
   return new Set([...numbers].map(([, number]) => number as string));

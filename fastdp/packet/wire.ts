@@ -1,6 +1,6 @@
 /**
  * Byte layout of datagrams. The first two are those of the original sleeve overlay, the third is
- * ours. Source: docs/reference/wire-protocol.md 10.2 to 10.4; data-plane.md 2.
+ * ours. Source: docs/reference/wire-protocol.md 10.2 to 10.4; docs/protocol.md 9.1.
  *
  *   offset  unencrypted             offset  NaCl
  *   0       sender name (6)         0       sender name (6)

@@ -34,7 +34,7 @@ import { digestOfNumbers } from '../../core/crypto/digest.js';
 import { DecodeError } from '../../core/errors.js';
 import type { AnyChannel, GossipData, StateParts } from '../gossip-channel.js';
 
-/** Key in the feature map. */
+/** Key in the feature map: the versions that a router speaks, separated by spaces. */
 export const DIGESTS_FEATURE = 'Digests';
 /** Changes with the messages, also those of topology/changes-codec.ts. Others get whole states. */
 export const DIGESTS_VERSION = '4';

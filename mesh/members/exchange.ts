@@ -26,6 +26,7 @@ import {
   type Ask,
   decodeMessage,
   encodeMessage,
+  isUnknownMessage,
   MAX_VOTES,
   type MembersMessage,
   partOf,
@@ -190,7 +191,7 @@ export class MembersExchange {
   /** @throws {DecodeError} the session must end */
   handleMessage(connId: number, payload: Uint8Array, nowMs: number): void {
     const neighbour = this.#neighbours.get(connId);
-    if (neighbour === undefined) return;
+    if (neighbour === undefined || isUnknownMessage(payload)) return;
     this.#isDue = true;
     const message = decodeMessage(payload);
     const { meeting } = neighbour;

@@ -57,6 +57,9 @@ export type MembersMessage =
 
 const KINDS = ['digest', 'ask', 'tell', 'refuse'] as const;
 
+/** Only newer routers know its kind. */
+export const isUnknownMessage = ([code = 0]: Uint8Array): boolean => code >= KINDS.length;
+
 export function encodeMessage(message: MembersMessage): Uint8Array {
   const writer = new ByteWriter().u8(KINDS.indexOf(message.kind));
   switch (message.kind) {

@@ -20,6 +20,7 @@ import {
   type HostKey,
   hostIdOf,
   isSignedBy,
+  SIGNATURE_BYTES,
 } from '../../core/crypto/host-key.js';
 import { NETWORK_SECRET_BYTES } from '../../core/crypto/network-password.js';
 import { DecodeError } from '../../core/errors.js';
@@ -34,6 +35,8 @@ export const MAX_REMOVED = 256;
 const TAG_BYTES = 16;
 const ALIAS_BYTES = 8;
 const MEMBER_BYTES = 6 + HOST_ID_BYTES;
+const AUTHOR_BYTES = 6 + HOST_KEY_BYTES + SIGNATURE_BYTES;
+const MAX_EXTENSION_BYTES = 4096;
 const LABEL = 'weave-net 3 roster';
 const TAG_LABEL = utf8('weave-net 3 replaced');
 
@@ -121,6 +124,9 @@ export function readRoster(bytes: Uint8Array, isSigned: SignatureCheck = isSigne
     const by = reader.u48be() as PeerName;
     removed.set(id, { name, by, number: reader.u48be() });
   }
+  // Newer routers may add fields here. Id and signature cover them, and they travel on in `bytes`.
+  const extensionBytes = Math.max(0, reader.remaining - AUTHOR_BYTES);
+  reader.bytes(countUpTo(extensionBytes, MAX_EXTENSION_BYTES, 'unknown bytes'));
   const id = shortHash(bytes.subarray(0, reader.offset));
   const name = reader.u48be() as PeerName;
   const publicKey = reader.bytes(HOST_KEY_BYTES);

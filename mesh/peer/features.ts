@@ -170,7 +170,7 @@ export function parseFeatures(features: FeatureMap): ParsedFeatures {
     trustsUs,
     overlays: overlays?.filter((overlay) => overlay !== '') ?? null,
     ciphers: parseCiphers(features.get(CIPHERS_FEATURE)),
-    digests: features.get(DIGESTS_FEATURE) === DIGESTS_VERSION,
+    digests: features.get(DIGESTS_FEATURE)?.split(' ').includes(DIGESTS_VERSION) ?? false,
     eager: parseEager(features.get(EAGER_FEATURE)),
     connections: parseConnections(features.get(CONNECTIONS_FEATURE)),
     seniorityMs: parseSeniority(features.get(SENIORITY_FEATURE)),

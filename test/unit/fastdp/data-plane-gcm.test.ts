@@ -130,7 +130,7 @@ test('replays of every epoch and forgeries are dropped and counted', () => {
 
 /**
  * Name a, epoch 1, counter 0, one record of 23 bytes, tag. Session key 07…07, UID …3211.
- * As another implementation of docs/reference/data-plane.md makes it.
+ * As another implementation of docs/protocol.md 9.2 makes it.
  */
 const GOLDEN_QUESTION =
   '82000000000100010000000000000000b0bd6a727269a527787183542efb806bc0174ffc' +

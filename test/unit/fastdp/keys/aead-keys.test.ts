@@ -68,7 +68,7 @@ class Ends {
 
 /**
  * Session keys 07…07, 02…02 and 03…03, connection 99, from a to b, text "weave". Made by another
- * implementation of docs/reference/data-plane.md, over Python's cryptography.
+ * implementation of docs/protocol.md 9.2, over Python's cryptography.
  */
 const GOLDEN = [
   '8200000000010001000000000000000094127791c4092a631cb088fa023de4086787252f7d',

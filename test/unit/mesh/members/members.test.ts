@@ -223,6 +223,8 @@ test('a neighbour that sends what it was not asked for, or out of turn, loses it
   const host = { name: nameOf(2), publicKey: hostKeyOf(nameOf(2)).publicKey };
   exchange.meet(1, host, { own: 'a', theirs: 'b' }, 0);
   const tell = encodeMessage({ kind: 'tell', hasMore: false, roster: null, hosts: [] });
+  // A kind that only newer routers know is ignored.
+  exchange.handleMessage(1, Uint8Array.of(9, 1, 2), 0);
   assert.throws(() => exchange.handleMessage(1, tell, 0), { code: 'members-message' });
   assert.deepEqual(sent, ['ask']);
 });

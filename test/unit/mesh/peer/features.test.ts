@@ -106,3 +106,10 @@ test('there is no key for an absent short id, and none for ciphers if only NaCl 
   assert.ok(!features.has('Lanes'));
   assert.equal(parseFeatures(features).trustsUs, true);
 });
+
+test('a newer router that speaks several versions of digests is compared with', () => {
+  const required = { PeerNameFlavour: 'mac', Name: '::1', NickName: '', UID: '1', ConnID: '1' };
+  const compares = (Digests: string): boolean =>
+    parseFeatures(new Map(Object.entries({ ...required, Digests }))).digests;
+  assert.deepEqual(['4', '5 4', '5', '44'].map(compares), [true, true, false, false]);
+});

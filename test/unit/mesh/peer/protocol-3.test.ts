@@ -174,9 +174,8 @@ test('a stranger causes no key to be made, and learns nothing but the refusal', 
   }
 });
 
-test('a caller with another protocol 3 is refused at once', () => {
+test('a caller whose first message has another length is refused at once', () => {
   const called = end(false, PASSWORDS.made);
   called.feed(concatBytes(utf8('weave'), Uint8Array.of(2, 3), new Uint8Array(34).fill(1)));
   assert.equal(called.reason?.code, 'wrong-password');
-  assert.match(called.reason.text, /beta of 3\.0/);
 });

@@ -1,0 +1,441 @@
+/**
+ * The formats of docs/protocol.md are frozen. For each input in `protocol-3.json` the router must
+ * write the recorded bytes, and read them back. test/vectors/README.md says how to add a case.
+ */
+import assert from 'node:assert/strict';
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import { answerHost, askRouter, JoinExchange } from '../../api/join-exchange.js';
+import { formatJoinToken } from '../../api/join-token.js';
+import { ByteReader, concatBytes, fromHex, toHex, utf8 } from '../../core/bytes.js';
+import type { Clock } from '../../core/clock.js';
+import { HostKey, hostIdOf, isSignedBy } from '../../core/crypto/host-key.js';
+import { parseNetworkPassword } from '../../core/crypto/network-password.js';
+import { parseEndpoint } from '../../core/ip.js';
+import { readGroup } from '../../core/multicast-group.js';
+import { type PeerName, parsePeerName } from '../../core/peer-name.js';
+import type { Random } from '../../core/random.js';
+import { decodeNames, encodeNames } from '../../dns/name-pages.js';
+import { DropReason } from '../../fastdp/drop-reason.js';
+import { ReceiveKeys, SendKeys } from '../../fastdp/keys/aead-keys.js';
+import { deriveEpochKeys, factoryOf } from '../../fastdp/keys/epoch-keys.js';
+import { PairKeys } from '../../fastdp/keys/pair-keys.js';
+import { writeRecordHeader, writeU48 } from '../../fastdp/packet/wire.js';
+import * as pages from '../../mesh/book/page.js';
+import { Standings } from '../../mesh/book/standing.js';
+import { decodeGossip, encodeGossip, TAG } from '../../mesh/control-message.js';
+import { answerDigests, compareState } from '../../mesh/gossip/digests.js';
+import { type AnyChannel, NO_SENDER } from '../../mesh/gossip-channel.js';
+import * as lan from '../../mesh/lan/lan-announcement.js';
+import { doorkeeperFor } from '../../mesh/members/doorkeeper.js';
+import { Members } from '../../mesh/members/members.js';
+import { decodeMessage, encodeMessage, partsOf } from '../../mesh/members/messages.js';
+import { readRoster, writeRoster } from '../../mesh/members/roster.js';
+import { Pairing } from '../../mesh/pair/pairing.js';
+import { FRESH_KEYS_INTERVAL_MS } from '../../mesh/peer/fresh-keys.js';
+import * as claims from '../../mesh/peer/name-claims.js';
+import * as changes from '../../mesh/topology/changes-codec.js';
+import { decodeNeeds, encodeNeeds } from '../../multicast/host-needs.js';
+import { HostFacts } from '../../router/report/host-facts.js';
+import { decodeRecords, encodeRecords } from '../../router/rules/shared-rules.js';
+import { loadAead, loadAegis } from '../../sys/crypto/load-aead.js';
+import { ConnectionRig } from '../sim/world/connection-rig.js';
+import { loadVectors, projectRoot } from '../support/vectors.js';
+
+// biome-ignore lint/suspicious/noExplicitAny: each format has its own fields, and a wrong one fails
+type Input = any;
+
+const FILE = 'protocol-3.json';
+const vectors = loadVectors<Record<string, { input: Input; output?: unknown }[]>>(FILE);
+const ciphers = { aead: loadAead(), aegis: loadAegis() };
+
+const keyOf = ({ seed }: Input): HostKey => new HostKey(fromHex(seed));
+const passwordOf = ({ password }: Input) => parseNetworkPassword(utf8(password));
+
+/** Gives these bytes, in this order. */
+function drawing(numbers: readonly string[], id = '0'): Random {
+  const left = numbers.map(fromHex);
+  return {
+    bytes: (count) => {
+      assert.equal(left[0]?.length, count, 'random numbers are drawn in another order');
+      return left.shift() as Uint8Array;
+    },
+    uint64: () => BigInt(id),
+    float: () => assert.fail('no fractions are drawn'),
+  };
+}
+
+/** @returns the contents that a part of the router writes, by subject. */
+function written(write: (book: pages.PageBook) => void): object {
+  const contents: Record<number, Uint8Array> = {};
+  write({
+    follow: () => {},
+    isAuthor: () => true,
+    write: (subject, _number, content) => {
+      contents[subject] = content;
+    },
+  });
+  return contents;
+}
+
+function session(input: Input): object {
+  const ends = [input.caller, input.called].map((end: Input, at) => {
+    const { name, nickname, uid, conn_id, random } = end;
+    const rig = new ConnectionRig({
+      outbound: at === 0,
+      identity: { name: parsePeerName(name), nickname, uid: BigInt(uid), shortId: null },
+      doorkeeper: doorkeeperFor(keyOf(end), passwordOf(input)),
+      maxVersion: 3,
+      ciphers: ['aes-256-gcm'],
+      random: drawing(Object.values(random), conn_id),
+    });
+    return { rig: rig.start(), writes: [] as Uint8Array[] };
+  });
+  const [caller, called] = ends as [(typeof ends)[0], (typeof ends)[0]];
+  const carry = (): void => {
+    while (ends.some(({ rig }) => rig.writes.length > 0)) {
+      for (const [from, to] of [
+        [caller, called],
+        [called, caller],
+      ] as const) {
+        for (const bytes of from.rig.writes.splice(0)) {
+          from.writes.push(bytes);
+          to.rig.feed(bytes).connection.handleKeyReady(2, to.rig.nowMs);
+          to.rig.collect();
+        }
+      }
+    }
+  };
+  const message = fromHex(input.message);
+  const sendMessage = (): void => {
+    for (const { rig } of ends) {
+      rig.connection.send(message[0] as number, message.subarray(1));
+      rig.collect();
+    }
+    carry();
+  };
+  carry();
+  sendMessage();
+  for (let nowMs = 30_000; nowMs <= FRESH_KEYS_INTERVAL_MS; nowMs += 30_000) {
+    for (const { rig } of ends) rig.advanceTo(nowMs);
+    carry();
+  }
+  sendMessage();
+  const [ofCaller, ofCalled] = ends.map(({ rig }) => {
+    assert.deepEqual([rig.reason, rig.messages.length], [null, 2]);
+    const { binding, sessionKey, connectionUid } = rig.introduction ?? assert.fail('no session');
+    const [renewed] = rig.keys.flatMap((action) => ('key' in action ? [action.key] : []));
+    return {
+      handshake_hash: binding,
+      connection_uid: connectionUid,
+      session_keys: [sessionKey, renewed],
+    };
+  });
+  assert.deepEqual(ofCaller, ofCalled);
+  const side = ({ writes }: typeof caller, { rig }: typeof caller) => ({
+    features: Object.fromEntries(rig.introduction?.features ?? []),
+    writes,
+  });
+  return { ...ofCaller, caller: side(caller, called), called: side(called, caller) };
+}
+
+function roster(input: Input): object {
+  const byId = <T>(list: Input[], value: (one: Input) => T): Map<string, T> =>
+    new Map(list.map((one) => [one.id ?? one.tag, value(one)]));
+  const content = {
+    number: input.number,
+    secret: fromHex(input.secret),
+    replaced: byId(input.replaced, ({ number }) => number),
+    members: byId(input.members, ({ name }) => parsePeerName(name)),
+    removed: byId(input.removed, ({ name, by, number }) => {
+      return { name: parsePeerName(name), by: parsePeerName(by), number };
+    }),
+  };
+  const made = writeRoster(content, parsePeerName(input.author), keyOf(input));
+  assert.deepEqual(readRoster(made.bytes), made);
+  return { roster: made.bytes, id: made.id, tag: made.tag, alias: made.alias };
+}
+
+/** What the only host of a new network says. */
+function members(input: Input): object {
+  const host = new Members(
+    { name: parsePeerName(input.name), hostKey: keyOf(input), password: passwordOf(input) },
+    { random: drawing([]), wallMs: () => 0 },
+  );
+  const [self, digest, parts] = [host.own, toHex(host.digest()), partsOf(host.hosts())];
+  const messages = [
+    { kind: 'digest', digest, self },
+    { kind: 'ask', digest, self, roster: host.rosterId, after: 0, parts },
+    { kind: 'tell', hasMore: false, roster: null, hosts: [self] },
+    { kind: 'refuse', reason: 'new-password' },
+  ] as const;
+  for (const one of messages) assert.deepEqual(decodeMessage(encodeMessage(one)), one);
+  const encoded = Object.fromEntries(messages.map((one) => [one.kind, encodeMessage(one)]));
+  return { mark: self.mark, roster_id: host.rosterId, messages: encoded };
+}
+
+function digests({ channel: name, count, parts }: Input): object {
+  const channelOf = (all: [string, string][]): AnyChannel => {
+    const sums = new Map(all.map(([key, sum]) => [parsePeerName(key), BigInt(sum)]));
+    return { name, parts: { digests: () => sums, stateOf: () => null } };
+  };
+  const [ours, theirs] = [channelOf(Object.entries(parts)), channelOf([])];
+  const replyOf = (channel: AnyChannel, payload: Uint8Array): Uint8Array => {
+    const [answer] = answerDigests(payload, new Map([[name, channel]]));
+    return concatBytes(...(answer?.reply?.encode() ?? []));
+  };
+  const compare = concatBytes(...compareState(ours, count).encode());
+  const ask = replyOf(ours, concatBytes(...compareState(theirs, count).encode()));
+  return { compare, ask_if_the_neighbour_has_nothing: ask, its_want: replyOf(theirs, ask) };
+}
+
+function topology(input: Input): object {
+  const links = (input.links as Input[]).map(({ name, address, ...flags }) => {
+    return { remotePeer: parsePeerName(name), remoteTcpAddr: address, ...flags };
+  });
+  const [name, uid, version] = [
+    parsePeerName(input.name),
+    BigInt(input.uid),
+    BigInt(input.version),
+  ];
+  const connections = new Map(links.map((link) => [link.remotePeer, link]));
+  const { nickname, short_id: shortId } = input;
+  const entry = { name, uid, version, nickname, shortId, connections };
+  const news = [
+    { kind: 'complete', entry },
+    {
+      kind: 'changes',
+      name,
+      version,
+      uidMark: changes.uidMark(uid),
+      since: BigInt(input.changes_since),
+      sum: changes.sumOfEntry(entry),
+      gone: input.removed.map(parsePeerName),
+      links,
+    },
+  ] as const;
+  const both = changes.encodeChanges(news);
+  assert.deepEqual(changes.decodeChanges(both), news);
+  return { complete: changes.encodeChanges([news[0]]), complete_then_changes: both };
+}
+
+function datagram(input: Input): object {
+  const [sender, receiver] = [parsePeerName(input.sender), parsePeerName(input.receiver)];
+  const { cipher, epoch, counter } = input;
+  const direction = { cipher, connectionUid: BigInt(input.connection_uid), sender, receiver };
+  const keys = () => deriveEpochKeys(direction, epoch, fromHex(input.session_key));
+  const frame = fromHex(input.frame);
+  const plain = new Uint8Array(16 + 14 + frame.length + 16);
+  writeU48(plain, 0, sender);
+  const [source, destination] = [parsePeerName(input.source), parsePeerName(input.destination)];
+  plain.set(frame, writeRecordHeader(plain, 16, source, destination, frame.length));
+  const sealer = new SendKeys(keys(), factoryOf(ciphers, cipher));
+  let sealed = plain;
+  for (let i = 0; i <= counter; i++) {
+    sealed = plain.slice();
+    sealer.seal(sealed, 0, 14 + frame.length);
+  }
+  const opener = new ReceiveKeys(keys(), factoryOf(ciphers, cipher));
+  assert.equal(opener.open(sealed.slice(), 0, sealed.length), DropReason.none);
+  return { key: keys().key, salt: keys().salt, datagram: sealed };
+}
+
+/** Both have AEGIS-256, and a neighbour has seen each at its address. */
+function pair({ asker, answerer }: Input): object {
+  const [sent, agreed] = [[] as Uint8Array[], [] as Uint8Array[]];
+  const [a, b] = [
+    [asker, answerer],
+    [answerer, asker],
+  ].map(([own, other]) => {
+    const name = parsePeerName(own.name);
+    const endpoint = parseEndpoint(own.address) ?? assert.fail('no address');
+    const pairing = new Pairing(
+      { name, ciphers: ['aegis-256'] },
+      {
+        keys: { hostKey: keyOf(own), keyOf: () => keyOf(other).publicKey },
+        random: drawing(own.random),
+        candidates: () => [{ ...endpoint, isSeen: true }],
+        onKey: (_peer, { key }) => agreed.push(key),
+        onPaired: ({ linkKey }) => agreed.push(linkKey),
+        onMtu: () => {},
+        count: () => {},
+      },
+    );
+    pairing.sender = { ...NO_SENDER, unicast: (_to, payload) => sent.push(payload) > 0 };
+    return { name, pairing };
+  }) as [Input, Input];
+  a.pairing.want(b.name, 0);
+  b.pairing.onGossipUnicast(sent[0], a.name, 0);
+  a.pairing.onGossipUnicast(sent[1], b.name, 0);
+  assert.deepEqual(agreed.slice(0, 2), agreed.slice(2));
+  return { ask: sent[0], answer: sent[1], pair_key: agreed[0], link_key: agreed[1] };
+}
+
+function sealedFrame({ cipher, epoch, pair_key, source, destination, frame }: Input): object {
+  const end = (local: string, remote: string): PairKeys => {
+    const names = { localPeer: parsePeerName(local), remotePeer: parsePeerName(remote) };
+    const keys = new PairKeys(names, ciphers);
+    keys.install({ cipher, epoch, key: fromHex(pair_key), isReady: true }, 0);
+    return keys;
+  };
+  const sealed = concatBytes(new Uint8Array(20), fromHex(frame), new Uint8Array(16));
+  end(source, destination).seal(sealed, 0, frame.length / 2);
+  assert.equal(end(destination, source).open(sealed.slice(), 0, sealed.length, 0), DropReason.none);
+  return { sealed };
+}
+
+function joining({ token_id, token_secret, password, options, host, router }: Input): object {
+  const identityOf = (end: Input) => ({ hostKey: keyOf(end), name: parsePeerName(end.name) });
+  const identity = identityOf(router);
+  const issuer = hostIdOf(identity.name, identity.hostKey.publicKey);
+  const token = { id: fromHex(token_id), secret: fromHex(token_secret), issuer };
+  const asking = new JoinExchange(askRouter(token, identityOf(host), drawing(host.random)));
+  const door = { identity, find: () => token.secret, letIn: () => ({ password, options }) };
+  const answering = new JoinExchange(answerHost(door, drawing(router.random)));
+  const writes = [asking.handleBytes()];
+  for (const end of [answering, asking, answering]) writes.push(end.handleBytes(writes.at(-1)));
+  asking.handleBytes(writes.at(-1));
+  assert.deepEqual(asking.result, { password, options });
+  return { token: formatJoinToken(token), writes };
+}
+
+/** @returns the bytes of a value, which must be read as that value again. */
+function roundTrip<T>(
+  value: T,
+  encode: (value: T) => Uint8Array,
+  decode: (bytes: Uint8Array) => unknown,
+): { readonly bytes: Uint8Array } {
+  const bytes = encode(value);
+  assert.deepEqual(decode(bytes), value);
+  return { bytes };
+}
+
+const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
+  '4.2 password': (input) => {
+    const { door, secret } = passwordOf(input);
+    const options = { name: 1 as PeerName, hostKey: new HostKey(new Uint8Array(32)) };
+    const modules = { random: drawing([]), wallMs: () => 0 };
+    const { rosterId } = new Members({ ...options, password: passwordOf(input) }, modules);
+    return { door, secret: secret ?? undefined, first_roster_id: rosterId };
+  },
+  '4.3 host key': (input) => {
+    const { publicKey } = keyOf(input);
+    return { host_key: publicKey, id: hostIdOf(parsePeerName(input.name), publicKey) };
+  },
+  '4.4 session': session,
+  '5.2 roster': roster,
+  '5.3 members': members,
+  '6.1 gossip': ({ channel, source, destination, payload }) => {
+    const common = { channel, source: parsePeerName(source), payload: fromHex(payload) };
+    const [tag, message] = destination
+      ? [TAG.gossipUnicast, { ...common, kind: 'unicast', destination: parsePeerName(destination) }]
+      : [TAG.gossip, { ...common, kind: 'gossip' }];
+    const { bytes } = roundTrip(message, encodeGossip, (all) => decodeGossip(tag, all));
+    return { bytes: concatBytes(Uint8Array.of(tag), bytes) };
+  },
+  '6.2 digests': digests,
+  '7.2 topology': topology,
+  '8.1 page': ({ seed, author, content, ...rest }) => {
+    const unsigned = { ...rest, author: parsePeerName(author), content: fromHex(content) };
+    const page = { ...unsigned, signature: pages.signPage(keyOf({ seed }), unsigned) };
+    assert.ok(pages.isPageSignedBy(keyOf({ seed }).publicKey, page, isSignedBy));
+    const encode = (all: pages.Page[]) => concatBytes(...pages.encodePages(all));
+    return { ...roundTrip([page], encode, pages.decodePages), digest: pages.digestOfPage(page) };
+  },
+  '8.2 names': ({ names }) => {
+    const origin = 1 as PeerName;
+    const entries = names.map((name: Input) => ({ ...name, origin, tombstone: 0 }));
+    const content = roundTrip(entries, encodeNames, (bytes) => decodeNames(bytes, origin));
+    return { [pages.SUBJECT.names]: content.bytes };
+  },
+  '8.2 groups': ({ uid, groups, reason }) => {
+    const read = (hex: string) => readGroup(fromHex(hex), 0, hex.length === 8 ? 4 : 6);
+    const said = { uid: BigInt(uid), needs: reason ?? new Set(groups.map(read)) };
+    return { [pages.SUBJECT.groups]: roundTrip(said, encodeNeeds, decodeNeeds).bytes };
+  },
+  '8.2 rules': ({ records }) => ({
+    [pages.SUBJECT.rules]: roundTrip(records, encodeRecords, decodeRecords).bytes,
+  }),
+  '8.2 standing': ({ uid, state, absent }) =>
+    written((book) => {
+      const modules = { book, uidOf: () => BigInt(uid), nowMs: () => 0, onNews: () => {} };
+      const standings = new Standings({ ...modules, self: 1 as PeerName });
+      standings.say(state);
+      standings.dismiss(parsePeerName(absent), 'removed');
+    }),
+  '8.2 facts': ({ version, started, looped_ports }) =>
+    written((book) => {
+      const clock = { nowMs: () => 0, wallMs: () => started * 1000 } as Clock;
+      new HostFacts(1 as PeerName, version, book, clock).review(looped_ports);
+    }),
+  '9.2 datagram': datagram,
+  '10.1 pair': pair,
+  '10.2 sealed frame': sealedFrame,
+  '11.2 name': ({ kind, name, uid, seniority, about, nickname, address }) => {
+    const claim = { kind, name: parsePeerName(name), uid: BigInt(uid), about: BigInt(about) };
+    const message = { ...claim, seniorityMs: seniority, nickname, proof: new Uint8Array(64) };
+    const { bytes } = roundTrip(message, claims.encodeNameMessage, claims.decodeNameMessage);
+    return { message: bytes, name_taken: claims.encodeRefusal(address, bytes) };
+  },
+  '12 join': joining,
+  '13 announcement': ({ door, name, port, time }) => {
+    const key = lan.announcementKey(fromHex(door));
+    return roundTrip(
+      { name: parsePeerName(name), port, atMs: time },
+      (announcement) => lan.encodeAnnouncement(announcement, key),
+      (bytes) => lan.decodeAnnouncement(bytes, key),
+    );
+  },
+};
+
+/** As in the file: bytes in hex, large numbers as text. */
+function asJson(value: unknown): unknown {
+  if (value instanceof Uint8Array) return toHex(value);
+  if (typeof value === 'bigint') return `${value}`;
+  if (Array.isArray(value)) return value.map(asJson);
+  if (typeof value !== 'object' || value === null) return value;
+  const fields = Object.entries(value).filter(([, field]) => field !== undefined);
+  return Object.fromEntries(fields.map(([key, field]) => [key, asJson(field)]));
+}
+
+test('each format has its vectors', () => {
+  assert.deepEqual(Object.keys(vectors), Object.keys(FORMATS));
+});
+
+for (const [format, make] of Object.entries(FORMATS)) {
+  for (const [at, vector] of (vectors[format] ?? []).entries()) {
+    const lacksCipher = vector.input.cipher === 'aegis-256' && ciphers.aegis === null;
+    test(`${format}, case ${at + 1}`, { skip: lacksCipher && 'needs libaegis' }, () => {
+      const output = asJson(make(vector.input));
+      if (vector.output === undefined && process.env['UPDATE_GOLDEN'] !== undefined) {
+        vector.output = output;
+        const path = join(projectRoot, 'test/vectors/data', FILE);
+        writeFileSync(path, `${JSON.stringify(vectors, null, 1)}\n`);
+      }
+      assert.deepEqual(output, vector.output);
+    });
+  }
+}
+
+test('the numbers of tags and subjects stay', () => {
+  const { members, nameTaken, freshKeys } = TAG;
+  assert.deepEqual([members, nameTaken, freshKeys], [8, 9, 10]);
+  const { roundTrips, ruleFault, routes, versionLimit } = pages.SUBJECT;
+  assert.deepEqual([roundTrips, ruleFault, routes, versionLimit], [5, 17, 18, 140]);
+});
+
+test('a roster with fields of a newer router is read, and passed on unchanged', () => {
+  const [{ input, output }] = vectors['5.2 roster'] as Input;
+  const extended = (extension: Uint8Array): Uint8Array => {
+    const reader = new ByteReader(fromHex(output.roster));
+    const content = reader.bytes(reader.remaining - 6 - 64 - 64);
+    const unsigned = concatBytes(content, extension, reader.bytes(6 + 64));
+    return concatBytes(unsigned, keyOf(input).sign('weave-net 3 roster', unsigned));
+  };
+  const newer = readRoster(extended(utf8('more')));
+  assert.deepEqual(newer.members, readRoster(fromHex(output.roster)).members);
+  assert.deepEqual(newer.bytes, extended(utf8('more')));
+  assert.notEqual(newer.id, output.id);
+  assert.throws(() => readRoster(extended(new Uint8Array(4097))), { code: 'roster-invalid' });
+});
