@@ -5,7 +5,7 @@
  *   workloads — bridge — TAP ┐                       ┌ UDP — peers
  *                            └ data plane (worker) ──┘
  *                                   ▲ Overlay
- *   control API — RouterControl — mesh (main thread) ── TCP — peers
+ *   control API ─── commands ──── mesh (main thread) ── TCP — peers
  *                      ├ addresses (allocator) ┐
  *                      └ names (DNS) ──────────┴ book of workloads
  *
@@ -25,10 +25,16 @@ import { callOnTrial, type TrialOptions } from '../mesh/io/trial-call.js';
 import type { Members } from '../mesh/members/members.js';
 import type { NameHolder } from '../mesh/peer/name-claims.js';
 import { AddressService, type AddressServiceModules } from './addresses/address-service.js';
+import { HostAddress } from './addresses/host-address.js';
 import { AddressProbes } from './addresses/io/address-probes.js';
+import { correspondents } from './addresses/io/correspondents.js';
 import { withKeptRange } from './addresses/kept-range.js';
+import { Renumbering } from './addresses/renumber.js';
+import type { Control } from './api/control-interface.js';
 import { ApiCounters } from './api/counters.js';
 import { callerOf } from './api/io/caller.js';
+import type { ApiServer } from './api/server.js';
+import { Attachments } from './attach-and-expose.js';
 import { CniService } from './cni/cni-service.js';
 import type { DockerService, DockerServiceModules } from './docker/docker-service.js';
 import type { PluginSocket } from './docker/io/plugin-server.js';
@@ -36,6 +42,8 @@ import { findHost, type Host } from './find-host.js';
 import { makeFlowSampler, startDataPlane, startKernelForwarding } from './forwarding.js';
 import { readBridgeMac } from './host/bridge.js';
 import { KERNEL_PORT_NAME } from './linux/interface-names.js';
+import { DhcpService } from './machines/io/dhcp-service.js';
+import { watchLoops } from './machines/io/loop-watch.js';
 import { MachineService, type MachineServiceModules } from './machines/io/machine-service.js';
 import { MulticastService } from './multicast/io/multicast-service.js';
 import { findHostsRoot } from './names/io/hosts-file.js';
@@ -50,6 +58,7 @@ import type { MembersStore } from './peers/io/members-store.js';
 import { ownHostKey } from './peers/io/own-host-key.js';
 import { expectOwnName } from './peers/lost-name.js';
 import { networkSecrets } from './peers/network-secrets.js';
+import { PeerCommands } from './peers/peer-commands.js';
 import type { PolicyService, PolicySource } from './policies/policy-service.js';
 import { removePolicies } from './policies/remove-policies.js';
 import type { KernelForwarding } from './process/io/kernel-forwarding.js';
@@ -59,9 +68,9 @@ import { offer } from './process/offers.js';
 import type { Shutdown } from './process/shutdown.js';
 import { HostFacts } from './report/host-facts.js';
 import type { FlowSampler } from './report/io/flow-sampler.js';
-import { measureProcess } from './report/io/process-figures.js';
+import { NetworkWatch } from './report/network-watch.js';
 import { RoundTrips } from './report/round-trips.js';
-import { RouterControl } from './router-control.js';
+import { Reporter } from './reporter.js';
 import { RouteService } from './routes/route-service.js';
 import { RuleService } from './rules/io/rule-service.js';
 import type { RouterModules, RunContext, Surroundings } from './run-context.js';
@@ -124,10 +133,20 @@ interface Workloads {
 
 /** What others ask for workloads. */
 interface Services {
+  /** null: the network has no password. */
+  readonly members: MemberService | null;
   readonly policies: PolicyService | null;
   readonly cni: CniService;
   readonly docker: DockerService | null;
   readonly flows: FlowSampler;
+}
+
+/** What the control API gets, with the parts that the start goes on with. */
+interface Commands extends Control {
+  readonly reporter: Reporter;
+  readonly watch: NetworkWatch;
+  readonly attachments: Attachments;
+  readonly hostAddress: HostAddress | null;
 }
 
 export class RouterRun {
@@ -140,7 +159,11 @@ export class RouterRun {
   readonly #members: MembersStore;
   readonly #surroundings: Surroundings;
   readonly #shutdown: Shutdown;
+  readonly #apiCounters = new ApiCounters();
+  #isReady = false;
   #isReset = false;
+  #server: ApiServer | null = null;
+  #dhcp: DhcpService | null = null;
   #pluginSocket: PluginSocket | null = null;
   /** Of addresses, in the last run; null: there was none. */
   #formerRange: Cidr | null = null;
@@ -166,13 +189,16 @@ export class RouterRun {
     const members = this.#followMembers(peers, workloads);
     this.#shareRules(frames, peers, workloads);
     await this.#connect(found, frames, peers, workloads);
-    const services = await this.#startServices(found, frames, peers, workloads);
-    const control = await this.#startApi(found, frames, peers, workloads, services, members);
+    const services = await this.#startServices(found, frames, peers, workloads, members);
+    const control = this.#makeControl(found, frames, peers, workloads, services);
+    await this.#startApi(control, services);
     this.#storeRun(found, frames, peers);
     this.#watchHost(found, peers);
-    control.setReady(true);
-    control.watch.start(control.report, () => peers.members?.passwordId ?? '');
+    this.#isReady = true;
+    control.watch.start(control.reporter.report, () => peers.members?.passwordId ?? '');
     await this.#serveWorkloads(control, workloads, services);
+    this.#startDhcp(control, found, frames, peers, workloads);
+    this.#startRenumbering(control, found, workloads, services);
     const service = this.#notifyServiceManager(found.name, frames.overlay);
     await peers.peering.connected;
     this.#modules.expectName();
@@ -515,6 +541,7 @@ export class RouterRun {
     { kernel }: Frames,
     { peering }: Peers,
     { workloads, workloadStore, ipam, names }: Workloads,
+    members: MemberService | null,
   ): Promise<Services> {
     const { host, hostModules, connector } = found;
     const policies = await this.#startPolicies(found);
@@ -533,7 +560,7 @@ export class RouterRun {
     this.#shutdown.add('CNI service', () => cni.stop());
     const opened = this.#pluginSocket;
     const docker = await this.#makeDocker({ ...modules, opened }, peering.runner);
-    return { policies, cni, docker, flows: makeFlowSampler(this.#context, kernel) };
+    return { members, policies, cni, docker, flows: makeFlowSampler(this.#context, kernel) };
   }
 
   /** Before pods can be added. @returns null if no policies are to be enforced. */
@@ -587,74 +614,160 @@ export class RouterRun {
     return service;
   }
 
-  async #startApi(
-    { host, hostModules, connector, weaveAttach }: Host,
-    { overlay, kernel, rules }: Frames,
-    { peering, multicast, facts, roundTrips, join, lans }: Peers,
-    { workloads, workloadStore, probes, ipam, machines, names }: Workloads,
-    { policies, cni, docker, flows }: Services,
-    members: MemberService | null,
-  ): Promise<RouterControl> {
-    const { ApiServer } = await import('./api/server.js');
-    const { version, onEnd, onHandOver } = this.#modules;
-    const { http, httpChanges, status, metrics, policyMetrics, socketPath } = this.#config;
-    const counters = new ApiCounters();
-    const control = new RouterControl(
-      { config: this.#config, version, pid: process.pid },
+  /** What the commands of `weave` call. */
+  #makeControl(
+    found: Host,
+    frames: Frames,
+    peers: Peers,
+    workloads: Workloads,
+    services: Services,
+  ): Commands {
+    const { host, hostModules, connector, weaveAttach } = found;
+    const { overlay, kernel, rules } = frames;
+    const { peering, multicast, facts, roundTrips, join, lans } = peers;
+    const { runner: mesh, unresolved } = peering;
+    const { workloadStore, probes, ipam, machines, names } = workloads;
+    const { members, policies, cni, docker, flows } = services;
+    const { version, onEnd, onHandOver, kubernetes } = this.#modules;
+    const { port, bridge } = this.#config;
+    const shared = { ...this.#surroundings, store: this.#store, host, ipam };
+    const attachments = new Attachments(this.#config, {
+      ...shared,
+      hostModules,
+      connector,
+      weaveAttach,
+      workloads: workloads.workloads,
+      workloadStore,
+      probes,
+      machines,
+      names,
+    });
+    const hostAddress = this.#makeHostAddress(ipam, peering, attachments);
+    watchLoops(bridge, { ...shared, facts });
+    const reporter = new Reporter(
+      { version, port },
       {
-        ...this.#surroundings,
-        host,
-        hostModules,
-        connector,
-        weaveAttach,
-        engines: hostModules.engines,
-        twins: hostModules.twins,
+        ...shared,
+        mesh,
+        unresolved,
+        members,
+        facts,
         overlay,
         kernel,
-        mesh: peering.runner,
-        unresolved: peering.unresolved,
+        flows,
         multicast,
-        facts,
-        roundTrips,
-        join,
-        members,
-        workloads,
-        workloadStore,
-        probes,
-        ipam,
-        machines,
+        hostAddress,
+        twins: hostModules.twins,
+        attachments,
         names,
+        dhcp: () => this.#dhcp,
+        cni,
+        podNetwork: () => kubernetes?.podNetwork(cni) ?? null,
+        docker,
         policies,
         rules,
-        lans,
-        cni,
-        docker,
-        flows,
-        podNetwork: () => this.#modules.kubernetes?.podNetwork(cni) ?? null,
-        store: this.#store,
-        measureProcess: measureProcess(),
-        apiCounters: counters,
-        socketFault: () => server.fault,
-        onReset: () => {
-          this.#isReset = true;
-          return resolve(this.#config.dbPrefix);
-        },
-        onStop: () => onEnd(null),
-        onHandOver,
+        apiCounters: this.#apiCounters,
+        socketFault: () => this.#server?.fault ?? null,
+        isReady: () => this.#isReady,
       },
     );
-    await cni.start(control);
+    const localMacs = async () => (await attachments.list()).map(({ mac }) => mac);
+    const ofPeers = { ...shared, mesh, unresolved, join, overlay, probes, localMacs };
+    return {
+      reporter,
+      watch: new NetworkWatch({ ...shared, roundTrips }),
+      peers: new PeerCommands(port, ofPeers),
+      members,
+      attachments,
+      hostAddress,
+      names,
+      ipam,
+      policies,
+      rules,
+      lans,
+      cni,
+      askPacketFilter: (packets) => host.askPacketFilter(packets),
+      reset: () => {
+        hostAddress?.stop();
+        return this.#reset(found, frames, peers, workloads, services);
+      },
+      stop: () => {
+        names?.forgetHosts();
+        onEnd(null);
+      },
+      handOver: onHandOver,
+    };
+  }
+
+  /** @returns null if this host gets no address by itself. */
+  #makeHostAddress(
+    ipam: AddressService | null,
+    { runner, unresolved }: Peering,
+    attachments: Attachments,
+  ): HostAddress | null {
+    if (ipam === null || !this.#config.exposesItself) return null;
+    return new HostAddress({
+      ...this.#surroundings,
+      exposures: () => this.#store.state.exposures,
+      ipam: () => ipam.runner.status(),
+      mesh: () => {
+        const { targets, peers, connections } = runner.status();
+        return {
+          targets: targets.length + unresolved.texts.length,
+          hosts: peers.length,
+          hasOriginals: connections.some(({ isOriginal }) => isOriginal),
+        };
+      },
+      expose: (addresses, call) => attachments.expose(addresses, call),
+      correspondents,
+      renounce: () => this.#store.update({ exposures: [] }),
+    });
+  }
+
+  /** `weave reset`. @returns how the paths of the files begin that go when the router stops. */
+  async #reset(
+    { host }: Host,
+    { overlay, rules }: Frames,
+    { peering, lans }: Peers,
+    { workloads, ipam, names }: Workloads,
+    { docker, policies }: Services,
+  ): Promise<string> {
+    this.#isReady = false;
+    peering.runner.leave();
+    // While containers can still be disconnected in good order.
+    await docker?.discard();
+    // Interfaces disappear now although no workload has ended.
+    workloads.stop();
+    names?.forgetHosts();
+    await names?.stop();
+    // First the data plane, which would replace a missing TAP device by a new one that stays.
+    await overlay.close();
+    await policies?.stop();
+    await rules.stop();
+    await lans.stop();
+    await host.tearDown();
+    await ipam?.stop();
+    this.#isReset = true;
+    return resolve(this.#config.dbPrefix);
+  }
+
+  async #startApi(control: Control, { cni }: Services): Promise<void> {
+    const { ApiServer } = await import('./api/server.js');
+    const { http, httpChanges, status, metrics, policyMetrics, socketPath } = this.#config;
+    const { log } = this.#surroundings;
+    await cni.start({
+      expose: (addresses, options) => control.attachments.expose(addresses, options),
+      ready: () => this.#isReady,
+    });
     const mayChange = httpChanges === 'root' ? callerOf : null;
-    const server: InstanceType<typeof ApiServer> = new ApiServer(
+    const server = new ApiServer(
       { http, status, metrics, policyMetrics, socketPath },
-      { control, counters, callerOf: mayChange, log: this.#surroundings.log },
+      { control, counters: this.#apiCounters, callerOf: mayChange, log },
     );
+    this.#server = server;
     await server.start((option, open) => offer(option, open, this.#surroundings));
     this.#shutdown.add('control API', () => server.close());
-    this.#surroundings.log.info('control API is listening', {
-      addresses: server.addresses.join(' '),
-    });
-    return control;
+    log.info('control API is listening', { addresses: server.addresses.join(' ') });
   }
 
   #storeRun({ name }: Host, { overlay, kernel }: Frames, { peering }: Peers): void {
@@ -682,24 +795,72 @@ export class RouterRun {
     peering.mapPorts();
   }
 
-  /** What only works with the control API. */
+  /** What happens without being asked, once workloads can be attached and the host exposed. */
   async #serveWorkloads(
-    control: RouterControl,
-    { workloads, ipam }: Workloads,
+    { attachments, hostAddress }: Commands,
+    { workloads }: Workloads,
     { docker }: Services,
   ): Promise<void> {
-    await control.reviewExposures(this.#formerRange);
-    control.hostAddress?.start();
-    this.#shutdown.add('address of this host', () => control.hostAddress?.stop());
-    workloads.use({ attach: (id, addresses, wish) => control.attachAgain(id, addresses, wish) });
+    await attachments.reviewExposures(this.#formerRange);
+    hostAddress?.start();
+    this.#shutdown.add('address of this host', () => hostAddress?.stop());
+    workloads.use({ attach: (id, cidrs, wish) => attachments.attachAgain(id, cidrs, wish) });
     await docker?.start();
-    const dhcp = control.startDhcp();
-    this.#shutdown.add('DHCP', () => dhcp?.close());
-    const renumbering = control.makeRenumbering();
-    if (renumbering !== null) void ipam?.renumberWith(renumbering);
   }
 
-  #startKubernetes(control: RouterControl, cni: CniService, name: PeerName): void {
+  /** Virtual machines get their addresses from now on. */
+  #startDhcp(
+    { attachments }: Commands,
+    { host, hostModules }: Host,
+    { rules }: Frames,
+    { peering }: Peers,
+    { ipam, machines }: Workloads,
+  ): void {
+    const { bridge, answersDhcp } = this.#config;
+    if (ipam === null || machines === null || !answersDhcp) return;
+    const dhcp = new DhcpService(
+      { bridge, range: ipam.universe },
+      {
+        ...this.#surroundings,
+        host,
+        hostModules,
+        machines,
+        mesh: peering.runner,
+        runner: ipam.runner,
+        configurationOf: (cidr) => attachments.reconciler.configurationOf(cidr),
+        protect: (id) => rules.admit(id),
+      },
+    );
+    this.#dhcp = dhcp;
+    this.#shutdown.add('DHCP', () => dhcp.close());
+  }
+
+  /** Only once container engines are served, too. */
+  #startRenumbering(
+    { attachments }: Commands,
+    { host, hostModules: { engines, twins } }: Host,
+    { workloads, ipam, names }: Workloads,
+    { docker, cni }: Services,
+  ): void {
+    const { clock, log } = this.#surroundings;
+    void ipam?.renumberWith(
+      new Renumbering({
+        control: attachments,
+        host,
+        engines,
+        docker,
+        names,
+        cni,
+        twins,
+        log,
+        runner: ipam.runner,
+        book: workloads.book,
+        nowMs: () => clock.nowMs(),
+      }),
+    );
+  }
+
+  #startKubernetes(control: Control, cni: CniService, name: PeerName): void {
     const node = this.#modules.kubernetes;
     if (node === null) return;
     node.start(control, cni, formatPeerName(name), this.#surroundings.checks);

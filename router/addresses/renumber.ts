@@ -17,7 +17,7 @@ import { formatIpv4 } from '../../core/ipv4.js';
 import type { Ipv6Twins } from '../../core/ipv6-twins.js';
 import type { Logger } from '../../core/log.js';
 import { EXPOSE_IDENT, type StrandedStatus } from '../../ipam/interfaces.js';
-import type { Control } from '../api/control-interface.js';
+import type { AttachControl } from '../api/control-interface.js';
 import type { ExposureRecord } from '../host/exposures.js';
 import type { Attachment } from '../linux/link-state.js';
 import type { Book } from '../workloads/book.js';
@@ -40,7 +40,7 @@ export interface Renumbered {
 }
 
 export interface RenumberModules {
-  readonly control: Pick<Control, 'attach' | 'detach' | 'expose' | 'hide'>;
+  readonly control: Pick<AttachControl, 'attach' | 'detach' | 'expose' | 'hide'>;
   readonly host: {
     attachments(): Promise<readonly Attachment[]>;
     exposures(): readonly ExposureRecord[];

@@ -1,6 +1,6 @@
 /**
- * Everything that the route handlers need from the router. router-control.ts implements it; tests
- * use plain values.
+ * What the routes need from the router's services, each of which implements its part. Tests of the
+ * API, the command line and the page use plain values instead.
  */
 import type { CniReply, CniRequest } from '../../api/cni.js';
 import type { JoinTokenReply, JoinTokenRequest } from '../../api/join.js';
@@ -52,25 +52,51 @@ export interface CallOptions {
 }
 
 /**
+ * The services that the routes call; null: that one is off, and has no routes.
+ *
  * Calls reject with `RequestError` for errors that the client can correct; it contains the HTTP
  * status. Any other error is an internal one (500).
  */
 export interface Control {
-  /** False while the router is starting: status pages then have status 503. */
-  ready(): boolean;
-  /** Results of `/readyz` and `/livez`. */
-  readonly health: { ready(): Promise<Health>; serves(): Health; live(): Health };
-  report(): Promise<Report>;
+  readonly reporter: ReportControl;
   /** What the network was like. */
   readonly watch: {
     readonly events: readonly NetworkEvent[];
     readonly history: NetworkPast;
   };
+  readonly peers: PeerControl;
+  readonly members: MembersControl | null;
+  readonly attachments: AttachControl;
+  readonly names: NamesControl | null;
+  readonly ipam: IpamControl | null;
+  readonly policies: PolicyControl | null;
+  readonly rules: RuleControl;
+  readonly lans: LanControl;
+  readonly cni: CniControl;
+
+  /** Tries out what the packet filter of this host does with such packets. */
+  askPacketFilter(packets: readonly PacketQuestion[]): Promise<readonly PacketVerdict[]>;
+  /** Removes bridge, interfaces, rules and stored state. The caller must then stop the process. */
+  reset(): Promise<string>;
+  /** Starts a clean shutdown. To be called after the response has been sent. */
+  stop(): void;
+  /** Like `stop`, but another router takes over. */
+  handOver(): void;
+}
+
+export interface ReportControl {
+  /** False while the router is starting: status pages then have status 503. */
+  ready(): boolean;
+  /** Results of `/readyz` and `/livez`. */
+  readonly health: { ready(): Promise<Health>; serves(): Health; live(): Health };
+  report(): Promise<Report>;
   /** Prometheus text format 0.0.4. */
   metrics(): Promise<string>;
   /** The same for everybody on the network, a second old at most. */
   publicMetrics(): Promise<string>;
+}
 
+export interface PeerControl {
   /**
    * Adds all targets that are valid and can be resolved.
    * @param peers each `host[:port]`.
@@ -92,30 +118,11 @@ export interface Control {
   /** Lets new hosts join the network. */
   joinToken(request: JoinTokenRequest): JoinTokenReply;
 
-  /** null: the network has no password, and no members. */
-  readonly members: MembersControl | null;
-
-  /** Tries out what the packet filter of this host does with such packets. */
-  askPacketFilter(packets: readonly PacketQuestion[]): Promise<readonly PacketVerdict[]>;
-
   /** One probe to a neighbour, or to whoever uses an address. */
   ping(target: PingTarget): Promise<PingReply>;
+}
 
-  /** null: the name service is off and has no routes. */
-  readonly names: NamesControl | null;
-
-  /** null: the allocator is off and has no routes. */
-  readonly ipam: IpamControl | null;
-
-  /** null: this host enforces no network policies, and has no routes for them. */
-  readonly policies: PolicyControl | null;
-
-  readonly rules: RuleControl;
-  readonly lans: LanControl;
-
-  /** The verbs of the CNI plugin. */
-  readonly cni: CniControl;
-
+export interface AttachControl {
   /**
    * May wait until the allocator has free addresses.
    * @param addresses as in `AttachRequest`.
@@ -130,7 +137,7 @@ export interface Control {
   leadOut(target: string, options: CallOptions): Promise<string | null>;
   /** @returns the addresses that were removed. */
   detach(target: string, addresses: readonly string[]): Promise<readonly string[]>;
-  attachments(): Promise<readonly AttachmentView[]>;
+  list(): Promise<readonly AttachmentView[]>;
 
   /** Idempotent. @param addresses as in `ExposeRequest`. @returns `a.b.c.d/n` each. */
   expose(
@@ -140,13 +147,6 @@ export interface Control {
   /** Idempotent. @returns the addresses that are no longer exposed. */
   hide(addresses: readonly string[]): Promise<AddressesReply>;
   exposures(): Promise<readonly ExposureView[]>;
-
-  /** Removes bridge, interfaces, rules and stored state. The caller must then stop the process. */
-  reset(): Promise<string>;
-  /** Starts a clean shutdown. To be called after the response has been sent. */
-  stop(): void;
-  /** Like `stop`, but another router takes over. */
-  handOver(): void;
 }
 
 export interface MembersControl {

@@ -11,7 +11,7 @@ import { type Cidr, formatCidr, type Ip, parseCidr } from '../../core/ip.js';
 import { formatIpv4, parseIpv4 } from '../../core/ipv4.js';
 import { ANONYMOUS_IDENT } from '../../ipam/interfaces.js';
 import { parseNetwork } from './address-arguments.js';
-import type { Control, IpamControl } from './control-interface.js';
+import type { IpamControl, PeerControl } from './control-interface.js';
 import type { HttpRequest, HttpResponse } from './io/http-routes.js';
 import type { PendingRequests } from './pending-requests.js';
 import { clientSignal, parameters, type Route, sendJson, sendText } from './route-helpers.js';
@@ -54,13 +54,13 @@ export function ipamRoutes(ipam: IpamControl, pending: PendingRequests): Route[]
 }
 
 /** These routes also exist while the allocator is off; then there are no addresses to transfer. */
-export function peerRemovalRoutes(control: Pick<Control, 'leave' | 'removePeer'>): Route[] {
+export function peerRemovalRoutes(peers: PeerControl): Route[] {
   return [
     {
       method: 'DELETE',
       path: ApiPath.ownPeer,
       handle: async (_request, reply) => {
-        await control.leave();
+        await peers.leave();
         return sendText(reply, 204, '');
       },
     },
@@ -71,7 +71,7 @@ export function peerRemovalRoutes(control: Pick<Control, 'leave' | 'removePeer'>
       handle: async (request, reply) => {
         const { name } = request.params as { name: string };
         const options = { force: isOn(request, 'force'), isDeleted: isOn(request, 'deleted') };
-        const { addresses, wasCalled } = await control.removePeer(name, options);
+        const { addresses, wasCalled } = await peers.removePeer(name, options);
         const isForgotten = addresses === 0 && wasCalled;
         const taken = `${addresses} IPs taken over from ${name}\n`;
         return sendText(reply, 200, isForgotten ? `${name} is not called any more\n` : taken);

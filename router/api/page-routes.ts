@@ -46,8 +46,10 @@ export function overviewRoutes(control: Control): Route[] {
   const overview = shared(async () => {
     const { buildOverview } = await import('../report/build-overview.js');
     const [report, attachments, { ok, text }] = await Promise.all([
-      ...[control.report(), control.attachments(), control.health.ready()],
-    ] as const);
+      control.reporter.report(),
+      control.attachments.list(),
+      control.reporter.health.ready(),
+    ]);
     return buildOverview(report, attachments, ok ? null : text, control.watch.events);
   });
   const history = shared(async () => control.watch.history);

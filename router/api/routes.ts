@@ -16,7 +16,13 @@ import type { Health } from '../report/readiness.js';
 import { statusPage, statusPages } from '../report/status-pages.js';
 import { runTemplate } from '../report/template.js';
 import { cniRoutes } from './cni-routes.js';
-import type { Control, MembersControl } from './control-interface.js';
+import type {
+  AttachControl,
+  Control,
+  MembersControl,
+  PeerControl,
+  ReportControl,
+} from './control-interface.js';
 import { type HttpRequest, type HttpResponse, send } from './io/http-routes.js';
 import { ipamRoutes, peerRemovalRoutes } from './ipam-routes.js';
 import { nameRoutes } from './name-routes.js';
@@ -69,11 +75,11 @@ const metricsRoute = (metrics: () => Promise<string>): Route => ({
 });
 
 export const metricsRoutes = (control: Control): Route[] => [
-  metricsRoute(() => control.publicMetrics()),
+  metricsRoute(() => control.reporter.publicMetrics()),
 ];
 
 /** For health probes of orchestrators. The body contains the reason. */
-function healthRoutes({ health }: Control): Route[] {
+function healthRoutes({ health }: ReportControl): Route[] {
   const answer = (reply: HttpResponse, { ok, text }: Health) =>
     sendText(reply, ok ? 200 : 503, `${text}\n`);
   return [
@@ -92,23 +98,23 @@ function healthRoutes({ health }: Control): Route[] {
 
 /** Read-only. */
 export function statusRoutes(control: Control): Route[] {
-  const statusCode = (): number => (control.ready() ? 200 : 503);
+  const statusCode = (): number => (control.reporter.ready() ? 200 : 503);
   return [
-    metricsRoute(() => control.metrics()),
-    ...healthRoutes(control),
+    metricsRoute(() => control.reporter.metrics()),
+    ...healthRoutes(control.reporter),
     ...overviewRoutes(control),
     {
       method: 'GET',
       path: ApiPath.status,
       handle: async (_request, reply) =>
-        sendText(reply, statusCode(), frontPage(await control.report())),
+        sendText(reply, statusCode(), frontPage(await control.reporter.report())),
     },
     ...pages.map(
       ([name, render]): Route => ({
         method: 'GET',
         path: fillPath(ApiPath.statusPage, name),
         handle: async (_request, reply) => {
-          const page = render(await control.report());
+          const page = render(await control.reporter.report());
           if (page === null) return sendText(reply, 404, `${name} is disabled\n`);
           return sendText(reply, statusCode(), page);
         },
@@ -117,7 +123,7 @@ export function statusRoutes(control: Control): Route[] {
     {
       method: 'GET',
       path: ApiPath.report,
-      handle: (request, reply) => report(control, request, reply),
+      handle: (request, reply) => report(control.reporter, request, reply),
     },
   ];
 }
@@ -137,15 +143,15 @@ const frontPage = once(statusPage);
 const pages = [...statusPages].map(([name, render]) => [name, once(render)] as const);
 
 /** JSON is sent only for exactly this header; otherwise a template is required. */
-async function report(control: Control, request: HttpRequest, reply: HttpResponse) {
+async function report(reporter: ReportControl, request: HttpRequest, reply: HttpResponse) {
   if (request.headers.accept === 'application/json') {
-    return sendJsonText(reply, jsonOf(await control.report()));
+    return sendJsonText(reply, jsonOf(await reporter.report()));
   }
   const formats = parameters(request, 'format');
   if (formats.length !== 1) {
     throw new RequestError('format-missing', 'error: must supply one format parameter');
   }
-  return sendText(reply, 200, runTemplate(formats[0] as string, await control.report()));
+  return sendText(reply, 200, runTemplate(formats[0] as string, await reporter.report()));
 }
 
 /** All routes, including those that change the network. */
@@ -154,9 +160,9 @@ export function controlRoutes(control: Control): Route[] {
   return [
     ...statusRoutes(control),
     ...peerRoutes(control),
-    pingRoute(control, pending),
+    pingRoute(control.peers, pending),
     packetFilterRoute(control, pending),
-    ...peerRemovalRoutes(control),
+    ...peerRemovalRoutes(control.peers),
     ...(control.members === null ? [] : [membersRoute(control.members, pending)]),
     endpointRoute(control),
     ...(control.policies === null
@@ -165,7 +171,7 @@ export function controlRoutes(control: Control): Route[] {
     ...(control.ipam === null ? [] : ipamRoutes(control.ipam, pending)),
     ...(control.names === null ? [] : nameRoutes(control.names)),
     ...ruleRoutes(control.rules, control.lans),
-    ...exposeRoutes(control, pending),
+    ...exposeRoutes(control.attachments, pending),
     ...workloadRoutes(control, pending),
     ...cniRoutes(control.cni, pending),
     {
@@ -210,7 +216,7 @@ function peerRoutes(control: Control): Route[] {
       parameters: ['peer', 'replace'],
       handle: async (request, reply) => {
         const peers = peersOf(request);
-        const faults = await control.connect(peers, switchParameter(request, 'replace'));
+        const faults = await control.peers.connect(peers, switchParameter(request, 'replace'));
         if (faults.length > 0) throw new RequestError('peer-invalid', faults.join('\n'));
         return sendText(reply, 200, '');
       },
@@ -220,7 +226,7 @@ function peerRoutes(control: Control): Route[] {
       path: ApiPath.forget,
       parameters: ['peer'],
       handle: async (request, reply) => {
-        const unknown = await control.forget(peersOf(request));
+        const unknown = await control.peers.forget(peersOf(request));
         return sendText(reply, 200, unknown.map((peer) => `${peer} was no target\n`).join(''));
       },
     },
@@ -228,13 +234,16 @@ function peerRoutes(control: Control): Route[] {
       method: 'POST',
       path: ApiPath.joinToken,
       handle: async (request, reply) =>
-        sendJson(reply, control.joinToken(jsonBody(joinTokenRequest, request))),
+        sendJson(reply, control.peers.joinToken(jsonBody(joinTokenRequest, request))),
     },
   ];
 }
 
 async function endpointCalled(name: string, control: Control): Promise<Endpoint> {
-  const [report, attachments] = await Promise.all([control.report(), control.attachments()]);
+  const [report, attachments] = await Promise.all([
+    control.reporter.report(),
+    control.attachments.list(),
+  ]);
   const podAddresses = (pod: string) => control.policies?.podAddresses(pod) ?? [];
   return findEndpoint(name, { report, attachments, podAddresses });
 }
@@ -256,14 +265,14 @@ const membersRoute = (members: MembersControl, pending: PendingRequests): Route 
   },
 });
 
-function pingRoute(control: Control, pending: PendingRequests): Route {
+function pingRoute(peers: PeerControl, pending: PendingRequests): Route {
   return {
     method: 'GET',
     path: ApiPath.ping,
     parameters: ['peer', 'address', 'bytes'],
     handle: async (request, reply) => {
       const target = pingTarget(request);
-      return sendJson(reply, await pending.run(() => control.ping(target)));
+      return sendJson(reply, await pending.run(() => peers.ping(target)));
     },
   };
 }
@@ -298,7 +307,7 @@ function pingTarget(request: HttpRequest): PingTarget {
   );
 }
 
-function exposeRoutes(control: Control, pending: PendingRequests): Route[] {
+function exposeRoutes(attachments: AttachControl, pending: PendingRequests): Route[] {
   return [
     {
       method: 'POST',
@@ -308,7 +317,7 @@ function exposeRoutes(control: Control, pending: PendingRequests): Route[] {
         const cidr = cidrParameter(request);
         const masquerade = !switchParameter(request, 'skipNAT');
         try {
-          await control.expose([cidr], { masquerade });
+          await attachments.expose([cidr], { masquerade });
         } catch (error) {
           if (error instanceof RequestError) throw error;
           throw new RequestError('expose-failed', `unable to expose: ${errorText(error)}`, 500);
@@ -320,7 +329,7 @@ function exposeRoutes(control: Control, pending: PendingRequests): Route[] {
       method: 'DELETE',
       path: ApiPath.exposeCidr,
       handle: async (request, reply) => {
-        await control.hide([cidrParameter(request)]);
+        await attachments.hide([cidrParameter(request)]);
         return sendText(reply, 204, '');
       },
     },
@@ -330,7 +339,9 @@ function exposeRoutes(control: Control, pending: PendingRequests): Route[] {
       handle: async (request, reply) => {
         const { addresses, ...options } = jsonBody(exposeRequest, request);
         const signal = clientSignal(reply);
-        const exposed = await pending.run(() => control.expose(addresses, { ...options, signal }));
+        const exposed = await pending.run(() =>
+          attachments.expose(addresses, { ...options, signal }),
+        );
         return sendJson(reply, { addresses: exposed });
       },
     },
@@ -339,13 +350,14 @@ function exposeRoutes(control: Control, pending: PendingRequests): Route[] {
       path: ApiPath.hide,
       handle: async (request, reply) => {
         const { addresses } = jsonBody(hideRequest, request);
-        return sendJson(reply, await control.hide(addresses));
+        return sendJson(reply, await attachments.hide(addresses));
       },
     },
     {
       method: 'GET',
       path: ApiPath.exposures,
-      handle: async (_request, reply) => sendJson(reply, { exposures: await control.exposures() }),
+      handle: async (_request, reply) =>
+        sendJson(reply, { exposures: await attachments.exposures() }),
     },
   ];
 }
@@ -360,9 +372,11 @@ function workloadRoutes(control: Control, pending: PendingRequests): Route[] {
         const names = options.names?.map(hostName) ?? null;
         const signal = clientSignal(reply);
         const attached = await pending.run(() =>
-          control.attach(target, addresses, { ...options, names, signal }),
+          control.attachments.attach(target, addresses, { ...options, names, signal }),
         );
-        const fault = options.gateway ? await control.leadOut(target, { signal }) : null;
+        const fault = options.gateway
+          ? await control.attachments.leadOut(target, { signal })
+          : null;
         return sendJson(reply, { addresses: attached, ...(fault === null ? {} : { fault }) });
       },
     },
@@ -371,14 +385,14 @@ function workloadRoutes(control: Control, pending: PendingRequests): Route[] {
       path: ApiPath.detach,
       handle: async (request, reply) => {
         const { target, addresses } = jsonBody(detachRequest, request);
-        return sendJson(reply, { addresses: await control.detach(target, addresses) });
+        return sendJson(reply, { addresses: await control.attachments.detach(target, addresses) });
       },
     },
     {
       method: 'GET',
       path: ApiPath.proxyAddresses,
       handle: async (_request, reply) => {
-        const { Proxy: proxy } = await control.report();
+        const { Proxy: proxy } = await control.reporter.report();
         if (proxy === undefined) return sendText(reply, 404, '404 page not found\n');
         const lines = (proxy.Addresses ?? []).map((address) => `${address}\n`);
         return sendText(reply, 200, lines.join(''));
@@ -388,7 +402,7 @@ function workloadRoutes(control: Control, pending: PendingRequests): Route[] {
       method: 'GET',
       path: ApiPath.attachments,
       handle: async (_request, reply) =>
-        sendJson(reply, { attachments: await control.attachments() }),
+        sendJson(reply, { attachments: await control.attachments.list() }),
     },
   ];
 }

@@ -7,7 +7,7 @@ import type { Checks } from '../../core/io/checks.js';
 import { type Cidr, type Family, formatCidr } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import type { AddressService } from '../addresses/address-service.js';
-import type { Control } from '../api/control-interface.js';
+import type { AttachControl, ReportControl } from '../api/control-interface.js';
 import type { HostModules } from '../linux/host-modules.js';
 import { bootId } from '../options/io/local-files.js';
 import { NO_WISH } from '../workloads/book.js';
@@ -41,6 +41,8 @@ export interface CniServiceModules {
   readonly checks: Checks;
 }
 
+type CniRouter = Pick<AttachControl, 'expose'> & Pick<ReportControl, 'ready'>;
+
 export class CniService {
   readonly #network: PodNetwork;
   readonly #verbs: CniVerbs;
@@ -51,7 +53,7 @@ export class CniService {
   readonly #log: Logger;
   /** Names of fields. BOUNDED by MAX_TOLD. */
   readonly #told = new Set<string>();
-  #control: Pick<Control, 'expose' | 'ready'> | null = null;
+  #control: CniRouter | null = null;
 
   /** @throws {SysError} */
   constructor(options: CniServiceOptions, modules: CniServiceModules) {
@@ -90,7 +92,7 @@ export class CniService {
   }
 
   /** First performs the requests that plugins left on disk. @param control gives the gateway. */
-  async start(control: Pick<Control, 'expose' | 'ready'>): Promise<void> {
+  async start(control: CniRouter): Promise<void> {
     this.#control = control;
     await this.#leftovers.start();
     await this.#forgetLost();

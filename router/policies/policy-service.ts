@@ -199,15 +199,15 @@ export class PolicyService {
     return formatNpcReport(this.report());
   }
 
+  podAddresses(pod: string): readonly Ip[] {
+    return this.#cluster.pods.get(pod)?.addresses ?? [];
+  }
+
   /**
    * The verdict and where it comes from, for people.
    * @param from `namespace/pod` or an address, like `to`. @param port e.g. `80/tcp`, or empty.
    * @throws {RequestError} for an unknown pod or a wrong port.
    */
-  podAddresses(pod: string): readonly Ip[] {
-    return this.#cluster.pods.get(pod)?.addresses ?? [];
-  }
-
   explain(from: string, to: string, port: string): ReturnType<typeof explainByNames> {
     return explainByNames(this.#cluster, from, to, port);
   }

@@ -11,7 +11,7 @@ import type { Clock } from '../../../core/clock.js';
 import { errorCode, errorText } from '../../../core/errors.js';
 import type { Logger } from '../../../core/log.js';
 import type { FollowedKind } from '../../../k8s/api/io/follower.js';
-import type { Control, MembersControl } from '../../api/control-interface.js';
+import type { MembersControl, PeerControl } from '../../api/control-interface.js';
 import { GoneMembers } from '../gone-members.js';
 import { Membership, type MembershipAction } from '../membership.js';
 import { NodeList, type NodeState } from '../node-list.js';
@@ -35,7 +35,7 @@ export interface ClusterMemberModules {
   readonly log: Logger;
 }
 
-type MemberRouter = Pick<Control, 'connect' | 'removePeer'>;
+type MemberRouter = Pick<PeerControl, 'connect' | 'removePeer'>;
 
 /** Collects the changes while a cluster starts, when nodes appear one by one. */
 const TARGETS_DELAY_MS = 1_000;

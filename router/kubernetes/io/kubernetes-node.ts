@@ -325,7 +325,7 @@ export class KubernetesNode {
     this.#router = router;
     this.#end = new AbortController();
     const { signal } = this.#end;
-    this.#parts.member.join(name, router, this.#parts.password !== '');
+    this.#parts.member.join(name, router.peers, this.#parts.password !== '');
     checks.every(READY_INTERVAL_MS, 'readiness', () => this.#tellReadiness());
     checks.every(MEMBERS_INTERVAL_MS, 'members of the network', () => this.#reviewMembers(router));
     this.#setUp(router, pods, checks, signal).catch((error: unknown) => {
@@ -378,7 +378,7 @@ export class KubernetesNode {
 
   async #tellReadiness(): Promise<void> {
     const { readyFile } = this.#parts;
-    const health = this.#router?.health;
+    const health = this.#router?.reporter.health;
     // The controller replaces pods that aren't ready. So once this one serves its node, what is wrong
     // with others must not count: they would take it with them.
     const state = this.#isSetUp ? health?.serves() : await health?.ready();
@@ -397,7 +397,7 @@ export class KubernetesNode {
     const { second, member, passwords, complaints, log } = this.#parts;
     const pause = (ms: number): Promise<void> => sleep(ms, undefined, { signal });
     const notReady = async (): Promise<string | null> => {
-      const { ok, text } = await router.health.ready();
+      const { ok, text } = await router.reporter.health.ready();
       return ok ? null : text;
     };
     if (second === null) await this.#setUpPrimary({ router, notReady, pause, checks, signal });
@@ -427,10 +427,12 @@ export class KubernetesNode {
         expose: async (cidr) => {
           const limit = AbortSignal.any([signal, AbortSignal.timeout(CHANGE_TIMEOUT_MS)]);
           const options = { masquerade: true, signal: limit };
-          return await router.expose(cidr === null ? [] : [cidr], options).catch(async (error) => {
-            const reason = missingRouters((await router.report()).IPAM ?? null);
-            throw reason === null ? error : new WeaveError('too-few-nodes', reason);
-          });
+          return await router.attachments
+            .expose(cidr === null ? [] : [cidr], options)
+            .catch(async (error) => {
+              const reason = missingRouters((await router.reporter.report()).IPAM ?? null);
+              throw reason === null ? error : new WeaveError('too-few-nodes', reason);
+            });
         },
       },
       host,
@@ -447,12 +449,12 @@ export class KubernetesNode {
       router: {
         notReady,
         workloadAddresses: async () => {
-          const attachments = await router.attachments();
+          const attachments = await router.attachments.list();
           return attachments.flatMap(({ target, cidrs }) =>
             target === EXPOSED_TARGET ? [] : cidrs,
           );
         },
-        hide: async (cidr) => void (await router.hide([cidr])),
+        hide: async (cidr) => void (await router.attachments.hide([cidr])),
       },
       cluster: { node: () => member.ownNode(), networkAvailable },
       exposed,

@@ -90,6 +90,9 @@ function addressesOf(words: readonly string[], chosen: string): readonly string[
 const CONTAINER_ID = /^[0-9a-f]{64}$/;
 
 export class FakeControl implements Control {
+  readonly reporter = this;
+  readonly peers = this;
+  readonly attachments = this;
   isReady = true;
   base: Report = emptyReport();
   targets: string[] = [];
@@ -239,7 +242,7 @@ export class FakeControl implements Control {
     return addresses.length === 0 ? ['10.32.0.1/12'] : addresses;
   }
 
-  async attachments() {
+  async list() {
     return this.attached;
   }
 

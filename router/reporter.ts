@@ -1,0 +1,228 @@
+/** Asks each part of the router how it is, for the report, the metrics and the health probes. */
+import { METRICS_VALID_MS } from '../api/limits.js';
+import type { Report, ReportPodNetwork } from '../api/report.js';
+import type { Clock } from '../core/clock.js';
+import type { Complaints } from '../core/complaints.js';
+import type { Checks } from '../core/io/checks.js';
+import { shared } from '../core/io/shared.js';
+import { formatCidr, ipOf, isIpv6, parseCidr } from '../core/ip.js';
+import type { Ipv6Twins } from '../core/ipv6-twins.js';
+import { reused } from '../core/reused.js';
+import type { SleeveOverlay } from '../fastdp/io/sleeve-overlay.js';
+import type { DataPlaneStatus } from '../fastdp/status.js';
+import type { MeshRunner } from '../mesh/io/runner.js';
+import type { MeshStatus } from '../mesh/status.js';
+import type { AddressService } from './addresses/address-service.js';
+import type { HostAddress } from './addresses/host-address.js';
+import type { ReportControl } from './api/control-interface.js';
+import type { ApiCounters } from './api/counters.js';
+import type { Attachments } from './attach-and-expose.js';
+import type { CniService } from './cni/cni-service.js';
+import type { DockerService } from './docker/docker-service.js';
+import type { HostNetwork } from './host/host-network.js';
+import type { DhcpService } from './machines/io/dhcp-service.js';
+import type { MulticastService } from './multicast/io/multicast-service.js';
+import type { NameService } from './names/name-service.js';
+import type { MemberService } from './peers/io/member-service.js';
+import type { UnresolvedTargets } from './peers/io/unresolved-targets.js';
+import { lostNameText } from './peers/lost-name.js';
+import type { PolicyService } from './policies/policy-service.js';
+import type { KernelForwarding } from './process/io/kernel-forwarding.js';
+import type { HostFacts } from './report/host-facts.js';
+import type { FlowSampler } from './report/io/flow-sampler.js';
+import { probeDevice } from './report/io/probe-device.js';
+import { measureProcess } from './report/io/process-figures.js';
+import { routerMetrics } from './report/metrics.js';
+import { Readiness } from './report/readiness.js';
+import { buildReport, type ReportInput } from './report/report.js';
+import { withKernelTraffic } from './report/report-kernel.js';
+import {
+  reviewAddresses,
+  reviewDataPlane,
+  reviewIpv6,
+  reviewLoops,
+  reviewNames,
+} from './report/review-state.js';
+import type { RuleService } from './rules/io/rule-service.js';
+import type { StateStore } from './state/io/state-store.js';
+
+/** Names of workloads in the report. To list them takes a while. */
+const NAMES_VALID_MS = 10_000;
+
+/** The parts that the report tells of; null: that part is off. */
+export interface ReporterModules {
+  readonly mesh: MeshRunner;
+  readonly unresolved: UnresolvedTargets;
+  readonly members: MemberService | null;
+  readonly facts: HostFacts;
+  readonly overlay: SleeveOverlay;
+  readonly kernel: KernelForwarding;
+  readonly flows: FlowSampler;
+  readonly multicast: MulticastService;
+  readonly host: HostNetwork;
+  readonly hostAddress: HostAddress | null;
+  readonly twins: Ipv6Twins;
+  readonly attachments: Attachments;
+  readonly ipam: AddressService | null;
+  readonly names: NameService | null;
+  readonly dhcp: () => DhcpService | null;
+  readonly cni: CniService;
+  readonly podNetwork: () => ReportPodNetwork | null;
+  readonly docker: DockerService | null;
+  readonly policies: PolicyService | null;
+  readonly rules: RuleService;
+  readonly store: StateStore;
+  readonly apiCounters: ApiCounters;
+  /** See `Readiness`. */
+  readonly socketFault: () => string | null;
+  /** The router has started, and isn't being reset. */
+  readonly isReady: () => boolean;
+  readonly clock: Clock;
+  readonly complaints: Complaints;
+  readonly checks: Checks;
+}
+
+export class Reporter implements ReportControl {
+  readonly #options: { readonly version: string; readonly port: number };
+  readonly #modules: ReporterModules;
+  readonly #measureProcess = measureProcess();
+  readonly #workloadNames: () => Promise<NonNullable<ReportInput['multicast']>['workloads']>;
+  /** Any user of this host may ask as often as they like. */
+  readonly report = shared(() => this.#makeReport());
+  readonly metrics = shared(() => this.#makeMetrics());
+  readonly publicMetrics: () => Promise<string>;
+  readonly health: Readiness;
+  readonly ready: () => boolean;
+
+  constructor(options: { version: string; port: number }, modules: ReporterModules) {
+    const { mesh, overlay, attachments } = modules;
+    this.#options = options;
+    this.#modules = modules;
+    this.ready = modules.isReady;
+    // So that the log has what nobody asks for.
+    modules.checks.every(30_000, 'the state of this router', () => this.#review());
+    this.publicMetrics = reused(() => this.metrics(), METRICS_VALID_MS, modules.clock);
+    const nameWorkloads = async () =>
+      (await attachments.listWorkloads()).map(({ container, target, mac, portName }) => ({
+        name: container?.name ?? target,
+        mac,
+        portName,
+      }));
+    this.#workloadNames = reused(nameWorkloads, NAMES_VALID_MS, modules.clock);
+    this.health = new Readiness({
+      started: modules.isReady,
+      mesh: () => mesh.status(),
+      loopAgeMs: () => overlay.loopAgeMs(),
+      policyFault: () => modules.policies?.fault() ?? null,
+      socketFault: modules.socketFault,
+      addressFault: () => modules.ipam?.runner.status().conflict ?? null,
+      probeDevice: () => probeDevice(overlay),
+    });
+  }
+
+  async #makeReport(): Promise<Report> {
+    const { overlay, kernel, host, cni, docker, unresolved, apiCounters, clock, complaints } =
+      this.#modules;
+    const { dataPlane, meshStatus, dns, ipam } = await this.#review();
+    const kernelStatus = kernel.overlay?.status() ?? null;
+    return buildReport({
+      ready: this.ready(),
+      version: this.#options.version,
+      port: this.#options.port,
+      pid: process.pid,
+      wallMs: clock.wallMs(),
+      tapName: overlay.tapName,
+      mesh: {
+        ...meshStatus,
+        targets: [...meshStatus.targets, ...unresolved.texts],
+        connections: [...meshStatus.connections, ...unresolved.connections()],
+      },
+      dataPlane: dataPlane && withKernelTraffic(dataPlane, kernelStatus),
+      offloads: dataPlane?.offloads ?? [],
+      kernel: { reason: kernel.reason, status: kernelStatus },
+      overlays: {
+        sleeve: {
+          CryptoLibrary: overlay.cryptoLibrary,
+          Offloads: dataPlane?.offloads ?? null,
+          Io: dataPlane?.io ?? null,
+          Host: host.counters(),
+          Cni: cni.counters(),
+        },
+      },
+      members: this.#modules.members?.report() ?? null,
+      facts: this.#modules.facts.all,
+      flows: this.#modules.flows.flows,
+      ports: host.portSecurity.report(),
+      podNetwork: this.#modules.podNetwork(),
+      dhcp: this.#modules.dhcp()?.state ?? null,
+      rules: this.#modules.rules.report(),
+      multicast: await this.#multicast(dataPlane),
+      apiRejections: apiCounters.rejections(),
+      complaints: complaints.all,
+      docker: docker?.report() ?? null,
+      dns,
+      ipam,
+      hosts: this.#modules.names?.hosts ?? [],
+      ownAddress: this.#ownAddress(),
+    });
+  }
+
+  /** Puts on the board what is wrong. @returns the states that show it. */
+  async #review() {
+    const { mesh, overlay, store, clock, complaints: board } = this.#modules;
+    const dataPlane = await overlay.status().catch(() => null);
+    const meshStatus = mesh.status();
+    const dns = this.#modules.names?.report() ?? null;
+    const ipam = this.#modules.ipam?.report() ?? null;
+    board.set('name of this host', lostNameText(store.state, clock.wallMs()));
+    board.set('routes to hosts', this.#misledText(meshStatus));
+    board.set('mesh', meshStatus.warnings);
+    reviewIpv6(board, this.#modules.twins.range, meshStatus);
+    reviewLoops(board, this.#modules.facts.all, meshStatus);
+    reviewDataPlane(board, dataPlane, meshStatus);
+    if (dns !== null) reviewNames(board, dns);
+    if (ipam !== null) reviewAddresses(board, ipam);
+    return { dataPlane, meshStatus, dns, ipam };
+  }
+
+  async #multicast(
+    dataPlane: DataPlaneStatus | null,
+  ): Promise<NonNullable<ReportInput['multicast']>> {
+    const status = this.#modules.multicast.status();
+    const isUsed =
+      (dataPlane?.streams.length ?? 0) > 0 ||
+      status.groups.some(({ listeners }) => listeners.some((one) => one.workloads.length > 0));
+    return { status, workloads: isUsed ? await this.#workloadNames() : [] };
+  }
+
+  #ownAddress(): NonNullable<ReportInput['ownAddress']> {
+    const [first = null] = this.#modules.host.exposures();
+    const address = first === null ? null : parseCidr(first.cidr).address;
+    const { isComing = false, fault = null } = this.#modules.hostAddress ?? {};
+    return { address, isComing, fault };
+  }
+
+  /** Hosts of the mesh that have an address within the overlay, where this host looks for them. */
+  #misledText({ connections }: MeshStatus): string | null {
+    const failing = connections.filter(
+      ({ outbound, state }) => outbound && state !== 'established',
+    );
+    const addresses = new Set(failing.map(({ address }) => ipOf(address)));
+    for (const address of addresses) {
+      if (address === null || isIpv6(address)) continue;
+      const network = this.#modules.host.routes.overlayNetworkOf(address);
+      if (network === null) continue;
+      const shown = formatCidr(network);
+      return (
+        `this host looks for the host ${address} on the overlay, whose network ${shown} contains that ` +
+        'address, so they cannot connect; give all hosts an --ipalloc-range without their own addresses'
+      );
+    }
+    return null;
+  }
+
+  async #makeMetrics(): Promise<string> {
+    const [report, { ok }] = await Promise.all([this.report(), this.health.ready()]);
+    return routerMetrics({ ...report, Ready: ok }, this.#measureProcess());
+  }
+}
