@@ -5,7 +5,8 @@
  *   for each name: hostname ‖ container id ‖ type ‖ data ‖ version u64
  *
  * Texts have their length in front, u16. Ids of Docker's kind, 64 hex digits, have HEX_ID instead,
- * and take 32 bytes. Original routers have no pages: they are believed without (name-channel.ts).
+ * and take 32 bytes. Original routers have no pages: they are believed without
+ * (name-channel-original.ts).
  */
 import { ByteReader, ByteWriter, fromHex, fromUtf8, toHex, utf8 } from '../core/bytes.js';
 import { DecodeError } from '../core/errors.js';

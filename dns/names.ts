@@ -1,7 +1,7 @@
 /**
  * The state machine of the name table: registers and removes our own names, merges those of other
  * peers, and expires what is gone. Messages, commands and time go in; changes go out through the
- * gossip channels (name-channel.ts). Source: docs/reference/weavedns.md 3 to 5.
+ * gossip channels (name-channel-original.ts). Source: docs/reference/weavedns.md 3 to 5.
  *
  *   register, remove ────────────> table ──> broadcast of what changed
  *   gossip ── known peer? ──yes──> table ──> pass on what was new

@@ -7,7 +7,7 @@ import { bitsOf, type Ip, toIp } from '../../core/ip.js';
 import type { Ipv6Twins } from '../../core/ipv6-twins.js';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../api/bridge-address.js';
 import { runtimeUidOf, STATIC_POD_UID } from '../api/object-parts.js';
-import { interfacesIn, NETWORK_NAME, POD_NETWORK } from '../api/pod-network.js';
+import { interfacesIn, NETWORK_NAME, POD_NETWORK } from '../api/second-network-annotation.js';
 import type {
   ContainerPort,
   Namespace,

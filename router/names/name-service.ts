@@ -31,7 +31,7 @@ import type { Random } from '../../core/random.js';
 import { RateLimitedLog } from '../../core/rate-limited-log.js';
 import { DnsServer } from '../../dns/io/dns-server.js';
 import { localAddresses } from '../../dns/io/served-networks.js';
-import { registerNames } from '../../dns/name-channel.js';
+import { registerNames } from '../../dns/name-channel-original.js';
 import type { NameTable } from '../../dns/name-table.js';
 import { type NameFilter, Names } from '../../dns/names.js';
 import { parseAddress, type RecordData } from '../../dns/record-data.js';

@@ -5,7 +5,7 @@
 import { attachmentIdent, CniError, type CniReply } from '../../api/cni.js';
 import { MULTICAST_NETWORK } from '../../core/host-cidr.js';
 import { SerialQueue } from '../../core/serial-queue.js';
-import { NETWORK_NAME, type PodInterface } from '../../k8s/api/pod-network.js';
+import { NETWORK_NAME, type PodInterface } from '../../k8s/api/second-network-annotation.js';
 import type { Sandbox } from '../../k8s/runtime/sandbox.js';
 import type { CniService } from '../cni/cni-service.js';
 import type { Wish } from './pod-annotation.js';

@@ -1,8 +1,8 @@
 /** The pods of this node, as the API server has them. */
 import { z } from 'zod';
 import { conditions, runtimeUidOf, STATIC_POD_UID } from '../../k8s/api/object-parts.js';
-import { POD_NETWORK, type PodCondition } from '../../k8s/api/pod-network.js';
 import type { ReflectorSink } from '../../k8s/api/reflector.js';
+import { POD_NETWORK, type PodCondition } from '../../k8s/api/second-network-annotation.js';
 
 const podSchema = z.object({
   metadata: z.object({

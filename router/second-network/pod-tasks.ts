@@ -9,7 +9,7 @@ import {
   type PodCondition,
   type PodInterface,
   refusedCondition,
-} from '../../k8s/api/pod-network.js';
+} from '../../k8s/api/second-network-annotation.js';
 import type { NodePod } from './node-pods.js';
 import { parseWish, type Wish } from './pod-annotation.js';
 

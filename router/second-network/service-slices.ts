@@ -6,8 +6,8 @@
  */
 import { createHash } from 'node:crypto';
 import { z } from 'zod';
-import { POD_NETWORK } from '../../k8s/api/pod-network.js';
 import type { ReflectorSink } from '../../k8s/api/reflector.js';
+import { POD_NETWORK } from '../../k8s/api/second-network-annotation.js';
 import type { ConnectedNodePod } from './pod-tasks.js';
 
 /** Of the API server, for endpoints in one slice. */

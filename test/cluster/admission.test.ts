@@ -9,7 +9,7 @@ import { dirname, join } from 'node:path';
 import { test } from 'node:test';
 import { parseAllDocuments } from 'yaml';
 import { type ApiCall, ApiClient } from '../../k8s/api/io/client.js';
-import { connectedCondition, refusedCondition } from '../../k8s/api/pod-network.js';
+import { connectedCondition, refusedCondition } from '../../k8s/api/second-network-annotation.js';
 import { ClusterApi } from '../../router/kubernetes/io/cluster-api.js';
 import { PodApi } from '../../router/second-network/io/pod-api.js';
 import { SliceWriter } from '../../router/second-network/io/slice-writer.js';

@@ -6,7 +6,7 @@ import { parseCidr } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { encodeAnswer, errorContent, judge, limitOf } from '../../dns/answer.js';
 import { addressCodec } from '../../dns/gossip-codec.js';
-import { NamesNews } from '../../dns/name-channel.js';
+import { NamesNews } from '../../dns/name-channel-original.js';
 import { decodeNames, encodeNames } from '../../dns/name-pages.js';
 import { Names } from '../../dns/names.js';
 import { isServerAddress, nameServersOf } from '../../dns/resolv-conf.js';

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../core/peer-name.js';
-import { registerNames } from '../../dns/name-channel.js';
+import { registerNames } from '../../dns/name-channel-original.js';
 import { identityOf, isLive } from '../../dns/name-entry.js';
 import { Names, PEER_GRACE_MS } from '../../dns/names.js';
 import type { Mesh } from '../../mesh/mesh.js';

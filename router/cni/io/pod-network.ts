@@ -3,7 +3,7 @@ import { existsSync } from 'node:fs';
 import { ATTACHMENT_PREFIX, attachmentOf, CniCode, CniError } from '../../../api/cni.js';
 import { type Cidr, formatCidr } from '../../../core/ip.js';
 import { formatMac } from '../../../core/mac.js';
-import type { PodInterface } from '../../../k8s/api/pod-network.js';
+import type { PodInterface } from '../../../k8s/api/second-network-annotation.js';
 import type { HostModules, NetnsHandle } from '../../linux/host-modules.js';
 import { podPortName } from '../../linux/interface-names.js';
 import type { LinkState } from '../../linux/link-state.js';

@@ -1,7 +1,7 @@
 /** What the second network tells the API server about pods of this node. */
 
 import type { ApiClient } from '../../../k8s/api/io/client.js';
-import type { PodCondition } from '../../../k8s/api/pod-network.js';
+import type { PodCondition } from '../../../k8s/api/second-network-annotation.js';
 import type { NodePod } from '../node-pods.js';
 
 /** To the API server at once. A node may start a hundred pods after a boot. */

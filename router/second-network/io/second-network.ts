@@ -20,7 +20,7 @@ import type { Logger } from '../../../core/log.js';
 import { SerialQueue } from '../../../core/serial-queue.js';
 import type { ApiClient } from '../../../k8s/api/io/client.js';
 import type { FollowedKind } from '../../../k8s/api/io/follower.js';
-import { POD_NETWORK, type PodInterface } from '../../../k8s/api/pod-network.js';
+import { POD_NETWORK, type PodInterface } from '../../../k8s/api/second-network-annotation.js';
 import { CriClient } from '../../../k8s/runtime/io/cri-client.js';
 import { findRuntime } from '../../../k8s/runtime/io/find-runtime.js';
 import { NriClient, type NriListener } from '../../../k8s/runtime/io/nri-client.js';

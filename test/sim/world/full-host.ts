@@ -4,7 +4,7 @@
  */
 import type { Cidr, Ipv4 } from '../../../core/ipv4.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { registerNames } from '../../../dns/name-channel.js';
+import { registerNames } from '../../../dns/name-channel-original.js';
 import { Names } from '../../../dns/names.js';
 import { Allocator } from '../../../ipam/allocator.js';
 import type { AnyChannel, GossipChannel, GossipSender } from '../../../mesh/gossip-channel.js';

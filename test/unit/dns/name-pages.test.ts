@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import { HostKey } from '../../../core/crypto/host-key.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { addressCodec } from '../../../dns/gossip-codec.js';
-import { registerNames } from '../../../dns/name-channel.js';
+import { registerNames } from '../../../dns/name-channel-original.js';
 import { isLive, type NameEntry } from '../../../dns/name-entry.js';
 import { decodeNames, encodeNames } from '../../../dns/name-pages.js';
 import { Names } from '../../../dns/names.js';

@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import type { PeerName } from '../../../core/peer-name.js';
 import { parsePeerName } from '../../../core/peer-name.js';
 import { addressCodec } from '../../../dns/gossip-codec.js';
-import { NamesNews } from '../../../dns/name-channel.js';
+import { NamesNews } from '../../../dns/name-channel-original.js';
 import { MAX_VERSION, type NameEntry, orderInLists } from '../../../dns/name-entry.js';
 import {
   MAX_ENTRIES,

@@ -6,13 +6,13 @@ import type { Mac } from '../../../core/mac.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { encodeUnicast } from '../../../ipam/peers/codec.js';
 import { MAX_STRANGERS } from '../../../ipam/space/strangers.js';
-import { MeshRig } from '../../sim/world/mesh-rig.js';
+import { IpamRig } from '../../sim/world/ipam-rig.js';
 import { adviceOf } from '../../support/ipam-advice.js';
 
 const SECOND = 1000;
 
 test('a claim that succeeded in advance keeps its address, also once there is a ring', () => {
-  const rig = new MeshRig([1, 2], { init: { mode: 'consensus', peers: 2 } });
+  const rig = new IpamRig([1, 2], { init: { mode: 'consensus', peers: 2 } });
   assert.equal(rig.resultOf(1, rig.claim(1, 'c1', '10.0.0.1', true)), 'granted');
   rig.pass(20 * SECOND);
   assert.equal(rig.allocate(1, 'c2'), '10.0.0.2');
@@ -21,7 +21,7 @@ test('a claim that succeeded in advance keeps its address, also once there is a 
 });
 
 test('addresses found at the start are released when their workload is gone', () => {
-  const rig = new MeshRig([1]);
+  const rig = new IpamRig([1]);
   const cidr = parseCidr('10.0.0.9/24');
   const peer = rig.add(1, null, [{ ident: 'c9', cidr, watched: true }]);
   assert.deepEqual(rig.addressesOf(1), ['10.0.0.9']);
@@ -30,7 +30,7 @@ test('addresses found at the start are released when their workload is gone', ()
 });
 
 test('a further address without the flag does not keep the others from being released', () => {
-  const rig = new MeshRig([1]);
+  const rig = new IpamRig([1]);
   rig.allocate(1, 'c1');
   const subnet = parseCidr('10.0.0.128/25');
   const { allocator } = rig.get(1);
@@ -40,7 +40,7 @@ test('a further address without the flag does not keep the others from being rel
 });
 
 test('a denial of a subnet does not fail a claim that waits for another peer', () => {
-  const rig = new MeshRig([1, 2, 3]);
+  const rig = new IpamRig([1, 2, 3]);
   const id = rig.claim(1, 'c1', '10.0.0.200');
   const range = { start: parseIpv4('10.0.0.0'), end: parseIpv4('10.0.0.0') + 256 };
   const payload = encodeUnicast({ type: 'denied', range });
@@ -52,21 +52,21 @@ test('a denial of a subnet does not fail a claim that waits for another peer', (
 });
 
 test('unknown and empty unicasts are counted and do nothing', () => {
-  const { allocator, name } = new MeshRig([1]).get(1);
+  const { allocator, name } = new IpamRig([1]).get(1);
   allocator.onGossipUnicast(new Uint8Array(), name, 0);
   allocator.onGossipUnicast(Uint8Array.of(99, 1), name, 0);
   assert.equal(allocator.counters['ipam-unicasts-unknown'], 2);
 });
 
 test('a range may end at 255.255.255.255', () => {
-  const rig = new MeshRig([1], { universe: '255.255.255.248/29' });
+  const rig = new IpamRig([1], { universe: '255.255.255.248/29' });
   const addresses = ['a', 'b', 'c', 'd', 'e', 'f'].map((ident) => rig.allocate(1, ident));
   assert.equal(addresses.at(-1), '255.255.255.254');
   assert.equal(rig.allocate(1, 'g'), null);
 });
 
-test('9, 10: a cancelled request fails at once, also while a vote is awaited', () => {
-  const rig = new MeshRig([1], { init: { mode: 'consensus', peers: 3 } });
+test('a cancelled request fails at once, also while a vote is awaited', () => {
+  const rig = new IpamRig([1], { init: { mode: 'consensus', peers: 3 } });
   const { allocator } = rig.get(1);
   const request = { ident: 'c1', subnet: null, watched: true };
   const id = allocator.allocate(request, rig.nowMs);
@@ -79,7 +79,7 @@ test('9, 10: a cancelled request fails at once, also while a vote is awaited', (
 });
 
 test('the result tells whether an address is new, so that it can be undone', () => {
-  const rig = new MeshRig([1]);
+  const rig = new IpamRig([1]);
   const { allocator } = rig.get(1);
   const request = { ident: 'c1', subnet: null, watched: true };
   const ids = [allocator.allocate(request, 0), allocator.allocate(request, 0)];
@@ -92,7 +92,7 @@ test('the result tells whether an address is new, so that it can be undone', () 
 });
 
 test('after a denial the next peer is asked at once, and each only once', () => {
-  const rig = new MeshRig([1, 2, 3, 4], { universe: '10.0.0.0/28' });
+  const rig = new IpamRig([1, 2, 3, 4], { universe: '10.0.0.0/28' });
   for (const name of [2, 3]) {
     for (let i = 0; i < 4; i++) rig.allocate(name, `${name}-${i}`);
   }
@@ -107,7 +107,7 @@ test('after a denial the next peer is asked at once, and each only once', () => 
 });
 
 test('the first and the last address of a subnet alone are not given away', () => {
-  const rig = new MeshRig([1, 2], { universe: '10.0.0.0/29' });
+  const rig = new IpamRig([1, 2], { universe: '10.0.0.0/29' });
   for (let i = 0; i < 3; i++) rig.allocate(2, `2-${i}`);
   for (let i = 0; i < 3; i++) rig.allocate(1, `1-${i}`);
   rig.gossip();
@@ -117,7 +117,7 @@ test('the first and the last address of a subnet alone are not given away', () =
 });
 
 test('a newcomer gets a half of what is free', () => {
-  const rig = new MeshRig([1, 2], { init: { mode: 'seed', peers: [1] as never } });
+  const rig = new IpamRig([1, 2], { init: { mode: 'seed', peers: [1] as never } });
   rig.allocate(1, 'c1');
   rig.allocate(2, 'd1');
   rig.deliver();
@@ -125,7 +125,7 @@ test('a newcomer gets a half of what is free', () => {
 });
 
 test('claims of addresses side by side cost one grant', () => {
-  const rig = new MeshRig([1, 2]);
+  const rig = new IpamRig([1, 2]);
   for (let last = 192; last < 200; last++) {
     const id = rig.claim(1, `c${last}`, `10.0.0.${last}`);
     rig.deliver();
@@ -135,7 +135,7 @@ test('claims of addresses side by side cost one grant', () => {
 });
 
 test('ring and holders are stored together', () => {
-  const rig = new MeshRig([1]);
+  const rig = new IpamRig([1]);
   rig.allocate(1, 'c1');
   const disk = rig.get(1).disk;
   assert.equal(disk?.owned.length, 1);
@@ -146,9 +146,9 @@ test('ring and holders are stored together', () => {
 });
 
 test('stored data of another name or range is left to the caller, not used', () => {
-  const disk = new MeshRig([1]).get(1).disk;
+  const disk = new IpamRig([1]).get(1).disk;
   const start = (universe: string, name: number) => {
-    const rig = new MeshRig([], { universe, init: { mode: 'observer' } });
+    const rig = new IpamRig([], { universe, init: { mode: 'observer' } });
     const peer = rig.add(name, disk);
     return [peer.allocator.status(0).entries.length, peer.disk];
   };
@@ -157,7 +157,7 @@ test('stored data of another name or range is left to the caller, not used', () 
 });
 
 test('a voter that restarts is the same voter and remembers its promise', () => {
-  const rig = new MeshRig([1, 2], { init: { mode: 'consensus', peers: 3 } });
+  const rig = new IpamRig([1, 2], { init: { mode: 'consensus', peers: 3 } });
   rig.allocate(1, 'c1');
   const [proposal] = rig.sent.splice(0);
   const voter = rig.get(2);
@@ -174,14 +174,14 @@ test('a voter that restarts is the same voter and remembers its promise', () => 
 });
 
 test('a request for a ring completes as soon as there is one', () => {
-  const rig = new MeshRig([1], { init: { mode: 'consensus', peers: 1 } });
+  const rig = new IpamRig([1], { init: { mode: 'consensus', peers: 1 } });
   const id = rig.get(1).allocator.prime(rig.nowMs);
   rig.drain(rig.get(1));
   assert.equal(rig.resultOf(1, id), 'granted');
 });
 
 test('a released address goes to who waits for it', () => {
-  const rig = new MeshRig([1], { universe: '10.0.0.0/30' });
+  const rig = new IpamRig([1], { universe: '10.0.0.0/30' });
   assert.equal(rig.allocate(1, 'a'), '10.0.0.1');
   rig.allocate(1, 'b');
   const { allocator } = rig.get(1);
@@ -191,7 +191,7 @@ test('a released address goes to who waits for it', () => {
 });
 
 test('an allocation changes no version of the ring but now and then', () => {
-  const rig = new MeshRig([1]);
+  const rig = new IpamRig([1]);
   const version = (): number => rig.get(1).allocator.status(rig.nowMs).entries[0]?.version ?? -1;
   const before = version();
   for (let i = 0; i < 50; i++) rig.allocate(1, `c${i}`);
@@ -201,7 +201,7 @@ test('an allocation changes no version of the ring but now and then', () => {
 });
 
 test('a claim in advance that the owner refuses is shown as a duplicate', () => {
-  const rig = new MeshRig([1, 2]);
+  const rig = new IpamRig([1, 2]);
   assert.equal(rig.allocate(2, 'd1'), '10.0.0.128');
   rig.down.add(rig.get(2).name);
   assert.equal(rig.resultOf(1, rig.claim(1, 'c1', '10.0.0.128', true)), 'granted');
@@ -219,7 +219,7 @@ test('a claim in advance that the owner refuses is shown as a duplicate', () => 
 });
 
 test('votes that nobody heard are told again within a second, without another proposal', () => {
-  const rig = new MeshRig([1, 2, 3], { init: { mode: 'consensus', peers: 3 } });
+  const rig = new IpamRig([1, 2, 3], { init: { mode: 'consensus', peers: 3 } });
   assert.equal(rig.allocate(1, 'a'), null);
   // Lost: the others were not in the mesh yet.
   rig.sent.length = 0;
@@ -231,7 +231,7 @@ test('votes that nobody heard are told again within a second, without another pr
 });
 
 test('who asks whether there is a ring is no voter: observers and owners of other ranges do', () => {
-  const rig = new MeshRig([1], { init: { mode: 'consensus', peers: 1 } });
+  const rig = new IpamRig([1], { init: { mode: 'consensus', peers: 1 } });
   const { allocator } = rig.get(1);
   const question = { nowSeconds: 0n, nicknames: new Map(), paxos: [], ring: null, healing: null };
   const payload = encodeUnicast({ type: 'ring-update', state: question });
@@ -241,7 +241,7 @@ test('who asks whether there is a ring is no voter: observers and owners of othe
 });
 
 test('a container that dies while it waits for an address gets none later', () => {
-  const rig = new MeshRig([1], { universe: '10.0.0.0/30' });
+  const rig = new IpamRig([1], { universe: '10.0.0.0/30' });
   rig.allocate(1, 'a');
   rig.allocate(1, 'b');
   assert.equal(rig.allocate(1, 'waiting'), null);
@@ -252,7 +252,7 @@ test('a container that dies while it waits for an address gets none later', () =
 });
 
 test('a fixed address outside of the range is refused on a second host, by name', () => {
-  const rig = new MeshRig([1, 2]);
+  const rig = new IpamRig([1, 2]);
   const first = rig.claim(1, 'c1', '10.9.9.9');
   rig.deliver();
   assert.equal(rig.resultOf(1, first), 'granted');
@@ -275,7 +275,7 @@ test('a fixed address outside of the range is refused on a second host, by name'
 });
 
 test('of two hosts that want the same fixed address at once one gets it', () => {
-  const rig = new MeshRig([1, 2, 3]);
+  const rig = new IpamRig([1, 2, 3]);
   const ids = [1, 2, 3].map((name) => rig.claim(name, `c${name}`, '10.9.9.9'));
   rig.deliver();
   const results = ids.map((id, i) => rig.resultOf(i + 1, id));
@@ -283,7 +283,7 @@ test('of two hosts that want the same fixed address at once one gets it', () => 
 });
 
 test('fixed addresses attached while apart are shown when the hosts meet', () => {
-  const rig = new MeshRig([1, 2]);
+  const rig = new IpamRig([1, 2]);
   rig.down.add(rig.get(2).name);
   rig.introduce();
   const first = rig.claim(1, 'c1', '10.9.9.9');
@@ -313,7 +313,7 @@ test('fixed addresses attached while apart are shown when the hosts meet', () =>
 });
 
 test('who still waits for a fixed address when the hosts meet does not get it, too', () => {
-  const rig = new MeshRig([1, 2]);
+  const rig = new IpamRig([1, 2]);
   rig.down.add(rig.get(2).name);
   rig.introduce();
   const first = rig.claim(1, 'c1', '10.9.9.9');
@@ -334,7 +334,7 @@ test('who still waits for a fixed address when the hosts meet does not get it, t
 });
 
 test('an address for anycast is used on two hosts, and nobody complains', () => {
-  const rig = new MeshRig([1, 2]);
+  const rig = new IpamRig([1, 2]);
   const cidr = { address: parseIpv4('10.9.9.9'), prefixLength: 24 };
   const claim = (name: number, ident: string, address = cidr): string | null => {
     const { allocator } = rig.get(name);
@@ -358,7 +358,7 @@ test('an address for anycast is used on two hosts, and nobody complains', () => 
 });
 
 test('an address that a stranger uses is left out for a while, and shown', () => {
-  const rig = new MeshRig([1]);
+  const rig = new IpamRig([1]);
   const { allocator } = rig.get(1);
   const mac = 0x0a0b0c0d0e0f as Mac;
   assert.ok(allocator.noteStranger({ address: parseIpv4('10.0.0.1'), mac }, rig.nowMs));
@@ -384,7 +384,7 @@ test('an address that a stranger uses is left out for a while, and shown', () =>
 });
 
 test('of two hosts that want the same fixed address at once one gets it', () => {
-  const rig = new MeshRig([1, 2, 3]);
+  const rig = new IpamRig([1, 2, 3]);
   const ids = [1, 2, 3].map((name) => rig.claim(name, `c${name}`, '10.9.9.9'));
   rig.deliver();
   const results = [1, 2, 3].map((name, i) => rig.resultOf(name, ids[i] as number));
@@ -392,7 +392,7 @@ test('of two hosts that want the same fixed address at once one gets it', () => 
 });
 
 test('a waiting claim does not get an address that a host met meanwhile uses', () => {
-  const rig = new MeshRig([1]);
+  const rig = new IpamRig([1]);
   rig.add(2, null, [{ ident: 'theirs', cidr: parseCidr('10.0.0.9/24'), watched: true }]);
   const owner = rig.get(1);
   owner.allocator.handlePeersChanged(rig.nowMs);

@@ -10,15 +10,15 @@ import {
   MAX_RING_ENTRIES,
 } from '../../../ipam/peers/codec.js';
 import { MAX_VERSION } from '../../../ipam/ring/ring.js';
-import { MeshRig } from '../../sim/world/mesh-rig.js';
+import { IpamRig } from '../../sim/world/ipam-rig.js';
 import { adviceOf } from '../../support/ipam-advice.js';
 
 const SECOND = 1000;
 const MINUTE = 60 * SECOND;
 
 /** Both believe to own the upper half and use it: 2 was taken over while it was away. */
-function takenOverInAbsence(originals: readonly number[] = []): MeshRig {
-  const rig = new MeshRig([1, 2], { originals });
+function takenOverInAbsence(originals: readonly number[] = []): IpamRig {
+  const rig = new IpamRig([1, 2], { originals });
   assert.equal(rig.allocate(2, 'd1'), '10.0.0.128');
   rig.allocate(2, 'd2');
   rig.gossip();
@@ -61,7 +61,7 @@ for (const originals of [[], [1]]) {
 }
 
 test('a part that an original says to own is kept, shown, and not handed out', () => {
-  const rig = new MeshRig([1, 2], { originals: [1] });
+  const rig = new IpamRig([1, 2], { originals: [1] });
   rig.gossip();
   rig.claim(2, 'd1', '10.0.0.200');
   const { allocator } = rig.get(2);
@@ -85,8 +85,8 @@ test('a part that an original says to own is kept, shown, and not handed out', (
 });
 
 test('a ring of another range is refused with the reason, the connection stays', () => {
-  const left = new MeshRig([1]);
-  const wide = new MeshRig([2], { universe: '10.0.0.0/23' });
+  const left = new IpamRig([1]);
+  const wide = new IpamRig([2], { universe: '10.0.0.0/23' });
   const [other] = wide.get(2).allocator.completeState().encode();
   const { allocator } = left.get(1);
   assert.equal(allocator.onGossip(other as Uint8Array, wide.get(2).name, 6), null);
@@ -97,7 +97,7 @@ test('a ring of another range is refused with the reason, the connection stays',
 });
 
 test('ranges of the last version that there is can be taken over, too', () => {
-  const rig = new MeshRig([1, 2, 3]);
+  const rig = new IpamRig([1, 2, 3]);
   const state = decodeState([...rig.get(1).allocator.completeState().encode()][0] as Uint8Array);
   const { ring } = state;
   assert.ok(ring);
@@ -124,7 +124,7 @@ test('ranges of the last version that there is can be taken over, too', () => {
 });
 
 test('a ring of the largest size is not divided any further', () => {
-  const rig = new MeshRig([1, 2], { universe: '10.0.0.0/8' });
+  const rig = new IpamRig([1, 2], { universe: '10.0.0.0/8' });
   const { allocator } = rig.get(1);
   const state = decodeState([...allocator.completeState().encode()][0] as Uint8Array);
   const { ring } = state;
@@ -145,7 +145,7 @@ test('a ring of the largest size is not divided any further', () => {
 });
 
 test('the ranges of a peer that can be seen are not taken over, whoever asks', () => {
-  const rig = new MeshRig([1, 2]);
+  const rig = new IpamRig([1, 2]);
   const { allocator } = rig.get(1);
   const ids = [
     allocator.takeOver('host2', { force: false, isDeleted: true }, rig.nowMs),
@@ -156,7 +156,7 @@ test('the ranges of a peer that can be seen are not taken over, whoever asks', (
 });
 
 test('of two hosts that take over the same peer one does it, the other one is told', () => {
-  const rig = new MeshRig([1, 2, 3, 4]);
+  const rig = new IpamRig([1, 2, 3, 4]);
   rig.gossip();
   rig.down.add(rig.get(4).name);
   rig.introduce();
@@ -175,7 +175,7 @@ test('of two hosts that take over the same peer one does it, the other one is to
 });
 
 test('who comes back after a take-over need not wait until everybody has forgotten it', () => {
-  const rig = new MeshRig([1, 2, 3]);
+  const rig = new IpamRig([1, 2, 3]);
   assert.ok(rig.allocate(3, 'before') !== null);
   rig.gossip();
   const { name, allocator } = rig.get(3);
@@ -199,7 +199,7 @@ test('who comes back after a take-over need not wait until everybody has forgott
 });
 
 test('an ambiguous nickname is refused, an unknown one owns nothing', () => {
-  const rig = new MeshRig([1, 2]);
+  const rig = new IpamRig([1, 2]);
   const { allocator } = rig.get(1);
   const id = allocator.takeOver('nobody', { force: false, isDeleted: true }, rig.nowMs);
   rig.drain(rig.get(1));
@@ -211,7 +211,7 @@ test('an ambiguous nickname is refused, an unknown one owns nothing', () => {
 });
 
 test('unreachable owners are shown with how long and how much', () => {
-  const rig = new MeshRig([1, 2, 3, 4]);
+  const rig = new IpamRig([1, 2, 3, 4]);
   rig.gossip();
   rig.down.add(rig.get(2).name);
   rig.get(1).allocator.handlePeersChanged(rig.nowMs);
@@ -224,7 +224,7 @@ test('unreachable owners are shown with how long and how much', () => {
 });
 
 test('by itself: a majority takes over after the time, the lost peer stops before', () => {
-  const rig = new MeshRig([1, 2, 3], { reclaimAfterMs: 5 * MINUTE });
+  const rig = new IpamRig([1, 2, 3], { reclaimAfterMs: 5 * MINUTE });
   rig.gossip();
   rig.pass(3 * MINUTE);
   rig.down.add(rig.get(3).name);
@@ -236,7 +236,7 @@ test('by itself: a majority takes over after the time, the lost peer stops befor
 });
 
 test('by itself: a peer cut off from a majority hands out nothing, and says why', () => {
-  const rig = new MeshRig([1, 2, 3], { reclaimAfterMs: 5 * MINUTE });
+  const rig = new IpamRig([1, 2, 3], { reclaimAfterMs: 5 * MINUTE });
   rig.gossip();
   rig.pass(3 * MINUTE);
   for (const name of [1, 2]) rig.down.add(rig.get(name).name);
@@ -253,7 +253,7 @@ test('by itself: a peer cut off from a majority hands out nothing, and says why'
 });
 
 test('a restarted peer asks first, but not for ever', () => {
-  const rig = new MeshRig([1, 2]);
+  const rig = new IpamRig([1, 2]);
   rig.gossip();
   rig.down.add(rig.get(1).name);
   rig.add(2, rig.get(2).disk);
@@ -263,7 +263,7 @@ test('a restarted peer asks first, but not for ever', () => {
 });
 
 test('exhaustion says how many addresses are where', () => {
-  const rig = new MeshRig([1, 2], { universe: '10.0.0.0/29' });
+  const rig = new IpamRig([1, 2], { universe: '10.0.0.0/29' });
   for (let i = 0; i < 3; i++) rig.allocate(1, `c${i}`);
   rig.gossip();
   rig.down.add(rig.get(2).name);
@@ -277,7 +277,7 @@ test('exhaustion says how many addresses are where', () => {
 });
 
 test('who leaves for good gives its ranges to a peer that is there', () => {
-  const rig = new MeshRig([1, 2]);
+  const rig = new IpamRig([1, 2]);
   rig.gossip();
   const { allocator } = rig.get(2);
   allocator.leave(rig.nowMs);
@@ -288,7 +288,7 @@ test('who leaves for good gives its ranges to a peer that is there', () => {
 });
 
 test('two hosts with one name: nothing is handed out, the reason is said, and then it goes on', () => {
-  const rig = new MeshRig([1, 2]);
+  const rig = new IpamRig([1, 2]);
   rig.gossip();
   const { allocator, name } = rig.get(2);
   rig.cloned.add(name);
@@ -305,7 +305,7 @@ test('two hosts with one name: nothing is handed out, the reason is said, and th
 });
 
 test('a peer with an old disk learns what it gave away from whoever knows it', () => {
-  const rig = new MeshRig([1, 2, 3]);
+  const rig = new IpamRig([1, 2, 3]);
   rig.gossip();
   const old = rig.get(1).disk;
   rig.claim(2, 'd1', '10.0.0.9');
@@ -338,7 +338,7 @@ test('an address in use twice goes to the other user at once when it is released
 });
 
 test('what a peer uses that leaves is not handed out before it is gone', () => {
-  const rig = new MeshRig([1, 2], { universe: '10.0.0.0/29' });
+  const rig = new IpamRig([1, 2], { universe: '10.0.0.0/29' });
   assert.equal(rig.allocate(2, 'd1'), '10.0.0.4');
   const { allocator, name } = rig.get(2);
   allocator.leave(rig.nowMs);
@@ -358,7 +358,7 @@ test('what a peer uses that leaves is not handed out before it is gone', () => {
 
 test('an original that takes the place of ours gets no message that it would hang on', () => {
   const originals: number[] = [];
-  const rig = new MeshRig([1, 2, 3], { originals });
+  const rig = new IpamRig([1, 2, 3], { originals });
   rig.gossip();
   rig.down.add(rig.get(2).name);
   rig.pass(10 * SECOND);
@@ -373,7 +373,7 @@ test('an original that takes the place of ours gets no message that it would han
 });
 
 test('an owner that somebody has invented makes room for the one that says to own the range', () => {
-  const rig = new MeshRig([1, 2, 3]);
+  const rig = new IpamRig([1, 2, 3]);
   rig.pass(20_000);
   const before = rig.ringOf(2);
   const [misled, victim] = [rig.get(1), rig.get(3)];

@@ -2,20 +2,20 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { IpamFailure } from '../../../ipam/interfaces.js';
-import { MeshRig } from '../../sim/world/mesh-rig.js';
+import { IpamRig } from '../../sim/world/ipam-rig.js';
 import { adviceOf } from '../../support/ipam-advice.js';
 
 const SECOND = 1000;
 const MINUTE = 60 * SECOND;
 
 /** All of these lose sight of the others. */
-function lose(rig: MeshRig, ...names: number[]): void {
+function lose(rig: IpamRig, ...names: number[]): void {
   for (const name of names) rig.down.add(rig.get(name).name);
   rig.introduce();
 }
 
 /** @returns why it was refused; null: it was done */
-function remove(rig: MeshRig, by: number, peer: string, force = false): string | null {
+function remove(rig: IpamRig, by: number, peer: string, force = false): string | null {
   const { allocator, results } = rig.get(by);
   const id = allocator.takeOver(peer, { force }, rig.nowMs);
   rig.drain(rig.get(by));
@@ -25,11 +25,11 @@ function remove(rig: MeshRig, by: number, peer: string, force = false): string |
   return result.status === 'failed' ? (result as IpamFailure).text : null;
 }
 
-const adviceFor = (rig: MeshRig, name: number): string =>
+const adviceFor = (rig: IpamRig, name: number): string =>
   adviceOf(rig.get(name).allocator, rig.nowMs).join('\n');
 
 test('who reaches nobody is told to look here, and removes nobody', () => {
-  const rig = new MeshRig([1, 2]);
+  const rig = new IpamRig([1, 2]);
   rig.gossip();
   lose(rig, 2);
   const before = rig.ringOf(1);
@@ -50,7 +50,7 @@ test('who reaches nobody is told to look here, and removes nobody', () => {
 });
 
 test('a dead peer is removed by the advice, on any host, and not before it is safe', () => {
-  const rig = new MeshRig([1, 2, 3]);
+  const rig = new IpamRig([1, 2, 3]);
   rig.gossip();
   lose(rig, 3);
   rig.pass(MINUTE);
@@ -80,7 +80,7 @@ test('neither half of a split, nor one of three hosts, removes the others', () =
       [3, 4, 5],
     ],
   ] as const) {
-    const rig = new MeshRig(hosts);
+    const rig = new IpamRig(hosts);
     rig.gossip();
     lose(rig, ...lost);
     rig.pass(60 * MINUTE);

@@ -10,10 +10,10 @@ import {
   MAX_HANDSHAKE_ENTRIES,
 } from '../../../../ipam/peers/codec.js';
 import type { AddressRange } from '../../../../ipam/space/range.js';
-import { MeshRig } from '../../../sim/world/mesh-rig.js';
+import { IpamRig } from '../../../sim/world/ipam-rig.js';
 
 /** Of a peer that says to use these. */
-function claim(rig: MeshRig, uses: readonly AddressRange[]): Uint8Array {
+function claim(rig: IpamRig, uses: readonly AddressRange[]): Uint8Array {
   const { address: start } = rig.universe;
   const handshake: Handshake = {
     epoch: 9n,
@@ -35,13 +35,13 @@ function claim(rig: MeshRig, uses: readonly AddressRange[]): Uint8Array {
 }
 
 /** Every second address, from the last to the first. */
-function scattered({ universe }: MeshRig, count: number): AddressRange[] {
+function scattered({ universe }: IpamRig, count: number): AddressRange[] {
   const last = universe.address + 2 * count;
   return Array.from({ length: count }, (_, i) => ({ start: last - 2 * i, end: last - 2 * i + 1 }));
 }
 
 test('a peer that claims to use hundreds of thousands of ranges stops nobody', () => {
-  const rig = new MeshRig([1, 2], { universe: '10.0.0.0/8' });
+  const rig = new IpamRig([1, 2], { universe: '10.0.0.0/8' });
   const { allocator } = rig.get(1);
   const from = rig.get(2).name;
   assert.ok(rig.allocate(1, 'before'));
@@ -56,7 +56,7 @@ test('a peer that claims to use hundreds of thousands of ranges stops nobody', (
 });
 
 test('what is said to thousands of invented peers grows with their number, not its square', () => {
-  const rig = new MeshRig([1]);
+  const rig = new IpamRig([1]);
   for (let name = 1_000; name < 4_000; name++) rig.invented.add(name as PeerName);
   rig.introduce();
   rig.pass(1_000, false);
@@ -65,7 +65,7 @@ test('what is said to thousands of invented peers grows with their number, not i
 });
 
 test('handshakes of ever new peers that nobody knows do not keep addresses back', () => {
-  const rig = new MeshRig([1]);
+  const rig = new IpamRig([1]);
   const { allocator } = rig.get(1);
   const word = claim(rig, []);
   let invented = 1000;
@@ -81,7 +81,7 @@ test('handshakes of ever new peers that nobody knows do not keep addresses back'
 });
 
 test('a handshake with the last number, made up in the name of a peer, does not silence it', () => {
-  const rig = new MeshRig([1, 2]);
+  const rig = new IpamRig([1, 2]);
   const [ours, theirs] = [rig.get(1), rig.get(2)];
   rig.pass(20_000);
   theirs.allocator.handleStandstill(rig.nowMs, false);
@@ -99,7 +99,7 @@ test('a handshake with the last number, made up in the name of a peer, does not 
 });
 
 test('what a peer said before its last epoch changes nothing if it arrives late', () => {
-  const rig = new MeshRig([1, 2]);
+  const rig = new IpamRig([1, 2]);
   const [ours, theirs] = [rig.get(1), rig.get(2)];
   const early = claim(rig, []);
   ours.allocator.onGossipUnicast(early, theirs.name, rig.nowMs);
@@ -112,7 +112,7 @@ test('what a peer said before its last epoch changes nothing if it arrives late'
 });
 
 test('two peers understand each other after one has lost sight of the other for a moment', () => {
-  const rig = new MeshRig([1, 2]);
+  const rig = new IpamRig([1, 2]);
   const [{ allocator }, other] = [rig.get(1), rig.get(2)];
   // Each claim outside of the range is a question to everybody.
   for (let i = 0; i < 40; i++) rig.claim(1, `c${i}`, `192.168.9.${i + 1}`);
@@ -132,7 +132,7 @@ test('two peers understand each other after one has lost sight of the other for 
 });
 
 test('peers that nobody knows can not fill the memory with what they claim', () => {
-  const rig = new MeshRig([1], { universe: '10.0.0.0/8' });
+  const rig = new IpamRig([1], { universe: '10.0.0.0/8' });
   const { allocator } = rig.get(1);
   const many = claim(rig, scattered(rig, MAX_HANDSHAKE_ENTRIES));
   for (let i = 0; i < 5; i++) {

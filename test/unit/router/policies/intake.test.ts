@@ -3,8 +3,11 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
 import { silentLogger } from '../../../../core/log.js';
-import { connectedCondition, refusedCondition } from '../../../../k8s/api/pod-network.js';
 import { Reflector } from '../../../../k8s/api/reflector.js';
+import {
+  connectedCondition,
+  refusedCondition,
+} from '../../../../k8s/api/second-network-annotation.js';
 import { Cluster } from '../../../../k8s/npc/cluster.js';
 import { parsePod } from '../../../../k8s/npc/parse.js';
 import { CLUSTER_NETWORK, SECOND_NETWORK } from '../../../../router/policies/cluster-sources.js';

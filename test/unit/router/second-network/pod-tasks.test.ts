@@ -1,7 +1,10 @@
 /** Which pods get an interface on the second network, and what their status says. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { connectedCondition, refusedCondition } from '../../../../k8s/api/pod-network.js';
+import {
+  connectedCondition,
+  refusedCondition,
+} from '../../../../k8s/api/second-network-annotation.js';
 import type { NodePod } from '../../../../router/second-network/node-pods.js';
 import { type FiledInterface, PodReview } from '../../../../router/second-network/pod-tasks.js';
 

@@ -41,7 +41,7 @@ export interface RigOptions {
 
 const namesOf = (peers: readonly number[]): PeerName[] => peers as PeerName[];
 
-export class MeshRig {
+export class IpamRig {
   readonly peers = new Map<PeerName, RigPeer>();
   readonly sent: Sent[] = [];
   readonly down = new Set<PeerName>();
