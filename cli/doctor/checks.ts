@@ -119,7 +119,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
 async function askPacketFilter(see: Sources, report: Report): Promise<readonly Finding[]> {
   const leadsOut = see.forwardingSwitch() === null && see.hasDefaultRoute();
   const attachments = await see.attachments();
-  const trials = trialsFor({ report, attachments, servedPorts: see.servedPorts(), leadsOut });
+  const trials = trialsFor({ report, attachments, servedPorts: see.servedPorts, leadsOut });
   const verdicts = await see.askPacketFilter(trials.map(({ packet }) => packet));
   return aboutPackets(trials, verdicts, see);
 }

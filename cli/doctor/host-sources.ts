@@ -1,4 +1,6 @@
 /** What `weave doctor` can see on the host itself. Each throws if it can't look. */
+import type { Family } from '../../core/ip.js';
+
 export interface HostSources {
   /** `/dev/net/tun` exists. */
   hasTun(): boolean;
@@ -14,7 +16,7 @@ export interface HostSources {
   /** Interfaces that refuse packets whose answer would leave by another one (`rp_filter`). */
   hasStrictRoutes(): boolean;
   /** TCP ports on which programs serve other hosts. */
-  servedPorts(): readonly number[];
-  /** The firewall program is switched on. */
-  hasUfw(): boolean;
+  servedPorts(family: Family): readonly number[];
+  /** The firewall program is switched on, and writes the rules of this family. */
+  hasUfw(family: Family): boolean;
 }

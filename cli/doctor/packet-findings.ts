@@ -9,8 +9,16 @@ import { NFT_TABLE, NPC_NFT_TABLE, RULE_TABLE } from '../../api/host-resources.j
 import type { PacketQuestion, PacketRefusal, PacketVerdict } from '../../api/packet-filter.js';
 import type { Report } from '../../api/report.js';
 import { type AttachmentView, EXPOSED_TARGET } from '../../api/workloads.js';
-import { parseEndpoint } from '../../core/ip.js';
-import { formatIpv4, type Ipv4, networkOf, parseCidr } from '../../core/ipv4.js';
+import {
+  bitsOf,
+  FAMILIES,
+  type Family,
+  ipFromBytes,
+  networkOf,
+  parseCidr,
+  parseEndpoint,
+  spanOf,
+} from '../../core/ip.js';
 import type { HostSources } from './host-sources.js';
 
 /** Of a rule that lets packets pass, and of the sentence about them. */
@@ -36,67 +44,64 @@ export interface Trial {
 export interface TrialFacts {
   readonly report: Report;
   readonly attachments: readonly AttachmentView[];
-  /** TCP ports on which programs of this host serve others. */
-  readonly servedPorts: readonly number[];
+  readonly servedPorts: HostSources['servedPorts'];
   /** This host forwards packets, and has a way to other networks. */
   readonly leadsOut: boolean;
 }
 
 const MAX_HOSTS = 4;
 const MAX_SERVICES = 16;
-/** Nobody has such an address, so that no rule names it. Source: RFC 5737. */
-const SOMEWHERE = '203.0.113.113';
+/** Nobody has such an address, so that no rule names it. Source: RFC 5737, 3849. */
+const SOMEWHERE = { 4: '203.0.113.113', 6: '2001:db8::113' } as const;
 const CLIENT_PORT = 49_152;
 const HTTPS = 443;
 /** `--add-port` would open the port to all networks of the host. */
 const TRUST_OVERLAY = '--zone=trusted --change-interface=weave';
 
 export function trialsFor(facts: TrialFacts): Trial[] {
-  const exposed = ownCidr(facts.attachments);
-  const workload = facts.attachments
+  return [...withOtherHosts(facts.report), ...FAMILIES.flatMap((one) => onOverlay(facts, one))];
+}
+
+/** Each family has rules of its own. */
+function onOverlay({ attachments, servedPorts, leadsOut }: TrialFacts, family: Family): Trial[] {
+  const exposed = ownCidr(attachments, family);
+  const workload = attachments
     .filter(({ target }) => target !== EXPOSED_TARGET)
-    .flatMap(({ cidrs }) => cidrs.find(isIpv4) ?? [])[0];
-  const inUse = facts.attachments.flatMap(({ cidrs }) => cidrs.map(addressOf));
+    .flatMap(({ cidrs }) => cidrs.find(isOf(family)) ?? [])[0];
+  const inUse = attachments.flatMap(({ cidrs }) => cidrs.map(addressOf));
+  const trials: Trial[] = [];
   const other = exposed === undefined ? null : unusedIn(exposed, inUse);
-  return [
-    ...withOtherHosts(facts.report),
-    ...(exposed === undefined || other === null
-      ? []
-      : [
-          ...facts.servedPorts
-            .slice(0, MAX_SERVICES)
-            .map((toPort) => served({ ...client(other), to: addressOf(exposed), toPort })),
-          ...(facts.leadsOut ? [toOtherNetworks(other)] : []),
-        ]),
-    ...(workload === undefined
-      ? []
-      : [
-          switched({
-            ...client(unusedIn(workload, inUse) ?? SOMEWHERE),
-            to: addressOf(workload),
-            toPort: HTTPS,
-          }),
-        ]),
-  ];
+  if (exposed !== undefined && other !== null) {
+    for (const toPort of servedPorts(family).slice(0, MAX_SERVICES)) {
+      trials.push(served({ ...client(other), to: addressOf(exposed), toPort }));
+    }
+    if (leadsOut && family === 4) trials.push(toOtherNetworks(other));
+  }
+  if (workload !== undefined) {
+    const from = unusedIn(workload, inUse) ?? SOMEWHERE[family];
+    trials.push(switched({ ...client(from), to: addressOf(workload), toPort: HTTPS }));
+  }
+  return trials;
 }
 
 const client = (from: string) => ({ protocol: 'tcp', from, fromPort: CLIENT_PORT }) as const;
 
-/** Packets are tried out over IPv4. */
-const isIpv4 = (cidr: string): boolean => !cidr.includes(':');
+const familyIn = (text: string | null): Family => (text?.includes(':') ? 6 : 4);
+const isOf = (family: Family) => (cidr: string) => familyIn(cidr) === family;
 
 /** Of this host on the overlay. */
-const ownCidr = (attachments: readonly AttachmentView[]): string | undefined =>
-  attachments.find(({ target }) => target === EXPOSED_TARGET)?.cidrs.find(isIpv4);
+const ownCidr = (attachments: readonly AttachmentView[], family: Family): string | undefined =>
+  attachments.find(({ target }) => target === EXPOSED_TARGET)?.cidrs.find(isOf(family));
 
 const addressOf = (cidr: string): string => cidr.replace(/\/.*$/, '');
 
 /** The last address of a network that no workload here has. */
 function unusedIn(cidr: string, inUse: readonly string[]): string | null {
-  const { address: first, prefixLength } = networkOf(parseCidr(cidr));
-  const last = first + 2 ** (32 - prefixLength) - 2;
-  for (let address = last; address > first; address--) {
-    const text = formatIpv4(address as Ipv4);
+  const network = networkOf(parseCidr(cidr));
+  const [first, last] = spanOf(network);
+  for (let address = last - 1n; address > first; address--) {
+    const digits = address.toString(16).padStart(bitsOf(network.address) / 4, '0');
+    const text = ipFromBytes(Buffer.from(digits, 'hex'));
     if (!inUse.includes(text)) return text;
   }
   return null;
@@ -210,7 +215,7 @@ export function trialBetween(
   ownName: string,
   attachments: readonly AttachmentView[],
 ): Trial | null {
-  const exposed = ownCidr(attachments) ?? null;
+  const exposed = ownCidr(attachments, familyIn(destination.address ?? source.address)) ?? null;
   const inUse = attachments.flatMap(({ cidrs }) => cidrs.map(addressOf));
   const own = exposed && addressOf(exposed);
   const isHere = (end: Endpoint): boolean => end.peer === ownName;
@@ -225,7 +230,7 @@ export function trialBetween(
 const toOtherNetworks = (workload: string): Trial => {
   const common = { about: 'forwarding', firewalld: TRUST_OVERLAY, mayBeIntended: true };
   return {
-    packet: { ...client(workload), to: SOMEWHERE, toPort: HTTPS },
+    packet: { ...client(workload), to: SOMEWHERE[4], toPort: HTTPS },
     passage: {
       ...common,
       what: 'packets of workloads to other networks',
@@ -256,17 +261,23 @@ export function aboutPackets(
   verdicts: readonly PacketVerdict[],
   host: Firewall,
 ): Finding[] {
-  return trials.flatMap(({ passage, answer }, index) => {
+  const told = new Set<string>();
+  return trials.flatMap(({ packet, passage, answer }, index) => {
     const refusal = verdicts[index]?.refusal ?? null;
     if (refusal === null || OWN_CHAINS.test(refusal.chain ?? '')) return [];
     const refused = refusal.isAnswer && answer !== null ? answer : passage;
     const [by, fix] = causeOf(refused, refusal, host);
+    // One command often opens both families.
+    const key = `${refused.what} ${fix}`;
+    if (told.has(key)) return [];
+    told.add(key);
+    const over = familyIn(packet.from ?? packet.to) === 6 ? ' over IPv6' : '';
     const intended = refused.mayBeIntended ? ', perhaps on purpose' : '';
     return [
       {
         about: refused.about,
         state: refused.mayBeIntended ? 'warning' : 'fault',
-        text: `this host refuses ${refused.what}${intended}: ${by}`,
+        text: `this host refuses ${refused.what}${over}${intended}: ${by}`,
         fix,
       },
     ];
@@ -300,7 +311,7 @@ function openingFor({ chain }: PacketRefusal, host: Firewall): Opening | null {
   const [family = '', table = ''] = partsOf(chain);
   if (table === 'firewalld') return 'firewalld';
   if (!/^ip6?$/.test(family) || !IPTABLES_TABLES.includes(table)) return 'nft';
-  return table === 'filter' && host.hasUfw() ? 'ufw' : 'iptables';
+  return table === 'filter' && host.hasUfw(family === 'ip' ? 4 : 6) ? 'ufw' : 'iptables';
 }
 
 /** @returns what refuses it, and the command that lets it pass. */

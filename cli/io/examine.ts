@@ -83,15 +83,19 @@ export const hostSources: HostSources = {
   },
 
   /** Ports of sockets that listen everywhere. */
-  servedPorts() {
-    const listening = /^ *\d+: 0+:([0-9A-F]{4}) 0+:0000 0A /gm;
+  servedPorts(family) {
+    // A socket on `::` serves IPv4, too.
+    const any = family === 6 ? '0{32}' : '0+';
+    const listening = new RegExp(`^ *\\d+: ${any}:([0-9A-F]{4}) 0+:0000 0A `, 'gm');
     const ports = [...socketsOf('tcp').matchAll(listening)].map(([, port = '']) =>
       Number.parseInt(port, 16),
     );
     return [...new Set(ports)].filter((port) => port !== DEFAULT_PORT).sort((a, b) => a - b);
   },
 
-  hasUfw: () => /^ENABLED=yes/m.test(readIfThere('/etc/ufw/ufw.conf') ?? ''),
+  hasUfw: (family) =>
+    /^ENABLED=yes/m.test(readIfThere('/etc/ufw/ufw.conf') ?? '') &&
+    (family === 4 || /^IPV6=yes/m.test(readIfThere('/etc/default/ufw') ?? '')),
 };
 
 /**

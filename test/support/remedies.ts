@@ -103,7 +103,7 @@ const ownUplink = `sysctl -w net.ipv4.ip_forward=1
 const noUplink = 'ip rule delete priority 50; ip link delete uplink; ip route delete default';
 const toService = /refuses connections from the overlay to TCP port 8000/;
 
-export type Remedy = FaultCode | AddressFaultCode | Opening | 'no-such-host';
+export type Remedy = FaultCode | AddressFaultCode | Opening | 'ip6tables' | 'no-such-host';
 
 /** The compiler wants a row for each; a string says why there is no story. */
 const REMEDIES: Readonly<Record<Remedy, Story | string>> = {
@@ -241,6 +241,13 @@ const REMEDIES: Readonly<Record<Remedy, Story | string>> = {
     tidy: ({ here }) => here.ok(`${stopOther} iptables-nft -F INPUT`),
     isCheap: true,
   },
+  ip6tables: {
+    happen: ({ here }) =>
+      here.ok(`${listen(8000, '::')} ip6tables-nft -A INPUT -i weave -p tcp --dport 8000 -j DROP`),
+    told: /TCP port 8000 of this host over IPv6/,
+    tidy: ({ here }) => here.ok(`${stopOther} ip6tables-nft -F INPUT`),
+    isCheap: true,
+  },
   // There, no rule can name the interface to which a packet leads.
   nft: {
     happen: ({ here }) =>
@@ -283,7 +290,7 @@ async function paste(fix: string, scene: Scene, story: Story): Promise<string> {
   }
   const advice = fix.split('; if no such host exists')[isOtherCase ? 1 : 0] ?? '';
   const quoted = [...advice.matchAll(/(?<=^|[ (])'([^']+)'/g)].map(([, one]) => one as string);
-  const isCommand = /^(weave|ip|ufw|nft|sysctl|iptables) /.test(fix);
+  const isCommand = /^(weave|ip|ufw|nft|sysctl|ip6?tables) /.test(fix);
   // Those with a word like HOST are for people.
   const commands = isCommand ? [fix] : quoted.filter((one) => !/[A-Z]{4}/.test(one));
   let output = '';

@@ -34,7 +34,7 @@ const view = (target: string, cidr: string) => ({
 const FACTS: TrialFacts = {
   report,
   attachments: [view('weave:expose', '10.2.1.254/24'), view('web', '10.2.1.253/24')],
-  servedPorts: [22],
+  servedPorts: () => [22],
   leadsOut: true,
 };
 
