@@ -7,8 +7,6 @@ import { REAL_ROUTER_VARIABLE, realRouter } from '../support/lab/real-router.js'
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
 const prepare = (lab: Lab) => prepareHosts(lab, realRouter(binary));
-/** An original that fails is noticed by its heartbeats, which takes a minute. */
-const faults = Object.entries(BROKEN_PATHS).filter(([name]) => !name.includes('relay'));
 
 if (binary === '') test('paths', (t) => t.skip(`needs ${REAL_ROUTER_VARIABLE}`));
-else e2eOnOneStage('a path breaks beside originals', prepare, Object.fromEntries(faults));
+else e2eOnOneStage('a path breaks beside originals', prepare, BROKEN_PATHS);

@@ -27,6 +27,8 @@ interface Fault {
   readonly before?: (hosts: Hosts) => void;
   /** @param relay the host to which h1 gives the frames for h2 */
   readonly begin?: (hosts: Hosts, relay: Host) => void;
+  /** Undoes what isn't a rule of the packet filter. */
+  readonly end?: (hosts: Hosts) => void;
   /** The switch drops longer packets for h2, without ICMP. */
   readonly mtu?: number;
   /** Of the pings' data. */
@@ -49,7 +51,7 @@ function drop(host: Host, ...what: readonly string[]): void {
 }
 
 const addressOf = ({ addresses }: Host, family: 4 | 6): string =>
-  addresses.find((ip) => ip.includes(':') === (family === 6)) ?? '';
+  addresses.find((one) => one.includes(':') === (family === 6)) ?? '';
 
 /** What arrives from another host. */
 const from = (host: Host, family: 4 | 6): string =>
@@ -67,6 +69,8 @@ function stopUdp([h1, h2]: Hosts): void {
   drop(h2, ...fromAll(h1, 'meta l4proto udp'));
 }
 
+const ip = (host: Host, ...commands: readonly string[]): void => host.lab.ip(host.netns, commands);
+
 const FAULTS: Readonly<Record<string, Fault>> = {
   'nothing from h1 arrives at h2': { begin: ([h1, h2]) => h2.block(h1) },
   'nothing from h2 arrives at h1': { begin: ([h1, h2]) => h1.block(h2) },
@@ -81,6 +85,14 @@ const FAULTS: Readonly<Record<string, Fault>> = {
   'UDP fails, both ways': { begin: stopUdp },
   'the port of VXLAN closes': { begin: ([, h2]) => drop(h2, 'udp dport 6784') },
   'TCP fails': { begin: ([h1, h2]) => drop(h2, ...fromAll(h1, 'meta l4proto tcp')) },
+  'h2 loses its IPv4 address': {
+    begin: ([, h2]) => ip(h2, `addr del ${addressOf(h2, 4)}/24 dev eth0`),
+    end: ([, h2]) => ip(h2, `addr add ${addressOf(h2, 4)}/24 dev eth0`),
+  },
+  'h1 has no route to h2': {
+    begin: ([h1, h2]) => ip(h1, ...h2.addresses.map((one) => `route add unreachable ${one}`)),
+    end: ([h1, h2]) => ip(h1, ...h2.addresses.map((one) => `route del unreachable ${one}`)),
+  },
   'long packets get lost': { bytes: 1_300, mtu: 1_320 },
   'a third of all packets gets lost': { stays: true, begin: ([, h2]) => h2.lose(33) },
   'the relay is cut off': {
@@ -157,6 +169,7 @@ async function breakPath(
   } finally {
     stream.stop();
     setMtu(MTU);
+    fault.end?.(hosts);
     for (const host of hosts) {
       host.heal();
       host.lab.nft(host.netns, 'table inet broken {}\ndelete table inet broken');
