@@ -8,7 +8,8 @@
  *
  * While frames flow, a neighbour that is silent for a moment is asked, and given up within a second
  * or so; then all ways are tried again, while frames take a relay. Without frames there is a
- * question from time to time, which also keeps the ports of translating routers open.
+ * question from time to time, which also keeps the ports of translating routers open. Its answer may
+ * take seconds: a link that is given up costs every host of the network new routes.
  */
 import type { Timeout } from '../../core/clock.js';
 import { type Endpoint, ipBytes, ipFromBytes } from '../../core/ip.js';
@@ -45,6 +46,9 @@ const SILENT_MS = 750;
 /** Frames at fewer looks in a row are no stream, and their end is not worth a question. */
 const STREAM_LOOKS = 3;
 const MAX_PATIENCE_MS = 5_000;
+/** While no frames depend on the answer: a radio has to wake up, or a machine is being moved. */
+const IDLE_PATIENCE_MS = 10_000;
+const IDLE_REPEAT_MS = 1_000;
 /**
  * Most translating routers forget a port from which nothing has left for 30 s. The leading end asks
  * if it has heard or sent nothing between two looks, and the other one answers.
@@ -81,6 +85,8 @@ export class OurContact implements Contact {
   #silentSinceMs: number | null = null;
   /** How often, since then. */
   #asked = 0;
+  /** When an idle link was first asked in vain; null: it is heard. */
+  #idleSinceMs: number | null = null;
   #framesSent = 0;
   /** Looks in a row at which frames had left. */
   #busyLooks = 0;
@@ -186,7 +192,7 @@ export class OurContact implements Contact {
     const isMute = datagramsSent === this.#sent;
     this.#sent = datagramsSent;
     if (!this.#works) this.#ask(nowMs);
-    else if (!this.#hears(nowMs)) this.#doubt(nowMs);
+    else if (!this.#hears(nowMs)) this.#askAgain(nowMs);
     else if (isMute) {
       this.#send(ContactFrame.question, (this.#way as Way).remote);
       this.#askAtMs = nowMs + this.#quietMs;
@@ -207,10 +213,23 @@ export class OurContact implements Contact {
     if (datagramsReceived === this.#received) return false;
     this.#received = datagramsReceived;
     // A question has just left. Otherwise it may be a while since anything has.
-    const isSure = this.#silentSinceMs !== null || this.#options.isLeader !== true;
+    const isAsked = this.#silentSinceMs !== null || this.#idleSinceMs !== null;
+    const isSure = isAsked || this.#options.isLeader !== true;
     this.#silentSinceMs = null;
+    this.#idleSinceMs = null;
     this.#askAtMs = nowMs + (isSure ? this.#quietMs : this.#quietMs / 2);
     return true;
+  }
+
+  #askAgain(nowMs: number): void {
+    this.#idleSinceMs ??= nowMs;
+    const isPatient = nowMs < this.#idleSinceMs + IDLE_PATIENCE_MS;
+    if (this.#silentSinceMs !== null || !isPatient) {
+      this.#doubt(nowMs);
+      return;
+    }
+    this.#send(ContactFrame.question, (this.#way as Way).remote);
+    this.#askAtMs = nowMs + IDLE_REPEAT_MS;
   }
 
   /** The neighbour is silent, though it should have said something. */
@@ -238,6 +257,7 @@ export class OurContact implements Contact {
     this.#proofsNeeded = isUnsteady ? Math.min(2 * this.#proofsNeeded, MAX_PROOFS) : 1;
     this.#works = false;
     this.#silentSinceMs = null;
+    this.#idleSinceMs = null;
     this.#told = null;
     this.#isSeen = false;
     this.#rounds = ROUNDS_ALONE;

@@ -137,6 +137,23 @@ for (const [name, { begin, delayMs = 0.1, lost, isDead }] of Object.entries(FAUL
   }
 }
 
+test('an idle link outlasts pauses of seconds, and is given up if it stays silent', () => {
+  forSeeds(1, 1, (random) => {
+    const hosts = new TwoHosts(random, false);
+    const states = () => hosts.connections().map((connection) => connection?.state);
+    const before = states();
+    hosts.network.run(10 * SECOND);
+    for (let second = 0; second < 5 * 60; second++) {
+      hosts.underlay.loss = second % 7 < 5 ? 1 : 0;
+      hosts.network.run(SECOND);
+      assert.deepEqual(states(), before, `after ${second} s`);
+    }
+    hosts.underlay.loss = 1;
+    hosts.network.run(100 * SECOND);
+    assert.ok(states().every((state) => state !== 'established'));
+  });
+});
+
 test('thirty hosts that start at once behind a slow link all get their connection', () => {
   forSeeds(1, 1, (random) => {
     const latency = { minLatencyMs: 1, maxLatencyMs: 10, blockProbability: 0, cutsWrites: false };
