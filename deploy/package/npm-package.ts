@@ -20,8 +20,10 @@ export function fetchPackage(name: string, cache: string): string {
     const file = execFileSync('npm', pack, { encoding: 'utf8' }).trim();
     execFileSync('tar', ['-xzf', join(fresh, file), '-C', fresh]);
     rmSync(join(fresh, file));
-    rmSync(folder, { recursive: true, force: true });
     renameSync(fresh, folder);
+  } catch (error) {
+    // Another build may have fetched it meanwhile, and be reading it.
+    if (!existsSync(content)) throw error;
   } finally {
     rmSync(fresh, { recursive: true, force: true });
   }
