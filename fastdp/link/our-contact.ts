@@ -8,8 +8,8 @@
  *
  * While frames flow, a neighbour that is silent for a moment is asked, and given up within a second
  * or so; then all ways are tried again, while frames take a relay. Without frames there is a
- * question from time to time, which also keeps the ports of translating routers open. Its answer may
- * take seconds: a link that is given up costs every host of the network new routes.
+ * question from time to time, which also keeps the ports of translating routers open. Its answer
+ * may take seconds: a link that is given up costs every host of the network new routes.
  */
 import type { Timeout } from '../../core/clock.js';
 import { type Endpoint, ipBytes, ipFromBytes } from '../../core/ip.js';
