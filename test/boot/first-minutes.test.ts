@@ -165,9 +165,10 @@ test('two servers, two lines, and they talk; so they do after a reboot and an up
   await p2.ok('ip netns add green; weave attach green');
   const blue = (await p1.ok('weave attach blue')).trim();
   const namespaces = [p2.fileOf('/run/netns/green'), p1.fileOf('/run/netns/blue')] as const;
-  const endStream = await startStream(namespaces, blue);
   await buildNextVersion(packages, deb);
+  // It blocks this process, which would count as a pause of the stream.
   buildRepository(packages, site, signing);
+  const endStream = await startStream(namespaces, blue);
   for (const [name, machine] of machines) {
     // Nobody answers its question.
     await newcomer.types(machine, name, 'apt update && apt upgrade -y');

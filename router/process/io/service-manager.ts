@@ -8,6 +8,9 @@ import type { Logger } from '../../../core/log.js';
 import { sdNotify } from '../../../sys/sd-notify.js';
 import { MAX_LOOP_AGE_MS } from '../../report/readiness.js';
 
+/** The watchdog's time runs on while one router follows another, so both of them say it. */
+const ALIVE = 'WATCHDOG=1';
+
 export interface ServiceManagerOptions {
   /** NOTIFY_SOCKET; undefined or empty: not under a service manager. */
   readonly socketPath: string | undefined;
@@ -32,11 +35,11 @@ export class ServiceManager {
   }
 
   ready(status: string): void {
-    this.#notify(`READY=1\nSTATUS=${status.replaceAll('\n', ' ')}`);
+    this.#notify(`READY=1\n${ALIVE}\nSTATUS=${status.replaceAll('\n', ' ')}`);
     const periodMs = Number(this.#options.watchdogMicros ?? 0) / 1000;
     if (!(periodMs > 0)) return;
     this.#timer = setInterval(() => {
-      if (this.#modules.loopAgeMs() < MAX_LOOP_AGE_MS) this.#notify('WATCHDOG=1');
+      if (this.#modules.loopAgeMs() < MAX_LOOP_AGE_MS) this.#notify(ALIVE);
     }, periodMs / 2);
     this.#timer.unref();
   }
@@ -49,13 +52,14 @@ export class ServiceManager {
 
   /** Another process is the service from now on; nothing more is heard of this one. */
   replacedBy(pid: number): void {
-    this.#notify(`MAINPID=${pid}`);
+    this.#notify(`${ALIVE}\nMAINPID=${pid}`);
     this.#end();
     this.#isReplaced = true;
   }
 
   /** The service goes on, and another object speaks for it. */
   restarting(): void {
+    this.#notify(ALIVE);
     this.#end();
     this.#isReplaced = true;
   }

@@ -1,23 +1,44 @@
 /** Messages to systemd. */
 import assert from 'node:assert/strict';
-import { test } from 'node:test';
+import { type TestContext, test } from 'node:test';
+import { silentLogger } from '../../../core/log.js';
+import { ServiceManager } from '../../../router/process/io/service-manager.js';
 import { libc } from '../../../sys/libc.js';
 import { Memory } from '../../../sys/memory.js';
 import { sdNotify } from '../../../sys/sd-notify.js';
-import { AF_UNIX, SOCK_CLOEXEC, SOCK_DGRAM } from '../../../sys/socket.js';
+import { AF_UNIX, SOCK_CLOEXEC, SOCK_DGRAM, SOCK_NONBLOCK } from '../../../sys/socket.js';
 
-test('systemd is told through an abstract socket; nobody listening is an error', (t) => {
-  const name = `@weave-test-${process.pid}`;
-  assert.throws(() => sdNotify(name, 'READY=1'), { code: 'ECONNREFUSED' });
-  const fd = libc.socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+/** @returns a function that reads the next message; '': there is none. */
+function listen(t: TestContext, name: string): () => string {
+  const fd = libc.socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
   t.after(() => libc.close(fd));
   const address = new Memory(110);
   address.setShort(0, AF_UNIX);
   address.setText(3, name.slice(1));
   assert.equal(libc.bind(fd, address.address, 2 + name.length), 0);
-  sdNotify(name, 'READY=1\nSTATUS=up');
   const memory = new Memory(100);
-  const bytes = libc.read(fd, memory.address, 100);
-  assert.equal(memory.getText(0, bytes), 'READY=1\nSTATUS=up');
+  return () => memory.getText(0, Math.max(0, libc.read(fd, memory.address, 100)));
+}
+
+test('systemd is told through an abstract socket; nobody listening is an error', (t) => {
+  const name = `@weave-test-${process.pid}`;
+  assert.throws(() => sdNotify(name, 'READY=1'), { code: 'ECONNREFUSED' });
+  const next = listen(t, name);
+  sdNotify(name, 'READY=1\nSTATUS=up');
+  assert.equal(next(), 'READY=1\nSTATUS=up');
   assert.throws(() => sdNotify(`/${'x'.repeat(200)}`, 'READY=1'), RangeError);
+});
+
+test('the watchdog is fed when a router hands over, and when the next one is ready', (t) => {
+  const options = { socketPath: `@weave-watchdog-${process.pid}`, watchdogMicros: '30000000' };
+  const next = listen(t, options.socketPath);
+  const steps: ((manager: ServiceManager) => void)[] = [
+    (manager) => manager.replacedBy(2),
+    (manager) => manager.restarting(),
+    (manager) => manager.ready('up'),
+  ];
+  for (const step of steps) {
+    step(new ServiceManager(options, { log: silentLogger, loopAgeMs: () => 0 }));
+    assert.match(next(), /^WATCHDOG=1$/m);
+  }
 });
