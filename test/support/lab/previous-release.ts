@@ -1,0 +1,46 @@
+/** The last release of this project, built from its tag. */
+import { existsSync, mkdirSync, mkdtempSync, renameSync, rmSync } from 'node:fs';
+import { dirname, join } from 'node:path';
+import type { TestContext } from 'node:test';
+import { inOuterNetwork } from '../outer-network.js';
+import { run, runOk } from '../shell.js';
+import { projectRoot } from '../vectors.js';
+
+const BUILD_MS = 600_000;
+const GIT = ['git', '-C', projectRoot];
+
+/**
+ * The first call for a tag takes a minute; the result stays in `.tmp/`.
+ * @returns the tag and its `weaver`; null after skipping the test.
+ */
+export async function requirePreviousRelease(
+  t: Pick<TestContext, 'skip'>,
+): Promise<{ readonly tag: string; readonly weaver: string } | null> {
+  const before = ['--merged=HEAD', '--no-contains=HEAD', '--sort=-version:refname'];
+  const { stdout } = await run([...GIT, 'tag', '--list', 'v3.*', ...before]);
+  const [tag] = /^v3\.\d+\.\d+$/m.exec(stdout) ?? [];
+  if (tag === undefined) {
+    t.skip('needs a release before this commit: a tag v3.X.Y (git fetch --tags)');
+    return null;
+  }
+  const commit = (await runOk([...GIT, 'rev-parse', '--short', `${tag}^{commit}`])).trim();
+  const folder = join(projectRoot, '.tmp', `release-${commit}`);
+  if (!existsSync(folder)) await build(commit, folder);
+  return { tag, weaver: join(folder, 'dist/router/main.js') };
+}
+
+/** The folder appears only when it is complete. */
+async function build(commit: string, folder: string): Promise<void> {
+  mkdirSync(dirname(folder), { recursive: true });
+  const started = mkdtempSync(`${folder}.`);
+  const script = `git -C "$1" archive "$2" | tar -x -C "$3"; cd "$3"
+    npm ci --prefer-offline --no-audit --no-fund; npm run build
+    rm biome.json # The linter refuses a second one in this tree.`;
+  try {
+    const argv = ['sh', '-ec', script, 'sh', projectRoot, commit, started];
+    await runOk(inOuterNetwork(argv), { timeoutMs: BUILD_MS });
+    renameSync(started, folder);
+  } finally {
+    rmSync(started, { recursive: true, force: true });
+  }
+}
