@@ -9,6 +9,8 @@ import { join } from 'node:path';
 /** Programs, and the Debian packages that contain them. */
 export const RUN_TOOLS = { ip: 'iproute2', nft: 'nftables', nsenter: 'util-linux' };
 export const DEMO_TOOLS = { iperf3: 'iperf3', ping: 'iputils-ping' };
+/** A kernel as a process, for what this machine's may lack; `kmod` loads its modules. */
+const OWN_KERNEL = { 'linux.uml': 'user-mode-linux', kmod: 'kmod' };
 /** For hosts in network namespaces: tests, measurements, long runs. */
 export const LAB_TOOLS = {
   ...DEMO_TOOLS,
@@ -18,9 +20,7 @@ export const LAB_TOOLS = {
   dig: 'bind9-dnsutils',
   dnsmasq: 'dnsmasq-base',
   busybox: 'busybox-static',
-  // A kernel as a process, for what this machine's may lack; `kmod` loads its modules.
-  'linux.uml': 'user-mode-linux',
-  kmod: 'kmod',
+  ...OWN_KERNEL,
   iptables: 'iptables',
   conntrack: 'conntrack',
 };
@@ -48,6 +48,7 @@ export const TEST_TOOLS = {
   sim: PACKAGE_TOOLS,
   unit: {
     ...PACKAGE_TOOLS,
+    ...OWN_KERNEL,
     ping: 'iputils-ping',
     socat: 'socat',
     iptables: 'iptables',
@@ -56,6 +57,7 @@ export const TEST_TOOLS = {
     zsh: 'zsh',
     fish: 'fish',
     gpg: 'gpg',
+    'gpg-agent': 'gpg-agent',
     'apt-ftparchive': 'apt-utils',
     createrepo_c: 'createrepo-c',
     dnf: 'dnf',
@@ -71,7 +73,13 @@ export const TEST_TOOLS = {
       openssl: 'openssl',
       'systemd-analyze': 'systemd',
       chromium: 'chromium',
+      pgrep: 'procps',
     },
+    // The programs of docs/multicast.md. Plugins of GStreamer lie in a folder for each processor.
+    iperf: 'iperf',
+    'gst-launch-1.0': 'gstreamer1.0-tools',
+    '/usr/share/doc/gstreamer1.0-plugins-base': 'gstreamer1.0-plugins-base',
+    '/usr/share/doc/gstreamer1.0-plugins-good': 'gstreamer1.0-plugins-good',
     // What virtual machines ask with. None of them starts a service.
     udhcpc: 'udhcpc',
     dhclient: 'isc-dhcp-client',
