@@ -38,7 +38,7 @@ spec:
         - { effect: NoExecute, operator: Exists }
       initContainers:
         - name: uninstall
-          image: weave-net:3.0.0-beta.1
+          image: weave-net:3.0.0
           args: [uninstall]
           env:
             - name: HOSTNAME
@@ -56,7 +56,7 @@ spec:
       containers:
         # Starts when the uninstall is complete, so a ready pod means a clean node.
         - name: done
-          image: weave-net:3.0.0-beta.1
+          image: weave-net:3.0.0
           command: [sleep, infinity]
       volumes:
         - name: state

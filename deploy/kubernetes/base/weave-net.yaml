@@ -149,7 +149,7 @@ spec:
         - { effect: NoExecute, operator: Exists }
       containers:
         - name: weave
-          image: weave-net:3.0.0-beta.1
+          image: weave-net:3.0.0
           env:
             - name: HOSTNAME
               valueFrom:

@@ -1,7 +1,7 @@
 # values.schema.json checks these values.
 image:
   repository: weave-net
-  tag: 3.0.0-beta.1
+  tag: 3.0.0
   # Always, IfNotPresent or Never; empty: as Kubernetes chooses.
   pullPolicy: ""
 # Secrets with the credentials of a private registry, such as [{name: NAME}].
