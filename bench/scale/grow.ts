@@ -16,8 +16,9 @@ const LIMIT_MS = 10 * MINUTE_MS;
 const SETTLING_MS = 1.5 * MINUTE_MS;
 /** After each change, to see all that it causes. */
 const AFTERMATH_MS = 10_000;
-/** Names that are registered one after the other, on different hosts. */
-const NAME_CHANGES = 5;
+/** Rounds in which names are registered, each on a host of its own. */
+const NAME_ROUNDS = 3;
+const NAMES_IN_ROUND = 30;
 /** Others that each host is given when it starts. */
 const KNOWN_HOSTS = 3;
 /** With a name and an address each: the cost of having them is measured by one name more. */
@@ -175,17 +176,23 @@ export function grow(options: GrowthOptions, modules: GrowthModules): Growth {
   const links = Math.max(...world.living.map(({ mesh }) => mesh.topology.self.connections.size));
 
   const costs: number[] = [];
-  for (let i = 0; i < NAME_CHANGES; i++) {
-    const { names } = hosts[network.random.below(count)] as FullHost;
-    const register = () => {
-      names.register(`new${i}.weave.local.`, `n${i}`, { type: 'A', data: `10.41.0.${i}` });
+  for (let round = 0; round < NAME_ROUNDS; round++) {
+    const authors = hosts.slice(-NAMES_IN_ROUND);
+    const nameOf = ({ node }: FullHost): string => `new${round}-${node.name}.weave.local.`;
+    const register = (): void => {
+      for (const [index, author] of authors.entries()) {
+        const record = { type: 'A', data: `10.41.${round}.${index}` } as const;
+        author.names.register(nameOf(author), `n${round}`, record);
+      }
     };
     const isKnown = () =>
-      hosts.every((host) => [...host.names.table.lookUp(`new${i}.weave.local.`)].length === 1);
-    costs.push(world.change(register, isKnown).bytes);
+      hosts.every(({ names }) =>
+        authors.every((author) => [...names.table.lookUp(nameOf(author))].length === 1),
+      );
+    costs.push(world.change(register, isKnown).bytes / authors.length);
   }
   // The median: all hosts have started at once, so they all renew their keys during one of these.
-  const nameBytes = costs.sort((a, b) => a - b)[NAME_CHANGES >> 1] as number;
+  const nameBytes = costs.sort((a, b) => a - b)[NAME_ROUNDS >> 1] as number;
   onProgress(`${nameBytes.toFixed(0)} bytes for a new name`);
   const joined = world.change(
     () => world.start(count + 1),
