@@ -53,6 +53,8 @@ type Extra = ReportExtras['Connections'][number];
 
 /** Probes lost that are no accident any more, and how many make a figure. */
 const LOSS_PERCENT = 5;
+/** Fewer lost probes are one interruption of some seconds. */
+const MIN_LOST = 4;
 const MIN_PROBES = 10;
 /** Conversations suffer if each direction takes more than 150 ms. Source: ITU-T G.114. */
 const SLOW_MS = 300;
@@ -223,7 +225,8 @@ function judgePath(
     const remedy = fix(hostOf(Address), 0, 'connected');
     return { state, level: 'warning', fault: `${figure} ${text}`, fix: remedy };
   };
-  if (probes >= MIN_PROBES && loss >= LOSS_PERCENT) return poor('lossy', `${loss} %`);
+  const isCertain = probes >= MIN_PROBES && Math.round((probes * loss) / 100) >= MIN_LOST;
+  if (isCertain && loss >= LOSS_PERCENT) return poor('lossy', `${loss} %`);
   if (ms !== null && ms >= SLOW_MS) return poor('slow', `${Math.round(ms)} ms`);
   return ok(isPlain(Attrs, hasPassword) ? 'unencrypted' : 'connected');
 }

@@ -26,6 +26,8 @@ const LOST_MS = 1_500;
 export const LATE_MS = 5_000;
 /** What the figures are made of: five minutes with few neighbours. */
 const WINDOW = 150;
+/** Without frames probes are rare. Three are left then, and a past fault is forgotten. */
+const MAX_AGE_MS = 11 * 60_000;
 /** The time shown is the median of this many, so that one busy moment does not matter. */
 const RECENT = 9;
 /** Answers to probes of one neighbour. */
@@ -67,6 +69,7 @@ export interface RoundTrip {
 }
 
 interface Result {
+  readonly sentMs: number;
   /** null: lost. */
   roundTripMs: number | null;
 }
@@ -243,14 +246,14 @@ export class RoundTripMeter {
       return;
     }
     this.#totalProbes += 1;
-    if (probe.result === null) this.#note(roundTripMs);
+    if (probe.result === null) this.#note(probe, roundTripMs);
     else probe.result.roundTripMs = roundTripMs;
   }
 
   #giveUp(preciseMs: number): void {
     for (const [key, probe] of this.#pending) {
       const ageMs = preciseMs - probe.sentMs;
-      if (ageMs > LOST_MS && probe.token === null) probe.result ??= this.#note(null);
+      if (ageMs > LOST_MS && probe.token === null) probe.result ??= this.#note(probe, null);
       if (ageMs <= LATE_MS) continue;
       this.#pending.delete(key);
       if (probe.token !== null) continue;
@@ -259,10 +262,11 @@ export class RoundTripMeter {
     }
   }
 
-  #note(roundTripMs: number | null): Result {
-    const result = { roundTripMs };
+  #note({ sentMs }: Pending, roundTripMs: number | null): Result {
+    const result = { sentMs, roundTripMs };
     this.#window.push(result);
     if (this.#window.length > WINDOW) this.#window.shift();
+    while ((this.#window[0] as Result).sentMs < sentMs - MAX_AGE_MS) this.#window.shift();
     return result;
   }
 }

@@ -154,6 +154,18 @@ test('an idle link outlasts pauses of seconds, and is given up if it stays silen
   });
 });
 
+test('loss is forgotten within a quarter of an hour, also without frames', () => {
+  forSeeds(1, 1, (random) => {
+    const hosts = new TwoHosts(random, false);
+    hosts.underlay.loss = 0.3;
+    hosts.stream(30 * SECOND);
+    hosts.underlay.loss = 0;
+    assert.notEqual(hosts.way?.lost, 0);
+    hosts.network.run(16 * 60 * SECOND);
+    assert.equal(hosts.way?.lost, 0);
+  });
+});
+
 test('thirty hosts that start at once behind a slow link all get their connection', () => {
   forSeeds(1, 1, (random) => {
     const latency = { minLatencyMs: 1, maxLatencyMs: 10, blockProbability: 0, cutsWrites: false };

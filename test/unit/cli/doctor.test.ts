@@ -88,6 +88,11 @@ test('no source fails without a word: what it was needed for is not called fine'
   const scenes: readonly Partial<Sources>[] = [
     {},
     { report: async () => null },
+    {
+      attachments: async () => [
+        { target: 'weave:expose', container: null, mac: '', cidrs: ['10.2.1.1/24'] },
+      ],
+    },
     // Which program refuses a packet is only looked at where one does.
     {
       report: async () => withConnection('tcp-etimedout'),
