@@ -294,10 +294,11 @@ export class Sealer {
     builder.link = null;
     builder.recordBytes = 0;
     this.#openCount -= 1;
-    // By hand, since `splice` makes an array.
+    // By hand, since `splice` makes an array. It is the next one to be used, while its memory is
+    // still in the processor's cache.
     const builders = this.#builders;
-    for (let i = index; i + 1 < BUILDER_COUNT; i++) builders[i] = builders[i + 1] as Builder;
-    builders[BUILDER_COUNT - 1] = builder;
+    for (let i = index; i < this.#openCount; i++) builders[i] = builders[i + 1] as Builder;
+    builders[this.#openCount] = builder;
   }
 
   #reserve(link: Link, recordBytes: number): number {

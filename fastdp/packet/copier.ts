@@ -10,8 +10,8 @@ const LOOP_BYTES = 64;
 export class Copier {
   /** The whole memory that copies are cheapest in. */
   readonly #memory: Uint8Array;
-  // Offsets of the last arrays in that memory; −1: elsewhere. Reading an array's `buffer` is slow,
-  // so it is done once while the array is in use.
+  /** Offsets of arrays in that memory; −1: elsewhere. Reading an array's `buffer` is slow. */
+  readonly #bases = new WeakMap<Uint8Array, number>();
   #from: Uint8Array | null = null;
   #fromBase = -1;
   #to: Uint8Array | null = null;
@@ -51,6 +51,11 @@ export class Copier {
   }
 
   #baseOf(bytes: Uint8Array): number {
-    return bytes.buffer === this.#memory.buffer ? bytes.byteOffset : -1;
+    let base = this.#bases.get(bytes);
+    if (base === undefined) {
+      base = bytes.buffer === this.#memory.buffer ? bytes.byteOffset : -1;
+      this.#bases.set(bytes, base);
+    }
+    return base;
   }
 }

@@ -30,28 +30,31 @@ const NONCE_BYTES = 32;
 const AAD_SPACE = 16;
 
 /** @returns null without the library, or on a processor that it is not meant for. */
-export function aegisAead(calls = new CallList()): AeadFactory | null {
+export function aegisAead(makeCalls = () => new CallList()): AeadFactory | null {
   try {
     if (!hasFeatures(process.arch === 'x64' ? ['aes', 'avx'] : ['aes'])) return null;
     const library = packageFile(import.meta.url, `dist/aegis/${process.arch}.so`);
-    const shared = {
-      calls,
-      seal: findFunction('aegis256_encrypt_detached', library),
-      open: findFunction('aegis256_decrypt_detached', library),
+    const sharedFor = (name: string): Shared => ({
+      calls: makeCalls(),
+      cipher: findFunction(name, library),
       nonces: Memory.low(MAX_GROUP * NONCE_BYTES),
       buffers: new AddressCache(),
-    };
-    return aeadOver('libaegis', (...given) => new AegisKey(shared, ...given));
+    });
+    const sealing = sharedFor('aegis256_encrypt_detached');
+    const opening = sharedFor('aegis256_decrypt_detached');
+    return aeadOver(
+      'libaegis',
+      (isSealing, ...given) => new AegisKey(isSealing ? sealing : opening, isSealing, ...given),
+    );
   } catch {
     return null;
   }
 }
 
-/** What all keys of a thread use in turn. */
+/** What a thread's keys of one direction use in turn. So question and answer find it ready. */
 interface Shared {
   readonly calls: CallList;
-  readonly seal: number;
-  readonly open: number;
+  readonly cipher: number;
   readonly nonces: Memory;
   readonly buffers: AddressCache;
 }
@@ -95,7 +98,8 @@ class AegisKey implements LibraryKey {
     const view = buffers.viewOf(buffer);
     const address = buffers.of(buffer);
     // Sealing has the tag before the text.
-    const [tagAt, textAt, lengthAt] = this.#isSealing ? [2, 4, 5] : [4, 2, 3];
+    const tagAt = this.#isSealing ? 2 : 4;
+    const textAt = this.#isSealing ? 4 : 2;
     for (let i = 0; i < count; i++) {
       const isLast = i === count - 1;
       const at = offset + i * stride;
@@ -108,7 +112,7 @@ class AegisKey implements LibraryKey {
       calls.set(i, 1, text);
       calls.set(i, tagAt, text + textBytes);
       calls.set(i, textAt, text);
-      calls.set(i, lengthAt, textBytes);
+      calls.set(i, textAt + 1, textBytes);
       calls.set(i, 6, this.#aads.address + (isLast ? AAD_SPACE : 0));
     }
     calls.run(count);
@@ -116,9 +120,9 @@ class AegisKey implements LibraryKey {
   }
 
   #setConstants(call: number): void {
-    const { calls, open, seal, nonces } = this.#shared;
+    const { calls, cipher, nonces } = this.#shared;
     nonces.bytes.set(this.#salt, call * NONCE_BYTES);
-    calls.set(call, 0, this.#isSealing ? seal : open);
+    calls.set(call, 0, cipher);
     calls.set(call, this.#isSealing ? 3 : 5, TAG_BYTES);
     calls.set(call, 7, AAD_BYTES);
     calls.set(call, 8, nonces.address + call * NONCE_BYTES);

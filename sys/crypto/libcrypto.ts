@@ -68,10 +68,15 @@ function declareEvp(calls: CallList): Evp {
 }
 
 /** @returns null if the process has no OpenSSL to call. */
-export function processAead(calls = new CallList()): AeadFactory | null {
+export function processAead(makeCalls = () => new CallList()): AeadFactory | null {
   try {
-    const evp = declareEvp(calls);
-    return aeadOver(`OpenSSL ${process.versions.openssl}`, (...given) => new EvpKey(evp, ...given));
+    // Each direction has its own calls, so that question and answer find them ready.
+    const sealing = declareEvp(makeCalls());
+    const opening = { ...sealing, calls: makeCalls(), buffers: new AddressCache() };
+    return aeadOver(
+      `OpenSSL ${process.versions.openssl}`,
+      (isSealing, ...given) => new EvpKey(isSealing ? sealing : opening, isSealing, ...given),
+    );
   } catch {
     return null;
   }
@@ -149,7 +154,8 @@ class EvpKey implements LibraryKey {
     for (let i = 0; i < count; i++) {
       const isLast = i === count - 1;
       const at = start + i * stride;
-      const [first, second] = [2 * i, 2 * i + 1];
+      const first = 2 * i;
+      const second = first + 1;
       if (calls.dedicate(first, this.#purpose)) this.#setConstants(first, second);
       calls.set(first, 2, (isLast ? this.#lastAad : this.#aad).address + PARAMETERS_OFFSET);
       calls.set(second, 2, at);

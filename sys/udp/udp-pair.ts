@@ -3,6 +3,7 @@
  * may be fragmented and which receives everything, and `df`, whose datagrams may not. Source:
  * udp(7), ip(7), ipv6(7), socket(7).
  */
+import { totalmem } from 'node:os';
 import { WeaveError } from '../../core/errors.js';
 import { type Family, formatEndpoint, type Ip } from '../../core/ip.js';
 import { SocketAddress, type Way } from '../../core/socket-address.js';
@@ -42,8 +43,13 @@ const PMTUDISC_DONT = 0;
 const PMTUDISC_DO = 2;
 /** Routers don't fragment IPv6, so the kernel makes fragments that pass every link. */
 const IPV6_FRAGMENT_BYTES = 1280;
-/** The kernel doubles it for its own bookkeeping. */
-const DEFAULT_BUFFER_BYTES = 4 << 20;
+/** The kernel doubles both for its own bookkeeping, and takes the memory only while it is used. */
+const SEND_BUFFER_BYTES = 4 << 20;
+/**
+ * Where the receiving router is the slowest part of the path, all that TCP streams have in flight
+ * waits here. Machines with less than 4 GiB keep less.
+ */
+const RECEIVE_BUFFER_BYTES = Math.max(4 << 20, Math.min(16 << 20, Math.floor(totalmem() / 256)));
 /** Any will do: connecting a UDP socket sends nothing, it only selects the route. */
 const ANY_PORT = 9;
 
@@ -128,13 +134,14 @@ function openSocket(
   fds.push(fd);
   if (family === 6) setIntOption(fd, IPPROTO_IPV6, IPV6_V6ONLY, 1);
   setIntOption(fd, level, mtuDiscover, discovery);
-  const bufferBytes = options.bufferBytes ?? DEFAULT_BUFFER_BYTES;
+  const receiveBytes = options.bufferBytes ?? RECEIVE_BUFFER_BYTES;
+  const sendBytes = options.bufferBytes ?? SEND_BUFFER_BYTES;
   // The first option exceeds the system's limit and needs CAP_NET_ADMIN; the second one is capped.
-  if (!trySetIntOption(fd, SOL_SOCKET, SO_RCVBUFFORCE, bufferBytes)) {
-    trySetIntOption(fd, SOL_SOCKET, SO_RCVBUF, bufferBytes);
+  if (!trySetIntOption(fd, SOL_SOCKET, SO_RCVBUFFORCE, receiveBytes)) {
+    trySetIntOption(fd, SOL_SOCKET, SO_RCVBUF, receiveBytes);
   }
-  if (!trySetIntOption(fd, SOL_SOCKET, SO_SNDBUFFORCE, bufferBytes)) {
-    trySetIntOption(fd, SOL_SOCKET, SO_SNDBUF, bufferBytes);
+  if (!trySetIntOption(fd, SOL_SOCKET, SO_SNDBUFFORCE, sendBytes)) {
+    trySetIntOption(fd, SOL_SOCKET, SO_SNDBUF, sendBytes);
   }
   return fd;
 }

@@ -20,15 +20,15 @@ const OFFSET = 21;
 /** OpenSSL also as on processors that can't run a list of calls. */
 const available: AeadFactory[] = [
   processAead(),
-  processAead(new CallList(false)),
+  processAead(() => new CallList(false)),
   portableAead(),
   aegisAead(),
-  aegisAead(new CallList(false)),
+  aegisAead(() => new CallList(false)),
 ].filter((aead) => aead !== null);
 const isAegis = (library: string): boolean => library === 'libaegis';
 /** Another implementation of the same cipher, or another way to the same. */
 const otherOf = (library: string): AeadFactory =>
-  isAegis(library) ? (aegisAead(new CallList(false)) as AeadFactory) : portableAead();
+  isAegis(library) ? (aegisAead(() => new CallList(false)) as AeadFactory) : portableAead();
 
 /** As the design says it: nonce salt ‖ counter, authenticated context ‖ plaintext length. */
 function reference(sealed: Uint8Array, library: string): Uint8Array {
