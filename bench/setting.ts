@@ -38,7 +38,7 @@ export class Setting {
   /** Lives as long as the whole run; keys and certificates that take long are kept in it. */
   readonly keepFolder: string;
 
-  constructor(options: BenchOptions, keepFolder: string) {
+  constructor(options: Pick<BenchOptions, 'jumbo'>, keepFolder: string) {
     this.keepFolder = keepFolder;
     this.workloadMtu = options.jumbo ? JUMBO_WORKLOAD_MTU : WORKLOAD_MTU;
     this.underlayMtu = options.jumbo ? 9000 : 1500;

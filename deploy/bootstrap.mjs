@@ -89,6 +89,7 @@ function runBuilt(script, args) {
 const BENCHMARKS = {
   cni: ['bench/cni/attach.js', { '/usr/lib/cni/bridge': 'containernetworking-plugins' }],
   npc: ['bench/npc/enforcement.js', {}],
+  lanes: ['bench/lanes.js', {}],
   mesh: ['bench/mesh.js', {}],
   scale: ['bench/scale.js', {}],
   messages: ['bench/messages.js', {}],

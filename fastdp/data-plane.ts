@@ -25,11 +25,12 @@ import { Inbound } from './inbound.js';
 import type { KernelAddresses } from './kernel/kernel-addresses.js';
 import { vniDestination, vniSource } from './kernel/layout.js';
 import { Opened } from './keys/aead-keys.js';
+import type { HeardMac } from './lanes/lane-macs.js';
 import { ControlTag, WATCH_MS } from './link/contact.js';
 import { Link } from './link/link.js';
 import type { LinkAction } from './link/link-lifecycle.js';
 import type { Pong } from './link/round-trip-meter.js';
-import { MacTable } from './mac-table.js';
+import { type MacLookup, type MacObserver, MacTable } from './mac-table.js';
 import { AddressSearch } from './outbound/address-search.js';
 import { FrameForwarding } from './outbound/forward.js';
 import { GroupLinks } from './outbound/group-links.js';
@@ -60,12 +61,16 @@ export interface DataPlaneOptions {
   readonly strictSource?: boolean;
   /** Who has an IP address is asked of everybody, also if it is known; false unless given. */
   readonly asksEverybody?: boolean;
+  /** From 1 on, this is a lane beside the first data plane; 0 unless given. */
+  readonly lane?: number;
 }
 
 export interface DataPlaneModules extends AeadCiphers {
   readonly datagrams: DatagramPort;
   readonly tap: TapPort;
   readonly secretbox: Secretbox;
+  /** Of a lane, in place of a table of its own. */
+  readonly laneMacs?: MacLookup;
   readonly log?: Logger;
   /** Milliseconds with fractions, for round trips; by default the time of the call. */
   readonly preciseMs?: () => number;
@@ -93,6 +98,7 @@ const MIN_GROUPED_BYTES = 64;
 
 export class DataPlane {
   readonly #localPeer: PeerName;
+  readonly #lane: number;
   readonly #datagrams: DatagramPort;
   readonly #tap: TapPort;
   readonly #ciphers: AeadCiphers;
@@ -139,7 +145,8 @@ export class DataPlane {
   #nowMs = 0;
 
   constructor(options: DataPlaneOptions, modules: DataPlaneModules) {
-    const { localPeer } = options;
+    const { localPeer, lane = 0 } = options;
+    this.#lane = lane;
     const { datagrams, tap, secretbox } = modules;
     this.#tap = tap;
     const counters = this.#counters;
@@ -150,18 +157,18 @@ export class DataPlane {
     this.#preciseMs = modules.preciseMs ?? (() => this.#nowMs);
     const routes = new Routes(localPeer);
     this.#routes = routes;
-    const macs = new MacTable(options);
-    this.#macs = macs;
+    this.#macs = new MacTable(options);
+    const macs = modules.laneMacs ?? this.#macs;
     const sealer = new Sealer(options, { datagrams, secretbox, counters });
     this.#sealer = sealer;
     const active = this.#active;
-    const search = options.asksEverybody === true ? null : new AddressSearch();
+    const search = options.asksEverybody === true || lane > 0 ? null : new AddressSearch();
     this.#search = search;
     const groups = new GroupLinks(options, { routes, active });
     this.#groups = groups;
     groups.onBranchesWanted = (source) =>
       void this.#events.push({ type: 'branches-wanted', source });
-    macs.onArrival = (mac, nowMs) => groups.heard.handleArrival(mac, nowMs);
+    this.#macs.onArrival = (mac, nowMs) => groups.heard.handleArrival(mac, nowMs);
     const common = { macs, counters, active, search, groups };
     const onWanted = (peer: PeerName): void =>
       void this.#events.push({ type: 'pair-wanted', peer });
@@ -173,7 +180,7 @@ export class DataPlane {
     this.#forwarding = forwarding;
     const loops = new LoopGuard();
     const dispatcher = new RecordDispatcher(
-      { localPeer, strictSource: options.strictSource ?? true },
+      { localPeer, strictSource: options.strictSource ?? true, isLane: lane > 0 },
       { ...common, tap, forwarding, routes, pairs, preciseMs: this.#preciseMs, loops },
     );
     this.#dispatcher = dispatcher;
@@ -199,6 +206,8 @@ export class DataPlane {
 
   /** See `Overlay.setPairKey`. */
   setPairKey(peer: PeerName, key: PairKey, nowMs: number): void {
+    // Such a key is the same for all data planes, so only one may seal with it.
+    if (this.#lane > 0) return;
     this.#nowMs = nowMs;
     this.#pairs.install(peer, key, nowMs);
     this.flush(nowMs);
@@ -225,7 +234,8 @@ export class DataPlane {
       const traffic = this.#counters.trafficOf(peering.remotePeer);
       const others = (peering.others ?? []).map((other) => SocketAddress.of(other));
       const usable = others.filter((other) => this.#datagrams.families.includes(other.family));
-      this.#links.set(connId, new Link(peering, { traffic, others: usable, ...this.#ciphers }));
+      const modules = { traffic, others: usable, lane: this.#lane, ...this.#ciphers };
+      this.#links.set(connId, new Link(peering, modules));
     } catch (error) {
       const code = error instanceof WeaveError ? error.code : 'cipher-failed';
       this.#events.push({ type: 'failed', connId, code, reason: errorText(error) });
@@ -320,8 +330,20 @@ export class DataPlane {
   useKernel(addresses: KernelAddresses): void {
     this.#kernelAddresses = addresses;
     addresses.setShortIds(this.#shortIds);
-    this.#macs.setObserver(addresses);
+    this.#macs.addObserver(addresses);
     this.#timeout = undefined;
+  }
+
+  /** Lanes work with a copy of the addresses that are learnt here. */
+  shareMacs(copy: MacObserver): void {
+    this.#macs.addObserver(copy);
+  }
+
+  /** A lane has heard an address. */
+  hear({ mac, peer, isNews }: HeardMac, nowMs: number): void {
+    if (!isNews && this.#macs.lookup(mac) !== peer) return;
+    if (peer === this.#localPeer) this.#macs.learnLocal(mac, nowMs);
+    else if (this.#routes.isKnown(peer)) this.#macs.learnRemote(mac, peer, nowMs);
   }
 
   /** A frame that came out of VXLAN and was left to us. @param vni names source and destination. */

@@ -81,6 +81,8 @@ export const DropReason = {
   looping: 38,
   /** For a peer behind relays, with which no key was agreed on in time: pairs.ts. */
   noPairKey: 39,
+  /** Received in a lane, but no unicast from the neighbour to this host. */
+  notForLane: 40,
 } as const;
 
 export type DropReason = (typeof DropReason)[keyof typeof DropReason];

@@ -53,8 +53,12 @@ export interface MacObserver {
   placed(mac: number, peer: PeerName): void;
   removed(mac: number): void;
   /** Whether the address has been heard where the table does not see it. */
-  takeSeen(mac: number): boolean;
+  takeSeen?(mac: number): boolean;
 }
+
+/** What the stages need of the table. A lane has a stand-in: lanes/lane-macs.ts. */
+export type MacLookup = Pick<MacTable, 'changes' | 'lookup' | 'learnLocal' | 'learnRemote'> &
+  Partial<Pick<MacTable, 'moveHere' | 'takeSeen'>>;
 
 interface MacEntry {
   readonly mac: number;
@@ -88,7 +92,8 @@ export class MacTable {
   readonly #contested = new Map<number, ContestedMac & { readonly atMs: number }>();
   #changes = 0;
   #notLearnt = 0;
-  #observer: MacObserver | null = null;
+  /** The kernel's forwarding, and the lanes. */
+  readonly #observers: MacObserver[] = [];
   /** Told of each address that is new on our bridge. */
   onArrival: (mac: number, nowMs: number) => void = () => {};
 
@@ -99,8 +104,8 @@ export class MacTable {
   }
 
   /** It is told of what is in the table first. */
-  setObserver(observer: MacObserver): void {
-    this.#observer = observer;
+  addObserver(observer: MacObserver): void {
+    this.#observers.push(observer);
     for (const { mac, peer } of this.#macs.values()) observer.placed(mac, peer);
   }
 
@@ -177,7 +182,7 @@ export class MacTable {
   /** Whether frames of the address have passed in the kernel since this was asked last. */
   takeSeen(mac: number, nowMs: number): boolean {
     const entry = this.#macs.get(mac);
-    if (entry === undefined || this.#observer?.takeSeen(mac) !== true) return false;
+    if (entry === undefined || !this.#takeSeen(mac)) return false;
     this.#refresh(entry, nowMs);
     return true;
   }
@@ -202,7 +207,7 @@ export class MacTable {
     for (const entries of [...this.#byPeer.values()]) {
       for (const entry of [...entries.values()]) {
         if (nowMs - entry.seenMs <= MAX_AGE_MS) break;
-        if (this.#observer?.takeSeen(entry.mac) === true) this.#refresh(entry, nowMs);
+        if (this.#takeSeen(entry.mac)) this.#refresh(entry, nowMs);
         else this.#remove(entry);
       }
     }
@@ -236,12 +241,16 @@ export class MacTable {
       entry = { mac, peer, seenMs: nowMs, remoteFrameMs, moves: 0, movesSinceMs: nowMs };
       this.#macs.set(mac, entry);
       this.#entriesOf(peer).set(mac, entry);
-      this.#observer?.placed(mac, peer);
+      for (const observer of this.#observers) observer.placed(mac, peer);
       if (peer === this.#localPeer) this.onArrival(mac, nowMs);
       this.#scanAtMs ??= nowMs + SCAN_MS;
     }
     this.#lastLearnt = entry;
     return entry;
+  }
+
+  #takeSeen(mac: number): boolean {
+    return this.#observers.some((observer) => observer.takeSeen?.(mac) === true);
   }
 
   #newMacsOf(peer: PeerName, nowMs: number): TokenBucket {
@@ -271,7 +280,7 @@ export class MacTable {
     this.#entriesOf(peer).set(entry.mac, entry);
     this.#moves += 1;
     this.#changes += 1;
-    this.#observer?.placed(entry.mac, peer);
+    for (const observer of this.#observers) observer.placed(entry.mac, peer);
     if (peer === this.#localPeer) this.onArrival(entry.mac, nowMs);
   }
 
@@ -323,7 +332,7 @@ export class MacTable {
     this.#changes += 1;
     this.#macs.delete(entry.mac);
     this.#detach(entry);
-    this.#observer?.removed(entry.mac);
+    for (const observer of this.#observers) observer.removed(entry.mac);
     if (this.#lastLearnt === entry) this.#lastLearnt = undefined;
     if (this.#lastLookup === entry) this.#lastLookup = undefined;
   }

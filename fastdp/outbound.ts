@@ -7,7 +7,7 @@ import type { PeerName } from '../core/peer-name.js';
 import type { Counters } from './counters.js';
 import { DropReason } from './drop-reason.js';
 import type { LoopGuard } from './inbound/loop-guard.js';
-import type { MacTable } from './mac-table.js';
+import type { MacLookup } from './mac-table.js';
 import { AddressRun } from './outbound/address-run.js';
 import { captureFrame } from './outbound/capture.js';
 import type { FrameForwarding } from './outbound/forward.js';
@@ -17,7 +17,7 @@ import { Frame, parseFrame } from './packet/frame.js';
 import type { LargeFrame } from './packet/large-frame.js';
 
 export interface OutboundModules {
-  readonly macs: MacTable;
+  readonly macs: MacLookup;
   readonly forwarding: FrameForwarding;
   readonly counters: Counters;
   /** Knows what this router has written to the bridge. */
@@ -26,7 +26,7 @@ export interface OutboundModules {
 
 export class Outbound {
   readonly #localPeer: PeerName;
-  readonly #macs: MacTable;
+  readonly #macs: MacLookup;
   readonly #forwarding: FrameForwarding;
   readonly #counters: Counters;
   readonly #loops: LoopGuard;
@@ -63,7 +63,7 @@ export class Outbound {
     this.#run.end();
     let reason = captureFrame(frame, buffer, offset, frameBytes, this.#macs, nowMs);
     if (reason === DropReason.macReflected && this.#hasMoved(frame, nowMs)) {
-      this.#macs.moveHere(frame.sourceMac, nowMs);
+      this.#macs.moveHere?.(frame.sourceMac, nowMs);
       reason = captureFrame(frame, buffer, offset, frameBytes, this.#macs, nowMs);
     }
     if (reason !== DropReason.none) return this.#counters.drop(reason);

@@ -289,7 +289,7 @@ export class OverlaySwitch {
       overlay: inUse.overlay.name,
       reason: explain(connection, inUse),
       fault: this.#faultOf(connection, inUse),
-      attributes: inUse.attributes,
+      attributes: { ...inUse.attributes, ...aboutLanes(connection.candidates) },
     };
   }
 
@@ -417,12 +417,23 @@ export class OverlaySwitch {
 }
 
 /** The first established one in list order, else the first that may become it. */
-function chosen(candidates: readonly Candidate[]): Candidate | undefined {
+function chosen(all: readonly Candidate[]): Candidate | undefined {
+  const candidates = all.filter(({ overlay }) => overlay.isLane !== true);
   return (
     candidates.find(({ state }) => state === 'established') ??
     candidates.find(({ state }) => state === 'prepared') ??
     candidates.find(({ state }) => state !== 'failed')
   );
+}
+
+/** How many work, and the names of those whose datagrams don't arrive. */
+function aboutLanes(candidates: readonly Candidate[]): OverlayAttributes {
+  const namesOf = (wanted: Candidate['state']): string[] =>
+    candidates.flatMap(({ overlay, state }) =>
+      overlay.isLane === true && state === wanted ? overlay.name : [],
+    );
+  const [{ length: lanes }, blocked] = [namesOf('established'), namesOf('held').join(',')];
+  return { ...(lanes > 0 && { lanes }), ...(blocked !== '' && { blocked }) };
 }
 
 function explain(connection: Switched, inUse: Candidate): string {

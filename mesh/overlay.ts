@@ -143,6 +143,8 @@ export interface Overlay {
   readonly name: string;
   /** It leaves some frames to the other overlays of the connection, which needs one of them. */
   readonly isPartial?: boolean;
+  /** Partial, and it takes a share of another overlay's flows instead of replacing it. */
+  readonly isLane?: boolean;
   /** Creates state for the connection. Datagrams from the peer are still ignored. */
   prepare(peering: OverlayPeering): void;
   /** The connection is in the topology: heartbeats may start. */

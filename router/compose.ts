@@ -19,6 +19,7 @@ import { parseNetworkPassword } from '../core/crypto/network-password.js';
 import { type Cidr, FAMILIES, parseCidr } from '../core/ip.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import type { SleeveOverlay } from '../fastdp/io/sleeve-overlay.js';
+import type { Lane } from '../fastdp/lanes/io/lane.js';
 import type { FollowedKind } from '../k8s/api/io/follower.js';
 import type { MeshRunner } from '../mesh/io/runner.js';
 import { callOnTrial, type TrialOptions } from '../mesh/io/trial-call.js';
@@ -97,6 +98,7 @@ export interface Running {
 /** What carries frames between this host and others. */
 interface Frames {
   readonly overlay: SleeveOverlay;
+  readonly lanes: readonly Lane[];
   readonly kernel: KernelForwarding;
   /** Rules of the last run hold until the first connections exist. */
   readonly hasRules: boolean;
@@ -318,7 +320,7 @@ export class RouterRun {
     const { name, host } = found;
     let hasRules = false;
     const rules = this.#makeRules(found);
-    const overlay = await startDataPlane(this.#context, found, async () => {
+    const { overlay, lanes } = await startDataPlane(this.#context, found, async () => {
       if (takeOver.isPending) {
         // For the trial, which needs the newest password.
         this.#members.open(name);
@@ -333,7 +335,7 @@ export class RouterRun {
     });
     const kernel = await startKernelForwarding(this.#context, found, overlay, this.#modules.onEnd);
     await host.attachTap(kernel.overlay === null ? null : KERNEL_PORT_NAME);
-    return { overlay, kernel, hasRules, rules };
+    return { overlay, lanes, kernel, hasRules, rules };
   }
 
   #makeRules({ host, hostModules }: Host): RuleService {
@@ -356,7 +358,7 @@ export class RouterRun {
   }
 
   /** Nothing is sent yet. */
-  #makePeers(found: Host, { overlay, kernel }: Frames): Peers {
+  #makePeers(found: Host, { overlay, lanes, kernel }: Frames): Peers {
     const { name } = found;
     const { onNameLost } = this.#modules;
     const members = this.#members.open(name);
@@ -364,6 +366,7 @@ export class RouterRun {
       found,
       members,
       sleeve: overlay,
+      lanes,
       fastdp: kernel.overlay,
       onNameLost,
     });

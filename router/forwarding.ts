@@ -2,7 +2,11 @@
  * Starts what forwards frames between this host and its peers: the data plane with its TAP device,
  * and the kernel for the connections that it can serve.
  */
+import { errorText } from '../core/errors.js';
 import { SleeveOverlay } from '../fastdp/io/sleeve-overlay.js';
+import type { Lane } from '../fastdp/lanes/io/lane.js';
+import { startLanes, usualLanes } from '../fastdp/lanes/io/start-lanes.js';
+import { Steering } from '../fastdp/lanes/io/steering.js';
 import type { Host } from './find-host.js';
 import { handleDeviceEvent } from './host/device-events.js';
 import { DEFAULT_TAP_NAME, KERNEL_PORT_NAME } from './linux/interface-names.js';
@@ -15,26 +19,48 @@ import type { RunContext } from './run-context.js';
  * @param prepareHost makes the bridge; the data plane opens the TAP device after it.
  */
 export async function startDataPlane(
-  { config, kernelTests, shutdown, surroundings }: RunContext,
+  context: RunContext,
   { name }: Host,
   prepareHost: () => Promise<void>,
-): Promise<SleeveOverlay> {
+): Promise<{ readonly overlay: SleeveOverlay; readonly lanes: readonly Lane[] }> {
+  const { config, hasPassword, kernelTests, shutdown, surroundings } = context;
   const { host, port, disabled } = config;
-  const overlay = await SleeveOverlay.start(
-    {
-      localPeer: name,
-      port,
-      ...(host.length === 0 ? {} : { addresses: host }),
-      tapName: DEFAULT_TAP_NAME,
-      // The device stays a port of the bridge while no router runs.
-      persistTap: true,
-      disabled,
-      offloadsTested: kernelTests.isPassed('offloads'),
-    },
-    { log: surroundings.log, openAfter: prepareHost },
-  );
+  const { log, complaints } = surroundings;
+  const wanted = hasPassword ? (config.lanes ?? usualLanes()) : 0;
+  const count = Math.min(wanted, config.maxLanes);
+  const steering = count === 0 ? null : openSteering(context);
+  const options = {
+    localPeer: name,
+    port,
+    ...(host.length === 0 ? {} : { addresses: host }),
+    tapName: DEFAULT_TAP_NAME,
+    // The device stays a port of the bridge while no router runs.
+    persistTap: true,
+    disabled,
+    offloadsTested: kernelTests.isPassed('offloads'),
+    ...(steering && { steering: steering.handles }),
+  };
+  const starting = SleeveOverlay.start(options, { log, openAfter: prepareHost });
+  const onFault = (running: number, reason: string): void => {
+    const text = `${running} of ${count} lanes run, which only limits speed: ${reason}`;
+    complaints.set('lanes', `${text}; restart the router when that is resolved, or see --lanes`);
+  };
+  const lanes =
+    steering && (await startLanes(count, options, { starting, steering, log, onFault }));
+  const overlay = await starting;
   shutdown.add('data plane', () => overlay.close());
-  return overlay;
+  return { overlay, lanes: lanes ?? [] };
+}
+
+function openSteering({ shutdown, surroundings }: RunContext): Steering | null {
+  try {
+    const steering = new Steering();
+    shutdown.add('steering of lanes', () => steering.close());
+    return steering;
+  } catch (error) {
+    surroundings.log.info('no lanes: one thread carries all frames', { reason: errorText(error) });
+    return null;
+  }
 }
 
 /**

@@ -9,6 +9,7 @@ import { randomBelow } from '../core/random.js';
 import { portOf } from '../core/target-address.js';
 import type { SleeveOverlay } from '../fastdp/io/sleeve-overlay.js';
 import type { KernelOverlay } from '../fastdp/kernel/io/kernel-overlay.js';
+import type { Lane } from '../fastdp/lanes/io/lane.js';
 import { MeshRunner } from '../mesh/io/runner.js';
 import { Tcp } from '../mesh/io/tcp.js';
 import { isLanTarget } from '../mesh/lan/lan-neighbours.js';
@@ -50,6 +51,7 @@ export interface PeeringModules {
   /** null: the network has no password. */
   readonly members: Members | null;
   readonly sleeve: SleeveOverlay;
+  readonly lanes: readonly Lane[];
   /** null: the kernel forwards nothing. */
   readonly fastdp: KernelOverlay | null;
   /** Another host keeps our peer name. The mesh has stopped. */
@@ -218,7 +220,7 @@ export class Peering {
   #makeMesh(): Mesh {
     const { config, surroundings } = this.#context;
     const { random } = surroundings;
-    const { found, members, sleeve, fastdp } = this.#modules;
+    const { found, members, sleeve, lanes, fastdp } = this.#modules;
     const ipv6Range = found.hostModules.twins.range;
     const overlay = [config.ipam?.universe ?? null, ipv6Range].filter((one) => one !== null);
     return new Mesh(
@@ -240,7 +242,7 @@ export class Peering {
         ciphers: config.ciphers,
         extraFeatures: sharedFeatures(config),
       },
-      { ...surroundings, overlays: fastdp === null ? [sleeve] : [fastdp, sleeve] },
+      { ...surroundings, overlays: [...(fastdp === null ? [] : [fastdp]), sleeve, ...lanes] },
     );
   }
 

@@ -3,7 +3,7 @@
  * Sends or counts UDP datagrams as fast as batched system calls allow; iperf3 makes several calls
  * per datagram and would be the bottleneck.
  *
- *   udp-agent send ADDRESS PORT PAYLOAD_BYTES SECONDS RATE GROUP   rate per second, 0 = all it can
+ *   udp-agent send ADDRESS PORTS PAYLOAD_BYTES SECONDS RATE GROUP  rate per second, 0 = all it can
  *   udp-agent count PORT GROUP                                     ends after a silence
  *
  * With GROUP 1 each datagram is one packet for the kernel: neither segmentation nor receive offload
@@ -13,7 +13,7 @@
  * Each prints one JSON object at its end; `count` prints `ready` before.
  */
 import { parseIp } from '../../core/ip.js';
-import { SocketAddress } from '../../core/socket-address.js';
+import { SocketAddress, type Way } from '../../core/socket-address.js';
 import { Memory } from '../../sys/memory.js';
 import { PollSet } from '../../sys/poll.js';
 import { ReceiveBatch } from '../../sys/udp/receive-batch.js';
@@ -45,11 +45,19 @@ interface Load {
   readonly group: number;
 }
 
-function send(address: string, port: number, { bytes, seconds, rate, group }: Load): void {
+function send(
+  address: string,
+  ports: readonly number[],
+  { bytes, seconds, rate, group }: Load,
+): void {
   const { plainFd, dfFd } = UdpPair.open({ port: 0, gro: false });
   const batch = new SendBatch(group > 1 ? dfFd : plainFd, BATCH, group > 1);
   const payload = new Memory(group * bytes);
-  const way = { remote: SocketAddress.of({ ip: parseIp(address), port }), source: null };
+  const ways = ports.map((port) => ({
+    remote: SocketAddress.of({ ip: parseIp(address), port }),
+    source: null,
+  }));
+  let turn = 0;
   const pause = new Int32Array(new SharedArrayBuffer(4));
   const startedMs = performance.now();
   const endMs = startedMs + seconds * 1000;
@@ -64,7 +72,8 @@ function send(address: string, port: number, { bytes, seconds, rate, group }: Lo
       continue;
     }
     for (let left = Math.min(BATCH, due); left >= group; left -= group) {
-      batch.add(payload.address, group * bytes, bytes, way, 0);
+      batch.add(payload.address, group * bytes, bytes, ways[turn] as Way, 0);
+      turn = (turn + 1) % ways.length;
     }
     batch.flush(() => {});
   }
@@ -98,12 +107,12 @@ function count(port: number, group: number): void {
 
 const [verb, ...args] = process.argv.slice(2);
 if (verb === 'send') {
-  const [address = '', port, bytes, seconds, rate, group] = args;
+  const [address = '', ports = '', bytes, seconds, rate, group] = args;
   const load = { bytes: Number(bytes), seconds: Number(seconds), rate: Number(rate) };
-  send(address, Number(port), { ...load, group: Number(group) });
+  send(address, ports.split(',').map(Number), { ...load, group: Number(group) });
 } else if (verb === 'count') {
   count(Number(args[0]), Number(args[1]));
 } else {
-  console.error('usage: udp-agent send ADDRESS PORT BYTES SECONDS RATE GROUP | count PORT GROUP');
+  console.error('usage: udp-agent send ADDRESS PORTS BYTES SECONDS RATE GROUP | count PORT GROUP');
   process.exitCode = 2;
 }

@@ -8,7 +8,7 @@ import type { RunningSystem } from '../system.js';
 import { readProcessorTime } from './processor.js';
 import type { CountReport, SendReport } from './udp-agent.js';
 
-const AGENT = join(dirname(fileURLToPath(import.meta.url)), 'udp-agent.js');
+export const AGENT = join(dirname(fileURLToPath(import.meta.url)), 'udp-agent.js');
 const READY_DEADLINE_MS = 10_000;
 const END_LIMIT_MS = 20_000;
 /** Ethernet, IPv4 and UDP headers of a frame, without its checksum. */

@@ -106,8 +106,10 @@ async function startVariant(setting: Setting, variant: Variant, flags: readonly 
   const [h1, h2] = hosts;
   const args = ['--mtu', `${setting.workloadMtu}`, ...flags];
   const password = variant.cipher === 'none' ? {} : { password: PASSWORD };
-  await h1.startRouter({ args, ...password });
-  await h2.startRouter({ args, ...password, peers: [h1.address] });
+  // As for users; tests have none.
+  const env = { WEAVE_LANES: 'auto' };
+  await h1.startRouter({ args, env, ...password });
+  await h2.startRouter({ args, env, ...password, peers: [h1.address] });
   await h1.waitEstablished(h2);
   // The cipher is told together with the path MTU, a moment after the connection is established.
   const attrs = await waitFor('path MTU', PATH_MTU_DEADLINE_MS, async () => {

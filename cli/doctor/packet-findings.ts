@@ -7,7 +7,7 @@ import { isKernelSilent, isSilent } from '../../api/faults.js';
 import type { Finding } from '../../api/findings.js';
 import { NFT_TABLE, NPC_NFT_TABLE, RULE_TABLE } from '../../api/host-resources.js';
 import type { PacketQuestion, PacketRefusal, PacketVerdict } from '../../api/packet-filter.js';
-import type { Report } from '../../api/report.js';
+import type { Report, ReportConnection } from '../../api/report.js';
 import { type AttachmentView, EXPOSED_TARGET } from '../../api/workloads.js';
 import {
   bitsOf,
@@ -19,6 +19,7 @@ import {
   parseEndpoint,
   spanOf,
 } from '../../core/ip.js';
+import { lanePort, MAX_LANES } from '../../core/limits.js';
 import type { HostSources } from './host-sources.js';
 
 /** Of a rule that lets packets pass, and of the sentence about them. */
@@ -131,19 +132,34 @@ function withOtherHosts({ Router: { Connections, Port }, WeaveNet: own }: Report
       const passage = { ...trial.passage, about: 'fastdp', what, mayBeIntended: true };
       return { ...trial, passage };
     }),
+    ...(Connections ?? [])
+      .flatMap((connection) => blockedLanes(connection, Port))
+      .slice(0, MAX_HOSTS),
   ];
 }
 
-/** What other hosts send to this one. */
-const received = (packet: PacketQuestion): Trial => {
+/** Tries the port of the first one. The remedy opens the ports of all. */
+function blockedLanes({ State, Address, Attrs }: ReportConnection, meshPort: number): Trial[] {
+  const [, lane] = /^lane(\d)/.exec(`${Attrs?.['blocked']}`) ?? [];
+  const from = parseEndpoint(Address)?.ip;
+  if (State !== 'established' || lane === undefined || from === undefined) return [];
+  const toPort = lanePort(meshPort, Number(lane));
+  const packet = { protocol: 'udp', from, fromPort: toPort, to: null, toPort } as const;
+  const trial = received(packet, [lanePort(meshPort, 1), lanePort(meshPort, MAX_LANES)]);
+  const what = `${trial.passage.what}, which limits the speed of encrypted traffic`;
+  return [{ ...trial, passage: { ...trial.passage, about: 'lanes', what, mayBeIntended: true } }];
+}
+
+/** What other hosts send to this one. @param ports to open: one, or the first and the last. */
+const received = (packet: PacketQuestion, ports = [packet.toPort]): Trial => {
   const { protocol, from, toPort } = packet;
   const passage = {
     about: `to ${from}`,
     what: `incoming ${protocol.toUpperCase()} from ${from} to port ${toPort}`,
-    ufw: `allow ${toPort}/${protocol}`,
-    firewalld: `--add-port=${toPort}/${protocol}`,
-    iptables: `-p ${protocol} --dport ${toPort}`,
-    nft: `${protocol} dport ${toPort}`,
+    ufw: `allow ${ports.join(':')}/${protocol}`,
+    firewalld: `--add-port=${ports.join('-')}/${protocol}`,
+    iptables: `-p ${protocol} --dport ${ports.join(':')}`,
+    nft: `${protocol} dport ${ports.join('-')}`,
     mayBeIntended: false,
   };
   return { packet, passage, answer: null };

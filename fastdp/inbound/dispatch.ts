@@ -4,6 +4,7 @@
  * Source: docs/reference/wire-protocol.md 10.3 steps 3 to 6, 10.11, 12.2.
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
+import { isGroupMac, type Mac } from '../../core/mac.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { DropReason } from '../drop-reason.js';
 import { isContactFrame } from '../link/contact.js';
@@ -33,6 +34,8 @@ export interface DispatchOptions {
   readonly localPeer: PeerName;
   /** Accept unencrypted frames only from the neighbour's address (note C13). */
   readonly strictSource: boolean;
+  /** Accept only unicast from the neighbour to this host. */
+  readonly isLane?: boolean;
 }
 
 export interface DispatchModules extends WriteModules {
@@ -134,7 +137,7 @@ export class RecordDispatcher implements RecordSink {
     const destination = recordDestination(buffer, offset);
     const datagram = this.#datagram;
     const link = datagram.link as Link;
-    const { localPeer, strictSource } = this.#options;
+    const { localPeer, strictSource, isLane } = this.#options;
     const frame = parseFrame(this.#frame, buffer, offset, frameBytes);
     frame.mayBeOpen = link.openChecksums;
     if (frame.special) {
@@ -156,6 +159,10 @@ export class RecordDispatcher implements RecordSink {
     const { routes } = this.#modules;
     if (!routes.isKnown(source) || !routes.isKnown(destination)) return DropReason.unknownPeer;
     if (source === localPeer) return DropReason.sourceIsSelf;
+    if (isLane === true) {
+      const isDirect = source === link.remotePeer && destination === localPeer;
+      if (!isDirect || isGroupMac(frame.destinationMac as Mac)) return DropReason.notForLane;
+    }
     link.traffic.framesReceived += 1;
     link.traffic.bytesReceived += frameBytes;
     const { nowMs } = datagram;

@@ -9,7 +9,7 @@ import type { ActivePeers } from '../active-peers.js';
 import type { Counters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
 import type { Link } from '../link/link.js';
-import type { MacTable } from '../mac-table.js';
+import type { MacLookup } from '../mac-table.js';
 import { type AddressSearch, MAX_QUESTION_BYTES } from '../outbound/address-search.js';
 import type { FrameForwarding } from '../outbound/forward.js';
 import type { GroupLinks } from '../outbound/group-links.js';
@@ -20,7 +20,7 @@ import type { TapPort } from '../ports.js';
 import type { LoopGuard } from './loop-guard.js';
 
 export interface WriteModules {
-  readonly macs: MacTable;
+  readonly macs: MacLookup;
   readonly tap: TapPort;
   readonly forwarding: FrameForwarding;
   readonly counters: Counters;

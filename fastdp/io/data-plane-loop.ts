@@ -21,6 +21,8 @@ import { DataPlane } from '../data-plane.js';
 import { DropReason } from '../drop-reason.js';
 import { KernelAddressTable } from '../kernel/io/address-table.js';
 import { KernelAddresses } from '../kernel/kernel-addresses.js';
+import { SharedMacs } from '../lanes/io/steering.js';
+import { type HeardMac, LaneMacs } from '../lanes/lane-macs.js';
 import type { LargeFrame } from '../packet/large-frame.js';
 import { BusyWait } from './busy-wait.js';
 import type { Command, DeviceEvent, Report, SleeveOptions, SleeveStatus } from './messages.js';
@@ -135,11 +137,15 @@ export class DataPlaneLoop {
     this.#nowMs = modules.nowMs();
     this.#logTokens = new TokenBucket({ capacity: 10, refillMs: 1000 }, this.#nowMs);
     const { offloads } = modules;
-    const { disabled = [] } = options;
+    const { localPeer, disabled = [], steering, lane = 0 } = options;
+    const shared = steering && new SharedMacs(localPeer, steering);
+    const onHeard = (heard: HeardMac): void => modules.report({ type: 'heard', heard });
     const tapOptions = {
       name: options.tapName,
       persist: options.persistTap ?? false,
       offloads,
+      isMultiQueue: steering !== undefined,
+      ...(steering && lane > 0 && { steeringFd: steering.programFd }),
     };
     this.#udp = new UdpPort(modules.udp, offloads.enabled('udp-segment'));
     const onEvent = (event: DeviceEvent): void => modules.report({ type: 'device', event });
@@ -170,10 +176,12 @@ export class DataPlaneLoop {
         secretbox: modules.secretbox,
         aead: modules.aead,
         aegis: modules.aegis ?? null,
+        ...(shared && lane > 0 && { laneMacs: new LaneMacs(localPeer, shared, onHeard) }),
         log: modules.log,
         preciseMs: () => performance.now(),
       },
     );
+    if (shared && lane === 0) this.#dataPlane.shareMacs(shared);
   }
 
   get tapName(): string {
@@ -357,6 +365,12 @@ export class DataPlaneLoop {
       case 'leave-kernel':
         this.#tap.onHandedUp = null;
         return;
+      case 'heard':
+        dataPlane.hear(command.heard, this.#nowMs);
+        return;
+      case 'reopen-tap':
+        this.#reopenQueue();
+        return;
       case 'send-singly':
         this.#sendSingly(command.peer, command.reason);
         return;
@@ -383,6 +397,18 @@ export class DataPlaneLoop {
       }
       case 'close':
         this.close();
+    }
+  }
+
+  /** A lane without a queue would lose all that it receives. */
+  #reopenQueue(): void {
+    try {
+      this.#tap.openAgain();
+    } catch (error) {
+      this.#modules.report({
+        type: 'device',
+        event: { type: 'loop-ended', text: errorText(error) },
+      });
     }
   }
 

@@ -14,6 +14,8 @@ import type {
   OverlayPeering,
   PairKey,
 } from '../../mesh/overlay.js';
+import type { SteeringHandles } from '../lanes/io/steering.js';
+import type { HeardMac } from '../lanes/lane-macs.js';
 import type { DataPlaneStatus } from '../status.js';
 import type { DataPathPart, OffloadState } from './offloads.js';
 
@@ -37,6 +39,10 @@ export interface SleeveOptions {
   readonly disabled?: readonly DataPathPart[];
   /** The offloads have been tested on this running kernel before; false unless given. */
   readonly offloadsTested?: boolean;
+  /** Several data planes share the device, which has to be persistent. */
+  readonly steering?: SteeringHandles;
+  /** See DataPlaneOptions; it needs `steering`. */
+  readonly lane?: number;
 }
 
 export type Command =
@@ -70,6 +76,10 @@ export type Command =
   | { readonly type: 'use-kernel'; readonly addressesFd: number }
   /** It does not any more: all frames that the device delivers are the bridge's. */
   | { readonly type: 'leave-kernel' }
+  /** For the first data plane, from a lane. */
+  | { readonly type: 'heard'; readonly heard: HeardMac }
+  /** For a lane: the device is a new one, and all queues before that of this lane are open. */
+  | { readonly type: 'reopen-tap' }
   /** No more several datagrams as one message, to one peer or (null) to all, and why. */
   | { readonly type: 'send-singly'; readonly peer: PeerName | null; readonly reason: string }
   /** See `DataPlane.askGroups`, `setGroups` and `hearReports`. */
@@ -139,6 +149,7 @@ export type Report =
   | { readonly type: 'start-failed'; readonly code: string; readonly text: string }
   | { readonly type: 'event'; readonly event: OverlayEvent }
   | { readonly type: 'device'; readonly event: DeviceEvent }
+  | { readonly type: 'heard'; readonly heard: HeardMac }
   /** See `DataPlane.pollGroupLoser`. */
   | { readonly type: 'groups-lost'; readonly peer: PeerName }
   /** See `DataPlane.pollGroupMessage`. */

@@ -15,10 +15,12 @@ import type {
   PairKey,
 } from '../../mesh/overlay.js';
 import { EventFd } from '../../sys/eventfd.js';
+import type { HeardMac } from '../lanes/lane-macs.js';
 import { LATE_MS } from '../link/round-trip-meter.js';
 import { DataPlaneThread } from './data-plane-thread.js';
 import type { Command, DeviceEvent, Report, SleeveOptions, SleeveStatus } from './messages.js';
-import { PASSED } from './offloads.js';
+import { type OffloadName, PASSED } from './offloads.js';
+import { sumStatus } from './sum-status.js';
 
 /** A healthy loop answers within milliseconds; beyond this it hangs. */
 const STATUS_TIMEOUT_MS = 3000;
@@ -44,6 +46,12 @@ export class SleeveOverlay implements Overlay {
   onDeviceEvent: (event: DeviceEvent) => void = () => {};
   /** What workloads here say about multicast groups to which they listen. */
   onGroupMessage: (message: GroupMessage) => void = () => {};
+  /** Of a lane: for `hear` of the first data plane. */
+  onHeard: (heard: HeardMac) => void = () => {};
+  /** Of the first data plane: those beside it, which it counts, watches and closes with itself. */
+  lanes: readonly SleeveOverlay[] = [];
+  /** Stays when the thread has ended, so that sums never decrease. */
+  #lastStatus: SleeveStatus | null = null;
   readonly #log: Logger;
   readonly #thread: DataPlaneThread;
   readonly #wake = EventFd.create();
@@ -128,6 +136,10 @@ export class SleeveOverlay implements Overlay {
     return tested.length > 0 && tested.every(({ enabled, reason }) => enabled && reason === PASSED);
   }
 
+  get failedOffloads(): readonly OffloadName[] {
+    return (this.#ready?.offloads ?? []).flatMap(({ name, failed }) => (failed ? name : []));
+  }
+
   /** Which library seals, e.g. `libsodium.so.23`. */
   get cryptoLibrary(): string {
     return this.#ready?.cryptoLibrary ?? '';
@@ -208,8 +220,26 @@ export class SleeveOverlay implements Overlay {
     this.#send({ type: 'leave-kernel' });
   }
 
+  hear(heard: HeardMac): void {
+    this.#send({ type: 'heard', heard });
+  }
+
+  /** Of a lane: it is its turn to open a queue of the new TAP device. */
+  reopenTap(): void {
+    this.#send({ type: 'reopen-tap' });
+  }
+
   /** @throws {WeaveError} `data-plane-stuck` or `data-plane-ended`. */
-  status(): Promise<SleeveStatus> {
+  async status(): Promise<SleeveStatus> {
+    const ofLanes = this.lanes.map(async (lane) => {
+      lane.#lastStatus = await lane.#ownStatus().catch(() => lane.#lastStatus);
+      return lane.#lastStatus ?? [];
+    });
+    const [own, others] = await Promise.all([this.#ownStatus(), Promise.all(ofLanes)]);
+    return others.flat().reduce(sumStatus, own);
+  }
+
+  #ownStatus(): Promise<SleeveStatus> {
     if (this.#state !== 'running') return Promise.reject(this.#endedError());
     if (this.#statusRequests.size >= MAX_STATUS_REQUESTS) return Promise.reject(stuckError());
     const requestId = this.#nextRequestId++;
@@ -252,13 +282,14 @@ export class SleeveOverlay implements Overlay {
   /** Since the loop began its last round: below a second unless it hangs. */
   loopAgeMs(): number {
     if (this.#state !== 'running') return Number.POSITIVE_INFINITY;
-    return this.#thread.ageMs();
+    const running = [this, ...this.lanes].filter((plane) => plane.#state === 'running');
+    return Math.max(...running.map((plane) => plane.#thread.ageMs()));
   }
 
   /** Ends the thread and closes device and sockets. Resolves when that is done. */
   async close(): Promise<void> {
     if (this.#state === 'running') this.#closeThread();
-    await this.#thread.exited;
+    await Promise.all([this.#thread.exited, ...this.lanes.map((lane) => lane.close())]);
   }
 
   #closeThread(): void {
@@ -290,7 +321,12 @@ export class SleeveOverlay implements Overlay {
         if (this.#state === 'running') this.onEvent(report.event);
         return;
       case 'device':
-        if (this.#state === 'running') this.onDeviceEvent(report.event);
+        if (this.#state !== 'running') return;
+        if (report.event.type === 'tap-opened') this.lanes[0]?.reopenTap();
+        this.onDeviceEvent(report.event);
+        return;
+      case 'heard':
+        this.onHeard(report.heard);
         return;
       case 'group-message':
         if (this.#state === 'running') this.onGroupMessage(report.message);

@@ -4,7 +4,7 @@
  * large frames are split after reading, and segments joined before writing.
  */
 import { errorCode } from '../../core/errors.js';
-import { Tap } from '../../sys/ethernet/tap.js';
+import { Tap, type TapOptions } from '../../sys/ethernet/tap.js';
 import { Errno, errnoName } from '../../sys/libc.js';
 import { AddressCache, Memory } from '../../sys/memory.js';
 import { HANDED_UP_BYTES } from '../kernel/layout.js';
@@ -24,7 +24,7 @@ const IOVEC_BYTES = 16;
 /** A header, and the payloads of a joined frame. */
 const MAX_PIECES = 1 + MAX_JOINED;
 
-export interface TapDeviceOptions {
+export interface TapDeviceOptions extends Pick<TapOptions, 'isMultiQueue' | 'steeringFd'> {
   readonly name: string;
   readonly persist: boolean;
   /** What the device may do; it withdraws `tap-udp` if the kernel can't. */
@@ -155,14 +155,20 @@ export class TapDevice implements TapPort {
   reopen(nowMs: number): void {
     if (this.#tap !== null || nowMs < this.#reopenAtMs) return;
     try {
-      this.#tap = openTap(this.#options);
-      this.reopens++;
-      this.#isDown = false;
-      this.#lostCode = '';
-      this.#onEvent({ type: 'tap-opened', name: this.#tap.name });
+      this.openAgain();
     } catch (error) {
       this.#lose(errorCode(error), nowMs);
     }
+  }
+
+  /** The device has been replaced, also if no read has shown it yet. @throws {WeaveError} */
+  openAgain(): void {
+    this.close();
+    this.#tap = openTap(this.#options);
+    this.reopens++;
+    this.#isDown = false;
+    this.#lostCode = '';
+    this.#onEvent({ type: 'tap-opened', name: this.#tap.name });
   }
 
   close(): void {
@@ -193,7 +199,9 @@ export class TapDevice implements TapPort {
 
   /** Reported again only if the reason changes. */
   #lose(code: string, nowMs: number): void {
-    this.#reopenAtMs = nowMs + REOPEN_MS;
+    // A lane waits for its turn, as the order of opening decides which queue it gets.
+    const isLane = this.#options.steeringFd !== undefined;
+    this.#reopenAtMs = isLane ? Number.POSITIVE_INFINITY : nowMs + REOPEN_MS;
     if (code === this.#lostCode) return;
     this.#lostCode = code;
     this.#onEvent({ type: 'tap-lost', code });
@@ -259,10 +267,9 @@ export class TapDevice implements TapPort {
   }
 }
 
-function openTap({ name, persist, offloads }: TapDeviceOptions): Tap {
+function openTap({ offloads, ...device }: TapDeviceOptions): Tap {
   return Tap.open({
-    name,
-    persist,
+    ...device,
     offloads: offloads.enabled('tap-checksum'),
     segmentation: offloads.enabled('tap-segmentation'),
     largeUdp: offloads.enabled('tap-udp'),

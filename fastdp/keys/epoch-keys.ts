@@ -4,6 +4,8 @@
  *
  *   key ‖ salt = HKDF(session key of the epoch, salt = connection UID u64be,
  *                     info = "weave-net data CIPHER 1 key" ‖ sender (6) ‖ receiver (6), 32 + 4)
+ *
+ * In a lane the text ends with "key of lane N", as each lane counts its nonces from zero.
  */
 import { hkdfSync } from 'node:crypto';
 import { ByteWriter, utf8 } from '../../core/bytes.js';
@@ -29,6 +31,8 @@ export function factoryOf(ciphers: AeadCiphers, cipher: DataCipher): AeadFactory
 /** One direction of a connection. */
 export interface Direction {
   readonly cipher: DataCipher;
+  /** 0: the first data plane. */
+  readonly lane: number;
   readonly connectionUid: bigint;
   readonly sender: PeerName;
   readonly receiver: PeerName;
@@ -46,7 +50,7 @@ export interface EpochKeys {
 
 /** @param sessionKey of the epoch, see mesh/peer/fresh-keys.ts. Secret, not kept. */
 export function deriveEpochKeys(
-  { cipher, connectionUid, sender, receiver }: Direction,
+  { cipher, lane, connectionUid, sender, receiver }: Direction,
   epoch: number,
   sessionKey: Uint8Array,
 ): EpochKeys {
@@ -55,7 +59,7 @@ export function deriveEpochKeys(
   writeU48(context, 0, sender);
   writeU16(context, 6, epoch & 0xffff);
   context.set(CONTEXT_END, 8);
-  const label = `weave-net data ${cipher} 1 key`;
+  const label = `weave-net data ${cipher} 1 key${lane === 0 ? '' : ` of lane ${lane}`}`;
   return { epoch, context, ...expandKey(sessionKey, uid, label, sender, receiver) };
 }
 

@@ -41,6 +41,8 @@ export interface ContactOptions {
   readonly others?: readonly SocketAddress[];
   /** There is no TCP connection that tells which address is the best. */
   readonly isDirect?: boolean;
+  /** The connection works without this link, which never gives up but asks less often. */
+  readonly isOptional?: boolean;
   /** Of two ways that the ends have chosen at the same moment, that of this end is kept. */
   readonly isLeader?: boolean;
   /** As it was measured last; null: not yet. */
@@ -101,4 +103,6 @@ export const ControlTag = {
   seen: 4,
   /** The same: nothing comes from you; show me where you are. */
   wanted: 5,
+  /** In lanes: 1 if the link works at this end, else 0. */
+  laneState: 6,
 } as const;

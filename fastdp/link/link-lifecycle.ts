@@ -143,7 +143,7 @@ export class LinkLifecycle {
     if (this.#state !== 'prepared') return;
     this.#state = 'probing';
     this.#doubtAtMs = nowMs + DOUBT_MS;
-    this.#failAtMs = nowMs + HEARTBEAT_TIMEOUT_MS;
+    this.#startDeadline(nowMs);
     this.#testAnswers = new TokenBucket(
       { capacity: TEST_ANSWER_BURST, refillMs: TEST_ANSWER_REFILL_MS },
       nowMs,
@@ -288,8 +288,12 @@ export class LinkLifecycle {
   /** The path has stopped working in one direction at least. */
   #hold(nowMs: number): void {
     this.#state = 'probing';
-    this.#failAtMs ??= nowMs + HEARTBEAT_TIMEOUT_MS;
+    this.#startDeadline(nowMs);
     this.#tellDoubt(nowMs);
+  }
+
+  #startDeadline(nowMs: number): void {
+    if (this.#options.isOptional !== true) this.#failAtMs ??= nowMs + HEARTBEAT_TIMEOUT_MS;
   }
 
   #tellDoubt(nowMs: number): void {

@@ -6,6 +6,7 @@ import { strict as assert } from 'node:assert';
 import { earliest, type Timeout } from '../../core/clock.js';
 import type { AeadCiphers } from '../../core/crypto/in-place.js';
 import { NONCE_BYTES } from '../../core/crypto/nacl-sizes.js';
+import { WeaveError } from '../../core/errors.js';
 import { parseIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { SocketAddress } from '../../core/socket-address.js';
@@ -24,6 +25,8 @@ export const NONCE_SEQUENCE_OFFSET = 16;
 
 export interface LinkModules extends AeadCiphers {
   readonly traffic: Traffic;
+  /** Of the data plane; 0, the first one, unless given. */
+  readonly lane?: number;
   /** Where else the peer may be, as far as this host has such addresses. */
   readonly others?: readonly SocketAddress[];
 }
@@ -63,7 +66,7 @@ export class Link {
   /** The stages may use the link: it is confirmed, and neither failed nor stopped. */
   active = false;
 
-  /** @throws {DecodeError} `ip-invalid` */
+  /** @throws {WeaveError} `ip-invalid`, `no-lane` */
   constructor(peering: OverlayPeering, modules: LinkModules) {
     const { cipher, sessionKey, outbound } = peering;
     this.connId = peering.connId;
@@ -77,6 +80,9 @@ export class Link {
     this.sendNonce[0] = outbound ? 0x80 : 0;
     this.receiveNonce[0] = outbound ? 0 : 0x80;
     const isOriginals = cipher === 'none' || cipher === 'nacl';
+    const { lane = 0 } = modules;
+    // NaCl would seal with the session key itself in every lane, and no filter guards their ports.
+    if (lane > 0 && isOriginals) throw new WeaveError('no-lane', 'lanes need AEGIS or AES');
     // Original routers announce no ciphers, and so neither.
     this.openChecksums = !isOriginals || peering.openChecksums === true;
     this.path = new LinkLifecycle({
@@ -87,6 +93,7 @@ export class Link {
       isOurs: this.openChecksums,
       isPinned: peering.isPinned === true,
       isDirect: peering.isDirect === true,
+      isOptional: lane > 0,
       others: modules.others ?? [],
       isLeader: outbound,
       traffic: modules.traffic,
@@ -94,8 +101,8 @@ export class Link {
     });
     this.meter = new RoundTripMeter(this.openChecksums);
     const { connectionUid, localPeer, remotePeer } = peering;
-    this.#outward = { cipher, connectionUid, sender: localPeer, receiver: remotePeer };
-    this.#inward = { cipher, connectionUid, sender: remotePeer, receiver: localPeer };
+    this.#outward = { cipher, lane, connectionUid, sender: localPeer, receiver: remotePeer };
+    this.#inward = { cipher, lane, connectionUid, sender: remotePeer, receiver: localPeer };
     const key = sessionKey ?? new Uint8Array(0);
     this.boxKeys = cipher === 'nacl' ? new BoxKeys(key) : null;
     if (isOriginals) return;

@@ -32,6 +32,7 @@ const FIRST_WAITS_MS = [40, 80, 160];
 const ROUND_MS = 500;
 /** To a neighbour that has not answered for long. */
 const MAX_ROUND_MS = 5_000;
+const MAX_OPTIONAL_ROUND_MS = 30_000;
 const ROUNDS_BEFORE_REST = 60;
 /** Rounds in which only the address of the TCP connection is tried. */
 const ROUNDS_ALONE = 3;
@@ -272,7 +273,8 @@ export class OurContact implements Contact {
     const remotes = new Set(this.#way === null ? [] : [this.#way.remote]);
     if (!isAlone) for (const candidate of this.#candidates) remotes.add(candidate);
     for (const remote of remotes) this.#send(ContactFrame.question, remote);
-    const roundMs = this.#rounds < ROUNDS_BEFORE_REST ? ROUND_MS : MAX_ROUND_MS;
+    const restMs = this.#options.isOptional === true ? MAX_OPTIONAL_ROUND_MS : MAX_ROUND_MS;
+    const roundMs = this.#rounds < ROUNDS_BEFORE_REST ? ROUND_MS : restMs;
     this.#askAtMs = nowMs + (FIRST_WAITS_MS[this.#rounds] ?? roundMs);
     this.#rounds += 1;
   }

@@ -4,7 +4,7 @@
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { DropReason } from '../drop-reason.js';
-import type { MacTable } from '../mac-table.js';
+import type { MacLookup } from '../mac-table.js';
 import { type Frame, parseFrame } from '../packet/frame.js';
 import { MAX_FRAME_BYTES } from '../packet/wire.js';
 
@@ -20,7 +20,7 @@ export function captureFrame(
   buffer: Uint8Array,
   offset: number,
   frameBytes: number,
-  macs: MacTable,
+  macs: MacLookup,
   nowMs: number,
 ): DropReason {
   if (frameBytes < ETHERNET_HEADER_BYTES) return DropReason.frameTooShort;

@@ -20,7 +20,7 @@ import type { ActivePeers } from '../active-peers.js';
 import type { Counters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
 import type { Link } from '../link/link.js';
-import type { MacTable } from '../mac-table.js';
+import type { MacLookup } from '../mac-table.js';
 import type { Frame, FrameBytes } from '../packet/frame.js';
 import { type AnswerSink, buildTooBig, MAX_TOO_BIG_FRAME_BYTES } from '../packet/icmp.js';
 import type { LargeFrame } from '../packet/large-frame.js';
@@ -44,7 +44,7 @@ const UNKNOWN_PEER = -1;
 
 export interface ForwardModules {
   readonly routes: Routes;
-  readonly macs: MacTable;
+  readonly macs: MacLookup;
   readonly sealer: Sealer;
   readonly counters: Counters;
   readonly active: ActivePeers;
@@ -57,7 +57,7 @@ export interface ForwardModules {
 export class FrameForwarding implements FragmentSink {
   readonly #localPeer: PeerName;
   readonly #routes: Routes;
-  readonly #macs: MacTable;
+  readonly #macs: MacLookup;
   readonly #sealer: Sealer;
   readonly #counters: Counters;
   readonly #active: ActivePeers;
@@ -139,7 +139,7 @@ export class FrameForwarding implements FragmentSink {
     const isThere = peer !== this.#localPeer && peer !== UNKNOWN_PEER;
     if (!isThere || this.#routes.nextLink(peer as PeerName) === null) return false;
     // From now on it counts what is heard of the owner.
-    this.#macs.takeSeen(mac, nowMs);
+    this.#macs.takeSeen?.(mac, nowMs);
     this.#search?.direct(frame, mac);
     this.forward(target, frame, nowMs);
     target.link = null;

@@ -257,6 +257,12 @@ const operation = {
 
 const dataPath = {
   'no-fastdp': flag('forward all frames in the router, none in the kernel', 'WEAVE_NO_FASTDP'),
+  lanes: value(
+    oneOf(['auto', '0', '1', '2', '3']),
+    'additional threads for encrypted traffic, 0 to 3; auto: 1 from 8 cores, 3 from 16',
+    'auto',
+    'WEAVE_LANES',
+  ),
   disable: value(
     disabledParts,
     `parts of the data path not to use: ${DATA_PATH_PARTS.join(', ')}`,

@@ -1,5 +1,6 @@
 /** No two options may name the same port or socket: the router would be in its own way. */
 import { ConfigError } from '../../core/errors.js';
+import { lanePort, MAX_LANES } from '../../core/limits.js';
 import type { ListenAddress } from '../../core/listen-address.js';
 import type { OptionName, OptionValues } from './option-table.js';
 
@@ -36,4 +37,13 @@ export function sharedListeners(values: OptionValues): ConfigError[] {
       return what === null ? [] : new ConfigError(`--${option}`, text);
     }),
   );
+}
+
+/** Lanes aren't essential, so they give way: to the name server, and at the end of all ports. */
+export function lanesWithPorts(values: OptionValues): number {
+  const taken = values['no-dns'] ? null : values['dns-listen-address'].port;
+  const isFree = (port: number): boolean => port <= 65_535 && port !== taken;
+  let count = 0;
+  while (count < MAX_LANES && isFree(lanePort(values.port, count + 1))) count++;
+  return count;
 }

@@ -33,7 +33,7 @@ import {
   optionGroups,
   optionSpecs,
 } from './option-table.js';
-import { sharedListeners } from './own-listeners.js';
+import { lanesWithPorts, sharedListeners } from './own-listeners.js';
 import { CREDENTIAL_NAME, type FileReader, type PasswordSource, readPassword } from './password.js';
 import { isWeakPassword } from './password-strength.js';
 import { withSettings } from './save-settings.js';
@@ -68,6 +68,9 @@ function buildConfig(
     ciphers: Object.freeze(values.cipher),
     /** Parts of the data path that are not used. */
     disabled: Object.freeze(values.disable),
+    /** Data planes beside the first one; null: by the number of cores. */
+    lanes: values.lanes === 'auto' ? null : Number(values.lanes),
+    maxLanes: lanesWithPorts(values),
     /** The kernel may forward frames of unencrypted connections by itself. */
     fastdp: !values['no-fastdp'],
     /** This host gets an address and a name on the overlay by itself. */

@@ -41,6 +41,7 @@ export const DROP_TEXTS: Readonly<Record<string, DropText>> = {
   'segment-flood': ['large frames in small segments, beyond the rate limit', false],
   'unknown-flood': ['frames to unknown addresses, beyond the rate limit', false],
   'no-pair-key': ["frames for a host behind relays that didn't agree on a key in time", false],
+  'not-for-lane': ['broadcasts and relayed frames that a neighbour sent in a lane', false],
   looping: ['frames that arrived again over another link', true],
 };
 

@@ -75,6 +75,18 @@ export class BpfAssembler {
     return this.#put(MATH, to, 0, 0, constant);
   }
 
+  multiply(to: Register, constant: number): this {
+    return this.#put(0x20 | MATH, to, 0, 0, constant);
+  }
+
+  modulo(to: Register, by: Register): this {
+    return this.#put(0x90 | MATH | BY_REGISTER, to, by, 0, 0);
+  }
+
+  xor(to: Register, from: Register): this {
+    return this.#put(0xa0 | MATH | BY_REGISTER, to, from, 0, 0);
+  }
+
   and(to: Register, constant: number): this {
     return this.#put(0x50 | MATH, to, 0, 0, constant);
   }
@@ -85,6 +97,10 @@ export class BpfAssembler {
 
   shiftRight(to: Register, bits: number): this {
     return this.#put(0x70 | MATH, to, 0, 0, bits);
+  }
+
+  shiftRightBy(to: Register, bits: Register): this {
+    return this.#put(0x70 | MATH | BY_REGISTER, to, bits, 0, 0);
   }
 
   /** Between the machine's order and that of the network; the rest of the register becomes 0. */

@@ -28,7 +28,7 @@ export const Command = {
 const MAP_TYPES = { hash: 1, array: 2 } as const;
 /** Memory is taken by the entry, not for all of them at once. */
 const BPF_F_NO_PREALLOC = 1;
-const PROGRAM_FOR_PACKETS = 3;
+const PROGRAM_TYPES = { 'socket-filter': 1, 'traffic-control': 3 } as const;
 /** Longest name, without the final zero. */
 const NAME_BYTES = 15;
 /** More than any field used here, of kernels old and new: the rest is zero. */
@@ -196,13 +196,17 @@ export class BpfProgram {
    * @throws {WeaveError} `bpf-refused` with the end of the verifier's log
    * @throws {SysError} where programs may not be loaded at all
    */
-  static load(name: string, code: Uint8Array): BpfProgram {
+  static load(
+    name: string,
+    code: Uint8Array,
+    type: keyof typeof PROGRAM_TYPES = 'traffic-control',
+  ): BpfProgram {
     const instructions = new Memory(code.length);
     instructions.bytes.set(code);
     const license = new Memory(4);
     license.setText(0, 'GPL');
     const attribute = new Attribute()
-      .set(0, PROGRAM_FOR_PACKETS, code.length / INSTRUCTION_BYTES)
+      .set(0, PROGRAM_TYPES[type], code.length / INSTRUCTION_BYTES)
       .point(8, instructions)
       .point(16, license)
       .name(48, name);

@@ -15,13 +15,17 @@ const TUNSETIFF = 0x400454ca;
 const TUNSETPERSIST = 0x400454cb;
 const TUNSETOFFLOAD = 0x400454d0;
 const TUNSETTXFILTER = 0x400454d1;
+const TUNGETIFF = 0x800454d2;
 const TUNSETVNETHDRSZ = 0x400454d8;
+const TUNSETSTEERINGEBPF = 0x800454e0;
 const TUN_F_CSUM = 0x01;
 /** TUN_F_TSO4 | TUN_F_TSO6 */
 const TUN_F_TSO = 0x02 | 0x04;
 /** TUN_F_USO4 | TUN_F_USO6 */
 const TUN_F_USO = 0x20 | 0x40;
 const IFF_TAP = 0x0002;
+const IFF_MULTI_QUEUE = 0x0100;
+const IFF_PERSIST = 0x0800;
 const IFF_NO_PI = 0x1000;
 const IFF_VNET_HDR = 0x4000;
 /** Of `struct virtio_net_hdr` without later additions. */
@@ -52,6 +56,10 @@ export interface TapOptions {
   readonly segmentation?: boolean;
   /** With segmentation: whether UDP frames may be, too, if the kernel can. Default true. */
   readonly largeUdp?: boolean;
+  /** Further queues may follow. A persistent device that can't have them is replaced. */
+  readonly isMultiQueue?: boolean;
+  /** This is a further queue of a persistent device, and this eBPF program chooses among all. */
+  readonly steeringFd?: number;
 }
 
 export class Tap {
@@ -74,12 +82,8 @@ export class Tap {
     const fd = libc.open(DEVICE_NODE, O_RDWR_NONBLOCK_CLOEXEC);
     if (fd < 0) throw openError();
     try {
-      const request = new Memory(IFREQ_BYTES);
-      request.setText(0, options.name);
-      const flags = IFF_TAP | IFF_NO_PI | (options.offloads === true ? IFF_VNET_HDR : 0);
-      request.setShort(FLAGS_OFFSET, flags);
-      if (libc.ioctl(fd, TUNSETIFF, request.address) < 0) throw createError(options.name);
-      const tap = new Tap(fd, request.getText(0, 16));
+      const tap = new Tap(fd, attach(fd, options));
+      tap.#setSteering(options.steeringFd);
       // An adopted device may have a receive filter from an earlier process; all frames are needed.
       libc.ioctl(fd, TUNSETTXFILTER, new Memory(8).address);
       setQueue(tap.name);
@@ -90,6 +94,19 @@ export class Tap {
       libc.close(fd);
       throw error;
     }
+  }
+
+  /** @param programFd undefined removes the program of an earlier process. */
+  #setSteering(programFd: number | undefined): void {
+    const request = new Memory(IFREQ_BYTES);
+    request.setInt(0, programFd ?? -1);
+    const result = libc.ioctl(this.fd, TUNSETSTEERINGEBPF, request.address);
+    if (programFd === undefined) return;
+    check(result, 'ioctl', `steering of ${this.name}`);
+    libc.ioctl(this.fd, TUNGETIFF, request.address);
+    // Otherwise opening has just created the device, and this would be its first queue.
+    if ((request.getShort(FLAGS_OFFSET) & IFF_PERSIST) !== 0) return;
+    throw new WeaveError('tap-missing', `interface ${this.name} has disappeared`);
   }
 
   /** Both are always set, because an adopted device has the settings of its last owner. */
@@ -141,6 +158,24 @@ export class Tap {
   close(): void {
     libc.close(this.fd);
   }
+}
+
+/** Creates or adopts the device. @returns its name. */
+function attach(fd: number, { name, offloads, isMultiQueue = false }: TapOptions): string {
+  const request = new Memory(IFREQ_BYTES);
+  request.setText(0, name);
+  const tryAs = (queues: number): boolean => {
+    const flags = queues | IFF_TAP | IFF_NO_PI | (offloads === true ? IFF_VNET_HDR : 0);
+    request.setShort(FLAGS_OFFSET, flags);
+    return libc.ioctl(fd, TUNSETIFF, request.address) >= 0;
+  };
+  if (!tryAs(isMultiQueue ? IFF_MULTI_QUEUE : 0)) {
+    // A device keeps the kind that it was created with. One for several queues also works with one.
+    if (errno() !== Errno.EINVAL) throw createError(name);
+    if (isMultiQueue) Tap.open({ name, persist: false }).close();
+    if (!tryAs(IFF_MULTI_QUEUE)) throw createError(name);
+  }
+  return request.getText(0, 16);
 }
 
 /** Without the memory for it, the kernel keeps the queue that it has. */

@@ -224,7 +224,7 @@ function datagram(input: Input): object {
   const [sender, receiver] = [parsePeerName(input.sender), parsePeerName(input.receiver)];
   const { cipher, epoch, counter } = input;
   const direction = { cipher, connectionUid: BigInt(input.connection_uid), sender, receiver };
-  const keys = () => deriveEpochKeys(direction, epoch, fromHex(input.session_key));
+  const keys = () => deriveEpochKeys({ ...direction, lane: 0 }, epoch, fromHex(input.session_key));
   const frame = fromHex(input.frame);
   const plain = new Uint8Array(16 + 14 + frame.length + 16);
   writeU48(plain, 0, sender);

@@ -15,6 +15,7 @@ import {
   isLinkLocal,
   parseCidr,
 } from '../../../core/ip.js';
+import { lanePort, MAX_LANES } from '../../../core/limits.js';
 import {
   KERNEL_TABLES,
   type PortRange,
@@ -175,13 +176,16 @@ function rulesFor(
   first: number,
 ): readonly RoutingRule[] {
   const ports: PortRange = { first: meshPort, last: meshPort + PORTS - 1 };
+  const lanes = { first: lanePort(meshPort, 1), last: lanePort(meshPort, MAX_LANES) };
+  // The kernel takes no rule with the last of all ports.
+  const sources = lanes.last < 65_535 ? [ports, lanes] : [ports];
   const others = peerPorts.filter((port) => port < ports.first || port > ports.last);
   const called = [ports, ...others.map((port) => ({ first: port, last: port }))];
   // What containers send to such ports elsewhere follows the user's route.
   const any = { source: ANY[family], destination: ANY[family], isOwn: true, longerThan: null };
   const rule = { ...any, table: UNDERLAY_TABLE, protocol: ROUTING_PROTOCOL };
   return [
-    { ...rule, priority: first, sourcePorts: ports },
+    ...sources.map((range) => ({ ...rule, priority: first, sourcePorts: range })),
     ...called.map((range) => ({ ...rule, priority: first + 1, destinationPorts: range })),
     // A strict reverse-path filter asks without ports for the way back to who calls this host.
     ...own.map((source) => ({ ...rule, priority: first + 2, source })),

@@ -3,7 +3,7 @@
  * clock that jumps from one wake-up to the next. Nothing sleeps.
  */
 
-import type { Secretbox } from '../../../core/crypto/in-place.js';
+import type { AeadCiphers, Secretbox } from '../../../core/crypto/in-place.js';
 import { secretboxOpen, secretboxSeal } from '../../../core/crypto/nacl.js';
 import { type Endpoint, type Family, formatEndpoint, type Ip, parseIp } from '../../../core/ip.js';
 import type { PeerName } from '../../../core/peer-name.js';
@@ -168,14 +168,14 @@ export class Network {
   /** What is on its way and may be followed by more of its group. */
   #arriving: { from: Node; group: number; parts: Uint8Array[] } | null = null;
 
-  addNode(name: number): Node {
+  addNode(name: number, { lane = 0 } = {}, ciphers: AeadCiphers = { aead, aegis: aead }): Node {
     const datagrams = new FakeDatagrams();
     const tap = new FakeTap();
     const localPeer = name as PeerName;
     const plane = new DataPlane(
-      { localPeer },
+      { localPeer, lane },
       // Machines that run the tests may lack libaegis; the data plane can't tell.
-      { datagrams, tap, secretbox: plainSecretbox, aead, aegis: aead },
+      { datagrams, tap, secretbox: plainSecretbox, ...ciphers },
     );
     const node: Node = {
       name: localPeer,

@@ -155,7 +155,13 @@ export class Host {
     this.router = this.lab.start(this.netns, this.kind.argv(this, options), {
       label: this.label,
       cwd: this.folder,
-      env: { CHECKPOINT_DISABLE: '1', ...this.kind.env(this, options), ...options.env },
+      // Tests must not depend on the number of cores.
+      env: {
+        CHECKPOINT_DISABLE: '1',
+        WEAVE_LANES: process.env['WEAVE_LANES'] ?? '0',
+        ...this.kind.env(this, options),
+        ...options.env,
+      },
     });
     return this.router;
   }

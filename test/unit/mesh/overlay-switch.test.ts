@@ -270,3 +270,15 @@ test('frames in the clear need no keys', () => {
   overlaySwitch.useNewKey(7);
   assert.deepEqual(overlays[0].calls, ['prepare 7']);
 });
+
+test('lanes are counted beside the overlay in use, and never take its place', () => {
+  const names = ['sleeve', 'lane1', 'lane2'];
+  const { overlays, overlaySwitch } = rig(names, names);
+  const [sleeve, first, second] = [...overlays] as Recorder[] as [Recorder, Recorder, Recorder];
+  for (const lane of [first, second]) Object.assign(lane, { isPartial: true, isLane: true });
+  for (const overlay of overlays) overlay.onEvent({ type: 'established', connId: 7 });
+  for (const overlay of [sleeve, second]) overlay.onEvent({ type: 'held', connId: 7, reason: '' });
+  const { overlay, attributes } = overlaySwitch.choice(7) ?? {};
+  assert.deepEqual([overlay, attributes], ['sleeve', { lanes: 1, blocked: 'lane2' }]);
+  assert.equal(overlaySwitch.counters['overlay-switched'], 0);
+});

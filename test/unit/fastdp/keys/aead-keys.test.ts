@@ -16,6 +16,7 @@ import { RecordingAead } from '../fake-aead.js';
 const aead = loadAead();
 const direction: Direction = {
   cipher: 'aes-256-gcm',
+  lane: 0,
   connectionUid: 99n,
   sender: NAME_A as PeerName,
   receiver: NAME_B as PeerName,

@@ -9,6 +9,7 @@ import { KEY, NAME_A, NAME_B } from '../../../sim/world/two-planes.js';
 
 const direction: Direction = {
   cipher: 'aes-256-gcm',
+  lane: 0,
   connectionUid: 0x0102_0304_0506_0708n,
   sender: NAME_A as PeerName,
   receiver: NAME_B as PeerName,
@@ -24,13 +25,22 @@ for (const cipher of ['aes-256-gcm', 'aegis-256'] as const)
   test(`every epoch has the keys that the formula gives: ${cipher}`, () => {
     const uid = Uint8Array.of(1, 2, 3, 4, 5, 6, 7, 8);
     const names = Uint8Array.of(0x82, 0, 0, 0, 0, 1, 0x82, 0, 0, 0, 0, 2);
-    const info = concatBytes(utf8(`weave-net data ${cipher} 1 key`), names);
-    for (const epoch of [1, 2, 0x1_0003]) {
+    for (const [epoch, lane, label] of [
+      [1, 0, 'key'],
+      [2, 0, 'key'],
+      [0x1_0003, 0, 'key'],
+      [2, 3, 'key of lane 3'],
+    ] as const) {
+      const info = concatBytes(utf8(`weave-net data ${cipher} 1 ${label}`), names);
       const sessionKey = new Uint8Array(32).fill(epoch);
       const extracted = hmac(uid, sessionKey);
       const first = hmac(extracted, info, Uint8Array.of(1));
       const second = hmac(extracted, first, info, Uint8Array.of(2));
-      const { key, salt, context } = deriveEpochKeys({ ...direction, cipher }, epoch, sessionKey);
+      const { key, salt, context } = deriveEpochKeys(
+        { ...direction, cipher, lane },
+        epoch,
+        sessionKey,
+      );
       assert.equal(toHex(key), toHex(first));
       assert.equal(toHex(salt), toHex(second.subarray(0, 4)));
       assert.equal(toHex(context), `820000000001000${epoch & 0xffff}574e01`);

@@ -45,6 +45,7 @@ const IMPOSSIBLE: Partial<Record<OptionName, readonly string[] | null>> = {
   'db-prefix': [LONG_PATH],
   'host-root': ['host', LONG_PATH],
   'proc-path': [LONG_PATH],
+  lanes: ['4', '-1'],
   disable: ['everything'],
   'ipalloc-range': [
     ...['224.0.0.0/8', '127.0.0.0/8', '0.0.0.0/8', '240.0.0.0/4', '0.0.0.0/0'],

@@ -61,6 +61,8 @@ test('defaults', () => {
     discovery: true,
     mapsPorts: true,
     lanDiscovery: false,
+    lanes: null,
+    maxLanes: 3,
     exposesItself: true,
     noMasqLocal: false,
     expectNpc: false,
@@ -152,6 +154,12 @@ test('options of the name service', () => {
   ] as const) {
     assert.match(refused([option]), text, option);
   }
+});
+
+test('lanes give way to the name server, and to the end of all ports', () => {
+  const most = (...argv: string[]): number => loaded(argv).config.maxLanes;
+  assert.deepEqual([most(), most('--dns-listen-address=:6805'), most('--port=65513')], [3, 1, 2]);
+  assert.equal(loaded([], { files: { [YAML]: 'lanes: 0\n' } }).config.lanes, 0);
 });
 
 test('parts of the data path can be disabled from every source', () => {

@@ -9,7 +9,7 @@ import { existsSync } from 'node:fs';
 import { type TestContext, test } from 'node:test';
 import { SysError } from '../../../../core/errors.js';
 import { sendFrame } from '../../../../sys/ethernet/packet-socket.js';
-import { Tap } from '../../../../sys/ethernet/tap.js';
+import { Tap, type TapOptions } from '../../../../sys/ethernet/tap.js';
 import { Errno } from '../../../../sys/libc.js';
 import { Memory } from '../../../../sys/memory.js';
 import { withNetns } from '../../../../sys/netns.js';
@@ -150,4 +150,17 @@ test('a burst waits until it is read', (t) => {
   let read = 0;
   while (tap.read(memory.address, 2048) === frame.length) read += 1;
   assert.equal(read, burst);
+});
+
+test('a device for several queues replaces one for a single queue, and also works with one', (t) => {
+  if (!requireTun(t) || !requireNetns(t)) return;
+  const netns = addNetns(t, 'queues');
+  const leave = (options: Partial<TapOptions>): string => {
+    withNetns(netns.path, () => Tap.open({ name: 'wtap', persist: true, ...options })).close();
+    return netns.ip('-details', 'link', 'show', 'wtap');
+  };
+  assert.doesNotMatch(leave({}), /multi_queue/);
+  const replaced = leave({ isMultiQueue: true });
+  assert.match(replaced, /multi_queue/);
+  assert.equal(Number.parseInt(leave({}), 10), Number.parseInt(replaced, 10));
 });

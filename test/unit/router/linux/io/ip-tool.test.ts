@@ -124,6 +124,7 @@ test("rules and routes for the overlay leave those of others, and follow the rou
   assert.match(portTo('203.0.113.1', 6784, ...container), /via 10\.2\.0\.2 dev br0/, 'forwarded');
   ip.keepUnderlay(host, { ...plan, meshPort: 7000, peerPorts: [] });
   assert.match(netns.ip('rule'), /dport 7000-7002/);
+  assert.match(netns.ip('rule'), /sport 7021-7023/, 'lanes');
   assert.match(portTo('203.0.113.1'), /via 10\.2\.0\.2 dev br0/);
   // The same by a table of the user's, whose rule comes first.
   netns.ip('route', 'replace', 'default', 'via', '198.51.100.254');

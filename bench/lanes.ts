@@ -1,0 +1,146 @@
+#!/usr/bin/env node
+/**
+ * `npm run bench -- lanes`: what lanes add and what they cost, on any number of cores. The numbers
+ * of lanes take turns, each on new hosts, and the table has the medians.
+ */
+import { readdirSync, readFileSync } from 'node:fs';
+import { parseArgs } from 'node:util';
+import { PASSWORD, startMesh } from '../test/support/e2e.js';
+import { Host } from '../test/support/lab/host.js';
+import { Lab } from '../test/support/lab/lab.js';
+import {
+  countLanes,
+  moveWorkload,
+  plugWorkload,
+  setFirewall,
+  startStreams,
+  waitLanes,
+} from '../test/support/lab/lanes.js';
+import { switchedHosts } from '../test/support/lab/topologies.js';
+import { describeMachine, machineLine } from './machine.js';
+import { measureTcp, startTcpServer } from './measure/tcp.js';
+import { AGENT } from './measure/udp.js';
+import { median } from './report/statistics.js';
+import { Setting } from './setting.js';
+
+const WARM_UP_SECONDS = 5;
+const SECONDS = 5;
+/** Fills the MTU of workloads; 44 of them become one message of the router. */
+const UDP_BYTES = 1348;
+const UDP_GROUP = 44;
+const UDP_PORTS = '7001,7002,7003,7004,7005,7006,7007,7008';
+
+const ROWS = {
+  gbits: 'TCP streams, Gbit/s',
+  cost: 'time of the data planes, s/GB; wanted: at most 1.15 times',
+  resent: 'segments sent again, %',
+  share: 'least used lane, of its share; wanted: at least 0.25',
+  alone: 'sender alone, UDP, Gbit/s; wanted: at least 1.2 times',
+  closed: 'ports of lanes close, longest pause, s; wanted: at most 3',
+  move: 'a workload moves, longest pause, s; wanted: the same',
+};
+type Figures = Partial<Record<keyof typeof ROWS, number>>;
+
+const { values } = parseArgs({
+  options: {
+    lanes: { type: 'string', default: '0,1' },
+    streams: { type: 'string', default: '16' },
+    rounds: { type: 'string', default: '3' },
+  },
+});
+const counts = values.lanes.split(',').map(Number);
+
+const routerWith = (lanes: number) => ({ password: PASSWORD, args: [`--lanes=${lanes}`] });
+
+/** Data planes are the threads with a nice value of −10. */
+function dataPlaneSeconds(hosts: readonly Host[]): number {
+  let nanoseconds = 0;
+  for (const { router } of hosts) {
+    const folder = `/proc/${router?.pid}/task`;
+    for (const task of readdirSync(folder)) {
+      const stat = readFileSync(`${folder}/${task}/stat`, 'utf8');
+      // Field 19 of proc(5).
+      if (stat.slice(stat.lastIndexOf(')') + 2).split(' ')[16] !== '-10') continue;
+      nanoseconds += Number.parseInt(readFileSync(`${folder}/${task}/schedstat`, 'utf8'), 10);
+    }
+  }
+  return nanoseconds / 1e9;
+}
+
+async function measureSpeed(lanes: number): Promise<Figures> {
+  const setting = new Setting({ jumbo: false }, '');
+  const { lab } = setting;
+  try {
+    const hosts = setting.hosts.map(
+      ({ index, netns, address }) => new Host(lab, index, netns, [address]),
+    ) as [Host, Host];
+    await startMesh(hosts, routerWith(lanes));
+    await waitLanes(hosts, lanes);
+    const system = { from: plugWorkload(hosts[0], 1), to: plugWorkload(hosts[1], 2), pids: [] };
+    await startTcpServer(lab, system);
+    await measureTcp(lab, system, Number(values.streams), WARM_UP_SECONDS);
+    const counted = countLanes(hosts[1]);
+    const before = dataPlaneSeconds(hosts);
+    const tcp = await measureTcp(lab, system, Number(values.streams), SECONDS + 1);
+    const cost = (dataPlaneSeconds(hosts) - before) / tcp.gigabytes;
+    const bytes = (await counted()).slice(0, lanes + 1);
+    const share = (Math.min(...bytes) * bytes.length) / bytes.reduce((sum, each) => sum + each);
+    // The receiver's router has nothing to do, so that the sender has all cores.
+    const flood = async (seconds: number): Promise<number> => {
+      const dropped = setFirewall(hosts[1], 'meta length > 20000 counter drop');
+      const load = [UDP_PORTS, UDP_BYTES, seconds, 0, UDP_GROUP].map(String);
+      await system.from.exec([process.execPath, AGENT, 'send', system.to.address, ...load]);
+      return (((await dropped())[0] ?? 0) * 8) / seconds / 1e9;
+    };
+    await flood(2);
+    const alone = await flood(SECONDS);
+    return { gbits: tcp.megabits / 1000, cost, resent: tcp.resentPercent, share, alone };
+  } finally {
+    setting.close();
+  }
+}
+
+/** Pauses include some 0.2 s in which each stream shows that it moves. */
+async function measureFaults(lanes: number): Promise<Figures> {
+  const lab = new Lab();
+  try {
+    const [h1, h2, h3] = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+    await startMesh([h1, h2, h3], routerWith(lanes));
+    for (const other of [h2, h3]) await waitLanes([h1, other], lanes);
+    const moving = plugWorkload(h2, 2);
+    const streams = await startStreams(plugWorkload(h1, 1), moving);
+    await moveWorkload(moving, h3);
+    const move = (await streams.moved()) / 1000;
+    setFirewall(h3, 'udp dport >= 6804 drop');
+    return { move, closed: (await streams.moved()) / 1000 };
+  } finally {
+    lab.close();
+  }
+}
+
+console.log(machineLine(describeMachine(), new Date().toISOString().slice(0, 10)));
+const samples = counts.map((): Figures[] => []);
+for (let round = 1; round <= Number(values.rounds); round++) {
+  for (const [index, lanes] of counts.entries()) {
+    const figures = { ...(await measureSpeed(lanes)), ...(await measureFaults(lanes)) };
+    samples[index]?.push(figures);
+    const texts = Object.entries(figures).map(([name, value]) => `${name} ${value.toFixed(2)}`);
+    console.log(`round ${round}, --lanes=${lanes}: ${texts.join(', ')}`);
+  }
+}
+const printRow = (title: string, cells: readonly string[]): void =>
+  console.log(title.padEnd(60) + cells.map((cell) => cell.padStart(16)).join(''));
+console.log();
+printRow(
+  'median (times the first column)',
+  counts.map((lanes) => `--lanes=${lanes}`),
+);
+for (const [name, title] of Object.entries(ROWS) as [keyof Figures, string][]) {
+  const medians = samples.map((all) => median(all.flatMap((one) => one[name] ?? [])) ?? 0);
+  const [first = 0] = medians;
+  const ratio = (value: number): string => (first > 0 ? ` (${(value / first).toFixed(2)})` : '');
+  printRow(
+    title,
+    medians.map((value, index) => value.toFixed(2) + (index === 0 ? '' : ratio(value))),
+  );
+}

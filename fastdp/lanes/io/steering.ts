@@ -1,0 +1,159 @@
+/**
+ * The program that chooses a queue of the TAP device for each frame, and its two maps:
+ *
+ *   where   MAC (6) ‖ 0 0     →  peer (6) ‖ 1 if it is this host ‖ 0     by the first data plane
+ *   queues  peer (6) ‖ 0 0    →  count u32 ‖ queues u32, 4 bits each     by the main thread
+ *
+ * Source: TUNSETSTEERINGEBPF in linux/if_tun.h, Linux 4.16.
+ */
+import type { PeerName } from '../../../core/peer-name.js';
+import { BpfMap, BpfProgram } from '../../../sys/bpf/bpf.js';
+import { BpfAssembler } from '../../../sys/bpf/bpf-assembler.js';
+import type { MacObserver } from '../../mac-table.js';
+import { TCP, UDP } from '../../packet/transport.js';
+import { readU48, writeU48 } from '../../packet/wire.js';
+import type { MacCopy } from '../lane-macs.js';
+
+/** As many as the data plane remembers addresses. */
+const SHAPE = { type: 'hash', keyBytes: 8, valueBytes: 8, maxEntries: 65_536 } as const;
+const IS_HERE_AT = 6;
+/** Numbers of helpers in linux/bpf.h. */
+const LOOK_UP = 1;
+const LOAD_BYTES = 26;
+/** Places on the stack: a key, and the IP header with the ports behind it. */
+const KEY = -8;
+const IP = -56;
+
+/** Crosses threads: descriptors belong to the process. */
+export interface SteeringHandles {
+  readonly whereFd: number;
+  readonly programFd: number;
+  /** One Int32 that counts the changes of `where`. */
+  readonly changes: SharedArrayBuffer;
+}
+
+/** The main thread's part. */
+export class Steering {
+  readonly handles: SteeringHandles;
+  readonly program: BpfProgram;
+  readonly #where = BpfMap.create('weave_where', SHAPE);
+  readonly #queues = BpfMap.create('weave_queues', SHAPE);
+  /** Lanes that lead to each peer. BOUNDED by the connections. */
+  readonly #lanes = new Map<PeerName, readonly number[]>();
+
+  /** @throws {WeaveError} where eBPF can't be used. */
+  constructor() {
+    const code = steeringProgram(this.#where.fd, this.#queues.fd);
+    this.program = BpfProgram.load('weave_steer', code, 'socket-filter');
+    const changes = new SharedArrayBuffer(4);
+    this.handles = { whereFd: this.#where.fd, programFd: this.program.fd, changes };
+  }
+
+  /** The flows to a peer are spread over the first data plane and the lanes that lead there. */
+  setLane(peer: PeerName, lane: number, leadsThere: boolean): void {
+    const others = (this.#lanes.get(peer) ?? []).filter((other) => other !== lane);
+    // Sorted, so that both ends put a flow into the same lane.
+    const lanes = leadsThere ? [...others, lane].sort() : others;
+    if (lanes.length === 0) {
+      this.#lanes.delete(peer);
+      this.#queues.delete(entryOf(peer));
+      return;
+    }
+    this.#lanes.set(peer, lanes);
+    const queues = lanes.reduce((all, each) => (all | each) << 4, 0);
+    this.#queues.set(
+      entryOf(peer),
+      new Uint8Array(Uint32Array.of(lanes.length + 1, queues).buffer),
+    );
+  }
+
+  /** After the threads have ended. */
+  close(): void {
+    for (const part of [this.program, this.#where, this.#queues]) part.close();
+  }
+}
+
+/** The map `where`, for the first data plane to write and for lanes to read. */
+export class SharedMacs implements MacObserver, MacCopy {
+  readonly #localPeer: PeerName;
+  readonly #map: BpfMap;
+  readonly #changes: Int32Array;
+
+  constructor(localPeer: PeerName, { whereFd, changes }: SteeringHandles) {
+    this.#localPeer = localPeer;
+    this.#map = BpfMap.adopt(whereFd, 'weave_where', SHAPE);
+    this.#changes = new Int32Array(changes);
+  }
+
+  get changes(): number {
+    return Atomics.load(this.#changes, 0);
+  }
+
+  lookup(mac: number): number {
+    const value = this.#map.get(entryOf(mac));
+    return value === null ? -1 : readU48(value, 0);
+  }
+
+  placed(mac: number, peer: PeerName): void {
+    const value = entryOf(peer);
+    value[IS_HERE_AT] = peer === this.#localPeer ? 1 : 0;
+    try {
+      this.#map.set(entryOf(mac), value);
+    } catch {
+      // The kernel is out of memory. Frames of an address without an entry take queue 0.
+      this.#map.delete(entryOf(mac));
+    }
+    Atomics.add(this.#changes, 0, 1);
+  }
+
+  removed(mac: number): void {
+    this.#map.delete(entryOf(mac));
+    Atomics.add(this.#changes, 0, 1);
+  }
+}
+
+function entryOf(macOrPeer: number): Uint8Array {
+  const bytes = new Uint8Array(8);
+  writeU48(bytes, 0, macOrPeer);
+  return bytes;
+}
+
+/**
+ * Returns 0 except for unfragmented TCP and UDP from an address here to one at a peer with lanes.
+ * R6: the frame, R7: count, R8: queues, R9: the flow's addresses and ports, folded.
+ */
+function steeringProgram(where: number, queues: number): Uint8Array {
+  const code = new BpfAssembler().copy(6, 1).set(1, 0).store(8, 10, KEY, 1);
+  const load = (at: number, bytes: number, to: number): BpfAssembler => {
+    code.copy(1, 6).set(2, at).stackAddress(3, to).set(4, bytes).call(LOAD_BYTES);
+    return code.jumpIf(0, '!=', 0, 'first');
+  };
+  const lookUp = (map: number): BpfAssembler =>
+    code.loadMap(1, map).stackAddress(2, KEY).call(LOOK_UP).jumpIf(0, '==', 0, 'first');
+  // By XOR, which is the same for both directions.
+  const fold = (protocolAt: number, addressesAt: number, portsAt: number): void => {
+    code.load(1, 1, 10, IP + protocolAt).jumpIf(1, '==', TCP.protocol, `flow ${portsAt}`);
+    code.jumpIf(1, '!=', UDP.protocol, 'first').label(`flow ${portsAt}`);
+    code.load(2, 9, 10, IP + portsAt).load(2, 1, 10, IP + portsAt + 2);
+    code.xor(9, 1);
+    for (let at = addressesAt; at < portsAt; at += 4) code.load(4, 1, 10, IP + at).xor(9, 1);
+  };
+  load(6, 6, KEY);
+  lookUp(where).load(1, 1, 0, IS_HERE_AT).jumpIf(1, '==', 0, 'first');
+  load(0, 6, KEY);
+  lookUp(where).load(8, 1, 0, 0).store(8, 10, KEY, 1);
+  lookUp(queues).load(4, 7, 0, 0).load(4, 8, 0, 4);
+  load(12, 2, KEY).load(2, 1, 10, KEY).networkOrder(1, 16);
+  code.jumpIf(1, '==', 0x86dd, 'ipv6').jumpIf(1, '!=', 0x0800, 'first');
+  // Neither options nor a fragment.
+  load(14, 24, IP).load(1, 1, 10, IP).jumpIf(1, '!=', 0x45, 'first');
+  code.load(2, 1, 10, IP + 6).networkOrder(1, 16);
+  code.jumpIf(1, 'bits', 0x3fff, 'first');
+  fold(9, 12, 20);
+  code.jump('choose').label('ipv6');
+  load(14, 44, IP);
+  fold(6, 8, 40);
+  code.label('choose').multiply(9, 0x61c8_8647).shiftRight(9, 24).and(9, 0xffff);
+  code.modulo(9, 7).shiftLeft(9, 2).shiftRightBy(8, 9).copy(0, 8).and(0, 0xf).exit();
+  return code.label('first').set(0, 0).exit().assemble();
+}

@@ -1,0 +1,139 @@
+/**
+ * Lanes, forced on whatever number of cores. The tests run in this order on the same hosts.
+ *
+ *   w1 ── [h1] ── switch ── [h2] ── w2        h1 and h2 have three lanes,
+ *                   └────── [h3]              h3 has one; w2 moves there in the end
+ */
+import assert from 'node:assert/strict';
+import { e2e, PASSWORD, startMesh, waitFullMesh } from '../../support/e2e.js';
+import { fasterClock } from '../../support/fakes/fast-clock.js';
+import type { Host } from '../../support/lab/host.js';
+import {
+  countLanes,
+  moveWorkload,
+  plugWorkload,
+  setFirewall,
+  startStreams,
+  waitLanes,
+} from '../../support/lab/lanes.js';
+import { switchedHosts } from '../../support/lab/topologies.js';
+import { requireBpf } from '../../support/requirements.js';
+import { waitFor } from '../../support/wait.js';
+
+const TOOLS = ['iperf3', 'ss', 'ethtool'];
+const withLanes = (count: number) => ({ password: PASSWORD, args: [`--lanes=${count}`] });
+
+/** Until the first data plane and so many lanes have carried frames to the host. */
+async function waitSpread(host: Host, lanes: number): Promise<void> {
+  const counted = countLanes(host);
+  await waitFor(`frames in ${lanes} lanes`, 10_000, async () =>
+    (await counted()).slice(0, lanes + 1).every((bytes) => bytes > 100_000),
+  );
+}
+
+e2e('lanes share the flows, and their faults cost only speed', TOOLS, async (lab, t) => {
+  if (!requireBpf(t)) return;
+  const [h1, h2, h3] = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+  await startMesh([h1, h2], withLanes(3));
+  await waitLanes([h1, h2], 3);
+  const [w1, w2] = [plugWorkload(h1, 1), plugWorkload(h2, 2)];
+  const streams = await startStreams(w1, w2);
+
+  await t.test('each carries flows, and the report has the sums', async () => {
+    const sent = async () => (await h1.report()).WeaveNet?.DataPlane?.Traffic[0]?.BytesSent ?? 0;
+    await waitSpread(h2, 3);
+    const before = await sent();
+    const counted = countLanes(h2);
+    await streams.moved();
+    const arrived = (await counted()).reduce((sum, bytes) => sum + bytes);
+    assert.ok((await sent()) - before > 0.8 * arrived);
+    assert.match(await h1.weaveOk('status', 'connections'), / sleeve .* lanes=3 /);
+  });
+
+  await t.test('closed ports are left, and the remedy of doctor opens them', async () => {
+    setFirewall(h2, 'udp dport 6804-6806 drop');
+    await waitLanes([h1, h2], 0);
+    await streams.moved();
+    const blocked = /established .* sleeve .* blocked=lane1,lane2,lane3 /;
+    assert.match(await h1.weaveOk('status', 'connections'), blocked);
+    const { stdout } = await h2.weave('doctor');
+    const remedy = /lanes: this host refuses incoming UDP .* 6804, .*\n.*-> nft '(.*)'/.exec(
+      stdout,
+    );
+    lab.nft(h2.netns, remedy?.[1] ?? assert.fail(stdout));
+    await waitLanes([h1, h2], 3);
+  });
+
+  await t.test('with one port closed, the other lanes go on', async () => {
+    setFirewall(h2, 'udp dport 6804 drop');
+    await waitLanes([h1, h2], 2);
+    await streams.moved();
+    setFirewall(h2);
+    await waitLanes([h1, h2], 3);
+  });
+
+  await t.test('a deleted TAP device comes back with its queues in order', async () => {
+    lab.ip(h1.netns, ['link delete vethwe-tap']);
+    await streams.moved();
+    await waitSpread(h2, 3);
+    lab.ip(w1.netns, ['neigh flush all']);
+    await waitFor('answer to a broadcast', 10_000, () => w1.reaches(w2.address));
+  });
+
+  await t.test('a host gets lanes by a restart, and the smaller number counts', async () => {
+    const peers = [h1.address, h2.address];
+    for (const count of [0, 1]) {
+      await h3.stopRouter();
+      await h3.startRouter({ ...withLanes(count), peers });
+      await waitLanes([h1, h3], count);
+    }
+    await waitFullMesh([h1, h2, h3]);
+  });
+
+  await t.test('flows follow a workload that moves', async () => {
+    await moveWorkload(w2, h3);
+    await streams.moved();
+    await waitSpread(h3, 1);
+  });
+
+  await t.test('a removed host gets nothing through lanes', async () => {
+    await h1.weaveOk('remove', '--yes', '--keep-new', h3.nickname);
+    const counted = countLanes(h3);
+    let before = '';
+    await waitFor('silence', 10_000, async () => {
+      await w1.reaches(w2.address);
+      const [last, now] = [before, `${await counted()}`];
+      before = now;
+      return last === now;
+    });
+    assert.equal(await w1.reaches(w2.address), false);
+  });
+  await streams.stop();
+});
+
+e2e(
+  'lanes work over IPv6, with fresh keys, and beside a port that is taken',
+  TOOLS,
+  async (lab, t) => {
+    if (!requireBpf(t)) return;
+    const [h1, h2] = switchedHosts(lab, 2, { underlay: '6' }).hosts as [Host, Host];
+    const squatter = "require('dgram').createSocket('udp4').bind(6805)";
+    lab.start(h2.netns, [process.execPath, '-e', squatter], { label: 'squatter' });
+    await waitFor('port to be taken', 10_000, async () =>
+      (await lab.exec(h2.netns, ['ss', '-Hlun'])).stdout.includes(':6805'),
+    );
+    await startMesh([h1, h2], { ...withLanes(2), env: fasterClock(10) });
+    await waitLanes([h1, h2], 1);
+    assert.match(await h2.weaveOk('status'), /1 of 2 lanes run, .*6805: address already in use/);
+    const streams = await startStreams(plugWorkload(h1, 1), plugWorkload(h2, 2));
+    const plane = async () => (await h2.report()).WeaveNet?.DataPlane;
+    // Once in each data plane.
+    await waitFor('new keys', 20_000, async () => ((await plane())?.KeyChanges ?? 0) >= 2);
+    await waitSpread(h2, 1);
+    await streams.moved();
+    await waitLanes([h1, h2], 1);
+    const { body } = await h2.api('GET', '/metrics');
+    assert.doesNotMatch(body, /reason="(forged|replayed|epoch-unknown|not-for-lane)"\} [1-9]/);
+    await streams.stop();
+  },
+);

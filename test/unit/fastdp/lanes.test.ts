@@ -1,0 +1,140 @@
+/** A data plane as a lane: its keys, what it carries, and what it tells the first one. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { toHex } from '../../../core/bytes.js';
+import type { AeadFactory } from '../../../core/crypto/in-place.js';
+import { MAX_LANES } from '../../../core/limits.js';
+import type { PeerName } from '../../../core/peer-name.js';
+import { type HeardMac, LaneMacs } from '../../../fastdp/lanes/lane-macs.js';
+import { MacTable } from '../../../fastdp/mac-table.js';
+import { aead, Network, setRoutes } from '../../sim/world/data-planes.js';
+import { MAC_A, MAC_B, MAC_C } from '../../sim/world/frames.js';
+import { arp, KEY, NAME_A, NAME_B, NAME_C, udp } from '../../sim/world/two-planes.js';
+
+const [A, B, C] = [NAME_A, NAME_B, NAME_C] as PeerName[] as [PeerName, PeerName, PeerName];
+
+for (const cipher of ['aes-256-gcm', 'aegis-256'] as const) {
+  test(`no two data planes of a connection ever seal with the same key: ${cipher}`, () => {
+    const keys: string[] = [];
+    const watched: AeadFactory = {
+      ...aead,
+      makeSealer(key, salt, context) {
+        keys.push(toHex(key));
+        return aead.makeSealer(key, salt, context);
+      },
+    };
+    for (let lane = 0; lane <= MAX_LANES; lane++) {
+      // Everything else is the same in each: names, connection and session keys.
+      const network = new Network();
+      const a = network.addNode(A, { lane }, { aead: watched, aegis: watched });
+      const b = network.addNode(B, { lane }, { aead: watched, aegis: watched });
+      const relayed = network.addNode(C);
+      setRoutes(network, [
+        [a, b],
+        [b, relayed],
+      ]);
+      const [connId] = network.connect(a, b, KEY, cipher);
+      network.agree(a, relayed, new Uint8Array(32).fill(9), 1);
+      for (const epoch of [2, 3]) {
+        network.run(400);
+        network.renewKeys(connId, epoch);
+      }
+      network.capture(a, udp(100, true));
+      network.run(5);
+      assert.equal(b.tap.frames.length, 1, `lane ${lane}`);
+    }
+    // Three epochs in two directions, and the first data plane's key for the peer behind the relay.
+    assert.equal(keys.length, (MAX_LANES + 1) * 3 * 2 + 1);
+    assert.equal(new Set(keys).size, keys.length);
+  });
+}
+
+test('a lane refuses NaCl, which has one key for all, and plaintext', () => {
+  for (const key of [KEY, null]) {
+    const network = new Network();
+    const [a, b] = [network.addNode(A, { lane: 1 }), network.addNode(B, { lane: 1 })];
+    const [connId] = network.connect(a, b, key);
+    network.run(400);
+    assert.equal(a.failed.get(connId), 'no-lane');
+    assert.deepEqual(a.datagrams.sent, []);
+  }
+});
+
+test('a lane takes only unicast from its neighbour to this host', () => {
+  const network = new Network();
+  const [a, b, c] = [network.addNode(A, { lane: 1 }), network.addNode(B, { lane: 1 }), C];
+  const peers = new Set([A, B, c]);
+  const unicast = new Map([B, c].map((peer) => [peer, B]));
+  a.plane.setForwarding({ peers, unicast, broadcast: new Map([[A, [B]]]) });
+  b.plane.setForwarding({ peers, unicast: new Map([[A, A]]), broadcast: new Map() });
+  network.connect(a, b, KEY, 'aes-256-gcm');
+  network.run(400);
+  a.plane.hear({ mac: MAC_C, peer: c, isNews: true }, network.nowMs);
+  const unicastToB = udp(100, true);
+  network.capture(a, arp(MAC_A), udp(100, true, MAC_A, MAC_C), unicastToB);
+  network.run(5);
+  assert.deepEqual(b.tap.frames, [unicastToB]);
+  assert.equal(network.drops(b)['not-for-lane'], 2);
+});
+
+test('a blocked lane asks twice a minute, and works when its port is opened', () => {
+  const network = new Network();
+  const [a, b] = [network.addNode(A, { lane: 1 }), network.addNode(B, { lane: 1 })];
+  network.underlay.loss = 1;
+  const [connId] = network.connect(a, b, KEY, 'aes-256-gcm');
+  network.run(60_000);
+  a.datagrams.sent.length = 0;
+  network.run(600_000);
+  assert.equal(a.datagrams.sent.length, 20);
+  network.underlay.loss = 0;
+  network.run(31_000);
+  assert.deepEqual([a.established.has(connId), a.failed.size], [true, 0]);
+});
+
+function laneMacs() {
+  const table = new MacTable({ localPeer: A });
+  const heard: HeardMac[] = [];
+  return { table, heard, macs: new LaneMacs(A, table, (each) => heard.push(each)) };
+}
+
+test('a lane follows the table at once, and reports what it hears once a minute', () => {
+  const { table, heard, macs } = laneMacs();
+  table.learnLocal(MAC_A, 0);
+  table.learnRemote(MAC_B, B, 0);
+  for (let nowMs = 0; nowMs <= 60_000; nowMs += 250) {
+    macs.learnLocal(MAC_A, nowMs);
+    macs.learnRemote(MAC_B, B, nowMs);
+  }
+  const both = [
+    { mac: MAC_A, peer: A, isNews: false },
+    { mac: MAC_B, peer: B, isNews: false },
+  ];
+  assert.deepEqual(heard.splice(0), [...both, ...both]);
+  for (const nowMs of [61_000, 61_001]) macs.learnRemote(MAC_B, C, nowMs);
+  assert.deepEqual(heard, [{ mac: MAC_B, peer: C, isNews: true }]);
+  assert.equal(macs.lookup(MAC_B), B);
+  table.learnRemote(MAC_B, C, 61_002);
+  assert.equal(macs.lookup(MAC_B), C);
+});
+
+test('invented addresses cause a limited number of reports', () => {
+  const { heard, macs } = laneMacs();
+  for (let index = 0; index < 50_000; index++) macs.learnRemote(MAC_B + index, B, 1_000);
+  assert.equal(heard.length, 1024);
+});
+
+test('what lanes hear keeps an address in the table, and only news moves it', () => {
+  const network = new Network();
+  const { plane } = network.addNode(A);
+  plane.setForwarding({ peers: new Set([A, B, C]), unicast: new Map(), broadcast: new Map() });
+  const hear = (peer: PeerName, isNews: boolean): readonly PeerName[] => {
+    plane.hear({ mac: MAC_B, peer, isNews }, network.nowMs);
+    return plane.status(network.nowMs).macs.map((entry) => entry.peer);
+  };
+  assert.deepEqual(hear(B, true), [B]);
+  for (let minute = 0; minute < 20; minute++) {
+    network.run(60_000);
+    assert.deepEqual(hear(B, false), [B]);
+  }
+  assert.deepEqual([hear(C, true), hear(B, false), hear(A, false)], [[C], [C], [C]]);
+});
