@@ -161,3 +161,22 @@ test('UDP datagrams of a large frame may be small, but not many a second', () =>
   assert.equal(take(1, 60_000), 1);
   assert.equal(network.drops(a)['segment-flood'], 1);
 });
+
+test('an open checksum is completed before the router fragments the packet', () => {
+  const here = pair('aes-256-gcm', ({ underlay }) => {
+    underlay.dropsFragments = true;
+  });
+  greet(here);
+  const { network, a, b } = here;
+  const fragmentsOf = (frame: Uint8Array): string[] => {
+    network.capture(a, frame);
+    network.run(5);
+    return hexList(b.tap.frames.splice(0));
+  };
+  const whole = ipFrame({ payload: payloadOf(3000), fragmentable: true }).bytes;
+  const open = whole.slice();
+  new DataView(open.buffer).setUint16(34 + 16, openChecksum(open, 14, 34));
+  const expected = fragmentsOf(whole);
+  assert.equal(expected.length, 3);
+  assert.deepEqual(fragmentsOf(open), expected);
+});

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Network, setRoutes } from '../../sim/world/data-planes.js';
-import { ethernet, ipv6Packet, MAC_A, MAC_ALL, MAC_B } from '../../sim/world/frames.js';
+import { ethernet, ipv4Packet, ipv6Packet, MAC_A, MAC_ALL, MAC_B } from '../../sim/world/frames.js';
 import {
   arp,
   greet,
@@ -43,6 +43,43 @@ test('big packets: DF is answered, others are fragmented or left to the stack', 
   const jumbo = ethernet(0x0806, new Uint8Array(65_500), MAC_A, MAC_B);
   network.capture(a, jumbo);
   assert.equal(network.drops(a)['exceeds-datagram'], 1);
+});
+
+test('a packet that is too big is not answered if it is for a group, or an ICMP error', () => {
+  const here = pair('nacl');
+  const { network, a, b } = here;
+  greet(here);
+  const toGroup = ethernet(0x86dd, ipv6Packet(1400), MAC_A, 0x3333_0000_0001);
+  network.capture(a, toGroup);
+  network.run(5);
+  assert.deepEqual([a.tap.frames, b.tap.frames], [[], [toGroup]]);
+  const isAnswered = (type: number): boolean => {
+    const packet = ipv4Packet({ payloadBytes: 1450, df: true, protocol: 1 });
+    packet[20] = type;
+    a.tap.frames.length = 0;
+    network.capture(a, ethernet(0x0800, packet));
+    return a.tap.frames.length > 0;
+  };
+  // Of these only echo reply and request are no errors. Source: RFC 1122 3.2.2.
+  assert.deepEqual([0, 3, 4, 5, 8, 11, 12].filter(isAnswered), [0, 8]);
+});
+
+test('only the first fragment of a packet is taken for a TCP handshake', () => {
+  const here = pair('nacl');
+  const { network, a, b } = here;
+  greet(here);
+  const segmentSizeAfter = (fragmentOffset: number): number => {
+    const packet = ipv4Packet({ payloadBytes: 24, df: false, protocol: 6, fragmentOffset });
+    // A SYN that asks for 9,000 bytes.
+    packet.set([0x60, 2], 32);
+    packet.set([2, 4, 0x23, 0x28], 40);
+    network.capture(a, ethernet(0x0800, packet));
+    network.run(5);
+    return Buffer.from(b.tap.frames.pop() as Uint8Array).readUInt16BE(14 + 42);
+  };
+  const moreFragments = 0x2000;
+  assert.equal(segmentSizeAfter(moreFragments), 1414 - 40);
+  for (let bit = 0; bit < 13; bit++) assert.equal(segmentSizeAfter(1 << bit), 9000, `bit ${bit}`);
 });
 
 test('loss delays but does not break; silence fails after 60 s', () => {

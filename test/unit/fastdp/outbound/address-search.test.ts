@@ -108,6 +108,19 @@ for (const protocol of [ARP, NEIGHBOUR_DISCOVERY]) {
     assert.equal(a.node.plane.status(network.nowMs).ownersAsked, 1);
   });
 
+  test(`${name}: a question that is soon repeated goes to all, although it was answered`, () => {
+    const { network, a, b, send } = start(protocol);
+    const ask = (): [number, number] => {
+      const heard = send(a, protocol.question(a.mac, 1, 2));
+      send(b, protocol.answer(b, a), 1000);
+      return heard;
+    };
+    assert.deepEqual(ask(), [1, 0]);
+    assert.deepEqual(ask(), [1, 1]);
+    network.run(LATER_MS);
+    assert.deepEqual(ask(), [1, 0]);
+  });
+
   test(`${name}: whoever has moved without a word is found in a moment`, () => {
     const { a, b, c, send } = start(protocol);
     const question = protocol.question(a.mac, 1, 2);
