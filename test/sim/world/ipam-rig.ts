@@ -10,6 +10,7 @@ import type {
   PreClaim,
 } from '../../../ipam/interfaces.js';
 import { DEFAULT_TUNING, type IpamTuning, ORIGINAL_TUNING } from '../../../ipam/tuning.js';
+import type { HostKeys } from './host-keys.js';
 import { asOriginal } from './ipam-original.js';
 import { SeededRandom } from './seeded-random.js';
 
@@ -37,6 +38,8 @@ export interface RigOptions {
   readonly reclaimAfterMs?: number;
   /** Peers that behave to others as originals do: nothing tells that they are of our kind. */
   readonly originals?: readonly number[];
+  /** Absent: as without a password. */
+  readonly keys?: HostKeys;
 }
 
 const namesOf = (peers: readonly number[]): PeerName[] => peers as PeerName[];
@@ -100,7 +103,7 @@ export class IpamRig {
     };
     // Another life has other luck.
     const random = new SeededRandom(this.peers.has(localPeer) ? name + this.nowMs : name);
-    const modules = { random, mesh };
+    const modules = { random, mesh, keys: this.#options.keys?.of(localPeer) ?? null };
     const tuning = this.#isOriginal(localPeer)
       ? ORIGINAL_TUNING
       : (this.#options.tuning ?? DEFAULT_TUNING);

@@ -49,3 +49,13 @@ test('addresses that no answer could hold are not looked up for SRV records', ()
   assert.ok(answer.kind === 'answer');
   assert.deepEqual([answer.records.length, answer.additionals.length], [2, 0]);
 });
+
+test('the reverse name of a workload has a PTR record and no other', () => {
+  const zone = zoneOfMany();
+  const typesIn = (type: string): string[] => {
+    const answer = zone.resolve('1.0.32.10.in-addr.arpa.', type);
+    assert.ok(answer.kind === 'answer' && answer.rcode === 'NOERROR');
+    return answer.records.map((record) => record.type);
+  };
+  assert.deepEqual(['PTR', 'ANY', 'A', 'TXT'].map(typesIn), [['PTR'], ['PTR'], [], []]);
+});

@@ -196,7 +196,7 @@ test('tombstones of a time when the clock was ahead do not stay for ever', () =>
   assert.equal(table.size, 0);
 });
 
-test('defect 2: a name registered again with other case is the same registration', () => {
+test('a name registered again with other case is the same registration', () => {
   const rig = new NamesRig();
   const address = parseAddress('10.32.0.1');
   for (const name of ['Foo.weave.local.', 'foo.weave.local.', 'FOO.weave.local.']) {
@@ -212,14 +212,14 @@ test('defect 2: a name registered again with other case is the same registration
   assert.deepEqual(rig.addresses('foo.weave.local.'), ['10.32.0.1']);
 });
 
-test('defect 3: an entry that a message repeats is merged once', () => {
+test('an entry that a message repeats is merged once', () => {
   const rig = new NamesRig();
   const result = rig.gossip([entry(), entry({ version: 1 }), entry()]);
   assert.deepEqual(rig.all(), [entry({ version: 1 })]);
   assert.deepEqual(result?.news, [entry({ version: 1 })]);
 });
 
-test('defect 4: old tombstones are not learnt again, but still remove live entries', () => {
+test('old tombstones are not learnt again, but still remove live entries', () => {
   const rig = new NamesRig();
   const old = entry({ tombstone: rig.nowS - TOMBSTONE_LIFETIME_S - 1, version: 1 });
   rig.gossip([old]);
@@ -270,7 +270,7 @@ test('a name whose last version somebody has used up is not lost', () => {
   assert.deepEqual([...others.lookUp('old.weave.local.')], [], 'nor does one come back');
 });
 
-test('defect 5: names that arrive before their peer is known wait for it', () => {
+test('names that arrive before their peer is known wait for it', () => {
   const rig = new NamesRig();
   const stranger = 77 as PeerName;
   assert.deepEqual(rig.gossip([entry({ origin: stranger })]), { news: [], relayed: [] });
@@ -282,7 +282,7 @@ test('defect 5: names that arrive before their peer is known wait for it', () =>
   assert.deepEqual(rig.news, [[entry({ origin: stranger })]], 'and are passed on then');
 });
 
-test('defect 5: names of a peer that never joins are dropped, and their number is limited', () => {
+test('names of a peer that never joins are dropped, and their number is limited', () => {
   const rig = new NamesRig();
   const names = Array.from({ length: MAX_ASIDE_ENTRIES + 10 }, (_, i) =>
     entry({ origin: (100 + (i % 50)) as PeerName, hostname: `h${i}.` }),
@@ -295,7 +295,7 @@ test('defect 5: names of a peer that never joins are dropped, and their number i
   assert.deepEqual(rig.all(), []);
 });
 
-test('defect 6: a short loss of contact removes no names, a long one does', () => {
+test('a short loss of contact removes no names, a long one does', () => {
   const rig = new NamesRig();
   rig.gossip([entry()]);
   rig.known.delete(OTHER);
@@ -323,7 +323,7 @@ test('defect 6: a short loss of contact removes no names, a long one does', () =
   assert.deepEqual(rig.all(), []);
 });
 
-test('defect 7: names of a peer with a wrong clock are refused, its connection stays', () => {
+test('names of a peer with a wrong clock are refused, its connection stays', () => {
   const rig = new NamesRig();
   assert.equal(rig.gossip([entry()], rig.nowS + 901), null);
   assert.deepEqual(rig.all(), []);
@@ -341,7 +341,7 @@ test('a wrong clock is no fault if the host speaks for itself', () => {
   assert.deepEqual([rig.warnings, rig.names.clockSkewS(rig.nowMs)], [[], null]);
 });
 
-test('defect 17: names of another domain cause a warning and are kept unchanged', () => {
+test('names of another domain cause a warning and are kept unchanged', () => {
   const rig = new NamesRig();
   rig.gossip([entry({ hostname: 'web.other.local.' }), entry()]);
   assert.deepEqual(rig.warnings, ['other-domain']);
@@ -434,4 +434,10 @@ test('removing a name does not look at all the others', () => {
   assert.equal(names.remove({ hostname: 'n19.weave.local.', containerId: 'c20' }).length, 0);
   assert.equal(looked, 0);
   assert.equal(names.own().length, 8_998);
+});
+
+test('a few new names are sent at once; of many, neighbours are asked first what they lack', () => {
+  const names = Array.from({ length: 100 }, (_, i) => entry({ containerId: `c${i}` }));
+  const news = [names.slice(0, 3), names].map((entries) => new NamesNews(entries, 0).isBulk);
+  assert.deepEqual(news, [false, true]);
 });

@@ -282,6 +282,16 @@ test('of two hosts that want the same fixed address at once one gets it', () => 
   assert.deepEqual(results, ['granted', 'ipam-address-in-use', 'ipam-address-in-use']);
 });
 
+test('a fixed address is refused if a host that is silent now has said that it uses it', () => {
+  const rig = new IpamRig([1]);
+  rig.add(2, null, [{ ident: 'theirs', cidr: parseCidr('10.9.9.9/24'), watched: true }]);
+  rig.introduce();
+  rig.pass(20 * SECOND);
+  const id = rig.claim(1, 'ours', '10.9.9.9');
+  rig.pass(15 * SECOND, false);
+  assert.equal(rig.resultOf(1, id), 'ipam-address-in-use');
+});
+
 test('fixed addresses attached while apart are shown when the hosts meet', () => {
   const rig = new IpamRig([1, 2]);
   rig.down.add(rig.get(2).name);
@@ -381,14 +391,6 @@ test('an address that a stranger uses is left out for a while, and shown', () =>
     if (allocator.noteStranger({ address, mac }, rig.nowMs)) believed++;
   }
   assert.equal(believed, MAX_STRANGERS);
-});
-
-test('of two hosts that want the same fixed address at once one gets it', () => {
-  const rig = new IpamRig([1, 2, 3]);
-  const ids = [1, 2, 3].map((name) => rig.claim(name, `c${name}`, '10.9.9.9'));
-  rig.deliver();
-  const results = [1, 2, 3].map((name, i) => rig.resultOf(name, ids[i] as number));
-  assert.deepEqual(results, ['granted', 'ipam-address-in-use', 'ipam-address-in-use']);
 });
 
 test('a waiting claim does not get an address that a host met meanwhile uses', () => {

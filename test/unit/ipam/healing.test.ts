@@ -1,7 +1,7 @@
 /** Conflicts, dead peers, peers that come back: what the original leaves to people. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Ipv4, parseIpv4 } from '../../../core/ipv4.js';
+import { type Ipv4, parseCidr, parseIpv4 } from '../../../core/ipv4.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import {
   decodeState,
@@ -10,6 +10,7 @@ import {
   MAX_RING_ENTRIES,
 } from '../../../ipam/peers/codec.js';
 import { MAX_VERSION } from '../../../ipam/ring/ring.js';
+import { HostKeys } from '../../sim/world/host-keys.js';
 import { IpamRig } from '../../sim/world/ipam-rig.js';
 import { adviceOf } from '../../support/ipam-advice.js';
 
@@ -78,7 +79,10 @@ test('a part that an original says to own is kept, shown, and not handed out', (
   assert.equal(allocator.gauges().conflicts, 1);
   assert.deepEqual(rig.ringOf(2), ['10.0.0.0 1', '10.0.0.128 2']);
   assert.match(adviceOf(allocator, rig.nowMs).join(' '), /disputed .*router of another kind/);
+  assert.equal(rig.allocate(2, 'waits'), null, 'until its ranges are confirmed again');
+  rig.gossip();
   for (let n = 0; n < 80; n++) rig.allocate(2, `many${n}`);
+  assert.ok(rig.addressesOf(2).length > 60);
   const disputed = rig.addressesOf(2).filter((address) => parseIpv4(address) >= token);
   assert.deepEqual(disputed, ['10.0.0.200']);
   assert.equal(allocator.counters['ipam-conflicts-quarantined'], 1);
@@ -172,6 +176,64 @@ test('of two hosts that take over the same peer one does it, the other one is to
   assert.deepEqual(outcomes.sort(), ['granted', 'ipam-take-over-refused']);
   assert.deepEqual(rig.ringOf(2), rig.ringOf(3));
   assert.ok(!rig.ringOf(1).some((line) => line.endsWith(' 4')));
+});
+
+test('a host that dies while it takes over keeps others from that for half a minute', () => {
+  const rig = new IpamRig([1, 2, 3, 4]);
+  rig.gossip();
+  rig.down.add(rig.get(4).name);
+  rig.introduce();
+  const takeOver = (name: number): number => {
+    const peer = rig.get(name);
+    const id = peer.allocator.takeOver('host4', { force: true, isDeleted: true }, rig.nowMs);
+    rig.drain(peer);
+    return id;
+  };
+  takeOver(2);
+  for (const { from, to, payload } of rig.sent.splice(0)) {
+    if (to !== null) rig.get(to).allocator.onGossipUnicast(payload, from, rig.nowMs);
+  }
+  rig.down.add(rig.get(2).name);
+  rig.introduce();
+  const outcomes = [25, 10].map((seconds) => {
+    rig.pass(seconds * SECOND);
+    const id = takeOver(3);
+    rig.deliver();
+    return rig.resultOf(3, id);
+  });
+  assert.deepEqual(outcomes, ['ipam-take-over-refused', 'granted']);
+});
+
+test('an original that keeps an address which is in use here is asked for it once a minute', () => {
+  const rig = new IpamRig([1, 2], { originals: [1] });
+  assert.equal(rig.allocate(1, 'theirs'), '10.0.0.1');
+  rig.gossip();
+  rig.add(2, rig.get(2).disk, [{ ident: 'ours', cidr: parseCidr('10.0.0.1/24'), watched: true }]);
+  rig.introduce();
+  rig.gossip();
+  rig.pass(MINUTE);
+  rig.pass(5 * MINUTE, false);
+  assert.equal(rig.sent.filter(({ from, to }) => from === 2 && to === 1).length, 5);
+});
+
+test('a member that has missed a take-over does not stand up for the dead one', () => {
+  const rig = new IpamRig([1, 2, 3, 4], { keys: new HostKeys() });
+  rig.gossip();
+  rig.pass(MINUTE);
+  rig.down.add(rig.get(4).name);
+  rig.introduce();
+  rig.down.add(rig.get(3).name);
+  rig.introduce();
+  rig.pass(10 * MINUTE);
+  rig.get(1).allocator.takeOver('host4', { force: true, isDeleted: true }, rig.nowMs);
+  rig.drain(rig.get(1));
+  rig.deliver();
+  rig.down.delete(rig.get(3).name);
+  rig.introduce();
+  rig.gossip();
+  rig.pass(10 * SECOND);
+  const ring = ['10.0.0.0 1', '10.0.0.64 2', '10.0.0.128 3', '10.0.0.192 1'];
+  for (const name of [1, 2, 3]) assert.deepEqual(rig.ringOf(name), ring, `at host${name}`);
 });
 
 test('who comes back after a take-over need not wait until everybody has forgotten it', () => {

@@ -36,8 +36,7 @@ const common = {
  * A mesh with one admitted session, whose other end is in our hands.
  * @param hasKeys false: as without a password, where names need nobody to vouch for them
  */
-function rig(remembered: readonly PeerName[] = [], hasKeys = true) {
-  const random = new SeededRandom(1);
+function rig(remembered: readonly PeerName[] = [], hasKeys = true, random = new SeededRandom(1)) {
   const keys = hasKeys ? { keys: { hostKey: hostKeyOf(ours), keyOf } } : {};
   const mesh = newMesh({ ...common, name: ours, nickname: 'ours' }, { random, ...keys });
   mesh.registerChannel(new SimChannel('words'));
@@ -95,7 +94,11 @@ function rig(remembered: readonly PeerName[] = [], hasKeys = true) {
     /** Another peer calls. @returns whether it is let in. */
     call: (name: PeerName): boolean => {
       const caller = new Connection(
-        { ...options, connId: 2, identity: { name, nickname: '', uid: 9n, shortId: null } },
+        {
+          ...options,
+          connId: 2,
+          identity: { name, nickname: '', uid: BigInt(name), shortId: null },
+        },
         { random },
       );
       mesh.handleAccepted({ ...socket, connId: 10 }, nowMs);
@@ -261,4 +264,11 @@ test('malformed gossip ends the session', () => {
   say(4, encodeGossip({ channel: 'topology', source: theirs, payload }));
   assert.equal(isClosed(), true);
   assert.equal(status().peers.length, 1, 'and the peer is forgotten');
+});
+
+test('of two connections with one peer one stays, but none if their ids are equal', () => {
+  assert.equal(rig().call(theirs), true);
+  // The two ends might else keep different ones.
+  const unlucky = Object.assign(new SeededRandom(1), { uint64: () => 7n });
+  assert.equal(rig([], true, unlucky).call(theirs), false);
 });

@@ -118,6 +118,8 @@ test('a flood from one address displaces no callers from others', () => {
     const evicted = gate.add(caller(i));
     if (evicted !== null) assert.equal(evicted.remoteAddr.startsWith('198.51.100.7:'), true);
   }
+  const late = gate.add({ ...caller(1001), remoteAddr: '203.0.113.1:5001' });
+  assert.match(late?.remoteAddr ?? '', /^198\.51\.100\.7:/, 'also not when they come last');
   assert.equal(gate.take(0)?.caller.connId, 1);
   assert.equal(gate.take(0)?.caller.connId, 2);
 });

@@ -59,3 +59,13 @@ test('the memory of a large frame is released, and never much larger than the fr
   buffer.append(Uint8Array.of(1));
   assert.ok(buffer.peek(1).buffer.byteLength <= 4096);
 });
+
+test('that memory is also released if the buffer never runs empty', () => {
+  const buffer = new InputBuffer();
+  buffer.append(new Uint8Array(500_000));
+  for (let i = 0; i < 1000; i++) {
+    buffer.take(buffer.length - 1);
+    buffer.append(new Uint8Array(1000));
+  }
+  assert.ok(buffer.peek(1).buffer.byteLength <= 4096);
+});

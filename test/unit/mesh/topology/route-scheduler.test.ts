@@ -113,3 +113,16 @@ test('on a slow machine the pauses between recalculations are longer', () => {
   }
   assert.ok(tables() >= 5 && tables() <= 10, `${tables()} tables in ten seconds`);
 });
+
+test('a busy machine makes no pauses in a small topology', () => {
+  let readMs = 0;
+  const nowMs = (): number => {
+    readMs += 400;
+    return readMs;
+  };
+  const { keeper } = keeperOf(5, 2, { nowMs, wallMs: nowMs });
+  for (const atMs of [1000, 1001, 1002]) {
+    keeper.request(atMs);
+    assert.notEqual(keeper.current(atMs), null);
+  }
+});
