@@ -117,7 +117,9 @@ export class Reconciler {
 
   #due(line: StoredWorkload, state: HostState): Due {
     const cidrs = this.#modules.twins.complete((line.wish?.cidrs ?? []).map(parseCidr));
-    const wanted = wantedConfiguration(line, cidrs, state);
+    // A pod keeps the routes of which its runtime was told.
+    const forwardsIpv6 = state.forwardsIpv6 || line.id.startsWith(ATTACHMENT_PREFIX);
+    const wanted = wantedConfiguration(line, cidrs, { ...state, forwardsIpv6 });
     return { line, wanted, key: JSON.stringify([line.port, wanted]) };
   }
 

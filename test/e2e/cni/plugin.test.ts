@@ -101,6 +101,8 @@ e2e(
     const taken = await runtime.call('ADD', p2, { runtimeConfig: { ips: ['10.36.5.5'] } });
     assert.match(taken.result?.msg ?? '', /10\.36\.5\.5.*already owned/);
 
+    // The router reviews its workloads then.
+    await h1.weaveOk('expose');
     const second = { CNI_IFNAME: 'net1', CNI_ARGS: 'IgnoreUnknown=1;IP=10.36.5.6' };
     const { result } = await runtime.call('ADD', p1, { name: 'second' }, second);
     assert.equal(result?.ips?.[0]?.address, '10.36.5.6/16');
