@@ -75,6 +75,7 @@ export const TEST_TOOLS = {
       chromium: 'chromium',
       pgrep: 'procps',
     },
+    ethtool: 'ethtool',
     // The programs of docs/multicast.md. Plugins of GStreamer lie in a folder for each processor.
     iperf: 'iperf',
     'gst-launch-1.0': 'gstreamer1.0-tools',
