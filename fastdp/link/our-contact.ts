@@ -86,6 +86,8 @@ export class OurContact implements Contact {
   #silentSinceMs: number | null = null;
   /** How often, since then. */
   #asked = 0;
+  /** The first of these questions has neither been answered nor reported to the neighbour. */
+  #isOpen = false;
   /** When an idle link was first asked in vain; null: it is heard. */
   #idleSinceMs: number | null = null;
   #framesSent = 0;
@@ -129,6 +131,7 @@ export class OurContact implements Contact {
 
   handleFrame(frameBytes: number, from: SocketAddress, nowMs: number): void {
     if (frameBytes === ContactFrame.answer) {
+      this.#isOpen = false;
       this.#handleAnswer(from, nowMs);
       return;
     }
@@ -159,6 +162,8 @@ export class OurContact implements Contact {
       this.#wantedMs = nowMs;
       this.#isWanted = true;
       for (let i = 0; i < QUESTIONS; i++) this.#send(ContactFrame.question, this.#way.remote);
+      // The neighbour hears these questions, so only this end can notice a one-way fault.
+      this.doubt(nowMs);
     }
     if (subTag !== ControlTag.seen || (data.length !== 6 && data.length !== 18)) return;
     this.#isSeen = true;
@@ -213,6 +218,8 @@ export class OurContact implements Contact {
     const { datagramsReceived } = this.#options.traffic;
     if (datagramsReceived === this.#received) return false;
     this.#received = datagramsReceived;
+    // Other datagrams don't show that ours arrive.
+    if (this.#isOpen) this.#reportSilence();
     // A question has just left. Otherwise it may be a while since anything has.
     const isAsked = this.#silentSinceMs !== null || this.#idleSinceMs !== null;
     const isSure = isAsked || this.#options.isLeader !== true;
@@ -248,7 +255,12 @@ export class OurContact implements Contact {
     const { remote } = this.#way as Way;
     for (let i = 0; i < (isFirst ? 1 : QUESTIONS); i++) this.#send(ContactFrame.question, remote);
     this.#asked += 1;
-    if (this.#asked !== 2) return;
+    if (isFirst) this.#isOpen = true;
+    else if (this.#asked === 2) this.#reportSilence();
+  }
+
+  #reportSilence(): void {
+    this.#isOpen = false;
     const data = new Uint8Array(0);
     this.#actions.push({ type: 'control', subTag: ControlTag.wanted, data });
   }

@@ -154,6 +154,24 @@ test('an idle link outlasts pauses of seconds, and is given up if it stays silen
   });
 });
 
+test('datagrams stop arriving as a stream begins: the path is left within two seconds', () => {
+  // The receiver hasn't seen a stream whose end it could notice.
+  for (const flowedMs of [0, 200, 400, 600, 2 * SECOND]) {
+    forSeeds(1, 1, (random) => {
+      const hosts = new TwoHosts(random, false);
+      hosts.network.run(2 * SECOND);
+      hosts.stream(flowedMs);
+      hosts.underlay.lossFrom.set(hosts.addresses[0], 1);
+      hosts.stream(2 * SECOND);
+      const states = hosts.connections().map((connection) => connection?.state);
+      assert.ok(
+        states.some((state) => state !== 'established'),
+        `after a stream of ${flowedMs} ms`,
+      );
+    });
+  }
+});
+
 test('loss is forgotten within a quarter of an hour, also without frames', () => {
   forSeeds(1, 1, (random) => {
     const hosts = new TwoHosts(random, false);
