@@ -181,11 +181,14 @@ test('kustomize builds the base', (t) => {
   for (const manifest of built) validate(manifest);
   assert.equal(built.length, base.length);
   assert.deepEqual(daemonSetSpec(built), daemonSetSpec(base));
-  // Debian 12 has kubectl 1.20, from before patches with a target.
-  if (/v1\.20\./.test(runSync([kubectl, 'version', '--client']))) {
-    return t.diagnostic("this kubectl is too old for the manual's example");
+});
+
+test('kustomize builds the example of the manual', (t) => {
+  const kubectl = findProgram('kubectl');
+  // Debian 12 has 1.20, from before patches with a target.
+  if (kubectl === null || /v1\.20\./.test(runSync([kubectl, 'version', '--client']))) {
+    return t.skip('needs kubectl 1.21 or later');
   }
-  // The example of the manual.
   const manual = readFileSync(join(projectRoot, 'docs/kubernetes.md'), 'utf8');
   const [, example = ''] = /```yaml\n(.*?kind: Kustomization.*?)```/s.exec(manual) ?? [];
   const own = mkdtempSync(join(tmpdir(), 'kustomize-'));
