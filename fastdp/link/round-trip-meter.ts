@@ -28,6 +28,8 @@ export const LATE_MS = 5_000;
 const WINDOW = 150;
 /** Without frames probes are rare. Three are left then, and a past fault is forgotten. */
 const MAX_AGE_MS = 11 * 60_000;
+/** Probes are closer while frames flow. Then it takes all of WINDOW to see a small loss. */
+const IDLE_GAP_MS = 60_000;
 /** The time shown is the median of this many, so that one busy moment does not matter. */
 const RECENT = 9;
 /** Answers to probes of one neighbour. */
@@ -264,9 +266,11 @@ export class RoundTripMeter {
 
   #note({ sentMs }: Pending, roundTripMs: number | null): Result {
     const result = { sentMs, roundTripMs };
+    const isIdle = sentMs - (this.#window.at(-1)?.sentMs ?? sentMs) > IDLE_GAP_MS;
     this.#window.push(result);
     if (this.#window.length > WINDOW) this.#window.shift();
-    while ((this.#window[0] as Result).sentMs < sentMs - MAX_AGE_MS) this.#window.shift();
+    const oldestMs = isIdle ? sentMs - MAX_AGE_MS : Number.NEGATIVE_INFINITY;
+    while ((this.#window[0] as Result).sentMs < oldestMs) this.#window.shift();
     return result;
   }
 }

@@ -1,6 +1,7 @@
 /** Round trips and losses, as two data planes measure them over a simulated underlay. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { RoundTripMeter } from '../../../../fastdp/link/round-trip-meter.js';
 import { Network, setRoutes } from '../../../sim/world/data-planes.js';
 import {
   ALL_CIPHERS,
@@ -129,4 +130,10 @@ test('a way out that corrupts grouped datagrams is found, losses are not taken f
   assert.equal(sends(false, 0, 60), null);
   assert.equal(sends(false, 0.02, 3600), null);
   assert.equal(sends(false, 0.3, 600), null);
+});
+
+test('with many busy neighbours probes are rare, and all of them count', () => {
+  const meter = new RoundTripMeter(true);
+  for (let probe = 0; probe <= 150; probe++) meter.probe(probe * 30_000);
+  assert.equal(meter.status()?.probes, 150);
 });
