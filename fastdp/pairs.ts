@@ -20,7 +20,8 @@ const REVIEW_MS = 30_000;
 /** Frames that wait: for one peer, and for all. */
 const MAX_WAITING_EACH = 64;
 const MAX_WAITING = 1024;
-const WAIT_MS = 1_000;
+/** As long as Linux keeps packets that wait for ARP. */
+const WAIT_MS = 3_000;
 const WANTED_INTERVAL_MS = 1_000;
 /** Hosts whose frames we have no key for, as after our restart. Their names may be made up. */
 const STRANGERS = { capacity: 16, refillMs: 100 };

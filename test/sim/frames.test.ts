@@ -21,7 +21,7 @@ const PINGS = 15;
  * The first ones may wait in vain: for a MAC address, since three questions take three seconds, and
  * for the key of a host behind a relay, which two routers that lag have to agree on.
  */
-const MAX_UNANSWERED = 3 + (2 * MAX_LAG_MS) / 1_000;
+const MAX_UNANSWERED = 5;
 /** A lag may be longer than what tells a loop from a repetition. */
 const MAX_COPIES = 8;
 

@@ -40,7 +40,7 @@ test('there are keys for 1,024 peers; the one unused for longest is wiped for th
   assert.equal(pairs.toSeal(peer(1), 2_000), null);
 });
 
-test('1,024 frames wait in all, and those that nobody takes are counted after a second', () => {
+test('1,024 frames wait in all, and those that nobody takes are counted after 3 s', () => {
   const { pairs, wanted, counters } = make();
   const results = Array.from({ length: 1100 }, (_, i) => {
     const name = peer(i % 20);
@@ -50,8 +50,8 @@ test('1,024 frames wait in all, and those that nobody takes are counted after a 
   assert.equal(results.filter((reason) => reason === DropReason.none).length, 1024);
   assert.equal(wanted.length, 20);
   assert.equal(pairs.takeWaiting(peer(0)).length, 52);
-  assert.equal(pairs.nextTimeout()?.atMs, 1_000);
-  pairs.handleTimeout(1_000);
+  assert.equal(pairs.nextTimeout()?.atMs, 3_000);
+  pairs.handleTimeout(3_000);
   assert.equal(counters.drops[DropReason.noPairKey], 1024 - 52);
   assert.equal(pairs.takeWaiting(peer(1)).length, 0);
 });

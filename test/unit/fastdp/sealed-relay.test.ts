@@ -116,18 +116,18 @@ test('between hosts without keys it finds all of it', () => {
   assert.notEqual(sentBy(relay).indexOf(MARKER), -1);
 });
 
-test('without an answer 64 frames wait for a second, and none leaves', () => {
+test('without an answer 64 frames wait for three seconds, and none leaves', () => {
   const { network, a, relay, b, asked } = chain({ agrees: false });
   const before = a.datagrams.sent.length;
   network.capture(a, ...new Array(70).fill(marked()));
   assert.equal(network.drops(a)['no-pair-key'], 6);
-  network.run(999);
+  network.run(2_999);
   assert.equal(network.drops(a)['no-pair-key'], 6);
   network.run(1);
   assert.equal(network.drops(a)['no-pair-key'], 70);
   assert.equal(asked.get(a), 1);
   network.capture(a, marked());
-  assert.equal(asked.get(a), 2, 'asked again after a second');
+  assert.equal(asked.get(a), 2, 'asked again with the next frame');
   network.run(10_000);
   assert.equal(b.tap.frames.length, 0);
   assert.equal(sentBy(a, relay).indexOf(MARKER), -1);
