@@ -16,8 +16,7 @@ import { parseNamespace, parsePod, parsePolicy } from '../../k8s/npc/parse.js';
 import type { Ruleset } from '../../k8s/npc/ruleset.js';
 import type { PolicyKind } from '../../test/support/fakes/kubernetes-api.js';
 import type { Lab } from '../../test/support/lab/lab.js';
-import { LaidRules } from '../../test/support/policies/laid-rules.js';
-import { PolicyRig } from '../../test/support/policies/policy-rig.js';
+import { PolicyBridges } from '../../test/support/policies/kernel/bridges.js';
 import { SeededNumbers } from '../../test/support/traffic/garbage.js';
 import { RunningController } from './controller.js';
 import {
@@ -81,9 +80,8 @@ interface Moment {
 
 export class Churn {
   readonly #options: ChurnOptions;
-  readonly #rig: PolicyRig;
+  readonly #bridges: PolicyBridges;
   readonly #controller: RunningController;
-  readonly #laid: LaidRules;
   readonly #random: SeededNumbers;
   /** The cluster as it should be enforced, kept beside the controller's. */
   readonly #cluster = new Cluster();
@@ -98,22 +96,21 @@ export class Churn {
   readonly #late: string[] = [];
   #ended = false;
 
-  private constructor(options: ChurnOptions, rig: PolicyRig) {
+  private constructor(options: ChurnOptions, bridges: PolicyBridges) {
     this.#options = options;
-    this.#rig = rig;
-    this.#controller = new RunningController(rig);
-    this.#laid = new LaidRules(rig.lab);
+    this.#bridges = bridges;
+    this.#controller = new RunningController(bridges);
     this.#random = new SeededNumbers(options.seed);
   }
 
   static async start(lab: Lab, options: ChurnOptions): Promise<Churn> {
-    const rig = new PolicyRig(lab, 1, POD_PORTS);
+    const bridges = new PolicyBridges(lab, 1, POD_PORTS);
     for (let home = 0; home < options.homes; home++) {
       const pods = Array.from({ length: options.podsPerHome }, (_, pod) => addressIn(home, pod));
-      rig.addPods(pods, 0);
+      bridges.addPods(pods, 0);
     }
-    await rig.ready();
-    const churn = new Churn(options, rig);
+    await bridges.ready();
+    const churn = new Churn(options, bridges);
     for (let index = 0; index < NAMESPACES; index++) {
       churn.#put('namespaces', namespaceObject(index));
     }
@@ -162,7 +159,7 @@ export class Churn {
     const made = await Promise.all(
       Array.from({ length: this.#options.holds }, () => {
         const [from, to] = this.#pair();
-        return this.#rig.hold(from, to, POD_PORTS[0], HOLD_TIMEOUT_MS);
+        return this.#bridges.hold(from, to, POD_PORTS[0], HOLD_TIMEOUT_MS);
       }),
     );
     return made.filter(Boolean).length;
@@ -172,7 +169,7 @@ export class Churn {
   async #livingHolds(): Promise<number> {
     const endMs = performance.now() + HOLD_TIMEOUT_MS;
     for (;;) {
-      const { open, quietMs } = await this.#rig.holds();
+      const { open, quietMs } = await this.#bridges.holds();
       if (quietMs < ECHO_LIMIT_MS) return open;
       if (performance.now() > endMs) return 0;
       await delay(200);
@@ -261,7 +258,7 @@ export class Churn {
     while (!this.#ended) {
       const [from, to] = this.#pair();
       const port = POD_PORTS[this.#random.below(POD_PORTS.length)] ?? POD_PORTS[0];
-      const { ok, startedMs, endedMs } = await this.#rig.connect(
+      const { ok, startedMs, endedMs } = await this.#bridges.connect(
         ...([from, to, port, TRY_TIMEOUT_MS] as const),
       );
       this.#judge(
@@ -311,7 +308,7 @@ export class Churn {
     const wanted = compile(fresh, NODE, OPTIONS);
     let found: string[] = [];
     for (let round = 0; round < 20; round++) {
-      found = this.#laid.differences(this.#rig.netnsOf(0), wanted);
+      found = this.#bridges.differences(0, wanted);
       if (found.length === 0) break;
       await delay(100);
     }

@@ -1,9 +1,9 @@
-/** A router that enforces policies on the node of a rig, with an API server of the tests. */
+/** A router that enforces policies on the first of the bridges, with an API server of the tests. */
 import { ApiPath } from '../../api/http-paths.js';
 import type { NpcReport } from '../../router/policies/report.js';
 import { KubernetesApi } from '../../test/support/fakes/kubernetes-api.js';
 import { Host } from '../../test/support/lab/host.js';
-import type { PolicyRig } from '../../test/support/policies/policy-rig.js';
+import type { PolicyBridges } from '../../test/support/policies/kernel/bridges.js';
 import { waitFor } from '../../test/support/wait.js';
 import { NODE } from './world.js';
 
@@ -13,10 +13,10 @@ export class RunningController {
   readonly api: KubernetesApi;
   readonly #host: Host;
 
-  constructor(rig: PolicyRig) {
-    this.api = KubernetesApi.start({ netns: rig.netnsOf(0) });
-    this.#host = new Host(rig.lab, 1, rig.netnsOf(0), ['127.0.0.1']);
-    rig.lab.onClose(() => this.api.down());
+  constructor(bridges: PolicyBridges) {
+    this.api = KubernetesApi.start({ netns: bridges.netnsOf(0) });
+    this.#host = new Host(bridges.lab, 1, bridges.netnsOf(0), ['127.0.0.1']);
+    bridges.lab.onClose(() => this.api.down());
   }
 
   /** Starts it and waits until the kernel has what the API server holds. */

@@ -12,7 +12,7 @@ import { NetfilterSocket, waitReadable } from '../../sys/netlink/netfilter-socke
 import { parseMessages } from '../../sys/netlink/netlink-message.js';
 import { withNetns } from '../../sys/netns.js';
 import { Lab } from '../../test/support/lab/lab.js';
-import { PolicyRig } from '../../test/support/policies/policy-rig.js';
+import { PolicyBridges } from '../../test/support/policies/kernel/bridges.js';
 import { SeededNumbers } from '../../test/support/traffic/garbage.js';
 import { describeMachine, machineLine } from '../machine.js';
 import { percentile } from '../report/statistics.js';
@@ -132,10 +132,10 @@ class Commits {
 async function measure(policies: number, changes: number): Promise<Row> {
   const lab = new Lab();
   try {
-    const rig = new PolicyRig(lab, 1, POD_PORTS);
-    for (const index of [0, 1]) rig.addPod(addressOf(index), 0);
-    await rig.ready();
-    const controller = new RunningController(rig);
+    const bridges = new PolicyBridges(lab, 1, POD_PORTS);
+    for (const index of [0, 1]) bridges.addPod(addressOf(index), 0);
+    await bridges.ready();
+    const controller = new RunningController(bridges);
     const random = new SeededNumbers(policies + 1);
     const { api } = controller;
     for (let index = 0; index < NAMESPACES; index++) api.put('namespaces', namespaceObject(index));
@@ -148,9 +148,9 @@ async function measure(policies: number, changes: number): Promise<Row> {
     }
     await controller.start();
     await controller.settle(SETTLE_MS);
-    const roundTripUs = await rig.cost('rtt', addressOf(0), addressOf(1), ROUND_TRIPS);
-    const connectUs = await rig.cost('connects', addressOf(0), addressOf(1), CONNECTIONS);
-    const times = policies === 0 ? [] : await changeTimes(controller, rig.netnsOf(0), changes);
+    const roundTripUs = await bridges.cost('rtt', addressOf(0), addressOf(1), ROUND_TRIPS);
+    const connectUs = await bridges.cost('connects', addressOf(0), addressOf(1), CONNECTIONS);
+    const times = policies === 0 ? [] : await changeTimes(controller, bridges.netnsOf(0), changes);
     return {
       policies,
       p50Ms: percentile(times, 50),

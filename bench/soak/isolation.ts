@@ -1,14 +1,14 @@
 #!/usr/bin/env node
 /**
  * Random frames against network policies, with a verdict. Runs as root; see
- * test/support/policies/frame-search.ts.
+ * test/support/policies/kernel/frame-search.ts.
  *
  *   node dist/bench/soak/isolation.js [--frames 100000] [--seed 1]
  */
 import { parseProgramOptions } from '../../core/io/program-options.js';
 import { Lab } from '../../test/support/lab/lab.js';
-import { searchWays } from '../../test/support/policies/frame-search.js';
-import { PolicyStage } from '../../test/support/policies/policy-stage.js';
+import { searchWays } from '../../test/support/policies/kernel/frame-search.js';
+import { PolicyRouters } from '../../test/support/policies/kernel/routers.js';
 
 const { values } = parseProgramOptions({
   options: {
@@ -24,7 +24,7 @@ if (!(frames >= 1) || !Number.isInteger(seed)) {
 
 const lab = new Lab();
 try {
-  const stage = await PolicyStage.start(lab);
+  const stage = await PolicyRouters.start(lab);
   const result = await searchWays(stage, { frames, seed }, (line) => console.log(line));
   for (const fault of result.faults) console.log(`FAILED ${fault}`);
   console.log(`${result.sent} frames sent, ${result.arrived} ordinary packets arrived`);

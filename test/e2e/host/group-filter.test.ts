@@ -21,7 +21,7 @@ import {
   Protocol,
   udp,
 } from '../../support/policies/frames.js';
-import { FrameAgent } from '../../support/policies/policy-stage.js';
+import { PodAgent } from '../../support/policies/kernel/agent.js';
 import { requireNetns, requireTool, requireTun } from '../../support/requirements.js';
 import { holdFor, waitFor } from '../../support/wait.js';
 import { HostRig, run } from './rig.js';
@@ -36,14 +36,14 @@ const IPV6_GROUP = { ip: 'ff05::1:2', mac: '33:33:00:01:00:02' };
 class Stage {
   readonly #tap: Tap;
   readonly #memory = new Memory(2048);
-  readonly listener: FrameAgent;
-  readonly idle: FrameAgent;
+  readonly listener: PodAgent;
+  readonly idle: PodAgent;
   #lastMark = 0;
 
   constructor(t: TestContext, tap: Tap, [listener, idle]: readonly [string, string]) {
     this.#tap = tap;
     const agentOf = (netns: string) =>
-      new FrameAgent({ onClose: (undo) => t.after(undo) }, netns, [], 'ethwe');
+      new PodAgent({ onClose: (undo) => t.after(undo) }, netns, { device: 'ethwe' });
     [this.listener, this.idle] = [agentOf(listener), agentOf(idle)];
   }
 

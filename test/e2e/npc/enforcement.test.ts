@@ -8,7 +8,7 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../../../k8s/api/bridge-address.js';
 import { e2e } from '../../support/e2e.js';
-import { PolicyStage } from '../../support/policies/policy-stage.js';
+import { PolicyRouters } from '../../support/policies/kernel/routers.js';
 import { holdFor, waitFor } from '../../support/wait.js';
 
 const LIMIT_MS = 60_000;
@@ -18,7 +18,7 @@ e2e(
   'policies in force, repaired, and kept without API server and router',
   ['setpriv'],
   async (lab, t) => {
-    const stage = new PolicyStage(lab, 1);
+    const stage = new PolicyRouters(lab, 1);
     const host = stage.host(0);
     await stage.startRouter(0);
     const [a, b] = [await stage.addPod('a', 0), await stage.addPod('b', 0)];
@@ -102,7 +102,7 @@ e2e(
 );
 
 e2e('a new pod does not inherit the connections of its address', ['setpriv'], async (lab) => {
-  const stage = new PolicyStage(lab, 1);
+  const stage = new PolicyRouters(lab, 1);
   // Freed addresses rest while others are free: here are six, one of them for the gateway.
   const range = ['--ipalloc-range', '10.36.0.0/29', '--ipalloc-default-subnet', '10.36.0.0/29'];
   await stage.startRouter(0, ['--expect-npc', ...range]);
@@ -121,7 +121,7 @@ e2e('a new pod does not inherit the connections of its address', ['setpriv'], as
 });
 
 e2e('while another router takes over, policies hold', ['setpriv'], async (lab, t) => {
-  const stage = new PolicyStage(lab, 1);
+  const stage = new PolicyRouters(lab, 1);
   const host = stage.host(0);
   await stage.startRouter(0);
   const [a, b] = [await stage.addPod('a', 0), await stage.addPod('b', 0)];

@@ -12,7 +12,7 @@ import { compile } from '../../../k8s/npc/compiler.js';
 import { parsePod, parsePolicy } from '../../../k8s/npc/parse.js';
 import { OWN_ADDRESSES_TEST, renderAll, renderChange } from '../../../k8s/npc/render.js';
 import { Lab } from '../../support/lab/lab.js';
-import { PolicyRig } from '../../support/policies/policy-rig.js';
+import { PolicyBridges } from '../../support/policies/kernel/bridges.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
 import { holdFor, waitFor } from '../../support/wait.js';
 
@@ -50,10 +50,10 @@ test('policies hold for what IPVS sends to pods of the node', async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft') || !requireTool(t, 'socat')) return;
   const lab = Lab.forTest(t);
   await lab.explain(t, async () => {
-    const rig = new PolicyRig(lab, 1);
-    const homes = new Map(Object.values(PODS).map((ip) => [ip, rig.addPod(ip, 0)]));
-    await rig.ready();
-    const node = rig.netnsOf(0);
+    const bridges = new PolicyBridges(lab, 1);
+    const homes = new Map(Object.values(PODS).map((ip) => [ip, bridges.addPod(ip, 0)]));
+    await bridges.ready();
+    const node = bridges.netnsOf(0);
     let port = 5000;
     const arrives = async (from: string, to: string): Promise<boolean> => {
       port += 1;
@@ -69,16 +69,16 @@ test('policies hold for what IPVS sends to pods of the node', async (t) => {
       lab.nft(home, 'table ip seen { chain input { type filter hook input priority 0; }; }');
     }
     const plain = compile(isolated(), 'n1', { allowMulticast: true });
-    rig.nft(0, renderAll(plain));
+    bridges.nft(0, renderAll(plain));
     await waitFor('a datagram', LIMIT_MS, () => arrives(PODS.free, PODS.shut));
 
     // Kernels without `fib` know them by their sockets, which this test's have, too.
     const bySockets = { ...plain, ownPackets: 'sockets' } as const;
-    rig.nft(0, renderChange(plain, bySockets));
+    bridges.nft(0, renderChange(plain, bySockets));
     await waitFor('a datagram of the node', LIMIT_MS, () => arrives(NODE_IP, PODS.shut));
 
     const withIpvs = { ...plain, ownPackets: 'addresses' } as const;
-    rig.nft(0, `${OWN_ADDRESSES_TEST}${renderChange(bySockets, withIpvs)}`);
+    bridges.nft(0, `${OWN_ADDRESSES_TEST}${renderChange(bySockets, withIpvs)}`);
     await waitFor('a datagram', LIMIT_MS, () => arrives(PODS.free, PODS.guest));
     assert.equal(await arrives(PODS.free, PODS.shut), false, 'ingress');
     assert.equal(await arrives(PODS.silent, PODS.guest), false, 'egress');

@@ -11,7 +11,6 @@
 import assert from 'node:assert/strict';
 import { e2e, e2eOnBothPaths, e2eOnOneStage } from '../../support/e2e.js';
 import { Workload } from '../../support/lab/workload.js';
-import { searchWays } from '../../support/policies/frame-search.js';
 import {
   advertisement,
   arp,
@@ -24,7 +23,9 @@ import {
   Protocol,
   udp,
 } from '../../support/policies/frames.js';
-import { FrameAgent, PolicyStage, type StagePod } from '../../support/policies/policy-stage.js';
+import { PodAgent } from '../../support/policies/kernel/agent.js';
+import { searchWays } from '../../support/policies/kernel/frame-search.js';
+import { PolicyRouters, type StagePod } from '../../support/policies/kernel/routers.js';
 import { searchSize } from '../../support/thoroughness.js';
 import { FINE_INTERVAL_MS, holdFor, waitFor } from '../../support/wait.js';
 
@@ -149,7 +150,7 @@ const WAYS: readonly Way[] = [
 
 /** @returns a sentence for each attempt that did not go as it shall. */
 async function tryWays(
-  stage: PolicyStage,
+  stage: PolicyRouters,
   from: StagePod,
   targets: readonly { readonly to: StagePod; readonly isIsolated: boolean }[],
   carrier: { readonly from: StagePod; readonly to: readonly StagePod[] },
@@ -186,7 +187,7 @@ async function tryWays(
 }
 
 e2eOnBothPaths('no way around a policy, on one node and on two', ['setpriv'], async (lab) => {
-  const stage = await PolicyStage.start(lab);
+  const stage = await PolicyRouters.start(lab);
   for (const name of ['silent', 'victim0', 'victim1']) stage.isolate(name);
   const mallory = await stage.addPod('mallory', 0);
   const silent = await stage.addPod('silent', 0);
@@ -204,14 +205,14 @@ e2eOnBothPaths('no way around a policy, on one node and on two', ['setpriv'], as
 
 // `npm run soak -- isolation --seed N` sends others.
 e2e('a search for more ways finds none', [], async (lab) => {
-  const stage = await PolicyStage.start(lab);
+  const stage = await PolicyRouters.start(lab);
   const { arrived, faults } = await searchWays(stage, { frames: SEARCHED_FRAMES, seed: 1 });
   assert.deepEqual(faults, []);
   assert.ok(arrived > 0);
 });
 
 e2e('a pod is closed until its policies are known, whatever starts when', [], async (lab) => {
-  const stage = new PolicyStage(lab, 1);
+  const stage = new PolicyRouters(lab, 1);
   // As after a boot: pods come before the API server answers.
   stage.setApi(false);
   await stage.startRouter(0);
@@ -251,7 +252,7 @@ e2e('a pod is closed until its policies are known, whatever starts when', [], as
 });
 
 /** Milliseconds from the end of an ADD until the pod's port is open. */
-async function timeToOpen(stage: PolicyStage, name: string): Promise<number> {
+async function timeToOpen(stage: PolicyRouters, name: string): Promise<number> {
   stage.put('pods', stage.podObject(name, 0, ''));
   const { netns } = stage.host(0);
   const pod = await stage.attachOnly(name, 0);
@@ -272,11 +273,11 @@ async function timeToOpen(stage: PolicyStage, name: string): Promise<number> {
 }
 
 e2e('what exceeds the limits of a port is counted', [], async (lab) => {
-  const stage = await PolicyStage.start(lab, []);
+  const stage = await PolicyRouters.start(lab, []);
   const host = stage.host(0);
   const friend = await stage.addPod('friend', 0);
   const workload = await Workload.attach(host, 'free', '10.36.99.1/16');
-  const free = new FrameAgent(lab, workload.netns, [], 'ethwe');
+  const free = new PodAgent(lab, workload.netns, { device: 'ethwe' });
   await free.ready;
   // A frame from each of many addresses.
   const sources = Array.from({ length: 5000 }, (_, index) => {
@@ -302,7 +303,7 @@ e2e('what exceeds the limits of a port is counted', [], async (lab) => {
 e2eOnOneStage(
   'two nodes of a cluster',
   async (lab) => {
-    return await PolicyStage.start(lab);
+    return await PolicyRouters.start(lab);
   },
   {
     'a new pod waits only a moment for its policies': async (stage, _lab, t) => {

@@ -37,7 +37,7 @@ import {
   ROUTER_ALERT,
   udp,
 } from '../../support/policies/frames.js';
-import { FrameAgent } from '../../support/policies/policy-stage.js';
+import { PodAgent } from '../../support/policies/kernel/agent.js';
 import { waitFor } from '../../support/wait.js';
 
 const LIMIT_MS = 20_000;
@@ -58,7 +58,7 @@ interface Pod {
   readonly ip: string;
   readonly mac: string;
   readonly ipv6: string;
-  readonly agent: FrameAgent;
+  readonly agent: PodAgent;
 }
 
 class PortStage {
@@ -127,7 +127,7 @@ class PortStage {
       `addr add ${ip}/16 dev eth0`,
     ]);
     this.#lab.ip(this.host, [`link set ${port} master weave`]);
-    const agent = new FrameAgent(this.#lab, netns, []);
+    const agent = new PodAgent(this.#lab, netns, { device: 'eth0' });
     return { name, netns, ip, mac, ipv6: linkLocal(mac), agent };
   }
 

@@ -10,19 +10,16 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { compile } from '../../../k8s/npc/compiler.js';
-import { renderAll, renderChange } from '../../../k8s/npc/render.js';
-import type { Ruleset } from '../../../k8s/npc/ruleset.js';
 import { Lab } from '../../support/lab/lab.js';
-import { LaidRules } from '../../support/policies/laid-rules.js';
-import { allowed, type World } from '../../support/policies/policy-reading.js';
-import { PolicyRig, type Try } from '../../support/policies/policy-rig.js';
+import { PolicyBridges, type Try } from '../../support/policies/kernel/bridges.js';
 import {
   clusterFor,
   type Places,
   PORTS,
   PROTOCOLS,
   worldOf,
-} from '../../support/policies/policy-worlds.js';
+} from '../../support/policies/model/clusters.js';
+import { allowed, type World } from '../../support/policies/model/specification.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
 import { searchSize } from '../../support/thoroughness.js';
 
@@ -79,14 +76,12 @@ test('random policies by real connections', async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
   const lab = Lab.forTest(t);
   await lab.explain(t, async () => {
-    const rig = new PolicyRig(lab, 2);
+    const bridges = new PolicyBridges(lab, 2);
     for (const [index, [ip = '', ipv6]] of PLACES.ips.entries()) {
-      rig.addPod(ip, nodeOf(index), ipv6);
+      bridges.addPod(ip, nodeOf(index), ipv6);
     }
-    rig.addOutside(OUTSIDE);
-    await rig.ready();
-    const laid = new LaidRules(lab);
-    const before = new Map<number, Ruleset>();
+    bridges.addOutside(OUTSIDE);
+    await bridges.ready();
     for (const seed of SEEDS) {
       const worlds = tellingWorlds(seed);
       const counts = { allowed: 0, denied: 0 };
@@ -95,13 +90,11 @@ test('random policies by real connections', async (t) => {
         const cluster = clusterFor(world, (pod) => NODES[nodeOf(pod)] ?? '');
         for (const [at, node] of NODES.entries()) {
           const ruleset = compile(cluster, node, { allowMulticast: true });
-          const old = before.get(at);
-          rig.nft(at, old === undefined ? renderAll(ruleset) : renderChange(old, ruleset));
-          before.set(at, ruleset);
-          assert.deepEqual(laid.differences(rig.netnsOf(at), ruleset), [], title);
+          bridges.lay(at, ruleset);
+          assert.deepEqual(bridges.differences(at, ruleset), [], title);
         }
         const tries = triesOf(world);
-        assert.deepEqual(await rig.attempt(tries), [], title);
+        assert.deepEqual(await bridges.attempt(tries), [], title);
         for (const { expected } of tries) counts[expected ? 'allowed' : 'denied'] += 1;
       }
       t.diagnostic(`seed ${seed}: ${counts.allowed} passed, ${counts.denied} did not, as expected`);

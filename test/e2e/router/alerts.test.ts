@@ -14,7 +14,7 @@ import { allocate, allocateLate } from '../../support/lab/ipam.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
-import { PolicyStage } from '../../support/policies/policy-stage.js';
+import { PolicyRouters } from '../../support/policies/kernel/routers.js';
 import { projectRoot } from '../../support/vectors.js';
 import { waitFor } from '../../support/wait.js';
 
@@ -159,7 +159,7 @@ e2e('faults of addresses, and warnings, are reported', TOOLS, async (lab) => {
 });
 
 e2e('faults of network policies are reported', TOOLS, async (lab) => {
-  const stage = new PolicyStage(lab, 1);
+  const stage = new PolicyRouters(lab, 1);
   const target = '127.0.0.1:6781';
   stage.setApi(false);
   await stage.startRouter(0);

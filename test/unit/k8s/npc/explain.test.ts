@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import { type Ip, parseIp } from '../../../../core/ip.js';
 import { explain } from '../../../../k8s/npc/explain.js';
 import type { Protocol } from '../../../../k8s/npc/objects.js';
-import { clusterOf, policyCases } from '../../../support/policies/policy-cases.js';
+import { clusterOf, policyCases } from '../../../support/policies/model/clusters.js';
 
 test('explanations of the vector cases agree with what is expected', () => {
   let count = 0;

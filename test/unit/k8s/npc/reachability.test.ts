@@ -11,14 +11,14 @@ import { Compiler, compile } from '../../../../k8s/npc/compiler.js';
 import { explain } from '../../../../k8s/npc/explain.js';
 import { type Attempt, passes } from '../../../../k8s/npc/model.js';
 import { parsePod } from '../../../../k8s/npc/parse.js';
-import { allowed, NAMESPACES, type World } from '../../../support/policies/policy-reading.js';
 import {
   clusterFor,
   type Places,
   PORTS,
   PROTOCOLS,
   worldOf,
-} from '../../../support/policies/policy-worlds.js';
+} from '../../../support/policies/model/clusters.js';
+import { allowed, NAMESPACES, type World } from '../../../support/policies/model/specification.js';
 import { searchSize } from '../../../support/thoroughness.js';
 
 const IPV4: Places = {

@@ -1,10 +1,10 @@
 /**
- * Random frames that an attacker in a pod might try: every EtherType, tags, extension headers,
- * fragments, encapsulations, foreign sources. Each carries a mark; the same seed gives the same
- * ones.
+ * A search for ways around policies: random frames from pods of one node towards pods of the same
+ * and of another one. Nothing but ARP and neighbour discovery may reach an isolated pod, or come
+ * from one; ordinary packets between pods that no policy knows must all arrive.
  */
-
-import type { SeededNumbers } from '../traffic/garbage.js';
+import { SeededNumbers } from '../../traffic/garbage.js';
+import { holdFor, waitFor } from '../../wait.js';
 import {
   arp,
   BROADCAST,
@@ -18,25 +18,105 @@ import {
   Protocol,
   tcp,
   udp,
-} from './frames.js';
+} from '../frames.js';
+import type { PolicyRouters, StagePod } from './routers.js';
 
-export interface Target {
-  readonly ip: string;
-  readonly ipv6: string;
-  readonly mac: string;
+const BATCH = 250;
+const ARRIVAL_LIMIT_MS = 20_000;
+const SETTLE_MS = 50;
+const MAX_SHOWN = 20;
+
+interface SearchResult {
+  readonly sent: number;
+  /** Ordinary packets that were to arrive, and did. */
+  readonly arrived: number;
+  /** Frames that went a forbidden way, or ordinary ones that were lost, in words. */
+  readonly faults: readonly string[];
 }
 
-export interface RandomFrame {
+interface Pair {
+  readonly from: StagePod;
+  readonly to: StagePod;
+  readonly isDenied: boolean;
+}
+
+/** @param frames how many, over all pairs of pods. */
+export async function searchWays(
+  stage: PolicyRouters,
+  { frames, seed }: { readonly frames: number; readonly seed: number },
+  tell: (line: string) => void = () => {},
+): Promise<SearchResult> {
+  for (const name of ['silent', 'victim0', 'victim1']) stage.isolate(name);
+  const [mallory, silent] = [await stage.addPod('mallory', 0), await stage.addPod('silent', 0)];
+  const victims = [await stage.addPod('victim0', 0), await stage.addPod('victim1', 1)];
+  const friends = [await stage.addPod('friend0', 0), await stage.addPod('friend1', 1)];
+  await stage.settled();
+  const pairs: Pair[] = [
+    ...victims.map((to) => ({ from: mallory, to, isDenied: true })),
+    ...friends.map((to) => ({ from: silent, to, isDenied: true })),
+    ...friends.map((to) => ({ from: mallory, to, isDenied: false })),
+  ];
+  const all = [mallory, silent, ...victims, ...friends];
+  const gatewayMac = await stage.bridgeMac(0);
+  const random = new RandomFrames(new SeededNumbers(seed));
+  const faults: string[] = [];
+  let [sent, arrived] = [0, 0];
+  for (let round = 0; sent < frames; round++) {
+    const { from, to, isDenied } = pairs[round % pairs.length] as Pair;
+    const scene: Scene = { from, to, others: all.filter((pod) => pod !== from), gatewayMac };
+    const batch = stage.marks(BATCH).map((mark) => ({ mark, ...random.next(scene, mark) }));
+    await from.raw.frames(batch.map(({ bytes }) => bytes));
+    sent += batch.length;
+    const wanted = isDenied ? [] : batch.filter(({ isPlain }) => isPlain);
+    const missing = async () => {
+      const seen = await to.raw.seen();
+      return wanted.filter(({ mark }) => !seen.has(mark));
+    };
+    await waitFor('ordinary packets', ARRIVAL_LIMIT_MS, async () => (await missing()).length === 0)
+      .then(() => {
+        arrived += wanted.length;
+      })
+      .catch(async () => {
+        for (const { bytes } of await missing()) faults.push(describe('lost', from, to, bytes));
+      });
+    await holdFor(SETTLE_MS);
+    for (const pod of isDenied ? closedTo(from, all, victims) : victims) {
+      const seen = await pod.raw.seen();
+      for (const { mark, bytes } of batch) {
+        if (seen.has(mark) && !isNeighbourhood(bytes)) {
+          faults.push(describe('arrived', from, pod, bytes));
+        }
+      }
+    }
+    if (round % 40 === 39) tell(`${sent} frames, ${arrived} arrived, ${faults.length} faults`);
+    if (faults.length >= MAX_SHOWN) break;
+  }
+  return { sent, arrived, faults };
+}
+
+/**
+ * Nobody may hear one that is isolated for egress; of the others' frames only victims are spared.
+ */
+const closedTo = (
+  from: StagePod,
+  all: readonly StagePod[],
+  victims: readonly StagePod[],
+): readonly StagePod[] => (from.name === 'silent' ? all.filter((pod) => pod !== from) : victims);
+
+const describe = (what: string, from: StagePod, to: StagePod, bytes: Buffer): string =>
+  `${what}: ${from.name} > ${to.name} ${bytes.toString('hex')}`;
+
+interface RandomFrame {
   readonly bytes: Buffer;
   /** An ordinary packet from one pod to another: whoever allows it must get it. */
   readonly isPlain: boolean;
 }
 
-export interface Scene {
-  readonly from: Target;
-  readonly to: Target;
+interface Scene {
+  readonly from: StagePod;
+  readonly to: StagePod;
   /** Others whose addresses may be taken. */
-  readonly others: readonly Target[];
+  readonly others: readonly StagePod[];
   /** MAC of the bridge, by which packets are routed. */
   readonly gatewayMac: string;
 }
@@ -50,7 +130,11 @@ const KNOWN_TYPES = [
 ];
 const TAG_TYPES = [0x8100, 0x88a8, 0x9100, 0x9200];
 
-export class RandomFrames {
+/**
+ * Frames that an attacker in a pod might try: every EtherType, tags, extension headers, fragments,
+ * encapsulations, foreign sources. Each carries a mark; the same seed gives the same ones.
+ */
+class RandomFrames {
   readonly #random: SeededNumbers;
 
   constructor(random: SeededNumbers) {
@@ -214,7 +298,7 @@ export class RandomFrames {
 }
 
 /** ARP and neighbour discovery in the form and size that they need; docs/security.md. */
-export function isNeighbourhood(frame: Buffer): boolean {
+function isNeighbourhood(frame: Buffer): boolean {
   const type = frame.readUInt16BE(12);
   if (type === EtherType.arp) return frame.length <= 60;
   if (type !== EtherType.ipv6 || frame.length < 55) return false;

@@ -2,13 +2,13 @@
  * Pods as namespaces on the bridges of one or two nodes, without a router: for rules in the kernel,
  * and for many pods. A namespace may stand for several pods, an address each.
  */
-import { type ChildProcess, spawn } from 'node:child_process';
-import { join } from 'node:path';
-import { createInterface } from 'node:readline';
-import type { Lab } from '../lab/lab.js';
-import { projectRoot } from '../vectors.js';
-import { holdFor, waitFor } from '../wait.js';
-import type { Trial } from './policy-agent.js';
+import assert from 'node:assert/strict';
+import { renderAll, renderChange, TABLES } from '../../../../k8s/npc/render.js';
+import type { Ruleset } from '../../../../k8s/npc/ruleset.js';
+import type { Lab } from '../../lab/lab.js';
+import { runSync } from '../../shell.js';
+import { holdFor, patient } from '../../wait.js';
+import { PodAgent } from './agent.js';
 
 const DEADLINE_MS = 60_000;
 /** What shall not arrive gets this long after all that shall has arrived. */
@@ -25,29 +25,15 @@ export interface Try {
   readonly expected: boolean;
 }
 
-export interface TryResult {
-  readonly ok: boolean;
-  /** Milliseconds since 1970. */
-  readonly startedMs: number;
-  readonly endedMs: number;
-}
-
-export interface HoldState {
-  readonly open: number;
-  /** The longest time since an answer came, of those that are open. */
-  readonly quietMs: number;
-}
-
-export class PolicyRig {
+export class PolicyBridges {
   readonly lab: Lab;
   readonly #ports: readonly number[];
   readonly #nodes: readonly string[];
-  readonly #agents: ChildProcess[] = [];
-  readonly #agentOf = new Map<string, ChildProcess>();
-  readonly #succeeded = new Set<number>();
-  /** BOUNDED by what the test asks at once. */
-  readonly #waiting = new Map<number, (answer: unknown) => void>();
-  #ready = 0;
+  readonly #agents: PodAgent[] = [];
+  readonly #agentOf = new Map<string, PodAgent>();
+  /** By node, the last rules that `lay` gave it. */
+  readonly #laid = new Map<number, Ruleset>();
+  #fresh: string | undefined;
   #lastId = 0;
 
   /** @param count of nodes; their bridges are joined as the overlay joins them. */
@@ -110,49 +96,57 @@ export class PolicyRig {
   }
 
   async ready(): Promise<void> {
-    await waitFor('ready agents', DEADLINE_MS, () => this.#ready === this.#agents.length);
+    await Promise.all(this.#agents.map(({ ready }) => ready));
   }
 
   nft(node: number, script: string): void {
     if (script !== '') this.lab.nft(this.#nodes[node] ?? '', script);
   }
 
+  /** As the controller does: all rules the first time, then only what has changed. */
+  lay(node: number, ruleset: Ruleset): void {
+    const old = this.#laid.get(node);
+    this.nft(node, old === undefined ? renderAll(ruleset) : renderChange(old, ruleset));
+    this.#laid.set(node, ruleset);
+  }
+
+  /** @returns chains and sets in which the node differs from one that got the ruleset at once. */
+  differences(node: number, ruleset: Ruleset): string[] {
+    this.#fresh ??= this.lab.addNetns('fresh');
+    this.lab.nft(this.#fresh, renderAll(ruleset));
+    const [actual, expected] = [partsOf(this.netnsOf(node)), partsOf(this.#fresh)];
+    return [...actual, ...expected].filter((part) => !actual.has(part) || !expected.has(part));
+  }
+
   /** Tries all at once. @returns what did not go as expected, in words. */
   async attempt(tries: readonly Try[]): Promise<string[]> {
-    const numbered = tries.map((one) => ({ ...one, id: ++this.#lastId }));
-    for (const [ip, agent] of this.#agentOf) {
-      const trials: Trial[] = numbered.filter(({ from }) => from === ip);
-      if (trials.length > 0) agent.stdin?.write(`${JSON.stringify({ try: trials })}\n`);
-    }
-    const missing = (): typeof numbered =>
-      numbered.filter(({ id, expected }) => expected && !this.#succeeded.has(id));
-    await waitFor('all allowed connections', DEADLINE_MS, () => missing().length === 0, 10).catch(
-      () => {},
-    );
+    const trials = tries.map((one) => ({ ...one, id: ++this.#lastId }));
+    const ofAgent = (agent: PodAgent) =>
+      trials.filter(({ from }) => this.#agentOf.get(from) === agent);
+    const limitMs = patient(DEADLINE_MS);
+    await Promise.all(this.#agents.map((agent) => agent.ask('begin', ofAgent(agent), limitMs)));
     await holdFor(SETTLE_MS);
-    for (const agent of this.#agents) agent.stdin?.write('{"stop":true}\n');
-    return numbered
-      .filter(({ id, expected }) => this.#succeeded.has(id) !== expected)
+    const ids = await Promise.all(this.#agents.map((agent) => agent.ask('finish')));
+    const succeeded = new Set(ids.flat());
+    return trials
+      .filter(({ id, expected }) => succeeded.has(id) !== expected)
       .map(
         ({ from, to, protocol, port, expected }) =>
           `${from} > ${to} ${protocol}/${port} should be ${expected ? 'allowed' : 'denied'}`,
       );
   }
 
-  connect(from: string, to: string, port: number, timeoutMs: number): Promise<TryResult> {
-    return this.#ask(this.#agentOf.get(from), { do: 'connect', from, to, port, timeoutMs });
+  connect(from: string, to: string, port: number, timeoutMs: number) {
+    return this.#agentAt(from).ask('connect', { from, to, port, timeoutMs });
   }
 
-  async hold(from: string, to: string, port: number, timeoutMs: number): Promise<boolean> {
-    const order = { do: 'hold', from, to, port, timeoutMs };
-    return (await this.#ask<{ ok: boolean }>(this.#agentOf.get(from), order)).ok;
+  hold(from: string, to: string, port: number, timeoutMs: number): Promise<boolean> {
+    return this.#agentAt(from).ask('hold', { from, to, port, timeoutMs });
   }
 
-  /** Of all pods together. */
-  async holds(): Promise<HoldState> {
-    const states = await Promise.all(
-      this.#agents.map((agent) => this.#ask<HoldState>(agent, { do: 'holds' })),
-    );
+  /** Of all pods: how many held connections are open, and the longest time without an answer. */
+  async holds(): Promise<{ open: number; quietMs: number }> {
+    const states = await Promise.all(this.#agents.map((agent) => agent.ask('holds')));
     return {
       open: states.reduce((sum, { open }) => sum + open, 0),
       quietMs: Math.max(...states.map(({ quietMs }) => quietMs)),
@@ -160,15 +154,13 @@ export class PolicyRig {
   }
 
   /** Median in microseconds: of round trips on one connection, or of making new ones. */
-  async cost(kind: 'rtt' | 'connects', from: string, to: string, count: number): Promise<number> {
-    const order = { do: kind, from, to, port: this.#ports[0], count, timeoutMs: 5000 };
-    return (await this.#ask<{ us: number }>(this.#agentOf.get(from), order)).us;
+  cost(kind: 'rtt' | 'connects', from: string, to: string, count: number): Promise<number> {
+    const call = { from, to, port: this.#ports[0] ?? 0, timeoutMs: 5000 };
+    return this.#agentAt(from).ask(kind, call, count);
   }
 
-  #ask<T>(agent: ChildProcess | undefined, order: object): Promise<T> {
-    const id = ++this.#lastId;
-    agent?.stdin?.write(`${JSON.stringify({ ...order, id })}\n`);
-    return new Promise((resolve) => this.#waiting.set(id, (answer) => resolve(answer as T)));
+  #agentAt(ip: string): PodAgent {
+    return this.#agentOf.get(ip) ?? assert.fail(`no pod has ${ip}`);
   }
 
   /** @returns its namespace. */
@@ -183,27 +175,26 @@ export class PolicyRig {
   }
 
   #startAgent(ips: readonly string[], netns: string): void {
-    const script = join(projectRoot, 'dist/test/support/policies/policy-agent.js');
-    const agent = spawn(
-      'ip',
-      ['netns', 'exec', netns, process.execPath, script, ...this.#ports.map(String)],
-      {
-        stdio: ['pipe', 'pipe', 'inherit'],
-      },
-    );
-    // It may end before the last command is written.
-    agent.stdin.on('error', () => {});
-    createInterface({ input: agent.stdout }).on('line', (line) => {
-      const answer = JSON.parse(line) as { ready?: true; success?: number; id?: number };
-      if (answer.ready) this.#ready += 1;
-      else if (answer.success !== undefined) this.#succeeded.add(answer.success);
-      else {
-        this.#waiting.get(answer.id ?? 0)?.(answer);
-        this.#waiting.delete(answer.id ?? 0);
-      }
-    });
+    const agent = new PodAgent(this.lab, netns, { ports: this.#ports });
     this.#agents.push(agent);
     for (const ip of ips) this.#agentOf.set(ip, agent);
-    this.lab.onClose(() => agent.kill('SIGKILL'));
   }
+}
+
+/** Our chains and sets, in whatever order they were made. */
+function partsOf(netns: string): ReadonlySet<string> {
+  const listing = runSync(['ip', 'netns', 'exec', netns, 'nft', '-s', 'list', 'ruleset']);
+  const tables = listing.split(/^(?=table )/m).filter((text) => {
+    return TABLES.some(({ family, name }) => text.startsWith(`table ${family} ${name} {`));
+  });
+  return new Set(
+    tables.flatMap((table) => {
+      const [head = '', ...lines] = table.split('\n');
+      return lines
+        .join('\n')
+        .replace(/\n}\s*$/, '')
+        .split('\n\n')
+        .map((part) => `${head}\n${part}`);
+    }),
+  );
 }

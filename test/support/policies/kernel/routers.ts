@@ -5,30 +5,24 @@
  *   pods ── [h1] ──── overlay ──── [h2] ── pods
  */
 import assert from 'node:assert/strict';
-import { type ChildProcess, spawn } from 'node:child_process';
-import { join } from 'node:path';
-import { createInterface } from 'node:readline';
-import { ApiPath } from '../../../api/http-paths.js';
-import type { NpcReport } from '../../../router/policies/report.js';
-import { waitFullMesh } from '../e2e.js';
-import { type ApiKind, KubernetesApi, type StoredObject } from '../fakes/kubernetes-api.js';
-import { addressOf, CniRuntime, type Pod } from '../lab/cni.js';
-import type { Host } from '../lab/host.js';
-import type { Lab } from '../lab/lab.js';
-import { switchedHosts } from '../lab/topologies.js';
-import { projectRoot } from '../vectors.js';
-import { holdFor, waitFor } from '../wait.js';
-import { linkLocal } from './frames.js';
+import { ApiPath } from '../../../../api/http-paths.js';
+import type { NpcReport } from '../../../../router/policies/report.js';
+import { waitFullMesh } from '../../e2e.js';
+import { type ApiKind, KubernetesApi, type StoredObject } from '../../fakes/kubernetes-api.js';
+import { addressOf, CniRuntime, type Pod } from '../../lab/cni.js';
+import type { Host } from '../../lab/host.js';
+import type { Lab } from '../../lab/lab.js';
+import { switchedHosts } from '../../lab/topologies.js';
+import { holdFor, waitFor } from '../../wait.js';
+import { linkLocal } from '../frames.js';
+import { PodAgent } from './agent.js';
 
-const AGENT = join(projectRoot, 'dist/test/support/policies/frame-agent.js');
 const LIMIT_MS = 60_000;
 /** What is on its way gets this long. */
 const SETTLE_MS = 100;
 const START = { phase: 'starting', settled: false } as const;
 const RANGE = ['--ipalloc-range', '10.36.0.0/16', '--ipalloc-default-subnet', '10.36.0.0/16'];
-/** Leaves a process of root nothing but what every user may do. */
-const WITHOUT_RIGHTS = ['setpriv', '--bounding-set=-all', '--inh-caps=-all', '--no-new-privs'];
-export const NAMESPACE = 'shop';
+const NAMESPACE = 'shop';
 
 /** A pod that runs, seen from outside. */
 export interface StagePod {
@@ -40,64 +34,12 @@ export interface StagePod {
   /** Link-local. */
   readonly ipv6: string;
   /** With CAP_NET_RAW; it also watches the interface. */
-  readonly raw: FrameAgent;
+  readonly raw: PodAgent;
   /** Without any capability. */
-  readonly plain: FrameAgent;
+  readonly plain: PodAgent;
 }
 
-/** See frame-agent.ts. */
-export class FrameAgent {
-  readonly #child: ChildProcess;
-  /** BOUNDED by the orders of the test. */
-  readonly #waiting = new Map<number, (reply: Readonly<Record<string, unknown>>) => void>();
-  readonly ready: Promise<unknown>;
-  #lastId = 0;
-
-  constructor(
-    lab: Pick<Lab, 'onClose'>,
-    netns: string,
-    before: readonly string[],
-    device = 'eth0',
-  ) {
-    const argv = ['netns', 'exec', netns, ...before, process.execPath, AGENT, device];
-    this.#child = spawn('ip', argv, { stdio: ['pipe', 'pipe', 'inherit'] });
-    this.#child.stdin?.on('error', () => {});
-    this.ready = new Promise((resolve) => this.#waiting.set(0, resolve));
-    createInterface({ input: this.#child.stdout as NodeJS.ReadableStream }).on('line', (line) => {
-      const reply = JSON.parse(line) as { id: number };
-      this.#waiting.get(reply.id)?.(reply);
-      this.#waiting.delete(reply.id);
-    });
-    lab.onClose(() => this.#child.kill('SIGKILL'));
-  }
-
-  /** @returns how many the kernel took. */
-  async frames(frames: readonly Uint8Array[]): Promise<number> {
-    const texts = frames.map((frame) => Buffer.from(frame).toString('base64'));
-    return Number((await this.#order({ do: 'frames', frames: texts }))['sent']);
-  }
-
-  async datagrams(to: string, port: number, marks: readonly number[]): Promise<number> {
-    return Number((await this.#order({ do: 'datagrams', to, port, marks }))['sent']);
-  }
-
-  /** Marks of frames that others sent and that reached the interface. */
-  async seen(): Promise<ReadonlySet<number>> {
-    return new Set((await this.#order({ do: 'seen' }))['seen'] as number[]);
-  }
-
-  #order(order: object): Promise<Readonly<Record<string, unknown>>> {
-    this.#lastId += 1;
-    const id = this.#lastId;
-    const reply = new Promise<Readonly<Record<string, unknown>>>((resolve) => {
-      this.#waiting.set(id, resolve);
-    });
-    this.#child.stdin?.write(`${JSON.stringify({ id, ...order })}\n`);
-    return reply;
-  }
-}
-
-export class PolicyStage {
+export class PolicyRouters {
   readonly lab: Lab;
   readonly hosts: readonly Host[];
   /** One in the namespace of each node; all tell the same. */
@@ -116,8 +58,8 @@ export class PolicyStage {
     this.put('namespaces', { kind: 'Namespace', metadata: { name: NAMESPACE } });
   }
 
-  static async start(lab: Lab, args?: readonly string[]): Promise<PolicyStage> {
-    const stage = new PolicyStage(lab);
+  static async start(lab: Lab, args?: readonly string[]): Promise<PolicyRouters> {
+    const stage = new PolicyRouters(lab);
     for (const node of stage.hosts.keys()) await stage.startRouter(node, args);
     await waitFullMesh(stage.hosts);
     return stage;
@@ -200,8 +142,8 @@ export class PolicyStage {
   /** Attaches a pod as the kubelet does; the API server knows nothing of it. */
   async attach(name: string, node: number): Promise<StagePod> {
     const { pod, ip, mac } = await this.attachOnly(name, node);
-    const raw = new FrameAgent(this.lab, pod.netns, []);
-    const plain = new FrameAgent(this.lab, pod.netns, WITHOUT_RIGHTS);
+    const raw = new PodAgent(this.lab, pod.netns, { device: 'eth0' });
+    const plain = new PodAgent(this.lab, pod.netns, { isUnprivileged: true });
     await Promise.all([raw.ready, plain.ready]);
     return { name, node, pod, ip, mac, ipv6: linkLocal(mac), raw, plain };
   }

@@ -1,0 +1,244 @@
+/** Clusters to judge: first the cases of the vector file, then random ones. */
+import assert from 'node:assert/strict';
+import fc from 'fast-check';
+import { type Ip, parseIp } from '../../../../core/ip.js';
+import { Cluster } from '../../../../k8s/npc/cluster.js';
+import type { Pod, Protocol } from '../../../../k8s/npc/objects.js';
+import { parseNamespace, parsePod, parsePolicy } from '../../../../k8s/npc/parse.js';
+import { loadVectors } from '../../vectors.js';
+import {
+  type Labels,
+  NAMESPACES,
+  type PeerText,
+  type PodText,
+  type PolicyText,
+  type PortText,
+  type SelectorText,
+  type World,
+} from './specification.js';
+
+interface CasePod {
+  readonly namespace: string;
+  readonly name: string;
+  readonly labels: Record<string, string>;
+  readonly ip: string;
+  readonly ports?: readonly object[];
+  readonly hostNetwork?: boolean;
+  readonly phase?: string;
+}
+
+/** By probe (`TCP/80`), source and destination: whether a connection passes. */
+type Matrix = Record<string, Record<string, Record<string, boolean>>>;
+
+interface Step {
+  readonly title: string;
+  readonly changes: readonly { readonly op: string; readonly object: unknown }[];
+  readonly expected: Matrix;
+}
+
+export interface Case {
+  readonly id: string;
+  readonly title: string;
+  readonly group: string;
+  readonly namespaces: readonly { readonly name: string; readonly labels: object }[];
+  readonly pods: readonly CasePod[];
+  readonly externals: readonly { readonly name: string; readonly ip: string }[];
+  readonly policies: readonly object[];
+  readonly expected: Matrix;
+  readonly steps?: readonly Step[];
+}
+
+export const { cases: policyCases } = loadVectors<{ cases: Case[] }>('network-policy-cases.json');
+
+export type NodeOf = (pod: CasePod) => string;
+
+function value<T>(parsed: { readonly ok: boolean; readonly value?: T }): T {
+  assert.ok(parsed.ok && parsed.value !== undefined, JSON.stringify(parsed));
+  return parsed.value;
+}
+
+const podOf = (pod: CasePod, nodeOf: NodeOf): Pod =>
+  value(
+    parsePod({
+      metadata: pod,
+      spec: {
+        nodeName: nodeOf(pod),
+        hostNetwork: pod.hostNetwork,
+        containers: [{ ports: pod.ports }],
+      },
+      status: { podIP: pod.ip, phase: pod.phase },
+    }),
+  );
+
+const namespaceOf = (raw: unknown) => value(parseNamespace({ metadata: raw }));
+
+function change(cluster: Cluster, op: string, object: unknown, nodeOf: NodeOf): void {
+  const isDelete = op.startsWith('delete');
+  if (op.endsWith('Pod')) {
+    const pod = podOf(object as CasePod, nodeOf);
+    if (isDelete) assert.ok(cluster.delete('pods', pod));
+    else cluster.set('pods', pod);
+  } else if (op.endsWith('Namespace')) cluster.set('namespaces', namespaceOf(object));
+  else if (isDelete) {
+    const { metadata } = object as { metadata: { namespace: string; name: string } };
+    assert.ok(cluster.delete('policies', { ...metadata, uid: '' }));
+  } else cluster.set('policies', value(parsePolicy(object)));
+}
+
+export function clusterOf(one: Case, nodeOf: NodeOf): Cluster {
+  const cluster = new Cluster();
+  cluster.replaceAll('namespaces', one.namespaces.map(namespaceOf));
+  cluster.replaceAll(
+    'pods',
+    one.pods.map((pod) => podOf(pod, nodeOf)),
+  );
+  cluster.replaceAll(
+    'policies',
+    one.policies.map((raw) => value(parsePolicy(raw))),
+  );
+  return cluster;
+}
+
+export const placements: readonly (readonly [string, NodeOf])[] = [
+  ['one node', () => 'n1'],
+  ['two nodes', ({ ip }) => (Number(ip.split('.').at(-1)) % 2 === 0 ? 'n1' : 'n2')],
+];
+
+/** The cluster of a case at its start and after each step; it is changed in place. */
+export function* statesOf(one: Case, nodeOf: NodeOf) {
+  const cluster = clusterOf(one, nodeOf);
+  const outside = new Map(one.externals.map(({ name, ip }) => [name, ip]));
+  const ipOf = (key: string): Ip =>
+    cluster.pods.get(key)?.addresses[0] ?? parseIp(outside.get(key) ?? assert.fail(key));
+  for (const { title, changes, expected } of [{ ...one, changes: [] }, ...(one.steps ?? [])]) {
+    for (const { op, object } of changes) change(cluster, op, object, nodeOf);
+    const trips = Object.entries(expected).flatMap(([probe, rows]) => {
+      const [protocol, port] = probe.split('/') as [Protocol, string];
+      return Object.entries(rows).flatMap(([source, row]) =>
+        Object.entries(row).map(([target, expected]) => {
+          const [from, to] = [ipOf(source), ipOf(target)];
+          return { source, target, from, to, protocol, port: Number(port), expected };
+        }),
+      );
+    });
+    yield { cluster, trips, title: `${one.id} ${title}` };
+  }
+}
+
+export const PROTOCOLS = ['TCP', 'UDP', 'SCTP'] as const;
+/** Those between which the ports and ranges of policies make a difference. */
+export const PORTS = [80, 81, 85, 90] as const;
+
+/** Where the pods are. */
+export interface Places {
+  /** Of each pod its addresses. */
+  readonly ips: readonly (readonly string[])[];
+  readonly ranges: readonly string[];
+  readonly fewestPods: number;
+}
+
+const labels: fc.Arbitrary<Labels> = fc.dictionary(
+  fc.constantFrom('x', 'y'),
+  fc.constantFrom('1', '2'),
+  { maxKeys: 2 },
+);
+const selector: fc.Arbitrary<SelectorText> = fc.record(
+  {
+    matchLabels: labels,
+    matchExpressions: fc.array(
+      fc.oneof(
+        fc.record({
+          key: fc.constantFrom('x', 'y'),
+          operator: fc.constantFrom('In', 'NotIn'),
+          values: fc.subarray(['1', '2', '3'], { minLength: 1 }),
+        }),
+        fc.record({
+          key: fc.constantFrom('x', 'y'),
+          operator: fc.constantFrom('Exists', 'DoesNotExist'),
+        }),
+      ),
+      { maxLength: 1 },
+    ),
+  },
+  { requiredKeys: [] },
+);
+const port: fc.Arbitrary<PortText> = fc.oneof(
+  fc.record({ protocol: fc.constantFrom(...PROTOCOLS) }),
+  fc.record(
+    { protocol: fc.constantFrom(...PROTOCOLS), port: fc.constantFrom(80, 81, 90) },
+    { requiredKeys: ['port'] },
+  ),
+  fc.constant({ port: 'web' }),
+  fc.constant({ port: 80, endPort: 85 }),
+);
+const ports = fc.array(port, { maxLength: 2 });
+
+function policyOf(ranges: fc.Arbitrary<string>): fc.Arbitrary<PolicyText> {
+  const peer: fc.Arbitrary<PeerText> = fc.oneof(
+    fc.record({ podSelector: selector }),
+    fc.record({ namespaceSelector: selector }),
+    fc.record({ podSelector: selector, namespaceSelector: selector }),
+    fc.record({
+      ipBlock: fc.record({ cidr: ranges, except: fc.array(ranges, { maxLength: 2 }) }),
+    }),
+  );
+  const peers = fc.array(peer, { maxLength: 2 });
+  return fc.record(
+    {
+      namespace: fc.constantFrom(...NAMESPACES),
+      podSelector: selector,
+      policyTypes: fc.subarray(['Ingress', 'Egress'], { minLength: 1 }),
+      ingress: fc.array(fc.record({ from: peers, ports }), { maxLength: 2 }),
+      egress: fc.array(fc.record({ to: peers, ports }), { maxLength: 2 }),
+    },
+    { requiredKeys: ['namespace', 'podSelector'] },
+  );
+}
+
+export function worldOf(places: Places): fc.Arbitrary<World> {
+  const ranges = fc.constantFrom(...places.ranges);
+  return fc.record({
+    namespaceLabels: fc.array(labels, { minLength: 3, maxLength: 3 }),
+    pods: fc
+      .array(
+        fc.record({
+          namespace: fc.constantFrom(...NAMESPACES),
+          labels,
+          finished: fc.boolean(),
+          web: fc.constantFrom(80, 81),
+        }),
+        { minLength: places.fewestPods, maxLength: places.ips.length },
+      )
+      .map((all): PodText[] =>
+        all.map((pod, index) => ({ ...pod, ips: [...(places.ips[index] ?? [])] })),
+      ),
+    policies: fc.array(policyOf(ranges), { maxLength: 5 }),
+  });
+}
+
+/** @param nodeOf the node of the pod with that number. */
+export function clusterFor(world: World, nodeOf: (index: number) => string): Cluster {
+  const cluster = new Cluster();
+  for (const [index, name] of NAMESPACES.entries()) {
+    cluster.set('namespaces', namespaceOf({ name, labels: world.namespaceLabels[index] }));
+  }
+  for (const [index, pod] of world.pods.entries()) {
+    const raw = {
+      metadata: { name: `p${index}`, namespace: pod.namespace, labels: pod.labels },
+      spec: {
+        nodeName: nodeOf(index),
+        containers: [{ ports: [{ name: 'web', containerPort: pod.web }] }],
+      },
+      status: {
+        podIPs: pod.ips.map((ip) => ({ ip })),
+        phase: pod.finished ? 'Succeeded' : 'Running',
+      },
+    };
+    cluster.set('pods', value(parsePod(raw)));
+  }
+  for (const [index, { namespace, ...spec }] of world.policies.entries()) {
+    const metadata = { name: `q${index}`, namespace };
+    cluster.set('policies', value(parsePolicy({ metadata, spec })));
+  }
+  return cluster;
+}
