@@ -1,7 +1,6 @@
-/** Admission: each check, and that both ends of a duplicate decide alike. */
+/** Admission: the checks that whole meshes (`sim/mesh-*`, `hostile-peer`) do not show. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
 import { parseCidr } from '../../../../core/ip.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import {
@@ -130,17 +129,6 @@ test('a peer without a common overlay is refused, also if it announces none', ()
   assert.ok((long?.text.length ?? 0) < 300, 'what the peer says is cut');
 });
 
-test('of two connections the one with the lower UID stays', () => {
-  const existing = { connId: 7, connectionUid: 500n, isLost: false };
-  const decide = (connectionUid: bigint) =>
-    decideAdmission({ ...request, connectionUid }, { ...view, existing, connectionCount: 1 });
-  const lower = decide(499n);
-  assert.equal(lower.type === 'admit' && lower.replaces?.code, 'duplicate-connection');
-  assert.equal(refusal({ connectionUid: 501n }, { existing })?.code, 'duplicate-connection');
-  assert.equal(refusal({ connectionUid: 501n }, { existing })?.closes, null);
-  assert.equal(refusal({ connectionUid: 500n }, { existing })?.closes, 7);
-});
-
 test('a connection that the caller no longer has is replaced whatever its UID', () => {
   const existing = { connId: 7, connectionUid: 400n, isLost: true };
   const decision = decideAdmission(request, { ...view, existing });
@@ -162,25 +150,6 @@ test('a caller is believed about connections that were there when it called', ()
   assert.deepEqual(announceConnections(new Array(257).fill(1n)), {});
 });
 
-test('of two simultaneous connections both ends keep the same one', () => {
-  const uid = fc.bigInt({ min: 0n, max: 2n ** 64n - 1n });
-  fc.assert(
-    fc.property(uid, uid, (left, right) => {
-      // The ends see the two connections in opposite order.
-      const survivor = (first: bigint, second: bigint): bigint | null => {
-        const existing = { connId: 1, connectionUid: first, isLost: false };
-        const decision = decideAdmission(
-          { ...request, connectionUid: second },
-          { ...view, existing },
-        );
-        if (decision.type === 'admit') return second;
-        return decision.closes === null ? first : null;
-      };
-      assert.equal(survivor(left, right), survivor(right, left));
-    }),
-  );
-});
-
 test('the limit counts inbound and outbound connections, but not one that is replaced', () => {
   const full = { connLimit: 3, connectionCount: 3 };
   assert.equal(refusal({}, full)?.code, 'connection-limit');
@@ -189,11 +158,6 @@ test('the limit counts inbound and outbound connections, but not one that is rep
   assert.equal(decideAdmission(request, { ...view, ...full, connLimit: 0 }).type, 'admit');
   // Otherwise it would stay outside of the mesh.
   assert.equal(decideAdmission(request, { ...view, ...full, needsLink: true }).type, 'admit');
-});
-
-test('a peer for which the topology has no room is refused, also one that we remember', () => {
-  assert.equal(refusal({}, { topologyFull: true })?.code, 'too-many-peers');
-  assert.equal(refusal({}, { topologyFull: true, known: true })?.code, 'too-many-peers');
 });
 
 test('trusted subnets are compared with the remote address', () => {

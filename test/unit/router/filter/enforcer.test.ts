@@ -7,8 +7,6 @@ interface Rig {
   readonly enforcer: Enforcer<number>;
   /** What the cluster wants, as a number. */
   wanted: number;
-  /** What the kernel can do, if it refuses something. */
-  largest: number;
   readonly told: string[];
   nowMs: number;
   /** Moves the clock on until something is to be done. */
@@ -24,11 +22,6 @@ function rig(): Rig {
         compile: () => self.wanted,
         renderAll: (state) => `all ${state}`,
         renderChange: (before, after) => (before === after ? null : `${before} to ${after}`),
-        adapt: () => {
-          const before = self.wanted;
-          self.wanted = Math.min(before, self.largest);
-          return self.wanted < before;
-        },
       },
       {
         applied: ({ full, waitedMs }) => {
@@ -41,7 +34,6 @@ function rig(): Rig {
       3,
     ),
     wanted: 1,
-    largest: Number.POSITIVE_INFINITY,
     told,
     nowMs: 1000,
     next: () => {
@@ -151,17 +143,6 @@ test('a refused change is followed by a full one at once, and by others later ea
   assert.deepEqual(r.enforcer.pollAction(r.nowMs), { kind: 'apply', change: 'all 3' });
   r.enforcer.handleApplied(r.nowMs);
   assert.equal(r.enforcer.fault, null);
-});
-
-test('what the kernel cannot do is left out at once', () => {
-  const r = enforcing();
-  Object.assign(r, { wanted: 9, largest: 5 });
-  r.enforcer.handleTouched(r.nowMs);
-  r.next();
-  r.enforcer.handleRead('other', r.nowMs);
-  assert.deepEqual(r.next(), { kind: 'apply', change: 'all 9' });
-  r.enforcer.handleApplyFailed(new Error('no'), r.nowMs);
-  assert.deepEqual(r.enforcer.pollAction(r.nowMs), { kind: 'apply', change: 'all 5' });
 });
 
 test('foreign work is looked at, and repaired in full only if something differs', () => {

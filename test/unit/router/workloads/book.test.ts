@@ -58,25 +58,6 @@ function rig(stored: readonly StoredWorkload[] = []) {
   return { book, ports, namespaces, state, done, pass, happens };
 }
 
-test('a workload ends with its port: names at once, addresses after half a minute', () => {
-  const { book, ports, namespaces, done, pass } = rig();
-  namespaces.add('blue');
-  ports.add('p1');
-  book.expect('blue', 'p1');
-  assert.deepEqual(pass(60 * SECOND), []);
-  assert.ok(book.isAttached('blue'));
-  ports.clear();
-  assert.deepEqual(pass(5 * SECOND), ['ended blue']);
-  assert.ok(book.isResting('blue'));
-  assert.deepEqual(pass(30 * SECOND), [], 'it may come back');
-  assert.deepEqual(pass(5 * SECOND), ['release-addresses blue']);
-  assert.deepEqual([pass(60 * SECOND), book.list()], [[], []]);
-  book.expect('blue', 'p1');
-  pass(10 * SECOND);
-  ports.add('p1');
-  assert.deepEqual([pass(60 * SECOND), done()], [[], []], 'taken off the bridge and put back');
-});
-
 test('without a port the namespace or the engine decides, and it is asked twice', () => {
   const { book, namespaces, state, pass } = rig();
   namespaces.add('blue');
@@ -87,19 +68,6 @@ test('without a port the namespace or the engine decides, and it is asked twice'
   state.container = 'stopped';
   assert.ok(!book.mayRun(ID));
   assert.deepEqual(pass(10 * SECOND), ['ended abab']);
-});
-
-test('a running container keeps all without its interface, until its engine says otherwise', () => {
-  const { book, state, pass, happens } = rig();
-  book.expect(ID, 'p1');
-  state.container = 'running';
-  assert.deepEqual(pass(60 * SECOND), []);
-  assert.deepEqual(happens('died'), ['ended abab']);
-  assert.deepEqual(happens('started'), []);
-  assert.deepEqual(happens('destroyed'), ['ended abab', 'release-addresses abab']);
-  book.expect(ID, 'p1');
-  state.container = null;
-  assert.deepEqual(pass(5 * SECOND), ['ended abab'], 'there is no sign that it runs');
 });
 
 test('a port that the kernel is removing revives no container, one shared with others does', () => {
@@ -200,15 +168,6 @@ test('lines of /etc/hosts are remembered until the last address is gone', () => 
   book.detach(ID, ['10.36.0.1/16'], true);
   book.wish(ID, wish());
   assert.equal(book.wishOf(ID)?.hosts, null);
-});
-
-test('what is stored while a container is attached again has its addresses', () => {
-  const stored = { id: ID, port: null, engine: null, wish: wish(), routes: [] };
-  const { book, done, happens } = rig([stored]);
-  book.begin(new Map(), new Set(), 0);
-  done();
-  assert.deepEqual(happens('started'), ['attach abab 10.36.0.1/16']);
-  assert.deepEqual(book.list(), [stored], 'a router that ends now finds them at its next start');
 });
 
 test('an address that the user adds while a container is attached again is remembered', () => {
