@@ -36,7 +36,7 @@ for (const [way, inKernel] of Object.entries(WAYS)) {
 test('a host behind address translation is reached although its port changes', () => {
   forSeeds(1, 3, (random) => {
     const hosts = new TwoHosts(random, false);
-    const [, address] = hosts.addresses;
+    const address = hosts.b.node.ip;
     hosts.underlay.translate(address);
     hosts.stream(15 * SECOND);
     // Longer than the translation remembers a port: heartbeats keep it.
@@ -79,9 +79,9 @@ const FAULTS: Readonly<Record<string, Fault>> = {
     lost: [0.35, 0.65],
   },
   '30 % loss in one direction': {
-    begin: ({ network, underlay }) => {
+    begin: ({ network, underlay, a }) => {
       network.loss = 0.3;
-      underlay.lossFrom.set(0x0a00_0001, 0.3);
+      underlay.lossFrom.set(a.node.ip, 0.3);
     },
     lost: [0.15, 0.45],
   },
@@ -161,7 +161,7 @@ test('datagrams stop arriving as a stream begins: the path is left within two se
       const hosts = new TwoHosts(random, false);
       hosts.network.run(2 * SECOND);
       hosts.stream(flowedMs);
-      hosts.underlay.lossFrom.set(hosts.addresses[0], 1);
+      hosts.underlay.lossFrom.set(hosts.a.node.ip, 1);
       hosts.stream(2 * SECOND);
       const states = hosts.connections().map((connection) => connection?.state);
       assert.ok(

@@ -9,7 +9,6 @@ import { test } from 'node:test';
 import { utf8 } from '../../core/bytes.js';
 import { parseMac } from '../../core/mac.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { membersOf } from '../support/members.js';
 import {
   EtherType,
   ethernet,
@@ -20,12 +19,9 @@ import {
   udp,
 } from '../support/policies/frames.js';
 import { searchSize } from '../support/thoroughness.js';
-import { DataPath } from './world/data-path.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
-import type { SimNode } from './world/sim-node.js';
-import { SimWorkload } from './world/sim-workload.js';
-import { Underlay } from './world/underlay.js';
+import { addWorkloadHost, type WorkloadHost as Host } from './world/sim-workload.js';
 
 const NAMES = [1, 2, 3, 4] as PeerName[];
 const SECOND = 1_000;
@@ -34,24 +30,15 @@ const STEP_MS = 100;
 /** A relay that has to be found again first takes longer than the direct way. */
 const MAX_OUTAGE_MS = 6 * SECOND;
 
-interface Host {
-  readonly node: SimNode;
-  readonly path: DataPath;
-  readonly workload: SimWorkload;
-}
-
 class Homes {
   readonly network: SimNetwork;
-  readonly underlay: Underlay;
   readonly hosts: [Host, Host, Host, Host];
-  readonly #paths = new Map<number, DataPath>();
   #pings = 0;
 
   constructor(random: SeededRandom) {
     this.network = new SimNetwork(random, { blockProbability: 0, cutsWrites: false });
     const { network } = this;
-    this.underlay = new Underlay(network);
-    this.underlay.delayMs = 1 + random.below(40);
+    network.underlay.delayMs = 1 + random.below(40);
     this.hosts = NAMES.map((name) => this.#start(name)) as [Host, Host, Host, Host];
     const [h1, h2, h3, h4] = this.hosts;
     this.translate(0);
@@ -62,12 +49,8 @@ class Homes {
   }
 
   #start(name: PeerName): Host {
-    const { network, underlay } = this;
-    const path = new DataPath(network, name, this.#paths, () => 0, underlay);
-    const members = membersOf(name, utf8('secret'));
-    const uid = network.random.uint64() | 1n;
-    const node = network.addNode({ name, uid, dataPaths: [path], members });
-    return { node, path, workload: new SimWorkload(network, path, name) };
+    const uid = this.network.random.uint64() | 1n;
+    return addWorkloadHost(this.network, { name, uid, password: utf8('secret') });
   }
 
   /** The host's router crashes and starts again, and its workload, too. */
@@ -80,7 +63,7 @@ class Homes {
 
   /** The router in front of the host restarts. */
   translate(index: number): void {
-    this.underlay.translate(0x0a00_0000 + (NAMES[index] as number), true);
+    this.network.underlay.translate((this.hosts[index] as Host).node.ip, true);
   }
 
   /** @returns for how long no ping was answered at most. */
@@ -175,7 +158,8 @@ test('a stream to a multicast group goes on when a direct link opens', () => {
 test('routers and relays may restart, and connections break, in any order', () => {
   forSeeds(1500, searchSize(15, 1000), (random) => {
     const homes = new Homes(random);
-    const { network, underlay } = homes;
+    const { network } = homes;
+    const { underlay } = network;
     const events: (() => void)[] = [
       () => homes.translate(0),
       () => homes.translate(3),

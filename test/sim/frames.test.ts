@@ -3,12 +3,10 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { utf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { DataPath } from './world/data-path.js';
 import { isConverged } from './world/expect.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
-import type { SimNode } from './world/sim-node.js';
-import { SimWorkload } from './world/sim-workload.js';
+import { addWorkloadHost, type WorkloadHost } from './world/sim-workload.js';
 
 const MINUTE = 60_000;
 const HOSTS = 16;
@@ -25,31 +23,23 @@ const MAX_UNANSWERED = 5;
 /** A lag may be longer than what tells a loop from a repetition. */
 const MAX_COPIES = 8;
 
-interface Host {
-  readonly node: SimNode;
-  readonly workload: SimWorkload;
-}
-
 /** Hosts that have only the few connections that an idle network keeps. */
-function start(random: SeededRandom): { network: SimNetwork; hosts: Host[]; busy: () => void } {
+function start(random: SeededRandom): {
+  network: SimNetwork;
+  hosts: WorkloadHost[];
+  busy: () => void;
+} {
   const latency = { minLatencyMs: 0.1, maxLatencyMs: 1, blockProbability: 0, cutsWrites: false };
   const network = new SimNetwork(random, latency);
   let isBusy = false;
   const lagMs = (): number =>
     isBusy && random.chance(LAG_CHANCE) ? random.float() * MAX_LAG_MS : 0;
-  const paths = new Map<number, DataPath>();
-  const hosts: Host[] = [];
+  const hosts: WorkloadHost[] = [];
   for (let name = 1; name <= HOSTS; name++) {
-    const dataPath = new DataPath(network, name as PeerName, paths, lagMs);
-    const options = { eager: EAGER, password: utf8('secret'), channels: [] };
-    const node = network.addNode({
-      name: name as PeerName,
-      dataPaths: [dataPath],
-      lagMs,
-      ...options,
-    });
-    if (hosts.length > 0) node.connect([random.pick(hosts).node]);
-    hosts.push({ node, workload: new SimWorkload(network, dataPath, name) });
+    const options = { eager: EAGER, password: utf8('secret'), channels: [], lagMs };
+    const host = addWorkloadHost(network, { name: name as PeerName, ...options });
+    if (hosts.length > 0) host.node.connect([random.pick(hosts).node]);
+    hosts.push(host);
     network.run(300);
   }
   const nodes = hosts.map(({ node }) => node);

@@ -10,33 +10,25 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { utf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { membersOf } from '../support/members.js';
 import { searchSize } from '../support/thoroughness.js';
-import { DataPath } from './world/data-path.js';
 import { forSeeds } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
-import { SimWorkload } from './world/sim-workload.js';
-import { Underlay } from './world/underlay.js';
+import { addWorkloadHost } from './world/sim-workload.js';
 
 const SECOND = 1_000;
 
 test('the public host carries no unicast frames after ten seconds', () => {
   forSeeds(1480, 1, (random) => {
     const network = new SimNetwork(random, { blockProbability: 0, cutsWrites: false });
-    const underlay = new Underlay(network);
+    const { underlay } = network;
     underlay.delayMs = 10;
-    const paths = new Map<number, DataPath>();
-    const [relay, ...hosts] = Array.from({ length: 1 + searchSize(22, 50) }, (_, i) => {
-      const name = (i + 1) as PeerName;
-      const path = new DataPath(network, name, paths, () => 0, underlay);
-      const members = membersOf(name, utf8('secret'));
-      const node = network.addNode({ name, dataPaths: [path], members });
-      return { node, path, workload: new SimWorkload(network, path, name) };
-    });
+    const [relay, ...hosts] = Array.from({ length: 1 + searchSize(22, 50) }, (_, i) =>
+      addWorkloadHost(network, { name: (i + 1) as PeerName, password: utf8('secret') }),
+    );
     assert.ok(relay);
     for (const { node } of hosts) {
       network.closed.add(node.ip);
-      underlay.translate(0x0a00_0000 + node.name, true);
+      underlay.translate(node.ip, true);
       node.connect([relay.node]);
     }
     network.run(20 * SECOND);

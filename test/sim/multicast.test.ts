@@ -39,10 +39,9 @@ class Host {
   readonly #network: SimNetwork;
   readonly #listening = new Map<Mac, Set<Group>>(WORKLOADS.map((mac) => [mac, new Set()]));
 
-  /** @param paths of all hosts, if frames are to be sent */
-  constructor(name: PeerName, network: SimNetwork, paths: Map<number, DataPath> | null) {
+  constructor(name: PeerName, network: SimNetwork, hasFrames: boolean) {
     this.#network = network;
-    this.#path = paths && new DataPath(network, name, paths, () => 0);
+    this.#path = hasFrames ? new DataPath(network, name) : null;
     if (this.#path !== null) {
       this.#path.onFrame = (frame) => {
         const mark = frame.at(-1) as number;
@@ -135,8 +134,7 @@ class Host {
 class MulticastMesh {
   readonly network: SimNetwork;
   hosts: Host[];
-
-  readonly #paths: Map<number, DataPath> | null;
+  readonly #hasFrames: boolean;
 
   /**
    * @param links pairs of hosts, counted from 0, that can speak to each other; null: all
@@ -149,7 +147,7 @@ class MulticastMesh {
     hasFrames = links !== null,
   ) {
     this.network = new SimNetwork(random, { blockProbability: 0, cutsWrites: !hasFrames });
-    this.#paths = hasFrames ? new Map() : null;
+    this.#hasFrames = hasFrames;
     this.hosts = Array.from({ length: count }, (_, i) => this.#add((i + 1) as PeerName));
     for (const [i, a] of this.nodes.entries()) {
       for (const [j, b] of this.nodes.entries()) {
@@ -201,7 +199,7 @@ class MulticastMesh {
   }
 
   #add(name: PeerName): Host {
-    const host = new Host(name, this.network, this.#paths);
+    const host = new Host(name, this.network, this.#hasFrames);
     const others = this.hosts?.filter(({ node }) => node.alive) ?? [];
     const [first = null] = others;
     if (name > 1 || first !== null) {

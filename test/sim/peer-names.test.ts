@@ -163,8 +163,7 @@ test('a restored host takes the place of one that has lost its power', () => {
   forSeeds(7400, 10, (random) => {
     const { network, nodes } = mesh(random, 2 + random.below(4));
     const [dead, ...others] = nodes as [SimNode, ...SimNode[]];
-    dead.alive = false;
-    for (const overlay of dead.overlays) overlay.kill();
+    dead.losePower();
     const restored = copyOf(network, dead);
     restored.connect(others);
     network.runUntil(() => isFullMesh([restored, ...others]), 5_000, 'all its connections');
@@ -260,8 +259,7 @@ test('a host that was installed again has its name within seconds, before others
     // A chain: most hear of it by others.
     const { network, nodes } = mesh(random, 6, { password: PASSWORD, discovery: false });
     const [dead, ...others] = nodes as [SimNode, ...SimNode[]];
-    dead.alive = false;
-    for (const overlay of dead.overlays) overlay.kill();
+    dead.losePower();
     const again = network.addNode(
       { name: dead.name, members: withOtherKey(dead), discovery: false },
       COPY_IP,

@@ -7,11 +7,9 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { utf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { membersOf } from '../support/members.js';
-import { DataPath } from './world/data-path.js';
 import { SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
-import { SimWorkload } from './world/sim-workload.js';
+import { addWorkloadHost, type WorkloadHost } from './world/sim-workload.js';
 
 const NAMES = [1, 2, 3] as PeerName[];
 /** Of the pings between the workloads, as their frames contain it. */
@@ -20,16 +18,12 @@ const MARK = 0x5ea1_ed00;
 /** @returns how often h2 could read a ping between the others, and how many were answered. */
 function run({ seals }: { readonly seals: boolean }): { readonly read: number; answered: number } {
   const network = new SimNetwork(new SeededRandom(5), { blockProbability: 0, cutsWrites: false });
-  const paths = new Map<number, DataPath>();
-  const hosts = NAMES.map((name) => {
-    const path = new DataPath(network, name, paths, () => 0);
-    // Protocol 2 is that of the originals, who have no keys.
-    const members = membersOf(name, utf8('secret'));
-    const version = seals ? {} : { maxVersion: 2 as const };
-    const node = network.addNode({ name, dataPaths: [path], members, ...version });
-    return { node, path, workload: new SimWorkload(network, path, name) };
-  }) as [Host, Host, Host];
-  const [h1, h2, h3] = hosts;
+  // Protocol 2 is that of the originals, who have no keys.
+  const maxVersion = seals ? 3 : 2;
+  const hosts = NAMES.map((name) =>
+    addWorkloadHost(network, { name, password: utf8('secret'), maxVersion }),
+  );
+  const [h1, h2, h3] = hosts as [WorkloadHost, WorkloadHost, WorkloadHost];
   network.cut(h1.node, h3.node);
   h2.node.connect([h1.node, h3.node]);
   network.run(20_000);
@@ -44,12 +38,6 @@ function run({ seals }: { readonly seals: boolean }): { readonly read: number; a
     network.run(100);
   }
   return { read, answered: h1.workload.answered.size };
-}
-
-interface Host {
-  readonly node: ReturnType<SimNetwork['addNode']>;
-  readonly path: DataPath;
-  readonly workload: SimWorkload;
 }
 
 test('a relay reads no ping between two hosts with keys, and all between two without', () => {

@@ -14,6 +14,8 @@ import type { DatagramPort, SendFailure, TapPort } from '../../../fastdp/ports.j
 import type { DataCipher, ForwardingTables, OverlayAttributes } from '../../../mesh/overlay.js';
 import { loadAead } from '../../../sys/crypto/load-aead.js';
 import { showBytes } from '../../support/golden.js';
+import { EventQueue } from './event-queue.js';
+import { SeededRandom } from './seeded-random.js';
 
 export const aead = loadAead();
 
@@ -141,7 +143,6 @@ const IPV6_FRAGMENT_BYTES = 1280;
 export const UID = 0xfedc_ba98_7654_3210n;
 
 export class Network {
-  nowMs = 1_000;
   /** For golden transcripts: the time, the node as a letter, and what it does. */
   readonly journal: string[] = [];
   readonly nodes: Node[] = [];
@@ -160,13 +161,16 @@ export class Network {
   /** One object for an address, as the socket has it. */
   readonly #senders = new Map<string, SocketAddress>();
   readonly #connections: Connection[] = [];
-  readonly #queue: { atMs: number; order: number; run: () => void }[] = [];
-  #order = 0;
+  readonly #events = new EventQueue();
+  readonly #random = new SeededRandom(12345);
   #nextConnId = 1;
-  #seed = 12345;
   #inBrokenGroup = false;
   /** What is on its way and may be followed by more of its group. */
   #arriving: { from: Node; group: number; parts: Uint8Array[] } | null = null;
+
+  get nowMs(): number {
+    return this.#events.nowMs;
+  }
 
   addNode(name: number, { lane = 0 } = {}, ciphers: AeadCiphers = { aead, aegis: aead }): Node {
     const datagrams = new FakeDatagrams();
@@ -260,11 +264,11 @@ export class Network {
   /** Two nodes have agreed on a key; the answer takes 2 ms. @param asking has begun. */
   agree(asking: Node, other: Node, key: Uint8Array, epoch: number): void {
     const agreed = { cipher: 'aes-256-gcm', key, epoch } as const;
-    this.#after(1, () => {
+    this.#events.after(1, () => {
       other.plane.setPairKey(asking.name, { ...agreed, isReady: false }, this.nowMs);
       this.#pollEvents();
     });
-    this.#after(2, () => {
+    this.#events.after(2, () => {
       asking.plane.setPairKey(other.name, { ...agreed, isReady: true }, this.nowMs);
       this.#pollEvents();
     });
@@ -277,18 +281,15 @@ export class Network {
       if (steps > 200_000) throw new Error('the network does not come to rest');
       const next = this.#nextEventMs();
       if (next > endMs) break;
-      this.nowMs = Math.max(this.nowMs, next);
+      this.#events.nowMs = Math.max(this.nowMs, next);
       for (const node of this.nodes) {
         const timeout = node.plane.nextTimeout();
         if (timeout !== null && timeout.atMs <= this.nowMs) node.plane.handleTimeout(this.nowMs);
       }
-      this.#queue.sort((x, y) => x.atMs - y.atMs || x.order - y.order);
-      while (this.#queue.length > 0 && (this.#queue[0]?.atMs ?? 0) <= this.nowMs) {
-        this.#queue.shift()?.run();
-      }
+      this.#events.runTo(this.nowMs);
       this.#pollEvents();
     }
-    this.nowMs = endMs;
+    this.#events.nowMs = endMs;
   }
 
   /** A datagram out of nowhere. */
@@ -302,8 +303,7 @@ export class Network {
   }
 
   #nextEventMs(): number {
-    let next = Number.POSITIVE_INFINITY;
-    for (const { atMs } of this.#queue) next = Math.min(next, atMs);
+    let next = this.#events.nextMs;
     for (const { plane } of this.nodes) {
       next = Math.min(next, plane.nextTimeout()?.atMs ?? Number.POSITIVE_INFINITY);
     }
@@ -322,7 +322,7 @@ export class Network {
     if (datagram.df && packetBytes > realMtu) return null;
     const wholeBytes = remote.family === 4 ? realMtu : IPV6_FRAGMENT_BYTES;
     if (!datagram.df && packetBytes > wholeBytes && dropsFragments) return null;
-    if (this.#random() < loss) return null;
+    if (this.#random.chance(loss)) return null;
     const isGrouped = datagram.group !== 0;
     if (this.underlay.breaksGroups && isGrouped && !this.#inBrokenGroup) {
       this.#inBrokenGroup = true;
@@ -339,7 +339,7 @@ export class Network {
     }
     const parts = [datagram.bytes];
     this.#arriving = { from, group: datagram.group, parts };
-    this.#after(1, () => this.#deliver(to, parts, seen));
+    this.#events.after(1, () => this.#deliver(to, parts, seen));
     return null;
   }
 
@@ -392,7 +392,7 @@ export class Network {
     )?.ends;
     const other = ends?.find((end) => end.connId !== connId);
     if (other === undefined) return;
-    this.#after(1, () => {
+    this.#events.after(1, () => {
       other.node.plane.handleControl(other.connId, subTag, data, this.nowMs);
       this.#pollEvents();
     });
@@ -400,16 +400,6 @@ export class Network {
 
   #note(node: Node, text: string): void {
     this.journal.push(`${this.nowMs} ${'abcdefgh'[this.nodes.indexOf(node)]} ${text}`);
-  }
-
-  #after(delayMs: number, run: () => void): void {
-    this.#queue.push({ atMs: this.nowMs + delayMs, order: this.#order++, run });
-  }
-
-  /** Lehmer's generator, so that a run repeats. */
-  #random(): number {
-    this.#seed = (this.#seed * 48_271) % 0x7fff_ffff;
-    return this.#seed / 0x7fff_ffff;
   }
 }
 

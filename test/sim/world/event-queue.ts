@@ -12,6 +12,11 @@ export class EventQueue {
   readonly #heap: Event[] = [];
   #sequence = 0;
 
+  /** Of the earliest event; Infinity if there is none. */
+  get nextMs(): number {
+    return this.#heap[0]?.atMs ?? Infinity;
+  }
+
   after(delayMs: number, run: () => void): void {
     this.at(this.nowMs + delayMs, run);
   }

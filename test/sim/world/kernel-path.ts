@@ -2,6 +2,7 @@
  * The overlay `fastdp` of a simulated router: the real machine of its paths, with the kernel's
  * tables in memory. The kernel forwards frames between two hosts only.
  */
+
 import { type Ip, parseIp } from '../../../core/ip.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { vxlanOverheadBytes } from '../../../fastdp/kernel/heartbeat.js';
@@ -19,7 +20,8 @@ import type {
   OverlayEvent,
   OverlayPeering,
 } from '../../../mesh/overlay.js';
-import type { SimNetwork } from './sim-network.js';
+import { Driver } from './driver.js';
+import { ipOfName, type SimNetwork } from './sim-network.js';
 import type { Underlay } from './underlay.js';
 
 const WORKLOAD_MTU = 1376;
@@ -65,29 +67,18 @@ export class KernelPath implements Overlay {
   readonly name = 'fastdp';
   readonly isPartial = true;
   onEvent: (event: OverlayEvent) => void = () => {};
-  readonly #network: SimNetwork;
   readonly #underlay: Underlay;
   readonly #others: Map<Ip, KernelPath>;
   readonly #ip: Ip;
-  /** The same, as the underlay has it. */
-  readonly #number: number;
   readonly #tables = new Tables();
   readonly #paths: KernelPaths;
-  #alive = true;
-  #timerGeneration = 0;
+  readonly #driver: Driver;
 
   /** @param others by IP address; this one is added. */
-  constructor(
-    network: SimNetwork,
-    underlay: Underlay,
-    name: PeerName,
-    others: Map<Ip, KernelPath>,
-  ) {
-    this.#network = network;
+  constructor({ events, underlay }: SimNetwork, name: PeerName, others: Map<Ip, KernelPath>) {
     this.#underlay = underlay;
     this.#others = others;
-    this.#number = 0x0a00_0000 + name;
-    this.#ip = parseIp(`10.0.0.${name}`);
+    this.#ip = ipOfName(name);
     others.set(this.#ip, this);
     this.#paths = new KernelPaths(
       { localPeer: name, port: 6783, workloadMtu: WORKLOAD_MTU },
@@ -97,6 +88,14 @@ export class KernelPath implements Overlay {
         sendHeartbeat: (to, uid, bytes) => this.#sendHeartbeat(to, uid, bytes),
       },
     );
+    this.#driver = new Driver(events, {
+      dueMs: () => {
+        const atMs = this.#paths.nextTimeout()?.atMs ?? Infinity;
+        return Math.max(Math.ceil(atMs), events.nowMs + 1);
+      },
+      handleTimeout: (nowMs) => this.#paths.handleTimeout(nowMs),
+      drain: () => this.#drain(),
+    });
   }
 
   /** A workload sends a frame to one of the other host. @returns whether the kernel takes it. */
@@ -104,7 +103,7 @@ export class KernelPath implements Overlay {
     const [route] = this.#tables.routes.values();
     if (route === undefined || bytes > route.maxFrameBytes) return false;
     this.#tables.frames.framesSent += 1;
-    this.#underlay.send(this.#number, bytes + vxlanOverheadBytes(this.#ip), true, () => {
+    this.#underlay.sendPacket(this.#ip, bytes + vxlanOverheadBytes(this.#ip), true, () => {
       (this.#others.get(route.remoteIp) as KernelPath).#tables.frames.framesReceived += 1;
       arrive();
     });
@@ -112,37 +111,37 @@ export class KernelPath implements Overlay {
   }
 
   prepare(peering: OverlayPeering): void {
-    this.#run((nowMs) => this.#paths.prepare(peering, nowMs));
+    this.#driver.input((nowMs) => this.#paths.prepare(peering, nowMs));
   }
 
   confirm(connId: number): void {
-    this.#run((nowMs) => this.#paths.confirm(connId, nowMs));
+    this.#driver.input((nowMs) => this.#paths.confirm(connId, nowMs));
   }
 
   handleControl(connId: number, subTag: number, data: Uint8Array): void {
-    this.#run((nowMs) => this.#paths.handleControl(connId, subTag, data, nowMs));
+    this.#driver.input((nowMs) => this.#paths.handleControl(connId, subTag, data, nowMs));
   }
 
   setPathMtu(connId: number, pathMtu: number): void {
-    this.#run((nowMs) => this.#paths.setPathMtu(connId, pathMtu, nowMs));
+    this.#driver.input((nowMs) => this.#paths.setPathMtu(connId, pathMtu, nowMs));
   }
 
   stop(connId: number): void {
-    this.#run((nowMs) => this.#paths.stop(connId, nowMs));
+    this.#driver.input((nowMs) => this.#paths.stop(connId, nowMs));
   }
 
   setForwarding(tables: ForwardingTables): void {
-    this.#run((nowMs) => this.#paths.setForwarding(tables, nowMs));
+    this.#driver.input((nowMs) => this.#paths.setForwarding(tables, nowMs));
   }
 
   forgetPeer(): void {}
 
   kill(): void {
-    this.#alive = false;
+    this.#driver.kill();
   }
 
   #sendHeartbeat({ remoteIp }: KernelPair, uid: bigint, bytes: number): void {
-    this.#underlay.send(this.#number, bytes + vxlanOverheadBytes(this.#ip), true, () => {
+    this.#underlay.sendPacket(this.#ip, bytes + vxlanOverheadBytes(this.#ip), true, () => {
       const { noted: beats } = (this.#others.get(remoteIp) as KernelPath).#tables;
       const noted = beats.get(uid);
       if (noted === undefined) return;
@@ -151,19 +150,9 @@ export class KernelPath implements Overlay {
     });
   }
 
-  #run(work: (nowMs: number) => void): void {
-    if (!this.#alive) return;
-    work(this.#network.nowMs);
+  #drain(): void {
     for (let event = this.#paths.pollEvent(); event !== null; event = this.#paths.pollEvent()) {
       this.onEvent(event);
     }
-    const generation = ++this.#timerGeneration;
-    const next = this.#paths.nextTimeout();
-    if (next === null) return;
-    this.#network.events.at(Math.max(Math.ceil(next.atMs), this.#network.nowMs + 1), () => {
-      if (generation === this.#timerGeneration) {
-        this.#run((nowMs) => this.#paths.handleTimeout(nowMs));
-      }
-    });
   }
 }

@@ -3,7 +3,9 @@
  * Time jumps from event to event. Addresses are 10.0.0.N (10.0.1.0 follows 10.0.0.255), all routers
  * listen on port 6783.
  */
+
 import assert from 'node:assert/strict';
+import { type Ip, parseIp } from '../../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
 import { EventQueue } from './event-queue.js';
 import { HostKeys } from './host-keys.js';
@@ -12,6 +14,7 @@ import { SimNode, type SimNodeOptions } from './sim-node.js';
 import { SimSocket } from './sim-socket.js';
 import type { SimHost, SimNetworkOptions, SimWorld } from './sim-world.js';
 import type { SlowLink } from './slow-link.js';
+import { Underlay } from './underlay.js';
 
 const DEFAULTS: SimNetworkOptions = {
   minLatencyMs: 1,
@@ -29,7 +32,8 @@ export class SimNetwork implements SimWorld {
   readonly random: SeededRandom;
   readonly options: SimNetworkOptions;
   readonly hostKeys = new HostKeys();
-  /** Share of lost packets: datagrams are gone, and TCP sends again after RESEND_MS. */
+  readonly underlay: Underlay;
+  /** Share of lost packets: heartbeats of `SimOverlay` are gone, TCP resends after RESEND_MS. */
   loss = 0;
   slowLink: SlowLink | null = null;
   /** What messages by TCP take longer than datagrams. */
@@ -49,6 +53,7 @@ export class SimNetwork implements SimWorld {
 
   constructor(random: SeededRandom, options: Partial<SimNetworkOptions> = {}) {
     this.random = random;
+    this.underlay = new Underlay(this.events, random);
     this.options = { ...DEFAULTS, ...options };
   }
 
@@ -62,7 +67,7 @@ export class SimNetwork implements SimWorld {
 
   /** @param ip by default from the name */
   addNode(options: SimNodeOptions, ip: string = ipOfName(options.name)): SimNode {
-    const node = new SimNode({ password: this.options.password, ...options }, ip, this);
+    const node = new SimNode({ password: this.options.password, ...options }, parseIp(ip), this);
     this.#nodes.set(node.ip, node);
     return node;
   }
@@ -202,7 +207,7 @@ export class SimNetwork implements SimWorld {
   }
 }
 
-const ipOfName = (name: PeerName): string => `10.0.${(name >> 8) & 255}.${name & 255}`;
+export const ipOfName = (name: PeerName): Ip => parseIp(`10.0.${(name >> 8) & 255}.${name & 255}`);
 
 function pairOf(a: string, b: string): string {
   return a < b ? `${a} ${b}` : `${b} ${a}`;

@@ -1,6 +1,6 @@
 /** One simulated router: a Mesh with its timers, sockets, overlay and a channel of words. */
 
-import { parseIp } from '../../../core/ip.js';
+import type { Ip } from '../../../core/ip.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import type { GossipChannel, GossipSender } from '../../../mesh/gossip-channel.js';
 import type { Mesh } from '../../../mesh/mesh.js';
@@ -10,6 +10,7 @@ import type { ConnectItem } from '../../../mesh/peer/direct-peers.js';
 import type { NameHolder } from '../../../mesh/peer/name-claims.js';
 import type { MeshStatus } from '../../../mesh/status.js';
 import { showBytes, showValue } from '../../support/golden.js';
+import { Driver } from './driver.js';
 import { type NewMeshOptions, newMesh } from './new-mesh.js';
 import { SimChannel } from './sim-channel.js';
 import { SimOverlay } from './sim-overlay.js';
@@ -29,7 +30,7 @@ export interface SimNodeOptions extends NewMeshOptions {
 
 export class SimNode implements SimHost {
   readonly name: PeerName;
-  readonly ip: string;
+  readonly ip: Ip;
   readonly mesh: Mesh;
   readonly overlays: readonly SimOverlay[];
   readonly channels = new Map<string, SimChannel>();
@@ -37,22 +38,24 @@ export class SimNode implements SimHost {
   readonly sockets = new Map<number, SimWire>();
   readonly gone: PeerName[] = [];
   targets: readonly string[] = [];
-  alive = true;
   /** Who has kept the name of this host. */
   lostTo: NameHolder | null = null;
   /** To other routers, by TCP. */
   bytesSent = 0;
   readonly #network: SimWorld;
-  readonly #lagMs: () => number;
+  readonly #driver: Driver;
   readonly #dataPaths: SimNodeOptions['dataPaths'];
-  #inputAtMs = 0;
-  #timerGeneration = 0;
 
-  constructor(options: SimNodeOptions, ip: string, network: SimWorld) {
+  constructor(options: SimNodeOptions, ip: Ip, network: SimWorld) {
     this.name = options.name;
     this.ip = ip;
     this.#network = network;
-    this.#lagMs = options.lagMs ?? (() => 0);
+    this.#driver = new Driver(network.events, {
+      dueMs: () => this.mesh.nextTimeout()?.atMs ?? Infinity,
+      handleTimeout: (nowMs) => this.mesh.handleTimeout(nowMs),
+      drain: () => this.#drain(),
+      lagMs: options.lagMs,
+    });
     this.#dataPaths = options.dataPaths;
     const names = options.dataPaths === undefined ? (options.overlays ?? ['sleeve']) : [];
     this.overlays = names.map((name) => new SimOverlay(name, ip, network));
@@ -74,6 +77,10 @@ export class SimNode implements SimHost {
     this.input((nowMs) => this.mesh.start(nowMs));
   }
 
+  get alive(): boolean {
+    return this.#driver.alive;
+  }
+
   get words(): SimChannel {
     return this.channels.get('words') as SimChannel;
   }
@@ -88,33 +95,26 @@ export class SimNode implements SimHost {
 
   connect(others: readonly SimNode[], replace = false): void {
     const items = others.map(
-      (other): ConnectItem => ({ text: other.ip, ips: [parseIp(other.ip)], port: null }),
+      (other): ConnectItem => ({ text: other.ip, ips: [other.ip], port: null }),
     );
     this.input((nowMs) => this.mesh.connect(items, replace, nowMs));
   }
 
   /** Feeds the mesh and does what it asks for, if the process lives. */
   input(feed: (nowMs: number) => void): void {
-    const { nowMs, events } = this.#network;
-    this.#inputAtMs = Math.max(this.#inputAtMs, nowMs + this.#lagMs());
-    if (this.#inputAtMs > nowMs) events.at(this.#inputAtMs, () => this.#take(feed));
-    else this.#take(feed);
+    this.#driver.input(feed);
   }
 
-  #take(feed: (nowMs: number) => void): void {
-    if (!this.alive) return;
-    feed(this.#network.nowMs);
-    for (let action = this.mesh.pollAction(); action !== null; action = this.mesh.pollAction()) {
-      this.#perform(action);
-    }
-    this.#setTimer();
-  }
-
-  /** The process dies without a word; the kernel resets its sockets. */
-  kill(): void {
-    this.alive = false;
+  /** Everything stops, and the other ends of its sockets aren't told. */
+  losePower(): void {
+    this.#driver.kill();
     for (const overlay of this.overlays) overlay.kill();
     for (const path of this.#dataPaths ?? []) path.kill();
+  }
+
+  /** The process dies; the kernel resets its sockets. */
+  kill(): void {
+    this.losePower();
     for (const socket of [...this.sockets.values()]) socket.close(false);
     this.sockets.clear();
   }
@@ -122,6 +122,12 @@ export class SimNode implements SimHost {
   #addChannel(channel: SimChannel & GossipChannel): void {
     this.channels.set(channel.name, channel);
     this.senders.set(channel.name, this.mesh.registerChannel(channel));
+  }
+
+  #drain(): void {
+    for (let action = this.mesh.pollAction(); action !== null; action = this.mesh.pollAction()) {
+      this.#perform(action);
+    }
   }
 
   #perform(action: MeshAction): void {
@@ -150,16 +156,6 @@ export class SimNode implements SimHost {
       case 'targets-changed':
         this.targets = action.texts;
     }
-  }
-
-  #setTimer(): void {
-    const generation = ++this.#timerGeneration;
-    const next = this.mesh.nextTimeout();
-    if (next === null) return;
-    this.#network.events.at(next.atMs, () => {
-      if (generation !== this.#timerGeneration) return;
-      this.input((nowMs) => this.mesh.handleTimeout(nowMs));
-    });
   }
 }
 

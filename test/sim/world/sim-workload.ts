@@ -2,6 +2,7 @@
  * A workload that behaves as Linux: it asks for a MAC address by ARP, three times and a second
  * apart, keeps what waits for the answer, and answers questions and pings.
  */
+
 import {
   readU16,
   readU32,
@@ -10,8 +11,9 @@ import {
   writeU32,
   writeU48,
 } from '../../../fastdp/packet/wire.js';
-import type { DataPath } from './data-path.js';
+import { DataPath } from './data-path.js';
 import type { SimNetwork } from './sim-network.js';
+import type { SimNode, SimNodeOptions } from './sim-node.js';
 
 const ALL = 0xffff_ffff_ffff;
 const ARP = 0x0806;
@@ -28,7 +30,20 @@ interface Neighbour {
   readonly waiting: Uint8Array[];
 }
 
-export class SimWorkload {
+export interface WorkloadHost {
+  readonly node: SimNode;
+  readonly path: DataPath;
+  readonly workload: SimWorkload;
+}
+
+/** A router with the real data plane, which lags as the router does, and one workload. */
+export function addWorkloadHost(network: SimNetwork, options: SimNodeOptions): WorkloadHost {
+  const path = new DataPath(network, options.name, options.lagMs);
+  const node = network.addNode({ ...options, dataPaths: [path] });
+  return { node, path, workload: new SimWorkload(network, path, options.name) };
+}
+
+class SimWorkload {
   readonly ip: number;
   /** Numbers of answered pings. */
   readonly answered = new Set<number>();

@@ -12,7 +12,7 @@ import type { SeededRandom } from './seeded-random.js';
 import { SimNetwork } from './sim-network.js';
 import type { SimNode } from './sim-node.js';
 import { arp, udp } from './two-planes.js';
-import { Underlay } from './underlay.js';
+import type { Underlay } from './underlay.js';
 
 const WORKLOAD_MTU = 1376;
 
@@ -45,14 +45,14 @@ export class TwoHosts {
   ) {
     const latency = { minLatencyMs: delayMs, maxLatencyMs: delayMs + 1 };
     this.network = new SimNetwork(random, { ...latency, blockProbability: 0, cutsWrites: false });
-    this.underlay = new Underlay(this.network);
+    this.underlay = this.network.underlay;
     this.underlay.delayMs = delayMs;
-    const [paths, kernels] = [new Map<number, DataPath>(), new Map<Ip, KernelPath>()];
+    const kernels = new Map<Ip, KernelPath>();
     const password = inKernel ? null : utf8('secret');
     const [a, b] = [1, 2].map((number): Host => {
       const name = number as PeerName;
-      const sleeve = new DataPath(this.network, name, paths, lagMs, this.underlay);
-      const kernel = new KernelPath(this.network, this.underlay, name, kernels);
+      const sleeve = new DataPath(this.network, name, lagMs);
+      const kernel = new KernelPath(this.network, name, kernels);
       const options = { password, ciphers, channels: [], dataPaths: [kernel, sleeve] };
       const host = {
         node: this.network.addNode({ name, ...options }),
@@ -91,9 +91,6 @@ export class TwoHosts {
     }
     return longestMs;
   }
-
-  /** On the underlay, as numbers. */
-  readonly addresses = [0x0a00_0001, 0x0a00_0002] as const;
 
   /** What `weave status connections` has about each end. */
   connections(): (ConnectionStatus | undefined)[] {

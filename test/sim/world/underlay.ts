@@ -1,5 +1,11 @@
-/** What happens to datagrams between simulated hosts. TCP is up to SimNetwork. */
-import type { SimNetwork } from './sim-network.js';
+/** What happens to the datagrams of simulated data planes. TCP is up to SimNetwork. */
+import type { Ip } from '../../../core/ip.js';
+import { SocketAddress } from '../../../core/socket-address.js';
+import { OUTER_HEADER_BYTES } from '../../../fastdp/packet/wire.js';
+import type { SendFailure } from '../../../fastdp/ports.js';
+import type { SentDatagram } from './data-planes.js';
+import type { EventQueue } from './event-queue.js';
+import type { SeededRandom } from './seeded-random.js';
 
 const NEAR_MS = 0.1;
 const SPREAD_MS = 1;
@@ -15,13 +21,14 @@ interface Mapping {
   readonly answers: Map<string, number> | null;
 }
 
+type Receiver = (datagram: Uint8Array, from: SocketAddress) => void;
+
 export class Underlay {
   /** Share of datagrams that get lost, by the address of their sender; `loss` for others. */
-  readonly lossFrom = new Map<number, number>();
+  readonly lossFrom = new Map<Ip, number>();
   loss = 0;
-  /** One way, and what may be added to it. */
+  /** One way; up to SPREAD_MS are added to it. */
   delayMs = NEAR_MS;
-  jitterMs = SPREAD_MS;
   /** Shares of datagrams that arrive twice, or after later ones. */
   duplicates = 0;
   late = 0;
@@ -32,35 +39,72 @@ export class Underlay {
   /** Largest one that arrives unfragmented; longer ones vanish. */
   mtu = 1500;
   isDown = false;
-  /** Bytes a millisecond; what does not fit waits in a queue without end. */
-  rate = Number.POSITIVE_INFINITY;
-  readonly #network: SimNetwork;
+  readonly #events: EventQueue;
+  readonly #random: SeededRandom;
+  readonly #receivers = new Map<Ip, Receiver>();
   /** Of hosts behind address translation, by address. */
-  readonly #mappings = new Map<number, Mapping>();
-  #freeAtMs = 0;
+  readonly #mappings = new Map<Ip, Mapping>();
 
-  constructor(network: SimNetwork) {
-    this.#network = network;
+  constructor(events: EventQueue, random: SeededRandom) {
+    this.#events = events;
+    this.#random = random;
+  }
+
+  /** Datagrams for the host go here from now on. */
+  listen(ip: Ip, receive: Receiver): void {
+    this.#receivers.set(ip, receive);
   }
 
   /**
    * From now on the host is behind address translation, or has a new port there.
    * @param isStrict only those to whom the host has sent get through.
    */
-  translate(ip: number, isStrict = false): void {
+  translate(ip: Ip, isStrict = false): void {
     const port = (this.#mappings.get(ip)?.port ?? 40_000) + 1;
     const answers = isStrict ? new Map<string, number>() : null;
-    this.#mappings.set(ip, { port, usedMs: this.#network.nowMs, answers });
+    this.#mappings.set(ip, { port, usedMs: this.#events.nowMs, answers });
+  }
+
+  /** What a UDP socket does. @returns null if the system takes the datagram. */
+  sendDatagram(fromIp: Ip, { bytes, way, df, connId }: SentDatagram): SendFailure | null {
+    const packetBytes = bytes.length + OUTER_HEADER_BYTES[4];
+    if (df && packetBytes > this.systemMtu) {
+      return { connId, errno: 90, pathMtuBytes: this.systemMtu };
+    }
+    const to = way.remote;
+    const port = this.#sourcePort(fromIp, `${to.ip} ${to.port}`);
+    const from = SocketAddress.of({ ip: fromIp, port });
+    this.sendPacket(fromIp, packetBytes, df, () => {
+      // What arrives twice is decrypted in place twice.
+      const copy = bytes.slice();
+      this.#corrupt(copy);
+      if (!this.#leadsTo(to.ip, to.port, `${fromIp} ${port}`)) return;
+      this.#receivers.get(to.ip)?.(copy, from);
+    });
+    return null;
+  }
+
+  /** @param packetBytes of the IP packet. */
+  sendPacket(fromIp: Ip, packetBytes: number, df: boolean, arrive: () => void): void {
+    const random = this.#random;
+    if (this.isDown || (df && packetBytes > this.mtu)) return;
+    if (random.chance(this.lossFrom.get(fromIp) ?? this.loss)) return;
+    const earliestMs = this.#events.nowMs + this.delayMs;
+    const copies = random.chance(this.duplicates) ? 2 : 1;
+    for (let copy = 0; copy < copies; copy++) {
+      const lateMs = random.chance(this.late) ? random.float() * LATE_MS : 0;
+      this.#events.at(earliestMs + random.float() * SPREAD_MS + lateMs, arrive);
+    }
   }
 
   /**
    * The port from which datagrams of the host that leave now seem to come.
    * @param to `IP PORT`
    */
-  sourcePort(ip: number, to: string): number {
+  #sourcePort(ip: Ip, to: string): number {
     const mapping = this.#mappings.get(ip);
     if (mapping === undefined) return PORT;
-    const { nowMs } = this.#network;
+    const { nowMs } = this.#events;
     if (nowMs - mapping.usedMs > MAPPING_MS) mapping.port += 1;
     mapping.usedMs = nowMs;
     mapping.answers?.set(to, nowMs);
@@ -68,32 +112,19 @@ export class Underlay {
   }
 
   /** Whether datagrams to this port reach the host now. @param from `IP PORT` */
-  leadsTo(ip: number, port: number, from: string): boolean {
+  #leadsTo(ip: Ip, port: number, from: string): boolean {
     const mapping = this.#mappings.get(ip);
     if (mapping === undefined) return port === PORT;
     const { answers, usedMs } = mapping;
     const sentMs = answers === null ? usedMs : (answers.get(from) ?? Number.NEGATIVE_INFINITY);
-    return mapping.port === port && this.#network.nowMs - sentMs <= MAPPING_MS;
+    return mapping.port === port && this.#events.nowMs - sentMs <= MAPPING_MS;
   }
 
   /** @param bytes of a datagram that arrives; changed in place. */
-  corrupt(bytes: Uint8Array): void {
-    const { random } = this.#network;
+  #corrupt(bytes: Uint8Array): void {
+    const random = this.#random;
     if (!random.chance(this.bitErrors)) return;
     const at = random.below(bytes.length);
     bytes[at] = (bytes[at] as number) ^ (1 << random.below(8));
-  }
-
-  /** @param packetBytes of the IP packet. */
-  send(fromIp: number, packetBytes: number, df: boolean, arrive: () => void): void {
-    const { events, random, nowMs } = this.#network;
-    if (this.isDown || (df && packetBytes > this.mtu)) return;
-    if (random.chance(this.lossFrom.get(fromIp) ?? this.loss)) return;
-    this.#freeAtMs = Math.max(this.#freeAtMs, nowMs) + packetBytes / this.rate;
-    const copies = random.chance(this.duplicates) ? 2 : 1;
-    for (let copy = 0; copy < copies; copy++) {
-      const lateMs = random.chance(this.late) ? random.float() * LATE_MS : 0;
-      events.at(this.#freeAtMs + this.delayMs + random.float() * this.jitterMs + lateMs, arrive);
-    }
   }
 }
