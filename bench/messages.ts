@@ -16,7 +16,7 @@ import { makeCard } from '../mesh/members/card.js';
 import { encodeMessage, MAX_HOSTS } from '../mesh/members/messages.js';
 import { encodeChanges } from '../mesh/topology/changes-codec.js';
 import { encodeTopology } from '../mesh/topology/topology-codec.js';
-import { FullHost } from '../test/sim/world/full-host.js';
+import { type FullHost, makeFullHost } from '../test/sim/world/machines.js';
 import { SeededRandom } from '../test/sim/world/seeded-random.js';
 import { SimNetwork } from '../test/sim/world/sim-network.js';
 import { dataOf } from '../test/sim/world/thief.js';
@@ -56,7 +56,7 @@ function pagesOf(subject: number, content: (number: number) => Uint8Array): Uint
 }
 
 function ring(host: FullHost, count: number): Uint8Array {
-  const [payload] = host.allocator.completeState()?.encode() ?? [];
+  const [payload] = host.allocator.machine.completeState()?.encode() ?? [];
   const state = decodeState(payload as Uint8Array);
   const { entries: known, ...rest } = state.ring as NonNullable<typeof state.ring>;
   const last = known.at(-1) as (typeof known)[number];
@@ -142,8 +142,8 @@ function watch({ node: { mesh } }: FullHost): () => number {
 function measure([, name, make]: Kind): { bytes: number; ms: number } {
   const options = { blockProbability: 0, cutsWrites: false, password: utf8('wfvAwt7sj') };
   const network = new SimNetwork(new SeededRandom(1), options);
-  const receiver = new FullHost(network, { name: RECEIVER });
-  const sender = new FullHost(network, { name: SENDER });
+  const receiver = makeFullHost(network.addNode({ name: RECEIVER, channels: [] }));
+  const sender = makeFullHost(network.addNode({ name: SENDER, channels: [] }));
   sender.node.connect([receiver.node]);
   network.run(5_000);
   const payload = make(sender);

@@ -4,7 +4,8 @@
  */
 import { utf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { FullHost } from '../../test/sim/world/full-host.js';
+import type { Names } from '../../dns/names.js';
+import { addNames, SimAllocator } from '../../test/sim/world/machines.js';
 import { SeededRandom } from '../../test/sim/world/seeded-random.js';
 import { SimNetwork } from '../../test/sim/world/sim-network.js';
 import type { SimNode } from '../../test/sim/world/sim-node.js';
@@ -77,9 +78,16 @@ export interface GrowthOptions {
   readonly allocates: boolean;
 }
 
+interface Host {
+  readonly node: SimNode;
+  readonly names: Names;
+  /** null: it only relays what allocators say. */
+  readonly allocator: SimAllocator | null;
+}
+
 class Measured {
   readonly network: SimNetwork;
-  readonly hosts: FullHost[] = [];
+  readonly hosts: Host[] = [];
   idleBytesPerMs = 0;
   readonly #allocates: boolean;
 
@@ -96,9 +104,10 @@ class Measured {
   }
 
   /** The host is given some that live. */
-  start(name: number): FullHost {
-    const allocates = this.#allocates;
-    const host = new FullHost(this.network, { name: name as PeerName, allocates });
+  start(name: number): Host {
+    const node = this.network.addNode({ name: name as PeerName, channels: [] });
+    const names = addNames(node);
+    const host = { node, names, allocator: this.#allocates ? new SimAllocator(node) : null };
     const { random } = this.network;
     const others = this.living;
     this.hosts.push(host);
@@ -148,7 +157,7 @@ const seconds = (ms: number): string => `${(ms / 1000).toFixed(1)} s`;
 const kilobytes = (bytes: number): string => `${(bytes / 1000).toFixed(1)} KB`;
 
 export function grow(options: GrowthOptions, modules: GrowthModules): Growth {
-  const { hosts: count, allocates } = options;
+  const { hosts: count } = options;
   const { cpuMs, heapUsed, onProgress } = modules;
   const heapBefore = heapUsed();
   const cpuBefore = cpuMs();
@@ -162,7 +171,7 @@ export function grow(options: GrowthOptions, modules: GrowthModules): Growth {
     const { names, node } = host;
     const record = { type: 'A', data: `10.40.${node.name >> 8}.${node.name & 255}` } as const;
     names.register(`host${node.name}.weave.local.`, `c${node.name}`, record);
-    if (allocates) host.allocate('workload');
+    host.allocator?.allocate('workload');
   }
   network.run(SETTLING_MS);
 
@@ -178,7 +187,7 @@ export function grow(options: GrowthOptions, modules: GrowthModules): Growth {
   const costs: number[] = [];
   for (let round = 0; round < NAME_ROUNDS; round++) {
     const authors = hosts.slice(-NAMES_IN_ROUND);
-    const nameOf = ({ node }: FullHost): string => `new${round}-${node.name}.weave.local.`;
+    const nameOf = ({ node }: Host): string => `new${round}-${node.name}.weave.local.`;
     const register = (): void => {
       for (const [index, author] of authors.entries()) {
         const record = { type: 'A', data: `10.41.${round}.${index}` } as const;

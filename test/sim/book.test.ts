@@ -26,15 +26,12 @@ test('whatever happens, all have the same pages in the end, each by its author',
       said.set(name, new Map());
       const pages = new Map<PeerName, readonly string[]>();
       heard.set(name, pages);
-      return network.addNode({
-        name,
-        channels: [],
-        onMesh: ({ book }) =>
-          book.follow(SUBJECTS[0], {
-            decode: fromUtf8,
-            onPages: (author, texts) => void pages.set(author, texts),
-          }),
+      const node = network.addNode({ name, channels: [] });
+      node.mesh.book.follow(SUBJECTS[0], {
+        decode: fromUtf8,
+        onPages: (author, texts) => void pages.set(author, texts),
       });
+      return node;
     };
     const nodes = Array.from({ length: 6 }, (_, i) => start((i + 1) as PeerName));
     const thief = new Thief(network, 9 as PeerName);

@@ -32,7 +32,7 @@ class Host {
   readonly needs = new Map<PeerName, ReadonlySet<number>>();
   /** When each group was joined first by those who still listen. */
   readonly joinedMs = new Map<Group, number>();
-  table: MulticastTable | null = null;
+  readonly table: MulticastTable;
   /** Frames from workloads elsewhere, by their last byte. */
   readonly received = new Map<number, number>();
   readonly #path: DataPath | null;
@@ -51,23 +51,21 @@ class Host {
     this.node = network.addNode({
       name,
       ...(this.#path === null ? {} : { dataPaths: [this.#path] }),
-      onMesh: (mesh) => {
-        const { peers } = mesh.topology;
-        const uidOf = (host: PeerName): bigint | null => peers.get(host)?.uid ?? null;
-        const modules = { book: mesh.book, hosts: () => peers.keys(), uidOf };
-        const table = new MulticastTable(name, modules, network.nowMs);
-        this.table = table;
-        table.onAction = (action) => {
-          if (action.type === 'ask') this.#answer(action.question.group);
-          if (action.type !== 'needs') return;
-          this.#path?.plane.setGroups(action.host, action.macs);
-          if (action.macs === null) this.needs.delete(action.host);
-          else this.needs.set(action.host, new Set(action.macs));
-        };
-        mesh.onPeersChanged(() => table.handlePeersChanged());
-      },
     });
-    this.#tick();
+    const { mesh } = this.node;
+    const { peers } = mesh.topology;
+    const uidOf = (host: PeerName): bigint | null => peers.get(host)?.uid ?? null;
+    const modules = { book: mesh.book, hosts: () => peers.keys(), uidOf };
+    this.table = new MulticastTable(name, modules, network.nowMs);
+    this.table.onAction = (action) => {
+      if (action.type === 'ask') this.#answer(action.question.group);
+      if (action.type !== 'needs') return;
+      this.#path?.plane.setGroups(action.host, action.macs);
+      if (action.macs === null) this.needs.delete(action.host);
+      else this.needs.set(action.host, new Set(action.macs));
+    };
+    mesh.onPeersChanged(() => this.table.handlePeersChanged());
+    this.node.poll(this.table, 20);
   }
 
   /** A workload joins, leaves or vanishes. */
@@ -106,7 +104,7 @@ class Host {
 
   #report(mac: Mac, group: Group, isLeaving: boolean): void {
     this.node.input((nowMs) =>
-      this.table?.handleMessage({ type: 'report', mac, reports: [{ group, isLeaving }] }, nowMs),
+      this.table.handleMessage({ type: 'report', mac, reports: [{ group, isLeaving }] }, nowMs),
     );
   }
 
@@ -120,14 +118,6 @@ class Host {
         }
       });
     }
-  }
-
-  #tick(): void {
-    const { nowMs, events } = this.#network;
-    if (!this.node.alive || this.table === null) return;
-    const { atMs } = this.table.nextTimeout();
-    if (atMs <= nowMs) this.node.input(() => this.table?.handleTimeout(nowMs));
-    events.after(20, () => this.#tick());
   }
 }
 
@@ -273,7 +263,7 @@ test('nothing is kept of a host that has left', () => {
     mesh.network.run(1_000);
     for (const { needs, table } of mesh.hosts) {
       assert.equal(needs.has(gone.node.name), false);
-      const { groups, everything } = table?.status() ?? assert.fail();
+      const { groups, everything } = table.status();
       const hosts = [...groups.flatMap(({ listeners }) => listeners), ...everything];
       assert.ok(hosts.every(({ host }) => host !== gone.node.name));
     }

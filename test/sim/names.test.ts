@@ -1,19 +1,17 @@
 /** Names in simulated meshes: they converge through partitions, restarts and slow connections. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../core/peer-name.js';
-import { registerNames } from '../../dns/name-channel-original.js';
 import { identityOf, isLive } from '../../dns/name-entry.js';
-import { Names, PEER_GRACE_MS } from '../../dns/names.js';
-import type { Mesh } from '../../mesh/mesh.js';
+import { type Names, PEER_GRACE_MS } from '../../dns/names.js';
 import { converge } from './world/expect.js';
+import { addNames } from './world/machines.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
 import type { SimNode } from './world/sim-node.js';
 
 const MINUTE = 60_000;
-const TICK_MS = 500;
-const EPOCH_MS = 1_700_000_000_000;
 const HOSTNAMES = ['web', 'Web', 'db', 'a.sub', 'cache'].map((name) => `${name}.weave.local.`);
 
 /** A router with names; `names` of a router that dies goes on to be looked at, but not changed. */
@@ -75,30 +73,8 @@ class NamesMesh {
   }
 
   #start(name: PeerName): Peer {
-    const clock = {
-      nowMs: () => this.network.nowMs,
-      wallMs: () => EPOCH_MS + this.network.nowMs,
-    };
-    let mesh: Mesh | null = null;
-    const names = new Names(
-      { localPeer: name, domain: 'weave.local.' },
-      { clock, isKnownPeer: (peer) => mesh?.topology.peers.has(peer) === true, warn: () => {} },
-    );
-    const node = this.network.addNode({
-      name,
-      onMesh: (made) => {
-        mesh = made;
-        registerNames(made, { names, clock });
-        made.onPeerGone((gone) => names.handlePeerGone(gone, this.network.nowMs));
-      },
-    });
-    const tick = (): void => {
-      if (!node.alive) return;
-      node.input((nowMs) => names.handleTimeout(nowMs));
-      this.network.events.after(TICK_MS, tick);
-    };
-    tick();
-    return { node, names };
+    const node = this.network.addNode({ name });
+    return { node, names: addNames(node) };
   }
 }
 

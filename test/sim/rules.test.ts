@@ -37,22 +37,16 @@ class Hosts {
 
   start(number: number, peers = this.nodes.slice(-1)): SimNode {
     const self = number as PeerName;
-    let rules: SharedRules | undefined;
-    const node = this.network.addNode({
-      name: self,
-      channels: [],
-      eager: 10,
-      onMesh: ({ book, topology }) => {
-        rules = new SharedRules(this.disks.get(self) ?? [], {
-          self,
-          book,
-          wallMs: () => this.network.nowMs,
-          rank: () => [...topology.peers.keys()].filter((one) => one < self).length,
-          onChange: (records) => void this.disks.set(self, records),
-        });
-      },
+    const node = this.network.addNode({ name: self, channels: [], eager: 10 });
+    const { book, topology } = node.mesh;
+    const rules = new SharedRules(this.disks.get(self) ?? [], {
+      self,
+      book,
+      wallMs: () => this.network.nowMs,
+      rank: () => [...topology.peers.keys()].filter((one) => one < self).length,
+      onChange: (records) => void this.disks.set(self, records),
     });
-    this.#rules.set(node, rules as SharedRules);
+    this.#rules.set(node, rules);
     node.connect(peers);
     return node;
   }

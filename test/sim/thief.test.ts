@@ -9,7 +9,7 @@ import { formatIpv4 } from '../../core/ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { isLive, type NameEntry } from '../../dns/name-entry.js';
 import { searchSize } from '../support/thoroughness.js';
-import { FullHost } from './world/full-host.js';
+import { type FullHost, makeFullHost } from './world/machines.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
 import { Thief } from './world/thief.js';
@@ -32,7 +32,7 @@ class Town {
   }
 
   start(name: PeerName): void {
-    const host = new FullHost(this.network, { name });
+    const host = makeFullHost(this.network.addNode({ name, channels: [] }));
     host.node.connect(this.hosts.map(({ node }) => node));
     this.hosts.push(host);
   }
@@ -46,18 +46,18 @@ class Town {
   /** With an address and a name. */
   startWorkload(host: FullHost): void {
     const id = `w${this.#workloads++}`;
-    host.allocate(id);
+    host.allocator.allocate(id);
     host.names.register(`${id}.weave.local.`, id, { type: 'A', data: `10.40.0.${host.node.name}` });
   }
 
   /** What must hold at every moment. */
   check(): void {
     const users = new Map<number, PeerName>();
-    for (const { allocator, addresses, node } of this.hosts) {
+    for (const { allocator, node } of this.hosts) {
       assert.equal(node.lostTo, null, `host${node.name} has given up its name`);
-      const { entries, stranded } = allocator.status(this.network.nowMs);
+      const { entries, stranded } = allocator.machine.status(this.network.nowMs);
       assert.deepEqual(stranded, [], `host${node.name} has lost a range`);
-      for (const address of addresses) {
+      for (const address of allocator.addresses) {
         const text = `${formatIpv4(address)} of host${node.name}`;
         assert.equal(users.get(address), undefined, `${text} is in use elsewhere`);
         users.set(address, node.name);
@@ -87,9 +87,9 @@ const showNames = (entries: Iterable<NameEntry>): string =>
     .sort()
     .join();
 
-const showOwners = ({ allocator, network }: FullHost): string =>
-  allocator
-    .status(network.nowMs)
+const showOwners = ({ allocator, node }: FullHost): string =>
+  allocator.machine
+    .status(node.clock.nowMs())
     .entries.map(({ token, peer }) => `${token} ${peer}`)
     .join();
 

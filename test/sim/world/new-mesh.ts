@@ -37,7 +37,6 @@ export function newMesh(
       uid: BigInt(options.name),
       shortId: 1,
       port: 6783,
-      members: membersOf(options.name, password),
       minVersion: 1,
       maxVersion: 3,
       discovery: true,
@@ -46,6 +45,7 @@ export function newMesh(
       ciphers: ['aes-256-gcm', 'nacl'],
       extraFeatures: {},
       ...options,
+      members: options.members ?? membersOf(options.name, password),
     },
     { random: new SeededRandom(1), overlays: [quietOverlay()], log: silentLogger, ...modules },
   );

@@ -1,8 +1,13 @@
-/** One simulated router: a Mesh with its timers, sockets, overlay and a channel of words. */
+/**
+ * One simulated router: a Mesh with its sockets, overlay and a channel of words. Other machines of
+ * the product are added to it; see machines.ts.
+ */
 
+import type { Clock } from '../../../core/clock.js';
 import type { Ip } from '../../../core/ip.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import type { GossipChannel, GossipSender } from '../../../mesh/gossip-channel.js';
+import type { Members } from '../../../mesh/members/members.js';
 import type { Mesh } from '../../../mesh/mesh.js';
 import type { MeshAction } from '../../../mesh/mesh-types.js';
 import type { Overlay } from '../../../mesh/overlay.js';
@@ -10,11 +15,20 @@ import type { ConnectItem } from '../../../mesh/peer/direct-peers.js';
 import type { NameHolder } from '../../../mesh/peer/name-claims.js';
 import type { MeshStatus } from '../../../mesh/status.js';
 import { showBytes, showValue } from '../../support/golden.js';
-import { Driver } from './driver.js';
+import { membersOf } from '../../support/members.js';
+import { Driver, type DriverOptions } from './driver.js';
 import { type NewMeshOptions, newMesh } from './new-mesh.js';
 import { SimChannel } from './sim-channel.js';
 import { SimOverlay } from './sim-overlay.js';
 import type { SimHost, SimWire, SimWorld } from './sim-world.js';
+
+const EPOCH_MS = 1_700_000_000_000;
+
+/** A machine that is asked from time to time whether it is due. */
+interface Polled {
+  nextTimeout(): { readonly atMs: number };
+  handleTimeout(nowMs: number): void;
+}
 
 export interface SimNodeOptions extends NewMeshOptions {
   /** Names of channels that this router implements; `words` if absent. */
@@ -24,14 +38,19 @@ export interface SimNodeOptions extends NewMeshOptions {
   readonly dataPaths?: readonly (Overlay & { kill(): void })[];
   /** How long the router takes to come to its next input, in milliseconds; 0 unless given. */
   readonly lagMs?: () => number;
-  /** Another part of the router that joins the mesh before it starts. */
-  readonly onMesh?: (mesh: Mesh) => void;
 }
 
 export class SimNode implements SimHost {
   readonly name: PeerName;
   readonly ip: Ip;
+  readonly network: SimWorld;
+  readonly clock: Clock = {
+    nowMs: () => this.network.nowMs,
+    wallMs: () => EPOCH_MS + this.network.nowMs,
+  };
   readonly mesh: Mesh;
+  /** null: the host has no password. */
+  readonly members: Members | null;
   readonly overlays: readonly SimOverlay[];
   readonly channels = new Map<string, SimChannel>();
   readonly senders = new Map<string, GossipSender>();
@@ -42,33 +61,36 @@ export class SimNode implements SimHost {
   lostTo: NameHolder | null = null;
   /** To other routers, by TCP. */
   bytesSent = 0;
-  readonly #network: SimWorld;
   readonly #driver: Driver;
-  readonly #dataPaths: SimNodeOptions['dataPaths'];
+  /** All that ends with the process. */
+  readonly #parts: { kill(): void }[] = [];
 
   constructor(options: SimNodeOptions, ip: Ip, network: SimWorld) {
     this.name = options.name;
     this.ip = ip;
-    this.#network = network;
-    this.#driver = new Driver(network.events, {
+    this.network = network;
+    this.#driver = this.drive({
       dueMs: () => this.mesh.nextTimeout()?.atMs ?? Infinity,
       handleTimeout: (nowMs) => this.mesh.handleTimeout(nowMs),
       drain: () => this.#drain(),
       lagMs: options.lagMs,
     });
-    this.#dataPaths = options.dataPaths;
     const names = options.dataPaths === undefined ? (options.overlays ?? ['sleeve']) : [];
     this.overlays = names.map((name) => new SimOverlay(name, ip, network));
     const { random } = network;
     const identity = { uid: random.uint64() | 1n, shortId: random.below(4096) };
     const overlays = options.dataPaths ?? this.overlays;
+    this.#parts.push(...overlays);
     const { isSigned } = network.hostKeys;
-    const hasMembers = (options.members ?? options.password ?? null) !== null;
-    const hasKey = (options.maxVersion ?? 3) >= 3 && !hasMembers;
+    const members = options.members ?? membersOf(options.name, options.password ?? null);
+    this.members = members;
+    const hasKey = (options.maxVersion ?? 3) >= 3 && members === null;
     const keys = hasKey ? { keys: network.hostKeys.of(options.name) } : {};
-    this.mesh = newMesh({ ...identity, ...options }, { random, overlays, isSigned, ...keys });
+    this.mesh = newMesh(
+      { ...identity, ...options, members },
+      { random, overlays, isSigned, ...keys },
+    );
     for (const name of options.channels ?? ['words']) this.#addChannel(new SimChannel(name));
-    options.onMesh?.(this.mesh);
     this.mesh.onPeerGone((name) => this.gone.push(name));
     this.mesh.onPending = () => {
       // Comes in the midst of calls as well; acting later keeps the order of things simple.
@@ -90,7 +112,7 @@ export class SimNode implements SimHost {
   }
 
   status(): MeshStatus {
-    return this.mesh.status(this.#network.nowMs, 1_700_000_000_000 + this.#network.nowMs);
+    return this.mesh.status(this.clock.nowMs(), this.clock.wallMs());
   }
 
   connect(others: readonly SimNode[], replace = false): void {
@@ -105,11 +127,24 @@ export class SimNode implements SimHost {
     this.#driver.input(feed);
   }
 
+  /** Runs one more machine in this process. */
+  drive(options: DriverOptions): Driver {
+    const driver = new Driver(this.network.events, options);
+    this.#parts.push(driver);
+    return driver;
+  }
+
+  /** Instead of `drive`, for a machine that the mesh and the test call directly. */
+  poll(machine: Polled, everyMs: number): void {
+    if (!this.alive) return;
+    const { nowMs, events } = this.network;
+    if (machine.nextTimeout().atMs <= nowMs) this.input(() => machine.handleTimeout(nowMs));
+    events.after(everyMs, () => this.poll(machine, everyMs));
+  }
+
   /** Everything stops, and the other ends of its sockets aren't told. */
   losePower(): void {
-    this.#driver.kill();
-    for (const overlay of this.overlays) overlay.kill();
-    for (const path of this.#dataPaths ?? []) path.kill();
+    for (const part of this.#parts) part.kill();
   }
 
   /** The process dies; the kernel resets its sockets. */
@@ -131,7 +166,7 @@ export class SimNode implements SimHost {
   }
 
   #perform(action: MeshAction): void {
-    const { journal, nowMs } = this.#network;
+    const { journal, nowMs } = this.network;
     journal?.push(`${Math.round(nowMs)} host${this.name} ${showAction(action)}`);
     switch (action.type) {
       case 'write':
@@ -145,7 +180,7 @@ export class SimNode implements SimHost {
         this.sockets.delete(action.connId);
         break;
       case 'dial':
-        this.#network.dial(this, action.target, action.direct);
+        this.network.dial(this, action.target, action.direct);
         break;
       case 'probe':
         // Simulated sockets know at once when their other end is gone.

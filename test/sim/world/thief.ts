@@ -80,15 +80,10 @@ export class Thief {
   constructor(network: SimNetwork, name: PeerName) {
     this.network = network;
     this.keys = { hostKey: new HostKey(network.random.bytes(32)), keyOf: () => null };
-    this.node = network.addNode({
-      name,
-      channels: [],
-      onMesh: (mesh) => {
-        for (const channel of Object.keys(LIES)) {
-          this.#senders.set(channel, mesh.registerChannel(this.#liar(channel)));
-        }
-      },
-    });
+    this.node = network.addNode({ name, channels: [] });
+    for (const channel of Object.keys(LIES)) {
+      this.#senders.set(channel, this.node.mesh.registerChannel(this.#liar(channel)));
+    }
   }
 
   /** On a random channel, to some or all. */

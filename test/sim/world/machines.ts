@@ -1,0 +1,124 @@
+/**
+ * The product's machines that a simulated router may have beside its mesh. Add them before time
+ * passes, so that they are there for its first connection.
+ */
+import type { Cidr, Ipv4 } from '../../../core/ipv4.js';
+import type { PeerName } from '../../../core/peer-name.js';
+import { registerNames } from '../../../dns/name-channel-original.js';
+import { Names } from '../../../dns/names.js';
+import { Allocator } from '../../../ipam/allocator.js';
+import type { IpamMeshView } from '../../../ipam/interfaces.js';
+import type { GossipChannel, GossipSender } from '../../../mesh/gossip-channel.js';
+import type { Driver } from './driver.js';
+import type { SimNode } from './sim-node.js';
+
+const NAMES_TICK_MS = 500;
+const UNIVERSE: Cidr = { address: 0x0a20_0000 as Ipv4, prefixLength: 12 };
+/** As the first hosts of a network that have voted. */
+const SEEDS = [1, 2, 3] as PeerName[];
+
+export function addNames(node: SimNode): Names {
+  const { mesh, clock } = node;
+  const names = new Names(
+    { localPeer: node.name, domain: 'weave.local.' },
+    { clock, isKnownPeer: (peer) => mesh.topology.peers.has(peer), warn: () => {} },
+  );
+  registerNames(mesh, { names, clock });
+  mesh.onPeerGone((gone) => names.handlePeerGone(gone, clock.nowMs()));
+  node.poll(names, NAMES_TICK_MS);
+  return names;
+}
+
+/** An allocator on the real mesh. It has no disk; for that, see ipam-world.ts. */
+export class SimAllocator {
+  readonly machine: Allocator;
+  /** That workloads were given. */
+  readonly addresses: Ipv4[] = [];
+  readonly #driver: Driver;
+  readonly #sender: GossipSender;
+
+  constructor(node: SimNode) {
+    const { name, mesh, members, network } = node;
+    const { random, events, hostKeys } = network;
+    const machine = new Allocator(
+      {
+        localPeer: name,
+        nickname: `host${name}`,
+        uid: random.uint64() | 1n,
+        universe: UNIVERSE,
+        defaultSubnet: UNIVERSE,
+        init: { mode: 'seed', peers: SEEDS },
+        reclaimAfterMs: null,
+      },
+      { random, keys: members, isSigned: hostKeys.isSigned, mesh: meshViewOf(node) },
+    );
+    this.machine = machine;
+    this.#driver = node.drive({
+      dueMs: () => machine.nextTimeout()?.atMs ?? Infinity,
+      handleTimeout: (nowMs) => machine.handleTimeout(nowMs),
+      drain: () => this.#drain(),
+    });
+    this.#sender = mesh.registerChannel(this.#channel());
+    mesh.onPeersChanged(() => {
+      // Comes in the midst of an input of the mesh.
+      events.after(0, () => this.#driver.input((nowMs) => machine.handlePeersChanged(nowMs)));
+    });
+    this.#driver.input((nowMs) => machine.start(null, [], nowMs));
+  }
+
+  /** One address for a workload; in `addresses` once it is given. */
+  allocate(ident: string): void {
+    const request = { ident, subnet: null, watched: false };
+    this.#driver.input((nowMs) => this.machine.allocate(request, nowMs));
+  }
+
+  #channel(): GossipChannel {
+    const { machine } = this;
+    const drained = <T>(answer: T): T => {
+      this.#driver.input(() => {});
+      return answer;
+    };
+    return {
+      name: machine.name,
+      parts: machine.parts,
+      onGossip: (...message) => drained(machine.onGossip(...message)),
+      onGossipBroadcast: (...message) => drained(machine.onGossipBroadcast(...message)),
+      onGossipUnicast: (...message) => drained(machine.onGossipUnicast(...message)),
+      completeState: () => machine.completeState(),
+    };
+  }
+
+  #drain(): void {
+    const { machine } = this;
+    for (let action = machine.pollAction(); action !== null; action = machine.pollAction()) {
+      if (action.type === 'unicast') this.#sender.unicast(action.destination, action.payload);
+      else if (action.type === 'broadcast') this.#sender.broadcast(action.data);
+      else if (action.type === 'complete' && action.result.status === 'granted') {
+        if (action.result.request === 'allocate') this.addresses.push(action.result.cidr.address);
+      }
+    }
+  }
+}
+
+function meshViewOf({ mesh, clock }: SimNode): IpamMeshView {
+  return {
+    peers: () => mesh.topology.peers.values(),
+    uidOf: (peer) => mesh.topology.peers.get(peer)?.uid ?? 0n,
+    isReachable: (peer) => mesh.canReach(peer),
+    targetCount: () => mesh.targetCount(),
+    isCloned: () => mesh.isNameInDoubt(clock.nowMs()),
+    isExcused: (peer) => mesh.isExcused(peer),
+    admitsOriginals: () => mesh.admitsOriginals(),
+  };
+}
+
+/** A router with all that gossips. */
+export interface FullHost {
+  readonly node: SimNode;
+  readonly names: Names;
+  readonly allocator: SimAllocator;
+}
+
+export function makeFullHost(node: SimNode): FullHost {
+  return { node, names: addNames(node), allocator: new SimAllocator(node) };
+}
