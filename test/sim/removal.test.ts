@@ -6,7 +6,6 @@ import type { PeerName } from '../../core/peer-name.js';
 import { Members, type MembersState } from '../../mesh/members/members.js';
 import { hostKeyOf, networkPassword } from '../support/members.js';
 import { converge, isFullMesh } from './world/expect.js';
-import { sharedCheck } from './world/members-world.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
 import type { SimNode } from './world/sim-node.js';
@@ -19,11 +18,12 @@ interface Host {
   readonly members: Members;
 }
 
-function membersOf(name: PeerName, random: SeededRandom, state?: MembersState): Members {
+function membersOf(name: PeerName, network: SimNetwork, state?: MembersState): Members {
+  const { random, hostKeys } = network;
   const options = { name, hostKey: hostKeyOf(name), password: networkPassword(PASSWORD) };
   return new Members(
     { ...options, state: state ?? null },
-    { random, wallMs: () => 0, isSigned: sharedCheck },
+    { random, wallMs: () => 0, isSigned: hostKeys.isSigned },
   );
 }
 
@@ -31,7 +31,7 @@ function mesh(random: SeededRandom, count: number): { network: SimNetwork; hosts
   const network = new SimNetwork(random, { blockProbability: 0 });
   const hosts = Array.from({ length: count }, (_, i): Host => {
     const name = (i + 1) as PeerName;
-    const members = membersOf(name, random);
+    const members = membersOf(name, network);
     return { members, node: network.addNode({ name, members }) };
   });
   const [first] = hosts as [Host];
@@ -49,7 +49,7 @@ const isGone = ({ node }: Host, { mesh: { topology } }: SimNode): boolean =>
 /** With everything that it had: state, password, key. */
 function startCopy(network: SimNetwork, stolen: Host, hosts: readonly Host[]): SimNode {
   const { name } = stolen.node;
-  const members = membersOf(name, network.random, stolen.members.state());
+  const members = membersOf(name, network, stolen.members.state());
   const copy = network.restart(stolen.node, { members });
   copy.connect(hosts.map(({ node }) => node));
   return copy;
@@ -80,7 +80,7 @@ test("a removed host that has a copy of a member's disk gets nothing while the m
     const { network, hosts } = mesh(random, 5);
     const [remover, member, thief, ...others] = hosts as [Host, Host, Host, ...Host[]];
     const { name } = member.node;
-    const stolen = membersOf(name, random, member.members.state());
+    const stolen = membersOf(name, network, member.members.state());
     remover.members.remove([thief.node.name]);
     thief.node.kill();
     network.run(random.below(MINUTE));
@@ -131,7 +131,7 @@ test('a member that was off while the password changed is back within a second',
     network.run(MINUTE);
     hosts[1]?.members.rotate();
     network.run(MINUTE);
-    const members = membersOf(off.node.name, random, off.members.state());
+    const members = membersOf(off.node.name, network, off.members.state());
     const back = network.restart(off.node, { members });
     const nodes = hosts.map(({ node }) => node);
     back.connect(nodes);

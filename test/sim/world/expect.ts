@@ -57,7 +57,7 @@ export function converge(network: SimNetwork, nodes: readonly SimNode[], limitMs
 }
 
 /** Follows the data plane's tables: how often a broadcast of the source arrives at each peer. */
-export function broadcastDeliveries(
+function broadcastDeliveries(
   nodes: readonly SimNode[],
   source: SimNode,
 ): ReadonlyMap<PeerName, number> {

@@ -25,9 +25,6 @@ export interface RigPeer {
   readonly name: PeerName;
   allocator: Allocator;
   readonly results: Map<number, IpamResult>;
-  readonly logs: string[];
-  /** Addresses that it was to replace when it met others, each time; see arrival.ts. */
-  readonly arrivals: string[][];
   disk: IpamSnapshot | null;
 }
 
@@ -108,14 +105,7 @@ export class IpamRig {
       ? ORIGINAL_TUNING
       : (this.#options.tuning ?? DEFAULT_TUNING);
     const allocator = new Allocator(options, modules, tuning);
-    const peer: RigPeer = {
-      name: localPeer,
-      allocator,
-      results: new Map(),
-      logs: [],
-      arrivals: [],
-      disk,
-    };
+    const peer: RigPeer = { name: localPeer, allocator, results: new Map(), disk };
     this.peers.set(localPeer, peer);
     allocator.start(disk, preClaims, this.nowMs);
     this.drain(peer);
@@ -135,13 +125,11 @@ export class IpamRig {
     for (let a = allocator.pollAction(); a !== null; a = allocator.pollAction()) {
       if (a.type === 'persist') peer.disk = JSON.parse(JSON.stringify(a.change.snapshot()));
       else if (a.type === 'complete') peer.results.set(a.id, a.result);
-      else if (a.type === 'log') peer.logs.push(a.text);
-      else if (a.type === 'arrived') {
-        peer.arrivals.push(a.strays.map(({ cidr }) => formatIpv4(cidr.address)));
-      } else if (a.type === 'unicast') {
+      else if (a.type === 'unicast') {
         this.sent.push({ from: name, to: a.destination, payload: a.payload });
-      } else
+      } else if (a.type === 'broadcast') {
         for (const payload of a.data.encode()) this.sent.push({ from: name, to: null, payload });
+      }
     }
   }
 

@@ -67,7 +67,6 @@ export class IpamWorld {
   readonly #parts = new Map<PeerName, number>();
   /** When a second host of that name was last there. */
   readonly #rivalSeenMs = new Map<PeerName, number>();
-  delivered = 0;
   /** Nothing more is to happen by itself. */
   isResting = false;
   loss: number;
@@ -356,7 +355,6 @@ export class IpamWorld {
       // What is on its way when a connection breaks is lost.
       if (host.allocator !== life || !host.isUp || !this.#connected(from, to)) return;
       if (host.isSuspended) return;
-      this.delivered++;
       deliver(host);
       host.drain();
     });

@@ -2,16 +2,17 @@
  * Hosts that tell each other of members, without the rest of a mesh: everybody on one side has a
  * session with everybody else there. Messages arrive in a random order, but in order on each link.
  */
+
 import assert from 'node:assert/strict';
 import { toHex, utf8 } from '../../../core/bytes.js';
-import { HostKey, isSignedBy } from '../../../core/crypto/host-key.js';
+import { HostKey } from '../../../core/crypto/host-key.js';
 import { parseNetworkPassword } from '../../../core/crypto/network-password.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { MembersExchange, type Rejection } from '../../../mesh/members/exchange.js';
-import type { SignatureCheck } from '../../../mesh/members/key-book.js';
 import { Members, type MembersState } from '../../../mesh/members/members.js';
 import { decodeMessage } from '../../../mesh/members/messages.js';
 import { readRoster } from '../../../mesh/members/roster.js';
+import { HostKeys } from './host-keys.js';
 import { SeededRandom } from './seeded-random.js';
 
 /** The password of every network here. */
@@ -20,17 +21,8 @@ export const FIRST_PASSWORD = `weave3-${'A'.repeat(64)}`;
 /** First byte of the message that can contain a roster. */
 const TELL = 2;
 
-const checked = new Map<string, boolean>();
-
-/** Simulated hosts share the results: a check takes longer than all the rest. */
-export const sharedCheck: SignatureCheck = (publicKey, signature, label, ...content) => {
-  const id = toHex(signature);
-  const known = checked.get(id);
-  if (known !== undefined) return known;
-  const result = isSignedBy(publicKey, signature, label, ...content);
-  checked.set(id, result);
-  return result;
-};
+/** For all tests of a process: a check takes longer than all the rest. */
+const { isSigned } = new HostKeys();
 
 const keys = new Map<number, HostKey>();
 
@@ -80,7 +72,7 @@ export class MemberHost {
     const given = parseNetworkPassword(utf8(password ?? FIRST_PASSWORD));
     this.members = new Members(
       { name: this.name, hostKey: this.key, password: given, state: state ?? null },
-      { random: world.random, wallMs: () => world.nowMs, isSigned: sharedCheck },
+      { random: world.random, wallMs: () => world.nowMs, isSigned },
     );
     this.exchange = new MembersExchange({
       members: this.members,
