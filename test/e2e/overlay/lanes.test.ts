@@ -23,6 +23,11 @@ import { waitFor } from '../../support/wait.js';
 const TOOLS = ['iperf3', 'ss', 'ethtool'];
 const withLanes = (count: number) => ({ password: PASSWORD, args: [`--lanes=${count}`] });
 
+/** Loaded before a router: SIGUSR2 ends the thread of its first lane, as a lack of memory would. */
+const END_LANE = `const threads = [];
+  process.on('worker', (thread) => threads.push(thread));
+  process.on('SIGUSR2', () => threads[1].terminate());`;
+
 /** Until the first data plane and so many lanes have carried frames to the host. */
 async function waitSpread(host: Host, lanes: number): Promise<void> {
   const counted = countLanes(host);
@@ -137,3 +142,22 @@ e2e(
     await streams.stop();
   },
 );
+
+e2e('if the thread of a lane dies, the first data plane takes all flows', TOOLS, async (lab, t) => {
+  if (!requireBpf(t)) return;
+  const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
+  const env = { NODE_OPTIONS: `--import=data:text/javascript,${encodeURIComponent(END_LANE)}` };
+  await startMesh([h1, h2], { ...withLanes(2), env });
+  await waitLanes([h1, h2], 2);
+  const streams = await startStreams(plugWorkload(h1, 1), plugWorkload(h2, 2));
+  await waitSpread(h2, 2);
+  h2.router?.kill('SIGUSR2');
+  await waitLanes([h1, h2], 0);
+  await streams.moved();
+  assert.match(await h2.weaveOk('status'), /0 of 2 lanes run, .* a lane has stopped/);
+  assert.equal(await h2.stopRouter(), 0);
+  await h2.startRouter({ ...withLanes(2), peers: [h1.address] });
+  await waitLanes([h1, h2], 2);
+  await waitSpread(h2, 2);
+  await streams.stop();
+});
