@@ -47,6 +47,8 @@ export class SharedRules {
   #records = new Map<string, RuleRecord>();
   /** What other hosts have on their pages. BOUNDED by the book. */
   readonly #told = new Map<PeerName, readonly RuleRecord[]>();
+  /** Hosts whose pages have a rule in force that only newer routers understand. BOUNDED likewise. */
+  readonly #newerHosts = new Set<PeerName>();
   /** Texts on our pages. */
   #own = new Set<string>();
   #pages: readonly Uint8Array[] = [];
@@ -58,14 +60,21 @@ export class SharedRules {
     this.#modules = modules;
     this.#merge(stored.filter(({ text }) => ruleOf(text) !== null));
     modules.book.follow(SUBJECT.rules, {
-      decode: decodeRecords,
+      decode: readPage,
       onPages: (host, pages) => {
         if (pages.length === 0) this.#told.delete(host);
-        else this.#told.set(host, pages.flat().slice(-MAX_RECORDS));
+        else this.#told.set(host, pages.flatMap(({ known }) => known).slice(-MAX_RECORDS));
+        if (pages.some(({ hasNewer }) => hasNewer)) this.#newerHosts.add(host);
+        else this.#newerHosts.delete(host);
         this.#isDue = true;
         this.#take(this.#told.get(host) ?? []);
       },
     });
+  }
+
+  /** Why this host doesn't have all rules of the network; null: it has. */
+  get fault(): string | null {
+    return this.#newerHosts.size === 0 ? null : 'some rules need a newer version: update Weave Net';
   }
 
   /** @throws {RequestError} `rule-unknown`, `too-many-rules` */
@@ -174,7 +183,13 @@ export function encodeRecords(records: readonly RuleRecord[]): Uint8Array {
   return writer.finish();
 }
 
-/** Rules that only newer routers understand are left out. @throws {DecodeError} */
+function readPage(content: Uint8Array): { known: RuleRecord[]; hasNewer: boolean } {
+  const records = decodeRecords(content);
+  const known = new Set(records.filter(({ text }) => ruleOf(text) !== null));
+  return { known: [...known], hasNewer: records.some((one) => one.isOn && !known.has(one)) };
+}
+
+/** @throws {DecodeError} */
 export function decodeRecords(content: Uint8Array): RuleRecord[] {
   const reader = new ByteReader(content);
   const records: RuleRecord[] = [];
@@ -182,7 +197,7 @@ export function decodeRecords(content: Uint8Array): RuleRecord[] {
     if (count > RECORDS_ON_PAGE) throw new DecodeError('rules-invalid', 'too many rules on a page');
     const [edition, isOn] = [reader.u48be(), reader.u8() === 1];
     const text = fromUtf8(reader.bytes(reader.u8()));
-    if (ruleOf(text) !== null) records.push({ text, edition, isOn });
+    records.push({ text, edition, isOn });
   }
   return records;
 }

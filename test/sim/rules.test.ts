@@ -55,6 +55,10 @@ class Hosts {
     node.input(() => this.#rules.get(node)?.set(parseRule('web', to), isOn));
   }
 
+  faultOf(node: SimNode): string | null | undefined {
+    return this.#rules.get(node)?.fault;
+  }
+
   run(seconds: number): void {
     for (let count = 0; count < seconds; count++) {
       for (const node of this.nodes) node.input((nowMs) => this.#rules.get(node)?.check(nowMs));
@@ -125,6 +129,22 @@ test('a member cannot make a rule that nobody can remove', () => {
     hosts.start(3);
     hosts.run(10);
     hosts.expect('');
+  });
+});
+
+test('a host says that it lacks a rule of a newer version, until that rule is removed', () => {
+  forSeeds(5450, 1, (random) => {
+    const hosts = new Hosts(random);
+    const [older, newer] = [hosts.start(1), hosts.start(2)];
+    hosts.run(10);
+    const faults = [true, false].map((isOn, edition) => {
+      const records = ['web [a]', 'web [b] on Mondays'].map((text) => ({ text, edition, isOn }));
+      newer.input(() => newer.mesh.book.write(SUBJECT.rules, 9, encodeRecords(records)));
+      hosts.run(2);
+      assert.equal(shown(hosts.disks.get(older.name)), isOn ? 'web -> a' : '');
+      return hosts.faultOf(older);
+    });
+    assert.deepEqual(faults, ['some rules need a newer version: update Weave Net', null]);
   });
 });
 

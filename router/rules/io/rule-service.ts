@@ -138,9 +138,10 @@ export class RuleService {
     if (this.#enforcer === null) await this.#switch();
     if (knowsOthers()) this.#enforcer?.enforce();
     this.#enforcer?.check();
-    const own = this.#enforcer?.fault ?? null;
+    const own = this.#enforcer?.fault ?? shared.fault;
     this.#modules.complaints.set('rules', own && `rules don't hold in full on this host: ${own}`);
-    const fault = this.#rules.length === 0 ? '' : (this.#options.exemption ?? own ?? '');
+    const hasRules = this.#rules.length > 0 || shared.fault !== null;
+    const fault = hasRules ? (this.#options.exemption ?? own ?? '') : '';
     if (fault === this.#toldFault) return;
     this.#toldFault = fault;
     mesh.book.write(SUBJECT.ruleFault, 0, utf8(clip(fault, MAX_TEXT_CHARS)));
