@@ -193,6 +193,10 @@ e2eOnBothPaths('no way around a policy, on one node and on two', ['setpriv'], as
   const silent = await stage.addPod('silent', 0);
   const victims = [await stage.addPod('victim0', 0), await stage.addPod('victim1', 1)];
   const friends = [await stage.addPod('friend0', 0), await stage.addPod('friend1', 1)];
+  // After its first seconds, a node gets only the groups to which its pods listen.
+  for (const { pod } of [...victims, ...friends]) {
+    lab.ip(pod.netns, ['address add 239.1.2.3/32 dev eth0 autojoin']);
+  }
   await stage.settled();
   const carrier = { from: mallory, to: friends };
   const targets = (isIsolated: boolean, pods: readonly StagePod[]) =>
