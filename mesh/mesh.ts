@@ -540,7 +540,7 @@ export class Mesh {
             onRaised: () => this.#topology.compareSoon(this.#nowMs),
           }),
         onForwarding: (tables) => {
-          this.#relayed.handleForwarding(tables);
+          this.#relayed.handleForwarding(tables, this.#nowMs);
           this.book.reviewSoon();
           for (const listener of this.#peersChangedListeners) listener();
         },

@@ -51,9 +51,11 @@ export class RelayedPeers {
   }
 
   /** The topology has new routes. */
-  handleForwarding(tables: ForwardingTables): void {
+  handleForwarding(tables: ForwardingTables, nowMs: number): void {
+    const before = this.#forwarding ?? tables;
     this.#forwarding = tables;
     this.#setForwarding();
+    this.pairing?.handleRoutes(before.unicast, tables.unicast, nowMs);
   }
 
   /** Keys of hosts have become known, or are no longer valid. */

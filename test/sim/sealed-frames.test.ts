@@ -7,7 +7,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { utf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { SeededRandom } from './world/seeded-random.js';
+import { forSeeds, SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
 import { addWorkloadHost, type WorkloadHost } from './world/sim-workload.js';
 
@@ -43,4 +43,34 @@ function run({ seals }: { readonly seals: boolean }): { readonly read: number; a
 test('a relay reads no ping between two hosts with keys, and all between two without', () => {
   assert.deepEqual(run({ seals: true }), { read: 0, answered: 100 });
   assert.deepEqual(run({ seals: false }), { read: 200, answered: 100 });
+});
+
+test('a path that fails one way is left as quickly if a key is needed first', () => {
+  forSeeds(6, 5, (random) => {
+    for (const isForward of [true, false]) {
+      const network = new SimNetwork(random, { blockProbability: 0, maxLatencyMs: 5 });
+      const hosts = NAMES.map((name) =>
+        addWorkloadHost(network, { name, password: utf8('secret') }),
+      );
+      const [h1, h2, h3] = hosts as [WorkloadHost, WorkloadHost, WorkloadHost];
+      h2.node.connect([h1.node, h3.node]);
+      network.run(20_000);
+      const { answered } = h1.workload;
+      let [pauseMs, longestMs] = [0, 0];
+      for (let ms = 0; ms < 6000; ms += 10) {
+        const [from, to] = isForward ? [h1, h3] : [h3, h1];
+        if (ms === 2000) {
+          network.underlay.blocked.add(`${from.node.ip} ${to.node.ip}`);
+          // Without acknowledgements, TCP stalls in both directions.
+          network.cut(from.node, to.node);
+        }
+        const before = answered.size;
+        h1.workload.ping(h3.workload.ip, ms);
+        network.run(10);
+        pauseMs = answered.size > before ? 0 : pauseMs + 10;
+        longestMs = Math.max(longestMs, pauseMs);
+      }
+      assert.ok(longestMs > 500 && longestMs <= 1600, `no answer for ${longestMs} ms`);
+    }
+  });
 });

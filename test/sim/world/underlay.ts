@@ -39,6 +39,8 @@ export class Underlay {
   /** Largest one that arrives unfragmented; longer ones vanish. */
   mtu = 1500;
   isDown = false;
+  /** `FROM TO`: no datagram passes in this direction. */
+  readonly blocked = new Set<string>();
   readonly #events: EventQueue;
   readonly #random: SeededRandom;
   readonly #receivers = new Map<Ip, Receiver>();
@@ -72,6 +74,7 @@ export class Underlay {
       return { connId, errno: 90, pathMtuBytes: this.systemMtu };
     }
     const to = way.remote;
+    if (this.blocked.has(`${fromIp} ${to.ip}`)) return null;
     const port = this.#sourcePort(fromIp, `${to.ip} ${to.port}`);
     const from = SocketAddress.of({ ip: fromIp, port });
     this.sendPacket(fromIp, packetBytes, df, () => {
