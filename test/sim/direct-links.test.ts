@@ -9,6 +9,7 @@ import { test } from 'node:test';
 import { utf8 } from '../../core/bytes.js';
 import { parseMac } from '../../core/mac.js';
 import type { PeerName } from '../../core/peer-name.js';
+import { searchSize } from '../support/thoroughness.js';
 import {
   EtherType,
   ethernet,
@@ -17,8 +18,7 @@ import {
   markOf,
   Protocol,
   udp,
-} from '../support/policies/frames.js';
-import { searchSize } from '../support/thoroughness.js';
+} from '../support/traffic/frames.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
 import { addWorkloadHost, type WorkloadHost as Host } from './world/sim-workload.js';

@@ -8,6 +8,7 @@ import { type TestContext, test } from 'node:test';
 import { parseIp } from '../../../core/ip.js';
 import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
 import { withNetns } from '../../../sys/netns.js';
+import { requireNetns, requireTool } from '../../support/requirements.js';
 import {
   EtherType,
   echo,
@@ -17,8 +18,7 @@ import {
   ipv6,
   Protocol,
   udp,
-} from '../../support/policies/frames.js';
-import { requireNetns, requireTool } from '../../support/requirements.js';
+} from '../../support/traffic/frames.js';
 import { waitFor } from '../../support/wait.js';
 import { HostRig, PEER_MAC, run } from './rig.js';
 

@@ -8,6 +8,8 @@ import { type TestContext, test } from 'node:test';
 import { Tap } from '../../../sys/ethernet/tap.js';
 import { Memory } from '../../../sys/memory.js';
 import { withNetns } from '../../../sys/netns.js';
+import { PodAgent } from '../../support/policies/kernel/agent.js';
+import { requireNetns, requireTool, requireTun } from '../../support/requirements.js';
 import {
   EtherType,
   ethernet,
@@ -20,9 +22,7 @@ import {
   mldQuery,
   Protocol,
   udp,
-} from '../../support/policies/frames.js';
-import { PodAgent } from '../../support/policies/kernel/agent.js';
-import { requireNetns, requireTool, requireTun } from '../../support/requirements.js';
+} from '../../support/traffic/frames.js';
 import { holdFor, waitFor } from '../../support/wait.js';
 import { HostRig, run } from './rig.js';
 

@@ -14,7 +14,7 @@ import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { VirtualMachine } from '../../support/lab/virtual-machine.js';
 import { Workload } from '../../support/lab/workload.js';
-import { BROADCAST, ethernet } from '../../support/policies/frames.js';
+import { BROADCAST, ethernet } from '../../support/traffic/frames.js';
 import { holdFor, waitFor } from '../../support/wait.js';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/24', '--ipalloc-init', 'consensus=2'];

@@ -11,6 +11,10 @@
 import assert from 'node:assert/strict';
 import { e2e, e2eOnBothPaths, e2eOnOneStage } from '../../support/e2e.js';
 import { Workload } from '../../support/lab/workload.js';
+import { PodAgent } from '../../support/policies/kernel/agent.js';
+import { searchWays } from '../../support/policies/kernel/frame-search.js';
+import { PolicyRouters, type StagePod } from '../../support/policies/kernel/routers.js';
+import { searchSize } from '../../support/thoroughness.js';
 import {
   advertisement,
   arp,
@@ -22,11 +26,7 @@ import {
   marked,
   Protocol,
   udp,
-} from '../../support/policies/frames.js';
-import { PodAgent } from '../../support/policies/kernel/agent.js';
-import { searchWays } from '../../support/policies/kernel/frame-search.js';
-import { PolicyRouters, type StagePod } from '../../support/policies/kernel/routers.js';
-import { searchSize } from '../../support/thoroughness.js';
+} from '../../support/traffic/frames.js';
 import { FINE_INTERVAL_MS, holdFor, waitFor } from '../../support/wait.js';
 
 const LIMIT_MS = 20_000;

@@ -20,6 +20,7 @@ import {
 } from '../../../router/filter/anti-spoofing-rules.js';
 import { e2e } from '../../support/e2e.js';
 import type { Lab } from '../../support/lab/lab.js';
+import { PodAgent } from '../../support/policies/kernel/agent.js';
 import {
   advertisement,
   BROADCAST,
@@ -36,8 +37,7 @@ import {
   Protocol,
   ROUTER_ALERT,
   udp,
-} from '../../support/policies/frames.js';
-import { PodAgent } from '../../support/policies/kernel/agent.js';
+} from '../../support/traffic/frames.js';
 import { waitFor } from '../../support/wait.js';
 
 const LIMIT_MS = 20_000;

@@ -19,7 +19,7 @@ import {
   ipv6,
   Protocol,
   udp,
-} from '../../support/policies/frames.js';
+} from '../../support/traffic/frames.js';
 import { Station } from '../../support/traffic/station.js';
 import { holdFor, waitFor } from '../../support/wait.js';
 

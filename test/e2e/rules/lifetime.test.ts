@@ -9,9 +9,9 @@ import type { Host } from '../../support/lab/host.js';
 import { changeRule, Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { VirtualMachine } from '../../support/lab/virtual-machine.js';
-import { BROADCAST } from '../../support/policies/frames.js';
 import { runSync } from '../../support/shell.js';
 import { searchSize } from '../../support/thoroughness.js';
+import { BROADCAST } from '../../support/traffic/frames.js';
 import { Station } from '../../support/traffic/station.js';
 import { holdFor, waitFor } from '../../support/wait.js';
 

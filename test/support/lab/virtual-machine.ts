@@ -6,8 +6,8 @@
 import { setTimeout as delay } from 'node:timers/promises';
 import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
 import { withNetns } from '../../../sys/netns.js';
-import { BROADCAST, ethernet } from '../policies/frames.js';
 import { type RunResult, runSync } from '../shell.js';
+import { BROADCAST, ethernet } from '../traffic/frames.js';
 import { patient } from '../wait.js';
 import { type DHCP_CLIENTS, dhcpClient } from './dhcp-clients.js';
 import type { Host } from './host.js';

@@ -24,8 +24,8 @@ import {
   SOL_SOCKET,
   trySetIntOption,
 } from '../../../../sys/socket.js';
+import { marked, markOf } from '../../traffic/frames.js';
 import { SctpProbe } from '../../traffic/sctp-probe.js';
-import { marked, markOf } from '../frames.js';
 
 const ETH_P_ALL = 3;
 const SOL_PACKET = 263;

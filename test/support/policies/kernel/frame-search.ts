@@ -3,8 +3,7 @@
  * and of another one. Nothing but ARP and neighbour discovery may reach an isolated pod, or come
  * from one; ordinary packets between pods that no policy knows must all arrive.
  */
-import { SeededNumbers } from '../../traffic/garbage.js';
-import { holdFor, waitFor } from '../../wait.js';
+
 import {
   arp,
   BROADCAST,
@@ -18,7 +17,9 @@ import {
   Protocol,
   tcp,
   udp,
-} from '../frames.js';
+} from '../../traffic/frames.js';
+import { SeededNumbers } from '../../traffic/garbage.js';
+import { holdFor, waitFor } from '../../wait.js';
 import type { PolicyRouters, StagePod } from './routers.js';
 
 const BATCH = 250;

@@ -13,8 +13,8 @@ import { addressOf, CniRuntime, type Pod } from '../../lab/cni.js';
 import type { Host } from '../../lab/host.js';
 import type { Lab } from '../../lab/lab.js';
 import { switchedHosts } from '../../lab/topologies.js';
+import { linkLocal } from '../../traffic/frames.js';
 import { holdFor, waitFor } from '../../wait.js';
-import { linkLocal } from '../frames.js';
 import { PodAgent } from './agent.js';
 
 const LIMIT_MS = 60_000;

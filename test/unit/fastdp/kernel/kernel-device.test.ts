@@ -35,6 +35,7 @@ import { Memory } from '../../../../sys/memory.js';
 import { RouteNetlink } from '../../../../sys/netlink/rtnetlink.js';
 import { attachFilter, detachProgram, Verdict } from '../../../../sys/netlink/traffic-control.js';
 import { withNetns } from '../../../../sys/netns.js';
+import { requireBpf, requireTool, requireTun } from '../../../support/requirements.js';
 import {
   BROADCAST,
   EtherType,
@@ -44,8 +45,7 @@ import {
   Protocol,
   tcp,
   udp,
-} from '../../../support/policies/frames.js';
-import { requireBpf, requireTool, requireTun } from '../../../support/requirements.js';
+} from '../../../support/traffic/frames.js';
 import { addNetns, cable, sysctl, type TestNetns } from '../../sys/netns-lab.js';
 
 const PORT = 6784;

@@ -8,14 +8,14 @@ import { multicastGuard } from '../../../../../router/filter/rulesets.js';
 import type { NetnsHandle } from '../../../../../router/linux/host-modules.js';
 import { sendFrame } from '../../../../../sys/ethernet/packet-socket.js';
 import { withNetns } from '../../../../../sys/netns.js';
+import { requireNetns, requireTool } from '../../../../support/requirements.js';
 import {
   EtherType,
   ethernet,
   igmpQuery,
   ipv4,
   Protocol,
-} from '../../../../support/policies/frames.js';
-import { requireNetns, requireTool } from '../../../../support/requirements.js';
+} from '../../../../support/traffic/frames.js';
 import { waitFor } from '../../../../support/wait.js';
 import { addNetns, cable } from '../../../sys/netns-lab.js';
 
