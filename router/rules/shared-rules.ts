@@ -47,7 +47,7 @@ export class SharedRules {
   #records = new Map<string, RuleRecord>();
   /** What other hosts have on their pages. BOUNDED by the book. */
   readonly #told = new Map<PeerName, readonly RuleRecord[]>();
-  /** Hosts whose pages have a rule in force that only newer routers understand. BOUNDED likewise. */
+  /** Hosts that have a rule in force which only newer routers understand. BOUNDED likewise. */
   readonly #newerHosts = new Set<PeerName>();
   /** Texts on our pages. */
   #own = new Set<string>();
