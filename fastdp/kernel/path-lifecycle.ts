@@ -11,7 +11,7 @@
  * flow, two things are watched:
  *
  *   frames leave, nothing comes   Short heartbeats ask the other end. If it doesn't answer, sleeve
- *                                 tests its link, too, and the path is left.
+ *                                 tests its link at both ends, and the path is left.
  *   frames come, no heartbeat     The path may have become narrower: sleeve finds out what passes
  *                                 (`setLongest`). Or the other router stands still while its kernel
  *                                 goes on. So the path is left only if it answers over TCP.
@@ -243,7 +243,11 @@ export class PathLifecycle {
   /** Heartbeats received until now must have been handed in before. */
   handleTimeout(nowMs: number): void {
     if (this.#state === 'prepared') return;
-    if (this.#answers.handleTimeout(nowMs)) this.#actions.push({ type: 'doubt' });
+    if (this.#answers.handleTimeout(nowMs)) {
+      this.#actions.push({ type: 'doubt' });
+      // Its answers may have become too long for the way back, which only that end can test.
+      this.#tell(HeartbeatTag.overdue);
+    }
     this.#leaveIfDead(nowMs);
     if (nowMs >= (this.#silentAtMs ?? Infinity)) {
       this.#tellSilent();

@@ -93,6 +93,15 @@ const FAULTS: Readonly<Record<string, Fault>> = {
     begin: ([h1, h2]) => ip(h1, ...h2.addresses.map((one) => `route add unreachable ${one}`)),
     end: ([h1, h2]) => ip(h1, ...h2.addresses.map((one) => `route del unreachable ${one}`)),
   },
+  'long answers get lost': {
+    bytes: 1_340,
+    begin: ([h1, h2]) => {
+      // A virtual cable carries a group of datagrams as one long packet.
+      ip(h2, 'link set eth0 gso_max_segs 1');
+      drop(h1, ...fromAll(h2, 'meta l4proto udp meta length > 1400'));
+    },
+    end: ([, h2]) => ip(h2, 'link set eth0 gso_max_segs 65535'),
+  },
   'long packets get lost': { bytes: 1_300, mtu: 1_320 },
   'a third of all packets gets lost': { stays: true, begin: ([, h2]) => h2.lose(33) },
   'the relay is cut off': {

@@ -249,6 +249,16 @@ test('a tunnel leads to no link-local address, as it names no interface', () => 
   }
 });
 
+test('if answers get lost, their sender tests its link as soon as they are missed', () => {
+  const network = new Network();
+  const doubts = ({ events }: End): boolean => events.some(({ type }) => type === 'path-in-doubt');
+  network.connect();
+  network.run(60_000);
+  network.b.passes = 0;
+  for (let ms = 0; ms < 1_000 && !doubts(network.a); ms += 10) network.run(10);
+  assert.deepEqual([doubts(network.a), doubts(network.b)], [true, true]);
+});
+
 for (const [broken, workloads] of [
   ['a', 'answer'],
   ['b', 'answer'],
