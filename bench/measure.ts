@@ -7,7 +7,7 @@ import { setTimeout as delay } from 'node:timers/promises';
 import { errorText } from '../core/errors.js';
 import { measureLatency, waitReachable } from './measure/latency.js';
 import { readResidentMb } from './measure/processor.js';
-import { waitQuiet } from './measure/quiet.js';
+import { startStolenShare, waitQuiet } from './measure/quiet.js';
 import { measureTcp, startTcpServer } from './measure/tcp.js';
 import { largePayloadBytes, measureUdp, QUIC, smallPayloadBytes } from './measure/udp.js';
 import { type BenchOptions, type Effort, effortOf } from './options.js';
@@ -51,8 +51,10 @@ export async function measureSystem(
     const effort = effortOf(options);
     modules.progress('settling');
     await delay(effort.settleMs);
+    const stolenShare = startStolenShare();
     await takeMeasures(setting, running, effort, { values, notes }, modules.progress);
-    return { system: system.id, round, values, busyBefore, notes };
+    const otherShare = Math.max(busyBefore, stolenShare());
+    return { system: system.id, round, values, otherShare, notes };
   } finally {
     setting.close();
   }

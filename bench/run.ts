@@ -61,9 +61,9 @@ async function usable(
   return result;
 }
 
-function summary({ values, notes, busyBefore }: Sample): string {
-  const other = Math.round(busyBefore * 100);
-  const disturbed = busyBefore > QUIET_SHARE ? ` (DISTURBED: other work took ${other} %)` : '';
+function summary({ values, notes, otherShare }: Sample): string {
+  const other = Math.round(otherShare * 100);
+  const disturbed = otherShare > QUIET_SHARE ? ` (DISTURBED: other work took ${other} %)` : '';
   const failed = notes.filter((note) => note.includes(' failed: '));
   return (
     `${formatValue(values.tcp1Mbps, 0)} / ${formatValue(values.tcp4Mbps, 0)} Mbit/s, ` +
@@ -126,7 +126,7 @@ function writeResults(options: BenchOptions, machine: object, caption: string, a
   const content = { date, machine, options, targets, medians, skipped, micro, samples };
   writeFileSync(join(folder, `${name}.json`), `${JSON.stringify(content, null, 1)}\n`);
   const stages = micro === null ? '' : `\nmicro benchmarks\n${micro.text}\n`;
-  const busy = samples.filter(({ busyBefore }) => busyBefore > QUIET_SHARE).length;
+  const busy = samples.filter(({ otherShare }) => otherShare > QUIET_SHARE).length;
   const quiet = `${samples.length} measurements, ${busy} of them disturbed by other work`;
   writeFileSync(join(folder, `${name}.txt`), `${caption}\n${quiet}\n\n${all.text}${stages}`);
   if (samples.length > 0) {
@@ -156,7 +156,7 @@ async function main(options: BenchOptions): Promise<void> {
   });
   const samples = await runRounds(systems, options, skipped);
   const micro = options.micro ? await runMicro(showStep) : null;
-  const disturbed = samples.filter(({ busyBefore }) => busyBefore > QUIET_SHARE).length;
+  const disturbed = samples.filter(({ otherShare }) => otherShare > QUIET_SHARE).length;
   if (disturbed > 0) {
     say(`${disturbed} of ${samples.length} measurements were disturbed by other work`);
   }

@@ -38,8 +38,8 @@ export interface Sample {
   /** Counts from 1. */
   readonly round: number;
   readonly values: Values;
-  /** Share of the machine, 0 to 1, that other work took just before the measurement. */
-  readonly busyBefore: number;
+  /** Share of the machine, 0 to 1, that other work took before, or other guests during it. */
+  readonly otherShare: number;
   /** Measures that failed, and what the system itself says it does. */
   readonly notes: readonly string[];
 }

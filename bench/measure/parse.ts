@@ -53,14 +53,22 @@ export function parsePingTimes(output: string): number[] {
 /** USER_HZ, 100 on every Linux that Node runs on. */
 const TICKS_PER_SECOND = 100;
 
-/** Seconds that all processors were busy since boot. @param stat content of /proc/stat. */
-export function parseBusySeconds(stat: string): number {
+/** user nice system idle iowait irq softirq steal; the rest is also counted in user. */
+function parseTicks(stat: string): number[] {
   const fields = /^cpu +(.*)$/m.exec(stat)?.[1]?.split(/\s+/).map(Number);
   if (fields === undefined) throw new Error('/proc/stat has no cpu line');
-  // user nice system idle iowait irq softirq; steal is another guest's and the rest is in user.
-  const [user = 0, nice = 0, system = 0, , , irq = 0, softirq = 0] = fields;
+  return fields;
+}
+
+/** Seconds that all processors were busy since boot. @param stat content of /proc/stat. */
+export function parseBusySeconds(stat: string): number {
+  const [user = 0, nice = 0, system = 0, , , irq = 0, softirq = 0] = parseTicks(stat);
   return (user + nice + system + irq + softirq) / TICKS_PER_SECOND;
 }
+
+/** Seconds in which a virtual machine's processors waited for other guests. Likewise. */
+export const parseStolenSeconds = (stat: string): number =>
+  (parseTicks(stat)[7] ?? 0) / TICKS_PER_SECOND;
 
 /** User and system seconds. @param stat content of /proc/PID/stat. */
 export function parseProcessSeconds(stat: string): number {

@@ -2,21 +2,29 @@
 import { readFileSync } from 'node:fs';
 import { availableParallelism } from 'node:os';
 import { setTimeout as delay } from 'node:timers/promises';
-import { parseBusySeconds } from './parse.js';
+import { parseBusySeconds, parseStolenSeconds } from './parse.js';
 
 const WINDOW_MS = 400;
 /** What a machine at rest does besides. */
 export const QUIET_SHARE = 0.1;
 
-/** Share of all processors that is busy, 0 to 1, over a short while. */
+/** @returns what tells the share of all processors, 0 to 1, that the seconds have had since now. */
+function startShare(parse: (stat: string) => number): () => number {
+  const read = (): number => parse(readFileSync('/proc/stat', 'utf8'));
+  const [beganMs, before] = [performance.now(), read()];
+  return () => {
+    const seconds = (performance.now() - beganMs) / 1000;
+    return Math.min(1, Math.max(0, (read() - before) / seconds / availableParallelism()));
+  };
+}
+
+/** What other guests of the same host take shows only while this machine has work. */
+export const startStolenShare = (): (() => number) => startShare(parseStolenSeconds);
+
 async function busyShare(): Promise<number> {
-  const read = (): number => parseBusySeconds(readFileSync('/proc/stat', 'utf8'));
-  const beganMs = performance.now();
-  const before = read();
+  const share = startShare(parseBusySeconds);
   await delay(WINDOW_MS);
-  const busySeconds = read() - before;
-  const seconds = (performance.now() - beganMs) / 1000;
-  return Math.min(1, Math.max(0, busySeconds / seconds / availableParallelism()));
+  return share();
 }
 
 /**

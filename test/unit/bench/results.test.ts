@@ -7,7 +7,7 @@ import { mediansOf, noValues, type Sample, type Values } from '../../../bench/sa
 const sample = (system: string, round: number, values: Partial<Values>): Sample => ({
   system,
   round,
-  busyBefore: 0,
+  otherShare: 0,
   notes: [],
   values: { ...noValues(), ...values },
 });
