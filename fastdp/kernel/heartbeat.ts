@@ -38,6 +38,8 @@ export const HeartbeatTag = {
   /** Question and answer that measure a round trip. Only ours know them. */
   echo: 5,
   echoed: 6,
+  /** "Nothing comes back from you: find out whether long frames still pass". */
+  unanswered: 7,
 } as const;
 
 /** The datagram for one heartbeat. */

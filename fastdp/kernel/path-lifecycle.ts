@@ -213,6 +213,8 @@ export class PathLifecycle {
       this.#heartbeatAtMs = nowMs;
       this.#actions.push({ type: 'doubt' });
     }
+    // No heartbeat here: the kernel over there would note it in place of our answers.
+    if (subTag === HeartbeatTag.unanswered) this.#actions.push({ type: 'doubt' });
     if (subTag === HeartbeatTag.alive && !this.#isHeard) {
       this.#leaveAtMs = nowMs + LAST_CHANCE_MS;
     }
@@ -246,7 +248,7 @@ export class PathLifecycle {
     if (this.#answers.handleTimeout(nowMs)) {
       this.#actions.push({ type: 'doubt' });
       // Its answers may have become too long for the way back, which only that end can test.
-      this.#tell(HeartbeatTag.overdue);
+      this.#tell(HeartbeatTag.unanswered);
     }
     this.#leaveIfDead(nowMs);
     if (nowMs >= (this.#silentAtMs ?? Infinity)) {
