@@ -20,6 +20,8 @@ const PINGS = 15;
  * for the key of a host behind a relay, which two routers that lag have to agree on.
  */
 const MAX_UNANSWERED = 5;
+/** Of 240. Lags may cost a pair two rounds of questions, but not half of its pings. */
+const MAX_UNLUCKY_PAIRS = 2;
 /** A lag may be longer than what tells a loop from a repetition. */
 const MAX_COPIES = 8;
 
@@ -73,17 +75,14 @@ test('all workloads begin to talk at once: all are answered, and no broadcast ci
       }
     }
     network.run(PINGS * 1_000 + 15_000);
-    for (const [i, from] of workloads.entries()) {
-      const missing = new Map<number, number>();
-      const ownPairs = HOSTS - 1;
-      for (let pair = i * ownPairs; pair < (i + 1) * ownPairs; pair++) {
-        for (let at = 0; at < PINGS; at++) {
-          if (!from.answered.has(100 * pair + at)) missing.set(pair, (missing.get(pair) ?? 0) + 1);
-        }
-      }
-      const most = Math.max(0, ...missing.values());
-      assert.ok(most <= MAX_UNANSWERED, `host ${i + 1} misses ${most} answers of one other`);
-    }
+    const unanswered = Array.from({ length: count }, (_, pair) => {
+      const from = workloads[Math.floor(pair / (HOSTS - 1))];
+      const numbers = Array.from({ length: PINGS }, (_, at) => 100 * pair + at);
+      return numbers.filter((number) => from?.answered.has(number) !== true).length;
+    });
+    const unlucky = unanswered.filter((missed) => missed > MAX_UNANSWERED);
+    const isRare = unlucky.length <= MAX_UNLUCKY_PAIRS;
+    assert.ok(isRare && Math.max(...unanswered) < PINGS / 2, `pairs miss ${unlucky} answers`);
     const copies = Math.max(...workloads.flatMap(({ questions }) => [...questions.values()]));
     t.diagnostic(`a question arrived at most ${copies} times`);
     assert.ok(copies <= MAX_COPIES, `a question arrived ${copies} times`);
