@@ -44,7 +44,10 @@ const QUESTIONS = 3;
 const REPEAT_MS = 50;
 /** So long the questions may remain without an answer, or twice as long as answers take. */
 const SILENT_MS = 750;
-/** Frames at fewer looks in a row are no stream, and their end is not worth a question. */
+/**
+ * Frames at fewer looks in a row are no stream, and their end is not worth a question. On an
+ * optional link it always is: its flows have another path, and should take it before TCP backs off.
+ */
 const STREAM_LOOKS = 3;
 const MAX_PATIENCE_MS = 5_000;
 /** While no frames depend on the answer: a radio has to wake up, or a machine is being moved. */
@@ -91,8 +94,11 @@ export class OurContact implements Contact {
   /** When an idle link was first asked in vain; null: it is heard. */
   #idleSinceMs: number | null = null;
   #framesSent = 0;
+  #framesReceived = 0;
   /** Looks in a row at which frames had left. */
   #busyLooks = 0;
+  /** Silence at the next look is suspicious, even if no more frames leave. */
+  #expectsMore = false;
   #received = 0;
   #sent = 0;
   #keepUntilMs = 0;
@@ -173,14 +179,19 @@ export class OurContact implements Contact {
   }
 
   watch(nowMs: number): void {
-    const { framesSent } = this.#options.traffic;
+    const { framesSent, framesReceived } = this.#options.traffic;
     const isSending = framesSent !== this.#framesSent;
+    const isReceiving = framesReceived !== this.#framesReceived;
     this.#framesSent = framesSent;
-    // It may have been answers to frames that no longer come. So both ends notice at the same time.
-    const hasStreamEnded = this.#busyLooks >= STREAM_LOOKS;
+    this.#framesReceived = framesReceived;
     this.#busyLooks = isSending ? this.#busyLooks + 1 : 0;
+    const isStream = this.#busyLooks >= STREAM_LOOKS || this.#options.isOptional === true;
+    const expectedMore = this.#expectsMore;
+    // A stream may consist of answers, so both ends notice its end at the same time. And a probe of
+    // the neighbour is no answer to our frames.
+    this.#expectsMore = isSending && (isStream || !isReceiving);
     if (!this.#works || this.#hears(nowMs) || this.#silentSinceMs !== null) return;
-    if (isSending || hasStreamEnded) this.#doubt(nowMs);
+    if (isSending || expectedMore) this.#doubt(nowMs);
   }
 
   doubt(nowMs: number): void {

@@ -164,6 +164,25 @@ test('a way that died is given up within a second, and a bad one is kept', () =>
   );
 });
 
+test('silence after a few frames is questioned, unless frames have answered them', () => {
+  const probe = { datagramsReceived: 1 };
+  const frames = { datagramsReceived: 1, framesReceived: 1 };
+  const questionsAfter = (heard: Partial<Traffic>, isOptional = false): number => {
+    const traffic = new Traffic();
+    const link = makeOurs({ traffic, isOptional });
+    link.confirm(0);
+    hear(link, at(6783), 0, ContactFrame.answer);
+    actions(link);
+    Object.assign(traffic, { framesSent: 1 }, heard);
+    for (const ms of [250, 500]) link.watch(ms);
+    return asked(link).length;
+  };
+  assert.equal(questionsAfter({}), 1);
+  assert.equal(questionsAfter(probe), 1);
+  assert.equal(questionsAfter(frames), 0);
+  assert.equal(questionsAfter(frames, true), 1, 'a lane is left before TCP backs off');
+});
+
 test('without frames there is a question from time to time', () => {
   const traffic = new Traffic();
   const link = makeOurs({ traffic, isLeader: true });
