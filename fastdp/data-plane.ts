@@ -133,7 +133,7 @@ export class DataPlane {
   /** Taken by `pollGroupLoser`. BOUNDED likewise. */
   readonly #groupLosers: PeerName[] = [];
   /** When it is looked again for links that have gone silent; null: no frames flow. */
-  #watchAtMs: number | null = null;
+  #watch: Timeout | null = null;
   /** `framesMoved` at the last look. */
   #watchedFrames = 0;
   /** The next wake-up; undefined if it has to be computed again. */
@@ -416,9 +416,7 @@ export class DataPlane {
   /** The end of a batch: hands everything to the kernel. */
   flush(nowMs: number): void {
     this.#nowMs = nowMs;
-    if (this.#watchAtMs === null && this.framesMoved !== this.#watchedFrames) {
-      this.#watchAtMs = nowMs + WATCH_MS;
-    }
+    this.#planWatch(nowMs);
     this.#sealer.sealAll();
     this.#datagrams.flush();
     for (let round = 0; round < MAX_FLUSH_ROUNDS && this.#dirty.size > 0; round++) {
@@ -434,7 +432,7 @@ export class DataPlane {
     this.#pairs.handleTimeout(nowMs);
     this.#kernelAddresses?.handleTimeout(nowMs);
     this.#askEverybody(nowMs);
-    if (this.#watchAtMs !== null && nowMs >= this.#watchAtMs) this.#watchLinks(nowMs);
+    if (this.#watch !== null && nowMs >= this.#watch.atMs) this.#watchLinks(nowMs);
     const intervalMs = this.#probeIntervalMs;
     const links = [...this.#links.values()];
     // Each probe wakes this thread twice, so those of all links go together.
@@ -463,9 +461,7 @@ export class DataPlane {
     const search =
       searchAtMs === Number.POSITIVE_INFINITY ? null : { atMs: searchAtMs, reason: 'no answer' };
     const tables = earliest(this.#macs.nextTimeout(), this.#pairs.nextTimeout());
-    const watch =
-      this.#watchAtMs === null ? null : { atMs: this.#watchAtMs, reason: 'watch for silence' };
-    const others = earliest(watch, earliest(search, tables));
+    const others = earliest(this.#watch, earliest(search, tables));
     if (this.#timeout !== undefined) return earliest(this.#timeout, others);
     let next = this.#kernelAddresses?.nextTimeout() ?? null;
     for (const link of this.#links.values()) next = earliest(next, link.nextTimeout());
@@ -591,8 +587,14 @@ export class DataPlane {
   }
 
   /** Twice without frames, and nothing wakes us up until the next one. */
+  #planWatch(nowMs: number): void {
+    if (this.#watch !== null || this.framesMoved === this.#watchedFrames) return;
+    this.#watch = { atMs: nowMs + WATCH_MS, reason: 'watch for silence' };
+  }
+
   #watchLinks(nowMs: number): void {
-    this.#watchAtMs = this.framesMoved === this.#watchedFrames ? null : nowMs + WATCH_MS;
+    this.#watch = null;
+    this.#planWatch(nowMs);
     this.#watchedFrames = this.framesMoved;
     for (const link of this.#links.values()) {
       link.path.watch(nowMs);

@@ -5,6 +5,7 @@
  * counted and logged, and the next round begins.
  */
 
+import { performance } from 'node:perf_hooks';
 import type { AeadCiphers, Secretbox } from '../../core/crypto/in-place.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';

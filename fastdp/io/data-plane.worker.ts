@@ -3,6 +3,8 @@
  * runs the loop until the `close` command. It never returns to the event loop while it runs, so it
  * reads commands from the message port itself.
  */
+// The global of this name is a getter, which each round would call.
+import { performance } from 'node:perf_hooks';
 import { type MessagePort, receiveMessageOnPort, workerData } from 'node:worker_threads';
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
 import { relayLogger } from '../../core/log.js';
