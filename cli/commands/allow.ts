@@ -8,6 +8,7 @@ import { parseWords } from '../parse-words.js';
 
 /** Other hosts hear of a change, and tell what they make of it. */
 const ANSWERS_MS = 1200;
+const NO_RULES = 'There are no rules: everybody reaches everybody.';
 
 const linesOf = (lines: readonly string[]): string => lines.map((line) => `${line}\n`).join('');
 const indented = (lines: readonly string[]): string[] => lines.map((line) => `  ${line}`);
@@ -95,13 +96,13 @@ async function askFirst(
 async function listRules(context: CommandContext): Promise<number> {
   const report = await context.router.report();
   const { Rules: rules = [], Refused: refused = [] } = report.WeaveNet?.Rules ?? {};
+  const unenforced = report.WeaveNet?.Rules?.Unenforced ?? [];
+  const hasRules = rules.length > 0 || unenforced.length > 0;
   const lines = [
-    ...(rules.length === 0 ? ['There are no rules: everybody reaches everybody.'] : rules),
-    ...(rules.length === 0 ? [] : gapsIn(report)),
+    ...(hasRules ? [...rules, ...gapsIn(report)] : [NO_RULES]),
     ...(refused.length === 0 ? [] : ['Refused on this host in the last hour:']),
     ...indented(refused.map(refusedLine)),
   ];
-  const unenforced = report.WeaveNet?.Rules?.Unenforced ?? [];
   printResult(context, linesOf(lines), { rules, unenforced, refused });
   return EXIT.ok;
 }

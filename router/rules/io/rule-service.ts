@@ -132,6 +132,11 @@ export class RuleService {
     this.#switch().catch(() => {});
   }
 
+  /** Also if this version can read none of them. */
+  get #hasRules(): boolean {
+    return this.#rules.length > 0 || (this.#network?.shared.fault ?? null) !== null;
+  }
+
   async #check(): Promise<void> {
     const { mesh, shared, knowsOthers } = this.#network as Network;
     shared.check(this.#modules.clock.nowMs());
@@ -140,8 +145,7 @@ export class RuleService {
     this.#enforcer?.check();
     const own = this.#enforcer?.fault ?? shared.fault;
     this.#modules.complaints.set('rules', own && `rules don't hold in full on this host: ${own}`);
-    const hasRules = this.#rules.length > 0 || shared.fault !== null;
-    const fault = hasRules ? (this.#options.exemption ?? own ?? '') : '';
+    const fault = this.#hasRules ? (this.#options.exemption ?? own ?? '') : '';
     if (fault === this.#toldFault) return;
     this.#toldFault = fault;
     mesh.book.write(SUBJECT.ruleFault, 0, utf8(clip(fault, MAX_TEXT_CHARS)));
@@ -277,7 +281,7 @@ export class RuleService {
 
   /** @returns null: there are no rules. */
   report(): ReportRules | null {
-    if (this.#network === null || this.#rules.length === 0) return null;
+    if (this.#network === null || !this.#hasRules) return null;
     const { book, topology } = this.#network.mesh;
     const unenforced = [...topology.peers].flatMap(([name, { nickname }]) => {
       const told = name === topology.self.name ? this.#toldFault : this.#faults.get(name);

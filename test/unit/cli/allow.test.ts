@@ -1,0 +1,15 @@
+/** What `weave allow` lists. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { Report } from '../../../api/report.js';
+import { presentLists } from '../../../router/report/exact-json.js';
+import { fixture } from './fixture.js';
+
+test('a host that can read none of the rules does not say that there are none', async (t) => {
+  const { control, weave } = await fixture(t);
+  assert.match((await weave(['allow'])).stdout, /^There are no rules/);
+  const Rules = { Rules: [], Unenforced: ['host1 (needs an update)'], Refused: [] };
+  const WeaveNet = presentLists({ Warnings: [], Connections: [], Rules });
+  control.base = { ...control.base, WeaveNet } as unknown as Report;
+  assert.equal((await weave(['allow'])).stdout, 'Not enforced on: host1 (needs an update)\n');
+});
