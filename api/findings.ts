@@ -11,7 +11,7 @@ import {
   repairAddresses,
   type Standing,
 } from './faults.js';
-import { judgeHosts } from './host-state.js';
+import { judgeHosts } from './host-health.js';
 import type { Report } from './report.js';
 
 export interface Finding {

@@ -1,5 +1,5 @@
 /** How `weave top` and the status page write what the overview holds. */
-import type { HostState } from './host-state.js';
+import type { HostState } from './host-health.js';
 import type { NetworkEvent, Overview } from './overview.js';
 
 export const STATE_TEXTS: Readonly<Record<HostState, string>> = {

@@ -2,7 +2,7 @@
  * `GET /overview`: the network as one router sees it, short enough to be asked for every few
  * seconds. The status page and `weave top` show it. Hosts are numbered by their place in `hosts`.
  */
-import type { HostState, Level } from './host-state.js';
+import type { HostState, Level } from './host-health.js';
 
 export interface Overview {
   readonly version: string;

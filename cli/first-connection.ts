@@ -1,7 +1,7 @@
 /** After a start with a peer: whether this host is a part of a network now, or what is wrong. */
 
 import { aboutConnections } from '../api/findings.js';
-import { isPlain } from '../api/host-state.js';
+import { isPlain } from '../api/host-health.js';
 import { Unreachable } from '../api/transport.js';
 import type { CommandContext } from './command-interface.js';
 

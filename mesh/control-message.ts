@@ -22,7 +22,7 @@ export const TAG = {
   overlayControl: 7,
   /** Ours, in sessions of protocol 3: who belongs to the network, see members/. */
   members: 8,
-  /** Ours: another host has the peer name of the caller, see peer/name-claims.ts. */
+  /** Ours: another host has the peer name of the caller, see peer/duplicate-peer-name.ts. */
   nameTaken: 9,
   /** Ours, in encrypted sessions of protocol 3: see peer/fresh-keys.ts. */
   freshKeys: 10,

@@ -10,8 +10,8 @@ import type { Overlay } from './overlay.js';
 import type { Cipher } from './peer/ciphers.js';
 import type { ProtocolVersion } from './peer/connection.js';
 import type { DialAction } from './peer/dial.js';
+import type { NameHolder } from './peer/duplicate-peer-name.js';
 import type { KnownPeer } from './peer/known-neighbours.js';
-import type { NameHolder } from './peer/name-claims.js';
 
 export interface MeshOptions {
   readonly name: PeerName;

@@ -1,5 +1,5 @@
 /** Asks the router for its overview every few seconds, and shows it. */
-import { LEVELS } from '../api/host-state.js';
+import { LEVELS } from '../api/host-health.js';
 import type { NetworkPast, Overview, OverviewHost } from '../api/overview.js';
 import { namesOf, type Rates, ratesBetween, rateText, timeText } from '../api/overview-texts.js';
 import { formatDuration } from '../core/duration.js';

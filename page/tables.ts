@@ -1,5 +1,5 @@
 /** The tables: hosts, workloads, traffic and drops, as rows. */
-import type { Level } from '../api/host-state.js';
+import type { Level } from '../api/host-health.js';
 import type {
   HostHistory,
   NetworkEvent,

@@ -24,7 +24,7 @@ import type { FollowedKind } from '../k8s/api/io/follower.js';
 import type { MeshRunner } from '../mesh/io/runner.js';
 import { callOnTrial, type TrialOptions } from '../mesh/io/trial-call.js';
 import type { Members } from '../mesh/members/members.js';
-import type { NameHolder } from '../mesh/peer/name-claims.js';
+import type { NameHolder } from '../mesh/peer/duplicate-peer-name.js';
 import { AddressService, type AddressServiceModules } from './addresses/address-service.js';
 import { HostAddress } from './addresses/host-address.js';
 import { AddressProbes } from './addresses/io/address-probes.js';
@@ -67,9 +67,9 @@ import { ServiceManager } from './process/io/service-manager.js';
 import { TakeOver } from './process/io/take-over.js';
 import { offer } from './process/offers.js';
 import type { Shutdown } from './process/shutdown.js';
+import { HistoryRecorder } from './report/history-recorder.js';
 import { HostFacts } from './report/host-facts.js';
 import type { FlowSampler } from './report/io/flow-sampler.js';
-import { NetworkWatch } from './report/network-watch.js';
 import { RoundTrips } from './report/round-trips.js';
 import { Reporter } from './reporter.js';
 import { RouteService } from './routes/route-service.js';
@@ -146,7 +146,7 @@ interface Services {
 /** What the control API gets, with the parts that the start goes on with. */
 interface Commands extends Control {
   readonly reporter: Reporter;
-  readonly watch: NetworkWatch;
+  readonly watch: HistoryRecorder;
   readonly attachments: Attachments;
   readonly hostAddress: HostAddress | null;
 }
@@ -678,7 +678,7 @@ export class RouterRun {
     const ofPeers = { ...shared, mesh, unresolved, join, overlay, probes, localMacs };
     return {
       reporter,
-      watch: new NetworkWatch({ ...shared, roundTrips }),
+      watch: new HistoryRecorder({ ...shared, roundTrips }),
       peers: new PeerCommands(port, ofPeers),
       members,
       attachments,

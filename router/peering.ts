@@ -15,9 +15,9 @@ import { Tcp } from '../mesh/io/tcp.js';
 import { isLanTarget } from '../mesh/lan/lan-neighbours.js';
 import type { Members } from '../mesh/members/members.js';
 import { Mesh } from '../mesh/mesh.js';
+import type { NameHolder } from '../mesh/peer/duplicate-peer-name.js';
 import { IPV4_RANGE_FEATURE, IPV6_RANGE_FEATURE } from '../mesh/peer/features.js';
 import type { KnownPeer } from '../mesh/peer/known-neighbours.js';
-import type { NameHolder } from '../mesh/peer/name-claims.js';
 import type { Host } from './find-host.js';
 import type { RouterConfig } from './options/router-config.js';
 import { chooseStartTargets, continuesLastRun } from './peers/choose-start-targets.js';
@@ -25,7 +25,7 @@ import { NetworkWatch } from './peers/io/network-watch.js';
 import { PortMapping } from './peers/io/port-mapping.js';
 import { currentHostName } from './peers/io/system-ids.js';
 import { UnresolvedTargets } from './peers/io/unresolved-targets.js';
-import { CopyWatch } from './process/io/copy-watch.js';
+import { SnapshotWatch } from './process/io/snapshot-watch.js';
 import { offer } from './process/offers.js';
 import type { RunContext } from './run-context.js';
 
@@ -179,7 +179,7 @@ export class Peering {
   watchCopies(): void {
     const { shutdown, surroundings } = this.#context;
     const onCopied = (): void => this.runner.handleCopied();
-    const watch = new CopyWatch({ ...surroundings, onCopied });
+    const watch = new SnapshotWatch({ ...surroundings, onCopied });
     watch.start();
     surroundings.checks.every(500, 'clocks of this machine', () => watch.look());
     shutdown.add('watch for copies of this machine', () => watch.stop());

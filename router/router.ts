@@ -5,7 +5,7 @@
 import { systemClock } from '../core/clock.js';
 import { errorText } from '../core/errors.js';
 import { Checks } from '../core/io/checks.js';
-import type { NameHolder } from '../mesh/peer/name-claims.js';
+import type { NameHolder } from '../mesh/peer/duplicate-peer-name.js';
 import { RouterRun, type Running } from './compose.js';
 import type { LoadedConfig } from './options/router-config.js';
 import { leaveName } from './peers/io/leave-name.js';

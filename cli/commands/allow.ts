@@ -1,5 +1,5 @@
 /** `weave allow` and `weave route`: who may reach what, and networks behind hosts. */
-import { judgeHosts } from '../../api/host-state.js';
+import { judgeHosts } from '../../api/host-health.js';
 import type { Report } from '../../api/report.js';
 import { type RouteView, type RuleReply, refusedLine } from '../../api/rules.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';

@@ -1,5 +1,5 @@
 /** `weave stop` and `weave reset`. Source: docs/reference/cli.md 4 "stop, reset". */
-import { standingOf } from '../../api/host-state.js';
+import { standingOf } from '../../api/host-health.js';
 import { errorText } from '../../core/errors.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { CommandFailure, EXIT } from '../exit.js';

@@ -1,5 +1,5 @@
 /** `weave top`: the hosts with latency, loss and throughput, and what is dropped, live. */
-import { LEVELS } from '../../api/host-state.js';
+import { LEVELS } from '../../api/host-health.js';
 import type { Overview, OverviewFlow, OverviewHost } from '../../api/overview.js';
 import {
   type Rates,

@@ -1,6 +1,6 @@
 /**
  * Packets that a host must let pass, and what `weave doctor` says about those that its packet filter
- * refuses. The router tries them out, see router/filter/packet-filter.ts.
+ * refuses. The router tries them out, see router/filter/find-dropping-rule.ts.
  */
 import type { Endpoint } from '../../api/endpoint.js';
 import { isKernelSilent, isSilent } from '../../api/faults.js';

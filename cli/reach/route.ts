@@ -3,7 +3,7 @@
  * details only of its own. Source: docs/reference/wire-protocol.md 7.
  */
 import { hostLabel } from '../../api/endpoint.js';
-import { isPlain } from '../../api/host-state.js';
+import { isPlain } from '../../api/host-health.js';
 import type { Report, ReportPeer } from '../../api/report.js';
 
 /** From one host to the next. */

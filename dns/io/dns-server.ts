@@ -17,8 +17,8 @@ import { type Content, encodeAnswer, errorContent, judge, limitOf } from '../ans
 import { DnsCounters, type DnsCounts, type DropReason } from '../dns-counters.js';
 import type { NameTable } from '../name-table.js';
 import { MIN_UDP_BYTES, type Query, RCODES } from '../query.js';
+import { QueryLimits } from '../query-limits.js';
 import { isServerAddress } from '../resolv-conf.js';
-import { Sources } from '../sources.js';
 import { Upstreams } from '../upstreams.js';
 import { Zone } from '../zone-answers.js';
 import type { Transport } from './exchange.js';
@@ -84,7 +84,7 @@ export class DnsServer {
   readonly #options: ListenOptions;
   readonly #counters = new DnsCounters();
   readonly #networks: ServedNetworks;
-  readonly #sources: Sources;
+  readonly #limits: QueryLimits;
   readonly #upstreams: Upstreams;
   readonly #forwarder: Forwarder;
   readonly #zone: Zone;
@@ -99,7 +99,7 @@ export class DnsServer {
     this.#modules = modules;
     this.#options = options.listen;
     this.#networks = new ServedNetworks(options.allowed);
-    this.#sources = new Sources((address) => this.#networks.serves(address));
+    this.#limits = new QueryLimits((address) => this.#networks.serves(address));
     this.#upstreams = new Upstreams({
       random,
       onLoop: () => this.#counters.upstreamFailed('loop'),
@@ -148,7 +148,7 @@ export class DnsServer {
 
   /** Follows the addresses of this host at once. */
   async refresh(): Promise<void> {
-    if (this.#networks.refresh()) this.#sources.forget();
+    if (this.#networks.refresh()) this.#limits.forget();
     const before = this.#listeners.addresses;
     await this.#listeners.refresh();
     // We must not forward queries to an address that we listen on ourselves.
@@ -189,13 +189,13 @@ export class DnsServer {
       await this.#serve(message, client, startedMs);
     } catch (error) {
       this.#drop('fault', client);
-      if (!this.#sources.mayTellError(client.address, startedMs)) return;
+      if (!this.#limits.mayTellError(client.address, startedMs)) return;
       log.error('dns query failed', { code: errorCode(error), error: errorText(error) });
     }
   }
 
   async #serve(message: Buffer, client: Client, startedMs: number): Promise<void> {
-    const admission = this.#sources.admit(client.address, startedMs);
+    const admission = this.#limits.admit(client.address, startedMs);
     if (admission === 'flood') {
       this.#drop('flood', client);
       return;
@@ -217,7 +217,7 @@ export class DnsServer {
         await this.#forward(message, verdict.query, client, startedMs);
         return;
       case 'answer':
-        if (verdict.isError && !this.#sources.mayTellError(client.address, startedMs)) {
+        if (verdict.isError && !this.#limits.mayTellError(client.address, startedMs)) {
           this.#drop('error-rate', client);
           return;
         }
@@ -235,7 +235,7 @@ export class DnsServer {
   #refuseStranger(message: Buffer, client: Client, nowMs: number): void {
     this.#counters.drop('stranger');
     const isQuery = message.length >= 12 && ((message[2] as number) & 0x80) === 0;
-    if (!isQuery || !this.#sources.mayTellError(client.address, nowMs)) {
+    if (!isQuery || !this.#limits.mayTellError(client.address, nowMs)) {
       client.reply(null);
       return;
     }

@@ -2,9 +2,9 @@
 import { lookup, Resolver } from 'node:dns/promises';
 import { setTimeout } from 'node:timers/promises';
 import { errorText, RequestError } from '../../core/errors.js';
+import { HOSTS_FILE, meshHosts, namesIn } from '../../core/etc-hosts-lines.js';
 import { readIfFile } from '../../core/io/edit-file.js';
 import { type Ip, isIpv6, isLinkLocal, toIp } from '../../core/ip.js';
-import { HOSTS_FILE, meshHosts, namesIn } from '../../core/mesh-hosts.js';
 import { parseTargetAddress } from '../../core/target-address.js';
 import type { ConnectItem } from '../peer/direct-peers.js';
 

@@ -10,8 +10,8 @@ import type { PeerName } from '../../core/peer-name.js';
 import type { Mesh } from '../mesh.js';
 import type { MeshAction } from '../mesh-types.js';
 import type { ConnectItem } from '../peer/direct-peers.js';
+import type { NameHolder } from '../peer/duplicate-peer-name.js';
 import type { KnownPeer } from '../peer/known-neighbours.js';
-import type { NameHolder } from '../peer/name-claims.js';
 import type { MeshStatus } from '../status.js';
 import type { Tcp } from './tcp.js';
 

@@ -1,5 +1,5 @@
 /**
- * Who may join: whether the peer has its name to itself (name-claims.ts), is a member
+ * Who may join: whether the peer has its name to itself (duplicate-peer-name.ts), is a member
  * (members/exchange.ts), and finds room (admission.ts). A session waits here from its introduction
  * on. Source: docs/reference/wire-protocol.md 3.10.
  *
@@ -25,9 +25,9 @@ import {
   nameTaken,
 } from './admission.js';
 import type { Introduction } from './connection.js';
+import { decodeNameMessage, encodeRefusal, type NameClaims } from './duplicate-peer-name.js';
 import { prepareHandshakes } from './exchange-ours.js';
 import { type LeaveReason, leaveForError, leaveLater } from './leave.js';
-import { decodeNameMessage, encodeRefusal, type NameClaims } from './name-claims.js';
 import { isLostByCaller } from './open-connections.js';
 import {
   type AdmittedSession,
@@ -263,7 +263,7 @@ export class AdmissionControl {
 
   /**
    * Whether the topology, or a session, has another host with the peer's name that may be alive.
-   * Then the peer waits until it is known, see name-claims.ts.
+   * Then the peer waits until it is known, see duplicate-peer-name.ts.
    */
   #awaitsName(newcomer: Introduction, nowMs: number): boolean {
     const { name, uid } = newcomer;

@@ -22,7 +22,7 @@ import { excerpt } from '../../core/text.js';
 import { DIGESTS_FEATURE, DIGESTS_VERSION } from '../gossip/digests.js';
 import { EAGER_FEATURE, parseEager } from '../topology/chosen-links.js';
 import { announceCiphers, CIPHERS_FEATURE, type Cipher, parseCiphers } from './ciphers.js';
-import { parseSeniority, SENIORITY_FEATURE } from './name-claims.js';
+import { parseSeniority, SENIORITY_FEATURE } from './duplicate-peer-name.js';
 import { CONNECTIONS_FEATURE, parseConnections } from './open-connections.js';
 
 /** How this router identifies itself to all peers. */
@@ -63,7 +63,7 @@ export interface ParsedFeatures {
   readonly eager: number;
   /** Which connections the peer had when it called (open-connections.ts); null: unknown. */
   readonly connections: ReadonlySet<string> | null;
-  /** How long the peer has run, see name-claims.ts; null: an original. */
+  /** How long the peer has run, see duplicate-peer-name.ts; null: an original. */
   readonly seniorityMs: number | null;
   /** Where the peer can be reached, in both families; empty: not told. */
   readonly addresses: readonly Endpoint[];

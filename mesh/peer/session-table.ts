@@ -39,7 +39,7 @@ export interface Session {
   blocked: boolean;
   /** Received bytes of an incomplete message. */
   heldBytes: number;
-  /** How long we have run, as the peer was told; null: not told. See name-claims.ts. */
+  /** How long we have run, as the peer was told; null: not told. See duplicate-peer-name.ts. */
   readonly ownSeniorityMs: number | null;
 }
 

@@ -11,6 +11,7 @@ import type { Clock } from '../../core/clock.js';
 import type { Complaints } from '../../core/complaints.js';
 import { isContainerId } from '../../core/containers.js';
 import { errorCode, errorText, RequestError } from '../../core/errors.js';
+import { hostLine } from '../../core/etc-hosts-lines.js';
 import { hasCidr } from '../../core/host-cidr.js';
 import type { Checks } from '../../core/io/checks.js';
 import type { Resolver } from '../../core/io/netns-resolver.js';
@@ -25,7 +26,6 @@ import {
   toIp,
 } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
-import { hostLine } from '../../core/mesh-hosts.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import { RateLimitedLog } from '../../core/rate-limited-log.js';

@@ -1,9 +1,9 @@
-/** What a host says that has left its peer name to another one, see mesh/peer/name-claims.ts. */
+/** What a host says that has given up its peer name, see mesh/peer/duplicate-peer-name.ts. */
 import { WeaveError } from '../../core/errors.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { hostOf } from '../../core/target-address.js';
 import { excerpt } from '../../core/text.js';
-import type { NameHolder } from '../../mesh/peer/name-claims.js';
+import type { NameHolder } from '../../mesh/peer/duplicate-peer-name.js';
 import type { RouterState } from '../state/io/state-store.js';
 
 /** How long the status shows it. */

@@ -1,7 +1,7 @@
 /** Makes the overview from the report: see api/overview.ts. */
 
 import { aboutMulticast } from '../../api/findings.js';
-import { compareNames, isPlain, type JudgedHost, judgeHosts } from '../../api/host-state.js';
+import { compareNames, isPlain, type JudgedHost, judgeHosts } from '../../api/host-health.js';
 import {
   LinkState,
   MAX_LINKS,

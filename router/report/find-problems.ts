@@ -1,5 +1,5 @@
 /** Whether the network is well, and if not, what is wrong and where. */
-import { type JudgedHost, LEVELS, type Level } from '../../api/host-state.js';
+import { type JudgedHost, LEVELS, type Level } from '../../api/host-health.js';
 import { LinkState, type Overview, type OverviewProblem } from '../../api/overview.js';
 
 /** Of a network in two halves, each link between them fails. */

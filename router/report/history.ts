@@ -1,5 +1,5 @@
 /** What the connections with other hosts were like during the last hour, minute by minute. */
-import { LEVELS, type Level } from '../../api/host-state.js';
+import { LEVELS, type Level } from '../../api/host-health.js';
 import type { HostHistory, OverviewPath } from '../../api/overview.js';
 import type { Glimpse } from './build-overview.js';
 

@@ -4,7 +4,7 @@
  * absent: `weave_ips` with the value 0, for example, would trigger an alert.
  * Source: docs/reference/metrics.md 2, 4.
  */
-import { HOST_STATES, judgeHosts } from '../../api/host-state.js';
+import { HOST_STATES, judgeHosts } from '../../api/host-health.js';
 import type { Report, ReportConnection, ReportExtras, ReportMulticast } from '../../api/report.js';
 import {
   counter,

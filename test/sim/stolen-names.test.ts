@@ -10,7 +10,7 @@ import type { PeerName } from '../../core/peer-name.js';
 import type { AnyChannel, GossipData } from '../../mesh/gossip-channel.js';
 import { Members } from '../../mesh/members/members.js';
 import { encodeMessage } from '../../mesh/members/messages.js';
-import { encodeNameMessage } from '../../mesh/peer/name-claims.js';
+import { encodeNameMessage } from '../../mesh/peer/duplicate-peer-name.js';
 import { encodeChanges } from '../../mesh/topology/changes-codec.js';
 import { hostKeyOf, networkPassword } from '../support/members.js';
 import { searchSize } from '../support/thoroughness.js';

@@ -167,7 +167,7 @@ const REMEDIES: Readonly<Record<Remedy, Story | string>> = {
     },
     isAsked: true,
   },
-  namesake: 'minutes must pass; unit/api/host-state has the fault',
+  namesake: 'minutes must pass; unit/api/host-health has the fault',
   'no-datagrams': {
     happen: relaunch(PASSWORD, PASSWORD, '', `${STATELESS}; ${ufw('6783/tcp')}`),
     on: 'both',

@@ -12,7 +12,7 @@ import { SleeveOverlay } from '../../io/sleeve-overlay.js';
 import { Lane } from './lane.js';
 import type { Steering } from './steering.js';
 
-/** Each costs some 15 MB and a few heartbeats, and workloads need cores, too. */
+/** Each costs some 18 MB and a few heartbeats, and workloads need cores, too. */
 export function usualLanes(): number {
   const cores = availableParallelism();
   return cores >= 16 ? MAX_LANES : cores >= 8 ? 1 : 0;

@@ -18,6 +18,7 @@ import {
   RULE_TABLE,
 } from '../../../api/host-resources.js';
 import { errorCode, errorText, WeaveError } from '../../../core/errors.js';
+import { HOSTS_FILE, meshHosts, withMeshHosts } from '../../../core/etc-hosts-lines.js';
 import { editFile, readIfFile } from '../../../core/io/edit-file.js';
 import {
   hostFile,
@@ -25,7 +26,6 @@ import {
   removeResolver,
   writtenResolvers,
 } from '../../../core/io/netns-resolver.js';
-import { HOSTS_FILE, meshHosts, withMeshHosts } from '../../../core/mesh-hosts.js';
 import type { ListedChain } from '../../../core/nftables.js';
 import {
   CONFLIST_FILE,

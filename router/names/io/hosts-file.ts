@@ -6,9 +6,9 @@ import { statSync } from 'node:fs';
 import { hostname } from 'node:os';
 import type { Complaints } from '../../../core/complaints.js';
 import { errorText } from '../../../core/errors.js';
+import { HOSTS_FILE, withMeshHosts } from '../../../core/etc-hosts-lines.js';
 import { editFile } from '../../../core/io/edit-file.js';
 import { hostFile, hostRootOf } from '../../../core/io/netns-resolver.js';
-import { HOSTS_FILE, withMeshHosts } from '../../../core/mesh-hosts.js';
 
 /**
  * @param hostRoot `--host-root`

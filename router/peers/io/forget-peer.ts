@@ -1,8 +1,8 @@
 /**
- * Another host has the peer name of this one and keeps it (mesh/peer/name-claims.ts): the disk is a
- * copy. Deletes what belongs to that name: ranges and addresses, join tokens, the key. Names of
- * workloads are stored with it and go by themselves. What a host needs to come back into its
- * network stays. Not while a router uses the state.
+ * Another host has the peer name of this one and keeps it (mesh/peer/duplicate-peer-name.ts): the
+ * disk is a copy. Deletes what belongs to that name: ranges and addresses, join tokens, the key.
+ * Names of workloads are stored with it and go by themselves. What a host needs to come back into
+ * its network stays. Not while a router uses the state.
  */
 import { rmSync } from 'node:fs';
 import { StateFile } from '../../../api/host-resources.js';

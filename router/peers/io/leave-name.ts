@@ -3,7 +3,7 @@ import type { Clock } from '../../../core/clock.js';
 import type { Logger } from '../../../core/log.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
 import type { Random } from '../../../core/random.js';
-import type { NameHolder } from '../../../mesh/peer/name-claims.js';
+import type { NameHolder } from '../../../mesh/peer/duplicate-peer-name.js';
 import type { StateStore } from '../../state/io/state-store.js';
 import { localPeerName } from '../derive-peer-name.js';
 import { describeHolder } from '../lost-name.js';

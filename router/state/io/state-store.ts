@@ -4,8 +4,8 @@
  */
 
 import { z } from 'zod';
+import { LEVELS } from '../../../api/host-health.js';
 import { StateFile } from '../../../api/host-resources.js';
-import { LEVELS } from '../../../api/host-state.js';
 import type { Complaints } from '../../../core/complaints.js';
 import { DecodeError, errorText } from '../../../core/errors.js';
 import { parseCidr, parseEndpoint } from '../../../core/ip.js';

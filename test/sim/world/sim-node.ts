@@ -12,7 +12,7 @@ import type { Mesh } from '../../../mesh/mesh.js';
 import type { MeshAction } from '../../../mesh/mesh-types.js';
 import type { Overlay } from '../../../mesh/overlay.js';
 import type { ConnectItem } from '../../../mesh/peer/direct-peers.js';
-import type { NameHolder } from '../../../mesh/peer/name-claims.js';
+import type { NameHolder } from '../../../mesh/peer/duplicate-peer-name.js';
 import type { MeshStatus } from '../../../mesh/status.js';
 import { showBytes, showValue } from '../../support/golden.js';
 import { membersOf } from '../../support/members.js';

@@ -1,5 +1,5 @@
 /** The report of a router in a network of any size, all of whose hosts are connected. */
-import type { Level } from '../../../api/host-state.js';
+import type { Level } from '../../../api/host-health.js';
 import { type HostHistory, type NetworkPast, ROUND_TRIP } from '../../../api/overview.js';
 import type { Report } from '../../../api/report.js';
 import { ByteWriter } from '../../../core/bytes.js';

@@ -1,7 +1,7 @@
 /** The overview: what the headline says, which problems are listed, and what is known of hosts. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { JudgedHost } from '../../../../api/host-state.js';
+import type { JudgedHost } from '../../../../api/host-health.js';
 import { LinkState, MAX_LINKS } from '../../../../api/overview.js';
 import { buildOverview } from '../../../../router/report/build-overview.js';
 import { findProblems, summarize } from '../../../../router/report/find-problems.js';

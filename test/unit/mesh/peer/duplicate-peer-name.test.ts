@@ -3,7 +3,11 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { HostKey } from '../../../../core/crypto/host-key.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { encodeNameMessage, encodeRefusal, NameClaims } from '../../../../mesh/peer/name-claims.js';
+import {
+  encodeNameMessage,
+  encodeRefusal,
+  NameClaims,
+} from '../../../../mesh/peer/duplicate-peer-name.js';
 import { hostKeyOf } from '../../../support/members.js';
 
 const name = 1 as PeerName;

@@ -1,7 +1,7 @@
 /** Our hosts in /etc/hosts: what others have written stays as it is. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { hostLine, meshHosts, withMeshHosts } from '../../../core/mesh-hosts.js';
+import { hostLine, meshHosts, withMeshHosts } from '../../../core/etc-hosts-lines.js';
 
 const LINES = [hostLine('10.32.0.1', 'p1.weave.local.'), hostLine('10.40.0.1', 'p2.weave.local.')];
 

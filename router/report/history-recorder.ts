@@ -14,7 +14,7 @@ import type { RoundTrips } from './round-trips.js';
 
 const INTERVAL_MS = 10_000;
 
-export interface NetworkWatchModules {
+export interface HistoryRecorderModules {
   readonly store: StateStore;
   readonly checks: Checks;
   readonly clock: Clock;
@@ -22,12 +22,12 @@ export interface NetworkWatchModules {
   readonly roundTrips: RoundTrips;
 }
 
-export class NetworkWatch {
-  readonly #modules: NetworkWatchModules;
+export class HistoryRecorder {
+  readonly #modules: HistoryRecorderModules;
   readonly #events: Events;
   readonly #history = new History();
 
-  constructor(modules: NetworkWatchModules) {
+  constructor(modules: HistoryRecorderModules) {
     const { store, clock } = modules;
     this.#modules = modules;
     this.#events = new Events(store.state.record, clock.nowMs());

@@ -26,7 +26,7 @@ const NOTICE = 'random: crng reseeded due to virtual machine fork';
 const MAX_TEXTS = 10_000;
 const HARDWARE_CLOCK = '/sys/class/rtc/rtc0/since_epoch';
 
-export interface CopyWatchModules {
+export interface SnapshotWatchModules {
   readonly clock: Clock;
   readonly log: Logger;
   readonly onCopied: () => void;
@@ -55,13 +55,13 @@ interface Sign {
   awaitedMs: number;
 }
 
-export class CopyWatch {
-  readonly #modules: CopyWatchModules;
+export class SnapshotWatch {
+  readonly #modules: SnapshotWatchModules;
   readonly #source: CopySigns;
   #signs: Sign[] = [];
   #closeLog: () => void = () => {};
 
-  constructor(modules: CopyWatchModules, source = machine) {
+  constructor(modules: SnapshotWatchModules, source = machine) {
     this.#modules = modules;
     this.#source = source;
   }

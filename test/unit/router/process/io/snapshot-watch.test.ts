@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { silentLogger } from '../../../../../core/log.js';
-import { CopyWatch } from '../../../../../router/process/io/copy-watch.js';
+import { SnapshotWatch } from '../../../../../router/process/io/snapshot-watch.js';
 
 const NOTICE = 'random: crng reseeded due to virtual machine fork';
 const HOUR = 3_600_000;
@@ -13,7 +13,7 @@ function watched(has: { readonly log: boolean; readonly hardware: boolean }) {
   const machine = { nowMs: 1_000, wallMs: 1.7e12, hardwareMs: 1.7e12, texts: [] as string[] };
   let copies = 0;
   const clock = { nowMs: () => machine.nowMs, wallMs: () => machine.wallMs };
-  const watch = new CopyWatch(
+  const watch = new SnapshotWatch(
     { clock, log: silentLogger, onCopied: () => void copies++ },
     {
       openLog: () => {

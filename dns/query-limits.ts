@@ -23,7 +23,7 @@ interface Source {
   errors: TokenBucket | null;
 }
 
-export class Sources {
+export class QueryLimits {
   readonly #isServed: (address: string) => boolean;
   /** BOUNDED by MAX_SOURCES. */
   readonly #sources = new Map<string, Source>();

@@ -1,12 +1,12 @@
 /** Who is served: strangers, floods, errors, and the memory of sources. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Sources } from '../../../dns/sources.js';
+import { QueryLimits } from '../../../dns/query-limits.js';
 import { Upstreams } from '../../../dns/upstreams.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';
 
 test('a client that floods is limited, and others are served', () => {
-  const sources = new Sources(() => true);
+  const sources = new QueryLimits(() => true);
   const served = (nowMs: number): number =>
     Array.from({ length: 20_000 }, () => sources.admit('a', nowMs)).filter((one) => one === 'serve')
       .length;
@@ -16,7 +16,7 @@ test('a client that floods is limited, and others are served', () => {
 
 test('after a change of networks, strangers are served at once, others until all is read', () => {
   let isServed = false;
-  const sources = new Sources(() => isServed);
+  const sources = new QueryLimits(() => isServed);
   assert.equal(sources.admit('a', 0), 'stranger');
   isServed = true;
   assert.equal(sources.admit('a', 0), 'serve');
@@ -27,7 +27,7 @@ test('after a change of networks, strangers are served at once, others until all
 });
 
 test('errors for one client: twenty at once, then ten a second', () => {
-  const sources = new Sources(() => true);
+  const sources = new QueryLimits(() => true);
   const told = (nowMs: number): number =>
     Array.from({ length: 100 }, () => sources.mayTellError('a', nowMs)).filter(Boolean).length;
   assert.deepEqual([told(1000), told(1000), told(2000)], [20, 0, 10]);
@@ -35,7 +35,7 @@ test('errors for one client: twenty at once, then ten a second', () => {
 
 test('when too many clients are remembered, all counts start from zero', () => {
   let asked = 0;
-  const sources = new Sources(() => {
+  const sources = new QueryLimits(() => {
     asked++;
     return true;
   });

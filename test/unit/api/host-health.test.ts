@@ -1,7 +1,7 @@
 /** The one judgement behind doctor, top, the status page and metrics. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { isPlain, type JudgedHost, judgeHosts } from '../../../api/host-state.js';
+import { isPlain, type JudgedHost, judgeHosts } from '../../../api/host-health.js';
 import type { Report } from '../../../api/report.js';
 import { emptyReport } from '../../support/fakes/control.js';
 
