@@ -5,6 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
+import { LOOK_MS } from '../../../fastdp/kernel/answer-watch.js';
 import { attachOneEach, e2e, startMesh, waitFullMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
@@ -92,6 +93,8 @@ e2e('VXLAN of other hosts passes by the rules that keep workloads from it', [], 
 e2e('a path that goes silent is left for sleeve and taken again', [], async (lab) => {
   const [h1, h2, w1, w2] = await twoHosts(lab);
   assert.match(await statusLine(h1, h2), /established fastdp 7a:\S+ mtu=\d+( rtt=\S+ loss=\S+)?$/);
+  // h1 confirms the last frame of h2 at its next look. If that is lost, h2 notices the fault first.
+  await holdFor(3 * LOOK_MS);
   // A firewall that appears between the hosts, in one direction only.
   const fault =
     'add table inet no_vxlan; add chain inet no_vxlan in { type filter hook input priority 0; }';
