@@ -3,7 +3,8 @@ import { RequestError } from '../core/errors.js';
 
 /** Reply of `/npc/explain`. */
 export interface ExplainReply {
-  readonly allowed: boolean;
+  /** null: this host can't tell. */
+  readonly allowed: boolean | null;
   /** The verdict and the policies that decide it. */
   readonly lines: readonly string[];
 }

@@ -5,6 +5,7 @@ import type { PeerName } from '../../core/peer-name.js';
 import { Book } from '../../mesh/book/book.js';
 import { SUBJECT } from '../../mesh/book/page.js';
 import { NO_SENDER } from '../../mesh/gossip-channel.js';
+import { RuleService } from '../../router/rules/io/rule-service.js';
 import { parseRule, showRule } from '../../router/rules/rule.js';
 import {
   encodeRecords,
@@ -145,6 +146,29 @@ test('a host says that it lacks a rule of a newer version, until that rule is re
       return hosts.faultOf(older);
     });
     assert.deepEqual(faults, ['some rules need a newer version: update Weave Net', null]);
+  });
+});
+
+test('a host that can read no rule reports the gap, and gives no verdict', () => {
+  forSeeds(5460, 1, (random) => {
+    const network = new SimNetwork(random);
+    const older = network.addNode({ name: 1 as PeerName, channels: [] });
+    const newer = network.addNode({ name: 2 as PeerName, channels: [] });
+    // Without a rule that it can read, the service doesn't touch the host.
+    const modules = { store: { state: { rules: [] } }, checks: { every: () => {} } };
+    const clock = { wallMs: () => network.nowMs };
+    const service = new RuleService({} as never, { ...modules, clock } as never);
+    service.connect(older.mesh, { names: { table: {} } } as never, () => true);
+    const explain = () => service.explain('10.32.0.1', '10.32.0.2', '80');
+    newer.connect([older]);
+    network.run(10_000);
+    assert.deepEqual([service.report(), explain()], [null, null]);
+    const page = encodeRecords([{ text: 'web [b] on Mondays', edition: 1, isOn: true }]);
+    newer.input(() => newer.mesh.book.write(SUBJECT.rules, 0, page));
+    network.run(2_000);
+    assert.deepEqual(service.report()?.Rules, []);
+    const lines = ['unknown: some rules need a newer version: update Weave Net'];
+    assert.deepEqual(explain(), { allowed: null, lines });
   });
 });
 

@@ -252,7 +252,10 @@ export class RuleService {
    */
   explain(from: string, to: string, port: string): ExplainReply | null {
     const residents = this.#residents;
-    if (residents === null || this.#rules.length === 0) return null;
+    if (residents === null || !this.#hasRules) return null;
+    // A rule that this version can't read may open the target, or close it.
+    const fault = this.#network?.shared.fault ?? null;
+    if (fault !== null) return { allowed: null, lines: [`unknown: ${fault}`] };
     const groups = this.#groups(residents);
     const [source, target] = [from, to].map((end) => this.#addressOf(end, residents)) as [Ip, Ip];
     const { number, protocol } = parsePort(port);
