@@ -146,7 +146,7 @@ interface Services {
 /** What the control API gets, with the parts that the start goes on with. */
 interface Commands extends Control {
   readonly reporter: Reporter;
-  readonly watch: HistoryRecorder;
+  readonly recorder: HistoryRecorder;
   readonly attachments: Attachments;
   readonly hostAddress: HostAddress | null;
 }
@@ -197,7 +197,7 @@ export class RouterRun {
     this.#storeRun(found, frames, peers);
     this.#watchHost(found, peers);
     this.#isReady = true;
-    control.watch.start(control.reporter.report, () => peers.members?.passwordId ?? '');
+    control.recorder.start(control.reporter.report, () => peers.members?.passwordId ?? '');
     await this.#serveWorkloads(control, workloads, services);
     this.#startDhcp(control, found, frames, peers, workloads);
     this.#startRenumbering(control, found, workloads, services);
@@ -678,7 +678,7 @@ export class RouterRun {
     const ofPeers = { ...shared, mesh, unresolved, join, overlay, probes, localMacs };
     return {
       reporter,
-      watch: new HistoryRecorder({ ...shared, roundTrips }),
+      recorder: new HistoryRecorder({ ...shared, roundTrips }),
       peers: new PeerCommands(port, ofPeers),
       members,
       attachments,

@@ -60,7 +60,7 @@ export interface CallOptions {
 export interface Control {
   readonly reporter: ReportControl;
   /** What the network was like. */
-  readonly watch: {
+  readonly recorder: {
     readonly events: readonly NetworkEvent[];
     readonly history: NetworkPast;
   };

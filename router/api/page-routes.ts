@@ -50,9 +50,9 @@ export function overviewRoutes(control: Control): Route[] {
       control.attachments.list(),
       control.reporter.health.ready(),
     ]);
-    return buildOverview(report, attachments, ok ? null : text, control.watch.events);
+    return buildOverview(report, attachments, ok ? null : text, control.recorder.events);
   });
-  const history = shared(async () => control.watch.history);
+  const history = shared(async () => control.recorder.history);
   return [
     {
       method: 'GET',

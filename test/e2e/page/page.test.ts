@@ -99,7 +99,7 @@ e2e('three running hosts, one of which dies', [], async (lab, t) => {
 async function openMadeUp(t: TestContext, program: string, count: number, faults: Faults = {}) {
   const control = new FakeControl();
   control.base = madeUpNetwork(count, faults);
-  Object.assign(control.watch, madeUpPast(count, faults, Date.now() / 1000));
+  Object.assign(control.recorder, madeUpPast(count, faults, Date.now() / 1000));
   const server = new ApiServer(
     {
       http: null,
@@ -163,7 +163,7 @@ test('readable with 1, 3, 30 and 300 hosts, on a phone and a desk, by day and ni
   for (const count of [1, 3, 12, 30, 80, 300]) {
     const faults = count < 30 ? {} : { stopped: 17, lossy: 6, slow: 24, oneWay: [7, 23] as const };
     control.base = madeUpNetwork(count, faults);
-    Object.assign(control.watch, madeUpPast(count, faults, Date.now() / 1000));
+    Object.assign(control.recorder, madeUpPast(count, faults, Date.now() / 1000));
     // It asks for the past only once a minute.
     await browser.evaluate('window.isOld = true; location.reload()');
     await browser.waitFor('the new page', '!window.isOld');

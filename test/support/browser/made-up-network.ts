@@ -22,7 +22,7 @@ export interface Faults {
 }
 
 /** What the router remembers of it: one host was away for a minute half an hour ago. */
-export function madeUpPast(count: number, faults: Faults, nowSeconds: number): Control['watch'] {
+export function madeUpPast(count: number, faults: Faults, nowSeconds: number): Control['recorder'] {
   const minutes = Array.from({ length: 60 }, (_, at) => at);
   const away = count - 1 - (count >> 2);
   const hours = Array.from({ length: count - 1 }, (_, index): [string, HostHistory] => {

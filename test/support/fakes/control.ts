@@ -134,7 +134,7 @@ export class FakeControl implements Control {
   };
   readonly lans: Control['lans'] = { change: async () => {}, list: () => [] };
 
-  readonly watch: Control['watch'] = {
+  readonly recorder: Control['recorder'] = {
     events: [],
     history: { hosts: {}, roundTrips: {} },
   };

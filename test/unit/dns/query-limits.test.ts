@@ -1,4 +1,4 @@
-/** Who is served: strangers, floods, errors, and the memory of sources. */
+/** Who is served: strangers, floods, errors, and the memory of limits. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { QueryLimits } from '../../../dns/query-limits.js';
@@ -6,40 +6,40 @@ import { Upstreams } from '../../../dns/upstreams.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';
 
 test('a client that floods is limited, and others are served', () => {
-  const sources = new QueryLimits(() => true);
+  const limits = new QueryLimits(() => true);
   const served = (nowMs: number): number =>
-    Array.from({ length: 20_000 }, () => sources.admit('a', nowMs)).filter((one) => one === 'serve')
+    Array.from({ length: 20_000 }, () => limits.admit('a', nowMs)).filter((one) => one === 'serve')
       .length;
   assert.deepEqual([served(1000), served(1000), served(1500)], [10_000, 0, 5_000]);
-  assert.equal(sources.admit('b', 1500), 'serve');
+  assert.equal(limits.admit('b', 1500), 'serve');
 });
 
 test('after a change of networks, strangers are served at once, others until all is read', () => {
   let isServed = false;
-  const sources = new QueryLimits(() => isServed);
-  assert.equal(sources.admit('a', 0), 'stranger');
+  const limits = new QueryLimits(() => isServed);
+  assert.equal(limits.admit('a', 0), 'stranger');
   isServed = true;
-  assert.equal(sources.admit('a', 0), 'serve');
+  assert.equal(limits.admit('a', 0), 'serve');
   isServed = false;
-  assert.equal(sources.admit('a', 0), 'serve');
-  sources.forget();
-  assert.equal(sources.admit('a', 0), 'stranger');
+  assert.equal(limits.admit('a', 0), 'serve');
+  limits.forget();
+  assert.equal(limits.admit('a', 0), 'stranger');
 });
 
 test('errors for one client: twenty at once, then ten a second', () => {
-  const sources = new QueryLimits(() => true);
+  const limits = new QueryLimits(() => true);
   const told = (nowMs: number): number =>
-    Array.from({ length: 100 }, () => sources.mayTellError('a', nowMs)).filter(Boolean).length;
+    Array.from({ length: 100 }, () => limits.mayTellError('a', nowMs)).filter(Boolean).length;
   assert.deepEqual([told(1000), told(1000), told(2000)], [20, 0, 10]);
 });
 
 test('when too many clients are remembered, all counts start from zero', () => {
   let asked = 0;
-  const sources = new QueryLimits(() => {
+  const limits = new QueryLimits(() => {
     asked++;
     return true;
   });
-  for (let i = 0; i < 10_000; i++) sources.admit(`10.0.${i >> 8}.${i & 255}`, 0);
+  for (let i = 0; i < 10_000; i++) limits.admit(`10.0.${i >> 8}.${i & 255}`, 0);
   assert.equal(asked, 10_000);
 });
 
