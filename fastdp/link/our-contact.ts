@@ -45,8 +45,8 @@ const REPEAT_MS = 50;
 /** So long the questions may remain without an answer, or twice as long as answers take. */
 const SILENT_MS = 750;
 /**
- * Frames at fewer looks in a row are no stream, and their end is not worth a question. On an
- * optional link it always is: its flows have another path, and should take it before TCP backs off.
+ * Frames at fewer looks in a row are no stream, and their end is not worth a question. Optional
+ * links ask after any frame: their flows should take the other path before TCP backs off.
  */
 const STREAM_LOOKS = 3;
 const MAX_PATIENCE_MS = 5_000;
