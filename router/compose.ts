@@ -678,7 +678,7 @@ export class RouterRun {
     const ofPeers = { ...shared, mesh, unresolved, join, overlay, probes, localMacs };
     return {
       reporter,
-      recorder: new HistoryRecorder({ ...shared, roundTrips }),
+      recorder: new HistoryRecorder({ ...shared, mesh: peering.mesh, roundTrips }),
       peers: new PeerCommands(port, ofPeers),
       members,
       attachments,

@@ -5,6 +5,7 @@
  * Somebody reads these days later, so a host on the edge mustn't fill the list: a state counts when
  * two looks in a row have seen it.
  */
+import type { HostState } from '../../api/host-health.js';
 import type { NetworkEvent, OverviewHost } from '../../api/overview.js';
 import { hostOf } from '../../core/target-address.js';
 import type { Glimpse } from './build-overview.js';
@@ -16,6 +17,8 @@ const GONE_AFTER_MS = 2 * 60_000;
 const WARNING_REST_MS = 10 * 60_000;
 const STOPPED = 'was stopped';
 const RELAYED = 'is relayed by other hosts';
+/** In all other states data passes, however badly. */
+const ABSENT: readonly HostState[] = ['connecting', 'stopped', 'unreachable'];
 
 /** What outlives a restart. */
 export interface EventRecord {
@@ -48,6 +51,8 @@ export class Events {
   #list: readonly NetworkEvent[];
   /** By peer name. BOUNDED by the hosts of the network. */
   readonly #hosts = new Map<string, Known>();
+  /** Peer names. BOUNDED by the hosts that leave the topology between two looks. */
+  readonly #departed = new Set<string>();
   #formerVersion: string;
   #passwordId: string;
   /** null: before the first look. */
@@ -80,6 +85,11 @@ export class Events {
     };
   }
 
+  /** A host left the topology. It may have joined since the last look. */
+  noteDeparture(name: string): void {
+    this.#departed.add(name);
+  }
+
   /** To be called every few seconds. @returns new events, the oldest first. */
   look(now: Glimpse, nowMs: number, wallMs: number): readonly NetworkEvent[] {
     const found: NetworkEvent[] = [];
@@ -96,10 +106,13 @@ export class Events {
     if (isRotated) add('ok', own, "has the network's new password");
     this.#passwordId = now.passwordId;
     for (const host of others) {
-      if (host.name === null) continue;
-      const known = this.#compare(host, now.detours.has(host.name), nowMs, add);
-      if (known !== null) this.#hosts.set(host.name, known);
+      const { name, state } = host;
+      if (name === null) continue;
+      const hasJoined = !ABSENT.includes(state) || this.#departed.has(name);
+      if (!hasJoined && !this.#hosts.has(name)) continue;
+      this.#hosts.set(name, this.#compare(host, now.detours.has(name), nowMs, add));
     }
+    this.#departed.clear();
     for (const [name, { seenMs, nickname }] of this.#hosts) {
       if (nowMs - seenMs < GONE_AFTER_MS) continue;
       this.#hosts.delete(name);
@@ -111,11 +124,9 @@ export class Events {
     return found;
   }
 
-  /** @returns null if it never belonged to the network. */
-  #compare(host: OverviewHost, isDetour: boolean, nowMs: number, add: Add): Known | null {
+  #compare(host: OverviewHost, isDetour: boolean, nowMs: number, add: Add): Known {
     const known = this.#hosts.get(host.name ?? '');
     const { nickname, level, fault, path } = host;
-    if (known === undefined && level !== 'ok') return null;
     if (known === undefined) add('ok', nickname, 'has joined');
     const underlay = path?.underlay ?? null;
     const before = known?.underlay ?? null;

@@ -6,6 +6,8 @@ import type { Report } from '../../api/report.js';
 import type { Clock } from '../../core/clock.js';
 import type { Checks } from '../../core/io/checks.js';
 import type { Logger } from '../../core/log.js';
+import { formatPeerName } from '../../core/peer-name.js';
+import type { Mesh } from '../../mesh/mesh.js';
 import type { StateStore } from '../state/io/state-store.js';
 import { glimpseOf } from './build-overview.js';
 import { Events } from './events.js';
@@ -19,6 +21,7 @@ export interface HistoryRecorderModules {
   readonly checks: Checks;
   readonly clock: Clock;
   readonly log: Logger;
+  readonly mesh: Pick<Mesh, 'onPeerGone'>;
   readonly roundTrips: RoundTrips;
 }
 
@@ -28,9 +31,10 @@ export class HistoryRecorder {
   readonly #history = new History();
 
   constructor(modules: HistoryRecorderModules) {
-    const { store, clock } = modules;
+    const { store, clock, mesh } = modules;
     this.#modules = modules;
     this.#events = new Events(store.state.record, clock.nowMs());
+    mesh.onPeerGone((name) => this.#events.noteDeparture(formatPeerName(name)));
   }
 
   /** Newest first. */

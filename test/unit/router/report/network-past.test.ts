@@ -1,6 +1,7 @@
 /** What the router remembers of the network: events, and the last hour of each connection. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { HOST_STATES, type HostState } from '../../../../api/host-health.js';
 import { eventText } from '../../../../api/overview-texts.js';
 import { glimpseOf } from '../../../../router/report/build-overview.js';
 import { type EventRecord, Events } from '../../../../router/report/events.js';
@@ -41,6 +42,42 @@ test('hosts join, fail, recover and leave; nothing is told twice', () => {
   assert.deepEqual(see(3, {}, 3), [`${three} has left`]);
   assert.deepEqual(see(3, {}, 2, { removed: [`x by ${one}`] }), [`x was removed by ${one}`]);
   assert.equal(events.list[0]?.text, `was removed by ${one}`, 'newest first');
+});
+
+test('a host has joined if data has passed, in whatever state the first look finds it', () => {
+  const isPresent: Record<Exclude<HostState, 'self'>, boolean> = {
+    connected: true,
+    unencrypted: true,
+    relayed: true,
+    slow: true,
+    lossy: true,
+    connecting: false,
+    stopped: false,
+    unreachable: false,
+  };
+  const [self, other] = glimpseOf(madeUpNetwork(2)).hosts;
+  assert.ok(other?.name);
+  for (const state of HOST_STATES.filter((name) => name !== 'self')) {
+    for (const wasInTopology of [false, true]) {
+      const events = new Events(NOTHING, 0);
+      if (wasInTopology) events.noteDeparture(other.name);
+      const hosts = [self, { ...other, state, level: 'warning', fault: state }];
+      const [first] = watcher(events)(2, {}, 2, { hosts });
+      const expected = isPresent[state] || wasInTopology ? `${one} has joined` : undefined;
+      assert.equal(first, expected, `${state}, was in the topology: ${wasInTopology}`);
+    }
+  }
+});
+
+test('a host that joins and dies between two looks leaves both events', () => {
+  const events = new Events(NOTHING, 0);
+  const see = watcher(events);
+  see(2);
+  events.noteDeparture('7a:00:00:00:00:03');
+  assert.match(
+    see(3, { stopped: 2 }).join('\n'),
+    new RegExp(`^${two} has joined\n${two}: unreachable .*no router is running there$`),
+  );
 });
 
 test('a restart loses no event and repeats none; an update is one', () => {
