@@ -37,11 +37,9 @@ async function print(from: Station, printer: Station): Promise<string> {
   socket.write(Buffer.alloc(100_000));
   socket.resume();
   await waitFor('the echo', 5000, () => socket.bytesRead === 100_000);
-  const caller = printer.accepted
-    .slice(count)
-    .find(({ bytesRead }) => bytesRead > 0)?.remoteAddress;
   socket.destroy();
-  return caller?.replace('::ffff:', '') ?? '';
+  const index = printer.accepted.findIndex(({ bytesRead }, at) => at >= count && bytesRead > 0);
+  return printer.callers[index] ?? '';
 }
 
 e2eOnBothPaths('all reach a LAN through one of its gateways', [], async (lab) => {
@@ -108,7 +106,7 @@ e2e('the underlay may lie in the routed network', [], async (lab) => {
   await h1.weaveOk('route', 'add', network);
   await waitFor('a call from the gateway', 10_000, async () => {
     await far.reaches(neighbour, IPP);
-    return router.accepted.some((socket) => socket.remoteAddress?.endsWith(h1.address));
+    return router.callers.includes(h1.address);
   });
   assert.ok(await Member.of(h1).reaches(h2.address, 22, 5000), 'an administrator in that network');
   // New connections of the mesh, too.

@@ -25,6 +25,8 @@ const udpSocket = (type: 'udp4' | 'udp6'): UdpSocket =>
 export class Station {
   /** Connections that it has accepted. They echo. */
   readonly accepted: Socket[] = [];
+  /** Where each of them came from: a socket that has ended no longer says so. */
+  readonly callers: string[] = [];
   readonly #heard = new Set<string>();
   readonly #receivers: number[] = [];
   readonly #path: string;
@@ -51,6 +53,7 @@ export class Station {
       listen('udp6', port);
       const server = createServer((socket) => {
         this.accepted.push(socket.on('error', () => {}).unref());
+        this.callers.push(socket.remoteAddress?.replace('::ffff:', '') ?? '');
         socket.pipe(socket);
       });
       withNetns(this.#path, () => server.listen(port));
