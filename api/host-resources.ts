@@ -21,7 +21,7 @@ export const RULE_TABLE = 'weave-rules';
 
 /** Marks the router's rules for routing: `proto 87` in `ip rule`. */
 export const ROUTING_PROTOCOL = 87;
-/** Its routing table, see router/linux/io/answer-routes.ts: "WN". */
+/** Its routing table, see router/linux/io/reply-routes.ts: "WN". */
 export const ANSWER_TABLE = 0x574e;
 /** Another one, see router/linux/io/underlay-routes.ts. */
 export const UNDERLAY_TABLE = 0x574f;

@@ -6,7 +6,7 @@
 import type { Endpoint } from './endpoint.js';
 import type { Finding } from './findings.js';
 import { ApiPath, fillPath } from './http-paths.js';
-import type { JoinTokenReply, JoinTokenRequest } from './join.js';
+import type { JoinTokenReply, JoinTokenRequest } from './join-token-request.js';
 import { CHANGE_TIMEOUT_MS } from './limits.js';
 import type { ChangeMembersReply, ChangeMembersRequest } from './members.js';
 import type { Overview } from './overview.js';

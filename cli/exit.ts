@@ -1,7 +1,7 @@
 /** Exit codes, and the exceptions that carry them. Source: docs/reference/cli.md 2. */
 import { Refusal, RequestRefused, Unreachable } from '../api/transport.js';
 import { DecodeError, RequestError } from '../core/errors.js';
-import { HostsFileError } from '../core/hosts-file.js';
+import { HostsFileError } from '../core/etc-hosts-of-container.js';
 
 export const EXIT = {
   ok: 0,

@@ -1,8 +1,8 @@
 /** What commands do on this host themselves: start the router, watch it, clean up after it. */
 import type { FaultCode } from '../api/faults.js';
 import type { NetworkSecrets } from '../api/join-exchange.js';
-import type { ContainerHosts } from '../core/hosts-file.js';
-import type { HostSources } from './doctor/host-sources.js';
+import type { ContainerHosts } from '../core/etc-hosts-of-container.js';
+import type { Family } from '../core/ip.js';
 
 export interface LaunchRequest {
   /** For `weaver`, without secrets. */
@@ -39,7 +39,7 @@ export interface HostActions {
     options: { readonly hairpin: boolean },
   ): readonly string[];
   /** What routers have left on this host, `KIND: NAME` each. */
-  findTraces(): readonly string[];
+  findLeftovers(): readonly string[];
   /** Runs `weaver --check-config`. */
   checkOptions(request: LaunchRequest): {
     readonly exitCode: number;
@@ -108,4 +108,25 @@ export interface HostActions {
   /** @returns a function that cancels the work. */
   after(ms: number, work: () => void): () => void;
   nowMs(): number;
+}
+
+/** What `weave doctor` can see on the host itself. Each throws if it can't look. */
+export interface HostSources {
+  /** `/dev/net/tun` exists. */
+  hasTun(): boolean;
+  /** Why the last router ended; null: it was told to, or none has run. */
+  lastFault(): string | null;
+  /** `mtu` is 0 without a bridge. */
+  bridge(): { readonly exists: boolean; readonly isUp: boolean; readonly mtu: number };
+  /** A program listens on the port of the mesh, over TCP or UDP. */
+  isMeshPortInUse(): boolean;
+  /** The sysctl that keeps this host from forwarding packets of workloads; null: none does. */
+  forwardingSwitch(): string | null;
+  hasDefaultRoute(): boolean;
+  /** Interfaces that refuse packets whose answer would leave by another one (`rp_filter`). */
+  hasStrictRoutes(): boolean;
+  /** TCP ports on which programs serve other hosts. */
+  servedPorts(family: Family): readonly number[];
+  /** The firewall program is switched on, and writes the rules of this family. */
+  hasUfw(family: Family): boolean;
 }

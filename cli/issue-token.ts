@@ -1,5 +1,5 @@
 /** A new token with the address at which other hosts can use it. */
-import type { JoinTokenRequest } from '../api/join.js';
+import type { JoinTokenRequest } from '../api/join-token-request.js';
 import { withPort } from '../core/target-address.js';
 import type { CommandContext } from './command-interface.js';
 

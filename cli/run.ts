@@ -12,7 +12,7 @@ import { completion, SHELLS } from './completion.js';
 import { CommandFailure, commandFailure, EXIT, UsageFailure } from './exit.js';
 import { commandHelp, helpData, overview } from './help.js';
 import type { HostActions } from './host-actions.js';
-import { optionValue } from './option-value.js';
+import { optionValue } from './parse-words.js';
 
 export interface RunModules {
   /** @param endpoint the only one to use, or null for the usual ones. */

@@ -15,7 +15,7 @@ import type {
   GossipSender,
   StateParts,
 } from '../mesh/gossip-channel.js';
-import { addressCodec } from './gossip-codec.js';
+import { addressCodec } from './gossip-codec-original.js';
 import { identityOf, isLive, type NameEntry, supersedes } from './name-entry.js';
 import { NamePages } from './name-pages.js';
 import type { Names } from './names.js';

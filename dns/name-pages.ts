@@ -12,7 +12,7 @@ import { ByteReader, ByteWriter, fromHex, fromUtf8, toHex, utf8 } from '../core/
 import { DecodeError } from '../core/errors.js';
 import type { PeerName } from '../core/peer-name.js';
 import { type PageBook, SUBJECT } from '../mesh/book/page.js';
-import { MAX_CONTAINER_ID_CHARS, MAX_HOSTNAME_CHARS } from './gossip-codec.js';
+import { MAX_CONTAINER_ID_CHARS, MAX_HOSTNAME_CHARS } from './gossip-codec-original.js';
 import { identityOf, isLive, MAX_VERSION, type NameEntry } from './name-entry.js';
 import type { Names } from './names.js';
 import { parseRecord, type RecordData } from './record-data.js';

@@ -13,7 +13,7 @@ import { canonical, isWithin } from '../core/domain-name.js';
 import { RequestError } from '../core/errors.js';
 import type { LogFields } from '../core/log.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
-import type { NamesMessage } from './gossip-codec.js';
+import type { NamesMessage } from './gossip-codec-original.js';
 import { identityOf, isLive, MAX_VERSION, type NameEntry } from './name-entry.js';
 import { NameTable, TOMBSTONE_LIFETIME_S } from './name-table.js';
 import type { RecordData } from './record-data.js';

@@ -1,7 +1,7 @@
 /**
  * Notices with which peers workloads here exchange frames, so that the mesh can give them a
  * connection of their own (mesh/topology/chosen-links.ts). Of what goes to several, only steady
- * streams to multicast groups count (outbound/group-links.ts).
+ * streams to multicast groups count (outbound/multicast-links.ts).
  */
 import type { PeerName } from '../core/peer-name.js';
 import { ACTIVE_INTERVAL_MS } from '../mesh/overlay.js';

@@ -5,7 +5,7 @@
  * Nothing that peers or workloads send makes it throw. See README.md for the stages.
  */
 import { earliest, type Timeout } from '../core/clock.js';
-import { type AeadCiphers, MAX_GROUP, type Secretbox } from '../core/crypto/in-place.js';
+import { type AeadCiphers, MAX_GROUP, type Secretbox } from '../core/crypto/datagram-ciphers.js';
 import { errorText, WeaveError } from '../core/errors.js';
 import { familyOf, parseIp } from '../core/ip.js';
 import { type Logger, silentLogger } from '../core/log.js';
@@ -23,28 +23,28 @@ import { RecordDispatcher } from './inbound/dispatch.js';
 import { LoopGuard } from './inbound/loop-guard.js';
 import { Inbound } from './inbound.js';
 import type { KernelAddresses } from './kernel/kernel-addresses.js';
-import { vniDestination, vniSource } from './kernel/layout.js';
+import { vniDestination, vniSource } from './kernel/map-layout.js';
 import { Opened } from './keys/aead-keys.js';
 import type { HeardMac } from './lanes/lane-macs.js';
-import { ControlTag, WATCH_MS } from './link/contact.js';
+import { ControlTag, WATCH_MS } from './link/contact-interface.js';
 import { Link } from './link/link.js';
 import type { LinkAction } from './link/link-lifecycle.js';
 import type { Pong } from './link/round-trip-meter.js';
 import { type MacLookup, type MacObserver, MacTable } from './mac-table.js';
-import { AddressSearch } from './outbound/address-search.js';
+import { DirectedArp } from './outbound/directed-arp.js';
 import { FrameForwarding } from './outbound/forward.js';
-import { GroupLinks } from './outbound/group-links.js';
+import { MulticastLinks } from './outbound/multicast-links.js';
 import { Sealer } from './outbound/seal.js';
 import { PeerSealer } from './outbound/seal-for-peer.js';
 import { SendTarget } from './outbound/send-target.js';
 import { Outbound } from './outbound.js';
+import { FRAGMENTS_MARK, readU16 } from './packet/datagram-layout.js';
 import { Frame, parseFrame } from './packet/frame.js';
 import type { AnswerSink } from './packet/icmp.js';
+import { buildQuery } from './packet/igmp-mld.js';
 import type { LargeFrame } from './packet/large-frame.js';
-import { buildQuery } from './packet/membership.js';
-import { FRAGMENTS_MARK, readU16 } from './packet/wire.js';
-import { Pairs } from './pairs.js';
-import type { DatagramPort, SendFailure, TapPort } from './ports.js';
+import type { DatagramPort, SendFailure, TapPort } from './port-interfaces.js';
+import { Pairs } from './relayed-pairs.js';
 import { Routes } from './routes.js';
 import type { DataPlaneStatus, LinkStatus } from './status.js';
 
@@ -112,8 +112,8 @@ export class DataPlane {
   readonly #tooBigReports = new TokenBucket(TOO_BIG_REPORTS, 0);
   readonly #sealer: Sealer;
   readonly #forwarding: FrameForwarding;
-  readonly #search: AddressSearch | null;
-  readonly #groups: GroupLinks;
+  readonly #arp: DirectedArp | null;
+  readonly #groups: MulticastLinks;
   readonly #outbound: Outbound;
   readonly #inbound: Inbound;
   readonly #dispatcher: RecordDispatcher;
@@ -162,14 +162,14 @@ export class DataPlane {
     const sealer = new Sealer(options, { datagrams, secretbox, counters });
     this.#sealer = sealer;
     const active = this.#active;
-    const search = options.asksEverybody === true || lane > 0 ? null : new AddressSearch();
-    this.#search = search;
-    const groups = new GroupLinks(options, { routes, active });
+    const arp = options.asksEverybody === true || lane > 0 ? null : new DirectedArp();
+    this.#arp = arp;
+    const groups = new MulticastLinks(options, { routes, active });
     this.#groups = groups;
     groups.onBranchesWanted = (source) =>
       void this.#events.push({ type: 'branches-wanted', source });
     this.#macs.onArrival = (mac, nowMs) => groups.heard.handleArrival(mac, nowMs);
-    const common = { macs, counters, active, search, groups };
+    const common = { macs, counters, active, arp, groups };
     const onWanted = (peer: PeerName): void =>
       void this.#events.push({ type: 'pair-wanted', peer });
     const pairs = new Pairs(options, { ...this.#ciphers, counters, onWanted });
@@ -457,11 +457,11 @@ export class DataPlane {
 
   nextTimeout(): Timeout | null {
     if (this.#dirty.size > 0) return { atMs: this.#nowMs, reason: 'flush' };
-    const searchAtMs = this.#search?.nextTimeoutMs() ?? Number.POSITIVE_INFINITY;
-    const search =
-      searchAtMs === Number.POSITIVE_INFINITY ? null : { atMs: searchAtMs, reason: 'no answer' };
+    const arpAtMs = this.#arp?.nextTimeoutMs() ?? Number.POSITIVE_INFINITY;
+    const arp =
+      arpAtMs === Number.POSITIVE_INFINITY ? null : { atMs: arpAtMs, reason: 'no answer' };
     const tables = earliest(this.#macs.nextTimeout(), this.#pairs.nextTimeout());
-    const others = earliest(this.#watch, earliest(search, tables));
+    const others = earliest(this.#watch, earliest(arp, tables));
     if (this.#timeout !== undefined) return earliest(this.#timeout, others);
     let next = this.#kernelAddresses?.nextTimeout() ?? null;
     for (const link of this.#links.values()) next = earliest(next, link.nextTimeout());
@@ -556,7 +556,7 @@ export class DataPlane {
       macMoves: this.#macs.moves,
       contestedMacs: this.#macs.contested(nowMs),
       macsNotLearnt: this.#macs.notLearnt,
-      ownersAsked: this.#search?.asked ?? 0,
+      ownersAsked: this.#arp?.asked ?? 0,
       mssClamped: this.#counters.mssClamped,
       streams: this.#groups.traffic.status(nowMs),
     };
@@ -579,7 +579,7 @@ export class DataPlane {
   #askEverybody(nowMs: number): void {
     const wasHeard = (mac: number): boolean => this.#macs.takeSeen(mac, nowMs);
     for (;;) {
-      const bytes = this.#search?.takeUnanswered(wasHeard, nowMs) ?? null;
+      const bytes = this.#arp?.takeUnanswered(wasHeard, nowMs) ?? null;
       if (bytes === null) return;
       const frame = parseFrame(new Frame(), bytes, 0, bytes.length);
       this.#forwarding.broadcast(frame, this.#localPeer, null, nowMs);

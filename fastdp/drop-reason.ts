@@ -79,7 +79,7 @@ export const DropReason = {
   unknownFlood: 37,
   /** A broadcast or relayed frame that has just come over another link: inbound/loop-guard.ts. */
   looping: 38,
-  /** For a peer behind relays, with which no key was agreed on in time: pairs.ts. */
+  /** For a peer behind relays, with which no key was agreed on in time: relayed-pairs.ts. */
   noPairKey: 39,
   /** Received in a lane, but no unicast from the neighbour to this host. */
   notForLane: 40,

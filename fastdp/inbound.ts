@@ -3,7 +3,7 @@
  * received datagram. Source: docs/reference/wire-protocol.md 10.3.
  */
 
-import type { Secretbox } from '../core/crypto/in-place.js';
+import type { Secretbox } from '../core/crypto/datagram-ciphers.js';
 import type { Counters } from './counters.js';
 import { DropReason } from './drop-reason.js';
 import type { Datagram } from './inbound/datagram.js';
@@ -11,7 +11,7 @@ import type { RecordDispatcher } from './inbound/dispatch.js';
 import { linkOfDatagram } from './inbound/ingest.js';
 import { openDatagram } from './inbound/open.js';
 import type { Link } from './link/link.js';
-import { splitRecords } from './packet/wire.js';
+import { splitRecords } from './packet/datagram-layout.js';
 import type { Routes } from './routes.js';
 
 export interface InboundModules {

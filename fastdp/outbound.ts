@@ -8,8 +8,8 @@ import type { Counters } from './counters.js';
 import { DropReason } from './drop-reason.js';
 import type { LoopGuard } from './inbound/loop-guard.js';
 import type { MacLookup } from './mac-table.js';
-import { AddressRun } from './outbound/address-run.js';
 import { captureFrame } from './outbound/capture.js';
+import { CapturedFlowRun } from './outbound/captured-flow-run.js';
 import type { FrameForwarding } from './outbound/forward.js';
 import { SegmentLimit } from './outbound/segment-limit.js';
 import { SendTarget } from './outbound/send-target.js';
@@ -31,7 +31,7 @@ export class Outbound {
   readonly #counters: Counters;
   readonly #loops: LoopGuard;
   readonly #frame = new Frame();
-  readonly #run = new AddressRun();
+  readonly #run = new CapturedFlowRun();
   readonly #segments = new SegmentLimit();
   /** Of the run. */
   readonly #target = new SendTarget();

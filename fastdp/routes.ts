@@ -5,7 +5,7 @@
 import type { PeerName } from '../core/peer-name.js';
 import type { ForwardingTables } from '../mesh/overlay.js';
 import type { Link } from './link/link.js';
-import { readU16, readU32, readU48 } from './packet/wire.js';
+import { readU16, readU32, readU48 } from './packet/datagram-layout.js';
 
 const NO_LINKS: readonly Link[] = [];
 

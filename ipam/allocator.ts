@@ -15,9 +15,9 @@ import { type Cidr, formatIpv4, type Ipv4 } from '../core/ipv4.js';
 import { formatMac } from '../core/mac.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { GossipData, StateParts } from '../mesh/gossip-channel.js';
-import { Arrival } from './arrival.js';
-import { explain } from './explain.js';
-import { Hold } from './hold.js';
+import { Hold } from './allocation-hold.js';
+import { Arrival } from './arrival-gate.js';
+import { explain } from './explain-problems.js';
 import {
   type AllocateRequest,
   ANONYMOUS_IDENT,
@@ -42,9 +42,9 @@ import {
 } from './interfaces.js';
 import { Outbox } from './outbox.js';
 import { encodeUnicast } from './peers/codec.js';
-import { Exchange, StateNews } from './peers/exchange.js';
-import { Handshakes } from './peers/handshake.js';
 import { Peers } from './peers/peers.js';
+import { RangeHandshakes } from './peers/range-handshake.js';
+import { RingGossip, StateNews } from './peers/ring-gossip.js';
 import { Signatures } from './peers/signatures.js';
 import { READINESS } from './ring/choose-ring.js';
 import { Departures } from './ring/departures.js';
@@ -54,7 +54,7 @@ import { Holdings } from './space/holdings.js';
 import { contains, hostRangeOf, rangeOf } from './space/range.js';
 import { Requests } from './space/requests.js';
 import { subtract } from './space/space.js';
-import { Strangers } from './space/strangers.js';
+import { Strangers } from './space/stranger-addresses.js';
 import { buildGauges, buildStatus, conflictOf, type StatusParts, strandedOf } from './status.js';
 import { DEFAULT_TUNING, type IpamTuning, TICK_MS } from './tuning.js';
 
@@ -62,7 +62,7 @@ export class Allocator implements IpamMachine {
   readonly name = IPAM_CHANNEL;
   /** A single one: a ring is merged as a whole. */
   readonly parts: StateParts = {
-    digests: () => new Map([[0, this.#exchange.digestState()]]),
+    digests: () => new Map([[0, this.#ringGossip.digestState()]]),
     stateOf: () => this.#news,
   };
   readonly counters: Record<string, number> = {};
@@ -72,13 +72,13 @@ export class Allocator implements IpamMachine {
   readonly #requests: Requests;
   readonly #departures: Departures;
   readonly #signatures: Signatures;
-  readonly #handshakes: Handshakes;
+  readonly #handshakes: RangeHandshakes;
   readonly #hold: Hold;
   readonly #arrival = new Arrival();
   readonly #strangers = new Strangers();
   readonly #tuning: IpamTuning;
   readonly #outbox: Outbox;
-  readonly #exchange: Exchange;
+  readonly #ringGossip: RingGossip;
   readonly #news: GossipData;
   readonly #election: Election;
   #uid: bigint;
@@ -100,7 +100,7 @@ export class Allocator implements IpamMachine {
     const count = (event: string): void => {
       this.counters[event] = (this.counters[event] ?? 0) + 1;
     };
-    this.#news = new StateNews(() => this.#exchange.encodeState(this.#nowMs));
+    this.#news = new StateNews(() => this.#ringGossip.encodeState(this.#nowMs));
     this.#outbox = new Outbox({ news: this.#news, takeChange: () => this.#takeChange() });
     const outbox = this.#outbox;
     this.#signatures = new Signatures(localPeer, modules);
@@ -131,7 +131,7 @@ export class Allocator implements IpamMachine {
         outbox,
         random: modules.random,
         isMember: (peer) => this.#signatures.hasKey(peer),
-        send: (to, ballot) => this.#exchange.sendRing(to, this.#nowMs, ballot),
+        send: (to, ballot) => this.#ringGossip.sendRing(to, this.#nowMs, ballot),
         onTaken: () => this.#ringChanged(this.#nowMs, true),
         onLeft: () => this.#handshakes.tellAll(this.#nowMs),
       },
@@ -152,7 +152,7 @@ export class Allocator implements IpamMachine {
       hasEnded: modules.hasEnded ?? (() => false),
       count,
     });
-    this.#exchange = new Exchange(localPeer, {
+    this.#ringGossip = new RingGossip(localPeer, {
       peers,
       holdings,
       election: this.#election,
@@ -331,21 +331,21 @@ export class Allocator implements IpamMachine {
 
   onGossip(payload: Uint8Array, sender: PeerName, nowMs: number): GossipData | null {
     this.#nowMs = nowMs;
-    this.#exchange.handleGossip(payload, sender, nowMs);
+    this.#ringGossip.handleGossip(payload, sender, nowMs);
     this.#finish(nowMs);
     return null;
   }
 
   onGossipBroadcast(payload: Uint8Array, source: PeerName, nowMs: number): GossipData | null {
     this.#nowMs = nowMs;
-    this.#exchange.handleBroadcast(payload, source, nowMs);
+    this.#ringGossip.handleBroadcast(payload, source, nowMs);
     this.#finish(nowMs);
     return this.#news;
   }
 
   onGossipUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void {
     this.#nowMs = nowMs;
-    this.#exchange.handleUnicast(payload, source, nowMs);
+    this.#ringGossip.handleUnicast(payload, source, nowMs);
     this.#finish(nowMs);
   }
 
@@ -516,7 +516,7 @@ export class Allocator implements IpamMachine {
     }
     if (reason === null && this.#hasNews) {
       this.#hasNews = false;
-      this.#exchange.answerRequests(nowMs);
+      this.#ringGossip.answerRequests(nowMs);
       this.#requests.retry(nowMs);
     }
     if (!this.#arrival.isOver || this.#peers.known.size === 1) this.#updateArrival(nowMs);
@@ -560,12 +560,12 @@ export class Allocator implements IpamMachine {
     this.#outbox.save();
     this.#outbox.broadcast();
     // A broadcast may not reach a peer yet that has just been met, and it waits for this.
-    for (const peer of given) this.#exchange.sendRing(peer, this.#nowMs);
+    for (const peer of given) this.#ringGossip.sendRing(peer, this.#nowMs);
   }
 
-  #makeHandshakes({ random, mesh }: IpamModules): Handshakes {
+  #makeHandshakes({ random, mesh }: IpamModules): RangeHandshakes {
     const { ring, owned, space, conflicts } = this.#holdings;
-    return new Handshakes(this.#options.localPeer, this.#tuning.shakesHands, {
+    return new RangeHandshakes(this.#options.localPeer, this.#tuning.shakesHands, {
       random,
       uidOf: (peer) => mesh.uidOf(peer),
       owners: () => ring.owners(),
@@ -592,11 +592,11 @@ export class Allocator implements IpamMachine {
         this.#signatures.signHandshake(to, payload);
         this.#outbox.unicast(to, payload);
       },
-      ping: (to) => this.#exchange.ping(to, this.#nowMs),
+      ping: (to) => this.#ringGossip.ping(to, this.#nowMs),
       sendRing: (to) => {
-        if (!ring.isEmpty) this.#exchange.sendRing(to, this.#nowMs);
+        if (!ring.isEmpty) this.#ringGossip.sendRing(to, this.#nowMs);
       },
-      onOtherRange: (peer, range) => this.#exchange.refuseRange(peer, range, this.#nowMs),
+      onOtherRange: (peer, range) => this.#ringGossip.refuseRange(peer, range, this.#nowMs),
       onNews: () => {
         this.#hasNews = true;
       },

@@ -89,7 +89,7 @@ export interface IpamModules {
   readonly isSigned?: SignatureCheck | undefined;
 }
 
-/** How sure it is that a peer is dead; see ring/removal.ts. */
+/** How sure it is that a peer is dead; see ring/rmpeer-check.ts. */
 export interface RemovalOptions {
   /** The user knows more than this host can see: nobody needs to be asked. */
   readonly force: boolean;
@@ -158,7 +158,7 @@ export type IpamAction =
   | { readonly type: 'broadcast'; readonly data: GossipData }
   | { readonly type: 'complete'; readonly id: RequestId; readonly result: IpamResult }
   /**
-   * This host was alone and has compared its addresses with those that it met: see arrival.ts.
+   * This host was alone and has compared its addresses with those that it met: see arrival-gate.ts.
    * `strays` are in use here, belong to others, and are to be replaced before data flows.
    */
   | { readonly type: 'arrived'; readonly strays: readonly StrandedStatus[] }
@@ -301,7 +301,7 @@ export interface StrangerStatus {
   readonly mac: Mac;
 }
 
-/** See hold.ts. */
+/** See allocation-hold.ts. */
 export type Held = 'starting' | 'checking' | 'isolated' | 'cloned';
 
 export interface IpamStatus {
@@ -339,7 +339,7 @@ export interface IpamStatus {
   readonly strangers: readonly StrangerStatus[];
   /** `addresses conflict with HOST: …`; null: they do not. */
   readonly conflict: string | null;
-  /** Why new addresses wait although there are some; null: they do not. See hold.ts. */
+  /** Why new addresses wait although there are some; null: they do not. See allocation-hold.ts. */
   readonly held: Held | null;
 }
 

@@ -3,7 +3,7 @@ import { type Cidr, formatIpv4, type Ipv4 } from '../core/ipv4.js';
 import { formatMac } from '../core/mac.js';
 import { type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
 import { printable } from '../core/text.js';
-import type { Hold } from './hold.js';
+import type { Hold } from './allocation-hold.js';
 import {
   type DuplicateStatus,
   type IpamGauges,
@@ -14,13 +14,13 @@ import {
   type StrandedStatus,
   type StrangerStatus,
 } from './interfaces.js';
-import type { Handshakes } from './peers/handshake.js';
 import type { Peers } from './peers/peers.js';
+import type { RangeHandshakes } from './peers/range-handshake.js';
 import type { Election } from './ring/election.js';
 import type { Holdings } from './space/holdings.js';
 import { cidrSize, sizeOf } from './space/range.js';
 import type { Requests } from './space/requests.js';
-import type { Strangers } from './space/strangers.js';
+import type { Strangers } from './space/stranger-addresses.js';
 
 export interface StatusParts {
   readonly options: IpamOptions;
@@ -29,7 +29,7 @@ export interface StatusParts {
   readonly requests: Requests;
   readonly election: Election;
   readonly hold: Hold;
-  readonly handshakes: Handshakes;
+  readonly handshakes: RangeHandshakes;
   readonly strangers: Strangers;
 }
 

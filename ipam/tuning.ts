@@ -12,12 +12,12 @@ export interface IpamTuning {
   readonly startHoldMs: number;
   /** The same after the process stood still: others may need long to connect again. */
   readonly standstillHoldMs: number;
-  /** Peers in contact confirm what is ours before we hand it out; see handshake.ts. */
+  /** Peers in contact confirm what is ours before we hand it out; see range-handshake.ts. */
   readonly shakesHands: boolean;
   /**
    * So many addresses that were freed last are handed out last. Others may take them for those of
-   * the holder before, for as long as they have not heard of its end: neighbours' ARP caches, names,
-   * and network policies on other nodes.
+   * the holder before, for as long as they have not heard of its end: neighbours' ARP caches,
+   * names, and network policies on other nodes.
    */
   readonly restingAddresses: number;
   /** Largest block given away around a claimed address. */

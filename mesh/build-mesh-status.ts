@@ -7,7 +7,7 @@ import type { Gossip } from './gossip/gossip.js';
 import type { MeshCounters } from './mesh-counters.js';
 import type { MeshOptions } from './mesh-types.js';
 import type { OverlaySwitch } from './overlay-switch.js';
-import type { DirectLinkStatus } from './pair/direct-links.js';
+import type { DirectLinkStatus } from './pair/direct-links-through-nat.js';
 import type { Dialer, TargetStatus } from './peer/dial.js';
 import { versionRange } from './peer/handshake.js';
 import type { Refusal } from './peer/recent-refusals.js';

@@ -24,7 +24,7 @@ export const TAG = {
   members: 8,
   /** Ours: another host has the peer name of the caller, see peer/duplicate-peer-name.ts. */
   nameTaken: 9,
-  /** Ours, in encrypted sessions of protocol 3: see peer/fresh-keys.ts. */
+  /** Ours, in encrypted sessions of protocol 3: see peer/rekeying.ts. */
   freshKeys: 10,
 } as const;
 

@@ -7,11 +7,11 @@ import type { Random } from '../core/random.js';
 import type { KeyBook, SignatureCheck } from './members/key-book.js';
 import type { Members } from './members/members.js';
 import type { Overlay } from './overlay.js';
-import type { Cipher } from './peer/ciphers.js';
 import type { ProtocolVersion } from './peer/connection.js';
 import type { DialAction } from './peer/dial.js';
 import type { NameHolder } from './peer/duplicate-peer-name.js';
 import type { KnownPeer } from './peer/known-neighbours.js';
+import type { Cipher } from './peer/negotiate-cipher.js';
 
 export interface MeshOptions {
   readonly name: PeerName;

@@ -11,7 +11,7 @@ import type { MeshAction, MeshOptions } from './mesh-types.js';
 import { besides } from './pair/candidates.js';
 import { Dialer } from './peer/dial.js';
 import type { ConnectItem } from './peer/direct-peers.js';
-import { type LeaveReason, leaveLater } from './peer/leave.js';
+import { type LeaveReason, leaveLater } from './peer/leave-reasons.js';
 import { type AdmittedSession, isAdmitted, type Session } from './peer/session-table.js';
 import type { Sessions } from './peer/sessions.js';
 import type { ChosenLinks } from './topology/chosen-links.js';

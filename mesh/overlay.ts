@@ -152,7 +152,7 @@ export interface Overlay {
   /** A control message from the peer's overlay arrived over TCP. Its content is untrusted. */
   handleControl(connId: number, subTag: number, data: Uint8Array): void;
   /**
-   * The neighbour will seal with this key soon (peer/fresh-keys.ts). `key-ready` must follow.
+   * The neighbour will seal with this key soon (peer/rekeying.ts). `key-ready` must follow.
    * Without this method an overlay has no keys.
    * @param key 32 bytes; the overlay wipes it.
    */

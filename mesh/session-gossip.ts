@@ -14,7 +14,7 @@ import { DIGESTS_CHANNEL } from './gossip/digests.js';
 import type { Gossip } from './gossip/gossip.js';
 import type { AnyChannel, GossipSender } from './gossip-channel.js';
 import type { MeshCounters } from './mesh-counters.js';
-import { leaveForError } from './peer/leave.js';
+import { leaveForError } from './peer/leave-reasons.js';
 import type { Session } from './peer/session-table.js';
 import type { Sessions } from './peer/sessions.js';
 import { TOPOLOGY_CHANNEL } from './topology/topology-channel.js';

@@ -4,7 +4,7 @@
  */
 import type { PeerName } from '../core/peer-name.js';
 import type { OverlayAttributes } from './overlay.js';
-import type { DirectFault } from './pair/direct-links.js';
+import type { DirectFault } from './pair/direct-links-through-nat.js';
 
 export interface PeerConnectionStatus {
   readonly peer: PeerName;

@@ -1,22 +1,22 @@
 /**
  * What `weave attach`, `detach`, `expose`, `hide` and `ps` do. Each change has the same steps:
  *
- *   address and interface (addresses/addressing.ts) ─> book ─> names ─> gateway ─> disk
+ *   address and interface (addresses/assign-addresses.ts) ─> book ─> names ─> gateway ─> disk
  */
 import { attachmentOf } from '../api/cni.js';
 import type { AddressesReply, AttachmentView, ExposureView } from '../api/workloads.js';
 import type { Complaints } from '../core/complaints.js';
 import { isContainerId } from '../core/containers.js';
 import { errorCode, RequestError } from '../core/errors.js';
-import type { Checks } from '../core/io/checks.js';
 import { type Resolver, setResolver, writableRoot } from '../core/io/netns-resolver.js';
-import { shared } from '../core/io/shared.js';
+import type { Checks } from '../core/io/periodic-checks.js';
+import { singleFlight } from '../core/io/single-flight.js';
 import { type Cidr, cidrContains, formatCidr, networkOf, parseCidr } from '../core/ip.js';
 import type { Logger } from '../core/log.js';
 import { formatMac } from '../core/mac.js';
 import { EXPOSE_IDENT } from '../ipam/interfaces.js';
 import type { AddressService } from './addresses/address-service.js';
-import { Addressing } from './addresses/addressing.js';
+import { Addressing } from './addresses/assign-addresses.js';
 import type { AddressProbes } from './addresses/io/address-probes.js';
 import type {
   AttachControl,
@@ -26,18 +26,18 @@ import type {
 } from './api/control-interface.js';
 import type { HostNetwork } from './host/host-network.js';
 import type { HostModules } from './linux/host-modules.js';
-import type { MachineService } from './machines/io/machine-service.js';
 import type { NameService } from './names/name-service.js';
 import type { RouterConfig } from './options/router-config.js';
 import type { StateStore } from './state/io/state-store.js';
-import type { Wish } from './workloads/book.js';
+import type { MachineService } from './virtual-machines/io/machine-service.js';
 import type { BookRunner } from './workloads/book-runner.js';
-import { ROUTES_OUT } from './workloads/configuration.js';
 import type { Connector } from './workloads/connect.js';
 import { restoreHosts } from './workloads/io/restore-hosts.js';
 import type { WorkloadStore } from './workloads/io/workload-store.js';
 import { missingGateway, Reconciler } from './workloads/reconciler.js';
+import { ROUTES_OUT } from './workloads/wanted-configuration.js';
 import type { WeaveAttach } from './workloads/weave-attach.js';
+import type { Wish } from './workloads/workload-book.js';
 
 /** How long an address for this host may take; the workload has its own by then. */
 const GATEWAY_TIMEOUT_MS = 5_000;
@@ -68,7 +68,7 @@ export class Attachments implements AttachControl {
   readonly #addressing: Addressing;
   readonly reconciler: Reconciler;
   /** Any user of this host may ask as often as they like. */
-  readonly list = shared(() => this.#list());
+  readonly list = singleFlight(() => this.#list());
 
   constructor(config: RouterConfig, modules: AttachmentsModules) {
     const { hostModules, names, checks } = modules;

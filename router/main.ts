@@ -25,11 +25,11 @@ import {
   type StartRequest,
 } from './options/router-config.js';
 import { choosePeerName } from './peers/choose-peer-name.js';
-import { withPassword } from './peers/io/new-password.js';
+import { withPassword } from './peers/io/first-password.js';
 import { readSystemIds } from './peers/io/system-ids.js';
-import { concealSecrets, type GivenSecrets } from './process/io/conceal.js';
+import { concealSecrets, type GivenSecrets } from './process/io/conceal-secrets.js';
 import { LastFault } from './process/io/last-fault.js';
-import { Successor } from './process/io/successor.js';
+import { Successor } from './process/io/start-successor.js';
 import { preferControlThread } from './process/io/thread-priority.js';
 import { Reload } from './process/reload.js';
 import { startFailureText } from './process/start-failure.js';

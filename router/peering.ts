@@ -26,7 +26,7 @@ import { PortMapping } from './peers/io/port-mapping.js';
 import { currentHostName } from './peers/io/system-ids.js';
 import { UnresolvedTargets } from './peers/io/unresolved-targets.js';
 import { SnapshotWatch } from './process/io/snapshot-watch.js';
-import { offer } from './process/offers.js';
+import { offer } from './process/optional-listeners.js';
 import type { RunContext } from './run-context.js';
 
 /** Short ids have 12 bits. */

@@ -3,30 +3,30 @@ import { METRICS_VALID_MS } from '../api/limits.js';
 import type { Report, ReportPodNetwork } from '../api/report.js';
 import type { Clock } from '../core/clock.js';
 import type { Complaints } from '../core/complaints.js';
-import type { Checks } from '../core/io/checks.js';
-import { shared } from '../core/io/shared.js';
+import type { Checks } from '../core/io/periodic-checks.js';
+import { singleFlight } from '../core/io/single-flight.js';
 import { formatCidr, ipOf, isIpv6, parseCidr } from '../core/ip.js';
 import type { Ipv6Twins } from '../core/ipv6-twins.js';
-import { reused } from '../core/reused.js';
+import { reused } from '../core/reuse-result.js';
 import type { SleeveOverlay } from '../fastdp/io/sleeve-overlay.js';
 import type { DataPlaneStatus } from '../fastdp/status.js';
 import type { MeshRunner } from '../mesh/io/runner.js';
 import type { MeshStatus } from '../mesh/status.js';
 import type { AddressService } from './addresses/address-service.js';
 import type { HostAddress } from './addresses/host-address.js';
+import type { RuleService } from './allow-rules/io/rule-service.js';
 import type { ReportControl } from './api/control-interface.js';
 import type { ApiCounters } from './api/counters.js';
 import type { Attachments } from './attach-and-expose.js';
 import type { CniService } from './cni/cni-service.js';
 import type { DockerService } from './docker/docker-service.js';
 import type { HostNetwork } from './host/host-network.js';
-import type { DhcpService } from './machines/io/dhcp-service.js';
 import type { MulticastService } from './multicast/io/multicast-service.js';
 import type { NameService } from './names/name-service.js';
+import type { PolicyService } from './network-policies/policy-service.js';
 import type { MemberService } from './peers/io/member-service.js';
 import type { UnresolvedTargets } from './peers/io/unresolved-targets.js';
-import { lostNameText } from './peers/lost-name.js';
-import type { PolicyService } from './policies/policy-service.js';
+import { lostNameText } from './peers/lost-name-texts.js';
 import type { KernelForwarding } from './process/io/kernel-forwarding.js';
 import type { HostFacts } from './report/host-facts.js';
 import type { FlowSampler } from './report/io/flow-sampler.js';
@@ -42,9 +42,9 @@ import {
   reviewIpv6,
   reviewLoops,
   reviewNames,
-} from './report/review-state.js';
-import type { RuleService } from './rules/io/rule-service.js';
+} from './report/status-warnings.js';
 import type { StateStore } from './state/io/state-store.js';
+import type { DhcpService } from './virtual-machines/io/dhcp-service.js';
 
 /** Names of workloads in the report. To list them takes a while. */
 const NAMES_VALID_MS = 10_000;
@@ -88,8 +88,8 @@ export class Reporter implements ReportControl {
   readonly #measureProcess = measureProcess();
   readonly #workloadNames: () => Promise<NonNullable<ReportInput['multicast']>['workloads']>;
   /** Any user of this host may ask as often as they like. */
-  readonly report = shared(() => this.#makeReport());
-  readonly metrics = shared(() => this.#makeMetrics());
+  readonly report = singleFlight(() => this.#makeReport());
+  readonly metrics = singleFlight(() => this.#makeMetrics());
   readonly publicMetrics: () => Promise<string>;
   readonly health: Readiness;
   readonly ready: () => boolean;

@@ -4,13 +4,13 @@
  */
 import { systemClock } from '../core/clock.js';
 import { errorText } from '../core/errors.js';
-import { Checks } from '../core/io/checks.js';
+import { Checks } from '../core/io/periodic-checks.js';
 import type { NameHolder } from '../mesh/peer/duplicate-peer-name.js';
 import { RouterRun, type Running } from './compose.js';
 import type { LoadedConfig } from './options/router-config.js';
-import { leaveName } from './peers/io/leave-name.js';
+import { leaveName } from './peers/io/change-identity.js';
 import { MembersStore } from './peers/io/members-store.js';
-import { nameTaken } from './peers/lost-name.js';
+import { nameTaken } from './peers/lost-name-texts.js';
 import { KernelTests } from './process/io/kernel-tests.js';
 import { usableCiphers } from './process/io/usable-ciphers.js';
 import { Shutdown } from './process/shutdown.js';

@@ -1,7 +1,7 @@
 /** What the router gets from its process, and what the parts of one run share; see compose.ts. */
 import type { Clock } from '../core/clock.js';
 import type { Complaints } from '../core/complaints.js';
-import type { Checks } from '../core/io/checks.js';
+import type { Checks } from '../core/io/periodic-checks.js';
 import type { Logger } from '../core/log.js';
 import type { Random } from '../core/random.js';
 import type { KubernetesNode } from './kubernetes/io/kubernetes-node.js';

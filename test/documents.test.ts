@@ -14,14 +14,16 @@ import { projectRoot } from './support/vectors.js';
 
 const UNREAD = new Set(['node_modules', 'dist', 'dist-packages', '.git', '.tmp']);
 
-/** Paths of all documents, also those beside the code. */
-function documentsIn(folder: string): string[] {
+function filesIn(folder: string, ending: string): string[] {
   return readdirSync(folder, { withFileTypes: true }).flatMap((entry) => {
     const path = join(folder, entry.name);
-    if (entry.isDirectory()) return UNREAD.has(entry.name) ? [] : documentsIn(path);
-    return entry.name.endsWith('.md') ? [path] : [];
+    if (entry.isDirectory()) return UNREAD.has(entry.name) ? [] : filesIn(path, ending);
+    return entry.name.endsWith(ending) ? [path] : [];
   });
 }
+
+/** Paths of all documents, also those beside the code. */
+const documentsIn = (folder: string): string[] => filesIn(folder, '.md');
 
 const withoutCode = (text: string): string =>
   text.replace(/^```[\s\S]*?^```/gm, '').replace(/`[^`\n]*`/g, 'code');
@@ -52,6 +54,18 @@ test('every link in a document leads to a file and a heading that exist', () => 
       if (!isThere) wrong.push(`${relative(projectRoot, path)}: ${link}`);
     }
   }
+  assert.deepEqual(wrong, []);
+});
+
+test('every source file that a document or a comment names exists', () => {
+  const sources = filesIn(projectRoot, '.ts');
+  const wrong = [...documentsIn(projectRoot), ...sources].flatMap((path) => {
+    const text = readFileSync(path, 'utf8');
+    const prose = path.endsWith('.md') ? [text] : (text.match(/^ *(?:\/\/|\/?\*).*/gm) ?? []);
+    return [...prose.join('\n').matchAll(/(?<![\w./-])(?:\.+\/)*(\w[\w./-]*\.ts)\b/g)]
+      .filter(([, name]) => !sources.some((source) => source.endsWith(`/${name}`)))
+      .map(([name]) => `${relative(projectRoot, path)}: ${name}`);
+  });
   assert.deepEqual(wrong, []);
 });
 

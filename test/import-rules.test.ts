@@ -136,7 +136,7 @@ test('there are no import cycles', () => {
 });
 
 test('no circle leads through the folders of router/', () => {
-  /** `host` for router/host/io/links.ts; empty for router/compose.ts, which knows all folders. */
+  /** `host` for router/host/bridge.ts; empty for router/compose.ts, which knows all folders. */
   const roomOf = (path: string): string | undefined => /^router\/([^/]+(?=\/)|)/.exec(path)?.[1];
   let arrows = files.flatMap((file) =>
     [...file.imports, ...lateImportsOf(file.text)].flatMap((specifier) => {

@@ -4,12 +4,12 @@
  */
 import { createSocket, type Socket } from 'node:dgram';
 import { systemClock } from '../../core/clock.js';
-import type { AeadFactory, Secretbox } from '../../core/crypto/in-place.js';
+import type { AeadFactory, Secretbox } from '../../core/crypto/datagram-ciphers.js';
 import { type Family, parseIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { SocketAddress, type Way } from '../../core/socket-address.js';
 import { DataPlane } from '../../fastdp/data-plane.js';
-import type { DatagramPort, SendFailure } from '../../fastdp/ports.js';
+import type { DatagramPort, SendFailure } from '../../fastdp/port-interfaces.js';
 import type {
   ForwardingTables,
   Overlay,

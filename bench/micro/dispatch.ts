@@ -3,7 +3,7 @@ import type { PeerName } from '../../core/peer-name.js';
 import { Datagram } from '../../fastdp/inbound/datagram.js';
 import { RecordDispatcher } from '../../fastdp/inbound/dispatch.js';
 import type { Link } from '../../fastdp/link/link.js';
-import { RECORD_HEADER_BYTES, writeRecordHeader } from '../../fastdp/packet/wire.js';
+import { RECORD_HEADER_BYTES, writeRecordHeader } from '../../fastdp/packet/datagram-layout.js';
 import { LOCAL, makeFrame, makeRig, REMOTE, type Rig } from './rig.js';
 import type { Stage } from './timing.js';
 

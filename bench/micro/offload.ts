@@ -1,7 +1,7 @@
 /** Cutting a large frame of the device into segments, and joining them again. */
 
-import { FrameJoiner, type JoinSink } from '../../fastdp/io/offload/join.js';
-import { FrameSplitter } from '../../fastdp/io/offload/split.js';
+import { FrameJoiner, type JoinSink } from '../../fastdp/io/offload/join-segments.js';
+import { FrameSplitter } from '../../fastdp/io/offload/split-segments.js';
 import {
   GSO_TCPV4,
   NEEDS_CHECKSUM,
@@ -10,7 +10,7 @@ import {
   VnetField,
 } from '../../fastdp/io/offload/vnet-header.js';
 import { checksumAdd, checksumFinish } from '../../fastdp/packet/checksum.js';
-import { writeU16 } from '../../fastdp/packet/wire.js';
+import { writeU16 } from '../../fastdp/packet/datagram-layout.js';
 import { FRAME_BYTES, makeFrame } from './rig.js';
 import type { Stage } from './timing.js';
 

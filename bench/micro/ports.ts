@@ -2,7 +2,7 @@
 import type { Family } from '../../core/ip.js';
 import type { Way } from '../../core/socket-address.js';
 import { BUILDER_BYTES } from '../../fastdp/outbound/seal.js';
-import type { DatagramPort, SendFailure, TapPort } from '../../fastdp/ports.js';
+import type { DatagramPort, SendFailure, TapPort } from '../../fastdp/port-interfaces.js';
 import { Memory } from '../../sys/memory.js';
 
 const ARENA_BYTES = 512 * 1024;

@@ -1,19 +1,19 @@
 /** One neighbour and what the stages need around it, over ports that lead nowhere. */
 
-import type { Secretbox } from '../../core/crypto/in-place.js';
+import type { Secretbox } from '../../core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { ActivePeers } from '../../fastdp/active-peers.js';
 import { Counters } from '../../fastdp/counters.js';
 import { LoopGuard } from '../../fastdp/inbound/loop-guard.js';
 import { Link } from '../../fastdp/link/link.js';
 import { MacTable } from '../../fastdp/mac-table.js';
-import { AddressSearch } from '../../fastdp/outbound/address-search.js';
+import { DirectedArp } from '../../fastdp/outbound/directed-arp.js';
 import { FrameForwarding } from '../../fastdp/outbound/forward.js';
-import { GroupLinks } from '../../fastdp/outbound/group-links.js';
+import { MulticastLinks } from '../../fastdp/outbound/multicast-links.js';
 import { Sealer } from '../../fastdp/outbound/seal.js';
 import { PeerSealer } from '../../fastdp/outbound/seal-for-peer.js';
-import { writeU16, writeU48 } from '../../fastdp/packet/wire.js';
-import { Pairs } from '../../fastdp/pairs.js';
+import { writeU16, writeU48 } from '../../fastdp/packet/datagram-layout.js';
+import { Pairs } from '../../fastdp/relayed-pairs.js';
 import { Routes } from '../../fastdp/routes.js';
 import type { DataCipher, OverlayPeering } from '../../mesh/overlay.js';
 import { loadAead } from '../../sys/crypto/load-aead.js';
@@ -62,8 +62,8 @@ export interface Rig {
   readonly macs: MacTable;
   readonly forwarding: FrameForwarding;
   readonly active: ActivePeers;
-  readonly search: AddressSearch;
-  readonly groups: GroupLinks;
+  readonly arp: DirectedArp;
+  readonly groups: MulticastLinks;
   readonly loops: LoopGuard;
   readonly pairs: Pairs;
 }
@@ -91,9 +91,9 @@ export function makeRig(cipher: DataCipher, outbound = true): Rig {
   const active = new ActivePeers(() => {});
   const pairs = new Pairs({ localPeer }, { aead, counters, onWanted: () => {} });
   const peerSealer = new PeerSealer({ pairs, sealer, counters });
-  const search = new AddressSearch();
-  const groups = new GroupLinks({ localPeer }, { routes, active });
-  const modules = { routes, macs, sealer, counters, active, search, peerSealer, groups };
+  const arp = new DirectedArp();
+  const groups = new MulticastLinks({ localPeer }, { routes, active });
+  const modules = { routes, macs, sealer, counters, active, arp, peerSealer, groups };
   const forwarding = new FrameForwarding({ localPeer }, modules);
   const loops = new LoopGuard();
   return { link, datagrams, tap: new SinkTap(), forwarding, loops, pairs, ...modules };

@@ -3,8 +3,12 @@
  */
 
 import { errorText } from '../../core/errors.js';
+import {
+  addToHosts,
+  type ContainerHosts,
+  removeFromHosts,
+} from '../../core/etc-hosts-of-container.js';
 import { toMachineIp } from '../../core/host-cidr.js';
-import { addToHosts, type ContainerHosts, removeFromHosts } from '../../core/hosts-file.js';
 import {
   ADDRESS_HELP,
   REMOVAL_HELP,

@@ -1,9 +1,9 @@
 /** `weave bugreport`: one file with all that helps to find a fault, and without secrets. */
 import { inOneLine } from '../../api/findings.js';
-import { plainWords } from '../bugreport/harmless.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { commandFailure, EXIT } from '../exit.js';
 import { expectNoWords, parseWords } from '../parse-words.js';
+import { plainWords } from '../redact-bugreport.js';
 import { doctor } from './doctor.js';
 import { STATUS_PAGES } from './status.js';
 

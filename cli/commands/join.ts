@@ -4,17 +4,16 @@
  * of a host can see the arguments of commands.
  */
 import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
-import { MAX_TOKEN_SECONDS, SHARED_OPTIONS } from '../../api/join.js';
+import { MAX_TOKEN_SECONDS, SHARED_OPTIONS } from '../../api/join-token-request.js';
 import { parseDuration } from '../../core/duration.js';
 import { parseTargetAddress, portNumber, withPort } from '../../core/target-address.js';
 import { excerpt, printable } from '../../core/text.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
+import { describeThisHost } from '../describe-this-host.js';
 import { CommandFailure, commandFailure, EXIT, UsageFailure } from '../exit.js';
 import { awaitConnection } from '../first-connection.js';
 import { DEFAULT_PORT, issueToken, joinLine } from '../issue-token.js';
-import { optionValue, withoutOption } from '../option-value.js';
-import { parseWords } from '../parse-words.js';
-import { describeThisHost } from '../this-host.js';
+import { optionValue, parseWords, withoutOption } from '../parse-words.js';
 import { expectNoRouter, launchRequest, launchRouter } from './launch.js';
 
 const DEFAULT_TTL = '1h';

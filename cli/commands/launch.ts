@@ -6,12 +6,12 @@
 import { DEFAULT_LOG_PATH } from '../../api/defaults.js';
 import { RequestRefused, Unreachable } from '../../api/transport.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
+import { describeThisHost } from '../describe-this-host.js';
 import { CommandFailure, EXIT } from '../exit.js';
 import { awaitConnection } from '../first-connection.js';
 import { commandHelp } from '../help.js';
 import type { LaunchRequest } from '../host-actions.js';
 import { issueToken, joinLine } from '../issue-token.js';
-import { describeThisHost } from '../this-host.js';
 
 const START_TIMEOUT_MS = 30_000;
 const POLL_MS = 100;

@@ -4,8 +4,8 @@ import { MAX_PING_BYTES, MIN_PING_BYTES, type PingTarget } from '../../api/ping.
 import type { Report } from '../../api/report.js';
 import type { Command, CommandContext } from '../command-interface.js';
 import { CommandFailure, EXIT, UsageFailure } from '../exit.js';
+import { describeLeg, detailsOf, routeBetween } from '../mesh-path.js';
 import { expectOneWord, parseWords } from '../parse-words.js';
-import { describeLeg, detailsOf, routeBetween } from '../reach/route.js';
 
 const DEFAULT_COUNT = 4;
 const MAX_COUNT = 10_000;

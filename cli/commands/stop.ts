@@ -59,7 +59,7 @@ export const reset: Command = {
         throw new CommandFailure(EXIT.failed, "weave must be run as 'root' when run locally");
       }
       // As after an earlier reset, or before the first launch: scripts begin with a reset.
-      if (!switches.has('force') && context.host.findTraces().length > 0) {
+      if (!switches.has('force') && context.host.findLeftovers().length > 0) {
         throw new CommandFailure(
           EXIT.failed,
           'ERROR: weave is not running; unable to remove from cluster.\n' +

@@ -7,10 +7,10 @@ import { isAbsent } from '../../api/router-client.js';
 import { RequestRefused, Unreachable } from '../../api/transport.js';
 import type { AttachmentView } from '../../api/workloads.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { aboutPackets, type Ends, trialBetween } from '../doctor/packet-findings.js';
+import { aboutPackets, type Ends, trialBetween } from '../doctor/firewall-checks.js';
 import { EXIT, UsageFailure } from '../exit.js';
+import { describeLeg, describeRelays, legsOf, routeBetween } from '../mesh-path.js';
 import { parseWords } from '../parse-words.js';
-import { describeLeg, describeRelays, legsOf, routeBetween } from '../reach/route.js';
 
 /** If none is given. */
 const USUAL_PORT = 443;

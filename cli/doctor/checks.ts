@@ -18,7 +18,7 @@ import { errorText } from '../../core/errors.js';
 import { BASE_PORT } from '../../core/limits.js';
 import { hostOf, parseTargetAddress, portNumber, withPort } from '../../core/target-address.js';
 import { CommandFailure } from '../exit.js';
-import { aboutPackets, trialsFor } from './packet-findings.js';
+import { aboutPackets, trialsFor } from './firewall-checks.js';
 import type { Sources } from './sources.js';
 
 /** `weave allow` lists more. */
@@ -40,12 +40,12 @@ function aboutMissingRouter(see: Sources): Finding {
 }
 
 /** Of a host without a router. */
-function aboutTraces(see: Sources): Finding[] {
-  const kinds = [...new Set(see.traces().map((trace) => trace.replace(/:.*/s, '')))].join(', ');
+function aboutLeftovers(see: Sources): Finding[] {
+  const kinds = [...new Set(see.leftovers().map((one) => one.replace(/:.*/s, '')))].join(', ');
   // No remedy: a reset would cost all workloads their interfaces.
   return kinds === ''
     ? []
-    : [ok('traces', `the next router uses what the last one has left: ${kinds}`)];
+    : [ok('leftovers', `the next router uses what the last one has left: ${kinds}`)];
 }
 
 /** Of a host with a router, by what they are about. */
@@ -167,7 +167,7 @@ export async function diagnose(see: Sources, peer: string | null, isRoot: boolea
   await run('router', async () => {
     report = await see.report();
     if (report !== null) return [];
-    if (isRoot) await run('traces', async () => aboutTraces(see));
+    if (isRoot) await run('leftovers', async () => aboutLeftovers(see));
     return [aboutMissingRouter(see)];
   });
   if (report !== null) {

@@ -29,7 +29,7 @@ export function sourcesOf({ host, router }: CommandContext) {
     resolve: (name: string) => host.resolve(name),
     callPeer: (peer: string) => host.callPeer(peer),
     /** What routers have left on this host, `KIND: NAME` each. */
-    traces: () => host.findTraces(),
+    leftovers: () => host.findLeftovers(),
   };
 }
 

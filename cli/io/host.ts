@@ -10,24 +10,24 @@ import { httpTransport } from '../../api/io/http-transport.js';
 import { removeStoredFiles } from '../../api/io/stored-files.js';
 import { Refusal } from '../../api/transport.js';
 import { DEFAULT_ENGINE_SOCKETS } from '../../core/containers.js';
-import { containerHosts } from '../../core/io/container-hosts.js';
+import { containerHosts } from '../../core/io/edit-container-hosts.js';
 import { packageVersion } from '../../core/io/package-file.js';
 import { type PeerName, parsePeerName } from '../../core/peer-name.js';
 import { withAbsolutePaths } from '../absolute-paths.js';
 import { CommandFailure } from '../exit.js';
 import type { HostActions, LaunchRequest } from '../host-actions.js';
-import { optionValue } from '../option-value.js';
-import { cleanUpHost, findTraces } from './clean-up.js';
+import { optionValue } from '../parse-words.js';
 import { CNI_FOLDERS, installCniPlugin } from './cni-plugin.js';
-import { collect, saveReport } from './collect.js';
+import { collect, saveReport } from './collect-bugreport.js';
 import { confirm } from './confirm.js';
+import { daemonEnvironment } from './daemon-environment.js';
 import { lookUp } from './dns-lookup.js';
-import { daemonEnvironment } from './environment.js';
-import { callPeer, hostSources } from './examine.js';
+import { callPeer, hostSources } from './doctor-probes.js';
 import { askToJoin, readToken } from './join.js';
 import { forgetLaunch, keepsSettings, launch } from './launch.js';
 import { ownAddress } from './own-address.js';
 import { savePassword } from './password-file.js';
+import { cleanUpHost, findLeftovers } from './run-clean-up.js';
 
 /** dist/router/main.js */
 const WEAVER = fileURLToPath(new URL('../../router/main.js', import.meta.url));
@@ -45,7 +45,7 @@ export function createHostActions(): HostActions {
         { ...CNI_FOLDERS, ...(folder === null ? {} : { plugins: folder }) },
         options,
       ),
-    findTraces,
+    findLeftovers,
     checkOptions,
     launch: (given) =>
       launch({ ...given, options: withAbsolutePaths(given.options, process.cwd()) }, WEAVER),
@@ -144,7 +144,7 @@ function isAlive(pid: number): boolean {
   }
 }
 
-/** Checks the owner, and the title, which router/process/io/conceal.ts sets. */
+/** Checks the owner, and the title, which router/process/io/conceal-secrets.ts sets. */
 function isRouter(pid: number): boolean {
   try {
     const title = readFileSync(`/proc/${pid}/cmdline`, 'latin1').split('\0')[0];

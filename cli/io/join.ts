@@ -10,7 +10,7 @@ import { errorText, ProtocolError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { parseTargetAddress, withPort } from '../../core/target-address.js';
 import { CommandFailure, EXIT } from '../exit.js';
-import { PATIENTLY } from './patiently.js';
+import { PATIENTLY } from './connect-options.js';
 
 const DEFAULT_PORT = 6783;
 const TIMEOUT_MS = 10_000;

@@ -20,8 +20,8 @@ import { DEFAULT_CONFIG_PATH, DEFAULT_PASSWORD_PATH } from '../../api/defaults.j
 import { isOwnUnit } from '../../api/host-resources.js';
 import { CommandFailure, EXIT } from '../exit.js';
 import type { Launched, LaunchRequest } from '../host-actions.js';
-import { expectVisible, otherSettings, withoutLaunched } from '../service-unit.js';
-import { daemonEnvironment } from './environment.js';
+import { expectVisible, otherSettings, withoutLaunched } from '../launch-settings.js';
+import { daemonEnvironment } from './daemon-environment.js';
 import { checkPasswordLine, savePassword } from './password-file.js';
 
 const UNIT = 'weave.service';

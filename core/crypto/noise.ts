@@ -51,7 +51,7 @@ export const KeyPurpose = {
   join: 'weave-net 3 join',
   /** Datagrams, and frames that relays can't read. */
   data: 'weave-net 3 data',
-  /** Messages of mesh/pair/direct-links.ts. */
+  /** Messages of mesh/pair/direct-links-through-nat.ts. */
   directLink: 'weave-net 3 direct link',
 } as const;
 type KeyPurpose = (typeof KeyPurpose)[keyof typeof KeyPurpose];

@@ -13,9 +13,9 @@ import { errorCode } from '../../core/errors.js';
 import type { Random } from '../../core/random.js';
 import { randomBelow } from '../../core/random.js';
 import type { DnsCounters, UpstreamFailure } from '../dns-counters.js';
-import { HEADER_BYTES, MIN_UDP_BYTES, RCODES, type Rcode } from '../query.js';
+import { HEADER_BYTES, MIN_UDP_BYTES, RCODES, type Rcode } from '../parse-query.js';
 import type { Upstreams } from '../upstreams.js';
-import { exchange, questionEnd, type Transport } from './exchange.js';
+import { queryUpstream, questionEnd, type Transport } from './query-upstream.js';
 
 /** Pending queries; more are refused. */
 const MAX_PENDING = 1024;
@@ -106,7 +106,7 @@ export class Forwarder {
     // A new id per server: whoever sees one query must not be able to forge answers to the others.
     const own = Buffer.from(query);
     own.writeUInt16BE(randomBelow(this.#modules.random, 0x10000), 0);
-    return exchange(own, { address, port, transport, timeoutMs, signal });
+    return queryUpstream(own, { address, port, transport, timeoutMs, signal });
   }
 
   /** The first good answer, else the first error response, else null. */

@@ -7,14 +7,8 @@ import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { isGroupMac, type Mac } from '../../core/mac.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { DropReason } from '../drop-reason.js';
-import { isContactFrame } from '../link/contact.js';
+import { isContactFrame } from '../link/contact-interface.js';
 import type { Link } from '../link/link.js';
-import { Frame, parseFrame } from '../packet/frame.js';
-import {
-  isSealedFrame,
-  SEALED_HEADER_BYTES,
-  SEALED_OVERHEAD_BYTES,
-} from '../packet/sealed-frame.js';
 import {
   FRAGMENTATION_TEST_FRAME_BYTES,
   FRAGMENTS_MARK,
@@ -22,8 +16,14 @@ import {
   readU32,
   recordDestination,
   recordSource,
-} from '../packet/wire.js';
-import type { Pairs } from '../pairs.js';
+} from '../packet/datagram-layout.js';
+import { Frame, parseFrame } from '../packet/frame.js';
+import {
+  isSealedFrame,
+  SEALED_HEADER_BYTES,
+  SEALED_OVERHEAD_BYTES,
+} from '../packet/sealed-frame.js';
+import type { Pairs } from '../relayed-pairs.js';
 import type { Routes } from '../routes.js';
 import { Datagram } from './datagram.js';
 import { FlowRun } from './flow-run.js';

@@ -8,7 +8,7 @@
 import type { SocketAddress } from '../../core/socket-address.js';
 import type { Link } from '../link/link.js';
 import { ViewCache } from '../packet/checksum.js';
-import { RECORD_HEADER_BYTES } from '../packet/wire.js';
+import { RECORD_HEADER_BYTES } from '../packet/datagram-layout.js';
 import type { Datagram } from './datagram.js';
 
 /** Source and destination name; a length follows, which may differ. */

@@ -3,7 +3,7 @@
  * Source: docs/reference/wire-protocol.md 10.3 step 1.
  */
 import type { Link } from '../link/link.js';
-import { NAME_BYTES } from '../packet/wire.js';
+import { NAME_BYTES } from '../packet/datagram-layout.js';
 import type { Routes } from '../routes.js';
 import type { Datagram } from './datagram.js';
 

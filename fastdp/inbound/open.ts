@@ -4,11 +4,11 @@
  * 2, 10.4, 10.5.
  */
 
-import type { Secretbox } from '../../core/crypto/in-place.js';
+import type { Secretbox } from '../../core/crypto/datagram-ciphers.js';
 import { DropReason } from '../drop-reason.js';
 import type { BoxKeys } from '../keys/box-keys.js';
 import { type Link, NONCE_SEQUENCE_OFFSET } from '../link/link.js';
-import { BOX_OFFSET, readU32, SEQUENCE_OFFSET, writeU32 } from '../packet/wire.js';
+import { BOX_OFFSET, readU32, SEQUENCE_OFFSET, writeU32 } from '../packet/datagram-layout.js';
 import type { Datagram } from './datagram.js';
 
 /**

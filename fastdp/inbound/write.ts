@@ -10,13 +10,13 @@ import type { Counters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
 import type { Link } from '../link/link.js';
 import type { MacLookup } from '../mac-table.js';
-import { type AddressSearch, MAX_QUESTION_BYTES } from '../outbound/address-search.js';
+import { type DirectedArp, MAX_QUESTION_BYTES } from '../outbound/directed-arp.js';
 import type { FrameForwarding } from '../outbound/forward.js';
-import type { GroupLinks } from '../outbound/group-links.js';
+import type { MulticastLinks } from '../outbound/multicast-links.js';
+import { writeU48 } from '../packet/datagram-layout.js';
 import type { Frame } from '../packet/frame.js';
-import { GroupFrame, groupFrameKind } from '../packet/membership.js';
-import { writeU48 } from '../packet/wire.js';
-import type { TapPort } from '../ports.js';
+import { GroupFrame, groupFrameKind } from '../packet/igmp-mld.js';
+import type { TapPort } from '../port-interfaces.js';
 import type { LoopGuard } from './loop-guard.js';
 
 export interface WriteModules {
@@ -25,8 +25,8 @@ export interface WriteModules {
   readonly forwarding: FrameForwarding;
   readonly counters: Counters;
   readonly active: ActivePeers;
-  readonly search: AddressSearch | null;
-  readonly groups: GroupLinks;
+  readonly arp: DirectedArp | null;
+  readonly groups: MulticastLinks;
   readonly loops: LoopGuard;
 }
 
@@ -50,7 +50,7 @@ export function writeFrame(
   // Learnt before the bridge gets the frame, so that it is recognised as a reflection if it comes
   // back.
   macs.learnRemote(frame.sourceMac, source, nowMs);
-  if (frame.bytes <= MAX_QUESTION_BYTES) modules.search?.noteRemote(frame);
+  if (frame.bytes <= MAX_QUESTION_BYTES) modules.arp?.noteRemote(frame);
   const endsHere = forwarding.endsHere(frame.destinationMac);
   if (frame.mayBeOpen && !endsHere) {
     // The frame may wait in place to be written while it goes on to others, some of whom need a

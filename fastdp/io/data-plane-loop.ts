@@ -6,7 +6,7 @@
  */
 
 import { performance } from 'node:perf_hooks';
-import type { AeadCiphers, Secretbox } from '../../core/crypto/in-place.js';
+import type { AeadCiphers, Secretbox } from '../../core/crypto/datagram-ciphers.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';

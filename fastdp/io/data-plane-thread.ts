@@ -8,9 +8,9 @@ import {
 import { errorText } from '../../core/errors.js';
 import type { EventFd } from '../../sys/eventfd.js';
 import type { WorkerStart } from './data-plane.worker.js';
-import { Gate } from './gate.js';
 import { LoopLiveness } from './loop-liveness.js';
 import type { Command, Report, SleeveOptions } from './messages.js';
+import { Gate } from './thread-gate.js';
 
 export interface ThreadModules {
   /** Wakes this thread; stays the caller's. */

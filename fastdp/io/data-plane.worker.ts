@@ -15,11 +15,11 @@ import { enterNetns } from '../../sys/netns.js';
 import { askShortTurns, preferThisThread } from '../../sys/scheduling.js';
 import { ANY_ADDRESS, UdpPair } from '../../sys/udp/udp-pair.js';
 import { DataPlaneLoop, type LoopModules } from './data-plane-loop.js';
-import { Gate } from './gate.js';
 import { LoopLiveness } from './loop-liveness.js';
 import type { Command, Report, SleeveOptions } from './messages.js';
+import { selfTest } from './offload-self-test.js';
 import { Offloads, PASSED } from './offloads.js';
-import { selfTest } from './self-test.js';
+import { Gate } from './thread-gate.js';
 
 /** What the main thread hands over at start. */
 export interface WorkerStart {

@@ -20,7 +20,6 @@ import { LATE_MS } from '../link/round-trip-meter.js';
 import { DataPlaneThread } from './data-plane-thread.js';
 import type { Command, DeviceEvent, Report, SleeveOptions, SleeveStatus } from './messages.js';
 import { type OffloadName, PASSED } from './offloads.js';
-import { sumStatus } from './sum-status.js';
 
 /** A healthy loop answers within milliseconds; beyond this it hangs. */
 const STATUS_TIMEOUT_MS = 3000;
@@ -388,4 +387,28 @@ export class SleeveOverlay implements Overlay {
 
 function stuckError(): WeaveError {
   return new WeaveError('data-plane-stuck', 'the data plane does not respond');
+}
+
+/** Adds the counters of a lane to the status of the first data plane. */
+function sumStatus(sum: SleeveStatus, lane: SleeveStatus): SleeveStatus {
+  const traffic = new Map(sum.traffic.map((each) => [each.peer, each]));
+  for (const each of lane.traffic) {
+    const before = traffic.get(each.peer);
+    if (before !== undefined) traffic.set(each.peer, { ...add(before, each), peer: each.peer });
+  }
+  return {
+    ...add(sum, lane),
+    traffic: [...traffic.values()],
+    drops: add(sum.drops, lane.drops),
+    io: add(sum.io, lane.io),
+  };
+}
+
+/** Fields that aren't numbers are those of `a`. */
+function add<T extends object>(a: T, b: T): T {
+  const sums = Object.entries(a).map(([name, value]) => [
+    name,
+    typeof value === 'number' ? value + (b[name as keyof T] as number) : value,
+  ]);
+  return Object.fromEntries(sums) as T;
 }

@@ -7,13 +7,18 @@ import { errorCode } from '../../core/errors.js';
 import { Tap, type TapOptions } from '../../sys/ethernet/tap.js';
 import { Errno, errnoName } from '../../sys/libc.js';
 import { AddressCache, Memory } from '../../sys/memory.js';
-import { HANDED_UP_BYTES } from '../kernel/layout.js';
+import { HANDED_UP_BYTES } from '../kernel/map-layout.js';
 import { OpenChecksum } from '../packet/open-checksum.js';
-import type { TapPort } from '../ports.js';
+import type { TapPort } from '../port-interfaces.js';
 import type { DeviceEvent } from './messages.js';
 import { type HandedUpSink, takeOrigin } from './offload/handed-up.js';
-import { FrameJoiner, type JoinedFrame, type JoinSink, MAX_JOINED } from './offload/join.js';
-import { type FrameSink, FrameSplitter, type LargeFrameSink } from './offload/split.js';
+import {
+  FrameJoiner,
+  type JoinedFrame,
+  type JoinSink,
+  MAX_JOINED,
+} from './offload/join-segments.js';
+import { type FrameSink, FrameSplitter, type LargeFrameSink } from './offload/split-segments.js';
 import { NEEDS_CHECKSUM, VNET_HEADER_BYTES, VnetField } from './offload/vnet-header.js';
 import type { Offloads } from './offloads.js';
 

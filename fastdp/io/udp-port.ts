@@ -7,7 +7,7 @@ import { SLOT_BYTES } from '../../sys/udp/receive-batch.js';
 import { SendBatch, type SendCounters } from '../../sys/udp/send-batch.js';
 import { pathMtu, type UdpPair } from '../../sys/udp/udp-pair.js';
 import { BUILDER_BYTES } from '../outbound/seal.js';
-import type { DatagramPort, SendFailure } from '../ports.js';
+import type { DatagramPort, SendFailure } from '../port-interfaces.js';
 import { CAPTURE_BYTES } from './tap-device.js';
 
 /** Several datagrams of the largest size; a usual round uses the first 100 KiB of it. */

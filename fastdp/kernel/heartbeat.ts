@@ -8,7 +8,7 @@
  * The original sends zeros for the mark, and ignores it.
  */
 import { type Ip, isIpv6 } from '../../core/ip.js';
-import { writeU16, writeU32 } from '../packet/wire.js';
+import { writeU16, writeU32 } from '../packet/datagram-layout.js';
 
 const VXLAN_HEADER_BYTES = 8;
 /** Outer IP, UDP and VXLAN headers around a frame. */
@@ -21,7 +21,7 @@ const MIN_FRAME_BYTES = 30;
 export const SHORT_HEARTBEAT = { answer: MIN_FRAME_BYTES, question: MIN_FRAME_BYTES + 1 } as const;
 /** `WNK` and a version: a router of ours, whose heartbeats follow the frames. It knows all tags. */
 const MARK = 0x574e_4b01;
-/** Where the rest of the frame begins that the kernel notes (HEARTBEATS in layout.ts). */
+/** Where the rest of the frame begins that the kernel notes (HEARTBEATS in map-layout.ts). */
 const REST_AT = 22;
 
 /** Sub-tags of the overlay's control messages. */

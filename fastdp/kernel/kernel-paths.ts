@@ -19,7 +19,7 @@ import type { PeerName } from '../../core/peer-name.js';
 import type { ForwardingTables, OverlayEvent, OverlayPeering } from '../../mesh/overlay.js';
 import { LOOK_MS } from './answer-watch.js';
 import { readHeartbeat, vxlanOverheadBytes } from './heartbeat.js';
-import { ANY_VNI, makeVni, vniDestination, vniSource } from './layout.js';
+import { ANY_VNI, makeVni, vniDestination, vniSource } from './map-layout.js';
 import { type PathAction, PathLifecycle } from './path-lifecycle.js';
 
 export const LINGER_MS = 5 * 60_000;

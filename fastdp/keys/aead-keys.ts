@@ -1,7 +1,7 @@
 /**
  * AES-256-GCM or AEGIS-256 for each direction of a link: which key seals, which ones open, and
  * whether a datagram has come before. New keys come from the session, which also says when both
- * ends have them (mesh/peer/fresh-keys.ts). packet/wire.ts shows the layout.
+ * ends have them (mesh/peer/rekeying.ts). packet/datagram-layout.ts shows the layout.
  *
  *   sender     add(n + 1) ──▶ use() ──▶ seals with n + 1
  *   receiver   add(n + 1) ──▶ opens with n and n + 1
@@ -12,17 +12,23 @@ import {
   type AeadOpener,
   type AeadSealer,
   MAX_GROUP,
-} from '../../core/crypto/in-place.js';
+} from '../../core/crypto/datagram-ciphers.js';
 import { DropReason } from '../drop-reason.js';
-import { COUNTER_OFFSET, EPOCH_OFFSET, readU16, readU32, writeU16 } from '../packet/wire.js';
+import {
+  COUNTER_OFFSET,
+  EPOCH_OFFSET,
+  readU16,
+  readU32,
+  writeU16,
+} from '../packet/datagram-layout.js';
 import type { EpochKeys } from './epoch-keys.js';
 import { ReplayWindow } from './replay-window.js';
 
 /**
- * What one key may seal. 2^40 bytes are 2^36 cipher blocks, which keeps an attacker's advantage over
- * an ideal cipher about 2^-57, the margin that TLS 1.3 and QUIC ask for (RFC 8446 5.5, RFC 9001
- * B.1). 2^30 datagrams keep counters far inside 32 bits. Within the three minutes of a key, that is
- * 48 Gbit/s and six million datagrams a second.
+ * What one key may seal. 2^40 bytes are 2^36 cipher blocks, which keeps an attacker's advantage
+ * over an ideal cipher about 2^-57, the margin that TLS 1.3 and QUIC ask for (RFC 8446 5.5, RFC
+ * 9001 B.1). 2^30 datagrams keep counters far inside 32 bits. Within the three minutes of a key,
+ * that is 48 Gbit/s and six million datagrams a second.
  */
 const MAX_BYTES = 2 ** 40;
 const MAX_DATAGRAMS = 2 ** 30;

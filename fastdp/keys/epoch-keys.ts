@@ -9,10 +9,10 @@
  */
 import { hkdfSync } from 'node:crypto';
 import { ByteWriter, utf8 } from '../../core/bytes.js';
-import type { AeadCiphers, AeadFactory } from '../../core/crypto/in-place.js';
+import type { AeadCiphers, AeadFactory } from '../../core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { DataCipher } from '../../mesh/overlay.js';
-import { writeU16, writeU48 } from '../packet/wire.js';
+import { writeU16, writeU48 } from '../packet/datagram-layout.js';
 
 const KEY_BYTES = 32;
 const SALT_BYTES = 4;
@@ -48,7 +48,7 @@ export interface EpochKeys {
   readonly context: Uint8Array;
 }
 
-/** @param sessionKey of the epoch, see mesh/peer/fresh-keys.ts. Secret, not kept. */
+/** @param sessionKey of the epoch, see mesh/peer/rekeying.ts. Secret, not kept. */
 export function deriveEpochKeys(
   { cipher, lane, connectionUid, sender, receiver }: Direction,
   epoch: number,

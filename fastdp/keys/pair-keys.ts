@@ -1,6 +1,6 @@
 /**
  * The keys that this host shares with another one behind relays: a state machine for both
- * directions. Each key comes from an exchange of its own (mesh/pair/pairing.ts).
+ * directions. Each key comes from an exchange of its own (mesh/pair/pair-key-exchange.ts).
  *
  *   previous · current · next
  *      ▲──────────┴──◀──┘ a frame opened under next
@@ -12,7 +12,7 @@
  *   key ‖ salt = HKDF(pair's key, info = "weave-net pair CIPHER 1 " ‖ sender (6) ‖ receiver (6), 32 + 4)
  */
 import { wipe } from '../../core/bytes.js';
-import type { AeadCiphers, AeadOpener, AeadSealer } from '../../core/crypto/in-place.js';
+import type { AeadCiphers, AeadOpener, AeadSealer } from '../../core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { PairKey } from '../../mesh/overlay.js';
 import { DropReason } from '../drop-reason.js';

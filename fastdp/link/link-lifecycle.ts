@@ -17,10 +17,15 @@ import type { Family } from '../../core/ip.js';
 import { TokenBucket } from '../../core/rate-limit.js';
 import type { SocketAddress, Way } from '../../core/socket-address.js';
 import type { DataCipher, OverlayAttributes } from '../../mesh/overlay.js';
-import { FRAGMENTATION_TEST_FRAME_BYTES, tunnelOverheadBytes } from '../packet/wire.js';
-import { type Contact, type ContactAction, type ContactOptions, ControlTag } from './contact.js';
-import { OriginalContact } from './original-contact.js';
-import { OurContact } from './our-contact.js';
+import { FRAGMENTATION_TEST_FRAME_BYTES, tunnelOverheadBytes } from '../packet/datagram-layout.js';
+import {
+  type Contact,
+  type ContactAction,
+  type ContactOptions,
+  ControlTag,
+} from './contact-interface.js';
+import { OriginalHeartbeats } from './heartbeats-original.js';
+import { PathFailover } from './path-failover.js';
 import { PathMtu } from './pmtu.js';
 
 const HEARTBEAT_TIMEOUT_MS = 60_000;
@@ -90,7 +95,7 @@ export class LinkLifecycle {
     this.#options = options;
     this.#uidHigh = Number(connectionUid >> 32n);
     this.#uidLow = Number(connectionUid & 0xffff_ffffn);
-    this.#contact = isOurs ? new OurContact(options) : new OriginalContact(options);
+    this.#contact = isOurs ? new PathFailover(options) : new OriginalHeartbeats(options);
     const { family } = remote;
     this.#family = family;
     this.#pmtu = new PathMtu({ family, overheadBytes: tunnelOverheadBytes(cipher, family) });

@@ -4,7 +4,7 @@
  */
 import { strict as assert } from 'node:assert';
 import { earliest, type Timeout } from '../../core/clock.js';
-import type { AeadCiphers } from '../../core/crypto/in-place.js';
+import type { AeadCiphers } from '../../core/crypto/datagram-ciphers.js';
 import { NONCE_BYTES } from '../../core/crypto/nacl-sizes.js';
 import { WeaveError } from '../../core/errors.js';
 import { parseIp } from '../../core/ip.js';
@@ -16,7 +16,7 @@ import { ReceiveKeys, SendKeys } from '../keys/aead-keys.js';
 import { BoxKeys } from '../keys/box-keys.js';
 import { type Direction, deriveEpochKeys, factoryOf } from '../keys/epoch-keys.js';
 import { NaclReplayWindow } from '../keys/replay-window-nacl.js';
-import { DATAGRAM_LAYOUTS } from '../packet/wire.js';
+import { DATAGRAM_LAYOUTS } from '../packet/datagram-layout.js';
 import { LinkLifecycle } from './link-lifecycle.js';
 import { RoundTripMeter } from './round-trip-meter.js';
 

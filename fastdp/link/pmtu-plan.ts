@@ -1,6 +1,6 @@
 /** Sizes and timeouts of path MTU discovery. */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
-import { FIRST_PROBE_FRAME_BYTES } from '../packet/wire.js';
+import { FIRST_PROBE_FRAME_BYTES } from '../packet/datagram-layout.js';
 
 /** Overlay MTU while nothing is known: frames of any size are tried. */
 export const UNKNOWN_MTU = 65535;

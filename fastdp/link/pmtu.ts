@@ -24,7 +24,7 @@
 import type { Timeout } from '../../core/clock.js';
 import type { Family } from '../../core/ip.js';
 import { ETHERNET_HEADER_BYTES, MAX_DATAGRAM_BYTES } from '../../core/limits.js';
-import { OUTER_HEADER_BYTES } from '../packet/wire.js';
+import { OUTER_HEADER_BYTES } from '../packet/datagram-layout.js';
 import {
   COMMON_UNDERLAY_MTU,
   commonSizes,

@@ -8,8 +8,13 @@
  */
 import { earliest, type Timeout } from '../../core/clock.js';
 import { TokenBucket } from '../../core/rate-limit.js';
-import { readU32 } from '../packet/wire.js';
-import { FIRST_GROUP_NUMBER, GROUP_FRAME_BYTES, GROUP_PROBES, GroupTest } from './group-test.js';
+import { readU32 } from '../packet/datagram-layout.js';
+import {
+  FIRST_GROUP_NUMBER,
+  GROUP_FRAME_BYTES,
+  GROUP_PROBES,
+  UdpSegmentTest,
+} from './udp-segment-test.js';
 
 /** `WNR` and the kind. A path MTU test has zeros there. */
 const PROBE_MARK = 0x574e_5201;
@@ -86,7 +91,7 @@ interface Pending {
 
 export class RoundTripMeter {
   readonly #isOurs: boolean;
-  readonly #groups = new GroupTest();
+  readonly #groups = new UdpSegmentTest();
   /** By number of the probe, or length of the test. BOUNDED by MAX_PENDING. */
   readonly #pending = new Map<number, Pending>();
   /** Oldest first. BOUNDED by WINDOW. */

@@ -5,8 +5,8 @@
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { DropReason } from '../drop-reason.js';
 import type { MacLookup } from '../mac-table.js';
+import { MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
 import { type Frame, parseFrame } from '../packet/frame.js';
-import { MAX_FRAME_BYTES } from '../packet/wire.js';
 
 /** 01:80:c2:00:00:00 */
 const SPANNING_TREE_MAC = 0x0180_c200_0000;

@@ -6,9 +6,9 @@
  */
 
 import { IPV6_MIN_MTU } from '../../core/limits.js';
+import { readU16, writeU16 } from '../packet/datagram-layout.js';
 import { type Frame, FrameKind } from '../packet/frame.js';
 import { TCP } from '../packet/transport.js';
-import { readU16, writeU16 } from '../packet/wire.js';
 
 const TCP_SYN = 0x02;
 const OPTION_END = 0;

@@ -21,18 +21,18 @@ import type { Counters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
 import type { Link } from '../link/link.js';
 import type { MacLookup } from '../mac-table.js';
+import { MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
 import type { Frame, FrameBytes } from '../packet/frame.js';
 import { type AnswerSink, buildTooBig, MAX_TOO_BIG_FRAME_BYTES } from '../packet/icmp.js';
 import type { LargeFrame } from '../packet/large-frame.js';
 import { OpenChecksum } from '../packet/open-checksum.js';
 import { isSealedFrame, SEALED_OVERHEAD_BYTES } from '../packet/sealed-frame.js';
-import { MAX_FRAME_BYTES } from '../packet/wire.js';
 import type { Routes } from '../routes.js';
-import { type AddressSearch, MAX_QUESTION_BYTES } from './address-search.js';
 import { clampMss } from './clamp-mss.js';
+import { type DirectedArp, MAX_QUESTION_BYTES } from './directed-arp.js';
 import { FloodLimit } from './flood-limit.js';
 import { Fit, type FragmentSink, fitFrame, fragmentFrame } from './fragment.js';
-import type { GroupLinks } from './group-links.js';
+import type { MulticastLinks } from './multicast-links.js';
 import type { Sealer } from './seal.js';
 import type { PeerSealer } from './seal-for-peer.js';
 import { SendTarget } from './send-target.js';
@@ -50,8 +50,8 @@ export interface ForwardModules {
   readonly active: ActivePeers;
   readonly peerSealer: PeerSealer;
   /** null: questions for addresses go to everybody. */
-  readonly search: AddressSearch | null;
-  readonly groups: GroupLinks;
+  readonly arp: DirectedArp | null;
+  readonly groups: MulticastLinks;
 }
 
 export class FrameForwarding implements FragmentSink {
@@ -62,8 +62,8 @@ export class FrameForwarding implements FragmentSink {
   readonly #counters: Counters;
   readonly #active: ActivePeers;
   readonly #peerSealer: PeerSealer;
-  readonly #search: AddressSearch | null;
-  readonly #groups: GroupLinks;
+  readonly #arp: DirectedArp | null;
+  readonly #groups: MulticastLinks;
   readonly #open = new OpenChecksum();
   readonly #floods = new FloodLimit(UNKNOWN_FRAMES);
   readonly #answer = new Uint8Array(MAX_TOO_BIG_FRAME_BYTES);
@@ -87,7 +87,7 @@ export class FrameForwarding implements FragmentSink {
     this.#counters = modules.counters;
     this.#active = modules.active;
     this.#peerSealer = modules.peerSealer;
-    this.#search = modules.search;
+    this.#arp = modules.arp;
     this.#groups = modules.groups;
   }
 
@@ -133,14 +133,14 @@ export class FrameForwarding implements FragmentSink {
 
   /** @returns false if the frame is for everybody. */
   #askOwner(target: SendTarget, frame: Frame, nowMs: number): boolean {
-    const mac = this.#search?.ownerFor(frame, nowMs) ?? null;
+    const mac = this.#arp?.ownerFor(frame, nowMs) ?? null;
     if (mac === null) return false;
     const peer = this.#macs.lookup(mac);
     const isThere = peer !== this.#localPeer && peer !== UNKNOWN_PEER;
     if (!isThere || this.#routes.nextLink(peer as PeerName) === null) return false;
     // From now on it counts what is heard of the owner.
     this.#macs.takeSeen?.(mac, nowMs);
-    this.#search?.direct(frame, mac);
+    this.#arp?.direct(frame, mac);
     this.forward(target, frame, nowMs);
     target.link = null;
     return true;

@@ -14,8 +14,8 @@
 import { ETHERNET_HEADER_BYTES, IPV6_MIN_MTU } from '../../core/limits.js';
 import type { LinkLifecycle } from '../link/link-lifecycle.js';
 import { checksumAdd, checksumFinish } from '../packet/checksum.js';
+import { copyBytes, readU16, writeU16 } from '../packet/datagram-layout.js';
 import { type Frame, type FrameBytes, FrameKind } from '../packet/frame.js';
-import { copyBytes, readU16, writeU16 } from '../packet/wire.js';
 
 const MIN_FRAME_BYTES = 60;
 const MORE_FRAGMENTS = 0x2000;

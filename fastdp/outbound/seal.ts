@@ -7,7 +7,7 @@
  * class; there is a fixed number of builders.
  */
 
-import { MAX_GROUP, type Secretbox } from '../../core/crypto/in-place.js';
+import { MAX_GROUP, type Secretbox } from '../../core/crypto/datagram-ciphers.js';
 import { MAX_DATAGRAM_BYTES } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Way } from '../../core/socket-address.js';
@@ -15,16 +15,16 @@ import type { Counters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
 import { type Link, NONCE_SEQUENCE_OFFSET } from '../link/link.js';
 import { Copier } from '../packet/copier.js';
-import type { FrameBytes } from '../packet/frame.js';
-import type { LargeFrame } from '../packet/large-frame.js';
 import {
   BOX_OFFSET,
   RECORD_HEADER_BYTES,
   SEQUENCE_OFFSET,
   writeRecordHeader,
   writeU32,
-} from '../packet/wire.js';
-import type { DatagramPort } from '../ports.js';
+} from '../packet/datagram-layout.js';
+import type { FrameBytes } from '../packet/frame.js';
+import type { LargeFrame } from '../packet/large-frame.js';
+import type { DatagramPort } from '../port-interfaces.js';
 import type { SendTarget } from './send-target.js';
 import { transmit } from './transmit.js';
 

@@ -4,7 +4,7 @@
  */
 import type { Way } from '../../core/socket-address.js';
 import type { Link } from '../link/link.js';
-import type { DatagramPort } from '../ports.js';
+import type { DatagramPort } from '../port-interfaces.js';
 
 /**
  * @param bytes of the region reserved last. It holds datagrams of `segmentBytes` each, of which the

@@ -1,5 +1,5 @@
 /** The Internet checksum. Source: RFC 1071. */
-import { readU16 } from './wire.js';
+import { readU16 } from './datagram-layout.js';
 
 /** Adds 16-bit words to a running sum; an odd last byte counts as the high half of a word. */
 export function checksumAdd(

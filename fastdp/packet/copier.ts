@@ -2,7 +2,7 @@
  * Copies between buffers without allocating. If both are parts of the same memory, the copy is made
  * within it; short copies are made byte by byte; only other copies need a view.
  */
-import { copyBytes } from './wire.js';
+import { copyBytes } from './datagram-layout.js';
 
 /** Up to here a loop is faster than the call. */
 const LOOP_BYTES = 64;

@@ -4,7 +4,7 @@
  * allocation. Source: docs/reference/wire-protocol.md 10.8; IEEE 802.1Q; RFC 791; RFC 8200.
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
-import { readU16, readU32, readU48 } from './wire.js';
+import { readU16, readU32, readU48 } from './datagram-layout.js';
 
 export const ETHERTYPE_IPV4 = 0x0800;
 export const ETHERTYPE_IPV6 = 0x86dd;

@@ -10,8 +10,8 @@
 import { ETHERNET_HEADER_BYTES, IPV6_MIN_MTU } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { checksumAdd, checksumFinish } from './checksum.js';
+import { copyBytes, readU16, readU32, writeU16, writeU32 } from './datagram-layout.js';
 import { type Frame, FrameKind } from './frame.js';
-import { copyBytes, readU16, readU32, writeU16, writeU32 } from './wire.js';
 
 /** Room an answer may need, two VLAN tags included. */
 export const MAX_TOO_BIG_FRAME_BYTES = ETHERNET_HEADER_BYTES + 8 + IPV6_MIN_MTU;

@@ -10,9 +10,9 @@
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { completeChecksum, ViewCache } from './checksum.js';
+import { readU16 } from './datagram-layout.js';
 import { ETHERTYPE_IPV4, ETHERTYPE_IPV6 } from './frame.js';
 import { transportOf } from './transport.js';
-import { readU16 } from './wire.js';
 
 const ETHERTYPE_VLAN = 0x8100;
 const ETHERTYPE_QINQ = 0x88a8;

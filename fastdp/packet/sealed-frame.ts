@@ -6,7 +6,14 @@
  *   14  epoch u8 ‖ counter u40
  *   20  whole Ethernet frame, sealed ‖ GCM tag (16)
  */
-import { AEAD_TAG_BYTES, readU16, readU32, readU48, writeU16, writeU48 } from './wire.js';
+import {
+  AEAD_TAG_BYTES,
+  readU16,
+  readU32,
+  readU48,
+  writeU16,
+  writeU48,
+} from './datagram-layout.js';
 
 const DESTINATION = 0x0257_4e00_0000;
 const SOURCE = 0x0257_4e00_0100;

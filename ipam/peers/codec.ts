@@ -18,7 +18,7 @@ import { MAX_PEERS } from '../../core/limits.js';
 import { type PeerName, peerNameFromNumber } from '../../core/peer-name.js';
 import { clip } from '../../core/text.js';
 import type { RingEntry, RingState } from '../interfaces.js';
-import { MAX_VOTERS, type NodeEntry, type ProposalId } from '../ring/consensus.js';
+import { MAX_VOTERS, type NodeEntry, type ProposalId } from '../ring/paxos.js';
 import { ADDRESS_LIMIT, type AddressRange } from '../space/range.js';
 
 /** Far above what a network of MAX_PEERS peers comes to; a ring of this size takes 1.5 MB. */
@@ -160,7 +160,7 @@ export interface NamedAddress {
   readonly ident: string;
 }
 
-/** What two peers tell each other about themselves; see handshake.ts. */
+/** What two peers tell each other about themselves; see range-handshake.ts. */
 export interface Handshake {
   /** Of the sender: changes when its ranges need to be confirmed anew. Not 0. */
   readonly epoch: bigint;

@@ -7,7 +7,7 @@ import type { PeerName } from '../../core/peer-name.js';
 import { type AddressRange, overlaps, sizeOf } from '../space/range.js';
 import { RangeSet } from '../space/range-set.js';
 import type { NamedAddress } from './codec.js';
-import type { OwnWord, Partner, Partners } from './partners.js';
+import type { OwnWord, Partner, Partners } from './partner-claims.js';
 
 /** Peers that have not answered a question by then are not waited for. */
 const INQUIRY_MS = 2_000;

@@ -3,7 +3,8 @@
  * when we leave for good.
  */
 import { formatDuration } from '../../core/duration.js';
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { DecodeError } from '../../core/errors.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { RemovalOptions, RequestId } from '../interfaces.js';
 import type { Outbox } from '../outbox.js';
@@ -11,9 +12,9 @@ import type { Ballot } from '../peers/codec.js';
 import type { Peers } from '../peers/peers.js';
 import type { Holdings } from '../space/holdings.js';
 import { sizeOf } from '../space/range.js';
-import { chooseHeir, resolvePeer } from './leave.js';
-import { type Doubt, doubtAbout, MIN_ABSENCE_MS } from './removal.js';
+import type { Ring } from './ring.js';
 import { HAND_OVER_INCREMENT } from './ring.js';
+import { type Doubt, doubtAbout, MIN_ABSENCE_MS } from './rmpeer-check.js';
 import { TakeOver } from './take-over.js';
 
 export interface DeparturesOptions {
@@ -156,5 +157,44 @@ function formatDoubt(doubt: Doubt, name: string): string {
         `this host reaches only ${doubt.reached} of the ${doubt.owners} hosts that own addresses; the ` +
         `others may run, cut off from here. Repair the connection first. ${risk}`
       );
+  }
+}
+
+/**
+ * First found: an owner that is there, in the order of the ring; another peer that is there; any
+ * other owner; anybody. Source: docs/reference/ipam.md 12.2.
+ */
+function chooseHeir(localPeer: PeerName, peers: Peers, ring: Ring): PeerName | null {
+  const others = (list: Iterable<PeerName>): PeerName[] =>
+    [...list].filter((peer) => peer !== localPeer && peer !== 0);
+  const owners = others(ring.owners());
+  const named = others(peers.nicknames.keys());
+  const isHere = (peer: PeerName): boolean => peers.known.has(peer);
+  return owners.find(isHere) ?? named.find(isHere) ?? owners[0] ?? named[0] ?? null;
+}
+
+type FoundPeer =
+  | { readonly kind: 'found'; readonly peer: PeerName }
+  | { readonly kind: 'unknown' }
+  | { readonly kind: 'ambiguous'; readonly text: string };
+
+/** A nickname, or a name in text form; peers that own nothing are unknown. */
+function resolvePeer(text: string, peers: Peers, ring: Ring): FoundPeer {
+  const named = peers.byNickname(text);
+  const owning = named.filter((peer) => ring.hasOwner(peer));
+  if (owning.length > 1) {
+    const list = owning.map(formatPeerName).join(', ');
+    return {
+      kind: 'ambiguous',
+      text: `several peers have the nickname ${text}: ${list}; give the name of the one you mean`,
+    };
+  }
+  if (owning[0] !== undefined) return { kind: 'found', peer: owning[0] };
+  try {
+    const peer = parsePeerName(text);
+    return ring.hasOwner(peer) ? { kind: 'found', peer } : { kind: 'unknown' };
+  } catch (error) {
+    if (error instanceof DecodeError) return { kind: 'unknown' };
+    throw error;
   }
 }

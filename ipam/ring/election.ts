@@ -9,7 +9,7 @@
 import type { PeerName } from '../../core/peer-name.js';
 import type { IpamInit } from '../interfaces.js';
 import { decodeState, encodeVotes } from '../peers/codec.js';
-import { Consensus, MAX_VOTERS, type NodeEntry } from './consensus.js';
+import { Consensus, MAX_VOTERS, type NodeEntry } from './paxos.js';
 
 export interface ElectionOptions {
   readonly localPeer: PeerName;

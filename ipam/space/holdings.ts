@@ -9,7 +9,7 @@ import type { PeerName } from '../../core/peer-name.js';
 import { ANONYMOUS_IDENT, type RingEntry, type RingState } from '../interfaces.js';
 import type { GossipState } from '../peers/codec.js';
 import { MAX_RING_ENTRIES } from '../peers/codec.js';
-import type { Support } from '../peers/partners.js';
+import type { Support } from '../peers/partner-claims.js';
 import type { Peers } from '../peers/peers.js';
 import { Conflicts } from '../peers/unresolved-conflicts.js';
 import { HAND_OVER_INCREMENT, ownerIn, Ring } from '../ring/ring.js';
@@ -21,7 +21,7 @@ import {
   type RingConflict,
 } from '../ring/ring-merge.js';
 import type { IpamTuning } from '../tuning.js';
-import { OwnedTable } from './owned.js';
+import { OwnedTable } from './owned-addresses.js';
 import { type AddressRange, contains, MIN_SUBNET_ADDRESSES, overlaps, sizeOf } from './range.js';
 import { Space, subtract } from './space.js';
 
@@ -35,7 +35,7 @@ export interface HoldingsModules {
   readonly peers: Peers;
   /** Ranges in which peers use addresses, or that are not ours to hand out for another reason. */
   readonly blocked: () => readonly AddressRange[];
-  /** See `Handshakes`. */
+  /** See `RangeHandshakes`. */
   readonly isHeldBy: (peer: PeerName, address: number) => boolean;
   /** See `Partners`. */
   readonly outweighs: (peer: PeerName, silent: PeerName, address: number, nowMs: number) => boolean;

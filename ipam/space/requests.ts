@@ -18,8 +18,8 @@ import {
 } from '../interfaces.js';
 import type { Outbox } from '../outbox.js';
 import { encodeUnicast } from '../peers/codec.js';
-import type { Handshakes } from '../peers/handshake.js';
 import type { Peers } from '../peers/peers.js';
+import type { RangeHandshakes } from '../peers/range-handshake.js';
 import { TICK_MS } from '../tuning.js';
 import type { Holdings } from './holdings.js';
 import {
@@ -30,7 +30,7 @@ import {
   rangeOf,
   sizeOf,
 } from './range.js';
-import { Searches } from './searches.js';
+import { Searches } from './space-searches.js';
 
 const MAX_REQUESTS = 20_000;
 /** A claim of an address whose owner stays unreachable fails at the sixth try. */
@@ -54,7 +54,7 @@ export interface RequestsModules {
   readonly holdings: Holdings;
   readonly peers: Peers;
   readonly outbox: Outbox;
-  readonly handshakes: Handshakes;
+  readonly handshakes: RangeHandshakes;
   readonly random: Random;
   /** There is no ring and somebody needs one. */
   readonly onRingNeeded: () => void;

@@ -2,7 +2,7 @@
 import { lookup, Resolver } from 'node:dns/promises';
 import { setTimeout } from 'node:timers/promises';
 import { errorText, RequestError } from '../../core/errors.js';
-import { HOSTS_FILE, meshHosts, namesIn } from '../../core/etc-hosts-lines.js';
+import { HOSTS_FILE, meshHosts, namesIn } from '../../core/etc-hosts-of-host.js';
 import { readIfFile } from '../../core/io/edit-file.js';
 import { type Ip, isIpv6, isLinkLocal, toIp } from '../../core/ip.js';
 import { parseTargetAddress } from '../../core/target-address.js';
@@ -60,8 +60,8 @@ async function lookUp(host: string): Promise<readonly string[]> {
 const addressIn = (line: string): string => line.trim().split(/\s/)[0] ?? '';
 
 /**
- * The system's resolver takes one of two threads for each name, so names that nobody answers for keep
- * all others waiting. This one doesn't. Source: resolv.conf(5).
+ * The system's resolver takes one of two threads for each name, so names that nobody answers for
+ * keep all others waiting. This one doesn't. Source: resolv.conf(5).
  */
 async function askNameServers(host: string): Promise<string[]> {
   const lists = (readIfFile(RESOLVER_FILE) ?? '').match(/(?<=^(search|domain)[ \t]).*/gm);

@@ -1,7 +1,8 @@
 /**
  * Members on both sides of an original must know each other's keys, else they can't tell what the
  * other ones say of themselves from what the original makes up. Between neighbours of ours that is
- * the work of exchange.ts; originals have no sessions for it, but pass this channel on unread.
+ * the work of members-exchange.ts; originals have no sessions for it, but pass this channel on
+ * unread.
  *
  *   our host ── all cards with marks ──> original ──> hosts of ours behind it
  *

@@ -1,6 +1,6 @@
 /**
  * Where another host may reach this one directly, as the two tell each other with their keys
- * (pairing.ts):
+ * (pair-key-exchange.ts):
  *
  *   count u8, then for each: flags u8 (1: seen, 2: IPv6) ‖ address 4 or 16 ‖ port u16be
  */

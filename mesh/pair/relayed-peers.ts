@@ -1,7 +1,8 @@
 /**
  * Peers without a session of this router: others relay the frames between their workloads and ours.
- * Both hosts agree on a key, so that no relay can read them (pairing.ts), and try to do without
- * relays (direct-links.ts). What the data plane learns of routes passes here, since both change it.
+ * Both hosts agree on a key, so that no relay can read them (pair-key-exchange.ts), and try to do
+ * without relays (direct-links-through-nat.ts). What the data plane learns of routes passes here,
+ * since both change it.
  */
 import { parseEndpoint } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -11,8 +12,8 @@ import type { ForwardingTables } from '../overlay.js';
 import type { OverlaySwitch } from '../overlay-switch.js';
 import type { SessionTable } from '../peer/session-table.js';
 import { type Candidate, ownCandidates, type Sighting } from './candidates.js';
-import { DirectLinks } from './direct-links.js';
-import { Pairing } from './pairing.js';
+import { DirectLinks } from './direct-links-through-nat.js';
+import { Pairing } from './pair-key-exchange.js';
 
 export interface RelayedPeersModules {
   readonly random: Random;

@@ -1,7 +1,7 @@
 /**
  * Who may join: whether the peer has its name to itself (duplicate-peer-name.ts), is a member
- * (members/exchange.ts), and finds room (admission.ts). A session waits here from its introduction
- * on. Source: docs/reference/wire-protocol.md 3.10.
+ * (members/members-exchange.ts), and finds room (admission.ts). A session waits here from its
+ * introduction on. Source: docs/reference/wire-protocol.md 3.10.
  *
  *   meet ─> holder of the name ─> members ─> decision ─> onAdmit
  *                   └────────────────┴───────────┴─────> refused
@@ -13,8 +13,8 @@ import { DecodeError } from '../../core/errors.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { excerpt } from '../../core/text.js';
 import { TAG } from '../control-message.js';
-import { MEMBERS_FEATURE, MembersExchange, type Rejection } from '../members/exchange.js';
 import type { Members } from '../members/members.js';
+import { MEMBERS_FEATURE, MembersExchange, type Rejection } from '../members/members-exchange.js';
 import type { MeshCounters } from '../mesh-counters.js';
 import type { MeshOptions } from '../mesh-types.js';
 import {
@@ -26,8 +26,8 @@ import {
 } from './admission.js';
 import type { Introduction } from './connection.js';
 import { decodeNameMessage, encodeRefusal, type NameClaims } from './duplicate-peer-name.js';
-import { prepareHandshakes } from './exchange-ours.js';
-import { type LeaveReason, leaveForError, leaveLater } from './leave.js';
+import { prepareHandshakes } from './key-exchange-ours.js';
+import { type LeaveReason, leaveForError, leaveLater } from './leave-reasons.js';
 import { isLostByCaller } from './open-connections.js';
 import {
   type AdmittedSession,

@@ -7,8 +7,13 @@ import { type Cidr, cidrContains, ipOf, isIpv6, toIp } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { excerpt } from '../../core/text.js';
 import { type DataCipher, OLD_STYLE_OVERLAY } from '../overlay.js';
-import { type Cipher, commonCipher, noCommonCipherText } from './ciphers.js';
-import { CONNECTED_TO_SELF, type LeaveReason, leaveLater, ORIGINAL_OVER_IPV6 } from './leave.js';
+import {
+  CONNECTED_TO_SELF,
+  type LeaveReason,
+  leaveLater,
+  ORIGINAL_OVER_IPV6,
+} from './leave-reasons.js';
+import { type Cipher, commonCipher, noCommonCipherText } from './negotiate-cipher.js';
 
 /** The new connection. */
 export interface AdmissionRequest {

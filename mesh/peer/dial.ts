@@ -23,10 +23,15 @@ import type { Standing } from '../book/standing.js';
 import type { Choice } from '../topology/chosen-links.js';
 import { listeningAddresses } from '../topology/link-address.js';
 import type { PeerLink } from '../topology/peer-entry.js';
-import { type DialError, DialTarget, MAX_INTERVAL_MS, type TargetState } from './dial-target.js';
+import {
+  type DialError,
+  DialTarget,
+  MAX_INTERVAL_MS,
+  type TargetState,
+} from './dial-target-backoff.js';
 import { type ConnectItem, DirectPeers } from './direct-peers.js';
 import { KnownNeighbours, type KnownPeer } from './known-neighbours.js';
-import { CONNECTED_TO_SELF, ORIGINAL_OVER_IPV6 } from './leave.js';
+import { CONNECTED_TO_SELF, ORIGINAL_OVER_IPV6 } from './leave-reasons.js';
 
 /** The least pause for an address that leads to this host itself. */
 const SELF_INTERVAL_MS = 30_000;

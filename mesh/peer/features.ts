@@ -21,8 +21,8 @@ import {
 import { excerpt } from '../../core/text.js';
 import { DIGESTS_FEATURE, DIGESTS_VERSION } from '../gossip/digests.js';
 import { EAGER_FEATURE, parseEager } from '../topology/chosen-links.js';
-import { announceCiphers, CIPHERS_FEATURE, type Cipher, parseCiphers } from './ciphers.js';
 import { parseSeniority, SENIORITY_FEATURE } from './duplicate-peer-name.js';
+import { announceCiphers, CIPHERS_FEATURE, type Cipher, parseCiphers } from './negotiate-cipher.js';
 import { CONNECTIONS_FEATURE, parseConnections } from './open-connections.js';
 
 /** How this router identifies itself to all peers. */

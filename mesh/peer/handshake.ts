@@ -3,22 +3,22 @@
  *
  *   "weave" ‖ min u8 ‖ max u8      both at once; the highest common version counts
  *
- * Then `exchange-ours.ts` or `exchange-original.ts` takes over.
+ * Then `key-exchange-ours.ts` or `key-exchange-original.ts` takes over.
  * Source: docs/reference/wire-protocol.md 3.2.
  */
 import { concatBytes, equalBytes, utf8 } from '../../core/bytes.js';
 import { ProtocolError } from '../../core/errors.js';
 import type { Random } from '../../core/random.js';
+import type { InputBuffer } from './input-buffer.js';
 import type {
   Exchange,
   ExchangeModules,
   HandshakeOptions,
   HandshakeResult,
   ProtocolVersion,
-} from './exchange.js';
-import { OriginalExchange } from './exchange-original.js';
-import { OurExchange } from './exchange-ours.js';
-import type { InputBuffer } from './input-buffer.js';
+} from './key-exchange.js';
+import { OriginalExchange } from './key-exchange-original.js';
+import { OurExchange } from './key-exchange-ours.js';
 
 /** The protocol versions that we offer. */
 export interface VersionRange {

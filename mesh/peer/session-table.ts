@@ -22,7 +22,7 @@ export interface Session {
   readonly mayBeUnknown: boolean;
   readonly trustsRemote: boolean;
   readonly connection: Connection;
-  /** What the peer was told of it; empty: nothing. See members/exchange.ts. */
+  /** What the peer was told of it; empty: nothing. See members/members-exchange.ts. */
   readonly membersDigest: string;
   /** Set on admission; the connection is in the topology from then on. */
   introduction: Introduction | null;

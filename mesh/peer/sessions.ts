@@ -17,7 +17,7 @@ import type { Random } from '../../core/random.js';
 import type { RateLimitedLog } from '../../core/rate-limited-log.js';
 import { excerpt } from '../../core/text.js';
 import { TAG } from '../control-message.js';
-import { MEMBERS_FEATURE } from '../members/exchange.js';
+import { MEMBERS_FEATURE } from '../members/members-exchange.js';
 import type { MeshCounters } from '../mesh-counters.js';
 import type { MeshAction, MeshOptions, NewSocket } from '../mesh-types.js';
 import type { DataCipher } from '../overlay.js';
@@ -27,10 +27,10 @@ import { AdmissionControl, type SessionsView } from './admission-control.js';
 import { Connection, type Introduction } from './connection.js';
 import type { NameClaims } from './duplicate-peer-name.js';
 import { announceAddresses } from './features.js';
-import type { KeyAction } from './fresh-keys.js';
-import { type LeaveReason, leaveLater } from './leave.js';
+import { type LeaveReason, leaveLater } from './leave-reasons.js';
 import { announceConnections } from './open-connections.js';
 import { RecentRefusals, type Refusal } from './recent-refusals.js';
+import type { KeyAction } from './rekeying.js';
 import { type AdmittedSession, isAdmitted, type Session, SessionTable } from './session-table.js';
 
 /** Peers for which we remember why the last session ended. */
@@ -78,7 +78,7 @@ export interface SessionsModules {
   /** The peer was admitted. Messages can be sent to it after this returns. */
   readonly onAdmitted: (session: AdmittedSession, cipher: DataCipher, nowMs: number) => void;
   readonly onMessage: (session: Session, tag: number, payload: Uint8Array, nowMs: number) => void;
-  /** See fresh-keys.ts: `handleKeyReady` must follow on `renew-key`. */
+  /** See rekeying.ts: `handleKeyReady` must follow on `renew-key`. */
   readonly onKey: (session: Session, action: KeyAction) => void;
   /** @param superseded another session with the same peer has replaced this one */
   readonly onEnded: (

@@ -9,7 +9,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { Clock } from '../../core/clock.js';
 import { errorCode, RequestError } from '../../core/errors.js';
-import type { Checks } from '../../core/io/checks.js';
+import type { Checks } from '../../core/io/periodic-checks.js';
 import { type Cidr, formatCidr } from '../../core/ip.js';
 import { formatIpv4, type Ipv4, toCidr, toIpv4Cidr } from '../../core/ipv4.js';
 import type { Logger } from '../../core/log.js';

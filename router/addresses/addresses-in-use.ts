@@ -61,7 +61,7 @@ export async function findPreClaims(
     for (const cidr of addressesIn(cidrs)) {
       if (allowed?.includes(cidr.address) === false) continue;
       const holder = filed.get(cidr.address);
-      // machines/ allocates what is used there, under another identifier.
+      // virtual-machines/ allocates what is used there, under another identifier.
       if (holder === undefined && !isOwnPort(portName)) continue;
       if (holder === undefined && ++unfiled > MAX_WORKLOAD_ADDRESSES) continue;
       const { ident, watched } = holder ?? { ident: found, watched: true };

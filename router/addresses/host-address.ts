@@ -6,7 +6,7 @@
 
 import type { Complaints } from '../../core/complaints.js';
 import { errorCode, errorText } from '../../core/errors.js';
-import type { Checks } from '../../core/io/checks.js';
+import type { Checks } from '../../core/io/periodic-checks.js';
 import { cidrContains, formatCidr, type Ip } from '../../core/ip.js';
 import { toCidr } from '../../core/ipv4.js';
 import type { IpamStatus } from '../../ipam/interfaces.js';

@@ -1,6 +1,6 @@
 /**
  * Gives workloads of this host other addresses, since theirs belong to the hosts that it joins.
- * No data flows before that is done, see ipam/arrival.ts.
+ * No data flows before that is done, see ipam/arrival-gate.ts.
  *
  *   this host itself         exposed with another address, then the old one is hidden
  *   on a Docker network      its engine disconnects and connects it
@@ -20,7 +20,7 @@ import { EXPOSE_IDENT, type StrandedStatus } from '../../ipam/interfaces.js';
 import type { AttachControl } from '../api/control-interface.js';
 import type { ExposureRecord } from '../host/exposures.js';
 import type { Attachment } from '../linux/link-state.js';
-import type { Book } from '../workloads/book.js';
+import type { WorkloadBook } from '../workloads/workload-book.js';
 
 /** Without an address by then, a workload loses its old one all the same. */
 const LIMIT_MS = 30_000;
@@ -54,7 +54,7 @@ export interface RenumberModules {
     /** @returns the new address; null: no engine gave it this one */
     renumber(address: Ip): Promise<string | null>;
   } | null;
-  readonly book: Pick<Book, 'wishOf'>;
+  readonly book: Pick<WorkloadBook, 'wishOf'>;
   readonly names: {
     /** Names of the first address lead to the second one, too. */
     follow(before: string, after: string): void;

@@ -3,7 +3,7 @@
  * API, the command line and the page use plain values instead.
  */
 import type { CniReply, CniRequest } from '../../api/cni.js';
-import type { JoinTokenReply, JoinTokenRequest } from '../../api/join.js';
+import type { JoinTokenReply, JoinTokenRequest } from '../../api/join-token-request.js';
 import type { ChangeMembersReply, ChangeMembersRequest } from '../../api/members.js';
 import type { NetworkEvent, NetworkPast } from '../../api/overview.js';
 import type { PacketQuestion, PacketVerdict } from '../../api/packet-filter.js';

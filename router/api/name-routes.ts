@@ -7,7 +7,7 @@ import { parseHostName } from '../../core/domain-name.js';
 import { DecodeError, RequestError } from '../../core/errors.js';
 import { expectHostAddress } from '../../core/host-cidr.js';
 import { bitsOf, parseIp } from '../../core/ip.js';
-import { MAX_CONTAINER_ID_CHARS } from '../../dns/gossip-codec.js';
+import { MAX_CONTAINER_ID_CHARS } from '../../dns/gossip-codec-original.js';
 import { type NameEntry, orderInLists } from '../../dns/name-entry.js';
 import type { NameFilter } from '../../dns/names.js';
 import { parseAddress, parseRecord, type RecordData } from '../../dns/record-data.js';

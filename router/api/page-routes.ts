@@ -1,6 +1,6 @@
 /** The status page and the data that it shows. Everything is loaded when it is first asked for. */
 import { ApiPath } from '../../api/http-paths.js';
-import { shared } from '../../core/io/shared.js';
+import { singleFlight } from '../../core/io/single-flight.js';
 import type { PageFile } from '../report/io/page-files.js';
 import type { Control } from './control-interface.js';
 import { send } from './io/http-routes.js';
@@ -43,7 +43,7 @@ export function pageRoutes(): Route[] {
 
 /** For the page, `weave top` and `weave events`. */
 export function overviewRoutes(control: Control): Route[] {
-  const overview = shared(async () => {
+  const overview = singleFlight(async () => {
     const { buildOverview } = await import('../report/build-overview.js');
     const [report, attachments, { ok, text }] = await Promise.all([
       control.reporter.report(),
@@ -52,7 +52,7 @@ export function overviewRoutes(control: Control): Route[] {
     ]);
     return buildOverview(report, attachments, ok ? null : text, control.recorder.events);
   });
-  const history = shared(async () => control.recorder.history);
+  const history = singleFlight(async () => control.recorder.history);
   return [
     {
       method: 'GET',

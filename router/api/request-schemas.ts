@@ -1,6 +1,6 @@
 /** Schemas of JSON request bodies. The messages are for users. Types: api/workloads.ts. */
 import { z } from 'zod';
-import { MAX_TOKEN_SECONDS } from '../../api/join.js';
+import { MAX_TOKEN_SECONDS } from '../../api/join-token-request.js';
 import {
   MAX_ADDRESSES_PER_REQUEST,
   MAX_NAMES_PER_REQUEST,

@@ -1,18 +1,18 @@
 /**
  * HTTP server of the router with up to five listeners: control API (TCP and a Unix socket for
  * root), status (read-only), metrics and those of network policies. Sizes and times are limited,
- * and malformed requests are counted. application.ts answers.
+ * and malformed requests are counted. answer-requests.ts answers.
  * Source: docs/reference/http-api.md 1, 9.
  */
 
 import { isLoopback, type ListenAddress } from '../../core/listen-address.js';
-import type { Offer } from '../process/offers.js';
+import type { Offer } from '../process/optional-listeners.js';
 import {
   type ApiServerModules,
   answerRequests,
   type Purpose,
   type RequestChecks,
-} from './application.js';
+} from './answer-requests.js';
 import { type Listening, listen } from './io/listen.js';
 
 export interface ApiServerOptions {

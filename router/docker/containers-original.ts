@@ -4,8 +4,8 @@
  * attached at each start, like those of `weave attach`. Its router must not start any more.
  */
 import type { Complaints } from '../../core/complaints.js';
-import { NO_WISH } from '../workloads/book.js';
 import type { BookRunner } from '../workloads/book-runner.js';
+import { NO_WISH } from '../workloads/workload-book.js';
 import type { DockerEngines } from './io/docker-engines.js';
 import { wantedAddresses } from './proxy-rules.js';
 

@@ -8,8 +8,8 @@
 import type { Clock } from '../../core/clock.js';
 import type { Complaints } from '../../core/complaints.js';
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
-import type { Checks } from '../../core/io/checks.js';
 import { editFile } from '../../core/io/edit-file.js';
+import type { Checks } from '../../core/io/periodic-checks.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import { SerialQueue } from '../../core/serial-queue.js';
@@ -20,7 +20,7 @@ import type { NameService } from '../names/name-service.js';
 import { addressOf } from '../names/workload-names.js';
 import type { ContainerNaming } from '../options/dns-options.js';
 import type { DockerConfig, ProxyConfig } from '../options/docker-options.js';
-import { offer } from '../process/offers.js';
+import { offer } from '../process/optional-listeners.js';
 import type { DockerReportInput } from '../report/report-docker.js';
 import type { BookRunner, WorkloadListener } from '../workloads/book-runner.js';
 import type { Connector } from '../workloads/connect.js';

@@ -58,7 +58,7 @@ const PORT_LIMITS: PortLimits = {
  * Frames a second of a port in a loop. A frame that circles in a LAN is faster, and gets dropped.
  */
 export const LOOPED_LIMIT = 1000;
-/** What machines/io/loop-watch.ts sends. `to` is a locally administered group. */
+/** What virtual-machines/io/bridge-loop-watch.ts sends. `to` is a locally administered group. */
 export const LOOP_PROBE = { to: '03:57:4e:4c:4f:50', everyMs: 4000 } as const;
 /** Some probes may get lost. */
 const LOOPED_LIFETIME = `${(4 * LOOP_PROBE.everyMs) / 1000}s`;
@@ -95,8 +95,8 @@ const EXTENSIONS = '{ 0, 43, 44, 50, 51, 60, 135, 139, 140 }';
 const ARP_FORM = 'arp htype 1 arp ptype ip arp hlen 6 arp plen 4 meta length <= 46';
 
 /**
- * Also behind an empty VLAN tag, which receivers take away. Without a protocol, `nft` adds a look at
- * the type of the frame, and that is the tag's.
+ * Also behind an empty VLAN tag, which receivers take away. Without a protocol, `nft` adds a look
+ * at the type of the frame, and that is the tag's.
  */
 const ICMPV6_TYPE = 'meta l4proto 58 icmpv6 type';
 
@@ -108,7 +108,7 @@ const limitOf = (set: 'broadcasts' | 'multicasts', limits: PortLimits, to = 'flo
   `update @${set} { iifname limit rate over ${limits[set]}/second burst ${limits[set]} packets } ` +
   `goto ${to}`;
 
-/** What the bridge sends to listeners only: see host/group-filter.ts. A broadcast is 1. */
+/** What the bridge sends to listeners only: see host/multicast-snooping.ts. A broadcast is 1. */
 const IS_FILTERED = 'meta pkttype 2 ip daddr 224.0.1.0-239.255.255.255';
 
 /**

@@ -31,7 +31,7 @@ import {
   placeOf,
   refusesByDefault,
   replacesSources,
-} from './foreign-rules.js';
+} from './foreign-chain-scripts.js';
 
 /** Chains beyond this number are ignored. Hosts have a handful. */
 const MAX_CHAINS = 32;

@@ -17,16 +17,16 @@ import {
   isLinkLocal,
   parseCidr,
 } from '../../core/ip.js';
+import { askersAmong } from '../filter/foreign-chain-scripts.js';
 import { ForeignChains } from '../filter/foreign-chains.js';
-import { askersAmong } from '../filter/foreign-rules.js';
-import type { FilterWriter, KeptRules } from '../filter/io/filter-writer.js';
 import {
   type Exposure,
   hostRuleset,
   type Lans,
   type NameServerPlace,
   NO_LANS,
-} from '../filter/rulesets.js';
+} from '../filter/host-ruleset.js';
+import type { FilterWriter, KeptRules } from '../filter/io/filter-writer.js';
 import type { HostModules } from '../linux/host-modules.js';
 import { KERNEL_PORT_NAME } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';

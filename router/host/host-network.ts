@@ -13,24 +13,24 @@ import { type Cidr, formatCidr, type Ip } from '../../core/ip.js';
 import { formatMac, type Mac, parseMac } from '../../core/mac.js';
 import type { GuardedBridge } from '../filter/anti-spoofing-rules.js';
 import { askPacketFilter } from '../filter/find-dropping-rule.js';
+import type { Lans, NameServerPlace } from '../filter/host-ruleset.js';
 import { FilterWriter } from '../filter/io/filter-writer.js';
 import { PortSecurity, type PortSecurityOptions } from '../filter/port-security.js';
-import type { Lans, NameServerPlace } from '../filter/rulesets.js';
-import { FullTables } from '../linux/full-tables.js';
+import { FullTables } from '../linux/full-kernel-tables.js';
 import type { HostModules } from '../linux/host-modules.js';
 import { isOwnPort, leadsToMachine } from '../linux/interface-names.js';
 import { type Attachment, type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
 import { Bridge } from './bridge.js';
-import { BridgeFilter } from './bridge-filter.js';
+import { BridgeNetfilter } from './bridge-netfilter.js';
 import { MIN_BRIDGE_MTU } from './bridge-plan.js';
 import { type ExposureRecord, type ExposureStore, Exposures } from './exposures.js';
-import { Ipv6Forwarding } from './forwarding.js';
-import { GroupFilter } from './group-filter.js';
 import { HostRoutes } from './host-routes.js';
-import { removeTraces, tracesOn } from './io/traces.js';
+import { leftoversOn, removeLeftovers } from './io/leftovers.js';
+import { Ipv6Forwarding } from './ipv6-forwarding.js';
 import { JobQueue } from './job-queue.js';
 import { KeptAliases } from './kept-aliases.js';
 import { Attachments } from './list-workloads.js';
+import { MulticastSnooping } from './multicast-snooping.js';
 
 /** Limit of pending calls; more are refused with `host-busy`. */
 const MAX_WAITING_CALLS = 256;
@@ -74,8 +74,8 @@ export class HostNetwork {
   readonly filter: FilterWriter;
   readonly #bridge: Bridge;
   /** null: nobody needs it. */
-  readonly #bridgeFilter: BridgeFilter | null;
-  readonly #groups = new GroupFilter();
+  readonly #netfilter: BridgeNetfilter | null;
+  readonly #snooping = new MulticastSnooping();
   readonly #aliases = new KeptAliases();
   readonly #attachments: Attachments;
   readonly #exposures: Exposures;
@@ -108,7 +108,7 @@ export class HostNetwork {
       { bridge, tapName, mtu, peerMac: formatMac(options.peerMac) },
       modules,
     );
-    this.#bridgeFilter = options.filtersBridge ? new BridgeFilter(bridge, modules) : null;
+    this.#netfilter = options.filtersBridge ? new BridgeNetfilter(bridge, modules) : null;
     const routes = { bridge, meshPort };
     this.routes = new HostRoutes(routes, {
       ...modules,
@@ -306,7 +306,7 @@ export class HostNetwork {
     this.routes.leadAnswers();
     this.filterBridge();
     const { ip, netns, complaints } = this.#modules;
-    ip.change(netns.host, this.#groups.review(bridge, links, nowMs));
+    ip.change(netns.host, this.#snooping.review(bridge, links, nowMs));
     ip.change(netns.host, this.#aliases.review(bridge.name, links));
     const guarded = guardedBridge(bridge, links);
     await this.portSecurity.review(namesOf(links), guarded);
@@ -319,7 +319,7 @@ export class HostNetwork {
    * null. Known after `reconcile`.
    */
   get groupsFault(): string | null {
-    return this.#groups.hasOriginals ? 'it has containers that Weave Net 2 attached' : null;
+    return this.#snooping.hasOriginals ? 'it has containers that Weave Net 2 attached' : null;
   }
 
   /** Tries out what the packet filter does with such packets. @throws {RequestError} */
@@ -337,12 +337,12 @@ export class HostNetwork {
 
   /** Why network policies do not hold between pods of this host, in a sentence; null: they do. */
   get policyFault(): string | null {
-    return this.#bridgeFilter?.fault ?? null;
+    return this.#netfilter?.fault ?? null;
   }
 
   /** Packets between workloads pass the packet filter. To be called each second. */
   filterBridge(): void {
-    if (this.#bridgeFilter?.check()) this.#counters.ruleRepairs += 1;
+    if (this.#netfilter?.check()) this.#counters.ruleRepairs += 1;
     const fault = this.policyFault;
     const what = 'network policies and services fail between pods of this host';
     this.#modules.complaints.set('filter of the bridge', fault && `${what}: ${fault}`);
@@ -357,8 +357,8 @@ export class HostNetwork {
       this.#isUp = false;
       await this.filter.stop();
       this.#exposures.forget();
-      const traces = tracesOn(this.#options.bridge, this.#modules);
-      const problems = await removeTraces(traces);
+      const leftovers = leftoversOn(this.#options.bridge, this.#modules);
+      const problems = await removeLeftovers(leftovers);
       if (problems.length > 0) throw new WeaveError('reset-incomplete', problems.join('; '));
     });
   }

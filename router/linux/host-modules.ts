@@ -17,7 +17,7 @@ import type {
   SetElement,
   TraceStep,
 } from '../../core/nftables.js';
-import type { TableReadings } from './full-tables.js';
+import type { TableReadings } from './full-kernel-tables.js';
 import type { IpChange } from './ip-change.js';
 import type { LinkState, RouteState } from './link-state.js';
 

@@ -11,10 +11,10 @@ import type { Clock } from '../../core/clock.js';
 import type { Complaints } from '../../core/complaints.js';
 import { isContainerId } from '../../core/containers.js';
 import { errorCode, errorText, RequestError } from '../../core/errors.js';
-import { hostLine } from '../../core/etc-hosts-lines.js';
+import { hostLine } from '../../core/etc-hosts-of-host.js';
 import { hasCidr } from '../../core/host-cidr.js';
-import type { Checks } from '../../core/io/checks.js';
 import type { Resolver } from '../../core/io/netns-resolver.js';
+import type { Checks } from '../../core/io/periodic-checks.js';
 import {
   type Cidr,
   cidrContains,
@@ -48,7 +48,7 @@ import type { BookRunner } from '../workloads/book-runner.js';
 import { inspectContainer } from '../workloads/io/container-inspector.js';
 import type { StoredName, WorkloadStore } from '../workloads/io/workload-store.js';
 import { HostNames } from './host-names.js';
-import { HostsFile } from './io/hosts-file.js';
+import { HostsFile } from './io/write-etc-hosts.js';
 import { MachineNames } from './machine-names.js';
 import { addressOf, type FormerNames, WorkloadNames } from './workload-names.js';
 

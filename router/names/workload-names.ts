@@ -1,6 +1,7 @@
 /**
  * Registers the DNS names of workloads: those given by the user at attach, and the one derived from
- * a container. When a workload ends, the book (workloads/book.ts) has all of its names removed.
+ * a container. When a workload ends, the book (workloads/workload-book.ts) has all of its names
+ * removed.
  * Source: docs/reference/weavedns.md 10.2, 10.3.
  */
 import { type ContainerInfo, isContainerId } from '../../core/containers.js';
@@ -11,7 +12,7 @@ import type { Logger } from '../../core/log.js';
 import type { NameFilter, Names } from '../../dns/names.js';
 import { parseAddress } from '../../dns/record-data.js';
 import type { ContainerNaming } from '../options/dns-options.js';
-import type { Book } from '../workloads/book.js';
+import type { WorkloadBook } from '../workloads/workload-book.js';
 import { containerFqdn } from './container-name.js';
 
 /** What a container was called before it was renamed. */
@@ -25,7 +26,7 @@ export interface WorkloadNamesModules {
   readonly names: Names;
   /** null: no engine knows it. */
   readonly inspect: (container: string) => Promise<ContainerInfo | null>;
-  readonly book: Pick<Book, 'wishOf'>;
+  readonly book: Pick<WorkloadBook, 'wishOf'>;
   readonly twins: Ipv6Twins;
   readonly log: Logger;
 }

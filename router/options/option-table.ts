@@ -24,7 +24,7 @@ import {
 import { isGroupMac, type Mac } from '../../core/mac.js';
 import { type PeerName, parsePeerName } from '../../core/peer-name.js';
 import { DATA_PATH_PARTS } from '../../fastdp/io/offloads.js';
-import { CIPHERS } from '../../mesh/peer/ciphers.js';
+import { CIPHERS } from '../../mesh/peer/negotiate-cipher.js';
 import { dnsOptions } from './dns-options.js';
 import { dockerOptions } from './docker-options.js';
 import { ipamOptions } from './ipam-options.js';

@@ -1,14 +1,14 @@
 /**
  * Reads the network password and keeps it secret. Sources, in order of precedence: `--password`,
  * `--password-file`, WEAVE_PASSWORD, WEAVE_PASSWORD_FILE, password-file in the configuration file,
- * the systemd credential `weave-password`, and at last /etc/weave/password if it exists: a host that
- * has the password of its network does not run in the clear because an option was forgotten.
+ * the systemd credential `weave-password`, and at last /etc/weave/password if it exists: a host
+ * that has the password of its network does not run in the clear because an option was forgotten.
  *
  * A password in the daemon's arguments is visible to every user in /proc/PID/cmdline until the
- * process overwrites it, which process/io/conceal.ts does before anything else: on Linux, setting
- * the process title overwrites the memory of all arguments. `weave launch` never passes it as an
- * argument. The initial environment (/proc/PID/environ) cannot be overwritten, but only root and
- * the user of the process can read it. The variable is deleted so that child processes do not
+ * process overwrites it, which process/io/conceal-secrets.ts does before anything else: on Linux,
+ * setting the process title overwrites the memory of all arguments. `weave launch` never passes it
+ * as an argument. The initial environment (/proc/PID/environ) cannot be overwritten, but only root
+ * and the user of the process can read it. The variable is deleted so that child processes do not
  * inherit it.
  */
 import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';

@@ -1,5 +1,5 @@
 /** What `weave connect`, `forget`, `rmpeer`, `join-token` and `ping` do, and how a host leaves. */
-import type { JoinTokenReply, JoinTokenRequest } from '../../api/join.js';
+import type { JoinTokenReply, JoinTokenRequest } from '../../api/join-token-request.js';
 import type { PingReply, PingTarget } from '../../api/ping.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import { formatCidr, ipOf } from '../../core/ip.js';
@@ -13,7 +13,7 @@ import type { AddressService } from '../addresses/address-service.js';
 import type { AddressProbes } from '../addresses/io/address-probes.js';
 import type { PeerControl, RemovedPeer } from '../api/control-interface.js';
 import type { HostNetwork } from '../host/host-network.js';
-import { expectNotLeftOut } from '../report/review-state.js';
+import { expectNotLeftOut } from '../report/status-warnings.js';
 import type { StateStore } from '../state/io/state-store.js';
 import type { JoinService } from './io/join-service.js';
 import type { UnresolvedTargets } from './io/unresolved-targets.js';

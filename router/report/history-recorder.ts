@@ -4,14 +4,14 @@ import type { NetworkEvent, NetworkPast } from '../../api/overview.js';
 import { eventText } from '../../api/overview-texts.js';
 import type { Report } from '../../api/report.js';
 import type { Clock } from '../../core/clock.js';
-import type { Checks } from '../../core/io/checks.js';
+import type { Checks } from '../../core/io/periodic-checks.js';
 import type { Logger } from '../../core/log.js';
 import { formatPeerName } from '../../core/peer-name.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import type { StateStore } from '../state/io/state-store.js';
 import { glimpseOf } from './build-overview.js';
 import { Events } from './events.js';
-import { History } from './history.js';
+import { LinkHistory } from './link-history.js';
 import type { RoundTrips } from './round-trips.js';
 
 const INTERVAL_MS = 10_000;
@@ -28,7 +28,7 @@ export interface HistoryRecorderModules {
 export class HistoryRecorder {
   readonly #modules: HistoryRecorderModules;
   readonly #events: Events;
-  readonly #history = new History();
+  readonly #history = new LinkHistory();
 
   constructor(modules: HistoryRecorderModules) {
     const { store, clock, mesh } = modules;

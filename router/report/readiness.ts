@@ -6,7 +6,7 @@
  */
 import { codeOf, type FaultCode, faultOf } from '../../api/faults.js';
 import type { MeshStatus } from '../../mesh/status.js';
-import { refusalOf } from './review-state.js';
+import { refusalOf } from './status-warnings.js';
 
 export interface Health {
   readonly ok: boolean;

@@ -21,7 +21,7 @@ import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../core/peer-nam
 import { printable } from '../../core/text.js';
 import type { OffloadState } from '../../fastdp/io/offloads.js';
 import type { DataPlaneStatus } from '../../fastdp/status.js';
-import type { DirectFault } from '../../mesh/pair/direct-links.js';
+import type { DirectFault } from '../../mesh/pair/direct-links-through-nat.js';
 import type { ConnectionStatus, MeshStatus, PeerStatus } from '../../mesh/status.js';
 import { mapOf, presentLists } from './exact-json.js';
 import type { Flow } from './flow-table.js';

@@ -8,7 +8,7 @@ import { SerialQueue } from '../../core/serial-queue.js';
 import { NETWORK_NAME, type PodInterface } from '../../k8s/api/second-network-annotation.js';
 import type { Sandbox } from '../../k8s/runtime/sandbox.js';
 import type { CniService } from '../cni/cni-service.js';
-import type { Wish } from './pod-annotation.js';
+import type { Wish } from './parse-annotation.js';
 
 /**
  * `eth0`, the default route and the pod's resolver stay as they are. Few other networks have

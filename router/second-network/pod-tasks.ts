@@ -11,7 +11,7 @@ import {
   refusedCondition,
 } from '../../k8s/api/second-network-annotation.js';
 import type { NodePod } from './node-pods.js';
-import { parseWish, type Wish } from './pod-annotation.js';
+import { parseWish, type Wish } from './parse-annotation.js';
 
 const FIRST_RETRY_MS = 1_000;
 const LAST_RETRY_MS = 30_000;

@@ -1,6 +1,6 @@
 /**
- * Drives the book of workloads (book.ts): follows the ports of the bridge and the container
- * engines, and has done what the book decides.
+ * Drives the book of workloads (workload-book.ts): follows the ports of the bridge and the
+ * container engines, and has done what the book decides.
  *
  *   ports, engines, attach, API ──> book ──┬──> names are removed
  *                                          ├──> addresses are released
@@ -12,18 +12,23 @@ import type { Clock } from '../../core/clock.js';
 import type { Complaints } from '../../core/complaints.js';
 import type { ContainerState } from '../../core/containers.js';
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
-import type { Checks } from '../../core/io/checks.js';
+import type { Checks } from '../../core/io/periodic-checks.js';
 import type { Logger } from '../../core/log.js';
 import type { Names } from '../../dns/names.js';
 import { EXPOSE_IDENT } from '../../ipam/interfaces.js';
 import type { IpamRunner } from '../../ipam/io/runner.js';
 import type { HostNetwork } from '../host/host-network.js';
-import { Book, type BookAction, type RouteOut, type Wish } from './book.js';
 import { bridgePorts } from './io/bridge-ports.js';
 import { ContainerWatch } from './io/container-watch.js';
 import type { ContainerEvent } from './io/engine-api.js';
 import type { WorkloadStore } from './io/workload-store.js';
 import type { WeaveAttach, WorkloadIdentity } from './weave-attach.js';
+import {
+  type RouteOut,
+  type Wish,
+  WorkloadBook,
+  type WorkloadBookAction,
+} from './workload-book.js';
 
 /** Also finds workloads without a port, whose namespaces end unannounced. */
 const LOOK_INTERVAL_MS = 5000;
@@ -73,7 +78,7 @@ export interface BookRunnerModules {
 export class BookRunner {
   readonly #bridge: string;
   readonly #modules: BookRunnerModules;
-  readonly #book: Book;
+  readonly #book: WorkloadBook;
   readonly #containers: ContainerWatch;
   #endChecks: () => void = () => {};
   #executors: Partial<BookExecutors> = {};
@@ -98,7 +103,7 @@ export class BookRunner {
       },
       log,
     );
-    this.#book = new Book(workloadStore.loaded.workloads, {
+    this.#book = new WorkloadBook(workloadStore.loaded.workloads, {
       containerState: (id, engine) => this.containerState(id, engine),
       engineOf: (id) => this.#containers.engineOf(id),
       namespaceExists,
@@ -108,7 +113,7 @@ export class BookRunner {
 
   /** For questions; changes go through this class. */
   get book(): Omit<
-    Book,
+    WorkloadBook,
     'pollAction' | 'expect' | 'wish' | 'lead' | 'detach' | 'begin' | `handle${string}`
   > {
     return this.#book;
@@ -123,7 +128,7 @@ export class BookRunner {
     this.#listeners.push(listener);
   }
 
-  /** With the bridge in place. @param holders as for `Book.begin`. */
+  /** With the bridge in place. @param holders as for `WorkloadBook.begin`. */
   async begin(holders: ReadonlyMap<string, string | null> = new Map()): Promise<void> {
     const interfaces = await this.#modules.host.interfaceNames();
     this.#drive((nowMs) => this.#book.begin(holders, interfaces, nowMs));
@@ -159,22 +164,22 @@ export class BookRunner {
     return { ...found, id: first ?? found.ident };
   }
 
-  /** See `Book.expect`. */
+  /** See `WorkloadBook.expect`. */
   expect(id: string, port?: string | null): void {
     this.#drive(() => this.#book.expect(id, port));
   }
 
-  /** See `Book.wish`. */
+  /** See `WorkloadBook.wish`. */
   wish(id: string, wish: Wish): void {
     this.#drive(() => this.#book.wish(id, wish));
   }
 
-  /** See `Book.lead`. */
+  /** See `WorkloadBook.lead`. */
   lead(id: string, routes: readonly RouteOut[]): void {
     this.#drive(() => this.#book.lead(id, routes));
   }
 
-  /** See `Book.detach`. */
+  /** See `WorkloadBook.detach`. */
   detach(id: string, cidrs: readonly string[], isLast: boolean): void {
     this.#drive(() => this.#book.detach(id, cidrs, isLast));
   }
@@ -243,7 +248,7 @@ export class BookRunner {
     this.#modules.complaints.set('restarted containers', this.#book.faults());
   }
 
-  #perform(action: BookAction): void {
+  #perform(action: WorkloadBookAction): void {
     const { addresses, names } = this.#executors;
     switch (action.type) {
       case 'ended':
@@ -267,7 +272,7 @@ export class BookRunner {
     }
   }
 
-  async #attach({ id, addresses, wish }: BookAction & { type: 'attach' }): Promise<void> {
+  async #attach({ id, addresses, wish }: WorkloadBookAction & { type: 'attach' }): Promise<void> {
     const { log } = this.#modules;
     const fields = { container: id.slice(0, 12), before: wish.cidrs.join(' ') };
     try {

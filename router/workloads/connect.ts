@@ -15,14 +15,14 @@ import { hasAddress, hasCidr } from '../../core/host-cidr.js';
 import { type Cidr, familyOf, formatCidr, type Ip, parseCidr, parseIp } from '../../core/ip.js';
 import { type Mac, parseMac } from '../../core/mac.js';
 import { SerialQueue } from '../../core/serial-queue.js';
+import { guardChain, multicastGuard } from '../filter/host-ruleset.js';
 import type { PodPort } from '../filter/port-elements.js';
 import type { PortSecurity } from '../filter/port-security.js';
-import { guardChain, multicastGuard } from '../filter/rulesets.js';
 import { isOrphan, neighbourSettings, portSettings } from '../host/bridge-plan.js';
 import type { HostModules, NetnsHandle } from '../linux/host-modules.js';
 import { podPortName, WORKLOAD_PORT_GROUP, workloadPortName } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
-import type { RouteOut } from './book.js';
+import type { RouteOut } from './workload-book.js';
 
 /** Limit of addresses of one workload, whose namespace has a rule for each. */
 export const MAX_WORKLOAD_ADDRESSES = 256;

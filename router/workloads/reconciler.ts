@@ -1,7 +1,7 @@
 /**
  * Gives the workloads of this host what follows from the book and the host's present state
- * (configuration.ts): gateways, name server, IPv6 addresses. Whatever has changed one of them, old
- * workloads then have what a new one gets.
+ * (wanted-configuration.ts): gateways, name server, IPv6 addresses. Whatever has changed one of
+ * them, old workloads then have what a new one gets.
  *
  *   attach, expose, hide, each 5 s ──> what differs ──> routes, /etc/netns/NAME/resolv.conf
  */
@@ -17,15 +17,15 @@ import type { HostNetwork } from '../host/host-network.js';
 import type { HostModules } from '../linux/host-modules.js';
 import { WORKLOAD_INTERFACE } from '../linux/interface-names.js';
 import type { Attachment } from '../linux/link-state.js';
-import type { StoredWorkload } from './book.js';
 import type { BookRunner } from './book-runner.js';
+import type { Connector } from './connect.js';
 import {
   type Configuration,
   type HostState,
   ROUTES_OUT,
   wantedConfiguration,
-} from './configuration.js';
-import type { Connector } from './connect.js';
+} from './wanted-configuration.js';
+import type { StoredWorkload } from './workload-book.js';
 import { openTarget } from './workload-target.js';
 
 export interface ReconcilerModules {

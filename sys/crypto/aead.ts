@@ -9,7 +9,7 @@ import {
   type AeadOpener,
   type AeadSealer,
   MAX_GROUP,
-} from '../../core/crypto/in-place.js';
+} from '../../core/crypto/datagram-ciphers.js';
 import { AddressCache } from '../memory.js';
 
 export const KEY_BYTES = 32;

@@ -8,7 +8,9 @@
  *
  * Source: aegis256.h. The nonce of 32 bytes is salt ‖ counter ‖ zeros.
  */
-import { type AeadFactory, MAX_GROUP } from '../../core/crypto/in-place.js';
+
+import { readFileSync } from 'node:fs';
+import { type AeadFactory, MAX_GROUP } from '../../core/crypto/datagram-ciphers.js';
 import { packageFile } from '../../core/io/package-file.js';
 import { AddressCache, Memory } from '../memory.js';
 import {
@@ -23,7 +25,6 @@ import {
   TAG_BYTES,
 } from './aead.js';
 import { CallList, findFunction } from './call-list.js';
-import { hasFeatures } from './processor-features.js';
 
 const NONCE_BYTES = 32;
 /** Between the two forms of the additional data. */
@@ -132,4 +133,11 @@ class AegisKey implements LibraryKey {
   destroy(): void {
     this.#key.bytes.fill(0);
   }
+}
+
+/** Whether the processor has all of these, as Linux names them: `aes`, `avx2` … */
+function hasFeatures(wanted: readonly string[]): boolean {
+  const line = /^(?:flags|Features)\s*:(.*)$/m.exec(readFileSync('/proc/cpuinfo', 'utf8'))?.[1];
+  const features = new Set(line?.split(' '));
+  return wanted.every((feature) => features.has(feature));
 }

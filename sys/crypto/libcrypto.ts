@@ -8,7 +8,7 @@
  * is made once for each key, which takes 80 ns less than EVP_CIPHER_CTX_ctrl.
  */
 import koffi from 'koffi';
-import type { AeadFactory } from '../../core/crypto/in-place.js';
+import type { AeadFactory } from '../../core/crypto/datagram-ciphers.js';
 import { AddressCache, Memory } from '../memory.js';
 import {
   AAD_BYTES,

@@ -2,7 +2,7 @@
  * Chooses the fastest way to AES-256-GCM that this build of Node has, and the library for AEGIS.
  * Neither is used before it has sealed and opened as it should.
  */
-import type { AeadFactory } from '../../core/crypto/in-place.js';
+import type { AeadFactory } from '../../core/crypto/datagram-ciphers.js';
 import { CONTEXT_BYTES, COUNTER_BYTES, KEY_BYTES, OVERHEAD, TAG_BYTES } from './aead.js';
 import { aegisAead } from './aegis.js';
 import { processAead } from './libcrypto.js';

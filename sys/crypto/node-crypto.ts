@@ -1,6 +1,6 @@
 /** AES-256-GCM by node:crypto: works wherever Node does, but ten times slower than the others. */
 import { createCipheriv, createDecipheriv } from 'node:crypto';
-import type { AeadFactory } from '../../core/crypto/in-place.js';
+import type { AeadFactory } from '../../core/crypto/datagram-ciphers.js';
 import {
   AAD_BYTES,
   aeadOver,

@@ -5,7 +5,7 @@
  * 2.3 and 5 µs.
  */
 import koffi from 'koffi';
-import type { Secretbox } from '../../core/crypto/in-place.js';
+import type { Secretbox } from '../../core/crypto/datagram-ciphers.js';
 import { KEY_BYTES, NONCE_BYTES, SEAL_OVERHEAD_BYTES } from '../../core/crypto/nacl-sizes.js';
 import { AddressCache } from '../memory.js';
 

@@ -4,8 +4,8 @@ import { parseIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { announcementKey, encodeAnnouncement } from '../../mesh/lan/lan-announcement.js';
 import { LanNeighbours } from '../../mesh/lan/lan-neighbours.js';
+import { AddressReclaim } from '../../router/kubernetes/address-reclaim.js';
 import { writeRecord } from '../../router/kubernetes/cluster-record.js';
-import { Membership } from '../../router/kubernetes/membership.js';
 import { SeededRandom } from '../sim/world/seeded-random.js';
 import type { FuzzTarget } from './target.js';
 
@@ -48,7 +48,7 @@ const record = writeRecord(
 /** Each action is answered as well as can be, until the machine rests. */
 function keep(input: Uint8Array): void {
   const annotations = { ...record, [PEERS]: Buffer.from(input).toString('utf8'), other: 'kept' };
-  const membership = new Membership(self, { random: () => 0.5 }, 0);
+  const membership = new AddressReclaim(self, { random: () => 0.5 }, 0);
   membership.handleNodes(new Set(['node-a']), 0);
   let stored: Readonly<Record<string, string>> = annotations;
   membership.handleTimeout(60_000);

@@ -5,7 +5,7 @@ import type { Mac } from '../../core/mac.js';
 import { type Group, groupMac, readGroup } from '../../core/multicast-group.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
-import { GroupFrame, groupFrameKind, readReports } from '../../fastdp/packet/membership.js';
+import { GroupFrame, groupFrameKind, readReports } from '../../fastdp/packet/igmp-mld.js';
 import { Book } from '../../mesh/book/book.js';
 import { encodePages, SUBJECT } from '../../mesh/book/page.js';
 import { encodeNeeds, type Needs } from '../../multicast/host-needs.js';

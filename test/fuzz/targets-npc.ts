@@ -5,7 +5,7 @@ import { compile } from '../../k8s/npc/compiler.js';
 import { parseNamespace, parsePod, parsePolicy } from '../../k8s/npc/parse.js';
 import { renderAll, renderChange } from '../../k8s/npc/render.js';
 import { startRuleset } from '../../k8s/npc/ruleset.js';
-import { parseFlow } from '../../router/policies/packet.js';
+import { parseFlow } from '../../router/network-policies/parse-flow.js';
 import { NetlinkWriter } from '../../sys/netlink/netlink-message.js';
 import { parseLoggedPackets } from '../../sys/netlink/packet-log.js';
 import type { FuzzTarget } from './target.js';

@@ -3,14 +3,14 @@
  * on between inputs, as it does in a router.
  */
 
-import type { AeadFactory, Secretbox } from '../../core/crypto/in-place.js';
+import type { AeadFactory, Secretbox } from '../../core/crypto/datagram-ciphers.js';
 import { type Family, parseIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { SocketAddress, type Way } from '../../core/socket-address.js';
 import { DataPlane } from '../../fastdp/data-plane.js';
+import { writeRecordHeader, writeU48 } from '../../fastdp/packet/datagram-layout.js';
 import { writeSealedHeader } from '../../fastdp/packet/sealed-frame.js';
-import { writeRecordHeader, writeU48 } from '../../fastdp/packet/wire.js';
-import type { DatagramPort, SendFailure } from '../../fastdp/ports.js';
+import type { DatagramPort, SendFailure } from '../../fastdp/port-interfaces.js';
 import type { DataCipher, OverlayPeering } from '../../mesh/overlay.js';
 import { loadVectors } from '../support/vectors.js';
 import type { FuzzTarget } from './target.js';

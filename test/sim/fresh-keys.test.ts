@@ -4,7 +4,7 @@ import { type TestContext, test } from 'node:test';
 import type { PeerName } from '../../core/peer-name.js';
 import { DataPlane } from '../../fastdp/data-plane.js';
 import type { OverlayPeering } from '../../mesh/overlay.js';
-import { FRESH_KEYS_INTERVAL_MS } from '../../mesh/peer/fresh-keys.js';
+import { FRESH_KEYS_INTERVAL_MS } from '../../mesh/peer/rekeying.js';
 import { DataPath } from './world/data-path.js';
 import { aead, FakeDatagrams, FakeTap, plainSecretbox, routesOf } from './world/data-planes.js';
 import { MAC_A, MAC_B } from './world/frames.js';

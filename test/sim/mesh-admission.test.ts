@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { equalBytes, utf8 } from '../../core/bytes.js';
 import { parseCidr } from '../../core/ip.js';
-import { CIPHERS } from '../../mesh/peer/ciphers.js';
+import { CIPHERS } from '../../mesh/peer/negotiate-cipher.js';
 import { converge, isFullMesh } from './world/expect.js';
 import { forSeeds, SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';

@@ -1,17 +1,17 @@
 /**
- * The book of a host's workloads in a random life: containers start, end and are removed, the engine
- * and the router come and go, and miss what happens meanwhile. `SIM_SEED` repeats a run.
+ * The book of a host's workloads in a random life: containers start, end and are removed, the
+ * engine and the router come and go, and miss what happens meanwhile. `SIM_SEED` repeats a run.
  *
  *   containers, each with an interface ── host ── their engine, and one that has none ── book
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
-  Book,
-  type BookAction,
   NO_WISH,
   type StoredWorkload,
-} from '../../router/workloads/book.js';
+  WorkloadBook,
+  type WorkloadBookAction,
+} from '../../router/workloads/workload-book.js';
 import { searchSize } from '../support/thoroughness.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 
@@ -38,7 +38,7 @@ class World {
   /** The kernel removes the ports of a namespace seconds after its end. */
   #lingering: { readonly port: string; readonly untilMs: number }[] = [];
   #stored: readonly StoredWorkload[] = [];
-  #book: Book | null = null;
+  #book: WorkloadBook | null = null;
   #isEngineUp = true;
   #isListed = false;
   #nowMs = 0;
@@ -104,7 +104,7 @@ class World {
     if (this.#book !== null) return;
     this.#isListed = false;
     const stateOf = (id: string) => this.containers.find((one) => one.id === id)?.state ?? 'gone';
-    this.#book = new Book(this.#stored, {
+    this.#book = new WorkloadBook(this.#stored, {
       containerState: (id, engine) => {
         if (this.#isListed) return stateOf(id);
         return engine === null && this.#random.chance(0.5) ? 'gone' : null;
@@ -187,7 +187,7 @@ class World {
     return cidr;
   }
 
-  #drive(input: (book: Book) => void): void {
+  #drive(input: (book: WorkloadBook) => void): void {
     const book = this.#book;
     if (book === null) return;
     input(book);
@@ -196,7 +196,7 @@ class World {
     }
   }
 
-  #perform(action: BookAction, book: Book): void {
+  #perform(action: WorkloadBookAction, book: WorkloadBook): void {
     if (action.type === 'save') {
       this.#stored = structuredClone(book.list());
       return;
@@ -217,7 +217,7 @@ class World {
     }
   }
 
-  #attachAgain(one: Container, addresses: readonly string[], book: Book): void {
+  #attachAgain(one: Container, addresses: readonly string[], book: WorkloadBook): void {
     try {
       const ended = Object.assign(new Error('ended'), { code: 'container-not-running' });
       if (one.state !== 'running') throw ended;

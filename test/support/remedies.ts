@@ -10,7 +10,7 @@
 import type { TestContext } from 'node:test';
 import { type AddressFaultCode, type FaultCode, faultOf } from '../../api/faults.js';
 import type { Finding } from '../../api/findings.js';
-import type { Opening } from '../../cli/doctor/packet-findings.js';
+import type { Opening } from '../../cli/doctor/firewall-checks.js';
 import { e2e } from './e2e.js';
 import type { Host } from './lab/host.js';
 import { switchedHosts } from './lab/topologies.js';

@@ -1,8 +1,8 @@
 /**
- * Frames that the kernel's own forwarding leaves to the router (see ../../kernel/layout.ts): they
- * have a header before them that says from where they came.
+ * Frames that the kernel's own forwarding leaves to the router (see ../../kernel/map-layout.ts):
+ * they have a header before them that says from where they came.
  */
-import { HANDED_UP_BYTES } from '../../kernel/layout.js';
+import { HANDED_UP_BYTES } from '../../kernel/map-layout.js';
 import { VNET_HEADER_BYTES, VnetField } from './vnet-header.js';
 
 const VNI_AT = 10;

@@ -26,16 +26,16 @@ import {
   SENDERS,
   SHORT_IDS,
   TRAFFIC,
-} from '../layout.js';
+} from '../map-layout.js';
 import { ADDRESSES_SHAPE } from './address-table.js';
-import { avoidFaultyChecksums } from './card-faults.js';
 import {
   injectProgram,
   inProgram,
   type MapFds,
   outProgram,
   sourceTestProgram,
-} from './programs.js';
+} from './ebpf-programs.js';
+import { avoidFaultyChecksums } from './nic-checksum-faults.js';
 
 const MAX_PAIRS = 16_384;
 /**

@@ -17,7 +17,7 @@ import {
 import { pathMtu } from '../../../sys/udp/udp-pair.js';
 import type { PeerTraffic } from '../../status.js';
 import { KernelPaths, type KernelRoute } from '../kernel-paths.js';
-import { type Refusal, vniSource } from '../layout.js';
+import { type Refusal, vniSource } from '../map-layout.js';
 import { KernelDevice, removeKernelDevice, takesSource } from './kernel-device.js';
 import { KernelTables, type KernelTraffic } from './kernel-tables.js';
 import { VxlanSocket } from './vxlan-socket.js';

@@ -1,4 +1,4 @@
-/** The kernel's maps with their keys and values as numbers; ../layout.ts says where each lies. */
+/** The kernel's maps with their keys and values as numbers; see ../map-layout.ts. */
 import { type Ip, ipBytes, ipFromBytes, isIpv6 } from '../../../core/ip.js';
 import type { KernelPair, KernelRoute, NotedHeartbeats, PathTables } from '../kernel-paths.js';
 import {
@@ -14,7 +14,7 @@ import {
   TUNNEL_KEY,
   TunnelFlag,
   vniSource,
-} from '../layout.js';
+} from '../map-layout.js';
 import type { KernelMaps } from './kernel-device.js';
 
 const TTL = 64;

@@ -12,7 +12,7 @@ import { Tap } from '../../../sys/ethernet/tap.js';
 import { Memory } from '../../../sys/memory.js';
 import { withNewNetns } from '../../../sys/netns.js';
 import { PollSet } from '../../../sys/poll.js';
-import { HANDED_UP_BYTES, makeVni } from '../layout.js';
+import { HANDED_UP_BYTES, makeVni } from '../map-layout.js';
 import { KernelAddressTable } from './address-table.js';
 import { KernelDevice } from './kernel-device.js';
 import { KernelTables } from './kernel-tables.js';

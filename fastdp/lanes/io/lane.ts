@@ -8,7 +8,7 @@ import type {
   OverlayPeering,
 } from '../../../mesh/overlay.js';
 import type { SleeveOverlay } from '../../io/sleeve-overlay.js';
-import { ControlTag } from '../../link/contact.js';
+import { ControlTag } from '../../link/contact-interface.js';
 import type { Steering } from './steering.js';
 
 const MAX_PORT = 65_535;

@@ -10,8 +10,8 @@ import type { PeerName } from '../../../core/peer-name.js';
 import { BpfMap, BpfProgram } from '../../../sys/bpf/bpf.js';
 import { BpfAssembler } from '../../../sys/bpf/bpf-assembler.js';
 import type { MacObserver } from '../../mac-table.js';
+import { readU48, writeU48 } from '../../packet/datagram-layout.js';
 import { TCP, UDP } from '../../packet/transport.js';
-import { readU48, writeU48 } from '../../packet/wire.js';
 import type { MacCopy } from '../lane-macs.js';
 
 /** As many as the data plane remembers addresses. */

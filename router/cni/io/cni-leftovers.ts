@@ -4,7 +4,7 @@ import type { CniRequest } from '../../../api/cni.js';
 import { listSpooled, makeSpool, readSpooled, removeSpooled } from '../../../api/io/cni-spool.js';
 import type { Complaints } from '../../../core/complaints.js';
 import { errorCode, errorText } from '../../../core/errors.js';
-import type { Checks } from '../../../core/io/checks.js';
+import type { Checks } from '../../../core/io/periodic-checks.js';
 import type { Logger } from '../../../core/log.js';
 import { cniRequest } from '../../api/cni-schema.js';
 

@@ -11,10 +11,10 @@ import type { Logger } from '../../../core/log.js';
 import type { NameService } from '../../names/name-service.js';
 import type { ContainerNaming } from '../../options/dns-options.js';
 import { DEFAULT_PROXY_SOCKET, type ProxyConfig } from '../../options/docker-options.js';
-import { NO_WISH } from '../../workloads/book.js';
 import type { BookRunner } from '../../workloads/book-runner.js';
+import { NO_WISH } from '../../workloads/workload-book.js';
+import { formatHostsOption, HOSTS_OPTION } from '../container-hostname.js';
 import { MULTICAST_OPTION } from '../network-driver.js';
-import { formatHostsOption, HOSTS_OPTION } from '../own-name.js';
 import {
   type CreatePlan,
   type Json,

@@ -6,8 +6,8 @@ import { z } from 'zod';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../../../k8s/api/bridge-address.js';
 import { type ApiClient, ApiFailure } from '../../../k8s/api/io/client.js';
 import type { PasswordSecret } from '../../options/kubernetes-options.js';
+import type { StoredRecord } from '../address-reclaim.js';
 import type { Annotations } from '../cluster-record.js';
-import type { StoredRecord } from '../membership.js';
 import type { SecretState, StoredPassword } from '../mesh-password.js';
 
 export const NODES_PATH = '/api/v1/nodes';

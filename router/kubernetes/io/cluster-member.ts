@@ -12,8 +12,8 @@ import { errorCode, errorText } from '../../../core/errors.js';
 import type { Logger } from '../../../core/log.js';
 import type { FollowedKind } from '../../../k8s/api/io/follower.js';
 import type { MembersControl, PeerControl } from '../../api/control-interface.js';
-import { GoneMembers } from '../gone-members.js';
-import { Membership, type MembershipAction } from '../membership.js';
+import { AddressReclaim, type AddressReclaimAction } from '../address-reclaim.js';
+import { NodeEviction } from '../node-eviction.js';
 import { NodeList, type NodeState } from '../node-list.js';
 import { type ClusterApi, NODES_PATH } from './cluster-api.js';
 
@@ -50,8 +50,8 @@ export class ClusterMember {
   readonly kinds: readonly FollowedKind[];
   /** null: no router runs. */
   #router: MemberRouter | null = null;
-  #membership: Membership | null = null;
-  #gone: GoneMembers | null = null;
+  #reclaim: AddressReclaim | null = null;
+  #eviction: NodeEviction | null = null;
   #timer: NodeJS.Timeout | undefined;
   #targetsTimer: NodeJS.Timeout | undefined;
   #targets: string | null = null;
@@ -76,12 +76,12 @@ export class ClusterMember {
   /** @returns null if the cluster has recorded the node, else the reason why not. */
   notListed(): string | null {
     if (this.#listedIn !== null) return null;
-    return this.#membership?.problem ?? 'not written yet';
+    return this.#reclaim?.problem ?? 'not written yet';
   }
 
   /** Why pods of this node would get addresses that others have; null: they do not. */
   clash(): string | null {
-    return this.#membership?.clash ?? null;
+    return this.#reclaim?.clash ?? null;
   }
 
   /** What the object of this node says; undefined: there is none. */
@@ -136,15 +136,15 @@ export class ClusterMember {
     const isReady = (node: string): boolean => this.#nodes.stateOf(node)?.isReady ?? false;
     this.#router = router;
     this.#listedIn = null;
-    this.#gone = new GoneMembers(peer);
-    this.#membership = new Membership(self, { random, isReady, isEncrypted }, clock.nowMs());
+    this.#eviction = new NodeEviction(peer);
+    this.#reclaim = new AddressReclaim(self, { random, isReady, isEncrypted }, clock.nowMs());
     this.#nodesChanged();
   }
 
   /** It has stopped. */
   leave(): void {
     this.#router = null;
-    this.#membership = null;
+    this.#reclaim = null;
     clearTimeout(this.#timer);
     clearTimeout(this.#targetsTimer);
     this.#targetsTimer = undefined;
@@ -152,17 +152,17 @@ export class ClusterMember {
 
   /** @returns the node on which this peer runs; null: it is in no node that exists. */
   nodeOf(peer: string): string | null {
-    const found = this.#membership?.record.peers.find((one) => one.peer === peer);
+    const found = this.#reclaim?.record.peers.find((one) => one.peer === peer);
     return found !== undefined && this.#nodes.names.has(found.node) ? found.node : null;
   }
 
   /** Removes the hosts of deleted nodes from the network, if that is up to this node. */
   async removeGone(members: MembersControl): Promise<void> {
     const { clock, api, log } = this.#modules;
-    const [gone, membership] = [this.#gone, this.#membership];
-    if (gone === null || membership === null || !this.#nodes.isComplete) return;
+    const [gone, reclaim] = [this.#eviction, this.#reclaim];
+    if (gone === null || reclaim === null || !this.#nodes.isComplete) return;
     const view = {
-      record: membership.record,
+      record: reclaim.record,
       nodes: this.#nodes.names,
       isReady: (node: string) => this.#nodes.stateOf(node)?.isReady ?? false,
       isMember: (peer: string) => members.isMember(peer),
@@ -181,8 +181,8 @@ export class ClusterMember {
   #nodesChanged(): void {
     if (!this.#nodes.isComplete) return;
     for (const resolve of this.#onComplete.splice(0)) resolve();
-    if (this.#membership === null) return;
-    this.#membership.handleNodes(this.#nodes.names, this.#modules.clock.nowMs());
+    if (this.#reclaim === null) return;
+    this.#reclaim.handleNodes(this.#nodes.names, this.#modules.clock.nowMs());
     this.#arm();
     this.#targetsLater(TARGETS_DELAY_MS + this.#modules.random() * TARGETS_SPREAD_MS);
   }
@@ -212,78 +212,78 @@ export class ClusterMember {
 
   #arm(): void {
     clearTimeout(this.#timer);
-    const due = this.#membership?.nextTimeout() ?? null;
+    const due = this.#reclaim?.nextTimeout() ?? null;
     if (due === null) return;
     const waitMs = Math.max(0, due.atMs - this.#modules.clock.nowMs());
     this.#timer = setTimeout(() => void this.#drive(), waitMs);
   }
 
   async #drive(): Promise<void> {
-    const membership = this.#membership;
-    if (membership === null) return;
+    const reclaim = this.#reclaim;
+    if (reclaim === null) return;
     const { clock } = this.#modules;
-    membership.handleTimeout(clock.nowMs());
+    reclaim.handleTimeout(clock.nowMs());
     for (;;) {
-      const action = membership.pollAction();
+      const action = reclaim.pollAction();
       const router = this.#router;
-      if (router === null || membership !== this.#membership) return;
+      if (router === null || reclaim !== this.#reclaim) return;
       if (action === null) break;
       try {
-        await this.#perform(membership, action, router);
+        await this.#perform(reclaim, action, router);
       } catch (error) {
         this.#modules.log.debug('membership step failed', {
           step: action.kind,
           code: errorCode(error),
         });
-        membership.handleFailure(errorText(error), clock.nowMs());
+        reclaim.handleFailure(errorText(error), clock.nowMs());
       }
     }
-    this.#report(membership);
+    this.#report(reclaim);
     this.#arm();
   }
 
   async #perform(
-    membership: Membership,
-    action: MembershipAction,
+    reclaim: AddressReclaim,
+    action: AddressReclaimAction,
     router: MemberRouter,
   ): Promise<void> {
     const { clock, api, log } = this.#modules;
     switch (action.kind) {
       case 'read':
-        membership.handleRecord(await api.readRecord(), clock.nowMs());
+        reclaim.handleRecord(await api.readRecord(), clock.nowMs());
         return;
       case 'write': {
         const stored = await api.writeRecord(action.annotations);
-        if (stored === null) membership.handleConflict(clock.nowMs());
-        else membership.handleRecord(stored, clock.nowMs());
+        if (stored === null) reclaim.handleConflict(clock.nowMs());
+        else reclaim.handleRecord(stored, clock.nowMs());
         return;
       }
       case 'look-up':
-        membership.handleNode(await api.nodeExists(action.node), clock.nowMs());
+        reclaim.handleNode(await api.nodeExists(action.node), clock.nowMs());
         return;
       case 'remove': {
         const { peer, node } = action;
         // Our marker in the record keeps all others from the same.
         const { addresses } = await router.removePeer(peer, { force: true, isDeleted: true });
         log.info('recovered the addresses of a deleted node', { node, peer, addresses });
-        membership.handleRemoved();
+        reclaim.handleRemoved();
         return;
       }
       case 'clear':
         // Others may do the same at this moment, so the routers have to agree.
         await router.removePeer(action.peer, { force: false, isDeleted: true });
-        membership.handleCleared();
+        reclaim.handleCleared();
     }
   }
 
-  #report(membership: Membership): void {
+  #report(reclaim: AddressReclaim): void {
     const { log, onListed } = this.#modules;
-    const { problem } = membership;
+    const { problem } = reclaim;
     if (problem !== this.#lastProblem && problem !== null) {
       log.warn('problem with the record of peers', { reason: problem });
     }
     this.#lastProblem = problem;
-    const { listedIn, self } = membership;
+    const { listedIn, self } = reclaim;
     if (listedIn === null || listedIn === this.#listedIn) return;
     this.#listedIn = listedIn;
     onListed(self.peer, listedIn);

@@ -23,7 +23,7 @@ import {
   SUSPENDED_FILE,
 } from '../../../k8s/cni/conflist.js';
 import { RouteNetlink } from '../../../sys/netlink/rtnetlink.js';
-import { cniConfiguration } from '../../host/io/traces.js';
+import { cniConfiguration } from '../../host/io/leftovers.js';
 import type { Environment } from '../../options/kubernetes-options.js';
 import type { RouterConfig } from '../../options/router-config.js';
 import { DurableFile } from '../../state/io/durable-file.js';

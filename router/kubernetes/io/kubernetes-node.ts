@@ -16,7 +16,7 @@ import { EXPOSED_TARGET } from '../../../api/workloads.js';
 import { systemClock } from '../../../core/clock.js';
 import type { Complaints } from '../../../core/complaints.js';
 import { errorText, WeaveError } from '../../../core/errors.js';
-import type { Checks } from '../../../core/io/checks.js';
+import type { Checks } from '../../../core/io/periodic-checks.js';
 import { FAMILIES, type Family, familyOf, toIp } from '../../../core/ip.js';
 import type { Logger } from '../../../core/log.js';
 import { ApiClient } from '../../../k8s/api/io/client.js';
@@ -44,7 +44,7 @@ import {
 } from './provide-password.js';
 import { raiseCpuShare } from './raise-cpu-share.js';
 import { ReadyFile } from './ready-file.js';
-import { StoredOrigin } from './stored-origin.js';
+import { StoredOrigin } from './stale-state-check.js';
 
 const STARTING = 'the router is starting';
 const READY_INTERVAL_MS = 5_000;
@@ -349,8 +349,8 @@ export class KubernetesNode {
 
   /**
    * This process is told to end. Resolves when it should: the controller of the DaemonSet deletes a
-   * pod that isn't ready as soon as its replacement exists, which hasn't started then. So the router
-   * goes on until that one takes over, or for SUCCESSOR_LIMIT_MS.
+   * pod that isn't ready as soon as its replacement exists, which hasn't started then. So the
+   * router goes on until that one takes over, or for SUCCESSOR_LIMIT_MS.
    */
   async untilReplaced(): Promise<void> {
     const { api, kubernetes, log } = this.#parts;
@@ -379,8 +379,8 @@ export class KubernetesNode {
   async #tellReadiness(): Promise<void> {
     const { readyFile } = this.#parts;
     const health = this.#router?.reporter.health;
-    // The controller replaces pods that aren't ready. So once this one serves its node, what is wrong
-    // with others must not count: they would take it with them.
+    // The controller replaces pods that aren't ready. So once this one serves its node, what is
+    // wrong with others must not count: they would take it with them.
     const state = this.#isSetUp ? health?.serves() : await health?.ready();
     const { ok, text } = state ?? { ok: false, text: STARTING };
     if (readyFile.isStandby) return;

@@ -9,7 +9,7 @@ import { basename, dirname, join } from 'node:path';
 import { errorText, WeaveError } from '../../../core/errors.js';
 import { replaceFile } from '../../../core/io/replace-file.js';
 import { PLUGIN_FILE_PREFIX, PLUGIN_NAMES, REFERENCE_PREFIX } from '../../../k8s/cni/conflist.js';
-import { cniPlugins } from '../../host/io/traces.js';
+import { cniPlugins } from '../../host/io/leftovers.js';
 import type { HostCommands } from './host-commands.js';
 import { useOwnLibraries } from './own-libraries.js';
 

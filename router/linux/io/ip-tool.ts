@@ -8,11 +8,11 @@ import { type Link, RouteNetlink } from '../../../sys/netlink/rtnetlink.js';
 import type { IpTool, NetnsHandle, PairPlan } from '../host-modules.js';
 import type { IpChange, LinkSettings } from '../ip-change.js';
 import { MAX_BRIDGE_MTU } from '../link-state.js';
-import { leadAnswers } from './answer-routes.js';
 import { insideNetns } from './inside-netns.js';
 import { leadToLans } from './lan-routes.js';
 import { LinkRemoval } from './link-removal.js';
 import { pinMtu, readDeviceTo, readLink, readLinks, readRoutes } from './links.js';
+import { leadAnswers } from './reply-routes.js';
 import { UnderlayRoutes } from './underlay-routes.js';
 import { withNetlink } from './with-netlink.js';
 

@@ -10,7 +10,7 @@ import type { LanPlan, NetnsHandle } from '../host-modules.js';
 import { fill } from './underlay-routes.js';
 import { withNetlink } from './with-netlink.js';
 
-/** After the rules of others, as for VPNs, and before those of answer-routes.ts. */
+/** After the rules of others, as for VPNs, and before those of reply-routes.ts. */
 const PRIORITY = 32_760;
 
 /** See `IpTool.leadToLans`. */

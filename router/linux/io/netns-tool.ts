@@ -14,7 +14,7 @@ import { readLegacyFilter } from '../../../sys/legacy-filter.js';
 import { libc } from '../../../sys/libc.js';
 import { netnsIdOf } from '../../../sys/netlink/netns-id.js';
 import { withNetns } from '../../../sys/netns.js';
-import { parseOverflows, type TableReadings } from '../full-tables.js';
+import { parseOverflows, type TableReadings } from '../full-kernel-tables.js';
 import type { KnownNetns, NetnsHandle, NetnsTool } from '../host-modules.js';
 import { insideNetns } from './inside-netns.js';
 import { withNetlink } from './with-netlink.js';

@@ -13,7 +13,7 @@ import { formatPeerName, type PeerName, parsePeerName } from '../../../core/peer
 import type { MeshRunner } from '../../../mesh/io/runner.js';
 import type { Members } from '../../../mesh/members/members.js';
 import type { MembersReportInput } from '../../report/report-members.js';
-import { expectNotLeftOut, refusalOf } from '../../report/review-state.js';
+import { expectNotLeftOut, refusalOf } from '../../report/status-warnings.js';
 import type { StateStore } from '../../state/io/state-store.js';
 import { type RemovePeerModules, removePeer } from '../remove-peer.js';
 

@@ -1,6 +1,6 @@
 /** Which of the ciphers that the user accepts this host can use. */
 import { WeaveError } from '../../../core/errors.js';
-import type { Cipher } from '../../../mesh/peer/ciphers.js';
+import type { Cipher } from '../../../mesh/peer/negotiate-cipher.js';
 import { loadAegis } from '../../../sys/crypto/load-aead.js';
 
 /** @throws {WeaveError} if there is none. */

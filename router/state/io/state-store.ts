@@ -1,6 +1,6 @@
 /**
- * Stores what the router needs at its next start: peer name, targets, the host's own addresses on the
- * overlay. A small JSON file, see durable-file.ts.
+ * Stores what the router needs at its next start: peer name, targets, the host's own addresses on
+ * the overlay. A small JSON file, see durable-file.ts.
  */
 
 import { z } from 'zod';
@@ -30,7 +30,7 @@ const stateSchema = z.object({
     .array(z.object({ cidr: z.string(), masquerade: z.boolean(), automatic: z.boolean() }))
     .nullable()
     .default(null),
-  /** Of the whole network; see rules/shared-rules.ts. */
+  /** Of the whole network; see allow-rules/shared-rules.ts. */
   rules: z
     .array(
       z.object({
@@ -43,7 +43,7 @@ const stateSchema = z.object({
       }),
     )
     .default([]),
-  /** Networks that this host offers; see routes/route-service.ts. */
+  /** Networks that this host offers; see lan-gateway/route-service.ts. */
   routes: z.array(z.string()).default([]),
   /** See addresses/kept-range.ts. */
   range: z

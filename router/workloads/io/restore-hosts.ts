@@ -1,8 +1,8 @@
 /** Engines write `/etc/hosts` of a container anew at each start, without what users had added. */
 import type { HostsWishes } from '../../../api/workloads.js';
 import { errorCode, errorText } from '../../../core/errors.js';
-import { addToHosts } from '../../../core/hosts-file.js';
-import { containerHosts } from '../../../core/io/container-hosts.js';
+import { addToHosts } from '../../../core/etc-hosts-of-container.js';
+import { containerHosts } from '../../../core/io/edit-container-hosts.js';
 import type { Logger } from '../../../core/log.js';
 import { engineCall } from './engine-api.js';
 

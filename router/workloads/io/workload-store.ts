@@ -14,7 +14,7 @@ import { DurableFile } from '../../state/io/durable-file.js';
 import { copyAside } from '../../state/io/move-aside.js';
 
 const texts = z.array(z.string()).readonly();
-/** See `StoredWorkload` in book.ts. */
+/** See `StoredWorkload` in workload-book.ts. */
 const workload = z.object({
   id: z.string(),
   port: z.string().nullable(),
@@ -32,7 +32,7 @@ const workload = z.object({
     .nullable(),
   routes: z.array(z.object({ destination: z.string(), gateway: z.string().nullable() })).readonly(),
 });
-/** See `Machine` in machines/machines.ts. */
+/** See `Machine` in virtual-machines/machines.ts. */
 const machine = z.object({ id: z.string(), label: z.string().nullable(), seenMs: z.number() });
 const name = z.object({
   hostname: z.string(),

@@ -5,12 +5,12 @@
  */
 import assert from 'node:assert/strict';
 import { formatPeerName, parsePeerName } from '../../../core/peer-name.js';
-import { readRecord } from '../../../router/kubernetes/cluster-record.js';
 import {
-  Membership,
-  type MembershipAction,
+  AddressReclaim,
+  type AddressReclaimAction,
   type StoredRecord,
-} from '../../../router/kubernetes/membership.js';
+} from '../../../router/kubernetes/address-reclaim.js';
+import { readRecord } from '../../../router/kubernetes/cluster-record.js';
 import type { IpamHost } from './ipam-host.js';
 import type { IpamWorld } from './ipam-world.js';
 import type { SeededRandom } from './seeded-random.js';
@@ -21,7 +21,7 @@ const MAX_LAG_MS = 3_000;
 interface Agent {
   readonly node: string;
   readonly host: IpamHost;
-  readonly membership: Membership;
+  readonly membership: AddressReclaim;
   /** Of the list of nodes that it has seen. */
   version: number;
 }
@@ -77,7 +77,7 @@ export class ClusterWorld {
   startAgent(node: string, host: IpamHost): void {
     const self = { peer: formatPeerName(host.name), node };
     const random = (): number => this.#random.float();
-    const membership = new Membership(self, { random }, this.world.nowMs);
+    const membership = new AddressReclaim(self, { random }, this.world.nowMs);
     const agent: Agent = { node, host, membership, version: -1 };
     this.#agents.set(host, agent);
     this.#listLater(agent);
@@ -121,7 +121,7 @@ export class ClusterWorld {
     this.world.after(Math.min(Math.max(dueMs, 1), 1_000), () => this.#run(agent));
   }
 
-  #perform(agent: Agent, action: MembershipAction): void {
+  #perform(agent: Agent, action: AddressReclaimAction): void {
     const { membership, host } = agent;
     if (action.kind === 'remove') {
       host.takeOver(parsePeerName(action.peer), true, (refusal) => {
@@ -161,7 +161,7 @@ export class ClusterWorld {
   }
 
   /** The effect now; the answer is given later. */
-  #serve(action: MembershipAction): (membership: Membership) => void {
+  #serve(action: AddressReclaimAction): (membership: AddressReclaim) => void {
     const now = (): number => this.world.nowMs;
     if (action.kind === 'look-up') {
       const exists = this.nodes.has(action.node);

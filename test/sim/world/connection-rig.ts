@@ -9,7 +9,7 @@ import {
   type LeaveReason,
   type LocalIdentity,
 } from '../../../mesh/peer/connection.js';
-import type { KeyAction } from '../../../mesh/peer/fresh-keys.js';
+import type { KeyAction } from '../../../mesh/peer/rekeying.js';
 import { ScriptedRandom } from '../../support/fakes/scripted-random.js';
 import { membersOf } from '../../support/members.js';
 

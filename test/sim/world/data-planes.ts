@@ -3,14 +3,14 @@
  * clock that jumps from one wake-up to the next. Nothing sleeps.
  */
 
-import type { AeadCiphers, Secretbox } from '../../../core/crypto/in-place.js';
+import type { AeadCiphers, Secretbox } from '../../../core/crypto/datagram-ciphers.js';
 import { secretboxOpen, secretboxSeal } from '../../../core/crypto/nacl.js';
 import { type Endpoint, type Family, formatEndpoint, type Ip, parseIp } from '../../../core/ip.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { SocketAddress, type Way } from '../../../core/socket-address.js';
 import { DataPlane } from '../../../fastdp/data-plane.js';
-import { OUTER_HEADER_BYTES } from '../../../fastdp/packet/wire.js';
-import type { DatagramPort, SendFailure, TapPort } from '../../../fastdp/ports.js';
+import { OUTER_HEADER_BYTES } from '../../../fastdp/packet/datagram-layout.js';
+import type { DatagramPort, SendFailure, TapPort } from '../../../fastdp/port-interfaces.js';
 import type { DataCipher, ForwardingTables, OverlayAttributes } from '../../../mesh/overlay.js';
 import { loadAead } from '../../../sys/crypto/load-aead.js';
 import { showBytes } from '../../support/golden.js';

@@ -2,7 +2,7 @@
 
 import { concatBytes } from '../../../core/bytes.js';
 import { checksumAdd, checksumFinish } from '../../../fastdp/packet/checksum.js';
-import { writeU16, writeU48 } from '../../../fastdp/packet/wire.js';
+import { writeU16, writeU48 } from '../../../fastdp/packet/datagram-layout.js';
 
 export const MAC_A = 0x0200_0000_0001;
 export const MAC_B = 0x0200_0000_0002;

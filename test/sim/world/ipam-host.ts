@@ -74,7 +74,7 @@ export class IpamHost {
   /** Of the next actions, how many are carried out before a crash; null: all. */
   crashAfter: number | null = null;
   onDrained: () => void = () => {};
-  /** What the router does with addresses that others own: see arrival.ts. */
+  /** What the router does with addresses that others own: see arrival-gate.ts. */
   onArrived: (strays: readonly StrandedStatus[]) => void = () => {};
   readonly #options: IpamHostOptions;
   readonly #modules: IpamHostModules;

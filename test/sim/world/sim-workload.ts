@@ -10,7 +10,7 @@ import {
   writeU16,
   writeU32,
   writeU48,
-} from '../../../fastdp/packet/wire.js';
+} from '../../../fastdp/packet/datagram-layout.js';
 import { DataPath } from './data-path.js';
 import type { SimNetwork } from './sim-network.js';
 import type { SimNode, SimNodeOptions } from './sim-node.js';

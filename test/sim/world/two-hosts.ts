@@ -3,7 +3,7 @@ import { utf8 } from '../../../core/bytes.js';
 import type { Ip } from '../../../core/ip.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import type { LinkStatus } from '../../../fastdp/status.js';
-import { CIPHERS, type Cipher } from '../../../mesh/peer/ciphers.js';
+import { CIPHERS, type Cipher } from '../../../mesh/peer/negotiate-cipher.js';
 import type { ConnectionStatus } from '../../../mesh/status.js';
 import { DataPath } from './data-path.js';
 import { MAC_A, MAC_B } from './frames.js';

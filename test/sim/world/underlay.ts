@@ -1,8 +1,8 @@
 /** What happens to the datagrams of simulated data planes. TCP is up to SimNetwork. */
 import type { Ip } from '../../../core/ip.js';
 import { SocketAddress } from '../../../core/socket-address.js';
-import { OUTER_HEADER_BYTES } from '../../../fastdp/packet/wire.js';
-import type { SendFailure } from '../../../fastdp/ports.js';
+import { OUTER_HEADER_BYTES } from '../../../fastdp/packet/datagram-layout.js';
+import type { SendFailure } from '../../../fastdp/port-interfaces.js';
 import type { SentDatagram } from './data-planes.js';
 import type { EventQueue } from './event-queue.js';
 import type { SeededRandom } from './seeded-random.js';

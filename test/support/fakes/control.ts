@@ -1,6 +1,6 @@
 /** A router without mesh and host: answers the API from plain values and records what was asked. */
 
-import type { JoinTokenReply, JoinTokenRequest } from '../../../api/join.js';
+import type { JoinTokenReply, JoinTokenRequest } from '../../../api/join-token-request.js';
 import type { ChangeMembersReply } from '../../../api/members.js';
 import type { PacketQuestion, PacketRefusal, PacketVerdict } from '../../../api/packet-filter.js';
 import type { PingReply, PingTarget } from '../../../api/ping.js';
@@ -10,6 +10,7 @@ import { errorText } from '../../../core/errors.js';
 import { formatCidr } from '../../../core/ip.js';
 import { parseTargetAddress } from '../../../core/target-address.js';
 import type { RemovalOptions } from '../../../ipam/interfaces.js';
+import { parseRule, showRule } from '../../../router/allow-rules/rule.js';
 import { parseAddressArguments } from '../../../router/api/address-arguments.js';
 import type {
   AttachOptions,
@@ -22,7 +23,6 @@ import type {
   RemovedPeer,
 } from '../../../router/api/control-interface.js';
 import type { Health } from '../../../router/report/readiness.js';
-import { parseRule, showRule } from '../../../router/rules/rule.js';
 import type { FakeIpam } from './ipam.js';
 
 export function emptyReport(): Report {

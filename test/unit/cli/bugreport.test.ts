@@ -1,8 +1,8 @@
 /** `weave bugreport`: no secrets leave the host; `weave top`. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { HIDDEN } from '../../../cli/bugreport/harmless.js';
-import { collect, lastLines } from '../../../cli/io/collect.js';
+import { collect, lastLines } from '../../../cli/io/collect-bugreport.js';
+import { HIDDEN } from '../../../cli/redact-bugreport.js';
 import { fixture } from './fixture.js';
 
 /** Each has one of `LEAKS`. */

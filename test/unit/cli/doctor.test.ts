@@ -31,7 +31,7 @@ const HEALTHY: Sources = {
   askName: async () => [],
   resolve: async () => null,
   callPeer: async () => null,
-  traces: () => [],
+  leftovers: () => [],
 };
 
 /** A report with one connection that is not established. */
@@ -204,7 +204,7 @@ test('a HOST is called where routers answer, and its remedy takes an address', a
 });
 
 test('no remedy for a stopped router takes workloads off the network', async () => {
-  const sources = { ...HEALTHY, report: async () => null, traces: () => ['interfaces: weave'] };
+  const sources = { ...HEALTHY, report: async () => null, leftovers: () => ['interfaces: weave'] };
   const findings = await diagnose(sources, null, true);
   assert.deepEqual(
     findings.flatMap(({ fix }) => fix ?? []),

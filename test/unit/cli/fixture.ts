@@ -6,8 +6,12 @@ import type { TestContext } from 'node:test';
 import type { FaultCode } from '../../../api/faults.js';
 import { httpTransport } from '../../../api/io/http-transport.js';
 import type { NetworkSecrets } from '../../../api/join-exchange.js';
-import type { HostSources } from '../../../cli/doctor/host-sources.js';
-import type { HostActions, Launched, LaunchRequest } from '../../../cli/host-actions.js';
+import type {
+  HostActions,
+  HostSources,
+  Launched,
+  LaunchRequest,
+} from '../../../cli/host-actions.js';
 import { run } from '../../../cli/run.js';
 import { silentLogger } from '../../../core/log.js';
 import { ApiCounters } from '../../../router/api/counters.js';
@@ -47,10 +51,10 @@ export class FakeHost implements HostActions {
 
   /** Of the Docker engine. */
 
-  traces: readonly string[] = ['interfaces: weave', 'interfaces: vethwe-tap'];
+  leftovers: readonly string[] = ['interfaces: weave', 'interfaces: vethwe-tap'];
 
-  findTraces() {
-    return this.traces;
+  findLeftovers() {
+    return this.leftovers;
   }
 
   checkOptions() {

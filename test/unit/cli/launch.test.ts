@@ -277,7 +277,7 @@ test('a file that cannot be written is named, without a stack', async (t) => {
 
 test('reset succeeds on a host that has nothing to lose', async (t) => {
   const { host, weave } = await fixture(t, false);
-  host.traces = [];
+  host.leftovers = [];
   assert.deepEqual(await weave(['reset']), { code: 0, stdout: '', stderr: '' });
   host.password = '/etc/weave/password';
   const text = "The network password stays in /etc/weave/password, for the next 'weave launch'.\n";

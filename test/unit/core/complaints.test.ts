@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as turn } from 'node:timers/promises';
-import { Checks } from '../../../core/io/checks.js';
+import { Checks } from '../../../core/io/periodic-checks.js';
 import { silentLogger } from '../../../core/log.js';
 import { newBoard } from '../../support/board.js';
 

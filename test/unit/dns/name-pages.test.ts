@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { HostKey } from '../../../core/crypto/host-key.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { addressCodec } from '../../../dns/gossip-codec.js';
+import { addressCodec } from '../../../dns/gossip-codec-original.js';
 import { registerNames } from '../../../dns/name-channel-original.js';
 import { isLive, type NameEntry } from '../../../dns/name-entry.js';
 import { decodeNames, encodeNames } from '../../../dns/name-pages.js';

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../core/peer-name.js';
 import { parsePeerName } from '../../../core/peer-name.js';
-import { addressCodec } from '../../../dns/gossip-codec.js';
+import { addressCodec } from '../../../dns/gossip-codec-original.js';
 import { NamesNews } from '../../../dns/name-channel-original.js';
 import { MAX_VERSION, type NameEntry, orderInLists } from '../../../dns/name-entry.js';
 import {

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { toHex } from '../../../core/bytes.js';
 import { SendKeys } from '../../../fastdp/keys/aead-keys.js';
-import { readU16, writeU48 } from '../../../fastdp/packet/wire.js';
+import { readU16, writeU48 } from '../../../fastdp/packet/datagram-layout.js';
 import { PORT } from '../../sim/world/data-planes.js';
 import { MAC_A, MAC_B } from '../../sim/world/frames.js';
 import { greet, NAME_A, type Pair, pair, udp } from '../../sim/world/two-planes.js';

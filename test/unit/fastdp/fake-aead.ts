@@ -1,6 +1,6 @@
 /** A cipher that tests look into. */
 import { toHex } from '../../../core/bytes.js';
-import type { AeadFactory } from '../../../core/crypto/in-place.js';
+import type { AeadFactory } from '../../../core/crypto/datagram-ciphers.js';
 
 /** What was made of keys and not given back, and under which nonces was sealed. */
 export class RecordingAead implements AeadFactory {

@@ -8,7 +8,7 @@ import { parseIp } from '../../../core/ip.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { DROP_REASON_NAMES } from '../../../fastdp/drop-reason.js';
 import { checksumAdd, foldSum } from '../../../fastdp/packet/checksum.js';
-import { writeRecordHeader, writeU16, writeU48 } from '../../../fastdp/packet/wire.js';
+import { writeRecordHeader, writeU16, writeU48 } from '../../../fastdp/packet/datagram-layout.js';
 import { Network, type Node, PORT, setRoutes } from '../../sim/world/data-planes.js';
 import {
   ethernet,

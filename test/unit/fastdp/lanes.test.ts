@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { toHex } from '../../../core/bytes.js';
-import type { AeadFactory } from '../../../core/crypto/in-place.js';
+import type { AeadFactory } from '../../../core/crypto/datagram-ciphers.js';
 import { MAX_LANES } from '../../../core/limits.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { type HeardMac, LaneMacs } from '../../../fastdp/lanes/lane-macs.js';

@@ -14,9 +14,9 @@ import { openDatagram } from '../../../fastdp/inbound/open.js';
 import { Link } from '../../../fastdp/link/link.js';
 import { fragmentFrame } from '../../../fastdp/outbound/fragment.js';
 import { Sealer } from '../../../fastdp/outbound/seal.js';
+import { splitRecords } from '../../../fastdp/packet/datagram-layout.js';
 import { Frame, type FrameBytes, FrameKind, parseFrame } from '../../../fastdp/packet/frame.js';
 import { buildTooBig, MAX_TOO_BIG_FRAME_BYTES } from '../../../fastdp/packet/icmp.js';
-import { splitRecords } from '../../../fastdp/packet/wire.js';
 import { aead, FakeDatagrams, plainSecretbox, UID } from '../../sim/world/data-planes.js';
 import { loadVectors } from '../../support/vectors.js';
 import {

@@ -11,7 +11,7 @@ import {
   encodeUnicast,
 } from '../../../ipam/peers/codec.js';
 import { ORIGINAL_TUNING } from '../../../ipam/tuning.js';
-import { Book } from '../../../router/workloads/book.js';
+import { WorkloadBook } from '../../../router/workloads/workload-book.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';
 import { type RangeText, type RingText, rangeFrom } from './ring/ring-vectors.js';
 import { type StateText, stateFrom, stateText } from './state-text.js';
@@ -53,7 +53,7 @@ export interface ScenarioText {
 interface Host {
   readonly allocator: Allocator;
   /** Decides when the addresses of a workload are released; in the original the allocator does. */
-  readonly book: Book;
+  readonly book: WorkloadBook;
   readonly dead: Set<string>;
   /** Requests under way, by id, as the record names them. */
   readonly ops: Map<number, string>;
@@ -104,7 +104,7 @@ export class Replay {
     const localPeer = parsePeerName(step.peer);
     const peers = 2 * options.quorum - 1;
     const dead = new Set<string>();
-    const book = new Book([], {
+    const book = new WorkloadBook([], {
       containerState: () => null,
       engineOf: () => null,
       namespaceExists: (id) => !dead.has(id),

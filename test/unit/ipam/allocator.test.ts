@@ -5,7 +5,7 @@ import { type Ipv4, parseCidr, parseIpv4 } from '../../../core/ipv4.js';
 import type { Mac } from '../../../core/mac.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { encodeUnicast } from '../../../ipam/peers/codec.js';
-import { MAX_STRANGERS } from '../../../ipam/space/strangers.js';
+import { MAX_STRANGERS } from '../../../ipam/space/stranger-addresses.js';
 import { IpamRig } from '../../sim/world/ipam-rig.js';
 import { adviceOf } from '../../support/ipam-advice.js';
 

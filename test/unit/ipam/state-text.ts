@@ -2,7 +2,7 @@
 import { formatIpv4 } from '../../../core/ipv4.js';
 import { formatPeerName, parsePeerName } from '../../../core/peer-name.js';
 import type { GossipState } from '../../../ipam/peers/codec.js';
-import type { NodeEntry, ProposalId } from '../../../ipam/ring/consensus.js';
+import type { NodeEntry, ProposalId } from '../../../ipam/ring/paxos.js';
 import { type RingText, ringFrom } from './ring/ring-vectors.js';
 
 interface ProposalText {

@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { LOOP_MS } from '../../../../fastdp/inbound/loop-guard.js';
 import { checksumAdd, foldSum } from '../../../../fastdp/packet/checksum.js';
-import { writeU16 } from '../../../../fastdp/packet/wire.js';
+import { writeU16 } from '../../../../fastdp/packet/datagram-layout.js';
 import type { DataCipher } from '../../../../mesh/overlay.js';
 import { Network, type Node, setRoutes } from '../../../sim/world/data-planes.js';
 import { ethernet, ipv4Packet, MAC_A, MAC_ALL, MAC_B } from '../../../sim/world/frames.js';

@@ -4,7 +4,7 @@ import { type TestContext, test } from 'node:test';
 import { type Family, parseIp } from '../../../../core/ip.js';
 import { type Way, wayTo } from '../../../../core/socket-address.js';
 import { UdpPort } from '../../../../fastdp/io/udp-port.js';
-import type { SendFailure } from '../../../../fastdp/ports.js';
+import type { SendFailure } from '../../../../fastdp/port-interfaces.js';
 import { Errno } from '../../../../sys/libc.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { PollSet } from '../../../../sys/poll.js';

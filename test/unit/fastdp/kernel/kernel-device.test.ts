@@ -19,11 +19,11 @@ import {
   VnetField,
 } from '../../../../fastdp/io/offload/vnet-header.js';
 import { KernelAddressTable } from '../../../../fastdp/kernel/io/address-table.js';
-import { avoidFaultyChecksums } from '../../../../fastdp/kernel/io/card-faults.js';
 import { KernelDevice, removeKernelDevice } from '../../../../fastdp/kernel/io/kernel-device.js';
 import { KernelTables } from '../../../../fastdp/kernel/io/kernel-tables.js';
+import { avoidFaultyChecksums } from '../../../../fastdp/kernel/io/nic-checksum-faults.js';
 import type { KernelRoute } from '../../../../fastdp/kernel/kernel-paths.js';
-import { HANDED_UP_BYTES, makeVni } from '../../../../fastdp/kernel/layout.js';
+import { HANDED_UP_BYTES, makeVni } from '../../../../fastdp/kernel/map-layout.js';
 import { BpfProgram } from '../../../../sys/bpf/bpf.js';
 import { BpfAssembler } from '../../../../sys/bpf/bpf-assembler.js';
 import { tcxPrograms } from '../../../../sys/bpf/tcx.js';

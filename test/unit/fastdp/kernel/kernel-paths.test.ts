@@ -16,7 +16,7 @@ import {
   type PathTables,
   REPLACE_MS,
 } from '../../../../fastdp/kernel/kernel-paths.js';
-import { makeVni } from '../../../../fastdp/kernel/layout.js';
+import { makeVni } from '../../../../fastdp/kernel/map-layout.js';
 import type { OverlayEvent, OverlayPeering } from '../../../../mesh/overlay.js';
 
 const A = 1 as PeerName;

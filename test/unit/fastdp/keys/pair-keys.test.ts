@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fromHex, toHex } from '../../../../core/bytes.js';
-import type { AeadFactory } from '../../../../core/crypto/in-place.js';
+import type { AeadFactory } from '../../../../core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { DropReason } from '../../../../fastdp/drop-reason.js';
 import { PairKeys } from '../../../../fastdp/keys/pair-keys.js';

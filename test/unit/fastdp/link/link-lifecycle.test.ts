@@ -4,14 +4,14 @@ import { test } from 'node:test';
 import { parseIp } from '../../../../core/ip.js';
 import { SocketAddress } from '../../../../core/socket-address.js';
 import { Traffic } from '../../../../fastdp/counters.js';
-import { ContactFrame } from '../../../../fastdp/link/contact.js';
+import { ContactFrame } from '../../../../fastdp/link/contact-interface.js';
+import { SLOW_HEARTBEAT_MS } from '../../../../fastdp/link/heartbeats-original.js';
 import {
   DOUBT_MS,
   type LinkAction,
   LinkLifecycle,
   type LinkLifecycleOptions,
 } from '../../../../fastdp/link/link-lifecycle.js';
-import { SLOW_HEARTBEAT_MS } from '../../../../fastdp/link/original-contact.js';
 import type { DataCipher } from '../../../../mesh/overlay.js';
 import { UID } from '../../../sim/world/data-planes.js';
 

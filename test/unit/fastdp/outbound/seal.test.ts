@@ -8,7 +8,7 @@ import { DropReason } from '../../../../fastdp/drop-reason.js';
 import { openDatagram } from '../../../../fastdp/inbound/open.js';
 import { Link } from '../../../../fastdp/link/link.js';
 import { Sealer } from '../../../../fastdp/outbound/seal.js';
-import { splitRecords } from '../../../../fastdp/packet/wire.js';
+import { splitRecords } from '../../../../fastdp/packet/datagram-layout.js';
 import type { DataCipher } from '../../../../mesh/overlay.js';
 import { aead, FakeDatagrams, plainSecretbox, UID } from '../../../sim/world/data-planes.js';
 import { ALL_CIPHERS } from '../../../sim/world/two-planes.js';

@@ -12,7 +12,7 @@ import {
   type GossipState,
   type IpamUnicast,
 } from '../../../../ipam/peers/codec.js';
-import { MAX_VOTERS } from '../../../../ipam/ring/consensus.js';
+import { MAX_VOTERS } from '../../../../ipam/ring/paxos.js';
 import { loadVectors } from '../../../support/vectors.js';
 import { rangeFrom } from '../ring/ring-vectors.js';
 import { type StateText, stateFrom, stateText } from '../state-text.js';

@@ -9,7 +9,7 @@ import { Compiler } from '../../../../k8s/npc/compiler.js';
 import { passes } from '../../../../k8s/npc/model.js';
 import { parseNode, parsePod, parsePolicy } from '../../../../k8s/npc/parse.js';
 import { renderChange } from '../../../../k8s/npc/render.js';
-import { dropReasons, explainByNames } from '../../../../router/policies/verdicts.js';
+import { dropReasons, explainByNames } from '../../../../router/network-policies/verdicts.js';
 
 const twins = new Ipv6Twins(parseCidr('fd00::/96'));
 

@@ -8,8 +8,8 @@ import { parseNetworkPassword } from '../../../../core/crypto/network-password.j
 import { DecodeError } from '../../../../core/errors.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { type Card, makeCard, markOf, signVote, writeHost } from '../../../../mesh/members/card.js';
-import { MembersExchange } from '../../../../mesh/members/exchange.js';
 import { Members, type MembersState } from '../../../../mesh/members/members.js';
+import { MembersExchange } from '../../../../mesh/members/members-exchange.js';
 import { decodeMessage, encodeMessage } from '../../../../mesh/members/messages.js';
 import { readRoster, writeRoster } from '../../../../mesh/members/roster.js';
 import { MembersWorld } from '../../../sim/world/members-world.js';

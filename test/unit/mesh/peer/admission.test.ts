@@ -9,8 +9,8 @@ import {
   decideAdmission,
   isTrustedAddress,
 } from '../../../../mesh/peer/admission.js';
-import { CIPHERS } from '../../../../mesh/peer/ciphers.js';
-import { ORIGINAL_OVER_IPV6 } from '../../../../mesh/peer/leave.js';
+import { ORIGINAL_OVER_IPV6 } from '../../../../mesh/peer/leave-reasons.js';
+import { CIPHERS } from '../../../../mesh/peer/negotiate-cipher.js';
 import {
   announceConnections,
   CONNECTIONS_FEATURE,

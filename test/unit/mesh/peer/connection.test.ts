@@ -6,7 +6,7 @@ import { MAX_CONTROL_FRAME_BYTES } from '../../../../core/limits.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
 import { TAG } from '../../../../mesh/control-message.js';
 import { encodeFeatures } from '../../../../mesh/peer/features.js';
-import { leaveLater } from '../../../../mesh/peer/leave.js';
+import { leaveLater } from '../../../../mesh/peer/leave-reasons.js';
 import { systemRandom } from '../../../../sys/random.js';
 import { ConnectionRig, exchange, type RigOptions } from '../../../sim/world/connection-rig.js';
 

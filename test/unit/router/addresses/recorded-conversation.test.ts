@@ -9,7 +9,7 @@ import { parsePeerName } from '../../../../core/peer-name.js';
 import { Allocator } from '../../../../ipam/allocator.js';
 import { IpamRunner } from '../../../../ipam/io/runner.js';
 import { readClocks } from '../../../../ipam/io/standstill.js';
-import { answerApi } from '../../../../router/api/application.js';
+import { answerApi } from '../../../../router/api/answer-requests.js';
 import { ApiCounters } from '../../../../router/api/counters.js';
 import { controlRoutes } from '../../../../router/api/routes.js';
 import { systemRandom } from '../../../../sys/random.js';

@@ -13,7 +13,7 @@ import {
   type RenumberModules,
 } from '../../../../router/addresses/renumber.js';
 import type { Attachment } from '../../../../router/linux/link-state.js';
-import { NO_WISH } from '../../../../router/workloads/book.js';
+import { NO_WISH } from '../../../../router/workloads/workload-book.js';
 
 const CONTAINER = 'c'.repeat(64);
 

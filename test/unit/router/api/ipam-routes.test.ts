@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { RequestError } from '../../../../core/errors.js';
 import { silentLogger } from '../../../../core/log.js';
-import { answerApi } from '../../../../router/api/application.js';
+import { answerApi } from '../../../../router/api/answer-requests.js';
 import { ApiCounters } from '../../../../router/api/counters.js';
 import { controlRoutes } from '../../../../router/api/routes.js';
 import { ApiServer } from '../../../../router/api/server.js';

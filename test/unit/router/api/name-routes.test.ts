@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
-import { answerApi } from '../../../../router/api/application.js';
+import { answerApi } from '../../../../router/api/answer-requests.js';
 import { ApiCounters } from '../../../../router/api/counters.js';
 import { controlRoutes } from '../../../../router/api/routes.js';
 import { FakeControl } from '../../../support/fakes/control.js';

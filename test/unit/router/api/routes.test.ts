@@ -8,7 +8,7 @@ import { test } from 'node:test';
 import { httpTransport } from '../../../../api/io/http-transport.js';
 import { RequestError } from '../../../../core/errors.js';
 import { silentLogger } from '../../../../core/log.js';
-import { answerApi } from '../../../../router/api/application.js';
+import { answerApi } from '../../../../router/api/answer-requests.js';
 import { ApiCounters } from '../../../../router/api/counters.js';
 import { controlRoutes, metricsRoutes, statusRoutes } from '../../../../router/api/routes.js';
 import { ApiServer } from '../../../../router/api/server.js';

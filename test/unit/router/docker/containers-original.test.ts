@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { OriginalContainers } from '../../../../router/docker/containers-original.js';
-import type { Wish } from '../../../../router/workloads/book.js';
+import type { Wish } from '../../../../router/workloads/workload-book.js';
 import { newBoard } from '../../../support/board.js';
 
 test('one that waits for an address holds up neither the others nor the engine', async () => {

@@ -8,7 +8,7 @@ import { silentLogger } from '../../../../core/log.js';
 import { containerFqdn } from '../../../../router/names/container-name.js';
 import { WorkloadNames } from '../../../../router/names/workload-names.js';
 import type { ContainerNaming } from '../../../../router/options/dns-options.js';
-import { NO_WISH, type Wish } from '../../../../router/workloads/book.js';
+import { NO_WISH, type Wish } from '../../../../router/workloads/workload-book.js';
 import { NamesRig } from '../../dns/entries.js';
 
 const PLAIN: ContainerNaming = { label: null, match: /(.*)/g, replacement: '$1' };

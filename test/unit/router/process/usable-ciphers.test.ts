@@ -1,7 +1,7 @@
 /** A host without AEGIS announces the other ciphers, and says so if the user excludes them. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { CIPHERS } from '../../../../mesh/peer/ciphers.js';
+import { CIPHERS } from '../../../../mesh/peer/negotiate-cipher.js';
 import { usableCiphers } from '../../../../router/process/io/usable-ciphers.js';
 
 test('only ciphers that this host can use are accepted', () => {

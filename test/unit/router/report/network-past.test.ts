@@ -5,7 +5,7 @@ import { HOST_STATES, type HostState } from '../../../../api/host-health.js';
 import { eventText } from '../../../../api/overview-texts.js';
 import { glimpseOf } from '../../../../router/report/build-overview.js';
 import { type EventRecord, Events } from '../../../../router/report/events.js';
-import { History } from '../../../../router/report/history.js';
+import { LinkHistory } from '../../../../router/report/link-history.js';
 import {
   type Faults,
   madeUpNetwork,
@@ -112,7 +112,7 @@ test('a host is relayed if its connection fails, and not if it needs none', () =
 });
 
 test('an hour of each connection, the worst of each minute', () => {
-  const history = new History();
+  const history = new LinkHistory();
   const look = (minute: number, faults: Faults = {}, seconds = 0): void =>
     history.look(glimpseOf(madeUpNetwork(3, faults, seconds)), minute * 60_000);
   look(100);

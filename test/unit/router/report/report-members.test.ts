@@ -6,8 +6,8 @@ import type { PeerName } from '../../../../core/peer-name.js';
 import type { Member } from '../../../../mesh/members/members.js';
 import { buildOverview } from '../../../../router/report/build-overview.js';
 import { buildReport } from '../../../../router/report/report.js';
-import { reviewIpv6 } from '../../../../router/report/review-state.js';
 import { statusPage, statusPages } from '../../../../router/report/status-pages.js';
+import { reviewIpv6 } from '../../../../router/report/status-warnings.js';
 import { newBoard } from '../../../support/board.js';
 import { connection, input, mesh } from './report-rig.js';
 

@@ -8,7 +8,7 @@ import { DnsCounters } from '../../../../dns/dns-counters.js';
 import type { IpamStatus } from '../../../../ipam/interfaces.js';
 import { buildReport } from '../../../../router/report/report.js';
 import type { DnsReportInput } from '../../../../router/report/report-dns.js';
-import { reviewAddresses, reviewNames } from '../../../../router/report/review-state.js';
+import { reviewAddresses, reviewNames } from '../../../../router/report/status-warnings.js';
 import { newBoard } from '../../../support/board.js';
 import { loadVectors } from '../../../support/vectors.js';
 import { input, metrics, one } from './report-rig.js';

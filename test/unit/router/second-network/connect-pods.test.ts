@@ -11,7 +11,7 @@ import {
   PodConnector,
 } from '../../../../router/second-network/connect-pods.js';
 import { LostAttachments } from '../../../../router/second-network/lost-attachments.js';
-import { parseWish } from '../../../../router/second-network/pod-annotation.js';
+import { parseWish } from '../../../../router/second-network/parse-annotation.js';
 
 const SANDBOX: Sandbox = {
   id: 's1',

@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
-import { NO_WISH } from '../../../../router/workloads/book.js';
 import { BookRunner, type BookRunnerModules } from '../../../../router/workloads/book-runner.js';
+import { NO_WISH } from '../../../../router/workloads/workload-book.js';
 import { newBoard } from '../../../support/board.js';
 
 const ID = 'ab'.repeat(32);

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { createDecipheriv, randomBytes } from 'node:crypto';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import type { AeadFactory } from '../../../../core/crypto/in-place.js';
+import type { AeadFactory } from '../../../../core/crypto/datagram-ciphers.js';
 import { aegisAead } from '../../../../sys/crypto/aegis.js';
 import { CallList } from '../../../../sys/crypto/call-list.js';
 import { processAead } from '../../../../sys/crypto/libcrypto.js';

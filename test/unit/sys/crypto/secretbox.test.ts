@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import type { Secretbox } from '../../../../core/crypto/in-place.js';
+import type { Secretbox } from '../../../../core/crypto/datagram-ciphers.js';
 import { secretboxSeal } from '../../../../core/crypto/nacl.js';
 import {
   loadSecretbox,

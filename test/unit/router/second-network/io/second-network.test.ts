@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import type { CniReply, CniRequest } from '../../../../../api/cni.js';
 import { systemClock } from '../../../../../core/clock.js';
-import { Checks } from '../../../../../core/io/checks.js';
+import { Checks } from '../../../../../core/io/periodic-checks.js';
 import { silentLogger } from '../../../../../core/log.js';
 import { ApiClient } from '../../../../../k8s/api/io/client.js';
 import type { ConnectedPod } from '../../../../../router/cni/io/pod-network.js';

@@ -6,8 +6,8 @@ import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { silentLogger } from '../../../../../core/log.js';
 import type { PeerName } from '../../../../../core/peer-name.js';
-import { NO_WISH } from '../../../../../router/workloads/book.js';
 import { WorkloadStore } from '../../../../../router/workloads/io/workload-store.js';
+import { NO_WISH } from '../../../../../router/workloads/workload-book.js';
 import { newBoard } from '../../../../support/board.js';
 import { waitFor } from '../../../../support/wait.js';
 

@@ -1,0 +1,129 @@
+/** What `weave doctor` looks at on this host and on the way to another one. */
+import { existsSync, readFileSync } from 'node:fs';
+import { connect } from 'node:net';
+import { DEFAULT_DB_PREFIX } from '../../api/defaults.js';
+import type { FaultCode } from '../../api/faults.js';
+import {
+  DEFAULT_BRIDGE_NAME as BRIDGE,
+  type FaultRecord,
+  StateFile,
+} from '../../api/host-resources.js';
+import { errorCode } from '../../core/errors.js';
+import { parseTargetAddress } from '../../core/target-address.js';
+import type { HostSources } from '../host-actions.js';
+import { PATIENTLY } from './connect-options.js';
+import { defaultRouteDevice } from './default-route.js';
+
+const MAX_FAULT_CHARS = 300;
+const PEER_TIMEOUT_MS = 5000;
+const DEFAULT_PORT = 6783;
+
+const read = (path: string): string => readFileSync(path, 'utf8').trim();
+
+/** Its absence means something, unlike any other reason why it can't be read. */
+function readIfThere(path: string): string | null {
+  try {
+    return read(path);
+  } catch (error) {
+    if (errorCode(error) === 'ENOENT') return null;
+    throw error;
+  }
+}
+
+/** Of this network namespace; a kernel without IPv6 lacks some. Source: proc_net(5). */
+const socketsOf = (...protocols: readonly string[]): string =>
+  protocols
+    .flatMap((name) => [read(`/proc/net/${name}`), readIfThere(`/proc/net/${name}6`) ?? ''])
+    .join('\n');
+
+export const hostSources: HostSources = {
+  hasTun: () => existsSync('/dev/net/tun'),
+
+  lastFault() {
+    const text = readIfThere(`${DEFAULT_DB_PREFIX}${StateFile.fault}`);
+    if (text === null) return null;
+    const { fault } = JSON.parse(text) as FaultRecord;
+    return fault.replace(/\s+/g, ' ').slice(0, MAX_FAULT_CHARS);
+  },
+
+  bridge() {
+    const flags = readIfThere(`/sys/class/net/${BRIDGE}/flags`);
+    if (flags === null) {
+      // Without this folder, nothing is known of any interface.
+      read('/sys/class/net/lo/flags');
+      return { exists: false, isUp: false, mtu: 0 };
+    }
+    // IFF_UP; `operstate` also depends on the ports.
+    const isUp = (Number(flags) & 1) === 1;
+    return { exists: true, isUp, mtu: Number(read(`/sys/class/net/${BRIDGE}/mtu`)) };
+  },
+
+  /** A TCP socket that listens has the state 0A, a UDP socket 07. */
+  isMeshPortInUse() {
+    const hex = DEFAULT_PORT.toString(16).toUpperCase().padStart(4, '0');
+    const local = new RegExp(`^ *\\d+: [0-9A-F]+:${hex} [0-9A-F]+:[0-9A-F]{4} (?:0A|07) `, 'm');
+    return local.test(socketsOf('tcp', 'udp'));
+  },
+
+  /** The bridge has a switch of its own, which some network managers set. */
+  forwardingSwitch: () =>
+    ['net.ipv4.ip_forward', `net.ipv4.conf.${BRIDGE}.forwarding`].find(
+      (key) => readIfThere(`/proc/sys/${key.replaceAll('.', '/')}`) === '0',
+    ) ?? null,
+
+  hasDefaultRoute: () => defaultRouteDevice(read('/proc/net/route')) !== null,
+
+  /** The stricter of the two settings counts, but 2 is the loose one. Source: ip-sysctl. */
+  hasStrictRoutes() {
+    const settingOf = (name: string): number =>
+      Number(readIfThere(`/proc/sys/net/ipv4/conf/${name}/rp_filter`));
+    const outside = defaultRouteDevice(read('/proc/net/route')) ?? BRIDGE;
+    const all = settingOf('all');
+    return [BRIDGE, outside].some((name) => Math.max(all, settingOf(name)) === 1);
+  },
+
+  /** Ports of sockets that listen everywhere. */
+  servedPorts(family) {
+    // A socket on `::` serves IPv4, too.
+    const any = family === 6 ? '0{32}' : '0+';
+    const listening = new RegExp(`^ *\\d+: ${any}:([0-9A-F]{4}) 0+:0000 0A `, 'gm');
+    const ports = [...socketsOf('tcp').matchAll(listening)].map(([, port = '']) =>
+      Number.parseInt(port, 16),
+    );
+    return [...new Set(ports)].filter((port) => port !== DEFAULT_PORT).sort((a, b) => a - b);
+  },
+
+  hasUfw: (family) =>
+    /^ENABLED=yes/m.test(readIfThere('/etc/ufw/ufw.conf') ?? '') &&
+    (family === 4 || /^IPV6=yes/m.test(readIfThere('/etc/default/ufw') ?? '')),
+};
+
+/**
+ * Calls the port of the mesh, where a router greets first. @param peer `HOST[:PORT]`
+ * @returns null: a router answers.
+ */
+export function callPeer(peer: string): Promise<FaultCode | null> {
+  const { host, port } = parseTargetAddress(peer);
+  return new Promise((resolve) => {
+    const socket = connect({ host, port: Number(port ?? DEFAULT_PORT), ...PATIENTLY });
+    const timer = setTimeout(
+      () => end(socket.connecting ? 'tcp-etimedout' : 'other-program'),
+      PEER_TIMEOUT_MS,
+    );
+    const end = (answer: FaultCode | null): void => {
+      clearTimeout(timer);
+      socket.destroy();
+      resolve(answer);
+    };
+    socket.on('data', (chunk) =>
+      end(chunk.toString('latin1').startsWith('weave') ? null : 'other-program'),
+    );
+    socket.on('close', () => end('other-program'));
+    socket.on('error', (error: NodeJS.ErrnoException) => {
+      if (error.code === 'ECONNREFUSED') end('tcp-econnrefused');
+      else if (error.code === 'ETIMEDOUT') end('tcp-etimedout');
+      else if (error.syscall === 'getaddrinfo') end('unresolvable');
+      else end('tcp-ehostunreach');
+    });
+  });
+}

@@ -1,0 +1,33 @@
+/**
+ * What routers have left on this host, where none runs that could tell or remove it.
+ * Source: docs/reference/cli.md 4 "reset", docs/reference/host-network.md.
+ */
+import { spawnSync } from 'node:child_process';
+import { fileURLToPath } from 'node:url';
+import { DEFAULT_DB_PREFIX } from '../../api/defaults.js';
+import { removeStoredFiles, storedFiles } from '../../api/io/stored-files.js';
+import { CommandFailure, EXIT } from '../exit.js';
+
+/** Has the list of all that a router can leave. */
+const CLEAN_UP = fileURLToPath(new URL('../../router/clean-up-main.js', import.meta.url));
+
+function run(...options: string[]): { readonly lines: string[]; readonly fault: string | null } {
+  const argv = [CLEAN_UP, ...options];
+  const { status, stdout, stderr, error } = spawnSync(process.execPath, argv, { encoding: 'utf8' });
+  const lines = (stdout ?? '').split('\n').filter((line) => line !== '');
+  return { lines, fault: status === 0 ? null : (error?.message ?? stderr.trim()) };
+}
+
+/** @returns `KIND: NAME` of each thing, also of stored files. @throws {CommandFailure} */
+export function findLeftovers(): string[] {
+  const { lines, fault } = run();
+  if (fault !== null) throw new CommandFailure(EXIT.failed, fault);
+  return [...lines, ...storedFiles(DEFAULT_DB_PREFIX).map((path) => `stored state: ${path}`)];
+}
+
+/** @returns a message for each thing that could not be removed. */
+export function cleanUpHost(): string[] {
+  const { lines, fault } = run('--remove');
+  const problems = fault === null ? [] : [`cannot clean this host: ${fault}`];
+  return [...lines, ...problems, ...removeStoredFiles(DEFAULT_DB_PREFIX)];
+}

@@ -1,0 +1,139 @@
+/**
+ * The way of a frame through the mesh, from the report of one router. It knows all connections, but
+ * details only of its own. Source: docs/reference/wire-protocol.md 7.
+ */
+import { hostLabel } from '../api/endpoint.js';
+import { isPlain } from '../api/host-health.js';
+import type { Report, ReportPeer } from '../api/report.js';
+
+/** From one host to the next. */
+export interface Leg {
+  readonly from: string;
+  readonly to: string;
+  /** null: neither end is the router that was asked. */
+  readonly details: LegDetails | null;
+}
+
+export interface LegDetails {
+  /** `fastdp` or `sleeve`. */
+  readonly overlay: string;
+  readonly encrypted: boolean;
+  readonly mtu: number | null;
+  readonly milliseconds: number | null;
+  readonly lossPercent: number | null;
+}
+
+/** A link without a connection, between hosts that have keys. */
+const THROUGH_NAT: LegDetails = {
+  overlay: 'sleeve',
+  encrypted: true,
+  mtu: null,
+  milliseconds: null,
+  lossPercent: null,
+};
+
+/** @returns peer names from the first to the last; null: there is no way. */
+export function routeBetween(
+  from: string,
+  to: string,
+  { Router: router }: Report,
+): string[] | null {
+  const peers = new Map((router.Peers ?? []).map((peer) => [peer.Name, peer]));
+  const hops = [from];
+  for (let at = from; at !== to; ) {
+    // Each router decides for itself where a frame goes next.
+    const own =
+      at === router.Name ? router.UnicastRoutes?.find(({ Dest }) => Dest === to)?.Via : null;
+    const next = own ?? nextHop(at, to, peers);
+    if (next === null || hops.includes(next)) return null;
+    hops.push(next);
+    at = next;
+  }
+  return hops;
+}
+
+/** Connections that both ends have, and that carry data. */
+function neighboursOf(name: string, peers: ReadonlyMap<string, ReportPeer>): string[] {
+  const works = (from: string, to: string): boolean =>
+    peers.get(from)?.Connections?.some((one) => one.Name === to && one.Established) === true;
+  return (peers.get(name)?.Connections ?? [])
+    .map(({ Name }) => Name)
+    .filter((other) => works(name, other) && works(other, name))
+    .sort();
+}
+
+/** Breadth first, in the order of names, as all routers do. */
+function nextHop(from: string, to: string, peers: ReadonlyMap<string, ReportPeer>): string | null {
+  const firstHops = new Map([[from, from]]);
+  for (let level = [from]; level.length > 0; ) {
+    const next: string[] = [];
+    for (const current of level.sort()) {
+      for (const other of neighboursOf(current, peers)) {
+        if (firstHops.has(other)) continue;
+        firstHops.set(other, current === from ? other : (firstHops.get(current) as string));
+        if (other === to) return firstHops.get(other) as string;
+        next.push(other);
+      }
+    }
+    level = next;
+  }
+  return null;
+}
+
+export function legsOf(hops: readonly string[], report: Report): Leg[] {
+  const { Name: own } = report.Router;
+  return hops.slice(1).map((to, index) => {
+    const from = hops[index] as string;
+    const other = from === own ? to : to === own ? from : null;
+    return { from, to, details: other === null ? null : detailsOf(other, report) };
+  });
+}
+
+/** Of this router's connection to a neighbour; null: it has none that works. */
+export function detailsOf(neighbour: string, { Router, WeaveNet }: Report): LegDetails | null {
+  const index = (WeaveNet?.Connections ?? []).findIndex(
+    ({ Peer }, at) => Peer === neighbour && Router.Connections?.[at]?.State === 'established',
+  );
+  const attributes = Router.Connections?.[index]?.Attrs;
+  const route = Router.UnicastRoutes?.find(({ Dest }) => Dest === neighbour);
+  if (attributes === undefined && route?.Via === neighbour) return THROUGH_NAT;
+  if (attributes === undefined || attributes === null) return null;
+  const { name, mtu } = attributes;
+  const measured = WeaveNet?.Connections[index]?.RoundTrip ?? null;
+  return {
+    overlay: String(name),
+    encrypted: !isPlain(attributes, Router.Encryption),
+    mtu: typeof mtu === 'number' ? mtu : null,
+    milliseconds: measured?.Milliseconds ?? null,
+    lossPercent: measured?.LossPercent ?? null,
+  };
+}
+
+/**
+ * E.g. `relayed by host2, sealed for host3`. Two hosts with keys seal their frames for each other
+ * (fastdp/relayed-pairs.ts). That says nothing of who else uses the workload's MAC address, and
+ * gets its frames. null: nobody relays.
+ */
+export function describeRelays(hops: readonly string[], report: Report): string | null {
+  const relays = hops.slice(1, -1).map((peer) => hostLabel(peer, report));
+  if (relays.length === 0) return null;
+  const members = report.WeaveNet?.Members ?? null;
+  const ends = [hops[0], hops.at(-1)] as [string, string];
+  const keyless = ends.find((end) => members?.Hosts.every(({ Peer }) => Peer !== end) ?? true);
+  const by = `relayed by ${relays.join(' and ')}`;
+  if (keyless === undefined) return `${by}, sealed for ${hostLabel(ends[1], report)}`;
+  const reason = members === null ? '' : `: ${hostLabel(keyless, report)} has no key of its own`;
+  return `${by}, which can read it${reason}`;
+}
+
+/** E.g. `encrypted, sleeve (forwarded by the router), MTU 1412, 0.3 ms, 0 % loss`. */
+export function describeLeg(details: LegDetails | null): string {
+  if (details === null) return 'details unknown here';
+  const { overlay, encrypted, mtu, milliseconds: ms, lossPercent: loss } = details;
+  return [
+    encrypted ? 'encrypted' : 'NOT encrypted',
+    `${overlay} (forwarded by the ${overlay === 'fastdp' ? 'kernel' : 'router'})`,
+    ...(mtu === null ? [] : [`MTU ${mtu}`]),
+    ...(loss === null ? [] : [ms === null ? 'no answer to probes' : `${ms} ms`, `${loss} % loss`]),
+  ].join(', ');
+}

@@ -1,0 +1,119 @@
+/**
+ * Sends one query to one resolver, over UDP or TCP. Each query has its own socket: an attacker who
+ * forges answers has to guess the source port as well as the random id (RFC 5452).
+ */
+import { createSocket } from 'node:dgram';
+import { connect } from 'node:net';
+import { WeaveError } from '../../core/errors.js';
+import { HEADER_BYTES } from '../parse-query.js';
+
+export type Transport = 'udp' | 'tcp';
+
+export interface QueryUpstreamOptions {
+  readonly address: string;
+  readonly port: number;
+  readonly transport: Transport;
+  /** For the connection and the answer together. */
+  readonly timeoutMs: number;
+  /** Aborts the exchange. */
+  readonly signal: AbortSignal;
+}
+
+/** Called once or more; the first time counts. */
+type Finish = (result: Buffer | WeaveError) => void;
+
+const unreachable = (error: Error): WeaveError =>
+  new WeaveError('upstream-unreachable', error.message);
+
+/**
+ * @param query a complete message, with an id of its own.
+ * @returns the answer, with the same id and question.
+ * @throws {WeaveError} `upstream-timeout`, `upstream-unreachable`, `upstream-malformed`
+ */
+export function queryUpstream(query: Buffer, options: QueryUpstreamOptions): Promise<Buffer> {
+  const { transport, timeoutMs, signal } = options;
+  return new Promise<Buffer>((resolve, reject) => {
+    let isFinished = false;
+    const finish: Finish = (result) => {
+      if (isFinished) return;
+      isFinished = true;
+      clearTimeout(timer);
+      signal.removeEventListener('abort', expire);
+      close();
+      if (result instanceof WeaveError) reject(result);
+      else resolve(result);
+    };
+    const expire = (): void =>
+      finish(new WeaveError('upstream-timeout', 'the resolver did not answer in time'));
+    const timer = setTimeout(expire, timeoutMs);
+    signal.addEventListener('abort', expire);
+    const close = (transport === 'udp' ? overUdp : overTcp)(query, options, finish);
+  });
+}
+
+/** @returns how to close the socket. */
+function overUdp(
+  query: Buffer,
+  { address, port }: QueryUpstreamOptions,
+  finish: Finish,
+): () => void {
+  const socket = createSocket(address.includes(':') ? 'udp6' : 'udp4');
+  socket.on('error', (error) => finish(unreachable(error)));
+  socket.on('message', (answer) => {
+    if (answersTo(query, answer)) finish(answer);
+  });
+  // Without a callback, as that is also called when there is no connection.
+  socket.once('connect', () => {
+    socket.send(query, (error) => {
+      if (error !== null) finish(unreachable(error));
+    });
+  });
+  // A connected socket receives only from the resolver, and reports ICMP errors (port closed).
+  socket.connect(port, address);
+  return () => socket.close();
+}
+
+/** @returns how to close the socket. */
+function overTcp(
+  query: Buffer,
+  { address, port }: QueryUpstreamOptions,
+  finish: Finish,
+): () => void {
+  const socket = connect({ host: address, port });
+  const length = Buffer.allocUnsafe(2);
+  length.writeUInt16BE(query.length);
+  socket.once('connect', () => socket.write(Buffer.concat([length, query])));
+  let received: Buffer = Buffer.alloc(0);
+  // BOUNDED by the 16-bit length field: more bytes end the connection.
+  socket.on('data', (chunk: Buffer) => {
+    received = Buffer.concat([received, chunk]);
+    const wanted = received.length < 2 ? null : 2 + received.readUInt16BE(0);
+    if (wanted === null || received.length < wanted) return;
+    const answer = received.subarray(2, wanted);
+    const text = 'the answer of the resolver does not match the query';
+    finish(answersTo(query, answer) ? answer : new WeaveError('upstream-malformed', text));
+  });
+  socket.on('error', (error) => finish(unreachable(error)));
+  socket.once('end', () => finish(unreachable(new Error('the resolver closed the connection'))));
+  return () => socket.destroy();
+}
+
+/** Same id, a response, and the same question where it repeats one. */
+function answersTo(query: Buffer, answer: Buffer): boolean {
+  if (answer.length < HEADER_BYTES || (answer[2] as number) < 0x80) return false;
+  if (answer.readUInt16BE(0) !== query.readUInt16BE(0)) return false;
+  // Servers that refuse a query may leave its question out.
+  if (answer.readUInt16BE(4) === 0) return true;
+  const end = questionEnd(query);
+  const [asked, repeated] = [query, answer].map((bytes) =>
+    bytes.toString('latin1', HEADER_BYTES, end).toLowerCase(),
+  );
+  return asked === repeated;
+}
+
+/** @param query well formed */
+export function questionEnd(query: Buffer): number {
+  let at = HEADER_BYTES;
+  while ((query[at] ?? 0) !== 0) at += 1 + (query[at] as number);
+  return at + 5;
+}

@@ -1,0 +1,340 @@
+/**
+ * The reverse of split-segments.ts: joins consecutive segments of a flow, TCP or UDP, to one large
+ * frame for the TAP device, so that the bridge and the workload's stack process them at once.
+ * Nothing is copied but the first header: the frame is given as a list of pieces. A frame that does
+ * not continue the flow ends it, so the order of frames never changes.
+ *
+ * Only segments whose checksum is right, or open, are joined, because the kernel does not check a
+ * joined frame. Source: segmentation-offloads.rst of the kernel; the conditions are those of its
+ * own receive offload.
+ */
+import { foldSum, sumWords } from '../../packet/checksum.js';
+import { TCP, type Transport, transportOf, UDP } from '../../packet/transport.js';
+import {
+  ETHERTYPE_IPV4,
+  ETHERTYPE_IPV6,
+  GSO_TCPV4,
+  GSO_TCPV6,
+  GSO_UDP,
+  IPV6_HEADER_BYTES,
+  NEEDS_CHECKSUM,
+  TCP_ACK,
+  TCP_PSH,
+  VNET_HEADER_BYTES,
+  VnetField,
+} from './vnet-header.js';
+
+const ETHERNET_BYTES = 14;
+const IPV4_BYTES = 20;
+const DF = 0x4000;
+/** The IP packet's length field is the limit. */
+const MAX_PACKET_BYTES = 65535;
+/** Frames that become one. */
+export const MAX_JOINED = 64;
+/** Ethernet, IPv6 and the longest TCP header. */
+const MAX_HEADER_BYTES = 14 + 40 + 60;
+
+/** What is to be written, valid during the call. */
+export interface JoinedFrame {
+  /** Vnet header, then the frame's headers. */
+  readonly header: Uint8Array;
+  readonly headerBytes: number;
+  /** Payload pieces as offsets in the source buffer. */
+  readonly pieceOffsets: Int32Array;
+  readonly pieceBytes: Int32Array;
+  readonly pieceCount: number;
+}
+
+export interface JoinSink {
+  /** @returns false if the frame was not taken. */
+  writeSingle(buffer: Uint8Array, offset: number, frameBytes: number, mayBeOpen: boolean): boolean;
+  writeJoined(buffer: Uint8Array, frame: JoinedFrame): boolean;
+}
+
+export class FrameJoiner {
+  readonly #sink: JoinSink;
+  readonly #joinsUdp: boolean;
+  readonly #header = new Uint8Array(VNET_HEADER_BYTES + MAX_HEADER_BYTES);
+  readonly #headerView = new DataView(this.#header.buffer);
+  readonly #pieceOffsets = new Int32Array(MAX_JOINED);
+  readonly #pieceBytes = new Int32Array(MAX_JOINED);
+  readonly #joined = {
+    header: this.#header,
+    headerBytes: 0,
+    pieceOffsets: this.#pieceOffsets,
+    pieceBytes: this.#pieceBytes,
+    pieceCount: 0,
+  };
+  // The buffer that frames wait in, and the flow in hand; count 0 means none.
+  #buffer: Uint8Array | null = null;
+  #view: DataView = new DataView(new ArrayBuffer(0));
+  #count = 0;
+  #firstAt = 0;
+  #frameBytes = 0;
+  #headerBytes = 0;
+  #transport: Transport = TCP;
+  /** Of the transport header. */
+  #start = 0;
+  #isIpv6 = false;
+  #segmentBytes = 0;
+  /** Of TCP. */
+  #nextSequence = 0;
+  #flags = 0;
+  #firstVerified = false;
+  /** The first frame may have an open checksum. */
+  #mayBeOpen = false;
+  /** Of addresses and protocol. */
+  #flowSum = 0;
+  /** IPv4: of the header but for length, identification and checksum. */
+  #ipSum = 0;
+
+  /** @param joinsUdp whether the device takes large frames of UDP. */
+  constructor(sink: JoinSink, joinsUdp: boolean) {
+    this.#sink = sink;
+    this.#joinsUdp = joinsUdp;
+  }
+
+  /**
+   * Frames in this buffer stay in place until `flush`; those of other buffers are written at once.
+   */
+  setStableBuffer(buffer: Uint8Array): void {
+    this.#buffer = buffer;
+    this.#view = new DataView(buffer.buffer, buffer.byteOffset, buffer.byteLength);
+  }
+
+  /** @returns false if the frame was refused at once; true for one that waits. */
+  write(buffer: Uint8Array, offset: number, frameBytes: number, mayBeOpen: boolean): boolean {
+    if (buffer === this.#buffer) {
+      if (this.#count > 0 && this.#append(offset, frameBytes, mayBeOpen)) return true;
+      const start = this.#transportOffset(offset, frameBytes);
+      if (start > 0) {
+        this.flush();
+        this.#begin(offset, frameBytes, start, mayBeOpen);
+        return true;
+      }
+    }
+    this.flush();
+    return this.#sink.writeSingle(buffer, offset, frameBytes, mayBeOpen);
+  }
+
+  /** Writes what waits. */
+  flush(): void {
+    const count = this.#count;
+    if (count === 0) return;
+    this.#count = 0;
+    const buffer = this.#buffer as Uint8Array;
+    if (count === 1) {
+      this.#sink.writeSingle(buffer, this.#firstAt, this.#frameBytes, this.#mayBeOpen);
+      return;
+    }
+    this.#finishHeader();
+    const joined = this.#joined;
+    joined.headerBytes = VNET_HEADER_BYTES + this.#headerBytes;
+    joined.pieceCount = count;
+    this.#sink.writeJoined(buffer, joined);
+  }
+
+  /**
+   * Where the transport header starts in a frame that may be joined: untagged IPv4 without options,
+   * or IPv6 without extension headers, not a fragment, unpadded, with payload. TCP has no flags but
+   * ACK and PSH. 0 for all others.
+   */
+  #transportOffset(at: number, frameBytes: number): number {
+    const view = this.#view;
+    if (frameBytes <= ETHERNET_BYTES + IPV4_BYTES + UDP.headerBytes) return 0;
+    const type = view.getUint16(at + 12);
+    const ip = at + ETHERNET_BYTES;
+    let start: number;
+    let protocol: number;
+    if (type === ETHERTYPE_IPV4) {
+      if (view.getUint8(ip) !== 0x45 || (view.getUint16(ip + 6) & ~DF) !== 0) return 0;
+      if (view.getUint16(ip + 2) !== frameBytes - ETHERNET_BYTES) return 0;
+      start = ETHERNET_BYTES + IPV4_BYTES;
+      protocol = view.getUint8(ip + 9);
+    } else if (type === ETHERTYPE_IPV6) {
+      start = ETHERNET_BYTES + IPV6_HEADER_BYTES;
+      if (frameBytes <= start + UDP.headerBytes || view.getUint8(ip) >>> 4 !== 6) return 0;
+      if (view.getUint16(ip + 4) !== frameBytes - start) return 0;
+      protocol = view.getUint8(ip + 6);
+    } else {
+      return 0;
+    }
+    if (protocol === UDP.protocol) {
+      return this.#joinsUdp && view.getUint16(at + start + 4) === frameBytes - start ? start : 0;
+    }
+    if (protocol !== TCP.protocol || frameBytes <= start + TCP.headerBytes) return 0;
+    const flags = view.getUint8(at + start + 13);
+    if ((flags & ~TCP_PSH) !== TCP_ACK) return 0;
+    const headerBytes = (view.getUint8(at + start + 12) >>> 4) * 4;
+    return headerBytes >= TCP.headerBytes && start + headerBytes < frameBytes ? start : 0;
+  }
+
+  #begin(at: number, frameBytes: number, start: number, mayBeOpen: boolean): void {
+    const view = this.#view;
+    this.#start = start;
+    this.#isIpv6 = start !== ETHERNET_BYTES + IPV4_BYTES;
+    this.#transport = transportOf(view.getUint8(at + (this.#isIpv6 ? 20 : 23))) as Transport;
+    const isTcp = this.#transport === TCP;
+    const transportBytes = isTcp ? (view.getUint8(at + start + 12) >>> 4) * 4 : UDP.headerBytes;
+    this.#headerBytes = start + transportBytes;
+    this.#count = 1;
+    this.#firstAt = at;
+    this.#frameBytes = frameBytes;
+    this.#segmentBytes = frameBytes - this.#headerBytes;
+    if (isTcp) this.#nextSequence = (view.getInt32(at + start + 4) + this.#segmentBytes) | 0;
+    this.#flags = isTcp ? view.getUint8(at + start + 13) : 0;
+    this.#firstVerified = false;
+    this.#mayBeOpen = mayBeOpen;
+    this.#pieceOffsets[0] = at + this.#headerBytes;
+    this.#pieceBytes[0] = this.#segmentBytes;
+  }
+
+  /**
+   * Whatever makes the first frame one that may be joined holds for all whose header is the same.
+   * @returns false if the frame does not continue the flow in hand.
+   */
+  #append(at: number, frameBytes: number, mayBeOpen: boolean): boolean {
+    const payload = frameBytes - this.#headerBytes;
+    const last = this.#pieceBytes[this.#count - 1] as number;
+    if (
+      payload <= 0 ||
+      payload > this.#segmentBytes ||
+      last !== this.#segmentBytes ||
+      this.#count === MAX_JOINED ||
+      // A push ends the flow: the sender wants it delivered.
+      (this.#flags & TCP_PSH) !== 0 ||
+      this.#frameBytes + payload - ETHERNET_BYTES > MAX_PACKET_BYTES ||
+      !this.#sameHeader(at, frameBytes)
+    ) {
+      return false;
+    }
+    if (!this.#firstVerified) {
+      this.#sumFlow();
+      const firstBytes = this.#headerBytes + this.#segmentBytes;
+      if (!this.#checksumRight(this.#firstAt, firstBytes, this.#mayBeOpen)) return false;
+      this.#firstVerified = true;
+    }
+    if (!this.#checksumRight(at, frameBytes, mayBeOpen)) return false;
+    this.#pieceOffsets[this.#count] = at + this.#headerBytes;
+    this.#pieceBytes[this.#count] = payload;
+    this.#count++;
+    this.#frameBytes += payload;
+    if (this.#transport === TCP) {
+      this.#nextSequence = (this.#nextSequence + payload) | 0;
+      this.#flags |= this.#view.getUint8(at + this.#start + 13);
+    }
+    return true;
+  }
+
+  /**
+   * Compares the headers but for PSH and checksums. Lengths must be those of the frame, and the
+   * sequence number the next one; so must the identification if the packet may be fragmented.
+   */
+  #sameHeader(at: number, frameBytes: number): boolean {
+    const view = this.#view;
+    const first = this.#firstAt;
+    const start = this.#start;
+    // Addresses, type and the first two bytes of the IP header.
+    if (!this.#sameWords(at, first, 0, 16)) return false;
+    if (this.#isIpv6) {
+      if (view.getUint16(at + 16) !== view.getUint16(first + 16)) return false;
+      if (view.getUint16(at + 18) !== frameBytes - start) return false;
+      if (view.getUint16(at + 20) !== view.getUint16(first + 20)) return false;
+      if (!this.#sameWords(at, first, 22, 54)) return false;
+    } else {
+      if (view.getUint16(at + 16) !== frameBytes - ETHERNET_BYTES) return false;
+      if (view.getInt32(at + 20) !== view.getInt32(first + 20)) return false;
+      if (!this.#sameWords(at, first, 26, 34)) return false;
+      const passed = view.getUint16(at + 18) - view.getUint16(first + 18);
+      if (view.getUint16(at + 20) !== DF && (passed & 0xffff) !== this.#count) return false;
+    }
+    if (view.getInt32(at + start) !== view.getInt32(first + start)) return false;
+    if (this.#transport === UDP) return view.getUint16(at + start + 4) === frameBytes - start;
+    const flags = view.getInt32(at + start + 12) ^ view.getInt32(first + start + 12);
+    return (
+      view.getInt32(at + start + 4) === this.#nextSequence &&
+      view.getInt32(at + start + 8) === view.getInt32(first + start + 8) &&
+      (flags & ~(TCP_PSH << 16)) === 0 &&
+      view.getUint16(at + start + 18) === view.getUint16(first + start + 18) &&
+      this.#sameWords(at, first, start + 20, this.#headerBytes)
+    );
+  }
+
+  /** Both start and end lie in the frame and are four bytes, or a multiple, apart. */
+  #sameWords(at: number, first: number, from: number, to: number): boolean {
+    const view = this.#view;
+    for (let i = from; i < to; i += 4) {
+      if (view.getInt32(at + i) !== view.getInt32(first + i)) return false;
+    }
+    return true;
+  }
+
+  /** An open checksum is right, as it will be made by whoever completes it. */
+  #checksumRight(at: number, frameBytes: number, mayBeOpen: boolean): boolean {
+    const view = this.#view;
+    if (!this.#isIpv6) {
+      // The kernel checks a joined frame's IPv4 header against the checksum we make anew.
+      const own = view.getUint16(at + 16) + view.getUint16(at + 18) + view.getUint16(at + 24);
+      if (foldSum(this.#ipSum + own) !== 0xffff) return false;
+    }
+    const start = at + this.#start;
+    const bytes = frameBytes - this.#start;
+    const pseudo = this.#flowSum + bytes;
+    const checksum = view.getUint16(start + this.#transport.checksumField);
+    if (mayBeOpen && checksum === foldSum(pseudo)) return true;
+    // UDP without a checksum stays so.
+    if (checksum === 0 && this.#transport === UDP) return false;
+    return foldSum(pseudo + sumWords(view, start, bytes)) === 0xffff;
+  }
+
+  /** What the checksums of all frames of the flow have in common. */
+  #sumFlow(): void {
+    const view = this.#view;
+    const at = this.#firstAt;
+    this.#flowSum = this.#pseudoSum(view, at);
+    if (this.#isIpv6) return;
+    this.#ipSum = view.getUint16(at + 14) + sumWords(view, at + 20, 4) + sumWords(view, at + 26, 8);
+  }
+
+  /** Addresses and protocol, without the length. */
+  #pseudoSum(view: DataView, at: number): number {
+    const ip = at + ETHERNET_BYTES;
+    const addresses = this.#isIpv6 ? sumWords(view, ip + 8, 32) : sumWords(view, ip + 12, 8);
+    return this.#transport.protocol + addresses;
+  }
+
+  #finishHeader(): void {
+    const header = this.#header;
+    const view = this.#headerView;
+    const source = this.#buffer as Uint8Array;
+    const at = VNET_HEADER_BYTES;
+    for (let i = 0; i < this.#headerBytes; i++) {
+      header[at + i] = source[this.#firstAt + i] as number;
+    }
+    const start = at + this.#start;
+    const ip = at + ETHERNET_BYTES;
+    const bytes = this.#frameBytes - this.#start;
+    if (this.#isIpv6) {
+      view.setUint16(ip + 4, bytes);
+    } else {
+      view.setUint16(ip + 2, this.#frameBytes - ETHERNET_BYTES);
+      view.setUint16(ip + 10, 0);
+      view.setUint16(ip + 10, ~sumWords(view, ip, IPV4_BYTES) & 0xffff);
+    }
+    let gsoType: number = GSO_UDP;
+    if (this.#transport === TCP) {
+      view.setUint8(start + 13, this.#flags);
+      gsoType = this.#isIpv6 ? GSO_TCPV6 : GSO_TCPV4;
+    } else {
+      view.setUint16(start + 4, bytes);
+    }
+    const { checksumField } = this.#transport;
+    view.setUint16(start + checksumField, foldSum(this.#pseudoSum(view, at) + bytes));
+    view.setUint8(VnetField.flags, NEEDS_CHECKSUM);
+    view.setUint8(VnetField.gsoType, gsoType);
+    view.setUint16(VnetField.headerBytes, this.#headerBytes, true);
+    view.setUint16(VnetField.gsoSize, this.#segmentBytes, true);
+    view.setUint16(VnetField.checksumStart, this.#start, true);
+    view.setUint16(VnetField.checksumOffset, checksumField, true);
+  }
+}

@@ -1,0 +1,436 @@
+/**
+ * The programs that forward frames in the kernel. The VXLAN device is the port of the bridge, the
+ * router's TAP device hangs beside it:
+ *
+ *   bridge ── VXLAN device ── `out`: known address ─────────────▶ UDP
+ *                  ▲   ▲        └──── anything else ──▶ TAP ──▶ router
+ *                  │   └─ `in`: known sender and address ◀────── UDP
+ *                  │            └──── anything else ──▶ TAP ──▶ router
+ *                  └─ `inject`: what the router writes to the TAP
+ *
+ * The maps are described in ../map-layout.ts. Only the addresses of a frame are read in place, and
+ * all else by a helper, as the kernel may have no more than the first bytes at hand.
+ * Source: linux/bpf.h, bpf-helpers(7).
+ */
+import { BpfAssembler, type Register } from '../../../sys/bpf/bpf-assembler.js';
+import { Errno } from '../../../sys/libc.js';
+import { Verdict } from '../../../sys/netlink/traffic-control.js';
+import { MIN_SEGMENT_BYTES } from '../../outbound/segment-limit.js';
+import {
+  ADDRESSES,
+  ANY_VNI,
+  HANDED_UP_BYTES,
+  HEARTBEATS,
+  PAIRS,
+  REFUSALS,
+  type Refusal,
+  ROUTES,
+  SHORT_IDS,
+  TRAFFIC,
+  TUNNEL_KEY,
+  TunnelFlag,
+  VXLAN_PRIORITY,
+} from '../map-layout.js';
+
+/** Descriptors of the maps that a program uses. */
+export type MapFds = Readonly<
+  Record<
+    'addresses' | 'routes' | 'senders' | 'pairs' | 'heartbeats' | 'traffic' | 'refused',
+    number
+  >
+>;
+
+const Helper = {
+  lookup: 1,
+  storeBytes: 9,
+  getTunnelKey: 20,
+  setTunnelKey: 21,
+  redirect: 23,
+  loadBytes: 26,
+  changeHead: 43,
+} as const;
+/** Fields of `struct __sk_buff`. */
+const Packet = {
+  length: 0,
+  vlanPresent: 20,
+  priority: 32,
+  data: 76,
+  dataEnd: 80,
+  segments: 164,
+  segmentBytes: 176,
+} as const;
+/** Of bpf_redirect: the device receives the frame instead of sending it. */
+const RECEIVES = 1;
+
+/** Offsets on the stack. The source address is a key by itself, with its two zeros. */
+const Stack = {
+  tunnelKey: -48,
+  pair: -72,
+  source: -80,
+  destination: -86,
+  uid: -96,
+  rest: -104,
+  header: -120,
+  index: -124,
+} as const;
+
+const CONTEXT: Register = 6;
+const ETHERTYPE_IPV4 = 0x0008;
+const ETHERTYPE_IPV6 = 0xdd86;
+/** Bytes 8 to 11 of `::ffff:a.b.c.d`. */
+const IPV4_MAPPED = 0xffff_0000;
+const IP_AT = 14;
+const TCP = 6;
+const TCP_SYN = 2;
+const UDP = 17;
+/** Ethernet with a VLAN tag, IPv6 or IPv4 with some options, TCP with all options. */
+const LONGEST_HEADERS = 18 + 40 + 60;
+
+/** Frames that leave the bridge. @param tap index of the router's device. */
+export function outProgram(maps: MapFds, tap: number): Uint8Array {
+  const code = new BpfAssembler().copy(CONTEXT, 1);
+  loadAddresses(code, Stack.source, 6, 'drop');
+  code.storeConstant(2, 10, Stack.source + 6, 0);
+  lookUp(code, maps.addresses, Stack.source, 'router');
+  // The peer's short id, also for the traffic counted below.
+  code.load(4, 1, 0, 0).store(4, 10, Stack.index, 1);
+  lookUp(code, maps.routes, Stack.index, 'router');
+  code
+    .copy(9, 0)
+    .load(4, 1, 9, ROUTES.flags)
+    .jumpIf(1, '==', 0, 'router')
+    .load(4, 8, 9, ROUTES.maxFrame);
+  leaveSyn(code);
+  checkSize(code);
+  code.label('fits');
+  setTunnelKey(code, TUNNEL_KEY.bytes);
+  code.jumpIf(0, '==', 0, 'sent');
+  setTunnelKey(code, TUNNEL_KEY.oldBytes);
+  code.jumpIf(0, '!=', 0, 'router').label('sent');
+  code.set(1, VXLAN_PRIORITY).store(4, CONTEXT, Packet.priority, 1);
+  count(code, maps.traffic, TRAFFIC.sent);
+  code.label('pass').set(0, Verdict.pass).exit();
+  // A zero address would make the router take the frame for one that came from a peer.
+  code
+    .label('router')
+    .load(8, 1, 10, Stack.source)
+    .jumpIf(1, '==', 0, 'drop')
+    .set(1, tap)
+    .set(2, 0)
+    .call(Helper.redirect)
+    .exit()
+    .label('drop')
+    .set(0, Verdict.drop)
+    .exit();
+  return code.assemble();
+}
+
+/** That of the route in R9. */
+function setTunnelKey(code: BpfAssembler, bytes: number): void {
+  code
+    .copy(1, CONTEXT)
+    .copy(2, 9)
+    .addConstant(2, ROUTES.key)
+    .set(3, bytes)
+    .load(4, 4, 9, ROUTES.flags)
+    .call(Helper.setTunnelKey);
+}
+
+function getTunnelKey(code: BpfAssembler, bytes: number, flags: number): void {
+  code
+    .copy(1, CONTEXT)
+    .stackAddress(2, Stack.tunnelKey)
+    .set(3, bytes)
+    .set(4, flags)
+    .call(Helper.getTunnelKey);
+}
+
+/** Puts the sender's address and the VNI on the stack, as a key of `pairs`. */
+function findSender(code: BpfAssembler): void {
+  const remote = Stack.tunnelKey + TUNNEL_KEY.remote;
+  // The kernel takes longer over a structure that is not its own.
+  getTunnelKey(code, TUNNEL_KEY.bytes, 0);
+  code.jumpIf(0, '==', 0, 'over IPv4').jumpIf(0, '==', -Errno.EPROTO, 'over IPv6');
+  getTunnelKey(code, TUNNEL_KEY.oldBytes, 0);
+  // Without a tunnel the router has written the frame.
+  code.jumpIf(0, '==', 0, 'over IPv4').jumpIf(0, '==', -Errno.EINVAL, 'pass').jump('stranger');
+  code.label('over IPv6');
+  getTunnelKey(code, TUNNEL_KEY.oldBytes, TunnelFlag.ipv6);
+  code.jumpIf(0, '!=', 0, 'stranger');
+  for (let at = 0; at < 16; at += 4) {
+    code.load(4, 1, 10, remote + at).store(4, 10, Stack.pair + at, 1);
+  }
+  code
+    .jump('sender')
+    .label('over IPv4')
+    .load(4, 1, 10, remote)
+    .networkOrder(1, 32)
+    .storeConstant(8, 10, Stack.pair, 0)
+    .storeConstant(4, 10, Stack.pair + 8, IPV4_MAPPED)
+    .store(4, 10, Stack.pair + 12, 1)
+    .label('sender')
+    .load(4, 1, 10, Stack.tunnelKey + TUNNEL_KEY.vni)
+    .store(4, 10, Stack.pair + PAIRS.vni, 1)
+    .storeConstant(4, 10, Stack.pair + PAIRS.mark, 1);
+}
+
+/**
+ * Where workloads may send longer frames than the path takes, the router lowers the segment size
+ * that both ends of a TCP connection announce, and spares them to find out.
+ */
+function leaveSyn(code: BpfAssembler): void {
+  code.load(4, 1, 9, ROUTES.clamps).jumpIf(1, '==', 0, 'size');
+  findTransport(code, 'syn', 'size');
+  code
+    .jumpIf(3, '!=', TCP, 'size')
+    .addConstant(2, 13)
+    .copy(1, CONTEXT)
+    .stackAddress(3, Stack.header)
+    .set(4, 1)
+    .call(Helper.loadBytes)
+    .jumpIf(0, '!=', 0, 'size')
+    .load(1, 1, 10, Stack.header)
+    .jumpIf(1, 'bits', TCP_SYN, 'router')
+    .label('size');
+}
+
+/** The offset of the transport header is in R2 then, its protocol in R3. */
+function findTransport(code: BpfAssembler, name: string, other: string): void {
+  // Type of the frame, first bytes of the packet, its protocol.
+  loadBytes(code, 12, Stack.header, 12, other);
+  const ipHeader = Stack.header + 2;
+  code
+    .load(2, 1, 10, Stack.header)
+    .jumpIf(1, '==', ETHERTYPE_IPV6, `${name} ipv6`)
+    .jumpIf(1, '!=', ETHERTYPE_IPV4, other)
+    .load(1, 2, 10, ipHeader)
+    .and(2, 0xf)
+    .shiftLeft(2, 2)
+    .addConstant(2, IP_AT)
+    .load(1, 3, 10, ipHeader + 9)
+    .jump(`${name} transport`)
+    .label(`${name} ipv6`)
+    .set(2, IP_AT + 40)
+    .load(1, 3, 10, ipHeader + 6)
+    .label(`${name} transport`);
+}
+
+/**
+ * Falls through or jumps to `fits` if R8 bytes are enough for the frame, or for each segment it
+ * will be cut into; else to `router`, which cuts packets or tells their sender.
+ */
+function checkSize(code: BpfAssembler): void {
+  code
+    .load(4, 7, CONTEXT, Packet.segmentBytes)
+    .jumpIf(7, '!=', 0, 'large')
+    .load(4, 7, CONTEXT, Packet.length)
+    .jump('tag')
+    .label('large')
+    // No TCP stack sends them, and a raw frame of 64 KiB would become tens of thousands.
+    .jumpIf(7, '<', MIN_SEGMENT_BYTES, 'router')
+    .copy(1, 7)
+    .addConstant(1, LONGEST_HEADERS)
+    .jumpIfRegister(1, '<=', 8, 'fits');
+  // Close to the limit the headers count exactly.
+  findTransport(code, 'large', 'router');
+  code
+    .add(7, 2)
+    .jumpIf(3, '==', UDP, 'udp')
+    .jumpIf(3, '!=', TCP, 'router')
+    .addConstant(2, 12)
+    .copy(1, CONTEXT)
+    .stackAddress(3, Stack.header)
+    .set(4, 1)
+    .call(Helper.loadBytes)
+    .jumpIf(0, '!=', 0, 'router')
+    .load(1, 1, 10, Stack.header)
+    .shiftRight(1, 4)
+    .shiftLeft(1, 2)
+    .add(7, 1)
+    .jump('tag')
+    .label('udp')
+    .addConstant(7, 8)
+    // A tag that the device is to insert is not part of the frame yet.
+    .label('tag')
+    .load(4, 1, CONTEXT, Packet.vlanPresent)
+    .shiftLeft(1, 2)
+    .add(7, 1)
+    .jumpIfRegister(7, '>', 8, 'router');
+}
+
+/** Frames that come out of VXLAN, or from `inject`. */
+export function inProgram(maps: MapFds, tap: number): Uint8Array {
+  const code = new BpfAssembler().copy(CONTEXT, 1);
+  findSender(code);
+  loadAddresses(code, Stack.destination, 12, 'malformed');
+  code
+    .storeConstant(2, 10, Stack.source + 6, 0)
+    .load(8, 1, 10, Stack.source)
+    .jumpIf(1, '==', 0, 'heartbeat');
+  // Most frames come from where the last pair for their VNI says. Else all pairs are searched.
+  code
+    .load(4, 7, 10, Stack.pair + PAIRS.vni)
+    .and(7, SHORT_IDS - 1)
+    .store(4, 10, Stack.index, 7);
+  lookUp(code, maps.senders, Stack.index, 'search');
+  for (let at = 0; at < PAIRS.keyBytes; at += 8) {
+    code
+      .load(8, 1, 0, at)
+      .load(8, 2, 10, Stack.pair + at)
+      .jumpIfRegister(1, '!=', 2, 'search');
+  }
+  code.jump('known').label('search');
+  lookUp(code, maps.pairs, Stack.pair, 'relayed');
+  code.load(4, 7, 0, 0).store(4, 10, Stack.index, 7).label('known');
+  count(code, maps.traffic, TRAFFIC.received);
+  lookUp(code, maps.addresses, Stack.source, 'router');
+  code
+    .load(4, 1, 0, 0)
+    .jumpIfRegister(1, '!=', 7, 'router')
+    // Frames to groups may have to go on to others.
+    .load(1, 1, 10, Stack.destination)
+    .jumpIf(1, 'bits', 1, 'router')
+    .load(4, 1, 0, ADDRESSES.seen)
+    .jumpIf(1, '!=', 0, 'pass')
+    .storeConstant(4, 0, ADDRESSES.seen, 1)
+    .label('pass')
+    .set(0, Verdict.pass)
+    .exit();
+  code.label('relayed').storeConstant(4, 10, Stack.pair + PAIRS.vni, ANY_VNI | 0);
+  lookUp(code, maps.pairs, Stack.pair, 'stranger');
+  handUp(code, tap);
+  takeHeartbeat(code, maps);
+  refuse(code, maps, 'unknown-sender', 'stranger');
+  refuse(code, maps, 'malformed', 'malformed');
+  refuse(code, maps, 'bad-heartbeat', 'bad-heartbeat');
+  refuse(code, maps, 'not-handed-on', 'not-handed-on');
+  return code.assemble();
+}
+
+/** Gives the frame to the router, with its origin before it. */
+function handUp(code: BpfAssembler, tap: number): void {
+  code
+    .label('router')
+    .copy(1, CONTEXT)
+    .set(2, HANDED_UP_BYTES)
+    .set(3, 0)
+    .call(Helper.changeHead)
+    .jumpIf(0, '!=', 0, 'not-handed-on')
+    .storeConstant(8, 10, Stack.header, 0)
+    .storeConstant(8, 10, Stack.header + 8, 0)
+    .load(2, 1, 10, Stack.tunnelKey + TUNNEL_KEY.vni)
+    .store(2, 10, Stack.header + 10, 1)
+    .load(2, 1, 10, Stack.tunnelKey + TUNNEL_KEY.vni + 2)
+    .store(2, 10, Stack.header + 12, 1)
+    .copy(1, CONTEXT)
+    .set(2, 0)
+    .stackAddress(3, Stack.header)
+    .set(4, HANDED_UP_BYTES)
+    .set(5, 0)
+    .call(Helper.storeBytes)
+    .jumpIf(0, '!=', 0, 'not-handed-on')
+    .set(1, tap)
+    .set(2, 0)
+    .call(Helper.redirect)
+    .exit();
+}
+
+/** Notes it for the router, which looks every now and then. Strangers' are counted and dropped. */
+function takeHeartbeat(code: BpfAssembler, maps: MapFds): void {
+  code.label('heartbeat');
+  loadBytes(code, 14, Stack.uid, 8, 'bad-heartbeat');
+  loadBytes(code, 22, Stack.rest, 8, 'bad-heartbeat');
+  // The frame says how long it is; a path that cuts frames short is none.
+  code
+    .load(2, 1, 10, Stack.rest)
+    .networkOrder(1, 16)
+    .load(4, 2, CONTEXT, Packet.length)
+    .jumpIfRegister(1, '!=', 2, 'bad-heartbeat');
+  lookUp(code, maps.heartbeats, Stack.uid, 'bad-heartbeat');
+  code
+    .load(8, 1, 10, Stack.pair)
+    .store(8, 0, HEARTBEATS.remote, 1)
+    .load(8, 1, 10, Stack.pair + 8)
+    .store(8, 0, HEARTBEATS.remote + 8, 1)
+    .load(8, 1, 10, Stack.rest)
+    .store(8, 0, HEARTBEATS.rest, 1)
+    // Last, so that whoever sees the number sees what belongs to it.
+    .set(1, 1)
+    .atomicAdd(8, 0, 0, 1)
+    .set(0, Verdict.drop)
+    .exit();
+}
+
+function refuse(code: BpfAssembler, maps: MapFds, reason: Refusal, label: string): void {
+  code.label(label).storeConstant(4, 10, Stack.index, REFUSALS.indexOf(reason));
+  lookUp(code, maps.refused, Stack.index, `${label} uncounted`);
+  code.set(1, 1).atomicAdd(8, 0, 0, 1).label(`${label} uncounted`).set(0, Verdict.drop).exit();
+}
+
+/** Its result is 0 if the kernel takes the address that frames are to leave from (Linux 6.0). */
+export function sourceTestProgram(): Uint8Array {
+  const code = new BpfAssembler();
+  for (let at = 0; at < 48; at += 8) code.storeConstant(8, 10, Stack.tunnelKey + at, 0);
+  return code
+    .stackAddress(2, Stack.tunnelKey)
+    .set(3, TUNNEL_KEY.bytes)
+    .set(4, 0)
+    .call(Helper.setTunnelKey)
+    .exit()
+    .assemble();
+}
+
+/** Frames that the router writes to its TAP device: the bridge is to receive them. */
+export function injectProgram(vxlan: number): Uint8Array {
+  return new BpfAssembler().set(1, vxlan).set(2, RECEIVES).call(Helper.redirect).exit().assemble();
+}
+
+/** The address of the value for the key on the stack is in R0 then. */
+function lookUp(code: BpfAssembler, map: number, key: number, absent: string): void {
+  code.loadMap(1, map).stackAddress(2, key).call(Helper.lookup).jumpIf(0, '==', 0, absent);
+}
+
+/** Copies them from the start of the frame, in halves: not every machine reads at odd places. */
+function loadAddresses(code: BpfAssembler, to: number, bytes: number, tooShort: string): void {
+  code
+    .load(4, 2, CONTEXT, Packet.data)
+    .load(4, 3, CONTEXT, Packet.dataEnd)
+    .copy(1, 2)
+    .addConstant(1, bytes)
+    .jumpIfRegister(1, '>', 3, 'elsewhere');
+  for (let at = 0; at < bytes; at += 2) code.load(2, 1, 2, at).store(2, 10, to + at, 1);
+  code.jump('addresses').label('elsewhere');
+  loadBytes(code, 0, to, bytes, tooShort);
+  code.label('addresses');
+}
+
+function loadBytes(
+  code: BpfAssembler,
+  offset: number,
+  to: number,
+  bytes: number,
+  tooShort: string,
+): void {
+  code
+    .copy(1, CONTEXT)
+    .set(2, offset)
+    .stackAddress(3, to)
+    .set(4, bytes)
+    .call(Helper.loadBytes)
+    .jumpIf(0, '!=', 0, tooShort);
+}
+
+/** Adds the frame to the counters of the peer whose short id is on the stack. */
+function count(code: BpfAssembler, map: number, direction: number): void {
+  const label = `count ${direction}`;
+  lookUp(code, map, Stack.index, `${label} end`);
+  code
+    .load(4, 1, CONTEXT, Packet.segments)
+    .jumpIf(1, '!=', 0, label)
+    .set(1, 1)
+    .label(label)
+    .atomicAdd(8, 0, direction, 1)
+    .load(4, 1, CONTEXT, Packet.length)
+    .atomicAdd(8, 0, direction + 8, 1)
+    .label(`${label} end`);
+}

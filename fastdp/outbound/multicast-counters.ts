@@ -1,0 +1,128 @@
+/** What workloads here send to multicast groups, for status and limits. */
+
+import type { Mac } from '../../core/mac.js';
+import { formatGroup, readGroup } from '../../core/multicast-group.js';
+import type { Frame } from '../packet/frame.js';
+import { familyOfFrame, groupOffset } from '../packet/igmp-mld.js';
+import type { GroupStream } from '../status.js';
+
+/** Of one workload to one group. Others are not counted. */
+const MAX_STREAMS = 1_024;
+/** A silent stream gives its place to another one. */
+const IDLE_MS = 60_000;
+/** Rates are measured over this time at least, and idle streams looked for no more often. */
+const WINDOW_MS = 1_000;
+/** After it a rate is zero. */
+const SILENCE_MS = 5_000;
+
+class Stream {
+  frames = 0;
+  bytes = 0;
+  copies = 0;
+  unaskedCopies = 0;
+  droppedCopies = 0;
+  framesPerSecond = 0;
+  windowFrames = 0;
+  windowMs: number;
+  lastMs: number;
+  readonly mac: number;
+  readonly groupMac: number;
+  readonly group: string;
+
+  constructor({ sourceMac, destinationMac }: Frame, group: string, nowMs: number) {
+    this.mac = sourceMac;
+    this.groupMac = destinationMac;
+    this.group = group;
+    this.windowMs = nowMs;
+    this.lastMs = nowMs;
+  }
+}
+
+export class MulticastCounters {
+  /** By source and group address. BOUNDED by MAX_STREAMS in all. */
+  readonly #streams = new Map<number, Map<number, Stream>>();
+  #count = 0;
+  #last: Stream | null = null;
+  /** When idle ones were looked for. */
+  #removedMs = Number.NEGATIVE_INFINITY;
+
+  /**
+   * @param frame of the kind `stream`
+   * @param copies to hosts that have asked for the group, and to others, which may be dropped
+   * @returns the stream's rate each time when it has been measured, else 0
+   */
+  count(
+    frame: Frame,
+    copies: { readonly asked: number; readonly unasked: number; readonly floods: boolean },
+    nowMs: number,
+  ): number {
+    const stream = this.#find(frame, nowMs);
+    if (stream === null) return 0;
+    stream.frames += 1;
+    stream.bytes += frame.bytes;
+    stream.copies += copies.asked;
+    if (copies.floods) {
+      stream.copies += copies.unasked;
+      stream.unaskedCopies += copies.unasked;
+    } else stream.droppedCopies += copies.unasked;
+    stream.lastMs = nowMs;
+    const windowMs = nowMs - stream.windowMs;
+    const isMeasured = windowMs >= WINDOW_MS;
+    if (isMeasured) {
+      stream.framesPerSecond = Math.round((stream.windowFrames * 1_000) / windowMs);
+      stream.windowFrames = 0;
+      stream.windowMs = nowMs;
+    }
+    stream.windowFrames += 1;
+    return isMeasured ? stream.framesPerSecond : 0;
+  }
+
+  status(nowMs: number): GroupStream[] {
+    const all = [...this.#streams.values()].flatMap((streams) => [...streams.values()]);
+    return all.map(
+      ({ mac, group, frames, bytes, copies, unaskedCopies, droppedCopies, ...rest }) => ({
+        mac: mac as Mac,
+        group,
+        frames,
+        bytes,
+        copies,
+        unaskedCopies,
+        droppedCopies,
+        framesPerSecond: nowMs - rest.lastMs > SILENCE_MS ? 0 : rest.framesPerSecond,
+      }),
+    );
+  }
+
+  /** @returns null if there are too many. */
+  #find(frame: Frame, nowMs: number): Stream | null {
+    const { sourceMac, destinationMac } = frame;
+    const last = this.#last;
+    if (last?.mac === sourceMac && last.groupMac === destinationMac) return last;
+    let streams = this.#streams.get(sourceMac);
+    let stream = streams?.get(destinationMac);
+    if (stream === undefined) {
+      if (this.#count >= MAX_STREAMS) this.#removeIdle(nowMs);
+      if (this.#count >= MAX_STREAMS) return null;
+      const family = familyOfFrame(frame);
+      const group = readGroup(frame.buffer, groupOffset(frame), family);
+      stream = new Stream(frame, formatGroup(group), nowMs);
+      streams ??= new Map();
+      this.#streams.set(sourceMac, streams.set(destinationMac, stream));
+      this.#count++;
+    }
+    this.#last = stream;
+    return stream;
+  }
+
+  #removeIdle(nowMs: number): void {
+    if (nowMs - this.#removedMs < WINDOW_MS) return;
+    this.#removedMs = nowMs;
+    this.#last = null;
+    for (const [source, streams] of this.#streams) {
+      for (const [group, { lastMs }] of streams) {
+        if (nowMs - lastMs > IDLE_MS && streams.delete(group)) this.#count--;
+      }
+      if (streams.size === 0) this.#streams.delete(source);
+    }
+  }
+}

@@ -1,0 +1,73 @@
+/**
+ * Reads messages that ask which MAC address has an IP address, and answers to them: ARP (RFC 826)
+ * and IPv6 neighbour discovery (RFC 4861 4.3, 4.4).
+ */
+import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
+import { readU16, readU32, readU48 } from './datagram-layout.js';
+import { type Frame, FrameKind } from './frame.js';
+
+/** IPv4 as an unsigned number, IPv6 as 16 characters. */
+export type IpKey = number | string;
+
+export interface Resolution {
+  /** null: an answer, or an announcement. */
+  readonly target: IpKey | null;
+  /** Who has `mac`, as the message says; null: the sender has no address yet, and is looking. */
+  readonly ip: IpKey | null;
+  readonly mac: number;
+}
+
+const ETHERTYPE_ARP = 0x0806;
+const ARP_BYTES = 28;
+/** Ethernet and IPv4. */
+const ARP_HEAD = [0x0001_0800, 0x0604] as const;
+const ARP_REQUEST = 1;
+const ICMPV6 = 58;
+const SOLICITATION = 135;
+const ADVERTISEMENT = 136;
+const IPV6_BYTES = 40;
+const NEIGHBOUR_BYTES = 24;
+/** One option of eight bytes: type, length and a MAC address. */
+const OPTION_BYTES = 8;
+const UNSPECIFIED = '\0'.repeat(16);
+
+/** @returns null for everything else, and for whatever is unusual about such a message. */
+export function readResolution(frame: Frame): Resolution | null {
+  if (frame.tagBytes !== 0) return null;
+  if (frame.kind === FrameKind.ipv6) return readNeighbourMessage(frame);
+  const isArp =
+    frame.kind === FrameKind.other &&
+    frame.bytes >= ETHERNET_HEADER_BYTES + ARP_BYTES &&
+    readU16(frame.buffer, frame.offset + 12) === ETHERTYPE_ARP;
+  return isArp ? readArp(frame) : null;
+}
+
+function readArp({ buffer, offset, sourceMac }: Frame): Resolution | null {
+  const at = offset + ETHERNET_HEADER_BYTES;
+  if (readU32(buffer, at) !== ARP_HEAD[0] || readU16(buffer, at + 4) !== ARP_HEAD[1]) return null;
+  const mac = readU48(buffer, at + 8);
+  // With another one in the frame, somebody speaks for others.
+  if (mac !== sourceMac) return null;
+  const sender = readU32(buffer, at + 14);
+  const target = readU32(buffer, at + 24);
+  const isQuestion = readU16(buffer, at + 6) === ARP_REQUEST && target !== sender;
+  return { target: isQuestion ? target : null, ip: sender === 0 ? null : sender, mac };
+}
+
+function readNeighbourMessage({ buffer, offset, bytes, ipOffset }: Frame): Resolution | null {
+  const at = offset + ipOffset;
+  const needed = ipOffset + IPV6_BYTES + NEIGHBOUR_BYTES;
+  if (buffer[at + 6] !== ICMPV6 || bytes < needed) return null;
+  const type = buffer[at + IPV6_BYTES];
+  if (type !== SOLICITATION && type !== ADVERTISEMENT) return null;
+  const target = readIpv6(buffer, at + IPV6_BYTES + 8);
+  const option = at + IPV6_BYTES + NEIGHBOUR_BYTES;
+  const hasMac = bytes >= needed + OPTION_BYTES && buffer[option + 1] === 1;
+  const mac = hasMac ? readU48(buffer, option + 2) : 0;
+  if (type === ADVERTISEMENT) return mac === 0 ? null : { target: null, ip: target, mac };
+  const source = readIpv6(buffer, at + 8);
+  return { target, ip: source === UNSPECIFIED || mac === 0 ? null : source, mac };
+}
+
+const readIpv6 = (buffer: Uint8Array, at: number): string =>
+  String.fromCharCode(...buffer.subarray(at, at + 16));

@@ -1,0 +1,229 @@
+/**
+ * Frames to multicast groups: which kind one is, what IGMP and MLD reports say, and the queries
+ * that ask for them. Source: RFC 1112, 2236, 3376 (IGMPv1 to 3), 2710, 3810 (MLDv1 and 2), 7761
+ * (PIM).
+ */
+import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
+import { BROADCAST_MAC, type Mac } from '../../core/mac.js';
+import {
+  type GroupQuestion,
+  type GroupReport,
+  groupBytes,
+  type IpFamily,
+  isFiltered,
+  readGroup,
+} from '../../core/multicast-group.js';
+import { checksumAdd, checksumFinish } from './checksum.js';
+import { readU16, writeU16, writeU32, writeU48 } from './datagram-layout.js';
+import { ETHERTYPE_IPV4, ETHERTYPE_IPV6, type Frame, FrameKind } from './frame.js';
+
+export const GroupFrame = {
+  /** For all hosts: no multicast IP, or a group that is never filtered. */
+  everybody: 0,
+  /** For those who listen. */
+  stream: 1,
+  /** IGMP or MLD: somebody listens, or has left. */
+  report: 2,
+  /** A query, or a multicast router that announces itself. */
+  router: 3,
+} as const;
+export type GroupFrame = (typeof GroupFrame)[keyof typeof GroupFrame];
+
+const IGMP = 2;
+const UDP = 17;
+const PIM = 103;
+const HOP_BY_HOP = 0;
+const FRAGMENT = 44;
+/** Those that say how long they are, with routing and options for the destination. */
+const EXTENSION_HEADERS = [HOP_BY_HOP, 43, FRAGMENT, 60];
+const ICMPV6 = 58;
+const IPV6_BYTES = 40;
+const IGMP_BYTES = 8;
+const MLD_BYTES = 24;
+/** Without its records. */
+const MLD_REPORT_2_BYTES = 8;
+
+const IGMP_QUERY = 0x11;
+const IGMP_REPORT_1 = 0x12;
+const IGMP_REPORT_2 = 0x16;
+const IGMP_LEAVE = 0x17;
+const IGMP_REPORT_3 = 0x22;
+const MLD_QUERY = 130;
+const MLD_DONE = 132;
+const MLD_REPORT_2 = 143;
+
+/** Records of IGMPv3 and MLDv2 reports that end listening, if they name no source. */
+const INCLUDE = [1, 3];
+/** Sources are given up; others may be left. */
+const BLOCK_OLD_SOURCES = 6;
+
+/** @param frame with an IP header */
+export const familyOfFrame = ({ kind }: Frame): IpFamily => (kind === FrameKind.ipv4 ? 4 : 6);
+
+/** Where the destination's IP address is in the buffer. */
+export const groupOffset = ({ kind, offset, ipOffset }: Frame): number =>
+  offset + ipOffset + (kind === FrameKind.ipv4 ? 16 : 24);
+
+/** @param frame to a group address. Its addresses are not looked up, and nothing is allocated. */
+export function groupFrameKind(frame: Frame): GroupFrame {
+  if (frame.tagBytes !== 0) return GroupFrame.everybody;
+  const { buffer } = frame;
+  const ip = frame.offset + frame.ipOffset;
+  if (frame.kind === FrameKind.ipv4) {
+    const protocol = buffer[ip + 9];
+    if (protocol === IGMP) return igmpKind(frame);
+    if (protocol === PIM) return GroupFrame.router;
+    return isFiltered(buffer, ip + 16, 4) && buffer[frame.offset] === 0x01
+      ? GroupFrame.stream
+      : GroupFrame.everybody;
+  }
+  if (frame.kind !== FrameKind.ipv6) return GroupFrame.everybody;
+  const next = buffer[ip + 6];
+  if (next === PIM) return GroupFrame.router;
+  if (next !== UDP && findMld(frame) !== 0) return mldKind(frame);
+  return isFiltered(buffer, ip + 24, 6) && buffer[frame.offset] === 0x33
+    ? GroupFrame.stream
+    : GroupFrame.everybody;
+}
+
+function igmpKind(frame: Frame): GroupFrame {
+  const at = frame.ipOffset + frame.ipHeaderBytes;
+  if (frame.bytes < at + IGMP_BYTES) return GroupFrame.everybody;
+  switch (frame.buffer[frame.offset + at]) {
+    case IGMP_QUERY:
+      return GroupFrame.router;
+    case IGMP_REPORT_1:
+    case IGMP_REPORT_2:
+    case IGMP_REPORT_3:
+    case IGMP_LEAVE:
+      return GroupFrame.report;
+    default:
+      return GroupFrame.everybody;
+  }
+}
+
+function mldKind(frame: Frame): GroupFrame {
+  return frame.buffer[frame.offset + findMld(frame)] === MLD_QUERY
+    ? GroupFrame.router
+    : GroupFrame.report;
+}
+
+/**
+ * Where the MLD message begins in the frame; 0: there is none. It belongs behind a hop-by-hop
+ * header, but workloads also believe reports behind others, which could silence them.
+ */
+function findMld({ buffer, offset, bytes, ipOffset }: Frame): number {
+  let next = buffer[offset + ipOffset + 6] as number;
+  let at = ipOffset + IPV6_BYTES;
+  while (EXTENSION_HEADERS.includes(next) && at + 8 <= bytes) {
+    const isFragment = next === FRAGMENT;
+    next = buffer[offset + at] as number;
+    at += isFragment ? 8 : 8 + (buffer[offset + at + 1] as number) * 8;
+  }
+  if (next !== ICMPV6 || bytes < at + MLD_REPORT_2_BYTES) return 0;
+  const type = buffer[offset + at] as number;
+  if (type === MLD_REPORT_2) return at;
+  return type >= MLD_QUERY && type <= MLD_DONE && bytes >= at + MLD_BYTES ? at : 0;
+}
+
+/**
+ * @param frame of the kind `report`
+ * @returns its groups, without those that everybody gets. A report that is cut short, or says that
+ *   it has more than fits, counts as far as it goes.
+ */
+export function readReports(frame: Frame): GroupReport[] {
+  const { buffer, offset, bytes } = frame;
+  const family = familyOfFrame(frame);
+  const start = family === 4 ? frame.ipOffset + frame.ipHeaderBytes : findMld(frame);
+  const end = offset + Math.min(bytes, frame.ipOffset + frame.ipTotalBytes);
+  const at = offset + start;
+  const type = buffer[at] as number;
+  const reports: GroupReport[] = [];
+  const add = (group: number, isLeaving: boolean): void => {
+    if (group + (family === 4 ? 4 : 16) > end || !isFiltered(buffer, group, family)) return;
+    reports.push({ group: readGroup(buffer, group, family), isLeaving });
+  };
+  if (type !== IGMP_REPORT_3 && type !== MLD_REPORT_2) {
+    add(at + (family === 4 ? 4 : 8), type === IGMP_LEAVE || type === MLD_DONE);
+    return reports;
+  }
+  const addressBytes = family === 4 ? 4 : 16;
+  let record = at + 8;
+  for (let left = readU16(buffer, at + 6); left > 0 && record + 4 < end; left--) {
+    const type = buffer[record] as number;
+    const sources = readU16(buffer, record + 2);
+    const isEnd = INCLUDE.includes(type) && sources === 0;
+    add(record + 4, isEnd || type === BLOCK_OLD_SOURCES);
+    record += 4 + (1 + sources) * addressBytes + (buffer[record + 1] as number) * 4;
+  }
+  return reports;
+}
+
+/** So that a query counts: it must not leave the link, and every router has to look at it. */
+const IPV4_ROUTER_ALERT = 0x9404_0000;
+const IPV6_ROUTER_ALERT = [ICMPV6, 0, 5, 2, 0, 0, 1, 0];
+const IPV4_HEADER_BYTES = 24;
+const IGMP_QUERY_BYTES = 12;
+const MLD_QUERY_BYTES = 28;
+const ALL_IPV4 = [224, 0, 0, 1];
+const ALL_IPV6 = [0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1];
+const ALL_IPV4_MAC = 0x0100_5e00_0001 as Mac;
+/** Lost answers that a listener makes up for by repeating its reports. */
+const ROBUSTNESS = 2;
+
+/**
+ * An IGMPv3 query from 0.0.0.0, which takes part in no election of a querier, or an MLDv2 query.
+ * The kernel's bridge looks at those to group addresses. It is to know of the general IGMP query,
+ * without which it doesn't filter. Others go to the broadcast address, or to one workload: after a
+ * query for one group the bridge would cut off a listener whose answer got lost, and after one of
+ * MLD it would filter neighbour discovery.
+ * @param from its source address; nobody else may have it.
+ */
+export function buildQuery(question: GroupQuestion, from: Mac): Uint8Array {
+  const { family, group, to } = question;
+  const isForBridge = family === 4 && group === null;
+  const destination = to ?? (isForBridge ? ALL_IPV4_MAC : BROADCAST_MAC);
+  const packet = family === 4 ? igmpQuery(question) : mldQuery(question, from);
+  const frame = new Uint8Array(ETHERNET_HEADER_BYTES + packet.length);
+  writeU48(frame, 0, destination);
+  writeU48(frame, 6, from);
+  writeU16(frame, 12, family === 4 ? ETHERTYPE_IPV4 : ETHERTYPE_IPV6);
+  frame.set(packet, ETHERNET_HEADER_BYTES);
+  return frame;
+}
+
+function igmpQuery({ group, responseMs }: GroupQuestion): Uint8Array {
+  const packet = new Uint8Array(IPV4_HEADER_BYTES + IGMP_QUERY_BYTES);
+  // Precedence "internetwork control", as the RFC asks.
+  packet.set([0x46, 0xc0, 0, packet.length, 0, 0, 0, 0, 1, IGMP]);
+  packet.set(group === null ? ALL_IPV4 : groupBytes(group), 16);
+  writeU32(packet, 20, IPV4_ROUTER_ALERT);
+  writeU16(packet, 10, checksumFinish(checksumAdd(0, packet, 0, IPV4_HEADER_BYTES)));
+  const at = IPV4_HEADER_BYTES;
+  packet.set([IGMP_QUERY, Math.min(Math.round(responseMs / 100), 127)], at);
+  if (group !== null) packet.set(groupBytes(group), at + 4);
+  packet[at + 8] = ROBUSTNESS;
+  writeU16(packet, at + 2, checksumFinish(checksumAdd(0, packet, at, IGMP_QUERY_BYTES)));
+  return packet;
+}
+
+function mldQuery({ group, responseMs }: GroupQuestion, from: Mac): Uint8Array {
+  const payloadBytes = IPV6_ROUTER_ALERT.length + MLD_QUERY_BYTES;
+  const packet = new Uint8Array(IPV6_BYTES + payloadBytes);
+  packet.set([0x60, 0, 0, 0, 0, payloadBytes, HOP_BY_HOP, 1, 0xfe, 0x80]);
+  // The last half of a link-local address is made of the MAC address (RFC 4291, appendix A).
+  writeU48(packet, 18, from);
+  packet.copyWithin(16, 18, 21);
+  packet.set([(packet[16] as number) ^ 2], 16);
+  packet.set([0xff, 0xfe], 19);
+  packet.set(group === null ? ALL_IPV6 : groupBytes(group), 24);
+  packet.set(IPV6_ROUTER_ALERT, IPV6_BYTES);
+  const at = IPV6_BYTES + IPV6_ROUTER_ALERT.length;
+  packet[at] = MLD_QUERY;
+  writeU16(packet, at + 4, Math.min(Math.round(responseMs), 32_767));
+  if (group !== null) packet.set(groupBytes(group), at + 8);
+  packet[at + 24] = ROBUSTNESS;
+  const pseudo = checksumAdd(MLD_QUERY_BYTES + ICMPV6, packet, 8, 32);
+  writeU16(packet, at + 2, checksumFinish(checksumAdd(pseudo, packet, at, MLD_QUERY_BYTES)));
+  return packet;
+}

@@ -1,0 +1,204 @@
+/**
+ * The hosts whose frames reach us over relays, and ours them: their keys, and the frames that wait
+ * for one. A key is wanted with the first frame, and every three minutes while frames flow; after
+ * five silent minutes it is wiped.
+ */
+import type { Timeout } from '../core/clock.js';
+import type { AeadCiphers } from '../core/crypto/datagram-ciphers.js';
+import type { PeerName } from '../core/peer-name.js';
+import { TokenBucket } from '../core/rate-limit.js';
+import type { PairKey } from '../mesh/overlay.js';
+import type { Counters } from './counters.js';
+import { DropReason } from './drop-reason.js';
+import { PairKeys } from './keys/pair-keys.js';
+import type { FrameBytes } from './packet/frame.js';
+
+/** The one unused for longest makes room. */
+const MAX_PAIRS = 1024;
+const SILENCE_MS = 5 * 60_000;
+const REVIEW_MS = 30_000;
+/** Frames that wait: for one peer, and for all. */
+const MAX_WAITING_EACH = 64;
+const MAX_WAITING = 1024;
+/** As long as Linux keeps packets that wait for ARP. */
+const WAIT_MS = 3_000;
+const WANTED_INTERVAL_MS = 1_000;
+/** Hosts whose frames we have no key for, as after our restart. Their names may be made up. */
+const STRANGERS = { capacity: 16, refillMs: 100 };
+
+export interface Pair {
+  readonly keys: PairKeys;
+  /** Largest packet that relays bring there, as one of them said; it counts until the next key. */
+  mtu: number;
+  usedAtMs: number;
+  wantedAtMs: number;
+  /** Oldest first. BOUNDED by MAX_WAITING_EACH. */
+  waiting: WaitingFrame[];
+}
+
+interface WaitingFrame {
+  readonly bytes: Uint8Array;
+  readonly untilMs: number;
+}
+
+export interface PairsModules extends AeadCiphers {
+  readonly counters: Counters;
+  /** Called every second at most for each peer while a key is needed. */
+  readonly onWanted: (peer: PeerName) => void;
+}
+
+export class Pairs {
+  /** Frames may be sealed for the peer from now on, and those that wait be taken. */
+  onReady: (peer: PeerName) => void = () => {};
+  readonly #localPeer: PeerName;
+  readonly #modules: PairsModules;
+  /** BOUNDED by MAX_PAIRS. */
+  readonly #pairs = new Map<PeerName, Pair>();
+  /** All frames that wait. */
+  #waitingCount = 0;
+  /** When the first of them is dropped. */
+  #dropAtMs = Number.POSITIVE_INFINITY;
+  readonly #strangers = new TokenBucket(STRANGERS, 0);
+  #reviewAtMs: number | null = null;
+
+  constructor(options: { readonly localPeer: PeerName }, modules: PairsModules) {
+    this.#localPeer = options.localPeer;
+    this.#modules = modules;
+  }
+
+  install(peer: PeerName, key: PairKey, nowMs: number): void {
+    const pair = this.#pairWith(peer, nowMs);
+    pair.keys.install(key, nowMs);
+    pair.mtu = Number.POSITIVE_INFINITY;
+    if (key.isReady) this.onReady(peer);
+  }
+
+  /** Without a pair there is nothing that could be too large. */
+  setMtu(peer: PeerName, mtu: number): void {
+    const pair = this.#pairs.get(peer);
+    if (pair !== undefined) pair.mtu = mtu;
+  }
+
+  /** To seal a frame for the peer; null: it has to wait. */
+  toSeal(peer: PeerName, nowMs: number): Pair | null {
+    const pair = this.#pairWith(peer, nowMs);
+    if (pair.keys.isDue(nowMs)) this.#want(peer, pair, nowMs);
+    return pair.keys.canSeal ? pair : null;
+  }
+
+  /** Keeps a copy until there is a key. Only after `toSeal` has said that there is none. */
+  hold(peer: PeerName, { buffer, offset, bytes }: FrameBytes, nowMs: number): DropReason {
+    const { waiting } = this.#pairWith(peer, nowMs);
+    if (waiting.length >= MAX_WAITING_EACH || this.#waitingCount >= MAX_WAITING) {
+      return DropReason.noPairKey;
+    }
+    const untilMs = nowMs + WAIT_MS;
+    waiting.push({ bytes: buffer.slice(offset, offset + bytes), untilMs });
+    this.#waitingCount += 1;
+    this.#dropAtMs = Math.min(this.#dropAtMs, untilMs);
+    return DropReason.none;
+  }
+
+  /** Oldest first. */
+  takeWaiting(peer: PeerName): readonly Uint8Array[] {
+    const pair = this.#pairs.get(peer);
+    if (pair === undefined || pair.waiting.length === 0) return [];
+    const taken = pair.waiting;
+    pair.waiting = [];
+    this.#waitingCount -= taken.length;
+    return taken.map(({ bytes }) => bytes);
+  }
+
+  /**
+   * Opens a sealed frame in place.
+   * @returns `none`, `epochUnknown`, `replayed` or `forged`.
+   */
+  open(
+    peer: PeerName,
+    buffer: Uint8Array,
+    offset: number,
+    bytes: number,
+    nowMs: number,
+  ): DropReason {
+    const pair = this.#pairs.get(peer);
+    if (pair === undefined) {
+      if (this.#strangers.tryTake(nowMs)) this.#modules.onWanted(peer);
+      return DropReason.epochUnknown;
+    }
+    const couldSeal = pair.keys.canSeal;
+    const reason = pair.keys.open(buffer, offset, bytes, nowMs);
+    if (reason === DropReason.none) {
+      pair.usedAtMs = nowMs;
+      if (!couldSeal && pair.keys.canSeal) this.onReady(peer);
+    }
+    if (reason === DropReason.epochUnknown || pair.keys.isDue(nowMs)) {
+      this.#want(peer, pair, nowMs);
+    }
+    return reason;
+  }
+
+  forget(peer: PeerName): void {
+    this.#pairs.get(peer)?.keys.destroy();
+    this.#waitingCount -= this.#pairs.get(peer)?.waiting.length ?? 0;
+    this.#pairs.delete(peer);
+  }
+
+  nextTimeout(): Timeout | null {
+    if (this.#waitingCount > 0) return { atMs: this.#dropAtMs, reason: 'frames without a key' };
+    return this.#reviewAtMs === null ? null : { atMs: this.#reviewAtMs, reason: 'pair keys' };
+  }
+
+  handleTimeout(nowMs: number): void {
+    if (nowMs >= this.#dropAtMs) this.#dropLate(nowMs);
+    if (this.#reviewAtMs === null || nowMs < this.#reviewAtMs) return;
+    for (const [peer, { keys, usedAtMs }] of this.#pairs) {
+      if (nowMs - usedAtMs >= SILENCE_MS) this.forget(peer);
+      else keys.handleTimeout(nowMs);
+    }
+    this.#reviewAtMs = this.#pairs.size === 0 ? null : nowMs + REVIEW_MS;
+  }
+
+  #pairWith(peer: PeerName, nowMs: number): Pair {
+    const known = this.#pairs.get(peer);
+    if (known !== undefined) {
+      known.usedAtMs = nowMs;
+      return known;
+    }
+    if (this.#pairs.size >= MAX_PAIRS) this.#forgetOldest();
+    const keys = new PairKeys({ localPeer: this.#localPeer, remotePeer: peer }, this.#modules);
+    const times = { usedAtMs: nowMs, wantedAtMs: Number.NEGATIVE_INFINITY };
+    const pair: Pair = { keys, mtu: Number.POSITIVE_INFINITY, ...times, waiting: [] };
+    this.#pairs.set(peer, pair);
+    this.#reviewAtMs ??= nowMs + REVIEW_MS;
+    return pair;
+  }
+
+  #forgetOldest(): void {
+    let oldest: PeerName | null = null;
+    let oldestMs = Number.POSITIVE_INFINITY;
+    for (const [peer, { usedAtMs }] of this.#pairs) {
+      if (usedAtMs >= oldestMs) continue;
+      oldest = peer;
+      oldestMs = usedAtMs;
+    }
+    if (oldest !== null) this.forget(oldest);
+  }
+
+  #want(peer: PeerName, pair: Pair, nowMs: number): void {
+    if (nowMs - pair.wantedAtMs < WANTED_INTERVAL_MS) return;
+    pair.wantedAtMs = nowMs;
+    this.#modules.onWanted(peer);
+  }
+
+  #dropLate(nowMs: number): void {
+    this.#dropAtMs = Number.POSITIVE_INFINITY;
+    for (const { waiting } of this.#pairs.values()) {
+      while (waiting.length > 0 && (waiting[0] as WaitingFrame).untilMs <= nowMs) {
+        waiting.shift();
+        this.#waitingCount -= 1;
+        this.#modules.counters.drop(DropReason.noPairKey);
+      }
+      this.#dropAtMs = Math.min(this.#dropAtMs, waiting[0]?.untilMs ?? Number.POSITIVE_INFINITY);
+    }
+  }
+}

@@ -1,0 +1,367 @@
+/**
+ * What peers tell each other: our state on its way out, others' states and requests coming in.
+ * Source: docs/reference/ipam.md 8.
+ */
+import { digestOf } from '../../core/crypto/digest.js';
+import { ProtocolError } from '../../core/errors.js';
+import type { Ipv4 } from '../../core/ipv4.js';
+import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
+import type { GossipData } from '../../mesh/gossip-channel.js';
+import type { Outbox } from '../outbox.js';
+import type { Election } from '../ring/election.js';
+import type { NodeEntry } from '../ring/paxos.js';
+import { checkRing, ownerIn, ringId } from '../ring/ring.js';
+import type { Holdings } from '../space/holdings.js';
+import { type AddressRange, formatRangeAsCidr, isSameRange } from '../space/range.js';
+import type { Requests } from '../space/requests.js';
+import {
+  type Ballot,
+  decodeState,
+  decodeUnicast,
+  encodeState,
+  encodeUnicast,
+  type GossipState,
+} from './codec.js';
+import type { Peers } from './peers.js';
+import type { RangeHandshakes } from './range-handshake.js';
+import type { Signatures } from './signatures.js';
+
+export interface RingGossipModules {
+  readonly peers: Peers;
+  readonly holdings: Holdings;
+  readonly election: Election;
+  readonly requests: Requests;
+  readonly outbox: Outbox;
+  readonly handshakes: RangeHandshakes;
+  readonly signatures: Signatures;
+  /** @param isDisputed who owns what must be confirmed anew */
+  readonly onRingChanged: (nowMs: number, isDisputed: boolean) => void;
+  readonly onBallot: (from: PeerName, ballot: Ballot, nowMs: number) => void;
+  /** We must not give space away now. */
+  readonly isHeld: () => boolean;
+  readonly count: (event: string) => void;
+}
+
+/** Our state, encoded when it is sent; all that waits for a neighbour is one such message. */
+export class StateNews implements GossipData {
+  readonly #encode: () => Uint8Array;
+
+  constructor(encode: () => Uint8Array) {
+    this.#encode = encode;
+  }
+
+  encode(): Iterable<Uint8Array> {
+    return [this.#encode()];
+  }
+
+  merge(): GossipData {
+    return this;
+  }
+}
+
+type ReceivedRing = NonNullable<GossipState['ring']>;
+type StateWithRing = GossipState & { readonly ring: ReceivedRing };
+
+/** How a state came: from a neighbour; for all, maybe through relays; for us. */
+type Way = 'gossip' | 'broadcast' | 'unicast';
+
+export class RingGossip {
+  readonly #localPeer: PeerName;
+  readonly #modules: RingGossipModules;
+  #ringDigest = { revision: -1, digest: 0n };
+  /** The last one. */
+  #ping: { readonly atMs: number; readonly payload: Uint8Array } | null = null;
+
+  constructor(localPeer: PeerName, modules: RingGossipModules) {
+    this.#localPeer = localPeer;
+    this.#modules = modules;
+  }
+
+  encodeState(nowMs: number): Uint8Array {
+    return encodeState(this.#state(nowMs, null));
+  }
+
+  /** Of all that our state says about the network; peers that agree have the same. */
+  digestState(): bigint {
+    const { peers, holdings, election } = this.#modules;
+    const { ring } = holdings;
+    const votes = ring.isEmpty ? (election.knowledge ?? []) : [];
+    const order = (a: NodeEntry, b: NodeEntry): number =>
+      a.node.name - b.node.name || Number(a.node.uid - b.node.uid);
+    // Peers may know one by different nicknames; those that are there say theirs themselves.
+    const nothing = { nowSeconds: 0n, nicknames: new Map(), paxos: null, ring: null };
+    // Neighbours may ask often, and encoding a large ring takes a while.
+    if (this.#ringDigest.revision !== ring.revision) {
+      const all = { ...ring.state, peer: UNKNOWN_PEER };
+      const digest = digestOf(encodeState({ ...nothing, ring: all, healing: null }));
+      this.#ringDigest = { revision: ring.revision, digest };
+    }
+    const healing = {
+      healers: new Set([...peers.healers].sort((a, b) => a - b)),
+      reclaimAfterMs: peers.reclaimAfterMs,
+      ballot: null,
+      word: null,
+    };
+    const others = encodeState({ ...nothing, paxos: [...votes].sort(order), healing });
+    return this.#ringDigest.digest ^ digestOf(others);
+  }
+
+  sendRing(to: PeerName, nowMs: number, ballot: Ballot | null = null): void {
+    const state = this.#state(nowMs, ballot);
+    this.#modules.outbox.unicast(to, encodeUnicast({ type: 'ring-update', state }));
+  }
+
+  /** @throws {DecodeError} nothing is changed then */
+  handleGossip(payload: Uint8Array, neighbour: PeerName, nowMs: number): void {
+    const state = this.#decode(() => decodeState(payload));
+    this.#handleState(state, neighbour, 'gossip', nowMs);
+  }
+
+  /** @throws {DecodeError} nothing is changed then */
+  handleBroadcast(payload: Uint8Array, source: PeerName, nowMs: number): void {
+    const state = this.#decode(() => decodeState(payload));
+    this.#handleState(state, source, 'broadcast', nowMs);
+  }
+
+  /** @throws {DecodeError} nothing is changed then */
+  handleUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void {
+    const message = this.#decode(() => decodeUnicast(payload));
+    const { requests, count, peers, handshakes, signatures } = this.#modules;
+    switch (message?.type) {
+      case undefined:
+        count('ipam-unicasts-unknown');
+        return;
+      case 'space-request':
+        count('ipam-space-requests-received');
+        this.#handleSpaceRequest(message.range, source, nowMs);
+        return;
+      case 'denied':
+        count('ipam-space-requests-denied');
+        requests.handleDenied(message.range, source, nowMs);
+        return;
+      case 'ring-update': {
+        this.#handleState(message.state, source, 'unicast', nowMs);
+        const ballot = message.state.healing?.ballot ?? null;
+        if (ballot !== null) this.#modules.onBallot(source, ballot, nowMs);
+        return;
+      }
+      case 'handshake':
+        if (!signatures.isHandshakeOf(source, payload, nowMs)) {
+          count('ipam-messages-forged');
+          return;
+        }
+        peers.learnHealers(new Set([source]), source);
+        if (!handshakes.handle(source, message.handshake, nowMs)) count('ipam-handshakes-refused');
+    }
+  }
+
+  /**
+   * Makes a peer of either kind answer: originals send their ring to whoever shows none. It speaks
+   * of this host only, since thousands of peers may be met at once, which then all get the same.
+   */
+  ping(to: PeerName, nowMs: number): void {
+    if (this.#ping?.atMs !== nowMs) {
+      const { peers } = this.#modules;
+      const nicknames = new Map([[this.#localPeer, peers.nicknameOf(this.#localPeer)]]);
+      const { reclaimAfterMs } = peers;
+      const healing = {
+        healers: new Set([this.#localPeer]),
+        reclaimAfterMs,
+        ballot: null,
+        word: null,
+      };
+      const state = { ...this.#state(nowMs, null), nicknames, paxos: [], ring: null, healing };
+      this.#ping = { atMs: nowMs, payload: encodeUnicast({ type: 'ring-update', state }) };
+    }
+    this.#modules.outbox.unicast(to, this.#ping.payload);
+  }
+
+  #decode<T>(decode: () => T): T {
+    try {
+      return decode();
+    } catch (error) {
+      this.#modules.count('ipam-messages-malformed');
+      throw error;
+    }
+  }
+
+  #state(nowMs: number, ballot: Ballot | null): GossipState {
+    const { peers, holdings, election, handshakes, signatures } = this.#modules;
+    const { ring } = holdings;
+    const { healers, reclaimAfterMs } = peers;
+    const word = ring.isEmpty ? null : signatures.signWord(handshakes.partners.ownWord);
+    return {
+      nowSeconds: BigInt(Math.floor(nowMs / 1000)),
+      nicknames: peers.nicknames,
+      paxos: ring.isEmpty ? election.knowledge : null,
+      ring: ring.isEmpty ? null : { ...ring.state, peer: this.#localPeer },
+      healing: { healers, reclaimAfterMs, ballot, word },
+    };
+  }
+
+  #handleState(state: GossipState, sender: PeerName, way: Way, nowMs: number): void {
+    const { peers, holdings, election, handshakes, signatures, count } = this.#modules;
+    // Relays of the original's send their own state under the name of the source.
+    if (state.healing === null && way !== 'broadcast' && signatures.hasKey(sender)) {
+      count('ipam-messages-forged');
+      return;
+    }
+    peers.learnNicknames(state.nicknames);
+    if (state.healing === null && way !== 'broadcast') peers.forgetHealer(sender);
+    if (state.healing !== null) {
+      // A relay of ours sends its own state under the name of the source.
+      const speaker = way === 'broadcast' ? null : sender;
+      const isNew = peers.learnHealers(state.healing.healers, speaker);
+      peers.learnReclaim(state.healing.reclaimAfterMs);
+      if (isNew) handshakes.retry(nowMs);
+    }
+    const word = state.healing?.word ?? null;
+    const writer = state.ring?.peer ?? UNKNOWN_PEER;
+    if (word !== null && handshakes.isNews(writer, word)) {
+      if (signatures.isWordOf(writer, word, nowMs)) handshakes.hearWord(writer, word, nowMs);
+      else count('ipam-messages-forged');
+    }
+    const hasRing = !holdings.ring.isEmpty;
+    if (state.ring !== null) this.#handleRing(state as StateWithRing, sender, way, nowMs);
+    else {
+      // Relays of the original's send their own state under the name of the source.
+      if (way !== 'broadcast') handshakes.hearState(sender, 0n, null, nowMs);
+      if (way === 'unicast') handshakes.handlePing(sender, nowMs);
+      const isAddressed = way !== 'gossip';
+      // See `ping`: observers and owners of another range ask, too, and have no vote.
+      const isPing = way === 'unicast' && state.paxos?.length === 0;
+      // Peers of our kind ask for the ring when they shake hands.
+      if (hasRing && isAddressed && !(handshakes.isOn && state.healing !== null)) {
+        this.sendRing(sender, nowMs);
+      } else if (hasRing || isPing) return;
+      else if (state.paxos !== null) election.handleVotes(state.paxos, sender);
+      else if (isAddressed && election.isElector) election.start();
+    }
+  }
+
+  #handleRing({ ring, healing }: StateWithRing, sender: PeerName, way: Way, nowMs: number): void {
+    const { holdings, onRingChanged, handshakes, signatures } = this.#modules;
+    const writer = ring.peer === 0 ? sender : ring.peer;
+    const id = ringId(ring);
+    const isOriginal = healing === null && !signatures.hasKey(writer);
+    if (isOriginal || writer === sender) handshakes.hearState(writer, id, ring, nowMs);
+    handshakes.noteOwner(writer, (address) => ownerIn(ring, address));
+    const own = holdings.ring;
+    const isOther = !own.isEmpty && id !== own.id && own.seeds.length > 0 && ring.seeds.length > 0;
+    if (!isSameRange(ring, own.range) && handshakes.isOn) {
+      this.refuseRange(writer, ring, nowMs);
+      return;
+    }
+    if (!isOther || !handshakes.isOn) {
+      this.#mergeRing(ring, sender, nowMs, way === 'gossip' && writer === sender);
+      return;
+    }
+    if (handshakes.partners.preferredRing(nowMs) === id) this.#adoptRing(ring, writer, nowMs);
+    else if (isOriginal && handshakes.partners.hasOriginals(own.id))
+      this.#mergeRing(ring, sender, nowMs);
+    if (holdings.ring.id === id) onRingChanged(nowMs, true);
+  }
+
+  /** A peer was started with another address range. */
+  refuseRange(peer: PeerName, { start, end }: AddressRange, nowMs: number): void {
+    const error = new ProtocolError('ipam-range-differs', 'Received range differs from ours');
+    const ring = { start: start as Ipv4, end, entries: [], seeds: [], peer };
+    this.#refuse(error, ring, peer, nowMs);
+  }
+
+  /** Two rings were founded apart, and the other one stays. */
+  #adoptRing(ring: ReceivedRing, writer: PeerName, nowMs: number): void {
+    const { holdings, outbox, peers, count } = this.#modules;
+    try {
+      checkRing(ring);
+    } catch (error) {
+      this.#refuse(error, ring, writer, nowMs);
+      return;
+    }
+    holdings.adoptRing(ring);
+    count('ipam-rings-adopted');
+    outbox.log('warn', 'addresses were divided twice; the division of another peer is used now', {
+      peer: peers.describe(writer),
+      kept: `${holdings.owned.addressCount}`,
+    });
+  }
+
+  /** @param isFirstHand the sender is a neighbour, and wrote it itself */
+  #mergeRing(ring: ReceivedRing, sender: PeerName, nowMs: number, isFirstHand = false): void {
+    const { holdings, onRingChanged } = this.#modules;
+    try {
+      const { isChanged, isDisputed } = holdings.merge(ring, nowMs, isFirstHand);
+      if (isChanged || isDisputed) onRingChanged(nowMs, isDisputed);
+    } catch (error) {
+      this.#refuse(error, ring, sender, nowMs);
+    }
+  }
+
+  #refuse(error: unknown, ring: ReceivedRing, sender: PeerName, nowMs: number): void {
+    const { holdings, count, peers, outbox } = this.#modules;
+    if (!(error instanceof ProtocolError)) throw error;
+    count('ipam-rings-refused');
+    const peer = ring.peer === 0 ? sender : ring.peer;
+    const text = this.#explainRefusal(error, ring);
+    if (!holdings.conflicts.refuse(peer, error.code, text, nowMs)) return;
+    outbox.log('warn', 'a ring cannot be merged with ours', {
+      code: error.code,
+      peer: peers.describe(peer),
+      reason: text,
+    });
+  }
+
+  #explainRefusal(error: ProtocolError, theirs: ReceivedRing): string {
+    const { peers, holdings } = this.#modules;
+    const { ring } = holdings;
+    const names = (list: readonly PeerName[]): string =>
+      list.map((peer) => peers.describe(peer)).join(' ');
+    switch (error.code) {
+      case 'ipam-seeds-differ':
+        return (
+          'IP allocation was seeded by different peers ' +
+          `(received: [${names(theirs.seeds)}], ours: [${names(ring.seeds)}])`
+        );
+      case 'ipam-range-differs':
+        return (
+          'Incompatible IP allocation ranges ' +
+          `(received: ${formatRangeAsCidr(theirs)}, ours: ${formatRangeAsCidr(ring.range)})`
+        );
+      default:
+        return error.message;
+    }
+  }
+
+  /** Requests that came before it was known whether the peer can take what it gets. */
+  answerRequests(nowMs: number): void {
+    for (const { peer, range } of this.#modules.handshakes.takeRequests()) {
+      this.#handleSpaceRequest(range, peer, nowMs);
+    }
+  }
+
+  #handleSpaceRequest(range: AddressRange, source: PeerName, nowMs: number): void {
+    const { holdings, outbox, count, isHeld, handshakes } = this.#modules;
+    if (holdings.ring.isEmpty || source === this.#localPeer) return;
+    if (isHeld()) {
+      handshakes.defer(source, range);
+      return;
+    }
+    if (!handshakes.mayGive(source, range, nowMs)) return;
+    const given = holdings.donate(range);
+    if (given === null) {
+      outbox.unicast(source, encodeUnicast({ type: 'denied', range }));
+    } else {
+      holdings.ring.grant(given, source);
+      handshakes.noteGiven(source, given);
+      holdings.followRing();
+      count('ipam-ranges-granted');
+      outbox.save();
+      outbox.log('debug', 'gave space away', {
+        range: formatRangeAsCidr(given),
+        peer: formatPeerName(source),
+      });
+      outbox.broadcast();
+    }
+    this.sendRing(source, nowMs);
+  }
+}

@@ -1,0 +1,24 @@
+/**
+ * A program for commands where no router runs: prints what one has left on this host,
+ * or with `--remove` removes it, and prints a line for each thing that stays.
+ */
+import { DEFAULT_BRIDGE_NAME } from '../api/host-resources.js';
+import { systemClock } from '../core/clock.js';
+import { Complaints } from '../core/complaints.js';
+import { errorText } from '../core/errors.js';
+import { silentLogger as log } from '../core/log.js';
+import { createHostModules } from './host/io/create-host-modules.js';
+import { leftoversOn, listLeftovers, removeLeftovers } from './host/io/leftovers.js';
+import { createContainerEngines } from './workloads/io/container-engines.js';
+
+const complaints = new Complaints({ clock: systemClock, log });
+const modules = createHostModules({ engines: createContainerEngines([]) }, { log, complaints });
+const leftovers = leftoversOn(DEFAULT_BRIDGE_NAME, modules);
+const isRemoval = process.argv.includes('--remove');
+try {
+  const lines = isRemoval ? await removeLeftovers(leftovers) : listLeftovers(leftovers);
+  process.stdout.write(lines.map((line) => `${line}\n`).join(''));
+} catch (error) {
+  process.stderr.write(`${errorText(error)}\n`);
+  process.exitCode = 1;
+}

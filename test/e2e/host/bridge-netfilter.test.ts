@@ -1,0 +1,62 @@
+/**
+ * Packets between workloads pass the packet filter, also on a host where this process finds no
+ * programs or files for modules. In user-mode Linux, since the module may be a part of this
+ * machine's kernel or in use.
+ */
+import assert from 'node:assert/strict';
+import { dirname, join } from 'node:path';
+import { test } from 'node:test';
+import { fileURLToPath } from 'node:url';
+import { requireUserModeLinux } from '../../support/lab/user-mode-linux.js';
+import { requireTool } from '../../support/requirements.js';
+
+const distRoot = join(dirname(fileURLToPath(import.meta.url)), '../../..');
+const TIMEOUT_MS = 120_000;
+
+const PROGRAM = `
+import { BridgeNetfilter } from '${distRoot}/router/host/bridge-netfilter.js';
+import { createHostModules } from '${distRoot}/router/host/io/create-host-modules.js';
+import { newBoard } from '${distRoot}/test/support/board.js';
+const say = (text) => console.log(text);
+const log = { error: say, warn: say, info: say, debug: say };
+const filter = new BridgeNetfilter('weave', createHostModules({ engines: null }, { log, complaints: newBoard() }));
+const check = () => say('repaired: ' + filter.check() + ' fault: ' + filter.fault);
+const { execFileSync: run } = await import('node:child_process');
+check();
+run('ip', ['link', 'add', 'weave', 'type', 'bridge']);
+check();
+check();
+run('ip', ['link', 'set', 'weave', 'type', 'bridge', 'nf_call_iptables', '0']);
+check();
+`;
+
+const script = (modules: string): string => `
+mkdir -p /run/tree/lib/modules
+ln -s ${modules} /run/tree/lib/modules/$(uname -r)
+cat > /run/modprobe <<'END'
+#!/bin/sh
+exec modprobe --dirname /run/tree "$@"
+END
+chmod +x /run/modprobe
+echo /run/modprobe > /proc/sys/kernel/modprobe
+setting() { cat /sys/class/net/weave/bridge/nf_call_iptables 2>&1; }
+echo "before: $(setting)"
+cat > /run/program.mjs <<'END'
+${PROGRAM}
+END
+# Where the program runs there is nothing that loads modules.
+unshare --mount sh -ec 'mount --bind /bin/false $(command -v kmod)
+  exec ${process.execPath} /run/program.mjs' 2>&1
+echo "after: $(setting)"
+`;
+
+test('the kernel loads br_netfilter, and the bridge keeps its option', async (t) => {
+  const uml = requireUserModeLinux(t);
+  if (uml === null || !requireTool(t, 'kmod')) return;
+  const said = (await uml.run(script(uml.modules), TIMEOUT_MS)).replaceAll('\r', '');
+  assert.match(said, /before: .*No such file/);
+  const whole = 'repaired: false fault: null\n';
+  const repair = 'packets between workloads bypassed the packet filter; repaired\n';
+  assert.ok(said.includes(`${whole.repeat(3)}${repair}repaired: true fault: null\n`), said);
+  assert.match(said, /after: 1/, said);
+});

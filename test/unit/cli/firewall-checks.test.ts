@@ -1,0 +1,122 @@
+/** Which packets a host has to let pass, and what lets them pass if it does not. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { PacketRefusal } from '../../../api/packet-filter.js';
+import type { Report } from '../../../api/report.js';
+import { aboutPackets, type TrialFacts, trialsFor } from '../../../cli/doctor/firewall-checks.js';
+import { emptyReport } from '../../support/fakes/control.js';
+
+const connection = (Address: string, State: string) => ({
+  Address,
+  State,
+  Outbound: true,
+  Info: '',
+  Attrs: null,
+});
+const base = emptyReport();
+const report: Report = {
+  ...base,
+  Router: {
+    ...base.Router,
+    Port: 6783,
+    Connections: [
+      connection('192.0.2.2:6783', 'established'),
+      connection('192.0.2.3:7000', 'pending'),
+    ],
+  },
+};
+const view = (target: string, cidr: string) => ({
+  target,
+  container: null,
+  mac: '02:00:00:00:00:01',
+  cidrs: [cidr],
+});
+const FACTS: TrialFacts = {
+  report,
+  attachments: [view('weave:expose', '10.2.1.254/24'), view('web', '10.2.1.253/24')],
+  servedPorts: () => [22],
+  leadsOut: true,
+};
+
+const policyOf = (chain: string): PacketRefusal => ({
+  isAnswer: false,
+  chain,
+  rule: null,
+  isRouted: true,
+});
+
+/** What is said if only packets to this port and from there are refused. */
+function fixFor(index: number, refusal: PacketRefusal, hasUfw = false): string {
+  const trials = trialsFor(FACTS);
+  const verdicts = trials.map((_, at) => ({
+    source: null,
+    refusal: at === index ? refusal : null,
+  }));
+  const host = { hasUfw: () => hasUfw, hasStrictRoutes: () => true };
+  const [finding, ...others] = aboutPackets(trials, verdicts, host);
+  assert.equal(others.length, 0);
+  return finding?.fix ?? '';
+}
+
+test('hosts that do not answer, services, other networks and workloads are tried', () => {
+  assert.deepEqual(
+    trialsFor(FACTS).map(({ packet: { protocol, from, to, toPort } }) =>
+      [protocol, from, to, toPort].join(' '),
+    ),
+    [
+      'tcp  192.0.2.3 7000',
+      'tcp 192.0.2.3  6783',
+      'udp  192.0.2.3 7000',
+      'udp 192.0.2.3  6783',
+      // From an address that nobody here has.
+      'tcp 10.2.1.252 10.2.1.254 22',
+      'tcp 10.2.1.252 203.0.113.113 443',
+      'tcp 10.2.1.252 10.2.1.253 443',
+    ],
+  );
+  assert.deepEqual(trialsFor({ ...FACTS, report: base, attachments: [] }), []);
+});
+
+test('a host whose kernel hears nothing of another is told to open the port of the kernel path', () => {
+  const inKernel = {
+    ...report,
+    WeaveNet: { Connections: [{ FastdpFault: 'no heartbeat for 5 s' }] },
+  };
+  const trials = trialsFor({ ...FACTS, report: inKernel as unknown as Report, attachments: [] });
+  assert.deepEqual(trials[4]?.packet, {
+    protocol: 'udp',
+    from: '192.0.2.2',
+    fromPort: 49_152,
+    to: null,
+    toPort: 6784,
+  });
+  assert.equal(trials.length, 5);
+});
+
+test('the remedy is one of the program whose rule refuses', () => {
+  const [input, output] = [policyOf('ip filter INPUT'), policyOf('ip filter OUTPUT')];
+  assert.equal(fixFor(3, input), 'iptables -I INPUT -p udp --dport 6783 -j ACCEPT');
+  assert.equal(fixFor(3, input, true), 'ufw allow 6783/udp');
+  assert.equal(fixFor(2, output, true), 'ufw allow out 7000/udp');
+  const denied = {
+    isAnswer: false,
+    chain: 'ip filter ufw-user-input',
+    rule: 'udp dport 6783 drop',
+    isRouted: true,
+  };
+  assert.equal(fixFor(3, denied, true), 'ufw prepend allow 6783/udp');
+  assert.equal(
+    fixFor(1, policyOf('inet firewalld filter_INPUT')),
+    'firewall-cmd --permanent --add-port=6783/tcp && firewall-cmd --reload',
+  );
+  assert.equal(
+    fixFor(4, policyOf('inet own in')),
+    `nft 'insert rule inet own in iifname "weave" tcp dport 22 accept'`,
+  );
+  assert.match(fixFor(5, { ...input, isAnswer: true }), /-o weave -m conntrack .*ESTABLISHED/);
+  const early = { ...policyOf('inet own pre'), isRouted: false };
+  assert.equal(fixFor(6, early), `nft 'insert rule inet own pre iifname "weave" accept'`);
+  assert.match(fixFor(5, { ...early, chain: null }), /^sysctl -w .*rp_filter=2$/);
+  // Network policies, and the ports of routers, which workloads may not reach.
+  assert.equal(fixFor(4, policyOf('ip weave peers')), '');
+});

@@ -1,0 +1,36 @@
+/** Our hosts in /etc/hosts: what others have written stays as it is. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { hostLine, meshHosts, withMeshHosts } from '../../../core/etc-hosts-of-host.js';
+
+const LINES = [hostLine('10.32.0.1', 'p1.weave.local.'), hostLine('10.40.0.1', 'p2.weave.local.')];
+
+test('hosts come and go, and every other line stays', () => {
+  for (const before of ['127.0.0.1\tlocalhost\n', '127.0.0.1 localhost', '']) {
+    const after = withMeshHosts(before, LINES);
+    assert.match(after, /^10\.40\.0\.1\tp2\.weave\.local p2 /m);
+    assert.equal(withMeshHosts(after, LINES), after);
+    const fewer = withMeshHosts(`${after}192.0.2.7 printer\n`, LINES.slice(1));
+    assert.doesNotMatch(fewer, /p1\.weave/);
+    assert.match(fewer, /\n192\.0\.2\.7 printer\n$/);
+    const [text = ''] = [withMeshHosts(after, [])];
+    assert.equal(text, before.endsWith('\n') || before === '' ? before : `${before}\n`);
+  }
+});
+
+test('lines are found wherever others have put them, without comments and more than once', () => {
+  const lines = withMeshHosts('127.0.0.1\tlocalhost\n192.0.2.7 printer\n', LINES).split('\n');
+  const changed = [...lines.reverse(), ...LINES].map((line) => line.replace('\t', '  ')).join('\n');
+  assert.equal(withMeshHosts(changed, []).trim(), '192.0.2.7 printer\n127.0.0.1  localhost');
+  assert.equal(meshHosts(withMeshHosts(changed, LINES)).length, LINES.length);
+});
+
+test('a short name of a host leads where it did before', () => {
+  const before = '127.0.1.1 other\n192.0.2.2 p2.example.com p2 # p1\n';
+  const after = withMeshHosts(before, LINES);
+  assert.match(after, /^10\.40\.0\.1\tp2\.weave\.local kept/m);
+  assert.match(after, /^10\.32\.0\.1\tp1\.weave\.local p1 kept/m);
+  assert.equal(withMeshHosts(after, LINES), after);
+  // `hostname -f` would say p1.weave.local.
+  assert.match(withMeshHosts(before, LINES, 'P1.example.com'), /p1\.weave\.local kept/m);
+});

@@ -1,0 +1,61 @@
+/** Names with thousands of addresses. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { decode, encode } from 'dns-packet';
+import { encodeAnswer, judge, limitOf } from '../../../dns/encode-answer.js';
+import { NameTable } from '../../../dns/name-table.js';
+import { Zone } from '../../../dns/zone-answers.js';
+import { SeededRandom } from '../../sim/world/seeded-random.js';
+import { entry } from './entries.js';
+
+const ADDRESSES = 3_000;
+
+function zoneOfMany(): Zone {
+  const table = new NameTable();
+  for (const name of ['web', 'db']) {
+    table.merge(
+      Array.from({ length: ADDRESSES }, (_, i) =>
+        entry({ hostname: `${name}.weave.local.`, data: `10.32.${i >> 8}.${i & 255}` }),
+      ),
+    );
+    const data = `10 60 80 ${name}.weave.local.`;
+    table.merge([entry({ hostname: '_all._tcp.weave.local.', type: 'SRV', data })]);
+  }
+  return new Zone({ domain: 'weave.local.', ttlSeconds: 1 }, { table, overlayNetworks: () => [] });
+}
+
+test('an answer has as many addresses as fit, others each time', () => {
+  const zone = zoneOfMany();
+  const random = new SeededRandom(1);
+  const seen = new Set<string>();
+  const query = encode({ type: 'query', questions: [{ type: 'A', name: 'web.weave.local' }] });
+  for (let i = 0; i < 500; i++) {
+    const verdict = judge(query, zone, () => false);
+    assert.ok(verdict.kind === 'answer');
+    const limit = limitOf(verdict.query, 'udp');
+    const bytes = encodeAnswer(verdict.query, verdict.content, limit, random);
+    const { answers = [], flag_tc: isCut } = decode(bytes);
+    assert.ok(isCut && bytes.length <= 512 && bytes.length > 512 - 16);
+    const addresses = answers.map((one) => (one as unknown as { readonly data: string }).data);
+    assert.equal(new Set(addresses).size, addresses.length);
+    for (const address of addresses) seen.add(address);
+  }
+  // 500 draws of 30 miss one address in 148 on average.
+  assert.ok(seen.size > ADDRESSES * 0.98, `${seen.size}`);
+});
+
+test('addresses that no answer could hold are not looked up for SRV records', () => {
+  const answer = zoneOfMany().resolve('_all._tcp.weave.local.', 'SRV');
+  assert.ok(answer.kind === 'answer');
+  assert.deepEqual([answer.records.length, answer.additionals.length], [2, 0]);
+});
+
+test('the reverse name of a workload has a PTR record and no other', () => {
+  const zone = zoneOfMany();
+  const typesIn = (type: string): string[] => {
+    const answer = zone.resolve('1.0.32.10.in-addr.arpa.', type);
+    assert.ok(answer.kind === 'answer' && answer.rcode === 'NOERROR');
+    return answer.records.map((record) => record.type);
+  };
+  assert.deepEqual(['PTR', 'ANY', 'A', 'TXT'].map(typesIn), [['PTR'], ['PTR'], [], []]);
+});

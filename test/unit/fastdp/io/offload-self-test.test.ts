@@ -1,0 +1,166 @@
+/** The verdicts over made-up exchanges, then the test itself over the kernel. */
+import assert from 'node:assert/strict';
+import { readdirSync, readlinkSync } from 'node:fs';
+import { test } from 'node:test';
+import { selfTest } from '../../../../fastdp/io/offload-self-test.js';
+import {
+  type Bytes,
+  compare,
+  judgeTap,
+  judgeUdp,
+  makeFrame,
+  makeSegments,
+} from '../../../../fastdp/io/offload-test-data.js';
+import { OFFLOAD_NAMES, type OffloadName, Offloads } from '../../../../fastdp/io/offloads.js';
+import { OpenChecksum } from '../../../../fastdp/packet/open-checksum.js';
+import { TCP, UDP } from '../../../../fastdp/packet/transport.js';
+import { requireUserModeLinux } from '../../../support/lab/user-mode-linux.js';
+import { requireNetns, requireTun } from '../../../support/requirements.js';
+
+const copies = (sent: readonly Bytes[]): Bytes[] => sent.map((bytes) => bytes.slice());
+const swapped = (sent: readonly Bytes[]): Bytes[] => [...copies(sent)].reverse();
+const shortened = (sent: readonly Bytes[]): Bytes[] => copies(sent).slice(1);
+const flipped = (sent: readonly Bytes[]): Bytes[] => {
+  const out = copies(sent);
+  const last = out.at(-1) as Bytes;
+  last[last.length - 1] = (last[last.length - 1] as number) ^ 1;
+  return out;
+};
+/** A kernel without fault. */
+const completed = (sent: readonly Bytes[]): Bytes[] => {
+  const open = new OpenChecksum();
+  return copies(sent).map((frame) => {
+    open.complete(frame, 0, frame.length);
+    return frame;
+  });
+};
+const isSingle = (sent: readonly Bytes[]): boolean => sent.length === 1;
+const isUdp = ([frame]: readonly Bytes[]): boolean =>
+  frame?.[frame[12] === 0x86 ? 20 : 23] === UDP.protocol;
+
+function off(offloads: Offloads): OffloadName[] {
+  return OFFLOAD_NAMES.filter((name) => !offloads.enabled(name));
+}
+
+test('sockets that change nothing pass; each fault takes away what it belongs to', () => {
+  const good = { cut: copies, joined: copies };
+  const cases: [Parameters<typeof judgeUdp>[1], OffloadName[]][] = [
+    [good, []],
+    [{ ...good, cut: flipped }, ['udp-segment']],
+    [{ ...good, cut: () => [] }, ['udp-segment']],
+    [{ ...good, joined: shortened }, ['udp-gro']],
+    [{ ...good, joined: swapped }, ['udp-gro']],
+    [{ cut: swapped, joined: flipped }, ['udp-segment', 'udp-gro']],
+  ];
+  for (const [exchanges, expected] of cases) {
+    const offloads = new Offloads();
+    judgeUdp(offloads, exchanges);
+    assert.deepEqual(off(offloads), expected);
+    assert.ok(offloads.status().every(({ failed, enabled }) => failed === !enabled));
+  }
+  const offloads = new Offloads(['udp-segment']);
+  const asked: boolean[] = [];
+  const joined = (sent: readonly Bytes[], grouped: boolean): Bytes[] => {
+    asked.push(grouped);
+    return copies(sent);
+  };
+  judgeUdp(offloads, { cut: () => assert.fail('it is switched off'), joined });
+  assert.deepEqual(asked, [false]);
+});
+
+test('devices that change nothing pass; each fault takes away what it belongs to', () => {
+  const good = { toPlain: completed, toCutting: completed };
+  const all: OffloadName[] = ['tap-checksum', 'tap-segmentation', 'tap-join', 'tap-udp'];
+  const cases: [Parameters<typeof judgeTap>[1], OffloadName[]][] = [
+    [good, []],
+    [{ ...good, toPlain: copies }, all],
+    [
+      { ...good, toPlain: (sent) => (isSingle(sent) ? completed(sent) : flipped(sent)) },
+      ['tap-join', 'tap-udp'],
+    ],
+    [{ ...good, toCutting: shortened }, ['tap-segmentation', 'tap-udp']],
+    [
+      { ...good, toCutting: (sent) => (sent[0]?.[12] === 0x86 ? flipped(sent) : copies(sent)) },
+      ['tap-segmentation', 'tap-udp'],
+    ],
+    [
+      {
+        ...good,
+        toPlain: (sent) => (isUdp(sent) && !isSingle(sent) ? swapped(sent) : completed(sent)),
+      },
+      ['tap-udp'],
+    ],
+    [{ ...good, toCutting: (sent) => (isUdp(sent) ? flipped(sent) : copies(sent)) }, ['tap-udp']],
+  ];
+  for (const [exchanges, expected] of cases) {
+    const offloads = new Offloads();
+    judgeTap(offloads, exchanges);
+    assert.deepEqual(off(offloads), expected);
+  }
+  const plain = new Offloads(['tap-checksum']);
+  const never = (): Bytes[] => assert.fail('it is switched off');
+  judgeTap(plain, { toPlain: never, toCutting: never });
+});
+
+test('the reason names what is wrong', () => {
+  const sent = makeSegments(false, TCP);
+  assert.equal(compare(sent, copies(sent)), null);
+  assert.equal(compare(sent, sent.slice(1)), '19 of 20 arrived');
+  assert.match(String(compare(sent, flipped(sent))), /^number 19 arrived changed at byte \d+$/);
+  assert.match(String(compare(sent, swapped(sent))), /^number 0 arrived with 387 of 1255 bytes$/);
+  const offloads = new Offloads();
+  judgeTap(offloads, { toPlain: copies, toCutting: copies });
+  const [checksum] = offloads.status().filter(({ name }) => name === 'tap-checksum');
+  assert.match(checksum?.reason ?? '', /^at start over IPv4, number 0 arrived changed at byte 4/);
+  const open = new OpenChecksum();
+  for (const isIpv6 of [false, true]) {
+    const frame = makeFrame(isIpv6, UDP, 1, true);
+    open.complete(frame, 0, frame.length);
+    assert.deepEqual(frame, makeFrame(isIpv6, UDP, 1));
+  }
+});
+
+test('the kernel of this machine passes, fast, and nothing is left behind', (t) => {
+  if (!requireTun(t) || !requireNetns(t)) return;
+  const here = readlinkSync('/proc/thread-self/ns/net');
+  const before = readdirSync('/proc/self/fd').length;
+  const offloads = new Offloads();
+  const startedMs = performance.now();
+  const end = selfTest(offloads);
+  t.diagnostic(`took ${(performance.now() - startedMs).toFixed(0)} ms`);
+  for (const { name, enabled, reason } of offloads.status()) {
+    assert.equal(enabled, true, `${name}: ${reason}`);
+    assert.equal(reason, 'passed the self-test', name);
+  }
+  end();
+  assert.equal(readdirSync('/proc/self/fd').length, before);
+  assert.equal(readlinkSync('/proc/thread-self/ns/net'), here);
+});
+
+/** Prints which offloads a TAP device uses on the kernel that this runs on. */
+const PROGRAM = `
+import { Offloads } from '${new URL('../../../../fastdp/io/offloads.js', import.meta.url)}';
+import { selfTest } from '${new URL('../../../../fastdp/io/offload-self-test.js', import.meta.url)}';
+import { TapDevice } from '${new URL('../../../../fastdp/io/tap-device.js', import.meta.url)}';
+const offloads = new Offloads();
+selfTest(offloads)();
+new TapDevice({ name: 'wtap', persist: false, offloads }, () => {}).close();
+for (const { name, reason, failed } of offloads.status()) console.log([name, failed, reason].join(" "));
+`;
+const TAP_MODULES = [
+  ...['drivers/net/tun', 'lib/crc-ccitt', 'net/ipv6/ipv6'],
+  ...['net/llc/llc', 'net/802/stp', 'net/bridge/bridge'],
+];
+
+test('Linux 6.1 goes on without large frames of UDP, and nothing has failed', async (t) => {
+  const uml = requireUserModeLinux(t);
+  if (uml === null) return;
+  const script = [
+    ...TAP_MODULES.map((name) => `insmod ${uml.modules}/kernel/${name}.ko`),
+    `cat > /run/program.mjs <<'END'${PROGRAM}END`,
+    `${process.execPath} /run/program.mjs`,
+  ];
+  const said = (await uml.run(script.join('\n'), 120_000)).replaceAll('\r', '');
+  assert.ok(said.includes('tap-join false passed the self-test\n'), said);
+  assert.ok(said.includes('tap-udp false needs Linux 6.2\n'), said);
+});

@@ -1,0 +1,160 @@
+/** Who has an address is asked of its owner alone, and of everybody whenever that may be wrong. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { PATIENCE_MS } from '../../../../fastdp/outbound/directed-arp.js';
+import { writeU16, writeU32, writeU48 } from '../../../../fastdp/packet/datagram-layout.js';
+import { Network, type Node, setRoutes } from '../../../sim/world/data-planes.js';
+import { ethernet, MAC_A, MAC_ALL, MAC_B, MAC_C } from '../../../sim/world/frames.js';
+import { NAME_A, NAME_B, NAME_C } from '../../../sim/world/two-planes.js';
+
+/** Longer than a question counts as repeated. */
+const LATER_MS = 6_000;
+
+interface Workload {
+  readonly node: Node;
+  readonly mac: number;
+  /** The last byte of its addresses. */
+  readonly host: number;
+}
+
+/** How workloads ask and answer, by IPv4 or IPv6. */
+interface Protocol {
+  readonly name: string;
+  /** @param asker 0: it has no address yet */
+  question(mac: number, asker: number, target: number): Uint8Array;
+  answer(from: Workload, to: Workload): Uint8Array;
+}
+
+function arp(kind: number, mac: number, sender: number, to: number, target: number): Uint8Array {
+  const message = new Uint8Array(28);
+  message.set([0, 1, 8, 0, 6, 4, 0, kind]);
+  writeU48(message, 8, mac);
+  if (sender !== 0) writeU32(message, 14, 0xc000_0200 + sender);
+  writeU48(message, 18, to === MAC_ALL ? 0 : to);
+  writeU32(message, 24, 0xc000_0200 + target);
+  return ethernet(0x0806, message, mac, to);
+}
+
+const ARP: Protocol = {
+  name: 'ARP',
+  question: (mac, asker, target) => arp(1, mac, asker, MAC_ALL, target),
+  answer: (from, to) => arp(2, from.mac, from.host, to.mac, to.host),
+};
+
+function icmp6(type: number, source: number, about: number, mac: number, to: number): Uint8Array {
+  const packet = new Uint8Array(40 + 32);
+  packet.set([0x60, 0, 0, 0, 0, 32, 58, 255]);
+  if (source !== 0) packet.set([0xfd, source], 8);
+  packet.set([0xff, 2], 24);
+  packet[40] = type;
+  packet.set([0xfd, about], 48);
+  packet.set([type === 135 ? 1 : 2, 1], 64);
+  writeU48(packet, 66, mac);
+  return ethernet(0x86dd, packet, mac, to);
+}
+
+const NEIGHBOUR_DISCOVERY: Protocol = {
+  name: 'neighbour discovery',
+  question: (mac, asker, target) => icmp6(135, asker, target, mac, 0x3333_ff00_0000 + target),
+  answer: (from, to) => icmp6(136, from.host, from.host, from.mac, to.mac),
+};
+
+interface Rig {
+  readonly network: Network;
+  readonly a: Workload;
+  readonly b: Workload;
+  readonly c: Workload;
+  /** @returns what the workloads' hosts b and c hear of it, within a moment. */
+  send(from: Workload, frame: Uint8Array, forMs?: number): [number, number];
+}
+
+/** Three hosts with a workload each; everybody has heard of a and b. */
+function start(protocol: Protocol): Rig {
+  const network = new Network();
+  const nodes = [NAME_A, NAME_B, NAME_C].map((name) => network.addNode(name));
+  const [na, nb, nc] = nodes as [Node, Node, Node];
+  const links = [[na, nb] as const, [nb, nc] as const, [na, nc] as const];
+  setRoutes(network, links);
+  for (const [x, y] of links) network.connect(x, y, null);
+  network.run(400);
+  const a = { node: na, mac: MAC_A, host: 1 };
+  const b = { node: nb, mac: MAC_B, host: 2 };
+  const c = { node: nc, mac: MAC_C, host: 3 };
+  const send = (from: Workload, frame: Uint8Array, forMs = 20): [number, number] => {
+    for (const { tap } of nodes) tap.frames.length = 0;
+    network.capture(from.node, frame);
+    network.run(forMs);
+    return [nb.tap.frames.length, nc.tap.frames.length];
+  };
+  assert.deepEqual(send(a, protocol.question(a.mac, 1, 2)), [1, 1], 'nobody knows a yet');
+  send(b, protocol.question(b.mac, 2, 1));
+  network.run(LATER_MS);
+  return { network, a, b, c, send };
+}
+
+const destinationOf = ({ tap }: Node): number => {
+  const [frame] = tap.frames as [Uint8Array];
+  return Buffer.from(frame.buffer, frame.byteOffset).readUIntBE(0, 6);
+};
+
+for (const protocol of [ARP, NEIGHBOUR_DISCOVERY]) {
+  const { name } = protocol;
+
+  test(`${name}: a known owner is asked alone, and nobody else once it has answered`, () => {
+    const { network, a, b, send } = start(protocol);
+    assert.deepEqual(send(a, protocol.question(a.mac, 1, 2)), [1, 0]);
+    assert.equal(destinationOf(b.node), b.mac);
+    assert.deepEqual(send(b, protocol.answer(b, a), 2 * PATIENCE_MS), [0, 0]);
+    assert.equal(a.node.plane.status(network.nowMs).ownersAsked, 1);
+  });
+
+  test(`${name}: a question that is soon repeated goes to all, although it was answered`, () => {
+    const { network, a, b, send } = start(protocol);
+    const ask = (): [number, number] => {
+      const heard = send(a, protocol.question(a.mac, 1, 2));
+      send(b, protocol.answer(b, a), 1000);
+      return heard;
+    };
+    assert.deepEqual(ask(), [1, 0]);
+    assert.deepEqual(ask(), [1, 1]);
+    network.run(LATER_MS);
+    assert.deepEqual(ask(), [1, 0]);
+  });
+
+  test(`${name}: whoever has moved without a word is found in a moment`, () => {
+    const { a, b, c, send } = start(protocol);
+    const question = protocol.question(a.mac, 1, 2);
+    assert.deepEqual(send(a, question.slice(), 2 * PATIENCE_MS), [2, 1]);
+    assert.deepEqual(c.node.tap.frames, [question]);
+    send(c, protocol.answer({ ...c, host: 2 }, a));
+    // A question that is repeated goes to all, whoever is thought to have the address.
+    assert.deepEqual(send(a, question.slice()), [0, 1]);
+    assert.deepEqual(send(a, question.slice()), [1, 1]);
+    assert.equal(destinationOf(b.node), Buffer.from(question).readUIntBE(0, 6));
+  });
+
+  test(`${name}: what others must hear goes to all`, () => {
+    const { network, a, b, send } = start(protocol);
+    assert.deepEqual(send(a, protocol.question(a.mac, 0, 2)), [1, 1], 'search for duplicates');
+    assert.deepEqual(send(a, protocol.question(a.mac, 1, 1)), [1, 1], 'an announcement');
+    assert.deepEqual(send(a, protocol.question(MAC_A + 16, 1, 2)), [1, 1], 'another MAC address');
+    network.run(LATER_MS);
+    send(b, protocol.question(b.mac, 1, 2));
+    assert.deepEqual(send(a, protocol.question(a.mac, 1, 2)), [1, 1], 'it was elsewhere');
+  });
+}
+
+test('bytes that only look like a question are left as they are', () => {
+  const { a, send } = start(ARP);
+  for (const [at, value] of [
+    [14, 6],
+    [16, 0x86dd],
+    [18, 0x0806],
+    [22, 0x0999],
+  ] as const) {
+    const frame = ARP.question(a.mac, 1, 2);
+    writeU16(frame, at, value);
+    assert.deepEqual(send(a, frame), [1, 1], `${at}`);
+  }
+  assert.deepEqual(send(a, ARP.question(a.mac, 1, 2).subarray(0, 40)), [1, 1], 'cut short');
+});

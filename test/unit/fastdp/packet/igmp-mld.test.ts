@@ -1,0 +1,146 @@
+/** Reports of Linux 6 and queries that it answered, captured as they are here. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { fromHex, toHex } from '../../../../core/bytes.js';
+import type { Mac } from '../../../../core/mac.js';
+import {
+  formatGroup,
+  type Group,
+  type GroupQuestion,
+  groupMac,
+  readGroup,
+} from '../../../../core/multicast-group.js';
+import { Frame, parseFrame } from '../../../../fastdp/packet/frame.js';
+import {
+  buildQuery,
+  GroupFrame,
+  groupFrameKind,
+  readReports,
+} from '../../../../fastdp/packet/igmp-mld.js';
+import { ethernet, ipv4Packet, tagged } from '../../../sim/world/frames.js';
+
+const IGMP_HEAD = '01005e000016620303ed2713080046c00028000040000102f9ee0a090002e000001694040000';
+const MLD_HEAD =
+  '333300000016620303ed271386dd6000000000380001fe80000000000000600303fffeed2713' +
+  'ff0200000000000000000000000000163a00050200000100';
+const JOIN_4 = `${IGMP_HEAD}2200e8f90000000104000000ef010203`;
+const LEAVE_4 = `${IGMP_HEAD}2200e9f90000000103000000ef010203`;
+const JOIN_6 =
+  `${MLD_HEAD}8f00bb980000000204000000ff150000000000000000000000000042` +
+  '04000000ff0200000000000000000001ffed2713';
+
+const frameOf = (hex: string): Frame => {
+  const bytes = fromHex(`ffff${hex}`);
+  return parseFrame(new Frame(), bytes, 2, bytes.length - 2);
+};
+const said = (hex: string): string[] =>
+  readReports(frameOf(hex)).map(
+    ({ group, isLeaving }) => `${isLeaving ? 'leaves' : 'joins'} ${formatGroup(group)}`,
+  );
+const kindOf = (hex: string): GroupFrame => groupFrameKind(frameOf(hex));
+/** An IGMP message of 8 bytes or more, from a sender without options. */
+const igmp = (message: string): string => {
+  const packet = ipv4Packet({ payloadBytes: message.length / 2, df: false });
+  packet[9] = 2;
+  packet.set(fromHex(message), 20);
+  return toHex(ethernet(0x0800, packet));
+};
+const mld1 = (type: string, group: string): string =>
+  `${MLD_HEAD}${type}00000000000000${group.padEnd(32, '0')}`;
+
+test('reports of all versions', () => {
+  assert.deepEqual(said(JOIN_4), ['joins 239.1.2.3']);
+  assert.deepEqual(said(LEAVE_4), ['leaves 239.1.2.3']);
+  // Neighbour discovery needs no report.
+  assert.deepEqual(said(JOIN_6), ['joins ff15::42']);
+  assert.deepEqual(said(igmp('12000000ef010203')), ['joins 239.1.2.3']);
+  assert.deepEqual(said(igmp('16000000ef010203')), ['joins 239.1.2.3']);
+  assert.deepEqual(said(igmp('17000000ef010203')), ['leaves 239.1.2.3']);
+  assert.deepEqual(said(igmp('16000000e00000fb')), []);
+  assert.deepEqual(said(mld1('83', 'ff15')), ['joins ff15::']);
+  assert.deepEqual(said(mld1('84', 'ff15')), ['leaves ff15::']);
+});
+
+test('a report counts behind any headers, as workloads read it there', () => {
+  const [head, icmp] = [MLD_HEAD.slice(0, 108), '8300000000000000ff15'.padEnd(48, '0')];
+  const behind = (first: string, headers: string): string =>
+    `${head.slice(0, 40)}${first}${head.slice(42)}${headers}${icmp}`;
+  assert.deepEqual(said(behind('3a', '')), ['joins ff15::']);
+  const options = `3c00${'0'.repeat(12)}2c01${'0'.repeat(28)}3a${'0'.repeat(14)}`;
+  assert.deepEqual(said(behind('3c', options)), ['joins ff15::']);
+});
+
+test('records with sources and further data', () => {
+  const records =
+    // Only from a source; a source less, with a word of further data; from all but one source.
+    '01000001ef0101010a000001' + '06010001ef0101020a00000111111111' + '02000001ef0101030a000001';
+  assert.deepEqual(said(igmp(`2200000000000003${records}`)), [
+    'joins 239.1.1.1',
+    'leaves 239.1.1.2',
+    'joins 239.1.1.3',
+  ]);
+});
+
+test('a report counts as far as it goes', () => {
+  const two = '04000000ef01010104000000ef010102';
+  assert.deepEqual(said(igmp(`220000000000ffff${two}`)).length, 2);
+  assert.deepEqual(said(igmp(`2200000000000002${two.slice(0, -2)}`)), ['joins 239.1.1.1']);
+  assert.deepEqual(said(igmp(`22000000000000020400ffffef010101${two}`)), ['joins 239.1.1.1']);
+  for (let bytes = 14; bytes < JOIN_6.length / 2; bytes++) {
+    const frame = frameOf(JOIN_6.slice(0, bytes * 2));
+    if (groupFrameKind(frame) === GroupFrame.report) readReports(frame);
+  }
+});
+
+test('what everybody gets, and what only listeners get', () => {
+  const to = (group: string): string => {
+    const packet = ipv4Packet({ payloadBytes: 20, df: true });
+    packet.set(fromHex(group), 16);
+    return toHex(ethernet(0x0800, packet, undefined, 0x0100_5e00_00fb));
+  };
+  assert.equal(kindOf(to('e00000fb')), GroupFrame.everybody);
+  // It has the same address on the wire as mDNS.
+  assert.equal(kindOf(to('ef8000fb')), GroupFrame.stream);
+  assert.equal(kindOf(to('ffffffff')), GroupFrame.everybody);
+  assert.equal(kindOf(toHex(tagged(1, 0x0800, fromHex(to('ef8000fb')).slice(14)))), 0);
+  assert.equal(kindOf(JOIN_4), GroupFrame.report);
+  assert.equal(kindOf(JOIN_6), GroupFrame.report);
+  assert.equal(kindOf(igmp('1100000000000000')), GroupFrame.router);
+  const scopes = Array.from({ length: 16 }, (_, scope) => {
+    const udp = MLD_HEAD.slice(0, 40).replace('0001fe80', '1101fe80');
+    return kindOf(`${udp}${MLD_HEAD.slice(40, 76)}ff0${scope.toString(16)}${'0'.repeat(44)}`);
+  });
+  assert.deepEqual(scopes, [0, 0, 0, ...Array(13).fill(GroupFrame.stream)]);
+});
+
+test('queries as Linux answers them', () => {
+  const from = 0x8a00_0000_0001 as Mac;
+  const v4 = readGroup(Uint8Array.of(239, 1, 2, 3), 0, 4);
+  const ask = (question: Partial<GroupQuestion>): string =>
+    toHex(buildQuery({ family: 4, group: null, to: null, responseMs: 500, ...question }, from));
+  // The bridge sees only the general query of IGMP.
+  assert.equal(
+    ask({}),
+    '01005e0000018a0000000001080046c00024000000000102441300000000e0000001' +
+      '940400001105ecfa0000000002000000',
+  );
+  assert.equal(
+    ask({ group: v4, responseMs: 800 }),
+    'ffffffffffff8a0000000001080046c00024000000000102331000000000ef010203' +
+      '940400001108fbf2ef01020302000000',
+  );
+  const general6 =
+    '8a000000000186dd6000000000240001fe80000000000000880000fffe000001ff020000000000000000000000000001' +
+    '3a000502000001008200f52e01f400000000000000000000000000000000000002000000';
+  assert.equal(ask({ family: 6 }), `ffffffffffff${general6}`);
+  assert.equal(ask({ family: 6, to: 0x0200_0000_0001 as Mac }), `020000000001${general6}`);
+  assert.equal(kindOf(ask({})), GroupFrame.router);
+  assert.equal(kindOf(ask({ family: 6 })), GroupFrame.router);
+});
+
+test('addresses of groups on the wire', () => {
+  const macOf = (...bytes: number[]): string =>
+    groupMac(String.fromCharCode(...bytes) as Group).toString(16);
+  assert.equal(macOf(239, 129, 2, 3), '1005e010203');
+  assert.equal(macOf(0xff, 0x15, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 2, 3, 4), '3333ff020304');
+});
