@@ -2,13 +2,12 @@
  * What can be wrong on a host and between hosts, and what repairs it: one row for each code. `weave
  * doctor`, `weave status`, the status page and /readyz all take their sentences from here.
  */
+
 import { formatEndpoint, type Ip, parseEndpoint } from '../core/ip.js';
+import { BASE_PORT } from '../core/ports.js';
 import { hostOf } from '../core/target-address.js';
 import { DEFAULT_BRIDGE_NAME as BRIDGE } from './host-resources.js';
 import type { ReportConnection, ReportExtras } from './report.js';
-
-/** Of routers. */
-const DEFAULT_PORT = 6783;
 
 /** How far this host has come into a network. Who leaves one for a new host loses addresses. */
 export type Standing = 'new' | 'cut off' | 'connected';
@@ -51,7 +50,7 @@ const comeBack: Remedy = () =>
 
 /** @param host as the status shows it */
 const forget = (host: string, port: number): string =>
-  `'weave forget ${port === DEFAULT_PORT ? host : formatEndpoint({ ip: host as Ip, port })}'`;
+  `'weave forget ${port === BASE_PORT ? host : formatEndpoint({ ip: host as Ip, port })}'`;
 
 const checkRoute: Remedy = (host) => `check the route with 'ip route get ${host}'`;
 
@@ -263,7 +262,7 @@ export function explainFault(
   const reason = code === 'no-datagrams' ? (extra?.OverlayReason ?? null) : null;
   // A name without an address is known only as it was written.
   const host = code === 'unresolvable' ? Address : hostOf(Address);
-  const port = (Outbound && parseEndpoint(Address)?.port) || DEFAULT_PORT;
+  const port = (Outbound && parseEndpoint(Address)?.port) || BASE_PORT;
   // Of hosts that have never answered, only the user's own list of peers tells.
   const isUnknown = Outbound && extra?.Peer === null && /^tcp-/.test(code);
   const orForget = `; if no such host exists any more, run ${forget(host, port)} here`;

@@ -3,7 +3,7 @@
  * methods throw `Unreachable` and `RequestRefused`.
  */
 
-import type { Endpoint } from './endpoint.js';
+import type { Endpoint } from './find-endpoint.js';
 import type { Finding } from './findings.js';
 import { ApiPath, fillPath } from './http-paths.js';
 import type { JoinTokenReply, JoinTokenRequest } from './join-token-request.js';

@@ -2,6 +2,9 @@
 import type { RouterClient } from '../api/router-client.js';
 import type { HostActions } from './host-actions.js';
 
+export const linesOf = (lines: readonly string[]): string =>
+  lines.map((line) => `${line}\n`).join('');
+
 export interface CommandContext {
   readonly router: RouterClient;
   readonly host: HostActions;

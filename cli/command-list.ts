@@ -1,6 +1,6 @@
 /** All commands, in the order of `weave --help`. */
 import type { CommandGroup } from './command-interface.js';
-import { allow, route } from './commands/allow.js';
+import { allow } from './commands/allow.js';
 import { attach, detach } from './commands/attach.js';
 import { bugreport } from './commands/bugreport.js';
 import { connect, forget } from './commands/connect.js';
@@ -17,6 +17,7 @@ import { npc } from './commands/npc.js';
 import { ping } from './commands/ping.js';
 import { ps } from './commands/ps.js';
 import { report } from './commands/report.js';
+import { route } from './commands/route.js';
 import { setup } from './commands/setup.js';
 import { status } from './commands/status.js';
 import { reset, stop } from './commands/stop.js';

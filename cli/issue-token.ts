@@ -1,9 +1,9 @@
 /** A new token with the address at which other hosts can use it. */
+
 import type { JoinTokenRequest } from '../api/join-token-request.js';
+import { BASE_PORT } from '../core/ports.js';
 import { withPort } from '../core/target-address.js';
 import type { CommandContext } from './command-interface.js';
-
-export const DEFAULT_PORT = 6783;
 
 export interface IssuedToken {
   /** `HOST[:PORT]` of this host as others know it. */
@@ -18,7 +18,7 @@ export async function issueToken(
 ): Promise<IssuedToken> {
   const { token, expires, port } = await router.joinToken(limits);
   const address = host.ownAddress() ?? 'THIS_HOST';
-  return { peer: port === DEFAULT_PORT ? address : withPort(address, port), token, expires };
+  return { peer: port === BASE_PORT ? address : withPort(address, port), token, expires };
 }
 
 /**

@@ -2,7 +2,7 @@
  * The way of a frame through the mesh, from the report of one router. It knows all connections, but
  * details only of its own. Source: docs/reference/wire-protocol.md 7.
  */
-import { hostLabel } from '../api/endpoint.js';
+import { hostLabel } from '../api/find-endpoint.js';
 import { isPlain } from '../api/host-health.js';
 import type { Report, ReportPeer } from '../api/report.js';
 

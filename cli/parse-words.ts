@@ -1,5 +1,5 @@
 /** Separates the options of a command from its other words. */
-import { closestWord } from '../core/text.js';
+import { closestWord } from '../core/did-you-mean.js';
 import { UsageFailure } from './exit.js';
 
 export interface KnownOptions {

@@ -4,7 +4,7 @@
  */
 import { RouterClient } from '../api/router-client.js';
 import type { Transport } from '../api/transport.js';
-import { closestWord } from '../core/text.js';
+import { closestWord } from '../core/did-you-mean.js';
 import type { Command, CommandContext } from './command-interface.js';
 import { ALIASES, COMMAND_GROUPS, REMOVED, UNSUPPORTED } from './command-list.js';
 import { STATUS_PAGES } from './commands/status.js';

@@ -2,11 +2,9 @@
  * Limits that more than one folder must agree on. Everything that grows with what peers send has
  * one, here or beside its only user.
  */
-export const BASE_PORT = 6783;
+
 /** Data planes beside the first one: fastdp/README.md, "Lanes". */
 export const MAX_LANES = 3;
-/** UDP port of a lane, from 1 on, of a router with this port: 6804 to 6806. */
-export const lanePort = (meshPort: number, lane: number): number => meshPort + 20 + lane;
 export const DEFAULT_CONNECTION_LIMIT = 200;
 /** With up to so many hosts, each has a connection to every other. */
 export const DEFAULT_EAGER = 50;

@@ -22,14 +22,20 @@ import { Datagram } from './inbound/datagram.js';
 import { RecordDispatcher } from './inbound/dispatch.js';
 import { LoopGuard } from './inbound/loop-guard.js';
 import { Inbound } from './inbound.js';
-import type { KernelAddresses } from './kernel/kernel-addresses.js';
+import type { KernelAddresses } from './kernel/kernel-macs.js';
 import { vniDestination, vniSource } from './kernel/map-layout.js';
 import { Opened } from './keys/aead-keys.js';
 import type { HeardMac } from './lanes/lane-macs.js';
 import { ControlTag, WATCH_MS } from './link/contact-interface.js';
 import { Link } from './link/link.js';
 import type { LinkAction } from './link/link-lifecycle.js';
-import type { Pong } from './link/round-trip-meter.js';
+import {
+  IDLE_PROBE_INTERVAL_MS,
+  MAX_PROBE_INTERVAL_MS,
+  type Pong,
+  PROBE_INTERVAL_MS,
+  PROBE_SHARE_MS,
+} from './link/round-trip-meter.js';
 import { type MacLookup, type MacObserver, MacTable } from './mac-table.js';
 import { DirectedArp } from './outbound/directed-arp.js';
 import { FrameForwarding } from './outbound/forward.js';
@@ -81,12 +87,6 @@ export interface DataPlaneModules extends AeadCiphers {
  * example.
  */
 const MAX_FLUSH_ROUNDS = 8;
-/** Between two measurements of a neighbour; longer with many, as each wakes both hosts up. */
-const PROBE_INTERVAL_MS = 2_000;
-const PROBE_SHARE_MS = 400;
-const MAX_PROBE_INTERVAL_MS = 30_000;
-/** To a neighbour with which no frames are exchanged. */
-const IDLE_PROBE_INTERVAL_MS = 5 * 60_000;
 const EMSGSIZE = 90;
 /** The highest bit of an address. */
 const ASKER_OFFSET = 2 ** 47;

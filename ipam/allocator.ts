@@ -15,7 +15,6 @@ import { type Cidr, formatIpv4, type Ipv4 } from '../core/ipv4.js';
 import { formatMac } from '../core/mac.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { GossipData, StateParts } from '../mesh/gossip-channel.js';
-import { Hold } from './allocation-hold.js';
 import { Arrival } from './arrival-gate.js';
 import { explain } from './explain-problems.js';
 import {
@@ -40,6 +39,7 @@ import {
   type RestoreOutcome,
   type StrangerStatus,
 } from './interfaces.js';
+import { Hold } from './may-allocate.js';
 import { Outbox } from './outbox.js';
 import { encodeUnicast } from './peers/codec.js';
 import { Peers } from './peers/peers.js';

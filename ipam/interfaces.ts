@@ -301,7 +301,7 @@ export interface StrangerStatus {
   readonly mac: Mac;
 }
 
-/** See allocation-hold.ts. */
+/** See may-allocate.ts. */
 export type Held = 'starting' | 'checking' | 'isolated' | 'cloned';
 
 export interface IpamStatus {
@@ -339,7 +339,7 @@ export interface IpamStatus {
   readonly strangers: readonly StrangerStatus[];
   /** `addresses conflict with HOST: …`; null: they do not. */
   readonly conflict: string | null;
-  /** Why new addresses wait although there are some; null: they do not. See allocation-hold.ts. */
+  /** Why new addresses wait although there are some; null: they do not. See may-allocate.ts. */
   readonly held: Held | null;
 }
 

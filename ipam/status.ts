@@ -3,7 +3,6 @@ import { type Cidr, formatIpv4, type Ipv4 } from '../core/ipv4.js';
 import { formatMac } from '../core/mac.js';
 import { type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
 import { printable } from '../core/text.js';
-import type { Hold } from './allocation-hold.js';
 import {
   type DuplicateStatus,
   type IpamGauges,
@@ -14,6 +13,7 @@ import {
   type StrandedStatus,
   type StrangerStatus,
 } from './interfaces.js';
+import type { Hold } from './may-allocate.js';
 import type { Peers } from './peers/peers.js';
 import type { RangeHandshakes } from './peers/range-handshake.js';
 import type { Election } from './ring/election.js';

@@ -57,7 +57,7 @@ import { JoinService } from './peers/io/join-service.js';
 import { MemberService } from './peers/io/member-service.js';
 import type { MembersStore } from './peers/io/members-store.js';
 import { ownHostKey } from './peers/io/own-host-key.js';
-import { expectOwnName } from './peers/lost-name-texts.js';
+import { expectOwnName } from './peers/name-taken.js';
 import { networkSecrets } from './peers/network-secrets.js';
 import { PeerCommands } from './peers/peer-commands.js';
 import type { KernelForwarding } from './process/io/kernel-forwarding.js';

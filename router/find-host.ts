@@ -1,7 +1,7 @@
 /** This host as the other components see it, and the peer name that it has in the network. */
 import { formatMac, type Mac } from '../core/mac.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
-import { checkOverlap } from './addresses/address-service.js';
+import { checkOverlap } from './addresses/range-overlap.js';
 import { readBridgeMac } from './host/bridge.js';
 import { HostNetwork } from './host/host-network.js';
 import { createHostModules } from './host/io/create-host-modules.js';

@@ -29,6 +29,7 @@ import { withPassword } from './peers/io/first-password.js';
 import { readSystemIds } from './peers/io/system-ids.js';
 import { concealSecrets, type GivenSecrets } from './process/io/conceal-secrets.js';
 import { LastFault } from './process/io/last-fault.js';
+import { handleSignals } from './process/io/signals.js';
 import { Successor } from './process/io/start-successor.js';
 import { preferControlThread } from './process/io/thread-priority.js';
 import { Reload } from './process/reload.js';
@@ -157,44 +158,6 @@ const createLog = ({ logLevel, logFormat }: RouterConfig): Logger =>
     { level: logLevel, format: logFormat },
     { clock: systemClock, write: writeToStandardError },
   );
-
-/** @param mayEnd resolves when this router isn't needed any more. */
-function handleSignals(
-  log: Logger,
-  end: (code: number, why?: string) => void,
-  mayEnd: () => Promise<void>,
-): void {
-  for (const signal of ['SIGTERM', 'SIGINT'] as const) {
-    process.on(signal, async () => {
-      await mayEnd();
-      log.info('stopping', { signal });
-      end(0);
-    });
-  }
-  const describeState = (): void => {
-    const resources = process.getActiveResourcesInfo().sort().join(' ');
-    const { rss, heapUsed } = process.memoryUsage();
-    log.info('process state', {
-      resources,
-      rss,
-      heapUsed,
-      stack: new Error('current stack').stack,
-    });
-  };
-  process.on('SIGQUIT', describeState);
-  // Without a handler, Node opens its debugger on loopback, for every user of this host.
-  process.on('SIGUSR1', describeState);
-  process.on('SIGPIPE', () => {});
-  // A rehearsal whose router was killed (process/io/rehearsal.ts). Others have no such channel.
-  process.once('disconnect', () => process.exit(1));
-  const fault = (error: unknown): void => {
-    const stack = error instanceof Error ? error.stack : undefined;
-    log.error('internal error', { code: errorCode(error), error: errorText(error), stack });
-    end(1, `internal error: ${errorText(error)}`);
-  };
-  process.on('uncaughtException', fault);
-  process.on('unhandledRejection', fault);
-}
 
 /** Changes nothing on the host. */
 async function printPeerName(loaded: LoadedConfig): Promise<void> {

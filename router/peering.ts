@@ -12,7 +12,7 @@ import type { KernelOverlay } from '../fastdp/kernel/io/kernel-overlay.js';
 import type { Lane } from '../fastdp/lanes/io/lane.js';
 import { MeshRunner } from '../mesh/io/runner.js';
 import { Tcp } from '../mesh/io/tcp.js';
-import { isLanTarget } from '../mesh/lan/lan-neighbours.js';
+import { isLanTarget } from '../mesh/lan/multicast-discovery.js';
 import type { Members } from '../mesh/members/members.js';
 import { Mesh } from '../mesh/mesh.js';
 import type { NameHolder } from '../mesh/peer/duplicate-peer-name.js';
@@ -110,7 +110,7 @@ export class Peering {
     await runner.start();
     shutdown.add('mesh', () => runner.stop());
     if (!lanDiscovery) return;
-    const { LanDiscovery } = await import('./peers/io/lan-discovery.js');
+    const { LanDiscovery } = await import('./peers/io/discovery-runner.js');
     const { name } = this.#modules.found;
     const discovery = new LanDiscovery(
       { name, port, bridge, dockerBridges, door: members.members?.door ?? null },

@@ -26,7 +26,7 @@ import type { NameService } from './names/name-service.js';
 import type { PolicyService } from './network-policies/policy-service.js';
 import type { MemberService } from './peers/io/member-service.js';
 import type { UnresolvedTargets } from './peers/io/unresolved-targets.js';
-import { lostNameText } from './peers/lost-name-texts.js';
+import { lostNameText } from './peers/name-taken.js';
 import type { KernelForwarding } from './process/io/kernel-forwarding.js';
 import type { HostFacts } from './report/host-facts.js';
 import type { FlowSampler } from './report/io/flow-sampler.js';

@@ -10,7 +10,7 @@ import { RouterRun, type Running } from './compose.js';
 import type { LoadedConfig } from './options/router-config.js';
 import { leaveName } from './peers/io/change-identity.js';
 import { MembersStore } from './peers/io/members-store.js';
-import { nameTaken } from './peers/lost-name-texts.js';
+import { nameTaken } from './peers/name-taken.js';
 import { KernelTests } from './process/io/kernel-tests.js';
 import { usableCiphers } from './process/io/usable-ciphers.js';
 import { Shutdown } from './process/shutdown.js';

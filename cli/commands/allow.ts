@@ -1,16 +1,14 @@
-/** `weave allow` and `weave route`: who may reach what, and networks behind hosts. */
+/** `weave allow`: who may reach what. */
 import { judgeHosts } from '../../api/host-health.js';
 import type { Report } from '../../api/report.js';
-import { type RouteView, type RuleReply, refusedLine } from '../../api/rules.js';
-import { type Command, type CommandContext, printResult } from '../command-interface.js';
+import { type RuleReply, refusedLine } from '../../api/rules.js';
+import { type Command, type CommandContext, linesOf, printResult } from '../command-interface.js';
 import { CommandFailure, EXIT, UsageFailure } from '../exit.js';
 import { parseWords } from '../parse-words.js';
 
 /** Other hosts hear of a change, and tell what they make of it. */
 const ANSWERS_MS = 1200;
 const NO_RULES = 'There are no rules: everybody reaches everybody.';
-
-const linesOf = (lines: readonly string[]): string => lines.map((line) => `${line}\n`).join('');
 const indented = (lines: readonly string[]): string[] => lines.map((line) => `  ${line}`);
 const listed = (title: string, items: readonly string[]): string[] =>
   items.length === 0 ? [] : [`${title}: ${items.join(', ')}`];
@@ -55,7 +53,7 @@ export const allow: Command = {
   },
 };
 
-async function laterReport({ router, host }: CommandContext): Promise<Report> {
+export async function laterReport({ router, host }: CommandContext): Promise<Report> {
   const report = await router.report();
   if ((report.Router.Peers ?? []).length < 2) return report;
   await host.sleep(ANSWERS_MS);
@@ -106,30 +104,3 @@ async function listRules(context: CommandContext): Promise<number> {
   printResult(context, linesOf(lines), { rules, unenforced, refused });
   return EXIT.ok;
 }
-
-export const route: Command = {
-  name: 'route',
-  summary: 'let all hosts and workloads reach a network through this host; list such routes',
-  usage: ['route', 'route add NETWORK', 'route remove NETWORK'],
-  options: [['NETWORK', 'of IPv4, to which this host has a route, e.g. 192.168.1.0/24']],
-  async run(words, context) {
-    const [action, network, ...others] = (await parseWords(words)).positionals;
-    const { router } = context;
-    if (action !== undefined) {
-      if ((action !== 'add' && action !== 'remove') || network === undefined || others.length > 0) {
-        throw new UsageFailure("expected 'add NETWORK' or 'remove NETWORK'");
-      }
-      await router.changeRoute({ network, action });
-      await laterReport(context);
-    }
-    const routes = await router.routes();
-    const lines = routes.length === 0 ? ['No host offers a network.'] : routes.flatMap(routeLines);
-    printResult(context, linesOf(lines), { routes });
-    return EXIT.ok;
-  },
-};
-
-const routeLines = ({ network, gateways, exceptions }: RouteView): string[] => [
-  `All hosts and their workloads reach ${network} through ${gateways.join(', or else ')}.`,
-  ...exceptions.map((text) => `${text}.`),
-];

@@ -2,7 +2,7 @@
  * `weave dns-add`, `dns-remove`, `dns-lookup`, `dns-args`: names of workloads.
  * Source: docs/reference/cli.md 3, 4; docs/reference/weavedns.md 10.
  */
-import { findAttachments } from '../../api/endpoint.js';
+import { findAttachments } from '../../api/find-endpoint.js';
 import { isAbsent, type NameRecord } from '../../api/router-client.js';
 import { parseHostName } from '../../core/domain-name.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';

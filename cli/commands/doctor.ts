@@ -1,6 +1,6 @@
 /** `weave doctor`: what is wrong with this host and its connections, and what repairs it. */
 import type { Finding } from '../../api/findings.js';
-import { BASE_PORT } from '../../core/limits.js';
+import { BASE_PORT } from '../../core/ports.js';
 import { parseTargetAddress, portNumber } from '../../core/target-address.js';
 import { type Command, printResult } from '../command-interface.js';
 import { diagnose } from '../doctor/checks.js';

@@ -3,16 +3,18 @@
  * a router and a secret. See api/join-exchange.ts. The secret comes by standard input, as all users
  * of a host can see the arguments of commands.
  */
+
 import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
 import { MAX_TOKEN_SECONDS, SHARED_OPTIONS } from '../../api/join-token-request.js';
 import { parseDuration } from '../../core/duration.js';
+import { BASE_PORT } from '../../core/ports.js';
 import { parseTargetAddress, portNumber, withPort } from '../../core/target-address.js';
 import { excerpt, printable } from '../../core/text.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { describeThisHost } from '../describe-this-host.js';
 import { CommandFailure, commandFailure, EXIT, UsageFailure } from '../exit.js';
 import { awaitConnection } from '../first-connection.js';
-import { DEFAULT_PORT, issueToken, joinLine } from '../issue-token.js';
+import { issueToken, joinLine } from '../issue-token.js';
 import { optionValue, parseWords, withoutOption } from '../parse-words.js';
 import { expectNoRouter, launchRequest, launchRouter } from './launch.js';
 
@@ -77,7 +79,7 @@ export const join: Command = {
     if (peer === undefined || peer.startsWith('-')) {
       throw new UsageFailure("expected PEER, as 'weave join-token' prints it there");
     }
-    portNumber(parseTargetAddress(peer), DEFAULT_PORT);
+    portNumber(parseTargetAddress(peer), BASE_PORT);
     if (!context.host.isRoot) {
       throw new CommandFailure(EXIT.failed, "weave must be run as 'root' when run locally");
     }
@@ -146,7 +148,7 @@ async function learnNetwork(
     .map(([name, value]) => `--${name}=${value}`);
   // Routers call others on their own port unless told otherwise.
   const needsPort = optionValue('port', given) !== null && parseTargetAddress(peer).port === null;
-  words.push(...given, needsPort ? withPort(peer, Number(options.port ?? DEFAULT_PORT)) : peer);
+  words.push(...given, needsPort ? withPort(peer, Number(options.port ?? BASE_PORT)) : peer);
   // Else this host would use the one that it has, and be refused.
   if (password === null) return ['--password=', ...words];
   const givenPath = optionValue('password-file', given);

@@ -1,5 +1,5 @@
 /** `weave ping`: whether a host or a workload can be reached over the overlay, and how well. */
-import { type Endpoint, hostLabel } from '../../api/endpoint.js';
+import { type Endpoint, hostLabel } from '../../api/find-endpoint.js';
 import { MAX_PING_BYTES, MIN_PING_BYTES, type PingTarget } from '../../api/ping.js';
 import type { Report } from '../../api/report.js';
 import type { Command, CommandContext } from '../command-interface.js';

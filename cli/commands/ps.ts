@@ -1,5 +1,5 @@
 /** `weave ps [NAME...]`: attached workloads, this host first. Source: docs/reference/cli.md 5. */
-import { findAttachments, isPod, SHORT_ID_CHARS, shownName } from '../../api/endpoint.js';
+import { findAttachments, isPod, SHORT_ID_CHARS, shownName } from '../../api/find-endpoint.js';
 import type { AttachmentView } from '../../api/workloads.js';
 import { type Command, printResult } from '../command-interface.js';
 import { EXIT } from '../exit.js';

@@ -1,6 +1,6 @@
 /** `weave status [PAGE]`. Source: docs/reference/cli.md 5. */
 import type { RouterClient } from '../../api/router-client.js';
-import { closestWord } from '../../core/text.js';
+import { closestWord } from '../../core/did-you-mean.js';
 import type { Command } from '../command-interface.js';
 import { CommandFailure, EXIT, failUnreachable } from '../exit.js';
 import { expectNoWords, parseWords } from '../parse-words.js';

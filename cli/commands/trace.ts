@@ -1,5 +1,5 @@
 /** `weave trace SRC DST`: the path of a packet through the mesh, and whether policies allow it. */
-import { type Endpoint, hostLabel } from '../../api/endpoint.js';
+import { type Endpoint, hostLabel } from '../../api/find-endpoint.js';
 import { type Finding, unknown } from '../../api/findings.js';
 import { type PortText, parsePort } from '../../api/policies.js';
 import type { Report } from '../../api/report.js';

@@ -15,7 +15,7 @@ import {
 import type { Report } from '../../api/report.js';
 import { refusedLine } from '../../api/rules.js';
 import { errorText } from '../../core/errors.js';
-import { BASE_PORT } from '../../core/limits.js';
+import { BASE_PORT } from '../../core/ports.js';
 import { hostOf, parseTargetAddress, portNumber, withPort } from '../../core/target-address.js';
 import { CommandFailure } from '../exit.js';
 import { aboutPackets, trialsFor } from './firewall-checks.js';

@@ -2,8 +2,9 @@
  * Packets that a host must let pass, and what `weave doctor` says about those that its packet
  * filter refuses. The router tries them out, see router/filter/find-dropping-rule.ts.
  */
-import type { Endpoint } from '../../api/endpoint.js';
+
 import { isKernelSilent, isSilent } from '../../api/faults.js';
+import type { Endpoint } from '../../api/find-endpoint.js';
 import type { Finding } from '../../api/findings.js';
 import { NFT_TABLE, NPC_NFT_TABLE, RULE_TABLE } from '../../api/host-resources.js';
 import type { PacketQuestion, PacketRefusal, PacketVerdict } from '../../api/packet-filter.js';
@@ -19,7 +20,8 @@ import {
   parseEndpoint,
   spanOf,
 } from '../../core/ip.js';
-import { lanePort, MAX_LANES } from '../../core/limits.js';
+import { MAX_LANES } from '../../core/limits.js';
+import { lanePort } from '../../core/ports.js';
 import type { HostSources } from '../host-actions.js';
 
 /** Of a rule that lets packets pass, and of the sentence about them. */

@@ -1,4 +1,5 @@
 /** What `weave doctor` looks at on this host and on the way to another one. */
+
 import { existsSync, readFileSync } from 'node:fs';
 import { connect } from 'node:net';
 import { DEFAULT_DB_PREFIX } from '../../api/defaults.js';
@@ -9,6 +10,7 @@ import {
   StateFile,
 } from '../../api/host-resources.js';
 import { errorCode } from '../../core/errors.js';
+import { BASE_PORT } from '../../core/ports.js';
 import { parseTargetAddress } from '../../core/target-address.js';
 import type { HostSources } from '../host-actions.js';
 import { PATIENTLY } from './connect-options.js';
@@ -16,7 +18,6 @@ import { defaultRouteDevice } from './default-route.js';
 
 const MAX_FAULT_CHARS = 300;
 const PEER_TIMEOUT_MS = 5000;
-const DEFAULT_PORT = 6783;
 
 const read = (path: string): string => readFileSync(path, 'utf8').trim();
 
@@ -60,7 +61,7 @@ export const hostSources: HostSources = {
 
   /** A TCP socket that listens has the state 0A, a UDP socket 07. */
   isMeshPortInUse() {
-    const hex = DEFAULT_PORT.toString(16).toUpperCase().padStart(4, '0');
+    const hex = BASE_PORT.toString(16).toUpperCase().padStart(4, '0');
     const local = new RegExp(`^ *\\d+: [0-9A-F]+:${hex} [0-9A-F]+:[0-9A-F]{4} (?:0A|07) `, 'm');
     return local.test(socketsOf('tcp', 'udp'));
   },
@@ -90,7 +91,7 @@ export const hostSources: HostSources = {
     const ports = [...socketsOf('tcp').matchAll(listening)].map(([, port = '']) =>
       Number.parseInt(port, 16),
     );
-    return [...new Set(ports)].filter((port) => port !== DEFAULT_PORT).sort((a, b) => a - b);
+    return [...new Set(ports)].filter((port) => port !== BASE_PORT).sort((a, b) => a - b);
   },
 
   hasUfw: (family) =>
@@ -105,7 +106,7 @@ export const hostSources: HostSources = {
 export function callPeer(peer: string): Promise<FaultCode | null> {
   const { host, port } = parseTargetAddress(peer);
   return new Promise((resolve) => {
-    const socket = connect({ host, port: Number(port ?? DEFAULT_PORT), ...PATIENTLY });
+    const socket = connect({ host, port: Number(port ?? BASE_PORT), ...PATIENTLY });
     const timer = setTimeout(
       () => end(socket.connecting ? 'tcp-etimedout' : 'other-program'),
       PEER_TIMEOUT_MS,

@@ -1,4 +1,5 @@
 /** What `weave join` and `weave join-token` do outside of this process. */
+
 import { randomBytes } from 'node:crypto';
 import { readFileSync, rmSync } from 'node:fs';
 import { connect } from 'node:net';
@@ -8,11 +9,11 @@ import type { JoinIdentity, NetworkSecrets } from '../../api/join-exchange.js';
 import { type JoinToken, parseJoinToken, TOKEN_LETTERS } from '../../api/join-token.js';
 import { errorText, ProtocolError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
+import { BASE_PORT } from '../../core/ports.js';
 import { parseTargetAddress, withPort } from '../../core/target-address.js';
 import { CommandFailure, EXIT } from '../exit.js';
 import { PATIENTLY } from './connect-options.js';
 
-const DEFAULT_PORT = 6783;
 const TIMEOUT_MS = 10_000;
 /**
  * @param file null: from the terminal, or else a line of standard input.
@@ -79,7 +80,7 @@ async function callIssuer(
   };
   const exchange = new JoinExchange(askRouter(token, identity, random));
   const target = parseTargetAddress(peer);
-  const port = Number(target.port ?? DEFAULT_PORT);
+  const port = Number(target.port ?? BASE_PORT);
   const where = withPort(peer, port);
   return await new Promise((resolve, reject) => {
     const socket = connect({ host: target.host, port, ...PATIENTLY });

@@ -1,16 +1,15 @@
 /**
- * The Debian package `weave-net`, made by `dpkg-deb`. Source: deb(5), deb-control(5), Debian Policy 6
- * (maintainer scripts).
+ * The Debian package `weave-net`, made by `dpkg-deb`.
+ * Source: deb(5), deb-control(5), Debian Policy 6 (maintainer scripts).
  */
 import { execFileSync } from 'node:child_process';
 import { lstatSync, mkdirSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Architecture } from './executables.js';
+import { AFTER_INSTALLATION, AFTER_REMOVAL, BEFORE_REMOVAL } from './maintainer-scripts.js';
 import {
-  AFTER_INSTALLATION,
   fillSystemTree,
   type Layout,
-  LEAVE_NETWORK,
   MAINTAINER,
   PACKAGE_NAME,
   type PackageTarget,
@@ -24,20 +23,6 @@ const LAYOUT: Layout = {
   units: 'lib/systemd/system',
   zshCompletions: 'usr/share/zsh/vendor-completions',
 };
-
-const BEFORE_REMOVAL = `#!/bin/sh
-set -e
-if [ "$1" = remove ]; then
-${LEAVE_NETWORK}fi
-`;
-
-const AFTER_REMOVAL = `#!/bin/sh
-set -e
-if [ -d /run/systemd/system ]; then systemctl daemon-reload || true; fi
-if [ "$1" = purge ]; then
-  rm -rf /etc/weave /var/lib/weave /var/log/weave.log
-fi
-`;
 
 function kibibytesOf(tree: string): number {
   const files = readdirSync(tree, { recursive: true, encoding: 'utf8' });

@@ -7,11 +7,10 @@ import { execFileSync } from 'node:child_process';
 import { copyFileSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import type { Architecture } from './executables.js';
+import { AFTER_INSTALLATION, LEAVE_NETWORK } from './maintainer-scripts.js';
 import {
-  AFTER_INSTALLATION,
   fillSystemTree,
   type Layout,
-  LEAVE_NETWORK,
   MAINTAINER,
   PACKAGE_NAME,
   type PackageFacts,

@@ -18,7 +18,7 @@ import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { ForwardingTables, OverlayEvent, OverlayPeering } from '../../mesh/overlay.js';
 import { LOOK_MS } from './answer-watch.js';
-import { readHeartbeat, vxlanOverheadBytes } from './heartbeat.js';
+import { readHeartbeat, vxlanOverheadBytes } from './heartbeat-frame.js';
 import { ANY_VNI, makeVni, vniDestination, vniSource } from './map-layout.js';
 import { type PathAction, PathLifecycle } from './path-lifecycle.js';
 

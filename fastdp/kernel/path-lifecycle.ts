@@ -19,7 +19,7 @@
 import { earliest, type Timeout } from '../../core/clock.js';
 import type { Ip } from '../../core/ip.js';
 import { AnswerWatch, LOOK_MS, MAX_ROUND_TRIP_MS } from './answer-watch.js';
-import { HeartbeatTag, SHORT_HEARTBEAT } from './heartbeat.js';
+import { HeartbeatTag, SHORT_HEARTBEAT } from './heartbeat-frame.js';
 
 const FIRST_WAITS_MS = [50, 100, 200];
 const PROBE_MS = 500;

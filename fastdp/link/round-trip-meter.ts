@@ -46,6 +46,13 @@ const MAX_PENDING = 256;
 const TEST_MTU = 100;
 const TEST_MTUS = 64;
 
+/** Between two measurements of a neighbour; longer with many, as each wakes both hosts up. */
+export const PROBE_INTERVAL_MS = 2_000;
+export const PROBE_SHARE_MS = 400;
+export const MAX_PROBE_INTERVAL_MS = 30_000;
+/** To a neighbour with which no frames are exchanged. */
+export const IDLE_PROBE_INTERVAL_MS = 5 * 60_000;
+
 /** A frame that the data plane is to send to the neighbour at once. */
 export interface MeterFrame {
   readonly frameBytes: number;

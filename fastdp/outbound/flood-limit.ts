@@ -8,6 +8,14 @@ import { TokenBucket } from '../../core/rate-limit.js';
 /** Addresses share them by chance. */
 const BUCKETS = 61;
 
+/** To unknown addresses, per second and source. */
+export const UNKNOWN_FRAMES = 10_000;
+
+/** To hosts that have not asked for the group, per second and source. */
+export const UNASKED_COPIES = 200_000;
+/** More copies of a frame don't count: in a large mesh, too, 10,000 frames a second pass. */
+export const COUNTED_COPIES = 20;
+
 export class FloodLimit {
   readonly #perSecond: number;
   /** Made with the first such frame. BOUNDED by their number. */

@@ -30,15 +30,13 @@ import { isSealedFrame, SEALED_OVERHEAD_BYTES } from '../packet/sealed-frame.js'
 import type { Routes } from '../routes.js';
 import { clampMss } from './clamp-mss.js';
 import { type DirectedArp, MAX_QUESTION_BYTES } from './directed-arp.js';
-import { FloodLimit } from './flood-limit.js';
+import { FloodLimit, UNKNOWN_FRAMES } from './flood-limit.js';
 import { Fit, type FragmentSink, fitFrame, fragmentFrame } from './fragment.js';
 import type { MulticastLinks } from './multicast-links.js';
 import type { Sealer } from './seal.js';
 import type { PeerSealer } from './seal-for-peer.js';
 import { SendTarget } from './send-target.js';
 
-/** To unknown addresses, per second and source. */
-const UNKNOWN_FRAMES = 10_000;
 /** What the MAC table says of an address it does not know. */
 const UNKNOWN_PEER = -1;
 

@@ -22,7 +22,7 @@ import type { Link } from '../link/link.js';
 import type { Frame } from '../packet/frame.js';
 import { GroupFrame, groupFrameKind } from '../packet/igmp-mld.js';
 import type { Routes } from '../routes.js';
-import { FloodLimit } from './flood-limit.js';
+import { COUNTED_COPIES, FloodLimit, UNASKED_COPIES } from './flood-limit.js';
 import { IgmpSnooping } from './igmp-snooping.js';
 import { MulticastCounters } from './multicast-counters.js';
 
@@ -35,10 +35,6 @@ const REPORTS = 0;
 const STEADY_FRAMES = 20;
 /** unless it has more listeners: relays then take work off this host. */
 const MAX_DIRECT = 8;
-/** To hosts that have not asked for the group, per second and source. */
-const UNASKED_COPIES = 200_000;
-/** More copies of a frame don't count: in a large mesh, too, 10,000 frames a second pass. */
-const COUNTED_COPIES = 20;
 
 /** For frames of one source to one group. */
 interface GroupWay {

@@ -101,7 +101,7 @@ const fullState = gob.struct('gossipState', {
   Word: gob.optional(word),
 });
 
-/** Steps of a take-over; see take-over.ts. */
+/** Steps of a take-over; see take-over-ranges.ts. */
 const BALLOT_STEPS = ['ask', 'ask-if-gone', 'agree', 'refuse'] as const;
 export type BallotStep = (typeof BALLOT_STEPS)[number];
 

@@ -15,7 +15,7 @@ import { sizeOf } from '../space/range.js';
 import type { Ring } from './ring.js';
 import { HAND_OVER_INCREMENT } from './ring.js';
 import { type Doubt, doubtAbout, MIN_ABSENCE_MS } from './rmpeer-check.js';
-import { TakeOver } from './take-over.js';
+import { TakeOver } from './take-over-ranges.js';
 
 export interface DeparturesOptions {
   readonly localPeer: PeerName;

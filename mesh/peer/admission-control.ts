@@ -35,6 +35,7 @@ import {
   type Session,
   type SessionTable,
 } from './session-table.js';
+import { isInTheClear } from './trusted-subnets.js';
 
 /** The state outside of the sessions that admission depends on. */
 export interface SessionsView {
@@ -377,11 +378,6 @@ function describeExisting(
     (hasAsked && uid !== introduction.uid) ||
     (!outbound && isLostByCaller(old, connections, openedMs));
   return { connId, connectionUid, isLost };
-}
-
-/** If both ends trust each other's network, only the TCP session is encrypted (3.11). */
-function isInTheClear(session: Session, introduction: Introduction): boolean {
-  return introduction.sessionKey === null || (session.trustsRemote && introduction.trustsUs);
 }
 
 const leaveAsImpostor = ({ name, nickname }: Introduction): LeaveReason =>

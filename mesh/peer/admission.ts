@@ -3,7 +3,7 @@
  * ends decide independently; for duplicate connections they compare the same connection UIDs and so
  * reach the same result. Source: docs/reference/wire-protocol.md 3.10, 3.11.
  */
-import { type Cidr, cidrContains, ipOf, isIpv6, toIp } from '../../core/ip.js';
+import { ipOf, isIpv6 } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { excerpt } from '../../core/text.js';
 import { type DataCipher, OLD_STYLE_OVERLAY } from '../overlay.js';
@@ -168,10 +168,4 @@ function refuseOverlays(request: AdmissionRequest, view: AdmissionView): LeaveRe
 
 function describe(peer: { readonly name: PeerName; readonly nickname: string }): string {
   return `${formatPeerName(peer.name)}(${excerpt(peer.nickname)})`;
-}
-
-/** @param remoteAddr `ip:port`, or an address alone */
-export function isTrustedAddress(subnets: readonly Cidr[], remoteAddr: string): boolean {
-  const ip = ipOf(remoteAddr) ?? toIp(remoteAddr);
-  return ip !== null && subnets.some((subnet) => cidrContains(subnet, ip));
 }

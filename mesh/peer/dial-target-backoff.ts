@@ -7,6 +7,19 @@ const INTERVAL_FACTOR = 1.5;
 /** For hosts that answer and refuse. */
 export const MAX_INTERVAL_MS = 6 * 60_000;
 
+/** The least pause for an address that leads to this host itself. */
+export const SELF_INTERVAL_MS = 30_000;
+/**
+ * For hosts that do not answer, so that they are found soon after an outage. With many targets the
+ * intervals are longer: all of them together are called ten times a second.
+ */
+export const MAX_SILENT_INTERVAL_MS = 10_000;
+export const MS_PER_TARGET = 100;
+/**
+ * If a session ends later than this after its attempt was due, the next attempt follows at once.
+ */
+export const RESET_AFTER_MS = 60_000;
+
 /** Why an attempt or a session failed. */
 export interface DialError {
   readonly code: string;

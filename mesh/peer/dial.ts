@@ -27,20 +27,16 @@ import {
   type DialError,
   DialTarget,
   MAX_INTERVAL_MS,
+  MAX_SILENT_INTERVAL_MS,
+  MS_PER_TARGET,
+  RESET_AFTER_MS,
+  SELF_INTERVAL_MS,
   type TargetState,
 } from './dial-target-backoff.js';
 import { type ConnectItem, DirectPeers } from './direct-peers.js';
 import { KnownNeighbours, type KnownPeer } from './known-neighbours.js';
 import { CONNECTED_TO_SELF, ORIGINAL_OVER_IPV6 } from './leave-reasons.js';
 
-/** The least pause for an address that leads to this host itself. */
-const SELF_INTERVAL_MS = 30_000;
-/**
- * For hosts that do not answer, so that they are found soon after an outage. With many targets the
- * intervals are longer: all of them together are called ten times a second.
- */
-export const MAX_SILENT_INTERVAL_MS = 10_000;
-const MS_PER_TARGET = 100;
 /**
  * More direct peers than this are first called one after the other, at that rate: most of them are
  * reached through the first that answer.
@@ -57,10 +53,6 @@ const REST_WAIT_MS = 3_000;
 const CALLED_MS = 2_500;
 /** A peer of which others tell in both families is called over IPv6 first. */
 const IPV4_WAIT_MS = 1_000;
-/**
- * If a session ends later than this after its attempt was due, the next attempt follows at once.
- */
-const RESET_AFTER_MS = 60_000;
 /**
  * Maximum number of targets from gossip. It limits how many invented addresses a hostile peer can
  * make us dial; a mesh of 1000 hosts has 1000.

@@ -3,7 +3,7 @@
  * family: together they are one target, which the dialer knows by the first of them.
  */
 import { formatEndpoint, type Ip, parseEndpoint, toIp } from '../../core/ip.js';
-import { BASE_PORT } from '../../core/limits.js';
+import { BASE_PORT } from '../../core/ports.js';
 
 /** A direct peer whose host name has been resolved. */
 export interface ConnectItem {

@@ -22,7 +22,7 @@ import type { MeshCounters } from '../mesh-counters.js';
 import type { MeshAction, MeshOptions, NewSocket } from '../mesh-types.js';
 import type { DataCipher } from '../overlay.js';
 import { AcceptGate, callerOf } from './accept-gate.js';
-import { type Admission, isTrustedAddress } from './admission.js';
+import type { Admission } from './admission.js';
 import { AdmissionControl, type SessionsView } from './admission-control.js';
 import { Connection, type Introduction } from './connection.js';
 import type { NameClaims } from './duplicate-peer-name.js';
@@ -32,6 +32,7 @@ import { announceConnections } from './open-connections.js';
 import { RecentRefusals, type Refusal } from './recent-refusals.js';
 import type { KeyAction } from './rekeying.js';
 import { type AdmittedSession, isAdmitted, type Session, SessionTable } from './session-table.js';
+import { isTrustedAddress } from './trusted-subnets.js';
 
 /** Peers for which we remember why the last session ended. */
 const MAX_REMEMBERED_ENDS = 256;

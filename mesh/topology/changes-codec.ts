@@ -19,8 +19,9 @@
 import { ByteReader, ByteWriter, fromUtf8, utf8 } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
 import { formatEndpoint, ipBytes, ipFromBytes, isIpv6, parseEndpoint } from '../../core/ip.js';
-import { BASE_PORT, MAX_PEERS } from '../../core/limits.js';
+import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
+import { BASE_PORT } from '../../core/ports.js';
 import { clip } from '../../core/text.js';
 import type { PeerEntry, PeerLink } from './peer-entry.js';
 import {

@@ -274,16 +274,3 @@ export class AddressService implements IpamControl {
 }
 
 const rangeText = (ends: readonly Cidr[]): string => ends.map(({ address }) => address).join('-');
-
-/** @throws {RequestError} `ipalloc-overlap`, naming both. */
-export async function checkOverlap(config: IpamConfig, host: HostNetwork): Promise<void> {
-  if (config.allowOverlap) return;
-  const [route] = host.routes.into(config.universe);
-  if (route === undefined) return;
-  throw new RequestError(
-    'ipalloc-overlap',
-    `--ipalloc-range ${formatCidr(config.universe)} overlaps with the route of this host to ` +
-      `${route}. Choose another range (the same on all peers), turn the allocator off ` +
-      '(--ipalloc-range=), or allow the overlap with --ipalloc-allow-overlap',
-  );
-}

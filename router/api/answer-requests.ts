@@ -9,7 +9,7 @@ import { errorCode, errorText, RequestError, WeaveError } from '../../core/error
 import type { Logger } from '../../core/log.js';
 import type { Control } from './control-interface.js';
 import type { ApiCounters } from './counters.js';
-import { mayRequest, ONLY_ROOT, refuse } from './cross-site-guard.js';
+import { refuse } from './cross-site-guard.js';
 import {
   answerRoutes,
   type HttpMessage,
@@ -19,6 +19,7 @@ import {
 } from './io/http-routes.js';
 import { pageRoutes } from './page-routes.js';
 import { policyMetricsRoutes } from './policy-routes.js';
+import { mayRequest, ONLY_ROOT } from './root-only.js';
 import { type Route, refuseUnknownParameters, sendJson, sendText } from './route-helpers.js';
 import { controlRoutes, metricsRoutes, statusRoutes } from './routes.js';
 

@@ -37,22 +37,6 @@ export function refuse(headers: GuardedHeaders, checkHost: boolean): Refusal | n
   return null;
 }
 
-/** Methods that change nothing. */
-const READING: ReadonlySet<string> = new Set(['GET', 'HEAD', 'OPTIONS']);
-
-export const ONLY_ROOT =
-  'only root may change the router: use sudo, or start the router with --http-changes any';
-
-/**
- * @param owner of the client's socket; null: unknown, or on another host.
- * @param ownUser the user that the router runs as.
- */
-export function mayRequest(method: string, owner: () => number | null, ownUser: number): boolean {
-  if (READING.has(method)) return true;
-  const user = owner();
-  return user === 0 || (user !== null && user === ownUser);
-}
-
 /**
  * DNS rebinding requires a name that the attacker controls, so all literal addresses are allowed.
  */

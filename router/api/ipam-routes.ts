@@ -11,10 +11,10 @@ import { type Cidr, formatCidr, type Ip, parseCidr } from '../../core/ip.js';
 import { formatIpv4, parseIpv4 } from '../../core/ipv4.js';
 import { ANONYMOUS_IDENT } from '../../ipam/interfaces.js';
 import { parseNetwork } from './address-arguments.js';
-import type { IpamControl, PeerControl } from './control-interface.js';
+import type { IpamControl } from './control-interface.js';
 import type { HttpRequest, HttpResponse } from './io/http-routes.js';
 import type { PendingRequests } from './pending-requests.js';
-import { clientSignal, parameters, type Route, sendJson, sendText } from './route-helpers.js';
+import { clientSignal, isOn, type Route, sendJson, sendText } from './route-helpers.js';
 
 /** Container ids have 64. */
 const MAX_IDENT_CHARS = 256;
@@ -49,33 +49,6 @@ export function ipamRoutes(ipam: IpamControl, pending: PendingRequests): Route[]
       path: ApiPath.ipamCheck,
       handle: async (_request, reply) =>
         sendJson(reply, { findings: aboutAddresses(ipam.runner.explain()) }),
-    },
-  ];
-}
-
-/** These routes also exist while the allocator is off; then there are no addresses to transfer. */
-export function peerRemovalRoutes(peers: PeerControl): Route[] {
-  return [
-    {
-      method: 'DELETE',
-      path: ApiPath.ownPeer,
-      handle: async (_request, reply) => {
-        await peers.leave();
-        return sendText(reply, 204, '');
-      },
-    },
-    {
-      method: 'DELETE',
-      path: ApiPath.peer,
-      parameters: ['force', 'deleted'],
-      handle: async (request, reply) => {
-        const { name } = request.params as { name: string };
-        const options = { force: isOn(request, 'force'), isDeleted: isOn(request, 'deleted') };
-        const { addresses, wasCalled } = await peers.removePeer(name, options);
-        const isForgotten = addresses === 0 && wasCalled;
-        const taken = `${addresses} IPs taken over from ${name}\n`;
-        return sendText(reply, 200, isForgotten ? `${name} is not called any more\n` : taken);
-      },
     },
   ];
 }
@@ -178,10 +151,6 @@ function releaseRoutes(ipam: IpamControl): Route[] {
     },
   ];
 }
-
-/** As in the original, only this exact value counts. */
-const isOn = (request: HttpRequest, name: string): boolean =>
-  parameters(request, name)[0] === 'true';
 
 function identOf(request: HttpRequest): string {
   const { id } = request.params as { id: string };

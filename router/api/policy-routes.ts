@@ -1,5 +1,5 @@
 /** Routes of network policies; nothing in them changes anything. */
-import type { Endpoint } from '../../api/endpoint.js';
+import type { Endpoint } from '../../api/find-endpoint.js';
 import { ApiPath } from '../../api/http-paths.js';
 import { RequestError } from '../../core/errors.js';
 import { toIp } from '../../core/ip.js';

@@ -3,6 +3,10 @@ import type { z } from 'zod';
 import { RequestError } from '../../core/errors.js';
 import { type HttpRequest, type HttpResponse, type HttpRoute, send } from './io/http-routes.js';
 
+/** As in the original, only this exact value counts. */
+export const isOn = (request: HttpRequest, name: string): boolean =>
+  parameters(request, name)[0] === 'true';
+
 export interface Route extends HttpRoute {
   /** Names of all parameters in form and query; others are refused. Absent: not checked. */
   readonly parameters?: readonly string[];

@@ -3,9 +3,8 @@
  * status codes are the same. Services that are off have no routes.
  * Source: docs/reference/http-api.md 2, 3, 6, 7, 8; test/vectors/data/http-api-calls.json.
  */
-import { type Endpoint, findEndpoint } from '../../api/endpoint.js';
+import { type Endpoint, findEndpoint } from '../../api/find-endpoint.js';
 import { ApiPath, fillPath } from '../../api/http-paths.js';
-import { MAX_PEERS_PER_REQUEST } from '../../api/limits.js';
 import { MAX_PING_BYTES, MIN_PING_BYTES, type PingTarget } from '../../api/ping.js';
 import type { Report } from '../../api/report.js';
 import { parseHostName } from '../../core/domain-name.js';
@@ -16,26 +15,19 @@ import type { Health } from '../report/readiness.js';
 import { statusPage, statusPages } from '../report/status-pages.js';
 import { runTemplate } from '../report/template.js';
 import { cniRoutes } from './cni-routes.js';
-import type {
-  AttachControl,
-  Control,
-  MembersControl,
-  PeerControl,
-  ReportControl,
-} from './control-interface.js';
+import type { AttachControl, Control, PeerControl, ReportControl } from './control-interface.js';
 import { type HttpRequest, type HttpResponse, send } from './io/http-routes.js';
-import { ipamRoutes, peerRemovalRoutes } from './ipam-routes.js';
+import { ipamRoutes } from './ipam-routes.js';
 import { nameRoutes } from './name-routes.js';
 import { overviewRoutes } from './page-routes.js';
+import { membersRoute, peerRemovalRoutes, peerRoutes } from './peer-routes.js';
 import { PendingRequests } from './pending-requests.js';
 import { policyRoutes } from './policy-routes.js';
 import {
   attachRequest,
-  changeMembersRequest,
   detachRequest,
   exposeRequest,
   hideRequest,
-  joinTokenRequest,
   packetFilterRequest,
 } from './request-schemas.js';
 import {
@@ -200,45 +192,6 @@ export function controlRoutes(control: Control): Route[] {
   ];
 }
 
-function peerRoutes(control: Control): Route[] {
-  const peersOf = (request: HttpRequest): readonly string[] => {
-    const peers = parameters(request, 'peer');
-    if (peers.length <= MAX_PEERS_PER_REQUEST) return peers;
-    throw new RequestError(
-      'too-many-peers',
-      `peer: expected at most ${MAX_PEERS_PER_REQUEST} peers`,
-    );
-  };
-  return [
-    {
-      method: 'POST',
-      path: ApiPath.connect,
-      parameters: ['peer', 'replace'],
-      handle: async (request, reply) => {
-        const peers = peersOf(request);
-        const faults = await control.peers.connect(peers, switchParameter(request, 'replace'));
-        if (faults.length > 0) throw new RequestError('peer-invalid', faults.join('\n'));
-        return sendText(reply, 200, '');
-      },
-    },
-    {
-      method: 'POST',
-      path: ApiPath.forget,
-      parameters: ['peer'],
-      handle: async (request, reply) => {
-        const unknown = await control.peers.forget(peersOf(request));
-        return sendText(reply, 200, unknown.map((peer) => `${peer} was no target\n`).join(''));
-      },
-    },
-    {
-      method: 'POST',
-      path: ApiPath.joinToken,
-      handle: async (request, reply) =>
-        sendJson(reply, control.peers.joinToken(jsonBody(joinTokenRequest, request))),
-    },
-  ];
-}
-
 async function endpointCalled(name: string, control: Control): Promise<Endpoint> {
   const [report, attachments] = await Promise.all([
     control.reporter.report(),
@@ -254,15 +207,6 @@ const endpointRoute = (control: Control): Route => ({
   parameters: ['name'],
   handle: async (request, reply) =>
     sendJson(reply, await endpointCalled(parameters(request, 'name')[0] ?? '', control)),
-});
-
-const membersRoute = (members: MembersControl, pending: PendingRequests): Route => ({
-  method: 'POST',
-  path: ApiPath.members,
-  handle: async (request, reply) => {
-    const change = jsonBody(changeMembersRequest, request);
-    return sendJson(reply, await pending.run(() => members.change(change)));
-  },
 });
 
 function pingRoute(peers: PeerControl, pending: PendingRequests): Route {

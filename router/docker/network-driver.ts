@@ -13,7 +13,7 @@ import type { Ipv6Twins } from '../../core/ipv6-twins.js';
 import { IPV6_MIN_MTU } from '../../core/limits.js';
 import type { Logger } from '../../core/log.js';
 import { MIN_BRIDGE_MTU } from '../host/bridge-plan.js';
-import { HOSTS_OPTION, parseHostsOption, withoutOthers } from './container-hostname.js';
+import { HOSTS_OPTION, parseHostsOption, withoutOthers } from './container-etc-hosts.js';
 import type { IpamDriver } from './ipam-driver.js';
 import type { Endpoint, Leases } from './leases.js';
 

@@ -35,29 +35,7 @@ import {
   textOf,
   toKernel,
 } from './port-elements.js';
-
-/** Per port and second. */
-export interface PortLimits {
-  /** With ARP, and groups that reach all ports. What is above is lost. As many may come at once. */
-  readonly broadcasts: number;
-  /** Frames to IPv4 groups, which the bridge sends to listeners only. The same. */
-  readonly multicasts: number;
-  /**
-   * MAC addresses that a workload outside Kubernetes begins to use. Ten times as many may come at
-   * once, e.g. of virtual machines behind one workload.
-   */
-  readonly newSources: number;
-}
-
-const PORT_LIMITS: PortLimits = {
-  broadcasts: 10_000,
-  multicasts: 50_000,
-  newSources: 100,
-};
-/**
- * Frames a second of a port in a loop. A frame that circles in a LAN is faster, and gets dropped.
- */
-export const LOOPED_LIMIT = 1000;
+import { LOOPED_LIMIT, PORT_LIMITS, type PortLimits } from './traffic-limit.js';
 /** What virtual-machines/io/bridge-loop-watch.ts sends. `to` is a locally administered group. */
 export const LOOP_PROBE = { to: '03:57:4e:4c:4f:50', everyMs: 4000 } as const;
 /** Some probes may get lost. */

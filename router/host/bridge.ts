@@ -12,13 +12,11 @@ import {
   adoptionOf,
   type BridgeOptions,
   isOrphan,
-  neighbourSettings,
   pinMac,
   planBridge,
-  portSettings,
   repairsOf,
-  roomForNeighbours,
 } from './bridge-plan.js';
+import { neighbourSettings, portSettings, roomForNeighbours } from './sysctls.js';
 
 /** Frames to further addresses reach all ports. More than any cluster has pods in use. */
 const MAX_LEARNED_ADDRESSES = 65_536;

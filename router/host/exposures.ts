@@ -31,7 +31,7 @@ import type { HostModules } from '../linux/host-modules.js';
 import { KERNEL_PORT_NAME } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
 import type { Bridge } from './bridge.js';
-import { neighbourSettings } from './bridge-plan.js';
+import { neighbourSettings } from './sysctls.js';
 
 /** Every forwarded packet passes the rules of all exposures. */
 const MAX_EXPOSURES = 256;

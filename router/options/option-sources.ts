@@ -4,8 +4,8 @@
  * Source: docs/reference/cli.md 6 (syntax), 7 (variables).
  */
 import { createRequire } from 'node:module';
+import { closestWord } from '../../core/did-you-mean.js';
 import { ConfigError } from '../../core/errors.js';
-import { closestWord } from '../../core/text.js';
 import { absentOptions, type OptionName, optionSpecs } from './option-table.js';
 
 /** The value of an option, and where it was set. */

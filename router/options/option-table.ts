@@ -15,14 +15,10 @@ import {
 import { DEFAULT_BRIDGE_NAME } from '../../api/host-resources.js';
 import { toMachineIp } from '../../core/host-cidr.js';
 import { familyOf, isIpv6, isLinkLocal } from '../../core/ip.js';
-import {
-  BASE_PORT,
-  DEFAULT_CONNECTION_LIMIT,
-  DEFAULT_EAGER,
-  DEFAULT_MTU,
-} from '../../core/limits.js';
+import { DEFAULT_CONNECTION_LIMIT, DEFAULT_EAGER, DEFAULT_MTU } from '../../core/limits.js';
 import { isGroupMac, type Mac } from '../../core/mac.js';
 import { type PeerName, parsePeerName } from '../../core/peer-name.js';
+import { BASE_PORT } from '../../core/ports.js';
 import { DATA_PATH_PARTS } from '../../fastdp/io/offloads.js';
 import { CIPHERS } from '../../mesh/peer/negotiate-cipher.js';
 import { dnsOptions } from './dns-options.js';

@@ -1,7 +1,8 @@
 /** No two options may name the same port or socket: the router would be in its own way. */
 import { ConfigError } from '../../core/errors.js';
-import { lanePort, MAX_LANES } from '../../core/limits.js';
+import { MAX_LANES } from '../../core/limits.js';
 import type { ListenAddress } from '../../core/listen-address.js';
+import { lanePort } from '../../core/ports.js';
 import type { OptionName, OptionValues } from './option-table.js';
 
 const unix = (path: string): ListenAddress | null => (path === '' ? null : { kind: 'unix', path });

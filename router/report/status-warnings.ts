@@ -16,7 +16,7 @@ import type { OffloadState } from '../../fastdp/io/offloads.js';
 import type { DataPlaneStatus } from '../../fastdp/status.js';
 import { storeSentence } from '../../ipam/io/runner.js';
 import type { MeshStatus } from '../../mesh/status.js';
-import { LOOPED_LIMIT } from '../filter/anti-spoofing-rules.js';
+import { LOOPED_LIMIT } from '../filter/traffic-limit.js';
 import type { Facts } from './host-facts.js';
 import type { DnsReportInput } from './report-dns.js';
 import type { IpamReportInput } from './report-ipam.js';

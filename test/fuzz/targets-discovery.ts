@@ -3,7 +3,7 @@ import { concatBytes } from '../../core/bytes.js';
 import { parseIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { announcementKey, encodeAnnouncement } from '../../mesh/lan/lan-announcement.js';
-import { LanNeighbours } from '../../mesh/lan/lan-neighbours.js';
+import { MulticastDiscovery } from '../../mesh/lan/multicast-discovery.js';
 import { AddressReclaim } from '../../router/kubernetes/address-reclaim.js';
 import { writeRecord } from '../../router/kubernetes/cluster-record.js';
 import { SeededRandom } from '../sim/world/seeded-random.js';
@@ -16,7 +16,7 @@ const announcement = (name: number): Uint8Array =>
 
 /** As it came, and with a seal that fits whatever it says. */
 function hear(input: Uint8Array): void {
-  const neighbours = new LanNeighbours(
+  const neighbours = new MulticastDiscovery(
     { name: SELF, port: 6783, key: KEY },
     { random: new SeededRandom(1), isKnown: (peer) => peer === 3 },
     0,

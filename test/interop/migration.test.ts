@@ -75,7 +75,7 @@ e2e('the original is replaced host by host', ['iptables', 'unshare'], async (lab
       return shares.length === 2 && shares.every(({ unreachable }) => !unreachable);
     });
     // A router with ranges from its store hands out nothing for some seconds, see
-    // ipam/allocation-hold.ts.
+    // ipam/may-allocate.ts.
     given.push(await allocateLate(host, 'late'));
     given.push(...(await allocateMany(host, 10, 2, `after-${host.label}`)));
   }

@@ -27,7 +27,6 @@ import {
   SHORT_IDS,
   TRAFFIC,
 } from '../map-layout.js';
-import { ADDRESSES_SHAPE } from './address-table.js';
 import {
   injectProgram,
   inProgram,
@@ -35,6 +34,7 @@ import {
   outProgram,
   sourceTestProgram,
 } from './ebpf-programs.js';
+import { ADDRESSES_SHAPE } from './mac-map.js';
 import { avoidFaultyChecksums } from './nic-checksum-faults.js';
 
 const MAX_PAIRS = 16_384;

@@ -13,9 +13,9 @@ import { Memory } from '../../../sys/memory.js';
 import { withNewNetns } from '../../../sys/netns.js';
 import { PollSet } from '../../../sys/poll.js';
 import { HANDED_UP_BYTES, makeVni } from '../map-layout.js';
-import { KernelAddressTable } from './address-table.js';
 import { KernelDevice } from './kernel-device.js';
 import { KernelTables } from './kernel-tables.js';
+import { KernelAddressTable } from './mac-map.js';
 
 const LOOPBACK = parseIp('127.0.0.1');
 const PORT = 6784;

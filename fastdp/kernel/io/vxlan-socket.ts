@@ -17,7 +17,7 @@ import {
 } from '../../../sys/socket.js';
 import { SendBatch } from '../../../sys/udp/send-batch.js';
 import { ANY_ADDRESS } from '../../../sys/udp/udp-pair.js';
-import { encodeHeartbeat } from '../heartbeat.js';
+import { encodeHeartbeat } from '../heartbeat-frame.js';
 import type { KernelPair } from '../kernel-paths.js';
 
 const SO_NO_CHECK = 11;

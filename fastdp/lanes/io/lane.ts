@@ -1,6 +1,7 @@
 /** A lane as the mesh sees it: one more overlay of each encrypted connection. */
-import { lanePort } from '../../../core/limits.js';
+
 import type { PeerName } from '../../../core/peer-name.js';
+import { lanePort } from '../../../core/ports.js';
 import type {
   ForwardingTables,
   Overlay,

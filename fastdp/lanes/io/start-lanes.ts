@@ -5,8 +5,9 @@
  */
 import { availableParallelism } from 'node:os';
 import { errorText } from '../../../core/errors.js';
-import { lanePort, MAX_LANES } from '../../../core/limits.js';
+import { MAX_LANES } from '../../../core/limits.js';
 import type { Logger } from '../../../core/log.js';
+import { lanePort } from '../../../core/ports.js';
 import type { SleeveOptions } from '../../io/messages.js';
 import { SleeveOverlay } from '../../io/sleeve-overlay.js';
 import { Lane } from './lane.js';

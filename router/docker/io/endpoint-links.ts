@@ -2,7 +2,7 @@
 import { INTERFACE_PREFIX } from '../../../api/host-resources.js';
 import { parseCidr } from '../../../core/ip.js';
 import { parseMac } from '../../../core/mac.js';
-import { neighbourSettings } from '../../host/bridge-plan.js';
+import { neighbourSettings } from '../../host/sysctls.js';
 import type { HostModules } from '../../linux/host-modules.js';
 import { ENDPOINT_PORT_PREFIXES } from '../../linux/interface-names.js';
 import type { Attachment } from '../../linux/link-state.js';

@@ -13,7 +13,7 @@ import type { ContainerNaming } from '../../options/dns-options.js';
 import { DEFAULT_PROXY_SOCKET, type ProxyConfig } from '../../options/docker-options.js';
 import type { BookRunner } from '../../workloads/book-runner.js';
 import { NO_WISH } from '../../workloads/workload-book.js';
-import { formatHostsOption, HOSTS_OPTION } from '../container-hostname.js';
+import { formatHostsOption, HOSTS_OPTION } from '../container-etc-hosts.js';
 import { MULTICAST_OPTION } from '../network-driver.js';
 import {
   type CreatePlan,

@@ -44,8 +44,8 @@ import { lanRoutes } from '../../linux/io/lan-routes.js';
 import { answerRoutes } from '../../linux/io/reply-routes.js';
 import { underlayRoutes } from '../../linux/io/underlay-routes.js';
 import type { LinkState } from '../../linux/link-state.js';
-import { formerNeighbourLimits } from '../bridge-plan.js';
 import { Attachments } from '../list-workloads.js';
+import { formerNeighbourLimits } from '../sysctls.js';
 
 export interface Leftover {
   /** For people. */

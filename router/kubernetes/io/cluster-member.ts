@@ -13,8 +13,8 @@ import type { Logger } from '../../../core/log.js';
 import type { FollowedKind } from '../../../k8s/api/io/follower.js';
 import type { MembersControl, PeerControl } from '../../api/control-interface.js';
 import { AddressReclaim, type AddressReclaimAction } from '../address-reclaim.js';
-import { NodeEviction } from '../node-eviction.js';
 import { NodeList, type NodeState } from '../node-list.js';
+import { DeletedNodes } from '../remove-deleted-nodes.js';
 import { type ClusterApi, NODES_PATH } from './cluster-api.js';
 
 export interface ClusterMemberOptions {
@@ -51,7 +51,7 @@ export class ClusterMember {
   /** null: no router runs. */
   #router: MemberRouter | null = null;
   #reclaim: AddressReclaim | null = null;
-  #eviction: NodeEviction | null = null;
+  #deleted: DeletedNodes | null = null;
   #timer: NodeJS.Timeout | undefined;
   #targetsTimer: NodeJS.Timeout | undefined;
   #targets: string | null = null;
@@ -136,7 +136,7 @@ export class ClusterMember {
     const isReady = (node: string): boolean => this.#nodes.stateOf(node)?.isReady ?? false;
     this.#router = router;
     this.#listedIn = null;
-    this.#eviction = new NodeEviction(peer);
+    this.#deleted = new DeletedNodes(peer);
     this.#reclaim = new AddressReclaim(self, { random, isReady, isEncrypted }, clock.nowMs());
     this.#nodesChanged();
   }
@@ -159,7 +159,7 @@ export class ClusterMember {
   /** Removes the hosts of deleted nodes from the network, if that is up to this node. */
   async removeGone(members: MembersControl): Promise<void> {
     const { clock, api, log } = this.#modules;
-    const [gone, reclaim] = [this.#eviction, this.#reclaim];
+    const [gone, reclaim] = [this.#deleted, this.#reclaim];
     if (gone === null || reclaim === null || !this.#nodes.isComplete) return;
     const view = {
       record: reclaim.record,

@@ -1,4 +1,5 @@
 /** The password of the mesh, on its way between the secret of the cluster and this node's router. */
+
 import { existsSync, readFileSync } from 'node:fs';
 import { connect } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -6,6 +7,7 @@ import type { RouterClient } from '../../../api/router-client.js';
 import { errorCode, errorText } from '../../../core/errors.js';
 import { replaceFile } from '../../../core/io/replace-file.js';
 import type { Logger } from '../../../core/log.js';
+import { BASE_PORT } from '../../../core/ports.js';
 import { systemRandom } from '../../../sys/random.js';
 import type { MembersControl } from '../../api/control-interface.js';
 import type { PasswordSecret } from '../../options/kubernetes-options.js';
@@ -21,7 +23,6 @@ const KEPT_PATH = '/run/ready/password';
 const RETRY_MS = 2_000;
 /** So long a node waits for another one to store the password again. */
 const KEEPER_LIMIT_MS = 300_000;
-const ROUTER_PORT = 6783;
 const CONNECT_LIMIT_MS = 1_000;
 /** Enough to find one that runs. */
 const MAX_CALLED = 20;
@@ -121,7 +122,7 @@ async function anyRouterRuns({ nodes, running }: PasswordContext): Promise<boole
 
 function answers(host: string): Promise<boolean> {
   return new Promise((resolve) => {
-    const socket = connect({ host, port: ROUTER_PORT, timeout: CONNECT_LIMIT_MS });
+    const socket = connect({ host, port: BASE_PORT, timeout: CONNECT_LIMIT_MS });
     const end = (isUp: boolean): void => {
       socket.destroy();
       resolve(isUp);

@@ -1,8 +1,8 @@
 /**
  * The mesh never runs through itself. A route that leads over the overlay, such as a default route
- * through another host's exit, is for the traffic of this host, and not for the datagrams that carry
- * the overlay. While there is one, what this host sends from or to the router's ports follows a table
- * with all other routes, and with those that the new one has replaced.
+ * through another host's exit, is for the traffic of this host, and not for the datagrams that
+ * carry the overlay. While there is one, what this host sends from or to the router's ports follows
+ * a table with all other routes, and with those that the new one has replaced.
  */
 import { ANSWER_TABLE, ROUTING_PROTOCOL, UNDERLAY_TABLE } from '../../../api/host-resources.js';
 import {
@@ -15,7 +15,8 @@ import {
   isLinkLocal,
   parseCidr,
 } from '../../../core/ip.js';
-import { lanePort, MAX_LANES } from '../../../core/limits.js';
+import { MAX_LANES } from '../../../core/limits.js';
+import { lanePort } from '../../../core/ports.js';
 import {
   KERNEL_TABLES,
   type PortRange,

@@ -11,7 +11,7 @@ import type { Random } from '../../../core/random.js';
 import type { NameHolder } from '../../../mesh/peer/duplicate-peer-name.js';
 import type { StateStore } from '../../state/io/state-store.js';
 import { localPeerName } from '../derive-peer-name.js';
-import { describeHolder } from '../lost-name-texts.js';
+import { describeHolder } from '../name-taken.js';
 
 export interface LeaveNameOptions {
   readonly dbPrefix: string;

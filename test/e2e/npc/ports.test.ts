@@ -14,10 +14,10 @@ import { parsePod, parsePolicy } from '../../../k8s/npc/parse.js';
 import { renderAll } from '../../../k8s/npc/render.js';
 import {
   EMPTY_BRIDGE,
-  type PortLimits,
   type PortRules,
   portRuleset,
 } from '../../../router/filter/anti-spoofing-rules.js';
+import type { PortLimits } from '../../../router/filter/traffic-limit.js';
 import { e2e } from '../../support/e2e.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { PodAgent } from '../../support/policies/kernel/agent.js';

@@ -5,7 +5,7 @@
 
 import { type Ip, parseIp } from '../../../core/ip.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { vxlanOverheadBytes } from '../../../fastdp/kernel/heartbeat.js';
+import { vxlanOverheadBytes } from '../../../fastdp/kernel/heartbeat-frame.js';
 import {
   type Frames,
   type KernelPair,

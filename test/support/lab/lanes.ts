@@ -1,7 +1,8 @@
 /** Lanes of a host, and TCP streams through them, for tests and `npm run bench -- lanes`. */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
-import { BASE_PORT, DEFAULT_MTU, lanePort, MAX_LANES } from '../../../core/limits.js';
+import { DEFAULT_MTU, MAX_LANES } from '../../../core/limits.js';
+import { BASE_PORT, lanePort } from '../../../core/ports.js';
 import { runSync } from '../shell.js';
 import { waitFor } from '../wait.js';
 import { ESTABLISH_DEADLINE_MS, type Host } from './host.js';

@@ -7,7 +7,7 @@ import { createHash } from 'node:crypto';
 import { chmodSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { stripVTControlCharacters } from 'node:util';
-import { AFTER_INSTALLATION } from '../../../deploy/package/system-files.js';
+import { AFTER_INSTALLATION } from '../../../deploy/package/maintainer-scripts.js';
 import { weaveCommand } from '../../../deploy/package/weave-command.js';
 import { type RunResult, run, runOk } from '../shell.js';
 import { projectRoot } from '../vectors.js';

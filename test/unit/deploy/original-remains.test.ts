@@ -9,7 +9,7 @@ import {
   AFTER_INSTALLATION,
   LEAVE_NETWORK,
   whereOriginalRemains,
-} from '../../../deploy/package/system-files.js';
+} from '../../../deploy/package/maintainer-scripts.js';
 import { requireNetns } from '../../support/requirements.js';
 
 test('the installation names files of Weave Net 2 that come before ours', (t) => {

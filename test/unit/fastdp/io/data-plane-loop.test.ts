@@ -8,7 +8,7 @@ import type { PeerName } from '../../../../core/peer-name.js';
 import { DataPlaneLoop } from '../../../../fastdp/io/data-plane-loop.js';
 import type { Command, Report, SleeveStatus } from '../../../../fastdp/io/messages.js';
 import { Offloads } from '../../../../fastdp/io/offloads.js';
-import { ADDRESSES_SHAPE } from '../../../../fastdp/kernel/io/address-table.js';
+import { ADDRESSES_SHAPE } from '../../../../fastdp/kernel/io/mac-map.js';
 import { HANDED_UP_BYTES, makeVni } from '../../../../fastdp/kernel/map-layout.js';
 import { BpfMap } from '../../../../sys/bpf/bpf.js';
 import { loadAead } from '../../../../sys/crypto/load-aead.js';

@@ -18,9 +18,9 @@ import {
   VNET_HEADER_BYTES,
   VnetField,
 } from '../../../../fastdp/io/offload/vnet-header.js';
-import { KernelAddressTable } from '../../../../fastdp/kernel/io/address-table.js';
 import { KernelDevice, removeKernelDevice } from '../../../../fastdp/kernel/io/kernel-device.js';
 import { KernelTables } from '../../../../fastdp/kernel/io/kernel-tables.js';
+import { KernelAddressTable } from '../../../../fastdp/kernel/io/mac-map.js';
 import { avoidFaultyChecksums } from '../../../../fastdp/kernel/io/nic-checksum-faults.js';
 import type { KernelRoute } from '../../../../fastdp/kernel/kernel-paths.js';
 import { HANDED_UP_BYTES, makeVni } from '../../../../fastdp/kernel/map-layout.js';

@@ -7,7 +7,6 @@ import {
   type AdmissionRequest,
   type AdmissionView,
   decideAdmission,
-  isTrustedAddress,
 } from '../../../../mesh/peer/admission.js';
 import { ORIGINAL_OVER_IPV6 } from '../../../../mesh/peer/leave-reasons.js';
 import { CIPHERS } from '../../../../mesh/peer/negotiate-cipher.js';
@@ -17,6 +16,7 @@ import {
   isLostByCaller,
   parseConnections,
 } from '../../../../mesh/peer/open-connections.js';
+import { isTrustedAddress } from '../../../../mesh/peer/trusted-subnets.js';
 
 const request: AdmissionRequest = {
   name: 2 as PeerName,

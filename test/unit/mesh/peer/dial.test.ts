@@ -10,9 +10,12 @@ import {
   type DialerOptions,
   MAX_DISCOVERED_ATTEMPTS,
   MAX_DISCOVERED_TARGETS,
-  MAX_SILENT_INTERVAL_MS,
 } from '../../../../mesh/peer/dial.js';
-import { FIRST_INTERVAL_MS, MAX_INTERVAL_MS } from '../../../../mesh/peer/dial-target-backoff.js';
+import {
+  FIRST_INTERVAL_MS,
+  MAX_INTERVAL_MS,
+  MAX_SILENT_INTERVAL_MS,
+} from '../../../../mesh/peer/dial-target-backoff.js';
 import { FORGET_AFTER_MS } from '../../../../mesh/peer/known-neighbours.js';
 import { CONNECTED_TO_SELF, ORIGINAL_OVER_IPV6 } from '../../../../mesh/peer/leave-reasons.js';
 import type { Choice } from '../../../../mesh/topology/chosen-links.js';

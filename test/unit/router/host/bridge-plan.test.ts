@@ -4,11 +4,10 @@ import { test } from 'node:test';
 import {
   type BridgeFacts,
   type BridgePlan,
-  formerNeighbourLimits,
   pinMac,
   planBridge,
-  roomForNeighbours,
 } from '../../../../router/host/bridge-plan.js';
+import { formerNeighbourLimits, roomForNeighbours } from '../../../../router/host/sysctls.js';
 import type { LinkState } from '../../../../router/linux/link-state.js';
 import { link } from '../linux/links.js';
 

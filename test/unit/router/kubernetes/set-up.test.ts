@@ -4,10 +4,10 @@ import { test } from 'node:test';
 import type { ReportIpam } from '../../../../api/report.js';
 import { WeaveError } from '../../../../core/errors.js';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
+import { serviceFault } from '../../../../router/kubernetes/service-range-overlap.js';
 import {
   missingRouters,
   type SetUpModules,
-  serviceFault,
   setUpNode,
 } from '../../../../router/kubernetes/set-up.js';
 

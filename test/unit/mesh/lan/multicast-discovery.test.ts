@@ -10,7 +10,11 @@ import {
   decodeAnnouncement,
   encodeAnnouncement,
 } from '../../../../mesh/lan/lan-announcement.js';
-import { isLanTarget, type LanAction, LanNeighbours } from '../../../../mesh/lan/lan-neighbours.js';
+import {
+  isLanTarget,
+  type LanAction,
+  MulticastDiscovery,
+} from '../../../../mesh/lan/multicast-discovery.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
 
 const SELF = 1 as PeerName;
@@ -20,10 +24,10 @@ const key = announcementKey(utf8('of this network'));
 
 class Rig {
   readonly known = new Set<PeerName>();
-  readonly neighbours: LanNeighbours;
+  readonly neighbours: MulticastDiscovery;
 
   constructor() {
-    this.neighbours = new LanNeighbours(
+    this.neighbours = new MulticastDiscovery(
       { name: SELF, port: PORT, key },
       { random: new SeededRandom(1), isKnown: (peer) => this.known.has(peer) },
       0,

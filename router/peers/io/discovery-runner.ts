@@ -8,7 +8,7 @@ import type { PeerName } from '../../../core/peer-name.js';
 import type { Random } from '../../../core/random.js';
 import { LanSockets } from '../../../mesh/io/lan-sockets.js';
 import { announcementKey } from '../../../mesh/lan/lan-announcement.js';
-import { LanNeighbours } from '../../../mesh/lan/lan-neighbours.js';
+import { MulticastDiscovery } from '../../../mesh/lan/multicast-discovery.js';
 import type { ConnectItem } from '../../../mesh/peer/direct-peers.js';
 
 export interface LanDiscoveryOptions {
@@ -34,7 +34,7 @@ export interface LanDiscoveryModules {
 
 export class LanDiscovery {
   readonly #modules: LanDiscoveryModules;
-  readonly #neighbours: LanNeighbours;
+  readonly #neighbours: MulticastDiscovery;
   readonly #sockets: LanSockets;
   #timer: NodeJS.Timeout | undefined;
 
@@ -42,7 +42,7 @@ export class LanDiscovery {
     const { name, port, door, bridge, dockerBridges } = options;
     this.#modules = modules;
     const { clock, random, mesh, log } = modules;
-    this.#neighbours = new LanNeighbours(
+    this.#neighbours = new MulticastDiscovery(
       { name, port, key: announcementKey(door) },
       { random, isKnown: (peer) => mesh.canReach(peer) },
       clock.nowMs(),

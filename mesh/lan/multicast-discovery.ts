@@ -61,7 +61,7 @@ interface Neighbour {
 /** Whether a target was found on the local network. These are not stored for the next start. */
 export const isLanTarget = (text: string): boolean => text.startsWith(PREFIX);
 
-export class LanNeighbours {
+export class MulticastDiscovery {
   readonly #options: LanOptions;
   readonly #modules: LanModules;
   /** BOUNDED by MAX_NEIGHBOURS. */

@@ -24,7 +24,7 @@ export interface GoneMember {
   readonly node: string;
 }
 
-export class NodeEviction {
+export class DeletedNodes {
   /** Our peer name. */
   readonly #self: string;
   /** By peer, as the record forgets them. BOUNDED by the members of the network. */

@@ -1,7 +1,7 @@
 /** Where routers look for each other on the local network. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { isOfWorkloads } from '../../../../../router/peers/io/lan-discovery.js';
+import { isOfWorkloads } from '../../../../../router/peers/io/discovery-runner.js';
 
 test('workloads and containers are not asked whether they are routers', () => {
   const names = ['weave', 'vethwe-tap', 'docker0', 'docker_gwbridge', 'br-0a1b2c3d4e5f', 'mybr0'];

@@ -1,7 +1,7 @@
 /** The kernel's map of MAC addresses; ../map-layout.ts says what lies where. */
 import { BpfMap } from '../../../sys/bpf/bpf.js';
 import { writeU48 } from '../../packet/datagram-layout.js';
-import type { AddressTable } from '../kernel-addresses.js';
+import type { AddressTable } from '../kernel-macs.js';
 import { ADDRESSES } from '../map-layout.js';
 
 /** As many as the data plane remembers; more are not entered and go through the router. */

@@ -1,7 +1,10 @@
 /** Nodes that leave the cluster leave the network, by the hand of one of the others. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type ClusterView, NodeEviction } from '../../../../router/kubernetes/node-eviction.js';
+import {
+  type ClusterView,
+  DeletedNodes,
+} from '../../../../router/kubernetes/remove-deleted-nodes.js';
 
 const MINUTE = 60_000;
 
@@ -22,11 +25,11 @@ const view = (
   isMember: (peer) => members.includes(peer),
 });
 
-const peersOf = (gone: ReturnType<NodeEviction['due']>): string =>
+const peersOf = (gone: ReturnType<DeletedNodes['due']>): string =>
   gone.map(({ peer }) => peer).join('');
 
 test('a deleted node is removed after a minute, by the first of the others', () => {
-  const [a, b] = [new NodeEviction('a'), new NodeEviction('b')];
+  const [a, b] = [new DeletedNodes('a'), new DeletedNodes('b')];
   const now = view(['a', 'b', 'd'], {});
   for (const one of [a, b]) assert.equal(peersOf(one.due(now, 0)), '');
   assert.equal(peersOf(a.due(now, MINUTE - 1)), '');
@@ -36,7 +39,7 @@ test('a deleted node is removed after a minute, by the first of the others', () 
 });
 
 test('nodes that are deleted one by one cost one change of the password in ten minutes', () => {
-  const one = new NodeEviction('a');
+  const one = new DeletedNodes('a');
   one.due(view(['a', 'b', 'd'], {}), 0);
   assert.equal(peersOf(one.due(view(['a', 'b', 'd'], {}), MINUTE)), 'c');
   one.handleRemoved(MINUTE);
@@ -50,7 +53,7 @@ test('nodes that are deleted one by one cost one change of the password in ten m
 });
 
 test('a node that is registered again stays, as do hosts outside of the cluster', () => {
-  const one = new NodeEviction('a');
+  const one = new DeletedNodes('a');
   one.due(view(['a', 'b', 'd'], { former: ['c'] }), 0);
   one.due(view(['a', 'b', 'c', 'd'], { former: ['c'] }), MINUTE / 2);
   assert.equal(peersOf(one.due(view(['a', 'b', 'd'], { former: ['c'] }), MINUTE)), '');
