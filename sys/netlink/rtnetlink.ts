@@ -54,6 +54,7 @@ const RTM_GETRULE = 34;
 const AF_UNSPEC = 0;
 const AF_BRIDGE = 7;
 const IFF_UP = 1;
+const IFF_RUNNING = 0x40;
 const IFF_LOWER_UP = 0x10000;
 const IFLA = {
   address: 1,
@@ -117,6 +118,8 @@ export interface Link {
   readonly isUp: boolean;
   /** The lower layer is up. Of a TAP device: some process has it open. */
   readonly hasCarrier: boolean;
+  /** The kernel has acted on the carrier, which it does later: only then a bridge forwards. */
+  readonly isRunning: boolean;
   readonly mtu: number;
   /** `aa:bb:…`, empty for interfaces without one. */
   readonly mac: string;
@@ -541,6 +544,7 @@ function parseLink({ body }: NetlinkMessage): Link {
     name: textOf(attributes.get(IFLA.name)),
     isUp: (body.readUInt32LE(8) & IFF_UP) !== 0,
     hasCarrier: (body.readUInt32LE(8) & IFF_LOWER_UP) !== 0,
+    isRunning: (body.readUInt32LE(8) & IFF_RUNNING) !== 0,
     mtu: number(IFLA.mtu),
     mac: mac === undefined ? '' : (mac.toString('hex').match(/../g) ?? []).join(':'),
     master: number(IFLA.master),

@@ -23,8 +23,9 @@ const NAMED_DIRS = ['/run/netns', '/var/run/netns'];
 /** Seen from a container, those of the host are below the root of its first process. */
 const namedDirsOf = (procPath: string): readonly string[] =>
   procPath === '/proc' ? NAMED_DIRS : [...NAMED_DIRS, `${procPath}/1/root/run/netns`];
-/** A port of the bridge forwards shortly after both ends of its pair are up. */
-const PORT_SETTLE_MS = 2;
+/** The kernel may put off a change of carrier for a second. Source: linux/net/core/link_watch.c. */
+const PORT_WAIT_MS = 1500;
+const PORT_POLL_MS = 2;
 
 export interface NetnsToolOptions {
   /** `--proc-path`: /proc of the host. */
@@ -53,7 +54,10 @@ export function createNetnsTool({ procPath, hostNetnsPath }: NetnsToolOptions): 
     idOf: (netns) => insideNetns(host, () => idOf(netns)),
     list: () => listNetns(namedDirs, procPath),
     async announce(netns, interfaceName): Promise<void> {
-      await delay(PORT_SETTLE_MS);
+      const endMs = performance.now() + PORT_WAIT_MS;
+      while (isComingUp(host, netns, interfaceName) && performance.now() < endMs) {
+        await delay(PORT_POLL_MS);
+      }
       withNetlink(netns, (netlink) => netlink.announce(netlink.link(interfaceName)));
     },
     // It looks for a module of that name when it is asked for an interface that does not exist.
@@ -74,6 +78,13 @@ export function createNetnsTool({ procPath, hostNetnsPath }: NetnsToolOptions): 
     legacyFilter: (netns) =>
       insideNetns(netns, () => (readLegacyTables().includes('filter') ? readLegacyFilter() : null)),
   };
+}
+
+/** It or its port has a carrier, but frames would still be lost. */
+function isComingUp(host: NetnsHandle, netns: NetnsHandle, interfaceName: string): boolean {
+  const link = withNetlink(netns, (netlink) => netlink.link(interfaceName));
+  const port = link.kind === 'veth' ? withNetlink(host, (all) => all.link(link.peerIndex)) : link;
+  return [link, port].some(({ hasCarrier, isRunning }) => hasCarrier && !isRunning);
 }
 
 function readTables(): TableReadings {

@@ -9,6 +9,7 @@ import { type TestContext, test } from 'node:test';
 import { parseCidr } from '../../../core/ip.js';
 import type { HostModules } from '../../../router/linux/host-modules.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
+import { holdFor } from '../../support/wait.js';
 import { HostRig, hasCode, run } from './rig.js';
 
 const PLAIN = { multicastRoute: true };
@@ -87,7 +88,7 @@ test('to attach and detach starts no program', async (t) => {
   assert.ok(started.mock.callCount() > 0);
 });
 
-test('a new address is announced to the neighbours', async (t) => {
+test('a new address is announced to the neighbours, also if its port comes up late', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
@@ -99,6 +100,16 @@ test('a new address is announced to the neighbours', async (t) => {
   await rig.inside(a, 'nft', 'add rule arp seen in arp saddr ip 10.2.1.2 counter');
   await network.weaveAttach.attach(b, ['10.2.1.2/24'], PLAIN);
   assert.match(await rig.rules(a), /arp saddr ip 10\.2\.1\.2 counter packets [1-9]/);
+
+  // A dormant port is like one whose carrier a busy kernel hasn't acted on yet.
+  const port = [...(await rig.ip('link', 'show')).matchAll(/(\w+)@if/g)].at(-1)?.[1] ?? '';
+  await rig.ip('link', 'set', port, 'mode', 'dormant', 'state', 'dormant');
+  await rig.inside(a, 'nft', 'add rule arp seen in arp saddr ip 10.2.1.3 counter');
+  await Promise.all([
+    network.weaveAttach.attach(b, ['10.2.1.3/24'], PLAIN),
+    holdFor(100).then(() => rig.ip('link', 'set', port, 'state', 'up')),
+  ]);
+  assert.match(await rig.rules(a), /arp saddr ip 10\.2\.1\.3 counter packets [1-9]/);
 });
 
 test('attach is repeatable, and adds addresses and networks later', async (t) => {
