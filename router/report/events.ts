@@ -7,6 +7,7 @@
  */
 import type { HostState } from '../../api/host-health.js';
 import type { NetworkEvent, OverviewHost } from '../../api/overview.js';
+import { MAX_PEERS } from '../../core/limits.js';
 import { hostOf } from '../../core/target-address.js';
 import type { Glimpse } from './build-overview.js';
 
@@ -51,7 +52,7 @@ export class Events {
   #list: readonly NetworkEvent[];
   /** By peer name. BOUNDED by the hosts of the network. */
   readonly #hosts = new Map<string, Known>();
-  /** Peer names. BOUNDED by the hosts that leave the topology between two looks. */
+  /** Peer names. BOUNDED by MAX_PEERS: a member can invent peers that come and go. */
   readonly #departed = new Set<string>();
   #formerVersion: string;
   #passwordId: string;
@@ -87,7 +88,7 @@ export class Events {
 
   /** A host left the topology. It may have joined since the last look. */
   noteDeparture(name: string): void {
-    this.#departed.add(name);
+    if (this.#departed.size < MAX_PEERS) this.#departed.add(name);
   }
 
   /** To be called every few seconds. @returns new events, the oldest first. */

@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { HOST_STATES, type HostState } from '../../../../api/host-health.js';
 import { eventText } from '../../../../api/overview-texts.js';
+import { MAX_PEERS } from '../../../../core/limits.js';
 import { glimpseOf } from '../../../../router/report/build-overview.js';
 import { type EventRecord, Events } from '../../../../router/report/events.js';
 import { LinkHistory } from '../../../../router/report/link-history.js';
@@ -78,6 +79,17 @@ test('a host that joins and dies between two looks leaves both events', () => {
     see(3, { stopped: 2 }).join('\n'),
     new RegExp(`^${two} has joined\n${two}: unreachable .*no router is running there$`),
   );
+});
+
+test('invented peers cause no events, and only a limited number is remembered', () => {
+  const events = new Events(NOTHING, 0);
+  const see = watcher(events);
+  see(2);
+  for (let count = 0; count < MAX_PEERS; count++) events.noteDeparture(`invented ${count}`);
+  events.noteDeparture('7a:00:00:00:00:03');
+  assert.deepEqual(see(3, { stopped: 2 }), []);
+  events.noteDeparture('7a:00:00:00:00:03');
+  assert.equal(see(3, { stopped: 2 }).length, 2, 'a look makes room');
 });
 
 test('a restart loses no event and repeats none; an update is one', () => {
