@@ -40,6 +40,8 @@ export interface HostActions {
   ): readonly string[];
   /** What routers have left on this host, `KIND: NAME` each. */
   findLeftovers(): readonly string[];
+  /** Returns why a router cannot run here and how to fix that, or null if it can. */
+  unmetRequirement(): string | null;
   /** Runs `weaver --check-config`. */
   checkOptions(request: LaunchRequest): {
     readonly exitCode: number;

@@ -10,6 +10,7 @@ import { errorCode, errorText, WeaveError } from '../core/errors.js';
 import { editFile } from '../core/io/edit-file.js';
 import { createLogger } from '../core/io/log-lines.js';
 import { packageVersion } from '../core/io/package-file.js';
+import { unmetRouterRequirement } from '../core/io/router-requirements.js';
 import { writeToStandardError } from '../core/io/standard-error.js';
 import { type Logger, SwitchableLogger, silentLogger } from '../core/log.js';
 import { formatPeerName } from '../core/peer-name.js';
@@ -56,6 +57,12 @@ async function run(first: LoadedConfig): Promise<void> {
   };
   process.on('SIGHUP', () => hangUp());
   log.info('starting', { version, options: first.given });
+  // Checking before the first write ensures that a router that cannot run leaves nothing behind.
+  const unmet = unmetRouterRequirement();
+  if (unmet !== null) {
+    log.error('start failed', { code: 'requirement-unmet', error: unmet });
+    process.exit(1);
+  }
   const lastFault = new LastFault(first.config.dbPrefix);
   limitArenas(MALLOC_ARENAS);
   preferControlThread(log);

@@ -16,7 +16,7 @@ import { CommandFailure, commandFailure, EXIT, UsageFailure } from '../exit.js';
 import { awaitConnection } from '../first-connection.js';
 import { issueToken, joinLine } from '../issue-token.js';
 import { optionValue, parseWords, withoutOption } from '../parse-words.js';
-import { expectNoRouter, launchRequest, launchRouter } from './launch.js';
+import { expectNoRouter, expectRequirements, launchRequest, launchRouter } from './launch.js';
 
 const DEFAULT_TTL = '1h';
 const DEFAULT_USES = '1';
@@ -87,6 +87,8 @@ export const join: Command = {
       context,
       "Weave Net is already running on this host; run 'weave stop' first to join another network",
     );
+    // The token works only once, so it must not be spent on a host that cannot run a router.
+    expectRequirements(context);
     const hasToken = words[0]?.startsWith('-') === false;
     const given = withoutOption('token-file', hasToken ? words.slice(1) : words);
     const token = hasToken

@@ -61,6 +61,12 @@ export async function expectNoRouter(
   if (await router.isRunning()) throw new CommandFailure(EXIT.alreadyRunning, running);
 }
 
+/** Fails before any file is written if this host cannot run a router. @throws {CommandFailure} */
+export function expectRequirements({ host }: Pick<CommandContext, 'host'>): void {
+  const unmet = host.unmetRequirement();
+  if (unmet !== null) throw new CommandFailure(EXIT.failed, unmet);
+}
+
 export const launch: Command = {
   name: 'launch',
   summary: 'start the router and wait until it responds',
@@ -121,6 +127,7 @@ export async function launchRouter(
   if (!words.includes('--take-over')) {
     await expectNoRouter(context, 'Weave Net is already running');
   }
+  if (!words.includes('--check-config')) expectRequirements(context);
   for (const text of variableNotes(context)) context.note(text);
   const check = host.checkOptions(request);
   if (check.stderr !== '') context.note(check.stderr.trimEnd());

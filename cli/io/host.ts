@@ -12,6 +12,7 @@ import { Refusal } from '../../api/transport.js';
 import { DEFAULT_ENGINE_SOCKETS } from '../../core/containers.js';
 import { containerHosts } from '../../core/io/edit-container-hosts.js';
 import { packageVersion } from '../../core/io/package-file.js';
+import { unmetRouterRequirement } from '../../core/io/router-requirements.js';
 import { type PeerName, parsePeerName } from '../../core/peer-name.js';
 import { withAbsolutePaths } from '../absolute-paths.js';
 import { CommandFailure } from '../exit.js';
@@ -46,6 +47,7 @@ export function createHostActions(): HostActions {
         options,
       ),
     findLeftovers,
+    unmetRequirement: unmetRouterRequirement,
     checkOptions,
     launch: (given) =>
       launch({ ...given, options: withAbsolutePaths(given.options, process.cwd()) }, WEAVER),

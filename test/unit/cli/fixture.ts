@@ -57,6 +57,12 @@ export class FakeHost implements HostActions {
     return this.leftovers;
   }
 
+  unmet: string | null = null;
+
+  unmetRequirement() {
+    return this.unmet;
+  }
+
   checkOptions() {
     return { stdout: '', ...this.check };
   }

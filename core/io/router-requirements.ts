@@ -1,0 +1,29 @@
+/** Checks what a router needs from the kernel, before anything is created on the host. */
+import { closeSync, openSync, readFileSync } from 'node:fs';
+
+/** The bit number in a capability set. Source: capabilities(7). */
+const CAP_NET_ADMIN = 12n;
+const CONTAINER_ADVICE = "start it with '--cap-add NET_ADMIN --device /dev/net/tun'";
+
+function hasNetAdmin(): boolean {
+  const [, set] = /^CapEff:\s*(\w+)/m.exec(readFileSync('/proc/self/status', 'utf8')) ?? [];
+  // If the kernel does not report capabilities, the first netlink request decides.
+  return set === undefined || ((BigInt(`0x${set}`) >> CAP_NET_ADMIN) & 1n) === 1n;
+}
+
+/** Returns why a router cannot run in this process and how to fix that, or null if it can. */
+export function unmetRouterRequirement(): string | null {
+  if (!hasNetAdmin()) {
+    const fix =
+      process.getuid?.() === 0 ? `in a container, ${CONTAINER_ADVICE}` : 'run weaver as root';
+    return `the router cannot create its bridge without CAP_NET_ADMIN; ${fix}`;
+  }
+  try {
+    closeSync(openSync('/dev/net/tun', 'r+'));
+    return null;
+  } catch (error) {
+    const { code } = error as NodeJS.ErrnoException;
+    const state = code === 'ENOENT' ? 'is missing' : `cannot be opened (${code})`;
+    return `/dev/net/tun ${state}, and the router needs it; run 'modprobe tun', or in a container, ${CONTAINER_ADVICE}`;
+  }
+}
