@@ -5,13 +5,12 @@
  * is installed or built yet.
  */
 import { spawnSync } from 'node:child_process';
-import { readFileSync } from 'node:fs';
+import { existsSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { build } from './build.mjs';
 import {
   BENCH_PEERS,
-  DEMO_TOOLS,
   installTools,
   LAB_TOOLS,
   PACKAGE_TOOLS,
@@ -19,6 +18,9 @@ import {
   TEST_TOOLS,
 } from './debian-packages.mjs';
 import { installNode, installPackages } from './npm-packages.mjs';
+import { runDemo } from './run-demo.mjs';
+import { inspectHost, planStart } from './start-plan.mjs';
+import { checkRouterTools, provideDemoTools } from './start-tools.mjs';
 
 const root = dirname(dirname(fileURLToPath(import.meta.url)));
 const [verb, ...rest] = process.argv.slice(2);
@@ -108,18 +110,24 @@ const SOAK_TESTS = {
 };
 
 const START_HELP = `npm start [-- OPTION...]
-  Installs what is missing, builds, launches a router on this host with encryption on, and prints the
-  line with which another host joins. OPTION is one of \`weave launch\`.
+  As root: installs what is missing, builds, launches an encrypted router on this host, and prints its
+  address, the join command and the dashboard URL. OPTION is any option of \`weave launch\`.
+  Without root: runs the demo.
 echo TOKEN | npm start -- join PEER [OPTION...]
-  That line: launches a router that becomes a part of PEER's network.
+  Launches a router that joins PEER's network. \`npm start\` on PEER prints this command.
 npm start -- join-token
-  Prints such a line again.
+  Prints a new join command.
 npm start -- PEER... [OPTION...]
-  Launches a router on a host that has the password of PEER's network in /etc/weave/password.
+  Launches a router on a host that already has the network's password in /etc/weave/password.
 npm start -- --demo [--keep]
-  Two hosts in network namespaces, a mesh between them, ping and iperf3, and clean-up.
+  Connects two hosts in private namespaces and measures the overlay. It needs no root and changes
+  nothing outside this directory. --keep serves their dashboard until you press Ctrl+C.
 
-After the first start, \`npx weave launch --help\` lists all options.`;
+\`npm stop\` stops the router. After the first start, \`npx weave launch --help\` lists all options.`;
+
+const STOP_HELP = `npm stop [-- --purge]
+  Stops the router. The bridge, addresses and password are kept for the next \`npm start\`.
+  --purge also leaves the network and removes the bridge, nftables tables, state, password and log.`;
 
 const TEST_HELP = `npm test [-- GROUP... [--only TEXT] [--thorough] [--in-kernel] [--underlay 4|6|both]]
   Installs what is missing, builds, and runs all tests. Needs root for those that create networks.
@@ -130,7 +138,7 @@ const TEST_HELP = `npm test [-- GROUP... [--only TEXT] [--thorough] [--in-kernel
   --underlay 6 gives their hosts IPv6 addresses, or both kinds.`;
 
 /** Printed without installing or building anything. */
-const HELP = { start: START_HELP, test: TEST_HELP };
+const HELP = { start: START_HELP, stop: STOP_HELP, test: TEST_HELP };
 
 const [name, ...others] = rest;
 const asksHelp = rest.some((word) => word === '--help' || word === '-h');
@@ -153,10 +161,29 @@ if (asksHelp) {
     rest,
   );
 } else if (verb === 'start') {
-  const isDemo = rest.includes('--demo');
-  installTools(isDemo ? { ...RUN_TOOLS, ...DEMO_TOOLS } : RUN_TOOLS);
+  // npm turns `npm start --demo`, without the `--`, into a variable. That must not launch a router.
+  const flags = ['demo', 'keep'].filter((flag) => process.env[`npm_config_${flag}`] === 'true');
+  const args = [...rest, ...flags.map((flag) => `--${flag}`)];
+  const host = inspectHost();
+  const { mode, messages, inUserNamespace } = planStart(host, args);
+  if (mode === 'impossible') fail(messages.join('\n\n'));
+  for (const message of messages) console.error(`${message}\n`);
+  if (mode === 'router' && host.packageManager === 'apt-get') installTools(RUN_TOOLS);
+  const problem = mode === 'router' ? checkRouterTools(host) : provideDemoTools(root, host);
+  if (problem !== null) fail(problem);
   await installAndBuild();
-  runBuilt(isDemo ? 'deploy/demo.js' : 'deploy/start.js', rest);
+  if (mode === 'router') runBuilt('deploy/start.js', args);
+  process.exit(await runDemo(root, { inUserNamespace, keep: args.includes('--keep') }));
+} else if (verb === 'stop') {
+  // An existing build is used as it is, so that a compile error cannot keep the router running.
+  if (!existsSync(join(root, 'dist/deploy/stop.js'))) {
+    if (rest.length === 0 && !existsSync('/run/weave')) {
+      console.log('Weave Net is not running.');
+      process.exit();
+    }
+    await installAndBuild();
+  }
+  runBuilt('deploy/stop.js', rest);
 } else if (verb === 'test') {
   await installAndBuild();
   const tools = await toolsOfTests(rest);
@@ -187,5 +214,5 @@ if (asksHelp) {
   await installAndBuild();
   runBuilt('deploy/release.js', rest);
 } else {
-  fail('Usage: bootstrap.mjs start|test|bench|soak|package|release [ARGUMENT...]');
+  fail('Usage: bootstrap.mjs start|stop|test|bench|soak|package|release [ARGUMENT...]');
 }

@@ -82,9 +82,12 @@ function runStep(program, args) {
 function linkPrograms() {
   const folder = join(projectRoot, 'node_modules/.bin');
   for (const [name, program] of Object.entries(PROGRAMS)) {
-    chmodSync(join(dist, program), 0o755);
-    rmSync(join(folder, name), { force: true });
-    symlinkSync(join('../../dist', program), join(folder, name));
+    const [file, link] = [join(dist, program), join(folder, name)];
+    // After `sudo npm start` these files belong to root, so correct ones are left alone.
+    if ((statSync(file).mode & 0o777) !== 0o755) chmodSync(file, 0o755);
+    if (existsSync(link) && realpathSync(link) === realpathSync(file)) continue;
+    rmSync(link, { force: true });
+    symlinkSync(join('../../dist', program), link);
   }
 }
 

@@ -1,255 +1,176 @@
 /**
- * `npm start -- --demo`: two network namespaces act as hosts, each with a router and a workload. An
- * encrypted overlay connects them for a ping and an iperf3 run, and the first one shows its status
- * page. Everything is removed at the end, with `--keep` only after Ctrl+C.
+ * `npm start -- --demo`: two network namespaces act as hosts, each with a router and a workload,
+ * and the workloads exchange traffic over the encrypted overlay.
  *
- *   host 1 (weave-demo-h1)                     host 2 (weave-demo-h2)
+ *   host1 (the namespace of this process)      host2
  *   weaver, bridge weave                       weaver, bridge weave
- *     | workload w1 10.2.1.1/24                  | workload w2 10.2.1.2/24
+ *     | workload client                          | workload web
  *   eth0 192.0.2.1/24 -------- veth -------- eth0 192.0.2.2/24
+ *
+ * run-demo.mjs starts this program in namespaces of its own. All files are on a private tmpfs, so
+ * everything disappears when this process exits.
  */
-import { type ChildProcess, spawn, spawnSync } from 'node:child_process';
+import { execFile, spawn } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
-import { mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
-import { type AddressInfo, connect, createServer, type Server } from 'node:net';
-import { tmpdir } from 'node:os';
+import { once } from 'node:events';
+import {
+  mkdirSync,
+  openSync,
+  readdirSync,
+  readFileSync,
+  readlinkSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs';
+import { type AddressInfo, connect, type Server } from 'node:net';
 import { dirname, join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
+import { promisify } from 'node:util';
+import { httpTransport } from '../api/io/http-transport.js';
+import { RouterClient } from '../api/router-client.js';
 import { newNetworkPassword } from '../core/crypto/network-password.js';
+import { errorText } from '../core/errors.js';
 
 const dist = dirname(dirname(fileURLToPath(import.meta.url)));
-const START_TIMEOUT_MS = 15_000;
-const PAGE_PORT = 6782;
-/** Argument of the process that `servePage` starts. */
-const PASS_ON = '--pass-on';
+const CONNECT_TIMEOUT_MS = 60_000;
+const DASHBOARD_PORT = 6782;
 
-interface Host {
-  readonly number: 1 | 2;
-  readonly netns: string;
-  readonly workload: string;
-  readonly underlay: string;
-  readonly overlay: string;
+const HOSTS = ['host1', 'host2'] as const;
+type Host = (typeof HOSTS)[number];
+type Argv = readonly [program: string, ...args: string[]];
+
+const UNDERLAY = { host1: '192.0.2.1', host2: '192.0.2.2' };
+const fileOf = (host: Host, name: string): string => join('/run', host, name);
+
+/** Returns the command's output, and throws if the command fails. */
+async function run(...[program, ...args]: Argv): Promise<string> {
+  return (await promisify(execFile)(program, args)).stdout.trimEnd();
 }
 
-const hosts: readonly Host[] = ([1, 2] as const).map((number) => ({
-  number,
-  netns: `weave-demo-h${number}`,
-  workload: `weave-demo-w${number}`,
-  underlay: `192.0.2.${number}`,
-  overlay: `10.2.1.${number}`,
-}));
-const [first, second] = hosts as [Host, Host];
-const directory = mkdtempSync(join(tmpdir(), 'weave-demo-'));
-const children: ChildProcess[] = [];
-
-/** @returns what the command printed. @throws Error unless it succeeds. */
-function run(command: string, ...args: string[]): string {
-  const result = spawnSync(command, args, { encoding: 'utf8' });
-  if (result.status !== 0) {
-    const why = result.error?.message ?? `${result.stderr}${result.stdout}`.trim();
-    throw new Error(`${command} ${args.join(' ')}: ${why}`);
-  }
-  return result.stdout;
+/** Returns the command that runs one of our programs in a network namespace. */
+function nodeIn(netns: string, script: string, ...args: string[]): Argv {
+  const argv: Argv = [process.execPath, join(dist, script), ...args];
+  return netns === 'host1' ? argv : ['ip', 'netns', 'exec', netns, ...argv];
 }
 
-const inNetns = (netns: string, ...command: string[]): string =>
-  run('ip', 'netns', 'exec', netns, ...command);
-
-const weave = (host: Host, ...args: string[]): string =>
-  inNetns(
-    host.netns,
-    process.execPath,
-    join(dist, 'cli/weave.js'),
-    '--local',
-    `--socket=${directory}/h${host.number}.sock`,
-    ...args,
-  );
-
-function buildHosts(): void {
-  for (const { netns, workload } of hosts) {
-    run('ip', 'netns', 'add', netns);
-    run('ip', 'netns', 'add', workload);
-    run('ip', '-n', netns, 'link', 'set', 'lo', 'up');
-    run('ip', '-n', workload, 'link', 'set', 'lo', 'up');
-  }
-  const peer = ['peer', 'name', 'eth0', 'netns', second.netns];
-  run('ip', '-n', first.netns, 'link', 'add', 'eth0', 'type', 'veth', ...peer);
-  for (const { netns, underlay } of hosts) {
-    run('ip', '-n', netns, 'addr', 'add', `${underlay}/24`, 'dev', 'eth0');
-    run('ip', '-n', netns, 'link', 'set', 'eth0', 'up');
-  }
+function background([program, ...args]: Argv, output: number | 'ignore' = 'ignore') {
+  return spawn(program, args, { stdio: ['ignore', output, output] });
 }
 
-function startRouter(host: Host, peers: readonly string[]): void {
-  const log = openSync(join(directory, `h${host.number}.log`), 'w', 0o600);
-  const options = [
-    `--name=82:00:00:00:00:0${host.number}`,
-    `--nickname=host${host.number}`,
-    `--password-file=${directory}/password`,
-    `--db-prefix=${directory}/h${host.number}-`,
-    `--socket=${directory}/h${host.number}.sock`,
-  ];
-  const main = join(dist, 'router/main.js');
-  const command = ['netns', 'exec', host.netns, process.execPath, main, ...options, ...peers];
-  children.push(spawn('ip', command, { stdio: ['ignore', log, log] }));
-}
+const weave = (host: Host, ...args: string[]): Promise<string> =>
+  run(...nodeIn(host, 'cli/weave.js', `--socket=${fileOf(host, 'weave.sock')}`, ...args));
 
-async function waitFor(what: string, host: Host, done: () => boolean): Promise<void> {
-  const deadline = performance.now() + START_TIMEOUT_MS;
-  for (;;) {
-    try {
-      if (done()) return;
-    } catch {
-      // The router does not answer yet.
-    }
-    if (performance.now() > deadline) {
-      const log = readFileSync(join(directory, `h${host.number}.log`), 'utf8');
-      throw new Error(
-        `timed out waiting for ${what}; log of the router on host ${host.number}:\n${log}`,
-      );
-    }
-    await new Promise((resolve) => setTimeout(resolve, 200));
-  }
-}
-
-function show(title: string, text: string): void {
-  console.log(`\n--- ${title}\n${text.trimEnd()}`);
-}
-
-function iperf(): string {
-  const server = ['netns', 'exec', second.workload, 'iperf3', '-s', '-1'];
-  children.push(spawn('ip', server, { stdio: 'ignore' }));
-  const client = ['-c', second.overlay, '-t', '5', '-J', '--connect-timeout', '3000'];
-  const args = ['netns', 'exec', first.workload, 'iperf3', ...client];
-  for (let attempt = 0; ; attempt++) {
-    const result = spawnSync('ip', args, { encoding: 'utf8' });
-    // iperf3 also exits with 0 if its server does not listen yet, but reports no sum then.
-    const bits = result.status === 0 ? receivedBits(result.stdout) : null;
-    if (bits !== null) {
-      return `${(bits / 1e6).toFixed(0)} Mbit/s TCP, one stream, encrypted, both hosts on this machine`;
-    }
-    if (attempt === 5) throw new Error(`iperf3: ${result.stdout}`);
-    spawnSync('sleep', ['0.3']);
-  }
-}
-
-function receivedBits(report: string): number | null {
-  const { end } = JSON.parse(report) as {
-    end?: { sum_received?: { bits_per_second?: number } };
-  };
-  return end?.sum_received?.bits_per_second ?? null;
-}
+const workload = (netns: string, ...args: string[]): Argv =>
+  nodeIn(netns, 'deploy/demo-workload.js', ...args);
 
 /**
- * Serves the status page of the first host to browsers on this machine. A socket stays in the
- * network where it was made, so a process in the host's can accept connections from here.
- * @returns its address
+ * Mounts a private /run and /etc. The routers must neither read this machine's settings nor edit
+ * its files, so the new /etc links to every entry of the real one except those that routers use.
  */
-async function servePage(): Promise<string> {
-  const server = createServer();
-  const listen = (port: number): Promise<unknown> =>
-    new Promise((resolve, reject) => {
-      server.once('error', reject).listen(port, '127.0.0.1', () => resolve(null));
-    });
-  // Its usual port, unless a router runs on this machine.
-  await listen(PAGE_PORT).catch(() => listen(0));
-  const command = ['netns', 'exec', first.netns, process.execPath, fileURLToPath(import.meta.url)];
-  const child = spawn('ip', [...command, PASS_ON], {
-    stdio: ['ignore', 'ignore', 'ignore', 'ipc'],
-  });
-  children.push(child);
-  const { port } = server.address() as AddressInfo;
-  child.send('server', server, () => server.close());
-  child.channel?.unref();
-  return `http://127.0.0.1:${port}`;
+async function isolateFiles(): Promise<void> {
+  await run('mount', '-t', 'tmpfs', 'tmpfs', '/run');
+  await run('mount', '-t', 'sysfs', 'sysfs', '/sys');
+  mkdirSync('/run/etc');
+  await run('mount', '--rbind', '/etc', '/run/etc');
+  await run('mount', '-t', 'tmpfs', 'tmpfs', '/etc');
+  for (const entry of readdirSync('/run/etc', { withFileTypes: true })) {
+    if (['hosts', 'netns', 'resolv.conf', 'weave'].includes(entry.name)) continue;
+    const path = join('/run/etc', entry.name);
+    symlinkSync(entry.isSymbolicLink() ? readlinkSync(path) : path, join('/etc', entry.name));
+  }
+  writeFileSync('/etc/hosts', '127.0.0.1 localhost\n');
+  // The demo sends no DNS queries, but a router without an upstream resolver shows a warning.
+  writeFileSync('/etc/resolv.conf', 'nameserver 192.0.2.53\n');
 }
 
-/** The other end of `servePage`. */
-function passOn(server: Server): void {
+async function createHosts(): Promise<void> {
+  for (const netns of ['host2', 'client', 'web']) await run('ip', 'netns', 'add', netns);
+  await run('ip', 'link', 'add', 'eth0', 'type', 'veth', 'peer', 'name', 'eth0', 'netns', 'host2');
+  for (const host of HOSTS) {
+    const ip: Argv = host === 'host1' ? ['ip'] : ['ip', '-n', host];
+    await run(...ip, 'address', 'add', `${UNDERLAY[host]}/24`, 'dev', 'eth0');
+    for (const link of ['lo', 'eth0']) await run(...ip, 'link', 'set', link, 'up');
+  }
+}
+
+/** Starts a router, and resolves once it has a connection to the other one. */
+async function startRouter(host: Host, password: string): Promise<void> {
+  mkdirSync(fileOf(host, ''));
+  writeFileSync(fileOf(host, 'password'), `${password}\n`, { mode: 0o600 });
+  const options = [
+    `--name=82:00:00:00:00:0${HOSTS.indexOf(host) + 1}`,
+    `--nickname=${host}`,
+    `--password-file=${fileOf(host, 'password')}`,
+    `--db-prefix=${fileOf(host, 'weave')}`,
+    `--socket=${fileOf(host, 'weave.sock')}`,
+    ...['--docker-api=', '--plugin=false', '--proxy=false'],
+    ...(host === 'host2' ? [UNDERLAY.host1] : []),
+  ];
+  const log = fileOf(host, 'weave.log');
+  const child = background(nodeIn(host, 'router/main.js', ...options), openSync(log, 'w'));
+  const router = new RouterClient(
+    httpTransport([{ kind: 'unix', path: fileOf(host, 'weave.sock') }]),
+  );
+  const deadlineMs = performance.now() + CONNECT_TIMEOUT_MS;
+  while (child.exitCode === null && performance.now() < deadlineMs) {
+    const report = await router.report().catch(() => null);
+    if (report?.Router.Connections?.some(({ State }) => State === 'established')) return;
+    await sleep(100);
+  }
+  const what = child.exitCode === null ? 'did not connect' : 'exited';
+  throw new Error(`the router on ${host} ${what}. Its log:\n${readFileSync(log, 'utf8')}`);
+}
+
+/** Runs a `weave` command, and prints it with its output. */
+async function show(host: Host, ...args: string[]): Promise<string> {
+  const output = await weave(host, ...args);
+  console.log(`${host}# weave ${args.join(' ')}\n${output}`);
+  return output;
+}
+
+/** Forwards connections from the user's browser to the dashboard of host1. */
+function forwardToDashboard(server: Server): void {
   server.on('connection', (browser) => {
-    const page = connect(PAGE_PORT, '127.0.0.1');
-    for (const socket of [browser, page]) {
-      socket.on('error', () => {
-        browser.destroy();
-        page.destroy();
-      });
-    }
-    browser.pipe(page).pipe(browser);
+    const dashboard = connect(DASHBOARD_PORT, '127.0.0.1');
+    browser.on('error', () => dashboard.destroy());
+    dashboard.on('error', () => browser.destroy());
+    browser.pipe(dashboard).pipe(browser);
   });
 }
 
-/** Until Ctrl+C, with some traffic to look at. */
-async function keepRunning(address: string): Promise<void> {
-  const server = ['netns', 'exec', second.workload, 'iperf3', '-s'];
-  children.push(spawn('ip', server, { stdio: 'ignore' }));
-  await new Promise((resolve) => setTimeout(resolve, 500));
-  const client = ['iperf3', '-c', second.overlay, '-t', '0', '-b', '20M'];
-  const traffic = ['netns', 'exec', first.workload, ...client];
-  children.push(spawn('ip', traffic, { stdio: 'ignore' }));
-  console.log(`\nThe hosts keep running until you press Ctrl+C. Their status page: ${address}`);
-  await new Promise(() => {});
-}
-
-function cleanUp(): void {
-  // At once: a router that stops in order still writes to the directory, which goes away.
-  for (const child of children) child.kill('SIGKILL');
-  for (const { netns, workload } of hosts) {
-    spawnSync('ip', ['netns', 'del', workload]);
-    spawnSync('ip', ['netns', 'del', netns]);
-  }
-  rmSync(directory, { recursive: true, force: true });
-}
-
-async function demo(): Promise<void> {
-  console.log('Creating two hosts in network namespaces, each with a router and a workload …');
-  buildHosts();
+/** @param server a listener in the user's network namespace, which is given only with `--keep`. */
+async function demo(server: Server | undefined): Promise<void> {
+  if (server !== undefined) forwardToDashboard(server);
+  console.log('Starting two hosts in network namespaces, each with a router and a workload …\n');
+  await isolateFiles();
+  await createHosts();
   const password = newNetworkPassword({ bytes: randomBytes });
-  writeFileSync(join(directory, 'password'), `${password}\n`, { mode: 0o600 });
-  startRouter(first, []);
-  startRouter(second, [first.underlay]);
-  for (const host of hosts) {
-    await waitFor('the router to start', host, () =>
-      weave(host, 'status').includes('Service: router'),
-    );
-    weave(host, 'attach', `${host.overlay}/24`, host.workload);
+  await Promise.all(HOSTS.map((host) => startRouter(host, password)));
+  await show('host1', 'status', 'connections');
+  const client = await show('host1', 'attach', 'client');
+  const web = await show('host2', 'attach', 'web');
+  background(workload('web', 'serve'));
+  console.log(`\nFrom client (${client}) to web (${web}), over the encrypted overlay:`);
+  console.log(await run(...workload('client', 'measure', web)));
+  if (server === undefined) {
+    console.log('\nThe demo is over. To explore its dashboard, run: npm start -- --demo --keep');
+    process.exit(0);
   }
-  for (const host of hosts) {
-    const connected = (): boolean => weave(host, 'status', 'connections').includes('established');
-    await waitFor('the connection between the routers', host, connected);
-  }
-  const address = await servePage();
-  console.log(`\nStatus page of host 1, while the demo runs: ${address}`);
-  const ping = ['ping', '-c', '5', '-i', '0.2', second.overlay];
-  show(`ping from ${first.overlay} to ${second.overlay}`, inNetns(first.workload, ...ping));
-  show('iperf3 over the overlay', iperf());
-  for (const host of hosts) {
-    show(`weave status connections, host ${host.number}`, weave(host, 'status', 'connections'));
-  }
-  if (process.argv.includes('--keep')) await keepRunning(address);
+  background(workload('client', 'trickle', web));
+  const { port } = server.address() as AddressInfo;
+  console.log(`\nDashboard:   http://127.0.0.1:${port}\nPress Ctrl+C to remove the two hosts.`);
 }
 
-async function main(): Promise<void> {
-  if (process.getuid?.() !== 0) {
-    console.error('The demo needs root, because it creates network namespaces.');
-    process.exit(1);
-  }
-  for (const signal of ['SIGINT', 'SIGTERM'] as const) {
-    process.on(signal, () => {
-      cleanUp();
-      process.exit(1);
-    });
-  }
-  try {
-    await demo();
-    console.log('\nRemoving the two hosts.');
-  } catch (error) {
-    console.error(error instanceof Error ? error.message : error);
-    process.exitCode = 1;
-  } finally {
-    cleanUp();
-  }
+// Outside its own namespaces, the demo would mount over this machine's /run.
+if (process.pid !== 1 || process.send === undefined) {
+  console.error('Start the demo with: npm start -- --demo');
+  process.exit(1);
 }
-
-if (process.argv.includes(PASS_ON)) {
-  process.once('message', (_text, server) => passOn(server as Server));
-} else await main();
+process.on('disconnect', () => process.exit(0));
+process.send('ready');
+const [, server] = await once(process, 'message');
+await demo(server).catch((error: unknown) => {
+  console.error(`The demo failed: ${errorText(error)}`);
+  process.exit(1);
+});

@@ -1,54 +1,131 @@
 /**
- * `npm start [-- PEER…]`: `weave launch`, with encryption: the first router of a network makes
- * a password, in a file that only root can read. `join` and `join-token` are the commands of `weave`.
+ * `npm start`: launches an encrypted router, or joins a network, and prints what the user needs
+ * next. Unlike `weave launch`, it prints the same summary with and without a terminal.
  */
-import { spawnSync } from 'node:child_process';
-import { existsSync, mkdirSync, writeFileSync } from 'node:fs';
-import { dirname, join } from 'node:path';
-import { fileURLToPath } from 'node:url';
+import { existsSync, mkdirSync, rmSync, statSync, writeFileSync } from 'node:fs';
+import { hostname } from 'node:os';
+import { dirname } from 'node:path';
 import { DEFAULT_PASSWORD_PATH } from '../api/defaults.js';
-import { EXIT } from '../cli/exit.js';
+import { RequestRefused } from '../api/transport.js';
+import { connect } from '../cli/commands/connect.js';
+import { join, joinToken } from '../cli/commands/join.js';
+import { launchRouter } from '../cli/commands/launch.js';
+import { describeThisHost } from '../cli/describe-this-host.js';
+import { CommandFailure, EXIT } from '../cli/exit.js';
+import { awaitConnection } from '../cli/first-connection.js';
+import { issueToken, joinLine } from '../cli/issue-token.js';
+import { optionValue, withoutOption } from '../cli/parse-words.js';
+import { readLocalFile } from '../router/options/io/local-files.js';
 import { settingsFromArguments } from '../router/options/option-sources.js';
+import { interpretStart } from '../router/options/router-config.js';
+import { checkoutContext, runMain } from './source-checkout.js';
 
-const cli = join(dirname(dirname(fileURLToPath(import.meta.url))), 'cli/weave.js');
+const CONNECT_TIMEOUT_MS = 5_000;
 
-/** @returns the exit code. */
-const weave = (...words: readonly string[]): number =>
-  spawnSync(process.execPath, [cli, ...words], { stdio: 'inherit' }).status ?? EXIT.failed;
+const given = process.argv.slice(2);
+const args = withoutOption('socket', given);
+const checkout = checkoutContext(optionValue('socket', given));
+/** The join command is for another clone, even if this host also has the package. */
+const context = { ...checkout, host: { ...checkout.host, isInstalled: false } };
+/** The summary replaces the line with peer name and PID that `weave launch` prints for scripts. */
+const quiet = { ...context, stdout: () => {} };
 
-function fail(text: string): never {
-  console.error(text);
-  process.exit(EXIT.failed);
-}
-
-function providePassword(args: readonly string[], [peer]: readonly string[]): void {
-  const given = args.some((arg) => /^--password(-file)?(=|$)/.test(arg));
-  if (given || (process.env['WEAVE_PASSWORD'] ?? '') !== '') return;
-  if (existsSync(DEFAULT_PASSWORD_PATH)) return;
-  // A password of its own would keep this host out of the network for ever.
+/**
+ * Creates an empty password file for a new network. The router fills it with a random password.
+ * @returns a function that removes the file again unless the router has filled it.
+ */
+function preparePasswordFile([peer]: readonly string[]): () => void {
+  const isGiven = args.some((arg) => /^--password(-file)?(=|$)/.test(arg));
+  if (isGiven || process.env['WEAVE_PASSWORD'] || existsSync(DEFAULT_PASSWORD_PATH))
+    return () => {};
+  // With a new password, the peer's network would never admit this host.
   if (peer !== undefined) {
-    fail(
+    throw new CommandFailure(
+      EXIT.failed,
       `This host doesn't have the password of ${peer}'s network. Run there:\n\n` +
-        '    npm start -- join-token\n\nThen run here the line that it prints. If that network is ' +
-        `not encrypted, run here: npm start -- --password= ${peer}`,
+        '    npm start -- join-token\n\nThen run the command that it prints on this host.\n' +
+        `If that network is not encrypted, run: npm start -- --password= ${peer}`,
     );
   }
-  mkdirSync(dirname(DEFAULT_PASSWORD_PATH), { recursive: true, mode: 0o755 });
-  // The router fills it.
+  const newDirectory = mkdirSync(dirname(DEFAULT_PASSWORD_PATH), { recursive: true, mode: 0o755 });
   writeFileSync(DEFAULT_PASSWORD_PATH, '', { mode: 0o600, flag: 'wx' });
+  return () => {
+    if (statSync(DEFAULT_PASSWORD_PATH, { throwIfNoEntry: false })?.size !== 0) return;
+    rmSync(newDirectory ?? DEFAULT_PASSWORD_PATH, { recursive: true });
+  };
 }
 
-if (process.getuid?.() !== 0) {
-  fail(
-    'npm start needs root, because the router creates a bridge and a TAP device. Run it like this, so ' +
-      'that root finds your Node:\n\n    sudo env "PATH=$PATH" npm start\n',
-  );
+/** Returns the dashboard's URL according to the arguments and the configuration file. */
+function dashboardUrl(routerArgs: readonly string[]): string | null {
+  const argv = ['status-addr', 'config'].flatMap((name) => {
+    const value = optionValue(name, routerArgs);
+    return value === null ? [] : `--${name}=${value}`;
+  });
+  const { version } = context.host;
+  const input = { argv, env: process.env, readFile: readLocalFile, hostName: hostname(), version };
+  const request = interpretStart(input);
+  const address = request.kind === 'run' ? request.loaded.config.status : null;
+  if (address?.kind !== 'tcp') return null;
+  const host = [null, '0.0.0.0', '::'].includes(address.host) ? '127.0.0.1' : `${address.host}`;
+  return `http://${host.includes(':') ? `[${host}]` : host}:${address.port}`;
 }
-const args = process.argv.slice(2);
-if (args[0] === 'join' || args[0] === 'join-token') process.exit(weave(...args));
-const { peers } = settingsFromArguments(args);
-providePassword(args, peers);
-const code = weave('launch', ...args);
-if (code !== EXIT.alreadyRunning) process.exit(code);
-if (peers.length > 0 && weave('connect', ...peers) !== 0) process.exit(EXIT.failed);
-process.exit(weave('join-token'));
+
+async function joinInstructions(): Promise<string> {
+  try {
+    const line = joinLine(await issueToken({ seconds: 3600, uses: 1 }, context), context);
+    return (
+      'To add a host, run this as root in a clone there. Keep it secret; it works once, within an hour:' +
+      `\n\n    ${line}`
+    );
+  } catch (error) {
+    if (!(error instanceof RequestRefused)) throw error;
+    return `No join token is available: ${error.message}`;
+  }
+}
+
+/** @param routerArgs the arguments with which the router was just launched, if it was. */
+async function printSummary(headline: string, routerArgs: readonly string[]): Promise<number> {
+  const address = (await describeThisHost(context)) ?? 'This host has no overlay address.';
+  const lines = [
+    `\n${headline} ${address}\n`,
+    `${await joinInstructions()}\n`,
+    `Dashboard:  ${dashboardUrl(routerArgs) ?? 'disabled by --status-addr'}`,
+    'Status:     npx weave status',
+    'Stop:       npm stop    (npm stop -- --purge also removes the bridge, state and password)',
+  ];
+  console.log(lines.join('\n'));
+  return EXIT.ok;
+}
+
+async function reportConnection(): Promise<void> {
+  const { Targets: targets } = (await context.router.report()).Router;
+  if (targets === null || targets.length === 0) return;
+  const problem = await awaitConnection(context, CONNECT_TIMEOUT_MS);
+  if (problem !== null) context.note(`The router is not connected yet.\n${problem}`);
+}
+
+async function start(): Promise<number> {
+  const [command, ...words] = args;
+  if (command === 'join-token') return await joinToken.run(words, context);
+  if (command === 'join') {
+    const code = await join.run(words, quiet);
+    return code === EXIT.ok ? await printSummary('Weave Net is running.', words) : code;
+  }
+  const { peers } = settingsFromArguments(args);
+  if (!args.includes('--take-over') && (await context.router.isRunning())) {
+    if (peers.length < args.length) {
+      const text = "Weave Net is already running. To change its options, run 'npm stop' first.";
+      throw new CommandFailure(EXIT.alreadyRunning, text);
+    }
+    if (peers.length > 0) await connect.run(peers, context);
+    await reportConnection();
+    return await printSummary('Weave Net is already running.', []);
+  }
+  const removeUnusedFile = preparePasswordFile(peers);
+  const code = await launchRouter(args, quiet).finally(removeUnusedFile);
+  if (code !== EXIT.ok || args.includes('--check-config')) return code;
+  await reportConnection();
+  return await printSummary('Weave Net is running.', args);
+}
+
+await runMain(start);

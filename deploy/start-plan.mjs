@@ -1,0 +1,163 @@
+/**
+ * Decides what `npm start` can do on this machine: launch a router, run the demo, or neither.
+ * This is plain JavaScript because it runs before anything is installed or built.
+ */
+import { spawnSync } from 'node:child_process';
+import { closeSync, openSync, readFileSync } from 'node:fs';
+import { unshareOptions } from './run-demo.mjs';
+import { findProgram, installAdvice, packageManager } from './start-tools.mjs';
+
+/** The bit number in a capability set. Source: capabilities(7). */
+const CAP_NET_ADMIN = 12n;
+
+/** Sysctls that restrict user namespaces, each with the value that blocks them and a fix. */
+const USER_NAMESPACE_SYSCTLS = [
+  { key: 'kernel.apparmor_restrict_unprivileged_userns', blocking: '1', allowing: '0' },
+  { key: 'kernel.unprivileged_userns_clone', blocking: '0', allowing: '1' },
+  { key: 'user.max_user_namespaces', blocking: '0', allowing: '1000' },
+];
+
+/** sudo resets PATH, which would hide a Node that a version manager installed. */
+const SUDO = 'sudo env "PATH=$PATH"';
+
+const quote = (word) =>
+  /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
+
+/** Returns the command that repeats `npm start` as root. A password argument is not echoed. */
+function asRoot(args) {
+  const shown = args.map((word, i) =>
+    /^--?password$/.test(args[i - 1] ?? '')
+      ? 'PASSWORD'
+      : quote(word.replace(/^(--?password=).+/s, '$1PASSWORD')),
+  );
+  return [SUDO, 'npm start', ...(args.length === 0 ? [] : ['--', ...shown])].join(' ');
+}
+
+function readSysctl(key) {
+  try {
+    return readFileSync(`/proc/sys/${key.replaceAll('.', '/')}`, 'utf8').trim();
+  } catch {
+    return null;
+  }
+}
+
+/** Returns the error code from opening /dev/net/tun, or null if it can be opened. */
+function tunError() {
+  try {
+    closeSync(openSync('/dev/net/tun', 'r+'));
+    return null;
+  } catch (error) {
+    return error.code;
+  }
+}
+
+/** Creates the demo's namespaces and mounts, and discards them. Returns the error, or null. */
+function namespaceError(inUserNamespace) {
+  const mounts = 'mount -t tmpfs tmpfs /run && mount -t sysfs sysfs /sys';
+  const argv = [...unshareOptions(inUserNamespace), 'sh', '-c', mounts];
+  const { status, stderr, error } = spawnSync(findProgram('unshare'), argv, { encoding: 'utf8' });
+  return status === 0 ? null : (error?.message ?? stderr.trim().split('\n')[0]);
+}
+
+/** Collects the facts that `planStart` needs, without changing the machine. */
+export function inspectHost() {
+  const [, capabilities] = /^CapEff:\s*(\w+)/m.exec(readFileSync('/proc/self/status', 'utf8'));
+  return {
+    isRoot: process.getuid() === 0,
+    hasNetAdmin: ((BigInt(`0x${capabilities}`) >> CAP_NET_ADMIN) & 1n) === 1n,
+    tunError: tunError(),
+    packageManager: packageManager(),
+    hasProgram: (name) => findProgram(name) !== null,
+    namespaceError,
+    readSysctl,
+  };
+}
+
+function tunProblem({ tunError, isRoot }, args) {
+  if (tunError === null) return null;
+  const sudo = isRoot ? '' : 'sudo ';
+  if (tunError === 'EACCES' && !isRoot) {
+    return (
+      'This user may not open /dev/net/tun. Most distributions allow it. Run either command:\n' +
+      `    sudo chmod 666 /dev/net/tun\n    ${asRoot(args)}`
+    );
+  }
+  const state = tunError === 'ENOENT' ? 'is missing' : `cannot be opened (${tunError})`;
+  return (
+    `/dev/net/tun ${state}, and the router needs it for its TAP device.\n` +
+    `    On a host, run:          ${sudo}modprobe tun\n` +
+    '    Start a container with:  --cap-add NET_ADMIN --device /dev/net/tun'
+  );
+}
+
+/** Returns `{ inUserNamespace }` if the demo can create its namespaces, or else `{ problem }`. */
+function planNamespaces(host) {
+  const missing = ['unshare', 'mount'].filter((name) => !host.hasProgram(name));
+  if (missing.length > 0) return { problem: installAdvice(missing, host) };
+  if (host.isRoot && host.hasNetAdmin && host.namespaceError(false) === null) {
+    return { inUserNamespace: false };
+  }
+  const error = host.namespaceError(true);
+  if (error === null) return { inUserNamespace: true };
+  const lines = [`The demo cannot create its namespaces (${error}).`];
+  const sysctl = USER_NAMESPACE_SYSCTLS.find(
+    ({ key, blocking }) => host.readSysctl(key) === blocking,
+  );
+  if (!host.isRoot) lines.push(`    Run the demo as root:    ${asRoot(['--demo'])}`);
+  if (sysctl !== undefined) {
+    const command = `${host.isRoot ? '' : 'sudo '}sysctl -w ${sysctl.key}=${sysctl.allowing}`;
+    lines.push(`    Allow user namespaces:   ${command}    # for all users, until the next boot`);
+  }
+  lines.push('    In a container, the demo needs --privileged.');
+  return { problem: lines.join('\n') };
+}
+
+/** Explains why this process may not launch a router, or returns null if it may. */
+function privilegeProblem({ isRoot, hasNetAdmin }, args) {
+  if (!isRoot) {
+    // The token arrives on standard input, so only the second half of the pipeline needs sudo.
+    const pipe = args[0] === 'join' ? 'echo TOKEN | ' : '';
+    return (
+      'A router on this host needs root, because it creates a bridge and a TAP device. To launch one:\n' +
+      `    ${pipe}${asRoot(args)}`
+    );
+  }
+  if (hasNetAdmin) return null;
+  return (
+    'This process is root but lacks CAP_NET_ADMIN, which the router needs to create its bridge.\n' +
+    '    Start a container with:  --cap-add NET_ADMIN --device /dev/net/tun'
+  );
+}
+
+/**
+ * @param host the result of `inspectHost`.
+ * @param args the arguments of `npm start`.
+ * @returns `mode`, which is `router`, `demo` or `impossible`; `messages` for the user; and for the
+ *   demo, `inUserNamespace`.
+ */
+export function planStart(host, args) {
+  const asksDemo = args.includes('--demo');
+  const demoArgs = args.filter((word) => word === '--demo' || word === '--keep');
+  const routerArgs = args.filter((word) => !demoArgs.includes(word));
+  const impossible = (...problems) => ({
+    mode: 'impossible',
+    messages: [...problems.filter(Boolean), 'Nothing was started or changed.'],
+  });
+  if (demoArgs.length > 0 && (!asksDemo || routerArgs.length > 0)) {
+    return impossible('Usage of the demo: npm start -- --demo [--keep]');
+  }
+  const privilege = asksDemo ? null : privilegeProblem(host, args);
+  const tun = tunProblem(host, args);
+  if (!asksDemo && privilege === null) {
+    return tun === null ? { mode: 'router', messages: [] } : impossible(tun);
+  }
+  // Router arguments ask for a real router, and the demo is no substitute for that.
+  if (routerArgs.length > 0) return impossible(privilege, host.isRoot && tun);
+  const { problem, inUserNamespace } = planNamespaces(host);
+  if (tun !== null || problem !== undefined) {
+    return impossible(privilege, privilege && 'The two-host demo cannot run either:', tun, problem);
+  }
+  const instead =
+    'Running the two-host demo instead, in a user namespace. It changes nothing outside this directory.';
+  return { mode: 'demo', inUserNamespace, messages: asksDemo ? [] : [privilege, instead] };
+}

@@ -1,0 +1,126 @@
+/** `npm start` and `npm stop` without a terminal, on hosts with their own network and files. */
+import assert from 'node:assert/strict';
+import { e2e } from '../../support/e2e.js';
+import { run } from '../../support/shell.js';
+import { projectRoot } from '../../support/vectors.js';
+
+const UNSHARE = 'unshare --net --pid --mount --uts --fork --kill-child --mount-proc';
+
+/** Prepares an empty host. `traces` lists everything that a router could leave on it. */
+const PRELUDE = `
+  cd "$PROJECT"
+  for directory in /etc /run /var/lib /var/log /dev/net; do mount -t tmpfs tmpfs $directory; done
+  mknod -m 666 /dev/net/tun c 10 200
+  echo '127.0.0.1 localhost' > /etc/hosts
+  ip link set lo up
+  npm() { verb=$1; shift; $AS "$NODE" deploy/bootstrap.mjs $verb "$@"; }
+  traces() {
+    find /etc /run /var/lib /var/log -mindepth 1 ! -path '/run/mount*' ! -path /etc/hosts
+    grep weave /etc/hosts; nft list tables; ip -o link | grep -v ' lo:\\| eth[01]@'; true
+  }`;
+
+/** Runs a script on a new host. @returns its output, split at the lines that `echo ==` prints. */
+async function onNewHost(script: string, env: Record<string, string> = {}): Promise<string[]> {
+  const argv = [...UNSHARE.split(' '), 'sh', '-c', `exec 2>&1; ${PRELUDE}\n${script}`];
+  const { stdout } = await run(argv, {
+    env: { PROJECT: projectRoot, NODE: process.execPath, NODE_EXTRA_CA_CERTS: '', ...env },
+    timeoutMs: 120_000,
+  });
+  return stdout.split('==\n');
+}
+
+const SUMMARY = new RegExp(
+  [
+    'This host is 10\\.\\d+\\.\\d+\\.\\d+, host\\d\\.weave\\.local\\.',
+    '^ +echo weave-\\S+ \\| npm start -- join 192\\.0\\.2\\.\\d$',
+    '^Dashboard: +http://127\\.0\\.0\\.1:6782$',
+    '^Stop: +npm stop',
+  ].join('[\\s\\S]*'),
+  'm',
+);
+
+e2e('npm start prints a join command that works, and npm stop cleans up', ['unshare'], async () => {
+  const second = `${PRELUDE}
+    ip link add eth1 type veth peer name eth0 netns /proc/self/fd/3
+    ip address add 192.0.2.2/24 dev eth1; ip link set eth1 up
+    nsenter --net=/proc/self/fd/3 sh -c 'ip address add 192.0.2.1/24 dev eth0; ip link set eth0 up'
+    echo host2 > /proc/sys/kernel/hostname; echo 22222222222222222222222222222222 > /etc/machine-id
+    echo ready >&4
+    eval "$(sed -n 's/npm start --/npm start/; /echo weave-/p')"`;
+  const [idle, first, again, joined, stopped, purged, traces] = await onNewHost(
+    `npm stop; echo ==
+    echo host1 > /proc/sys/kernel/hostname
+    mkfifo /run/command /run/ready
+    exec 3< /proc/self/ns/net
+    ${UNSHARE} sh -c "$SECOND" < /run/command 4> /run/ready > /run/joined 2>&1 &
+    exec 5> /run/command; read ready < /run/ready; rm /run/command /run/ready
+    npm start 5>&-; echo ==
+    npm start | tee /dev/fd/5; exec 5>&-; echo ==
+    wait $!; cat /run/joined; rm /run/joined; echo ==
+    npm stop; npm stop; echo ==
+    npm stop --purge; echo ==
+    traces`,
+    { SECOND: second },
+  );
+  assert.equal(idle, 'Weave Net is not running.\n');
+  for (const output of [first, again, joined]) assert.match(`${output}`, SUMMARY);
+  assert.match(`${again}`, /already running/);
+  assert.match(`${joined}`, /^Connected to host1, encrypted\.$/m);
+  assert.match(`${stopped}`, /^Weave Net has stopped\.[\s\S]*\nWeave Net is not running\.\n$/);
+  assert.match(`${purged}`, /^Removed the router/m);
+  assert.equal(traces, '');
+});
+
+const BROKEN_HOSTS = {
+  '/dev/net/tun': [
+    'rm /dev/net/tun',
+    /\/dev\/net\/tun is missing.*[\s\S]*--device \/dev\/net\/tun/,
+  ],
+  CAP_NET_ADMIN: [
+    'AS="setpriv --bounding-set=-net_admin"',
+    /CAP_NET_ADMIN[\s\S]*--cap-add NET_ADMIN/,
+  ],
+} as const;
+
+for (const [missing, [breakHost, advice]] of Object.entries(BROKEN_HOSTS)) {
+  e2e(`a start without ${missing} explains the fix and leaves nothing`, ['setpriv'], async () => {
+    const outputs = await onNewHost(`${breakHost}
+      npm start --mtu=1300; echo "exit $?"; echo ==
+      $AS "$NODE" dist/cli/weave.js launch --password=a-long-password; echo "exit $?"; echo ==
+      $AS "$NODE" dist/cli/weave.js join 192.0.2.1 < /dev/null; echo "exit $?"; echo ==
+      $AS "$NODE" dist/router/main.js; echo "exit $?"; echo ==
+      traces`);
+    assert.equal(outputs.pop(), '');
+    assert.equal(outputs.length, 4);
+    for (const output of outputs) {
+      assert.match(output, advice);
+      assert.match(output, /^exit 1$/m);
+    }
+  });
+}
+
+e2e('npm start with a wrong option leaves no password file', ['unshare'], async () => {
+  const [output, traces] = await onNewHost('npm start --no-such-option; echo ==; traces');
+  assert.match(`${output}`, /unknown option/);
+  assert.equal(traces, '');
+});
+
+e2e('the unprivileged demo serves its dashboard and leaves nothing', ['setpriv'], async (_, t) => {
+  // Root without CAP_NET_ADMIN takes the path of an ordinary user, but can read any checkout.
+  const unprivileged = ['setpriv', '--bounding-set=-net_admin,-sys_admin'];
+  if ((await run([...unprivileged, 'unshare', '-Urn', 'true'])).code !== 0) {
+    return t.skip('needs unprivileged user namespaces');
+  }
+  const fetchPage = "fetch('http://127.0.0.1:6782/status').then((r) => r.text()).then(console.log)";
+  const [demo, page, ended, traces] = await onNewHost(`mkfifo /run/output
+    ${unprivileged.join(' ')} "$NODE" deploy/bootstrap.mjs start --demo --keep > /run/output &
+    sed '/Ctrl+C/q' /run/output; rm /run/output; echo ==
+    "$NODE" -e "${fetchPage}"; echo ==
+    kill -TERM $!; wait $!; echo "exit $?"; echo ==
+    traces; grep -ls weaver /proc/[0-9]*/comm`);
+  assert.match(`${demo}`, /established encrypted[\s\S]*^Throughput: +[1-9]\d* Mbit\/s/m);
+  assert.match(`${demo}`, /^Dashboard: +http:\/\/127\.0\.0\.1:6782$/m);
+  assert.match(`${page}`, /Peers: 2 /);
+  assert.equal(ended, 'exit 0\n');
+  assert.equal(traces, '');
+});
