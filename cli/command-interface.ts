@@ -35,7 +35,10 @@ export interface Command {
   run(words: readonly string[], context: CommandContext): Promise<number>;
 }
 
-/** Under one heading of `weave --help`. */
+/** The parts of a command that help and shell completion use. */
+export type CommandDescription = Omit<Command, 'run'>;
+
+/** The commands under one heading of `weave help --all`. */
 export type CommandGroup = readonly [title: string, commands: readonly Command[]];
 
 export function printResult(context: CommandContext, text: string, value: unknown): void {

@@ -1,5 +1,5 @@
-/** All commands, in the order of `weave --help`. */
-import type { CommandGroup } from './command-interface.js';
+/** All commands, in the order of `weave help --all`. */
+import type { Command, CommandGroup } from './command-interface.js';
 import { allow } from './commands/allow.js';
 import { attach, detach } from './commands/attach.js';
 import { bugreport } from './commands/bugreport.js';
@@ -34,6 +34,22 @@ export const COMMAND_GROUPS: readonly CommandGroup[] = [
   ['Docker', [env, config, dockerBridgeIp, bridgeType]],
   ['Rules and routes', [allow, route]],
   ['Network policies', [npc]],
+];
+
+/** The commands that `weave help` lists, in the order in which a new user needs them. */
+export const EVERYDAY_COMMANDS: readonly Command[] = [
+  launch,
+  joinToken,
+  join,
+  status,
+  doctor,
+  ping,
+  attach,
+  detach,
+  ps,
+  allow,
+  stop,
+  reset,
 ];
 
 /** Other names of commands, which scripts use. */

@@ -1,11 +1,14 @@
 /** Completion of commands and their options for shells, made from the same lists as `--help`. */
-import type { Command, CommandGroup } from './command-interface.js';
+import type { CommandDescription, CommandGroup } from './command-interface.js';
+import { HELP_COMMAND } from './help.js';
 
 export const SHELLS = ['bash', 'zsh', 'fish'] as const;
 export type Shell = (typeof SHELLS)[number];
 
 /** Fixed words after a command: options with dashes, and names such as the pages of `status`. */
-function wordsOf({ options = [] }: Command): { word: string; meaning: string; takes: boolean }[] {
+function wordsOf({
+  options = [],
+}: CommandDescription): { word: string; meaning: string; takes: boolean }[] {
   return options.flatMap(([left, meaning]) => {
     const [word = '', ...value] = left.split(/[ =]/);
     if (!/^(--?[a-z][a-z-]*|[a-z][a-z-]+)$/.test(word)) return [];
@@ -14,12 +17,12 @@ function wordsOf({ options = [] }: Command): { word: string; meaning: string; ta
 }
 
 export function completion(shell: Shell, groups: readonly CommandGroup[]): string {
-  const commands = groups.flatMap(([, group]) => group);
+  const commands = [...groups.flatMap(([, group]) => group), HELP_COMMAND];
   if (shell === 'bash') return bash(commands);
   return shell === 'zsh' ? zsh(commands) : fish(commands);
 }
 
-function bash(commands: readonly Command[]): string {
+function bash(commands: readonly CommandDescription[]): string {
   const cases = commands.map((command) => {
     const words = wordsOf(command).map(({ word }) => word);
     return `    ${command.name}) words='${[...words, '--help'].join(' ')}' ;;\n`;
@@ -31,7 +34,7 @@ function bash(commands: readonly Command[]): string {
     `    case \${COMP_WORDS[i]} in -*) ;; *) command=\${COMP_WORDS[i]}; break ;; esac\n` +
     '  done\n' +
     '  case $command in\n' +
-    `    '') words='${commands.map(({ name }) => name).join(' ')} help' ;;\n` +
+    `    '') words='${commands.map(({ name }) => name).join(' ')}' ;;\n` +
     `${cases.join('')}  esac\n` +
     '  COMPREPLY=($(compgen -W "$words" -- "$current"))\n' +
     '}\n' +
@@ -42,7 +45,7 @@ function bash(commands: readonly Command[]): string {
 /** Inside single quotes of a shell, and without the characters that zsh reads as separators. */
 const quoted = (text: string): string => text.replaceAll("'", '’').replaceAll(/[[\]:]/g, ' ');
 
-function zsh(commands: readonly Command[]): string {
+function zsh(commands: readonly CommandDescription[]): string {
   const describe = (list: readonly (readonly [word: string, meaning: string])[]): string =>
     list.map(([word, meaning]) => `'${word}:${quoted(meaning)}'`).join(' ');
   const cases = commands.map((command) => {
@@ -61,7 +64,7 @@ function zsh(commands: readonly Command[]): string {
   );
 }
 
-function fish(commands: readonly Command[]): string {
+function fish(commands: readonly CommandDescription[]): string {
   const lines = commands.flatMap((command) => [
     `complete -c weave -n __fish_use_subcommand -f -a ${command.name} -d '${quoted(command.summary)}'`,
     ...wordsOf(command).map(({ word, meaning, takes }) => {

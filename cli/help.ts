@@ -1,6 +1,6 @@
-/** What `weave --help` and `weave COMMAND --help` print. */
+/** What `weave help`, `weave help --all` and `weave COMMAND --help` print. */
 import { helpTable } from '../core/help-table.js';
-import type { Command, CommandGroup } from './command-interface.js';
+import type { Command, CommandDescription, CommandGroup } from './command-interface.js';
 
 /** Before or behind any command. */
 export const commandOptions = [
@@ -11,22 +11,50 @@ export const commandOptions = [
   ],
   ['--output text|json', 'format of results and errors (default: text)'],
   ['--local', 'accepted for compatibility; has no effect'],
+  [
+    '-h, --help',
+    "explain a command; 'weave help' lists the everyday ones, and 'weave help --all' lists all",
+  ],
 ] as const;
 
-export function overview(commandGroups: readonly CommandGroup[]): string {
+export const HELP_COMMAND: CommandDescription = {
+  name: 'help',
+  summary: 'list the everyday commands, or explain one command',
+  usage: ['help [--all | COMMAND]'],
+  options: [['--all', 'list all commands and the options that they share']],
+};
+
+const USAGE = 'Usage: weave [OPTION...] COMMAND [ARGUMENT...]\n';
+
+/** Formats the first help that a new user sees. It must fit in 24 lines of 80 columns. */
+export function shortHelp(commands: readonly Command[]): string {
+  const width = Math.max(...commands.map(({ name }) => name.length));
+  const rows = commands.map(({ name, summary }) => `  ${name.padEnd(width)}  ${summary}\n`);
+  return `${USAGE}
+Everyday commands:
+${rows.join('')}
+Example: connect two hosts, as root.
+  host1# weave launch                         # prints the next command
+  host2# echo TOKEN | weave join 192.0.2.1
+  host2# ping host1.weave.local
+
+'weave COMMAND -h' explains a command. 'weave help --all' lists all commands.
+`;
+}
+
+export function fullHelp(commandGroups: readonly CommandGroup[]): string {
   const groups = commandGroups.map(
     ([title, commands]) =>
       `\n${title}:\n${helpTable(commands.map(({ name, summary }) => [name, summary]))}`,
   );
   return (
-    `Usage: weave [OPTION...] COMMAND [ARGUMENT...]\n${groups.join('')}` +
+    `${USAGE}${groups.join('')}` +
     `\nOptions:\n${helpTable(commandOptions)}` +
-    "\n'weave COMMAND --help' explains the arguments of a command.\n" +
-    "'weave completion bash|zsh|fish' prints a script that completes commands in that shell.\n"
+    "\n'weave completion bash|zsh|fish' prints a script that completes commands in that shell.\n"
   );
 }
 
-export function commandHelp({ usage, summary, options = [] }: Command): string {
+export function commandHelp({ usage, summary, options = [] }: CommandDescription): string {
   const forms = usage.map((form, index) => `${index === 0 ? 'Usage:' : '      '} weave ${form}\n`);
   const text = summary.charAt(0).toUpperCase() + summary.slice(1);
   return `${forms.join('')}\n${text}.\n${options.length > 0 ? `\n${helpTable(options)}` : ''}`;

@@ -6,11 +6,17 @@ import { RouterClient } from '../api/router-client.js';
 import type { Transport } from '../api/transport.js';
 import { closestWord } from '../core/did-you-mean.js';
 import type { Command, CommandContext } from './command-interface.js';
-import { ALIASES, COMMAND_GROUPS, REMOVED, UNSUPPORTED } from './command-list.js';
+import {
+  ALIASES,
+  COMMAND_GROUPS,
+  EVERYDAY_COMMANDS,
+  REMOVED,
+  UNSUPPORTED,
+} from './command-list.js';
 import { STATUS_PAGES } from './commands/status.js';
 import { completion, SHELLS } from './completion.js';
 import { CommandFailure, commandFailure, EXIT, UsageFailure } from './exit.js';
-import { commandHelp, helpData, overview } from './help.js';
+import { commandHelp, fullHelp, helpData, shortHelp } from './help.js';
 import type { HostActions } from './host-actions.js';
 import { optionValue } from './parse-words.js';
 
@@ -50,18 +56,21 @@ function usageError(message: string, name: string | undefined): string {
   return `${command}: ${message}; see '${command} --help'`;
 }
 
-const findCommand = (name: string | undefined): Command | undefined =>
-  COMMAND_GROUPS.flatMap(([, commands]) => commands).find((command) => command.name === name);
+function findCommand(word: string): Command | undefined {
+  const name = ALIASES.get(word) ?? word;
+  return COMMAND_GROUPS.flatMap(([, all]) => all).find((command) => command.name === name);
+}
 
 async function runCommand(shared: Shared, modules: RunModules): Promise<number> {
-  const [name, ...rest] = shared.words;
-  if (isHelp(name, rest)) {
-    const command = findCommand(name === 'help' || name === '--help' ? rest[0] : name);
-    if (shared.json) modules.stdout(`${JSON.stringify(helpData(COMMAND_GROUPS, command))}\n`);
-    else modules.stdout(command === undefined ? overview(COMMAND_GROUPS) : commandHelp(command));
-    return EXIT.ok;
+  const [name = 'help', ...rest] = shared.words;
+  if (['help', '--help', '-h'].includes(name)) return printHelp(rest[0] ?? '', shared, modules);
+  const command = findCommand(name);
+  if (asksForHelp(name, rest)) {
+    // `launch` prints its own help, because it appends the options of `weaver`.
+    if (command?.name === 'launch')
+      return await command.run(['--help'], contextOf(shared, modules));
+    return printHelp(name, shared, modules);
   }
-  if (name === undefined) throw new UsageFailure('expected a command');
   if (name === 'completion') {
     const shell = SHELLS.find((one) => one === rest[0]);
     if (shell === undefined) throw new UsageFailure(`expected ${SHELLS.join(', ')}`);
@@ -77,7 +86,6 @@ async function runCommand(shared: Shared, modules: RunModules): Promise<number> 
   }
   const reason = UNSUPPORTED.get(name);
   if (reason !== undefined) throw new CommandFailure(EXIT.failed, `weave ${name}: ${reason}`);
-  const command = findCommand(ALIASES.get(name) ?? name);
   // Starts like the original's text.
   if (command === undefined) {
     const near = closestWord(
@@ -87,17 +95,33 @@ async function runCommand(shared: Shared, modules: RunModules): Promise<number> 
     const hint = STATUS_PAGES.has(name)
       ? `use 'weave status ${name}'`
       : near === undefined
-        ? "see 'weave --help'"
+        ? "see 'weave help --all'"
         : `did you mean 'weave ${near}'?`;
     throw new CommandFailure(EXIT.failed, `Unknown 'weave' command: ${name}; ${hint}`);
   }
   return await command.run(rest, contextOf(shared, modules));
 }
 
-function isHelp(name: string | undefined, rest: readonly string[]): boolean {
-  if (name === 'help' || name === '--help') return true;
-  // `weaver` answers `launch --help`; the original takes `version --help` for a wrong argument.
-  return rest.includes('--help') && name !== 'launch' && name !== 'version';
+/** Reports whether the arguments before `--` ask for the help of the named command. */
+function asksForHelp(name: string, words: readonly string[]): boolean {
+  const args = words.includes('--') ? words.slice(0, words.indexOf('--')) : words;
+  if (args.includes('--help')) return true;
+  const command = findCommand(name);
+  if (command === undefined && name !== 'completion') return false;
+  // Some commands have `-h NAME`, as in Weave Net 2. For them, `-h` means help only on its own, so
+  // that `weave dns-add ADDRESS -h $UNSET` still fails.
+  const takesName = command?.options?.some(([option]) => option.startsWith('-h ')) ?? false;
+  return args.includes('-h') && (!takesName || words.length === 1);
+}
+
+/** @param topic the name of a command, or `--all`. Any other word selects the short help. */
+function printHelp(topic: string, { json }: Shared, { stdout }: RunModules): number {
+  const command = findCommand(topic);
+  if (json) stdout(`${JSON.stringify(helpData(COMMAND_GROUPS, command))}\n`);
+  else if (command !== undefined) stdout(commandHelp(command));
+  else if (topic === '--all' || topic === 'completion') stdout(fullHelp(COMMAND_GROUPS));
+  else stdout(shortHelp(EVERYDAY_COMMANDS));
+  return EXIT.ok;
 }
 
 function contextOf({ words, socket, json }: Shared, modules: RunModules): CommandContext {

@@ -15,7 +15,7 @@ const listed = (title: string, items: readonly string[]): string[] =>
 
 export const allow: Command = {
   name: 'allow',
-  summary: 'let a workload or host accept only what its rules allow; list the rules',
+  summary: 'restrict access to a workload or host, or list the rules',
   usage: ['allow', 'allow [--yes] FROM TO[:PORT]', 'allow [--yes] --remove FROM TO[:PORT]'],
   options: [
     ['FROM', "a name of workloads or of a host, an address, a network, 'any' or 'nobody'"],

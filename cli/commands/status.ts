@@ -1,9 +1,13 @@
 /** `weave status [PAGE]`. Source: docs/reference/cli.md 5. */
 import type { RouterClient } from '../../api/router-client.js';
 import { closestWord } from '../../core/did-you-mean.js';
-import type { Command } from '../command-interface.js';
-import { CommandFailure, EXIT, failUnreachable } from '../exit.js';
+import { printable } from '../../core/text.js';
+import type { Command, CommandContext } from '../command-interface.js';
+import { diagnoseServices } from '../doctor/checks.js';
+import { sourcesOf } from '../doctor/sources.js';
+import { CommandFailure, commandFailure, EXIT, failUnreachable } from '../exit.js';
 import { expectNoWords, parseWords } from '../parse-words.js';
+import { statusSummary } from '../status-summary.js';
 import { npcStatus } from './npc.js';
 
 /** Pages, and the part of the report that holds the same data. */
@@ -19,9 +23,16 @@ export const STATUS_PAGES: ReadonlyMap<string, string> = new Map([
 
 export const status: Command = {
   name: 'status',
-  summary: 'show the state of the router, or of one part in detail',
-  usage: ['status [targets | connections | peers | members | multicast | dns | ipam | npc]'],
+  summary: 'show the health of the network, or the details of one part',
+  usage: [
+    'status [--full]',
+    'status targets | connections | peers | members | multicast | dns | ipam | npc',
+  ],
   options: [
+    [
+      '--full',
+      'all services, in the format of Weave Net 2 (default when output is not a terminal)',
+    ],
     ['targets', 'peers that the router was told to connect to'],
     ['connections', 'connections to other peers, with the reason of failures'],
     ['peers', 'all peers of the network and their connections'],
@@ -32,7 +43,8 @@ export const status: Command = {
     ['npc', 'network policies on this host'],
   ],
   async run(words, context) {
-    const [page = null, ...others] = (await parseWords(words)).positionals;
+    const { positionals, switches } = await parseWords(words, { switches: ['full'] });
+    const [page = null, ...others] = positionals;
     expectNoWords(others);
     if (page === 'npc') return await npcStatus(context);
     if (page !== null && !STATUS_PAGES.has(page)) {
@@ -41,16 +53,38 @@ export const status: Command = {
       const hint = near === undefined ? '' : `; did you mean 'weave status ${near}'?`;
       throw new CommandFailure(EXIT.failed, `Invalid 'weave status' sub-command: ${page}${hint}`);
     }
-    const { router, json, stdout } = context;
+    const { router, host, json, stdout } = context;
     if (json) {
       stdout(`${await failUnreachable(jsonPage(page, router))}\n`);
-    } else {
-      const text = await failUnreachable(router.statusPage(page));
-      stdout(page === null ? `\n${text}\n` : text);
+      return EXIT.ok;
     }
+    // This request also determines the exit code, which must not depend on the terminal.
+    const body = await failUnreachable(router.statusPage(page));
+    const text = page === null ? `\n${body}\n` : body;
+    if (host.terminalRows() === null) {
+      stdout(text);
+      return EXIT.ok;
+    }
+    const summary = page === null && !switches.has('full') ? await fetchSummary(context) : null;
+    // A Weave Net 2 router does not escape control characters in the nicknames of its peers.
+    stdout(summary ?? text.split('\n').map(printable).join('\n'));
     return EXIT.ok;
   },
 };
+
+/** Returns null, after printing the reason, if the router cannot supply the data for a verdict. */
+async function fetchSummary(context: CommandContext): Promise<string | null> {
+  const { router, note } = context;
+  try {
+    const [overview, report] = await Promise.all([router.overview(), router.report()]);
+    return statusSummary(overview, report, await diagnoseServices(sourcesOf(context), report));
+  } catch (error) {
+    const failure = commandFailure(error);
+    if (failure === null) throw error;
+    note(`UNKNOWN: No health summary (${printable(failure.message)})`);
+    return null;
+  }
+}
 
 /** Taken from the router's text unparsed where possible, since it holds 64-bit integers. */
 async function jsonPage(page: string | null, router: RouterClient): Promise<string> {

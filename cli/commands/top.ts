@@ -11,6 +11,7 @@ import {
 import type { Command } from '../command-interface.js';
 import { EXIT, UsageFailure } from '../exit.js';
 import { expectNoWords, parseWords } from '../parse-words.js';
+import { formatTable } from '../table.js';
 
 const DEFAULT_SECONDS = 2;
 /** Clears the terminal and goes to its first line. */
@@ -125,21 +126,7 @@ const flowCells = ({ from, to, service, bytesPerSecond }: OverviewFlow): string[
   ...[from, to, service, rateText(8 * bytesPerSecond)],
 ];
 
-/** @returns an empty line, the titles, and a line for each row. */
+/** Formats a table with an empty line above it. */
 function table(titles: readonly string[], rows: readonly (readonly string[])[]): string[] {
-  const widths = titles.map((title, column) =>
-    // A fault may be longer than its column.
-    Math.max(
-      title.length,
-      ...rows.map(
-        (row) => (row.length === titles.length || column < 2 ? (row[column] ?? '') : '').length,
-      ),
-    ),
-  );
-  const line = (row: readonly string[]): string =>
-    `${row
-      .map((text, column) => text.padEnd(widths[column] ?? 0))
-      .join('  ')
-      .trimEnd()}\n`;
-  return ['\n', ...[titles, ...rows].map(line)];
+  return ['', ...formatTable(titles, rows)].map((line) => `${line}\n`);
 }

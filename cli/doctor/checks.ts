@@ -48,6 +48,28 @@ function aboutLeftovers(see: Sources): Finding[] {
     : [ok('leftovers', `the next router uses what the last one has left: ${kinds}`)];
 }
 
+async function aboutRules(_see: Sources, { WeaveNet: own }: Report): Promise<Finding[]> {
+  const { Unenforced: gaps = [], Refused: refused = [] } = own?.Rules ?? {};
+  return [
+    ...gaps.map((host) => warning('rules', `not enforced on ${host}`)),
+    ...refused.slice(0, SHOWN_REFUSALS).map((one) => ok('rules', `refused ${refusedLine(one)}`)),
+  ];
+}
+
+async function aboutAllocator(see: Sources, report: Report): Promise<readonly Finding[]> {
+  if (report.IPAM == null || isCutOff(report)) return [];
+  const faults = await see.allocator();
+  return faults.length > 0 ? faults : [ok('addresses', 'no pending requests, no conflicts')];
+}
+
+/**
+ * Runs the checks that only read the router's state and that the overview does not cover.
+ * `weave status` includes their results in its verdict.
+ */
+export async function diagnoseServices(see: Sources, report: Report): Promise<Finding[]> {
+  return [...(await aboutRules(see, report)), ...(await aboutAllocator(see, report))];
+}
+
 /** Of a host with a router, by what they are about. */
 const CHECKS: Readonly<Record<string, Check>> = {
   async bridge(see) {
@@ -91,18 +113,8 @@ const CHECKS: Readonly<Record<string, Check>> = {
   async multicast(_see, report) {
     return aboutMulticast(report);
   },
-  async rules(_see, { WeaveNet: own }) {
-    const { Unenforced: gaps = [], Refused: refused = [] } = own?.Rules ?? {};
-    return [
-      ...gaps.map((host) => warning('rules', `not enforced on ${host}`)),
-      ...refused.slice(0, SHOWN_REFUSALS).map((one) => ok('rules', `refused ${refusedLine(one)}`)),
-    ];
-  },
-  async addresses(see, report) {
-    if (report.IPAM == null || isCutOff(report)) return [];
-    const faults = await see.allocator();
-    return faults.length > 0 ? faults : [ok('addresses', 'no pending requests, no conflicts')];
-  },
+  rules: aboutRules,
+  addresses: aboutAllocator,
   async names(see, { DNS: dns }) {
     if (dns == null) return [];
     try {

@@ -49,7 +49,9 @@ show_status() {
   IFS= read -r -N "$length" -t 10 -u 3 text || return
   if [[ $page ]]; then printf %s "$text"; else printf '\\n%s\\n' "$text"; fi
 }
-if [[ $# -le 2 && $1 == status && \${2-} =~ ^(${[...STATUS_PAGES.keys()].join('|')})?$ && ! \${WEAVE_HTTP_ADDR-} ]]
+# On a terminal, plain 'weave status' prints a summary, which only the program can format.
+if [[ $# -le 2 && $1 == status && (\${2-} || ! -t 1) &&
+  \${2-} =~ ^(${[...STATUS_PAGES.keys()].join('|')})?$ && ! \${WEAVE_HTTP_ADDR-} ]]
 then
   show_status "\${2-}" 2>/dev/null && exit
   exec 3>&-

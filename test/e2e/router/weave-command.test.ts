@@ -44,4 +44,8 @@ e2e('the script of the packages shows the status as the program does', [], async
     assert.equal(await weave(words), `${['the program:', ...words].join(' ')}\n`);
   }
   assert.equal(await weave(['status'], '/other'), 'the program: status\n');
+  // Only the program can format the summary for a terminal.
+  const onTerminal = ['script', '--quiet', '--command', `${script} status`, '/dev/null'];
+  const { stdout } = await lab.exec(h1.netns, onTerminal, { env: { WEAVE_SOCKET: h1.socketPath } });
+  assert.equal(stdout, 'the program: status\r\n');
 });

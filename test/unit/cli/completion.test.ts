@@ -19,6 +19,8 @@ test('bash completes commands, their options and their fixed words', async (t) =
   assert.equal(await complete('weave', 'dns-a'), 'dns-add dns-args\n');
   assert.equal(await complete('weave', '--local', 'join-token', '--t'), '--ttl\n');
   assert.equal(await complete('weave', 'status', 'pee'), 'peers\n');
+  assert.equal(await complete('weave', 'status', '--f'), '--full\n');
+  assert.equal(await complete('weave', 'help', '--a'), '--all\n');
 });
 
 for (const shell of ['zsh', 'fish']) {

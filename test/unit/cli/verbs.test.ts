@@ -324,7 +324,7 @@ test('prime and rmpeer without an allocator', async (t) => {
 test('wrong usage ends with 1 and the reason in one line', async (t) => {
   const { weave } = await fixture(t);
   for (const words of [
-    ...[[], ['bogus'], ['connect'], ['forget'], ['rmpeer'], ['prime', 'x'], ['stop', 'x']],
+    ...[['bogus'], ['connect'], ['forget'], ['rmpeer'], ['prime', 'x'], ['stop', 'x']],
     ...[
       ['reset', 'x'],
       ['report', 'x'],

@@ -1,0 +1,117 @@
+/**
+ * Formats what `weave status` prints on a terminal: a verdict, the hosts, and their problems. It
+ * does not evaluate health itself. The verdict is the headline of the dashboard, and it is
+ * downgraded if `weave doctor` finds a problem in the router's state that the dashboard omits.
+ */
+import type { Finding } from '../api/findings.js';
+import { LEVELS, type Level } from '../api/host-health.js';
+import type { Overview, OverviewHost } from '../api/overview.js';
+import { namesOf, STATE_TEXTS, timeText } from '../api/overview-texts.js';
+import type { Report } from '../api/report.js';
+import { printable } from '../core/text.js';
+import { linesOf } from './command-interface.js';
+import { formatTable } from './table.js';
+
+/** With this many rows, the summary of a healthy network fits on a screen of 24 lines. */
+const MAX_HOST_ROWS = 10;
+const MAX_PROBLEMS = 5;
+/** A peer can choose a nickname of 255 bytes, which would make every row wrap. */
+const MAX_NICKNAME_CHARS = 48;
+const COLUMNS = ['HOST', 'ADDRESS', 'STATE', 'RTT'] as const;
+const LABELS: Readonly<Record<Level, string>> = { ok: 'OK', warning: 'WARNING', fault: 'FAULT' };
+
+/** A problem with a host or with one of the router's services, which `about` names. */
+interface Problem extends Pick<Finding, 'about' | 'text' | 'fix'> {
+  readonly level: Level;
+}
+
+/** @param findings the results of `diagnoseServices`. */
+export function statusSummary(
+  overview: Overview,
+  report: Report,
+  findings: readonly Finding[],
+): string {
+  const hostProblems = overview.problems.map(({ hosts, ...problem }) => ({
+    ...problem,
+    about: namesOf(overview, hosts),
+  }));
+  const serviceProblems = findings
+    .filter(({ state }) => state !== 'ok')
+    .map(
+      ({ state, ...rest }): Problem => ({ ...rest, level: state === 'fault' ? state : 'warning' }),
+    );
+  // The router repeats some findings among its warnings.
+  const otherProblems = hostProblems.filter(
+    ({ text }) => !serviceProblems.some((problem) => text.includes(problem.text)),
+  );
+  const sections = [
+    [verdict(overview.summary, serviceProblems)],
+    hostTable(overview),
+    problemLines([...otherProblems, ...serviceProblems]),
+    settingLines(report),
+    ["'weave status --full' shows all services. 'weave doctor' also tests this host."],
+  ];
+  // Nicknames and error texts come from peers, so every line is escaped.
+  return sections
+    .filter((lines) => lines.length > 0)
+    .map((lines) => linesOf(lines.map(printable)))
+    .join('\n');
+}
+
+const worstFirst = (a: { level: Level }, b: { level: Level }): number =>
+  LEVELS.indexOf(b.level) - LEVELS.indexOf(a.level);
+
+function verdict(summary: Overview['summary'], serviceProblems: readonly Problem[]): string {
+  const [worst = summary] = [summary, ...serviceProblems].sort(worstFirst);
+  const services = [...new Set(serviceProblems.map(({ about }) => about))].join(' and ');
+  const suffix = services === '' ? '' : `; there are problems with ${services}`;
+  return `${LABELS[worst.level]}: ${summary.text}${suffix}`;
+}
+
+/** Lists this host, then the hosts that need attention, and counts those that do not fit. */
+function hostTable({ hosts }: Overview): string[] {
+  const isConnected = ({ state }: OverviewHost): number => Number(state === 'connected');
+  const others = hosts.slice(1).sort((a, b) => worstFirst(a, b) || isConnected(a) - isConnected(b));
+  const sorted = [...hosts.slice(0, 1), ...others];
+  const table = formatTable(COLUMNS, sorted.slice(0, MAX_HOST_ROWS).map(hostCells));
+  const omitted = sorted.slice(MAX_HOST_ROWS).map(({ state }) => STATE_TEXTS[state]);
+  if (omitted.length === 0) return table;
+  const counts = [...new Set(omitted)].map(
+    (state) => `${omitted.filter((other) => other === state).length} ${state}`,
+  );
+  return [...table, `… and ${omitted.length} more: ${counts.join(', ')}`];
+}
+
+function hostCells({ nickname, address, state, path }: OverviewHost): string[] {
+  const isLong = nickname.length > MAX_NICKNAME_CHARS;
+  const rttMs = path?.milliseconds ?? null;
+  return [
+    isLong ? `${nickname.slice(0, MAX_NICKNAME_CHARS - 1)}…` : nickname,
+    address ?? '-',
+    STATE_TEXTS[state],
+    rttMs === null ? '-' : timeText(rttMs),
+  ];
+}
+
+function problemLines(problems: readonly Problem[]): string[] {
+  const lines = problems
+    .toSorted(worstFirst)
+    .slice(0, MAX_PROBLEMS)
+    .flatMap(({ about, text, fix }) => [
+      `${about}: ${text}`,
+      ...(fix === null ? [] : [`  -> ${fix}`]),
+    ]);
+  return problems.length > MAX_PROBLEMS
+    ? [...lines, "… and more problems; run 'weave doctor'"]
+    : lines;
+}
+
+function settingLines({ Version, Router, IPAM, DNS, WeaveNet }: Report): string[] {
+  const range = [IPAM?.Range, WeaveNet?.Ipam?.Summary].filter(Boolean).join(', ');
+  return [
+    `Version:     ${Version}`,
+    `Encryption:  ${Router.Encryption ? 'enabled' : 'disabled'}`,
+    `IPAM:        ${range || 'disabled'}`,
+    `DNS:         ${DNS == null ? 'disabled' : DNS.Domain.replace(/\.$/, '')}`,
+  ];
+}

@@ -1,0 +1,24 @@
+/** Formats the tables of `weave status` and `weave top`. */
+import { printable } from '../core/text.js';
+
+/**
+ * Aligns the cells in columns, and escapes control characters in them. A row with fewer cells than
+ * there are titles ends in a message that may overflow its column.
+ * @returns the title line and one line per row, without newlines.
+ */
+export function formatTable(
+  titles: readonly string[],
+  rows: readonly (readonly string[])[],
+): string[] {
+  const escaped = [titles, ...rows].map((row) => row.map(printable));
+  const aligned = escaped.map((row) => (row.length < titles.length ? row.slice(0, -1) : row));
+  const widths = titles.map((_, column) =>
+    Math.max(...aligned.map((row) => row[column]?.length ?? 0)),
+  );
+  return escaped.map((row) =>
+    row
+      .map((text, column) => text.padEnd(widths[column] ?? 0))
+      .join('  ')
+      .trimEnd(),
+  );
+}

@@ -1,0 +1,180 @@
+/** What `weave status` prints on a terminal. */
+import assert from 'node:assert/strict';
+import { type TestContext, test } from 'node:test';
+import { ApiPath } from '../../../api/http-paths.js';
+import type { Report } from '../../../api/report.js';
+import { type ApiAnswer, Unreachable } from '../../../api/transport.js';
+import { run } from '../../../cli/run.js';
+import { buildOverview } from '../../../router/report/build-overview.js';
+import { madeUpNetwork, nicknameOf } from '../../support/browser/made-up-network.js';
+import { emptyReport } from '../../support/fakes/control.js';
+import { FakeHost, fixture } from './fixture.js';
+
+async function onTerminal(t: TestContext, report: Report) {
+  const made = await fixture(t);
+  made.control.base = report;
+  made.host.rows = 24;
+  return made;
+}
+
+type Answers = Record<string, ApiAnswer | Error>;
+
+const json = (value: unknown): ApiAnswer => ({
+  status: 200,
+  body: JSON.stringify(value, (_, field) => (typeof field === 'bigint' ? Number(field) : field)),
+});
+
+const answersFor = (report: Report): Answers => ({
+  [ApiPath.status]: { status: 200, body: 'Version: 2.8.1\n' },
+  [ApiPath.report]: json({ ...report, IPAM: { Range: '10.32.0.0/12' } }),
+  [ApiPath.overview]: json(buildOverview(report, [], null)),
+  [ApiPath.ipamCheck]: json({ findings: [] }),
+});
+
+/** Runs `weave` against fixed answers. Returns both output streams, as a terminal shows them. */
+async function screenOf(answers: Answers, words = ['status']): Promise<string> {
+  const host = new FakeHost();
+  host.rows = 24;
+  let screen = '';
+  const print = (text: string): void => {
+    screen += text;
+  };
+  const send = async ({ path }: { path: string }): Promise<ApiAnswer> => {
+    const answer = answers[path] ?? { status: 404, body: '404 page not found\n' };
+    if (answer instanceof Error) throw answer;
+    return answer;
+  };
+  const modules = { connect: () => ({ send }), host, env: {}, stdout: print, stderr: print };
+  assert.equal(await run(words, modules), 0);
+  return screen;
+}
+
+function withExtras(report: Report, extras: object): Report {
+  return { ...report, WeaveNet: { ...report.WeaveNet, ...extras } } as Report;
+}
+
+test('starts with the verdict and a table of hosts by name', async () => {
+  const lines = (await screenOf(answersFor(madeUpNetwork(2)))).split('\n');
+  assert.deepEqual(lines.slice(0, 4), [
+    'OK: Both hosts are connected',
+    '',
+    'HOST        ADDRESS    STATE      RTT',
+    'ams-node-1  10.32.0.1  this host  -',
+  ]);
+  assert.match(lines[4] ?? '', /^fra-node-1 {2}10\.32\.0\.2 {2}connected {2}[\d.]+ ms$/);
+});
+
+test('uses the headline and the level of the dashboard as the verdict', async () => {
+  for (const [report, label] of [
+    [madeUpNetwork(1), 'OK'],
+    [madeUpNetwork(5, { relayed: 2 }), 'OK'],
+    [madeUpNetwork(5, { lossy: 2 }), 'WARNING'],
+    [madeUpNetwork(5, { oneWay: [2, 3] }), 'WARNING'],
+    [withExtras(madeUpNetwork(5), { Warnings: ['the disk is full'] }), 'WARNING'],
+    [madeUpNetwork(5, { stopped: 2 }), 'FAULT'],
+  ] as const) {
+    const { summary, problems } = buildOverview(report, [], null);
+    const screen = await screenOf(answersFor(report));
+    assert.equal(screen.split('\n')[0], `${label}: ${summary.text}`);
+    for (const { text, fix } of problems) {
+      assert.ok(screen.includes(fix === null ? `: ${text}\n` : `: ${text}\n  -> ${fix}\n`), screen);
+    }
+  }
+});
+
+test('reports a fault if the router is not ready, and fails while it starts', async (t) => {
+  const { control, weave } = await onTerminal(t, emptyReport());
+  control.healthy = { ok: false, text: 'the data plane does not respond' };
+  assert.match((await weave(['status'])).stdout, /^FAULT: .*the data plane does not respond\n/);
+  control.isReady = false;
+  const { code, stdout } = await weave(['status']);
+  assert.deepEqual([code, stdout], [1, '']);
+});
+
+test('is not OK if doctor finds a problem with addresses or rules', async () => {
+  const finding = {
+    about: 'addresses',
+    state: 'fault',
+    text: 'the range is full',
+    fix: 'free some',
+  };
+  const answers = answersFor(madeUpNetwork(2));
+  const full = await screenOf({ ...answers, [ApiPath.ipamCheck]: json({ findings: [finding] }) });
+  assert.match(full, /^FAULT: Both hosts are connected; there are problems with addresses\n/);
+  assert.match(full, /^addresses: the range is full\n {2}-> free some$/m);
+  const Rules = { Rules: [], Unenforced: ['old-host'], Refused: [] };
+  const unenforced = await screenOf(answersFor(withExtras(madeUpNetwork(2), { Rules })));
+  assert.match(unenforced, /^WARNING: .* problems with rules\n.*rules: not enforced on old-host/s);
+});
+
+test('stays short with 1,000 hosts, and lists those with problems first', async () => {
+  const small = madeUpNetwork(2);
+  const overview = buildOverview(small, [], null);
+  const network = (broken: number): Answers => {
+    const hosts = Array.from({ length: 1000 }, (_, index) => ({
+      ...overview.hosts[Math.min(index, 1)],
+      nickname: nicknameOf(index),
+      ...(index === 500 && { state: 'relayed' }),
+      ...(index >= 1000 - broken && { state: 'unreachable', level: 'fault', path: null }),
+    }));
+    const problems = Array.from({ length: Math.min(broken, 20) }, (_, index) => {
+      return { level: 'fault', hosts: [999 - index], text: `error ${index}`, fix: 'repair it' };
+    });
+    return { ...answersFor(small), [ApiPath.overview]: json({ ...overview, hosts, problems }) };
+  };
+  const lines = (await screenOf(network(1))).split('\n');
+  assert.ok(lines.length <= 25, lines.join('\n'));
+  const names = lines.slice(3, 7).map((line) => line.split(' ')[0]);
+  assert.deepEqual(names, [0, 999, 500, 1].map(nicknameOf));
+  assert.ok(lines.includes('… and 990 more: 990 connected'));
+  const partition = await screenOf(network(400));
+  assert.ok(partition.split('\n').length <= 34, partition);
+  assert.match(partition, /^… and 990 more: 391 unreachable, 1 relayed, 598 connected$/m);
+  assert.match(partition, /^… and more problems; run 'weave doctor'$/m);
+});
+
+test('escapes control characters from peers, and shortens long nicknames', async () => {
+  const hostile = '\u001b[2J\u009b\r\u202e\nOK: forged';
+  const report = madeUpNetwork(3, { stopped: 2 });
+  const { hosts, problems, ...rest } = buildOverview(report, [], hostile);
+  const overview = {
+    ...rest,
+    hosts: hosts.map((host) => ({
+      ...host,
+      nickname: hostile + 'x'.repeat(200),
+      address: hostile,
+    })),
+    problems: problems.map((problem) => ({ ...problem, text: hostile, fix: hostile })),
+  };
+  const screen = await screenOf({ ...answersFor(report), [ApiPath.overview]: json(overview) });
+  assert.doesNotMatch(screen, /[^ -~\n…]|^OK/m);
+  assert.match(screen, /^\\u001b\[2J.*x… {2}/m);
+  const legacy = { '/status/peers': { status: 200, body: 'a(\u001b[2J)\nb\n' } };
+  assert.equal(await screenOf(legacy, ['status', 'peers']), 'a(\\u001b[2J)\nb\n');
+});
+
+test('prints UNKNOWN and the full status if any input of the verdict is unavailable', async () => {
+  for (const path of [ApiPath.overview, ApiPath.report, ApiPath.ipamCheck]) {
+    for (const failure of [
+      // This is how a Weave Net 2 router answers a request for the overview.
+      { status: 404, body: '404 page not found\n' },
+      { status: 500, body: 'internal\nerror' },
+      { status: 200, body: '<html>' },
+      new Unreachable('timeout', ['the socket']),
+    ]) {
+      const screen = await screenOf({ ...answersFor(madeUpNetwork(2)), [path]: failure });
+      assert.match(screen, /^UNKNOWN: No health summary \(.+\)\n\nVersion: 2\.8\.1\n\n$/);
+    }
+  }
+});
+
+test('prints the same with --full as into a pipe, and keeps JSON output', async (t) => {
+  const { host, weave } = await onTerminal(t, emptyReport());
+  const full = await weave(['status', '--full']);
+  assert.equal(JSON.parse((await weave(['status', '--output=json'])).stdout).Ready, true);
+  // Only standard output counts: in `weave status | grep`, standard error is still a terminal.
+  host.rows = null;
+  host.isTerminal = true;
+  assert.deepEqual(await weave(['status']), full);
+  assert.match(full.stdout, /^\n {8}Version: /);
+});
