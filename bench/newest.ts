@@ -1,96 +1,124 @@
 /**
- * The newest releases of other overlays. Distributions package versions that are years old and some
- * of them several times slower, so they are built where Go or Rust is installed. The versions that
- * were measured are part of the results.
+ * Builds the newest releases of the competing overlays, and reports which version of each one will
+ * be measured. Distributions package versions that are years old and sometimes several times
+ * slower, so a comparison with anything but the newest release has to say so.
  */
 import { spawnSync } from 'node:child_process';
 import { existsSync, mkdirSync, renameSync } from 'node:fs';
 import { delimiter, dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import type { Release } from './sample.js';
 import type { Source, System } from './system.js';
 
 const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../..');
-/** Kept between runs, so that only new releases are built. */
-const FOLDER = join(projectRoot, 'node_modules/.cache/bench-peers');
-const PROGRAMS = join(FOLDER, 'bin');
-/** For one system, from nothing. */
+/** The directory of built programs. It is kept between runs, so only new releases are built. */
+const CACHE = join(projectRoot, 'node_modules/.cache/bench-peers');
+/** The time limit for building one system with an empty cache. */
 const BUILD_TIMEOUT_MS = 15 * 60_000;
-
-/** Releases before the newest one that are tried if this machine's Go is too old for it. */
+/** The number of older releases to try if the newest one does not build. */
 const MAX_OLDER = 6;
 
-function runTool(tool: string, args: readonly string[]) {
+/** Runs a command. The result's `error` is null on success, and otherwise a one-line reason. */
+export type RunTool = (
+  argv: readonly string[],
+  env?: Readonly<Record<string, string>>,
+) => { readonly stdout: string; readonly error: string | null };
+
+const runTool: RunTool = ([tool = '', ...args], env = {}) => {
   const { status, stdout, stderr, error } = spawnSync(tool, args, {
     encoding: 'utf8',
     timeout: BUILD_TIMEOUT_MS,
-    env: { ...process.env, GOBIN: PROGRAMS },
+    env: { ...process.env, ...env },
   });
-  const fault = error?.message ?? stderr.trim().split('\n').at(-1) ?? `${tool} failed`;
-  return { stdout, fault: status === 0 ? null : fault };
+  if (status === 0) return { stdout, error: null };
+  // Go continues an error message on indented lines.
+  const reason = error?.message ?? stderr.trim().replaceAll('\n\t', ' ').split('\n').at(-1);
+  return { stdout: '', error: reason || `${tool} exited with status ${status}` };
+};
+
+/** Returns the module version that a Go program was built from, such as `v1.12.0`. */
+function goModuleVersion(path: string, run: RunTool): string | null {
+  return /^\tmod\t\S+\t(\S+)/m.exec(run(['go', 'version', '-m', path]).stdout)?.[1] ?? null;
 }
 
-/** @returns null, or why it could not be built. */
-function build({ tool, module, programs = [], rename }: Source): string | null {
-  let fault: string | null;
-  if (tool === 'cargo') {
-    fault = runTool('cargo', ['install', '--root', FOLDER, module]).fault;
-  } else {
-    const install = (version: string): string | null =>
-      runTool('go', ['install', ...programs.map((path) => `${module}${path}@${version}`)]).fault;
-    fault = install('latest');
-    if (fault?.includes('requires go >=') === true) {
-      const listed = runTool('go', ['list', '-m', '-versions', module]).stdout.trim().split(' ');
-      const older = listed
-        .slice(1, -1)
-        .filter((version) => !version.includes('-'))
-        .reverse();
-      for (const version of older.slice(0, MAX_OLDER)) {
-        fault = install(version);
-        if (fault === null) break;
-      }
+/**
+ * Installs the newest release of a Go module as `path`, or else the newest one that builds.
+ * Returns null if `path` is now the newest release, and otherwise the reason why it is not.
+ */
+function buildWithGo(source: Source, path: string, run: RunTool): string | null {
+  const { module, programs = [], rename } = source;
+  const bin = dirname(path);
+  const install = (version: string): string | null => {
+    // A cached program may come from a newer Go, and must not be replaced by an older release.
+    if (goModuleVersion(path, run) === version) return null;
+    const packages = programs.map((program) => `${module}${program}@${version}`);
+    const { error } = run(['go', 'install', ...packages], { GOBIN: bin });
+    if (error === null && rename !== undefined) {
+      renameSync(join(bin, rename[0]), join(bin, rename[1]));
     }
+    // The source position in a Go error is a local path, which doesn't belong in published results.
+    return error?.replace(/^\/\S+:\d+:\d+: /, '') ?? null;
+  };
+  const latest = run(['go', 'list', '-m', '-f', '{{.Version}}', `${module}@latest`]);
+  if (latest.error !== null) return `the newest release could not be looked up (${latest.error})`;
+  const newest = latest.stdout.trim();
+  const error = install(newest);
+  if (error === null) return null;
+  const listed = run(['go', 'list', '-m', '-versions', module]).stdout.trim().split(' ').slice(1);
+  const older = listed.filter((version) => version !== newest && !version.includes('-'));
+  for (const version of older.reverse().slice(0, MAX_OLDER)) {
+    if (install(version) === null) break;
   }
-  if (fault === null && rename !== undefined) {
-    const [built, wanted] = rename.map((name) => join(PROGRAMS, name)) as [string, string];
-    renameSync(built, wanted);
-  }
-  return fault;
+  const newestName = `the newest release, ${readVersion(newest)},`;
+  const neededGo = /requires go >= (\d+\.\d+)(\.\d+)?/.exec(error);
+  if (neededGo === null) return `${newestName} failed to build (${error})`;
+  const go = `${neededGo[1]}${neededGo[2] ?? '.0'}`;
+  return `${newestName} needs Go ${go}; set GOTOOLCHAIN=go${go} to build it`;
 }
 
-/** Builds what is missing or out of date. @param say told what is going on. */
-export function buildNewest(systems: readonly System[], say: (text: string) => void): void {
-  mkdirSync(PROGRAMS, { recursive: true });
-  process.env['PATH'] = `${PROGRAMS}${delimiter}${process.env['PATH'] ?? ''}`;
-  for (const { label, source } of systems) {
-    if (source === undefined) continue;
-    if (spawnSync(source.tool, ['version']).error !== undefined) {
-      say(`${label}: the distribution's version, as ${source.tool} is not installed`);
-      continue;
-    }
-    const fault = build(source);
-    if (fault !== null) say(`${label}: the newest release can't be built: ${fault}`);
+/** Returns null if `path` is now the newest release, and otherwise the reason why it is not. */
+function build(source: Source, path: string, cache: string, run: RunTool): string | null {
+  if (run([source.tool, 'version']).error !== null) {
+    return `building the newest release needs ${source.tool}, which is not installed`;
   }
+  if (source.tool === 'go') return buildWithGo(source, path, run);
+  const { error } = run(['cargo', 'install', '--root', cache, source.module]);
+  return error === null ? null : `the newest release failed to build (${error})`;
 }
 
-/** @returns e.g. `1.10.3`, or the day for what has no releases; null: not known. */
-export function versionOf({ needs, source }: System): string | null {
+/** Builds a competitor if it is missing or out of date, and returns the release that will run. */
+export function prepareRelease(
+  { needs, source }: Pick<System, 'needs' | 'source'>,
+  cache = CACHE,
+  run = runTool,
+): Release {
   const [[program, debianPackage] = ['', '']] = Object.entries(needs);
-  if (source !== undefined && existsSync(join(PROGRAMS, program))) {
-    const path = join(PROGRAMS, program);
-    const [command, ...args] =
-      source.tool === 'go' ? ['go', 'version', '-m', path] : [path, '--version'];
-    return readVersion(spawnSync(command as string, args, { encoding: 'utf8' }).stdout ?? '');
+  const path = join(cache, 'bin', program);
+  mkdirSync(dirname(path), { recursive: true });
+  const fallbackReason =
+    source === undefined
+      ? 'the benchmark does not build it from source'
+      : build(source, path, cache, run);
+  if (source !== undefined && existsSync(path)) {
+    const builtFrom = source.tool === 'go' ? goModuleVersion(path, run) : null;
+    const version = readVersion(builtFrom ?? run([path, '--version']).stdout);
+    return { version, origin: 'source', fallbackReason };
   }
-  const query = ['--show', debianPackage];
-  const { status, stdout } = spawnSync('dpkg-query', query, { encoding: 'utf8' });
-  return status === 0 ? readVersion(stdout.split('\t').at(-1) ?? '') : null;
+  const { stdout } = run(['dpkg-query', '--show', debianPackage]);
+  const version = readVersion(stdout.split('\t').at(-1) ?? '');
+  return { version, origin: 'distribution', fallbackReason };
 }
 
-/** @param text of `go version -m`, `--version` or a Debian package. */
+/** Makes the programs that `prepareRelease` builds take precedence over the distribution's. */
+export function preferBuiltPrograms(): void {
+  process.env['PATH'] = `${join(CACHE, 'bin')}${delimiter}${process.env['PATH'] ?? ''}`;
+}
+
+/** Extracts a version from a Go module version, a Debian version or the output of `--version`. */
 export function readVersion(text: string): string | null {
-  const version = /^\tmod\t\S+\tv(\S+)/m.exec(text)?.[1] ?? text.trim();
-  // A commit without a release: v0.0.0-20250521234502-f333402bd9cb, 0.0.20220316-1+b9
-  const day = /(?:^|\D)(20\d\d)([01]\d)([0-3]\d)/.exec(version);
+  // A commit without a release is identified by its date, as in v0.0.0-20250521234502-f333402bd9cb
+  // and 0.0.20220316-1+b9.
+  const day = /(?:^|\D)(20\d\d)([01]\d)([0-3]\d)/.exec(text);
   if (day !== null) return day.slice(1).join('-');
-  return /\d+(?:\.\d+)+/.exec(version)?.[0] ?? null;
+  return /\d+(?:\.\d+)+/.exec(text)?.[0] ?? null;
 }

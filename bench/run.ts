@@ -12,12 +12,18 @@ import { describeMachine, machineLine } from './machine.js';
 import { QUIET_SHARE } from './measure/quiet.js';
 import { measureSystem } from './measure.js';
 import { type MicroReport, runMicro } from './micro.js';
-import { buildNewest, versionOf } from './newest.js';
+import { preferBuiltPrograms, prepareRelease } from './newest.js';
 import { type BenchOptions, parseBenchOptions, USAGE } from './options.js';
 import { drawChart } from './report/chart.js';
-import { formatResults, formatValue } from './report/table.js';
+import {
+  formatRelease,
+  formatReleases,
+  formatResults,
+  formatValue,
+  labelWithRelease,
+} from './report/table.js';
 import { type Target, targetsOf } from './report/targets.js';
-import { mediansOf, type Sample, type Skipped } from './sample.js';
+import { mediansOf, type Release, type Sample, type Skipped } from './sample.js';
 import type { System } from './system.js';
 import { chosenSystems, missingPrograms, SYSTEMS } from './systems.js';
 
@@ -46,15 +52,18 @@ function say(text: string): void {
 async function usable(
   systems: readonly System[],
   options: BenchOptions,
+  releases: ReadonlyMap<string, Release>,
   skipped: Skipped[],
 ): Promise<System[]> {
   const result: System[] = [];
   for (const system of systems) {
-    const reason = missingPrograms(system) ?? (await system.refusal?.(options)) ?? null;
-    if (reason === null) {
+    const obstacle = missingPrograms(system) ?? (await system.refusal?.(options)) ?? null;
+    if (obstacle === null) {
       result.push(system);
       continue;
     }
+    const buildError = releases.get(system.id)?.fallbackReason ?? null;
+    const reason = buildError === null ? obstacle : `${obstacle}; ${buildError}`;
     skipped.push({ system: system.id, reason });
     say(`SKIPPED ${system.label}: ${reason}`);
   }
@@ -110,6 +119,8 @@ interface Outcome {
   readonly date: string;
   readonly samples: readonly Sample[];
   readonly systems: readonly System[];
+  /** The measured version of each competitor, by system ID. */
+  readonly releases: Readonly<Record<string, Release>>;
   readonly skipped: readonly Skipped[];
   readonly targets: readonly Target[];
   readonly micro: MicroReport | null;
@@ -121,9 +132,9 @@ function writeResults(options: BenchOptions, machine: object, caption: string, a
   const folder = options.outFolder ?? join(projectRoot, 'bench/results');
   const name = options.jumbo ? 'latest-jumbo' : 'latest';
   mkdirSync(folder, { recursive: true });
-  const { date, samples, systems, skipped, targets, micro } = all;
+  const { date, samples, systems, releases, skipped, targets, micro } = all;
   const medians = Object.fromEntries(systems.map(({ id }) => [id, mediansOf(samples, id)]));
-  const content = { date, machine, options, targets, medians, skipped, micro, samples };
+  const content = { date, machine, options, releases, targets, medians, skipped, micro, samples };
   writeFileSync(join(folder, `${name}.json`), `${JSON.stringify(content, null, 1)}\n`);
   const stages = micro === null ? '' : `\nmicro benchmarks\n${micro.text}\n`;
   const busy = samples.filter(({ otherShare }) => otherShare > QUIET_SHARE).length;
@@ -149,10 +160,19 @@ async function main(options: BenchOptions): Promise<void> {
     process.exitCode = 2;
     return;
   }
-  buildNewest(chosen, say);
-  const systems = (await usable(chosen, options, skipped)).map((system) => {
-    const version = system.group === 'field' ? versionOf(system) : null;
-    return version === null ? system : { ...system, label: `${system.label}, ${version}` };
+  preferBuiltPrograms();
+  const prepared = new Map<string, Release>();
+  for (const system of chosen.filter(({ group }) => group === 'field')) {
+    showStep(`building ${system.id} …`);
+    prepared.set(system.id, prepareRelease(system));
+  }
+  const releases: Record<string, Release> = {};
+  const systems = (await usable(chosen, options, prepared, skipped)).map((system) => {
+    const release = prepared.get(system.id);
+    if (release === undefined) return system;
+    releases[system.id] = release;
+    say(formatRelease(system.id, release));
+    return { ...system, label: labelWithRelease(system.label, release) };
   });
   const samples = await runRounds(systems, options, skipped);
   const micro = options.micro ? await runMicro(showStep) : null;
@@ -166,10 +186,11 @@ async function main(options: BenchOptions): Promise<void> {
   });
   if (micro !== null) say(`micro benchmarks\n${micro.text}`);
   const lines = [formatResults(samples, systems, targets), ''];
+  lines.push(...formatReleases(releases, samples));
   for (const { system, reason } of skipped) lines.push(`skipped ${system}: ${reason}`);
-  const text = lines.join('\n');
+  const text = `${lines.join('\n')}\n`;
   console.log(`\n${text}`);
-  const all: Outcome = { date, samples, systems, skipped, targets, micro, text };
+  const all: Outcome = { date, samples, systems, releases, skipped, targets, micro, text };
   writeResults(options, machine, machineLine(machine, date), all);
   const missed = targets.filter(({ reached }) => reached === false);
   process.exitCode = options.check && missed.length > 0 ? 1 : 0;

@@ -54,6 +54,15 @@ export interface Machine {
   readonly loadBefore: number;
 }
 
+/** The version of a competitor that a run measured. */
+export interface Release {
+  /** A version number, the commit date for a project without releases, or null if unknown. */
+  readonly version: string | null;
+  readonly origin: 'source' | 'distribution';
+  /** Why this may not be the newest release, or null if it is the newest. */
+  readonly fallbackReason: string | null;
+}
+
 export interface Skipped {
   readonly system: string;
   readonly reason: string;

@@ -4,7 +4,7 @@ import type { System, SystemGroup } from '../system.js';
 
 const CHARTED: readonly MeasureKey[] = ['tcp1Mbps', 'smallFps', 'floodMeanMs', 'cpuPerGb'];
 const WIDTH = 760;
-const LABEL_WIDTH = 230;
+const LABEL_WIDTH = 290;
 const BAR_SPACE = WIDTH - LABEL_WIDTH - 110;
 const ROW_HEIGHT = 20;
 const TITLE_HEIGHT = 36;

@@ -1,5 +1,5 @@
 /** The results as text: one row per system, columns of figures, ratios and targets. */
-import { MEASURES, type MeasureKey, mediansOf, type Sample } from '../sample.js';
+import { MEASURES, type MeasureKey, mediansOf, type Release, type Sample } from '../sample.js';
 import type { System } from '../system.js';
 import { ratioToField, ratioToVxlan, type Target } from './targets.js';
 
@@ -77,6 +77,31 @@ export function formatTargets(targets: readonly Target[]): string {
     verdict[`${reached}`],
   ]);
   return alignColumns([['target', 'limit', 'result', 'verdict'], ...rows]);
+}
+
+/** Says which version of a competitor is measured and, unless it is the newest release, why. */
+export function formatRelease(id: string, { version, origin, fallbackReason }: Release): string {
+  const name = `${id} ${version ?? '(unknown version)'}`;
+  const from = origin === 'source' ? 'built from source' : "the distribution's package";
+  return fallbackReason === null
+    ? `${name}: the newest release, ${from}`
+    : `${name}: FALLBACK, ${from}, because ${fallbackReason}`;
+}
+
+/** Adds the version to a competitor's label in tables and charts, and marks a fallback. */
+export function labelWithRelease(label: string, { version, fallbackReason }: Release): string {
+  return `${label}, ${version ?? 'unknown version'}${fallbackReason === null ? '' : ' (fallback)'}`;
+}
+
+/** Lists the measured version of each competitor, with the notes of its samples. */
+export function formatReleases(
+  releases: Readonly<Record<string, Release>>,
+  samples: readonly Sample[],
+): string[] {
+  return Object.entries(releases).flatMap(([id, release]) => {
+    const notes = samples.flatMap((sample) => (sample.system === id ? sample.notes : []));
+    return [formatRelease(id, release), ...[...new Set(notes)].map((note) => `  ${note}`)];
+  });
 }
 
 export function formatResults(

@@ -59,8 +59,14 @@ export function medianRatio(
   return median(present(ratios));
 }
 
+export const ratioTo = (
+  samples: readonly Sample[],
+  system: string,
+  key: MeasureKey,
+  other: string,
+) => medianRatio(samples, system, key, of(other));
 export const ratioToVxlan = (samples: readonly Sample[], system: string, key: MeasureKey) =>
-  medianRatio(samples, system, key, of('vxlan'));
+  ratioTo(samples, system, key, 'vxlan');
 export const ratioToField = (
   samples: readonly Sample[],
   system: string,

@@ -2,15 +2,26 @@
  * Nebula with AES. It carries packets, so the workloads' networks are routed through the hosts as
  * its "unsafe routes". Source: the example configuration of Nebula, nebula-cert(1).
  */
-import { existsSync, mkdirSync, writeFileSync } from 'node:fs';
+import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { runSync } from '../../test/support/shell.js';
+import { waitFor } from '../../test/support/wait.js';
 import type { Endpoint } from '../endpoint.js';
 import type { HostSide, Setting } from '../setting.js';
 import type { System } from '../system.js';
 
 const DEVICE = 'nebula0';
 const PORT = 4242;
+/** The UDP socket buffer size in Nebula's example configuration. The default holds few GSO batches. */
+const SOCKET_BUFFER_BYTES = 3_412_512;
+const START_DEADLINE_MS = 5_000;
+/** What Nebula 1.12 logs for each offload that the kernel has accepted. */
+const OFFLOAD_MESSAGES = {
+  'TUN TSO': /TUN offload status.* tso=true/,
+  'TUN USO': /TUN offload status.* uso=true/,
+  'UDP GSO': /udp: GSO enabled/,
+  'UDP GRO': /udp: GRO enabled/,
+};
 const tunnelAddress = (host: HostSide): string => `10.78.0.${host.index}`;
 const at = (setting: Setting, name: string): string => join(setting.keepFolder, 'nebula', name);
 
@@ -41,10 +52,18 @@ function configurationOf(setting: Setting, host: HostSide): string {
     },
     static_host_map: { [tunnelAddress(other)]: [`${other.address}:${PORT}`] },
     lighthouse: { am_lighthouse: false, hosts: [] },
-    listen: { host: '0.0.0.0', port: PORT },
+    // Both offload settings are new in 1.12 and off by default. Older releases ignore them.
+    listen: {
+      host: '0.0.0.0',
+      port: PORT,
+      udp_offloads: true,
+      read_buffer: SOCKET_BUFFER_BYTES,
+      write_buffer: SOCKET_BUFFER_BYTES,
+    },
     cipher: 'aes',
     tun: {
       dev: DEVICE,
+      use_offloads: true,
       mtu: setting.workloadMtu,
       unsafe_routes: [
         {
@@ -56,8 +75,19 @@ function configurationOf(setting: Setting, host: HostSide): string {
     },
     // From 1.10 on, rules otherwise leave out the networks behind a host.
     firewall: { outbound: any, inbound: any, default_local_cidr_any: true },
-    logging: { level: 'warning' },
+    // By default, both instances would create the same control socket outside the lab's directory.
+    local_api: { control: { enabled: false } },
+    // The offloads are reported at this level. Nothing is logged per packet.
+    logging: { level: 'info' },
   });
+}
+
+/** Reports which offloads are in use on all hosts, given the startup log of each host. */
+export function describeOffloads(logs: readonly string[]): string {
+  const states = Object.entries(OFFLOAD_MESSAGES).map(
+    ([name, message]) => `${name} ${logs.every((log) => message.test(log)) ? 'on' : 'off'}`,
+  );
+  return `offloads: ${states.join(', ')}`;
 }
 
 export const nebula: System = {
@@ -74,6 +104,7 @@ export const nebula: System = {
     makeCertificates(setting);
     const ends: Endpoint[] = [];
     const pids: number[] = [];
+    const logs: string[] = [];
     for (const host of setting.hosts) {
       const path = join(setting.lab.folder, `nebula${host.index}.yml`);
       writeFileSync(path, configurationOf(setting, host));
@@ -81,8 +112,13 @@ export const nebula: System = {
       const program = setting.start(host, ['nebula', '-config', path]);
       await setting.waitDevice(host, DEVICE, program);
       pids.push(program.pid);
+      const startupLog = (): string | null => {
+        const log = readFileSync(program.logPath, 'utf8');
+        return log.includes('Nebula interface is active') ? log : null;
+      };
+      logs.push(await waitFor('startup message from Nebula', START_DEADLINE_MS, startupLog));
     }
     const [from, to] = ends as [Endpoint, Endpoint];
-    return { from, to, pids };
+    return { from, to, pids, note: describeOffloads(logs) };
   },
 };
