@@ -1,0 +1,50 @@
+/** Checks the speed figures in README.md against the recorded run in bench/results. */
+import assert from 'node:assert/strict';
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import { ratioTo } from '../../../bench/report/targets.js';
+import { type Machine, mediansOf, type Sample } from '../../../bench/sample.js';
+import { projectRoot } from '../../support/vectors.js';
+
+const read = (path: string): string => readFileSync(join(projectRoot, path), 'utf8');
+const { machine, samples } = JSON.parse(read('bench/results/latest.json')) as {
+  machine: Machine;
+  samples: Sample[];
+};
+const bullet = /^- \*\*Fast\.\*\*.*(?:\n {2}.*)*/m.exec(read('README.md'))?.[0] ?? '';
+const claim = bullet.replaceAll(/\s+/g, ' ');
+
+const gbits = (system: string): string =>
+  ((mediansOf(samples, system).tcp1Mbps ?? Number.NaN) / 1000).toFixed(1);
+const ratio = (system: string, competitor: string): string | undefined =>
+  ratioTo(samples, system, 'tcp1Mbps', competitor)?.toFixed(1);
+
+test('the README gives the recorded speeds, with their ciphers, competitor and machine', () => {
+  const version = /^wireguard-go, user space, (\S+)/m.exec(read('bench/results/latest.txt'))?.[1];
+  const phrases = [
+    `${machine.processors}-core ${machine.cpu}`,
+    `${gbits('ours-aes')} Gbit/s with AES-256-GCM`,
+    `${gbits('ours-aegis')} Gbit/s with AEGIS-256`,
+    `${ratio('ours-aes', 'wireguard-go')} and ${ratio('ours-aegis', 'wireguard-go')} times as fast as wireguard-go (${version},`,
+  ];
+  assert.deepEqual(
+    phrases.filter((phrase) => !claim.includes(phrase)),
+    [],
+  );
+});
+
+test('the README compares with Nebula only if the recorded run used its offloads', () => {
+  const runs = samples.filter(({ system }) => system === 'nebula');
+  const hadOffloads =
+    runs.length > 0 &&
+    runs.every(({ notes }) =>
+      notes.includes('offloads: TUN TSO on, TUN USO on, UDP GSO on, UDP GRO on'),
+    );
+  assert.ok(hadOffloads || !claim.includes('Nebula'), 'Measure Nebula 1.12 or later first.');
+  if (claim.includes('Nebula')) {
+    const version = /^Nebula, AES, (\S+)/m.exec(read('bench/results/latest.txt'))?.[1];
+    const phrase = `${ratio('ours-aes', 'nebula')} and ${ratio('ours-aegis', 'nebula')} times as fast as Nebula ${version}`;
+    assert.ok(claim.includes(phrase), `The README should say "${phrase}".`);
+  }
+});
