@@ -11,11 +11,11 @@ import { fileURLToPath } from 'node:url';
 import { build } from './build.mjs';
 import {
   BENCH_PEERS,
+  confirmInstall,
   installTools,
   LAB_TOOLS,
   PACKAGE_TOOLS,
   RUN_TOOLS,
-  TEST_TOOLS,
 } from './debian-packages.mjs';
 import { installNode, installPackages } from './npm-packages.mjs';
 import { runDemo } from './run-demo.mjs';
@@ -58,18 +58,34 @@ async function installAndBuild() {
   if (!build()) fail('The build failed; its messages are above.');
 }
 
-/** @param words such as `unit --only gob`. A mistake in them is reported by the tests' runner. */
-async function toolsOfTests(words) {
+/** Installs the tools that the selected test files declare. Large tools need the user's consent. */
+async function installTestTools(args) {
   const runner = join(root, 'dist/test/runner');
-  const { parseRunOptions } = await import(join(runner, 'run-options.js'));
-  const { planOf } = await import(join(runner, 'plan.js'));
+  const { parseRunOptions, UsageError } = await import(join(runner, 'run-options.js'));
+  const { selectFiles, toolsOf } = await import(join(runner, 'plan.js'));
+  const { NETWORK_TOOLS, packagesOf } = await import(join(runner, 'tools.js'));
+  let options;
   try {
-    const { groups, only } = parseRunOptions(words);
-    const names = Object.values(planOf(groups, only)).flat();
-    return Object.assign({}, ...names.map((name) => TEST_TOOLS[name.split('/')[0]]));
-  } catch {
-    return {};
+    options = parseRunOptions(args);
+  } catch (error) {
+    // The runner reports the mistake.
+    if (error instanceof UsageError) return;
+    throw error;
   }
+  const names = toolsOf(selectFiles(options));
+  const needsAegis = names.includes('aegis');
+  const small = { ...NETWORK_TOOLS, ...packagesOf(names, 'small') };
+  const large = {
+    ...packagesOf(names, 'large'),
+    ...(needsAegis && PACKAGE_TOOLS),
+    // systemd would start a service once it is installed, and some of them change the firewall.
+    ...(!existsSync('/run/systemd/system') && packagesOf(names, 'service')),
+  };
+  const hasConsent = options.yes || !['', '0', 'false'].includes(process.env.CI ?? '');
+  const withLarge = options.allTools && (hasConsent || (await confirmInstall(large)));
+  if (options.allTools && !withLarge) console.error('Tests that need them will be skipped.');
+  installTools(withLarge ? { ...small, ...large } : small);
+  if (withLarge && needsAegis) buildAegis();
 }
 
 /** For packages and those who test or measure what is in them. AES takes its place if this fails. */
@@ -129,13 +145,25 @@ const STOP_HELP = `npm stop [-- --purge]
   Stops the router. The bridge, addresses and password are kept for the next \`npm start\`.
   --purge also leaves the network and removes the bridge, nftables tables, state, password and log.`;
 
-const TEST_HELP = `npm test [-- GROUP... [--only TEXT] [--thorough] [--in-kernel] [--underlay 4|6|both]]
-  Installs what is missing, builds, and runs all tests. Needs root for those that create networks.
-  GROUP is unit, sim, e2e, import-rules or cluster/life (default: all five), or interop,
-  cluster or boot; see test/README.md.
-  --only runs only test files whose path contains TEXT, --thorough random searches at full length,
-  --in-kernel lets the kernel forward frames in end-to-end tests that need no particular path,
-  --underlay 6 gives their hosts IPv6 addresses, or both kinds.`;
+const TEST_HELP = `npm test [-- OPTION...]
+  Builds, installs a few small tools, and runs the short suite, which takes under five minutes.
+  Without root it uses a user namespace. Tests that cannot run here are skipped with the reason.
+npm run test:all [-- OPTION...]
+  Also runs the slow tests. It lists the large packages that they need and asks before installing.
+npm test -- [GROUP...] [--only TEXT] [OPTION...]
+  Runs all files of these groups whose path contains TEXT, and installs only their tools. GROUP is
+  unit, sim, e2e, import-rules or cluster/life (default: all five), or interop, cluster or boot.
+
+Options:
+  --short, --rest      Run only the files that are in the short suite, or only those that are not.
+  --all-tools          Install the large tools of the short suite too, so that it skips nothing.
+  --yes                Install large tools without asking. Setting CI has the same effect.
+  --verbose            Print every test, and the time that each file took.
+  --thorough           Run random searches at full length.
+  --in-kernel          Use the kernel path in end-to-end tests that work on either path.
+  --underlay 4|6|both  Choose the address families of the hosts in end-to-end tests.
+
+test/README.md has the details.`;
 
 /** Printed without installing or building anything. */
 const HELP = { start: START_HELP, stop: STOP_HELP, test: TEST_HELP };
@@ -186,9 +214,7 @@ if (asksHelp) {
   runBuilt('deploy/stop.js', rest);
 } else if (verb === 'test') {
   await installAndBuild();
-  const tools = await toolsOfTests(rest);
-  installTools({ ...RUN_TOOLS, ...tools });
-  if (Object.hasOwn(tools, 'gcc')) buildAegis();
+  await installTestTools(rest);
   runBuilt('test/run.js', rest);
 } else if (verb === 'bench' && Object.hasOwn(BENCHMARKS, name ?? '')) {
   const [program, tools] = BENCHMARKS[name];

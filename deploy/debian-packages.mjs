@@ -5,6 +5,7 @@
 import { spawnSync } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
+import { createInterface } from 'node:readline';
 
 /** Programs, and the Debian packages that contain them. */
 export const RUN_TOOLS = { ip: 'iproute2', nft: 'nftables', nsenter: 'util-linux' };
@@ -35,97 +36,6 @@ export const PACKAGE_TOOLS = {
     [`${ARM64}/include/string.h`]: 'libc6-dev-arm64-cross',
   }),
 };
-const PLUGINS = { '/usr/lib/cni/portmap': 'containernetworking-plugins' };
-/**
- * With systemd, installing a service would also start it, now or at the next boot, and some of these
- * change the firewall.
- */
-const services = (tools) => (existsSync('/run/systemd/system') ? {} : tools);
-const CONTAINERS = { containerd: 'containerd', runc: 'runc' };
-
-/** What the tests in each folder need beside RUN_TOOLS. */
-export const TEST_TOOLS = {
-  sim: PACKAGE_TOOLS,
-  unit: {
-    ...PACKAGE_TOOLS,
-    ...OWN_KERNEL,
-    ping: 'iputils-ping',
-    socat: 'socat',
-    iptables: 'iptables',
-    openssl: 'openssl',
-    rpmbuild: 'rpm',
-    zsh: 'zsh',
-    fish: 'fish',
-    gpg: 'gpg',
-    'gpg-agent': 'gpg-agent',
-    'apt-ftparchive': 'apt-utils',
-    createrepo_c: 'createrepo-c',
-    dnf: 'dnf',
-    kubectl: 'kubernetes-client',
-    ...services({ promtool: 'prometheus' }),
-  },
-  e2e: {
-    ...LAB_TOOLS,
-    ...PACKAGE_TOOLS,
-    ...PLUGINS,
-    ...{
-      logrotate: 'logrotate',
-      openssl: 'openssl',
-      'systemd-analyze': 'systemd',
-      chromium: 'chromium',
-      pgrep: 'procps',
-    },
-    ethtool: 'ethtool',
-    // The programs of docs/multicast.md. Plugins of GStreamer lie in a folder for each processor.
-    iperf: 'iperf',
-    'gst-launch-1.0': 'gstreamer1.0-tools',
-    '/usr/share/doc/gstreamer1.0-plugins-base': 'gstreamer1.0-plugins-base',
-    '/usr/share/doc/gstreamer1.0-plugins-good': 'gstreamer1.0-plugins-good',
-    // What virtual machines ask with. None of them starts a service.
-    udhcpc: 'udhcpc',
-    dhclient: 'isc-dhcp-client',
-    dhcpcd: 'dhcpcd-base',
-    // Programs for arm64.
-    ...(process.arch === 'x64' && {
-      'qemu-aarch64': 'qemu-user',
-      [`${ARM64}/lib/libstdc++.so.6`]: 'libstdc++6-arm64-cross',
-    }),
-    ...services({
-      ufw: 'ufw',
-      firewalld: 'firewalld',
-      'dbus-daemon': 'dbus-daemon',
-      miniupnpd: 'miniupnpd-nftables',
-      prometheus: 'prometheus',
-      ...CONTAINERS,
-      dockerd: 'docker.io',
-      docker: 'docker-cli',
-      'docker-compose': 'docker-compose',
-      podman: 'podman',
-      '/usr/lib/podman/netavark': 'netavark',
-      // The only program in containers, so one that needs libraries will not do.
-      '/var/lib/dpkg/info/busybox-static.list': 'busybox-static',
-    }),
-  },
-  /** Kubernetes itself comes by test/support/cluster/programs.ts. */
-  cluster: {
-    ...PLUGINS,
-    busybox: 'busybox-static',
-    openssl: 'openssl',
-    pkill: 'procps',
-    ping: 'iputils-ping',
-    iptables: 'iptables',
-    ...services(CONTAINERS),
-  },
-  interop: { ...LAB_TOOLS, ethtool: 'ethtool', ...services({ dockerd: 'docker.io' }) },
-  /** They boot a Debian of their own. */
-  boot: {
-    ...LAB_TOOLS,
-    ...PACKAGE_TOOLS,
-    rpmbuild: 'rpm',
-    debootstrap: 'debootstrap',
-    'systemd-nspawn': 'systemd-container',
-  },
-};
 /** Other overlay networks, which `npm run bench` compares with this one. */
 export const BENCH_PEERS = {
   tincd: 'tinc',
@@ -154,16 +64,36 @@ function availableOf(names) {
   return names.filter((name) => stdout.split('\n').includes(`Package: ${name}`));
 }
 
+/** Returns the Debian packages of those programs in `tools` that are not installed. */
+function missingPackages(tools) {
+  const missing = Object.keys(tools).filter((tool) => !isInstalled(tool));
+  return [...new Set(missing.map((tool) => tools[tool]))];
+}
+
+/**
+ * Lists the packages that `installTools` would install, and asks the user for consent. Returns true
+ * without asking if it would install nothing, and false if there is no terminal to ask on.
+ */
+export async function confirmInstall(tools) {
+  const wanted = missingPackages(tools);
+  if (wanted.length === 0 || !isInstalled('apt-get') || process.getuid?.() !== 0) return true;
+  console.error(`These tests need Debian packages that may be large: ${wanted.join(' ')}`);
+  if (!process.stdin.isTTY) {
+    console.error('There is no terminal to ask on. To install them, add the option --yes.');
+    return false;
+  }
+  const terminal = createInterface({ input: process.stdin, output: process.stderr });
+  terminal.once('SIGINT', () => process.exit(130));
+  const answer = await new Promise((resolve) => {
+    terminal.once('close', () => resolve('')).question('Install them? [y/N] ', resolve);
+  });
+  terminal.close();
+  return /^y(es)?$/i.test(answer.trim());
+}
+
 /** @param tools programs that are needed, each with its Debian package. */
 export function installTools(tools) {
-  const missing = () => [
-    ...new Set(
-      Object.keys(tools)
-        .filter((tool) => !isInstalled(tool))
-        .map((tool) => tools[tool]),
-    ),
-  ];
-  const wanted = missing();
+  const wanted = missingPackages(tools);
   if (wanted.length === 0) return;
   const list = wanted.join(' ');
   if (!isInstalled('apt-get')) {
@@ -180,6 +110,6 @@ export function installTools(tools) {
   spawnSync('apt-get', ['update', '-qq'], quiet);
   const options = ['-y', '-qq', '--no-install-recommends', '-o', `DPkg::Lock::Timeout=${LOCK_S}`];
   spawnSync('apt-get', ['install', ...options, ...availableOf(wanted)], quiet);
-  const rest = missing();
+  const rest = missingPackages(tools);
   if (rest.length > 0) console.error(`Continuing without ${rest.join(', ')}.`);
 }

@@ -56,7 +56,7 @@ function release(): void {
   const { version } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'));
   const notes = notesOf(readFileSync(join(root, 'CHANGELOG.md'), 'utf8'), version);
 
-  run('npm test && npm run check');
+  run('npm run test:all -- --yes && npm run check');
 
   rmSync(out, { recursive: true, force: true });
   const built = join(out, 'built');

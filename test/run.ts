@@ -1,45 +1,50 @@
 #!/usr/bin/env node
 /**
- * Runs the test files side by side and closes with the slowest of them and one line that counts the
- * tests. A file that failed is run a second time at the end, by itself. What passes only then is
- * named UNSTEADY and counted: it has a defect of its own, such as a wait that a busy machine
- * outlasts.
+ * Runs test files concurrently, shows progress and the output of failures, and ends with a summary.
+ * `npm test -- --help` lists the arguments.
  *
- *   node dist/test/run.js [GROUP ...] [--only TEXT] [--thorough] [--in-kernel]
- *                         [--underlay 4|6|both]
- *
- * Groups: import-rules, unit, sim, e2e, cluster/life; and, only if named, interop, cluster, boot.
- *
- * Random searches are short unless `--thorough` is given. End-to-end tests of traffic that need no
- * particular path go through routers, or with `--in-kernel` through the kernel. Hosts in these tests
- * have IPv4 addresses, or with `--underlay` IPv6 ones, or both.
+ * A file that failed runs a second time at the end, alone. A test that passes only then is reported
+ * as UNSTEADY, because it has a defect of its own, such as a timeout that a busy machine exceeds.
  */
 import { availableParallelism } from 'node:os';
-import { type Plan, pathOf, planOf } from './runner/plan.js';
+import { isolation } from './runner/isolation.js';
+import { type Plan, pathOf, planOf, selectFiles } from './runner/plan.js';
+import { Progress } from './runner/progress.js';
 import { parseRunOptions, type RunOptions, UsageError } from './runner/run-options.js';
 import { type FileResult, runTestFile } from './runner/test-file.js';
 import { UNDERLAY_VARIABLE } from './support/lab/underlay.js';
 import { IN_KERNEL_VARIABLE, THOROUGH_VARIABLE } from './support/thoroughness.js';
 
-/** When more files fail than this, it is not the machine: they are not run again. */
+/** If more files than this fail, load is not the cause, and they are not run again. */
 const RETRY_LIMIT = 8;
 const SLOWEST_SHOWN = 10;
 
+const SUITE_NAMES = { short: 'the short suite', rest: 'the slow tests', all: 'tests' };
+const ISOLATION_NOTES = {
+  root: '',
+  'user-namespace': ', in a user namespace',
+  none: ', without network namespaces (they need the ip tool, and root or user namespaces)',
+};
+
 const results = new Map<string, FileResult>();
 
-async function runFile(name: string): Promise<FileResult> {
-  const result = await runTestFile(pathOf(name));
-  results.set(name, result);
-  const [wall, cpu] = [result.seconds.toFixed(1), result.cpuSeconds.toFixed(1)];
-  console.log(`\n${name}  ${wall} s, ${cpu} s of processor time\n${result.output.trimEnd()}`);
-  return result;
+function describeFile(name: string, { seconds, cpuSeconds, output }: FileResult): string {
+  return `\n${name}  ${seconds.toFixed(1)} s, ${cpuSeconds.toFixed(1)} s of CPU time\n${output.trimEnd()}`;
 }
 
 /**
- * One file per processor that computes, and one that has hosts. Hosts wait for half of their time:
- * once nothing is left to compute, still more of them run.
+ * Runs two files per CPU, of which one has hosts while any are left. Files with hosts wait for half
+ * of their time, so more of them run once the CPU-bound files are done.
  */
-async function runPlan({ computing, hosts, clusters }: Plan): Promise<void> {
+async function runPlan({ computing, hosts, clusters }: Plan, verbose: boolean): Promise<void> {
+  const progress = new Progress(computing.length + hosts.length + clusters.length);
+  const runFile = async (name: string): Promise<void> => {
+    progress.started(name);
+    const result = await runTestFile(pathOf(name));
+    results.set(name, result);
+    progress.finished(name, result);
+    if (verbose || result.failed.length > 0) progress.print(describeFile(name, result));
+  };
   const [toCompute, withHosts, withCluster] = [[...computing], [...hosts], [...clusters]];
   const work = async (...queues: string[][]): Promise<void> => {
     const next = () => queues.find((queue) => queue.length > 0)?.shift();
@@ -54,19 +59,26 @@ async function runPlan({ computing, hosts, clusters }: Plan): Promise<void> {
     ...perProcessor(withHosts, toCompute),
     ...helpers.map((done) => done.then(() => work(withHosts, withCluster))),
   ]);
+  progress.stop();
 }
 
 /**
- * Runs what failed once more. What is skipped then has failed all the same.
- * @returns names of the tests that passed only then.
+ * Runs the failed files again. A test that is skipped the second time still counts as failed.
+ * @returns the names of the tests that passed only the second time.
  */
 async function retryFailed(): Promise<string[]> {
   const failed = [...results].filter(([, result]) => result.failed.length > 0);
   if (failed.length === 0 || failed.length > RETRY_LIMIT) return [];
-  console.log(`\nAgain, one at a time: ${failed.map(([name]) => name).join(', ')}`);
+  console.log(
+    `\nRunning the failed files again, one at a time: ${failed.map(([name]) => name).join(', ')}`,
+  );
   const unsteady: string[] = [];
   for (const [name, first] of failed) {
-    const again = await runFile(name);
+    const again = await runTestFile(pathOf(name));
+    results.set(name, again);
+    console.log(`${name} ${again.failed.length > 0 ? 'failed again' : 'did not fail again'}`);
+    const hasNewFailure = again.failed.some((test) => !first.failed.includes(test));
+    if (hasNewFailure) console.log(describeFile(name, again));
     if (again.skipped.some((test) => first.failed.includes(test.name))) {
       results.set(name, first);
       continue;
@@ -77,42 +89,57 @@ async function retryFailed(): Promise<string[]> {
   return unsteady;
 }
 
-/** @returns the exit code. */
-function summarise(unsteady: readonly string[], seconds: number): number {
-  const all = [...results];
-  const slowest = all.toSorted(([, a], [, b]) => b.seconds - a.seconds).slice(0, SLOWEST_SHOWN);
-  console.log('\nSlowest files: seconds, and seconds of processor time');
-  for (const [name, result] of slowest) {
+function printSlowest(): void {
+  const slowest = [...results].sort(([, a], [, b]) => b.seconds - a.seconds);
+  console.log('\nSlowest files, in seconds of wall time and of CPU time:');
+  for (const [name, result] of slowest.slice(0, SLOWEST_SHOWN)) {
     const [wall, cpu] = [result.seconds.toFixed(1), result.cpuSeconds.toFixed(1)];
     console.log(`${wall.padStart(7)} ${cpu.padStart(7)}  ${name}`);
   }
-  const passed = all.reduce((sum, [, result]) => sum + result.passed, 0);
-  const failed = all.flatMap(([name, result]) => result.failed.map((test) => `${name}: ${test}`));
-  const skipped = all.flatMap(([, result]) => result.skipped);
-  for (const { name, reason } of skipped) console.log(`SKIPPED ${name}: ${reason}`);
-  for (const test of unsteady) console.log(`UNSTEADY ${test}: passed at the second try`);
-  for (const test of failed) console.log(`FAILED ${test}`);
-  console.log(
-    `${passed + failed.length + skipped.length} tests: ${passed} passed, ${failed.length} failed, ` +
-      `${skipped.length} skipped, ${unsteady.length} unsteady, in ${seconds.toFixed(0)} s`,
-  );
-  return failed.length > 0 || passed === 0 ? 1 : 0;
 }
 
-async function runAll({ groups, only, thorough, inKernel, underlay }: RunOptions): Promise<void> {
+/** Prints the skipped tests by reason, the failures and the totals. Returns the exit code. */
+function summarise(unsteady: readonly string[], seconds: number): number {
+  const all = [...results];
+  const passed = all.reduce((sum, [, result]) => sum + result.passed, 0);
+  const cpuSeconds = all.reduce((sum, [, result]) => sum + result.cpuSeconds, 0);
+  const failed = all.flatMap(([name, result]) => result.failed.map((test) => `${name}: ${test}`));
+  const reasons = all.flatMap(([, result]) => result.skipped.map(({ reason }) => reason));
+  console.log();
+  for (const reason of new Set(reasons.toSorted())) {
+    console.log(`SKIPPED ${reasons.filter((other) => other === reason).length}: ${reason}`);
+  }
+  for (const test of unsteady) console.log(`UNSTEADY ${test}: passed on the second attempt`);
+  for (const test of failed) console.log(`FAILED ${test}`);
+  console.log(
+    `${passed + failed.length + reasons.length} tests: ${passed} passed, ${failed.length} failed, ` +
+      `${reasons.length} skipped, ${unsteady.length} unsteady, ` +
+      `in ${seconds.toFixed(0)} s (${cpuSeconds.toFixed(0)} s of CPU time)`,
+  );
+  return failed.length > 0 ? 1 : 0;
+}
+
+async function runAll(options: RunOptions): Promise<void> {
+  const { groups, only, suite, verbose } = options;
   const startedMs = performance.now();
-  if (thorough) process.env[THOROUGH_VARIABLE] = '1';
-  if (inKernel) process.env[IN_KERNEL_VARIABLE] = '1';
-  process.env[UNDERLAY_VARIABLE] = underlay;
-  const plan = planOf(groups, only);
-  if (Object.values(plan).flat().length === 0) {
-    console.error(`no test file of ${groups.join(', ')} has "${only}" in its name`);
+  if (options.thorough) process.env[THOROUGH_VARIABLE] = '1';
+  if (options.inKernel) process.env[IN_KERNEL_VARIABLE] = '1';
+  process.env[UNDERLAY_VARIABLE] = options.underlay;
+  // An ordinary user's PATH lacks the directories of nft and sysctl.
+  process.env['PATH'] += ':/usr/sbin:/sbin';
+  const files = selectFiles(options);
+  if (files.length === 0) {
+    console.error(`no test file of ${groups.join(', ')} has "${only}" in its path`);
     process.exitCode = 1;
     return;
   }
-  await runPlan(plan);
+  const count = `${files.length} ${files.length === 1 ? 'file' : 'files'}`;
+  console.log(`Running ${SUITE_NAMES[suite]}: ${count}${ISOLATION_NOTES[isolation().kind]}.`);
+  await runPlan(planOf(files), verbose);
   const unsteady = await retryFailed();
+  if (verbose) printSlowest();
   process.exitCode = summarise(unsteady, (performance.now() - startedMs) / 1000);
+  if (suite === 'short') console.log('`npm run test:all` also runs the slow tests.');
 }
 
 try {

@@ -2,6 +2,8 @@
  * The commands of docs/docker.md on machines with the package and Debian's Docker.
  *
  *   [p1] 192.0.2.1 ── bridge ── 192.0.2.2 [p2]
+ *
+ * @tools aegis busybox rpm systemd-nspawn
  */
 import assert from 'node:assert/strict';
 import { copyFileSync } from 'node:fs';

@@ -6,6 +6,8 @@
  *   blue ── [p1] 192.0.2.1 ──┬── 192.0.2.2 [p2] ── green
  *                        192.0.2.80
  *                        web server
+ *
+ * @tools aegis apt-ftparchive busybox createrepo_c gpg rpm systemd-nspawn
  */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';

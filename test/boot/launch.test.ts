@@ -1,4 +1,8 @@
-/** `weave launch` where the unit is installed: options, variables, reboots, failures, reset. */
+/**
+ * `weave launch` where the unit is installed: options, variables, reboots, failures, reset.
+ *
+ * @tools systemd-nspawn
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Machine } from '../support/lab/machine.js';

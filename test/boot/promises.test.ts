@@ -4,6 +4,8 @@
  * rest of the manual in manual.test.ts.
  *
  *   w ── [p1] 192.0.2.1 ── bridge ── 192.0.2.2 [p2] ── w       p2 is a copy of p1's disk
+ *
+ * @tools aegis rpm systemd-nspawn
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -1,4 +1,8 @@
-/** deploy/weave.service under a real systemd: start, reload, journal, watchdog, stop. */
+/**
+ * deploy/weave.service under a real systemd: start, reload, journal, watchdog, stop.
+ *
+ * @tools systemd-nspawn
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Machine } from '../support/lab/machine.js';

@@ -2,6 +2,8 @@
  * What the router may write to the API server of a cluster: all that it has to, on its own node,
  * and nothing else. Both manifests with roles and admission policies, in a real API server without
  * nodes.
+ *
+ * @tools busybox cni-plugins iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';

@@ -5,6 +5,8 @@
  *   host outside 198.51.100.50 ┐        eth0: 10.244.N.0/24, by the other network
  *                    node-1 ── br0 ── node-2, node-3
  *                                       net1: 198.18.0.0/16, by ours
+ *
+ * @tools busybox cni-plugins iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
 import { existsSync } from 'node:fs';

@@ -4,6 +4,8 @@
  *
  *   outside ── br0 ┬─ node-1: pods a, near
  *                  └─ node-2: pods far, host (on the host's network)
+ *
+ * @tools busybox cni-plugins iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
 import { join } from 'node:path';

@@ -4,6 +4,8 @@
  *
  *   outside ── br0 ┬─ node-1: kubelet, containerd, kube-proxy, router
  *                  └─ node-2: likewise
+ *
+ * @tools busybox cni-plugins iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
 import { existsSync, readdirSync } from 'node:fs';

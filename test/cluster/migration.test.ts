@@ -4,6 +4,8 @@
  * Needs the original's programs `weaver` and `weaveutil` in one folder.
  *
  *   pod a ── node-1: original, then ours ══ node-2: likewise, later ── pod b
+ *
+ * @tools busybox cni-plugins ethtool iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
 import { copyFileSync, existsSync, readFileSync, rmSync, writeFileSync } from 'node:fs';

@@ -6,6 +6,8 @@
  *   br0 ┬─ node-1
  *       ├─ node-2   the first that the controller chooses gets the newcomer
  *       └─ node-3
+ *
+ * @tools busybox cni-plugins iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';

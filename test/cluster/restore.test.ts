@@ -3,6 +3,8 @@
  * router sees it again. No version tells the router that it has missed something.
  *
  *   control plane ── node-1: pods client and server
+ *
+ * @tools busybox cni-plugins iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

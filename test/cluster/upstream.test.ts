@@ -3,6 +3,8 @@
  * every certified cluster passes, of those for network policies, and of those for both IP families.
  * They are in its program `e2e.test`, and need `agnhost` and CoreDNS, which are built statically as
  * one file each.
+ *
+ * @tools busybox cni-plugins iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
 import { join } from 'node:path';

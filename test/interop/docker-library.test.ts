@@ -3,6 +3,8 @@
  * that also fail on the engine itself, e.g. because they need a registry. Takes some ten minutes.
  * Needs its sources (https://github.com/docker/docker-py) and the Python modules docker, pytest and
  * paramiko: `DOCKER_PY=FOLDER npm test -- interop --only docker-library`.
+ *
+ * @tools busybox docker iptables
  */
 import assert from 'node:assert/strict';
 import { copyFileSync, mkdirSync, symlinkSync, writeFileSync } from 'node:fs';

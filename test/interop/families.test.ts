@@ -4,6 +4,8 @@
  *
  *   w1 ── [h1 ours] ══ IPv6 ══ [h2 ours] ── w2
  *             └───── IPv4 ──── [h3 original] ── w3        all have addresses of both families
+ *
+ * @tools ethtool iptables
  */
 import assert from 'node:assert/strict';
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';

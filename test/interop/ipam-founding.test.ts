@@ -1,6 +1,8 @@
 /**
  * Networks with an original router among them that are founded while everybody asks for addresses,
  * or formed apart and connected. Needs a binary, see ipam.test.ts. `IPAM_STARTS` repeats them.
+ *
+ * @tools ethtool iptables
  */
 import assert from 'node:assert/strict';
 import { e2e } from '../support/e2e.js';

@@ -7,6 +7,8 @@
  *   [h1] ──┐
  *   [h2] ──┼── switch            which host runs which router varies
  *   [h3] ──┘
+ *
+ * @tools ethtool iptables
  */
 import assert from 'node:assert/strict';
 import { e2e, PASSWORD, startMesh } from '../support/e2e.js';

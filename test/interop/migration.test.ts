@@ -7,6 +7,8 @@
  *   [h1] ──┐
  *          ├── switch            both run the original, then h1 ours, then both, and back
  *   [h2] ──┘
+ *
+ * @tools ethtool iptables
  */
 import assert from 'node:assert/strict';
 import { e2e, PASSWORD, startMesh } from '../support/e2e.js';

@@ -6,6 +6,8 @@
  *   w1 ── [h1] ─┐
  *   …           ├── switch            h2 runs the original
  *   w4 ── [h4] ─┘
+ *
+ * @tools ethtool iptables
  */
 import assert from 'node:assert/strict';
 import { e2e, PASSWORD } from '../support/e2e.js';

@@ -6,6 +6,8 @@
  *   [h1] ours ── [h2] original ── [h3] ours      h1 and h3 see each other through h2 only
  *
  * Each host answers on 127.0.0.1; names are added by the API, which both have.
+ *
+ * @tools dig ethtool iptables
  */
 import assert from 'node:assert/strict';
 import { e2e, PASSWORD } from '../support/e2e.js';

@@ -6,6 +6,8 @@
  *   w1 ── [h1] ─┐
  *   w2 ── [h2] ─┼── switch            which host runs which router, and who sees whom, varies
  *   w3 ── [h3] ─┘
+ *
+ * @tools ethtool iptables tcpdump
  */
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';

@@ -1,4 +1,8 @@
-/** A path between two hosts of ours breaks, and only originals relay: support/broken-paths.ts. */
+/**
+ * A path between two hosts of ours breaks, and only originals relay: support/broken-paths.ts.
+ *
+ * @tools ethtool iptables
+ */
 import { test } from 'node:test';
 import { BROKEN_PATHS, prepareHosts } from '../support/broken-paths.js';
 import { e2eOnOneStage } from '../support/e2e.js';

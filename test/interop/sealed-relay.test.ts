@@ -3,6 +3,8 @@
  * seal for each other, and can't read it.
  *
  *   w1 ── [h1] ── [h2: original, tcpdump] ── [h3] ── w3
+ *
+ * @tools ethtool iptables tcpdump
  */
 import assert from 'node:assert/strict';
 import { e2e, PASSWORD, startMesh } from '../support/e2e.js';

@@ -3,6 +3,8 @@
  * wants one with each host, gets them, and the network goes on without.
  *
  *   [h1] … [h20] ours, eight connections each ── [h21] original
+ *
+ * @tools ethtool iptables
  */
 import assert from 'node:assert/strict';
 import { e2e, PASSWORD } from '../support/e2e.js';

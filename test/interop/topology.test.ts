@@ -3,6 +3,8 @@
  * and overtakes the entry of its last run, which the original repeats.
  *
  *   [h1] ── [h2: original] ── [h3]
+ *
+ * @tools ethtool iptables
  */
 import { e2e, PASSWORD, startMesh } from '../support/e2e.js';
 import { type Host, ownRouter } from '../support/lab/host.js';

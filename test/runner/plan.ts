@@ -1,9 +1,8 @@
 /** Which test files run, and in which order. */
 import { readdirSync } from 'node:fs';
-import { dirname, join } from 'node:path';
-import { fileURLToPath } from 'node:url';
-
-const here = dirname(dirname(fileURLToPath(import.meta.url)));
+import { join } from 'node:path';
+import { COMPILED_TESTS, declarationsOf } from './declarations.js';
+import type { RunOptions } from './run-options.js';
 
 /**
  * They take longest and begin first, so that the run does not end with one of them. Those that
@@ -42,9 +41,22 @@ export interface Plan {
   readonly clusters: readonly string[];
 }
 
-/** @param groups folders or files of `test/`, or `import-rules`: code and documents as `npm run check`. @param only part of the files' names. */
-export function planOf(groups: readonly string[], only: string): Plan {
-  const chosen = groups.flatMap(filesOf).filter((name) => `${name}.test.js`.includes(only));
+type Selection = Pick<RunOptions, 'groups' | 'only' | 'suite'>;
+
+/** Returns the names of the selected files. Each file is in exactly one of `short` and `rest`. */
+export function selectFiles({ groups, only, suite }: Selection): string[] {
+  return [...new Set(groups.flatMap(filesOf))]
+    .filter((name) => `${name}.test.js`.includes(only))
+    .filter((name) => suite === 'all' || declarationsOf(name).isShort === (suite === 'short'));
+}
+
+/** Returns the tools that the files declare. */
+export function toolsOf(files: readonly string[]): string[] {
+  return [...new Set(files.flatMap((name) => declarationsOf(name).tools))].sort();
+}
+
+/** Sorts files into the queues from which they run. */
+export function planOf(chosen: readonly string[]): Plan {
   const rank = (name: string): number => (LONGEST.includes(name) ? LONGEST.indexOf(name) : 1e3);
   return {
     computing: chosen.filter((name) => !hasHosts(name) && !hasCluster(name)),
@@ -60,11 +72,11 @@ const hasCluster = (name: string): boolean => name.startsWith('cluster/');
 export function filesOf(group: string): string[] {
   if (group === 'import-rules') return ['documents', 'import-rules'];
   const [folder = ''] = group.split('/');
-  return readdirSync(join(here, folder), { recursive: true, encoding: 'utf8' })
+  return readdirSync(join(COMPILED_TESTS, folder), { recursive: true, encoding: 'utf8' })
     .filter((file) => file.endsWith('.test.js'))
     .map((file) => join(folder, file.slice(0, -'.test.js'.length)))
     .filter((name) => name.startsWith(group))
     .sort();
 }
 
-export const pathOf = (name: string): string => join(here, `${name}.test.js`);
+export const pathOf = (name: string): string => join(COMPILED_TESTS, `${name}.test.js`);

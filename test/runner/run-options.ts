@@ -1,44 +1,70 @@
-/** The words behind `npm test --`. */
+/** Parses the arguments of `npm test` and `npm run test:all`. */
 import { UNDERLAYS } from '../support/lab/underlay.js';
 
-/** What `npm test` runs without the name of a group. */
+/** The groups that run if none is named. */
 const DEFAULT_GROUPS = ['import-rules', 'unit', 'sim', 'e2e', 'cluster/life'] as const;
-/** Those that need more than this project installs, or take long. */
+/** Groups that take very long, or need more than this project installs. */
 const OTHER_GROUPS = ['interop', 'cluster', 'boot'] as const;
-const GROUPS: readonly string[] = [...DEFAULT_GROUPS, ...OTHER_GROUPS];
+export const GROUPS: readonly string[] = [...DEFAULT_GROUPS, ...OTHER_GROUPS];
+
+/** `rest` is every file that is not in the short suite. */
+export type Suite = 'short' | 'rest' | 'all';
 
 export interface RunOptions {
   readonly groups: readonly string[];
-  /** Part of the files' names; empty: all. */
+  /** Text that a file's path must contain. An empty string selects all files. */
   readonly only: string;
+  readonly suite: Suite;
+  /** Whether large tools are installed as well as small ones. */
+  readonly allTools: boolean;
+  /** Whether the user has already agreed to installing large tools. */
+  readonly yes: boolean;
+  readonly verbose: boolean;
   readonly thorough: boolean;
-  /** Tests of traffic that usually take one path take that through the kernel. */
+  /** Whether traffic tests that work on either path use the kernel path. */
   readonly inKernel: boolean;
-  /** Addresses of the hosts in end-to-end tests: `4`, `6` or `both`. */
+  /** Address families of the hosts in end-to-end tests: `4`, `6` or `both`. */
   readonly underlay: string;
 }
 
 export class UsageError extends Error {}
 
+const SWITCHES = ['--all-tools', '--yes', '--verbose', '--thorough', '--in-kernel'];
+
 /** @throws {UsageError} with one sentence for the user. */
 export function parseRunOptions(argv: readonly string[]): RunOptions {
   const groups: string[] = [];
-  let [only, thorough, inKernel, underlay] = ['', false, false, '4'];
+  const switches = new Set<string>();
+  let [only, underlay] = ['', '4'];
+  let suite: Suite | undefined;
   for (let at = 0; at < argv.length; at++) {
-    const word = argv[at] as string;
-    if (word === '--thorough') thorough = true;
-    else if (word === '--in-kernel') inKernel = true;
-    else if (word === '--only') {
+    const argument = argv[at] as string;
+    if (SWITCHES.includes(argument)) switches.add(argument);
+    else if (/^--(short|rest|all)$/.test(argument)) suite = argument.slice(2) as Suite;
+    else if (argument === '--only') {
       only = argv[++at] ?? '';
-      if (only === '') throw new UsageError('--only needs a part of the names of test files');
-    } else if (word === '--underlay') {
+      if (only === '') throw new UsageError('--only needs a part of the path of a test file');
+    } else if (argument === '--underlay') {
       underlay = argv[++at] ?? '';
       if (!UNDERLAYS.includes(underlay)) {
-        throw new UsageError(`--underlay is one of ${UNDERLAYS.join(', ')}`);
+        throw new UsageError(`--underlay must be one of ${UNDERLAYS.join(', ')}`);
       }
-    } else if (GROUPS.includes(word)) groups.push(word);
-    else throw new UsageError(`unknown word "${word}": expected ${GROUPS.join(', ')}, --only TEXT`);
+    } else if (GROUPS.includes(argument)) groups.push(argument);
+    else {
+      const expected = `${GROUPS.join(', ')} or an option`;
+      throw new UsageError(`unknown argument "${argument}": expected ${expected}`);
+    }
   }
-  const chosen = groups.length > 0 ? groups : DEFAULT_GROUPS;
-  return { groups: chosen, only, thorough, inKernel, underlay };
+  suite ??= groups.length > 0 || only !== '' ? 'all' : 'short';
+  return {
+    groups: groups.length > 0 ? groups : DEFAULT_GROUPS,
+    only,
+    suite,
+    allTools: suite !== 'short' || switches.has('--all-tools'),
+    yes: switches.has('--yes'),
+    verbose: switches.has('--verbose'),
+    thorough: switches.has('--thorough'),
+    inKernel: switches.has('--in-kernel'),
+    underlay,
+  };
 }

@@ -1,37 +1,15 @@
-/**
- * Runs one test file as a process of its own. As root it also gets a network, a process table and a
- * list of named network namespaces of its own, so that files can run side by side, next to a router
- * of this machine, and leave nothing behind, however they end.
- */
-import { spawn, spawnSync } from 'node:child_process';
+/** Runs one test file as an isolated process and collects its results. */
+import { spawn } from 'node:child_process';
 import { closeSync, mkdtempSync, openSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { withOuterNetwork } from '../support/outer-network.js';
+import { isolation } from './isolation.js';
 import type { ResultLine } from './results-reporter.js';
 
 /** A file that hangs fails after this time instead of stopping the run. */
 const minutesFor = (file: string): number => (file.endsWith('/newcomer.test.js') ? 90 : 20);
-/**
- * Named network namespaces, the files in /etc that programs in them see instead of ours, what a
- * router of this machine has, and sockets of container runtimes.
- */
-const OWN_FOLDERS = [
-  ...['/run/netns', '/etc/netns', '/etc/weave', '/var/lib/weave'],
-  ...['/run/crio', '/run/nri'],
-];
-
-const ISOLATE = [
-  ...['unshare', '--net', '--mount', '--pid', '--fork', '--kill-child', '--mount-proc'],
-  // The shell stays, as process 1 of the file's own: it collects orphans, which Node does not.
-  ...['sh', '-ec'],
-  `for folder in ${OWN_FOLDERS.join(' ')}; do
-    mkdir -p $folder; mount -t tmpfs tmpfs $folder
-  done
-  ip link set lo up; code=0; "$@" || code=$?; exit $code`,
-  'sh',
-];
 
 export interface FileResult {
   readonly seconds: number;
@@ -42,18 +20,6 @@ export interface FileResult {
   readonly skipped: readonly { readonly name: string; readonly reason: string }[];
   /** What the tests and the reporter printed. */
   readonly output: string;
-}
-
-let isolation: readonly string[] | null = null;
-
-/** @returns the words before a command that isolate it; none where that is not allowed. */
-function isolationHere(): readonly string[] {
-  if (isolation === null) {
-    const [program = '', ...args] = ISOLATE;
-    const works = process.getuid?.() === 0 && spawnSync(program, [...args, 'true']).status === 0;
-    isolation = works ? ISOLATE : [];
-  }
-  return isolation;
 }
 
 /** Ends a file that runs now, and removes its folder, when the runner is ended by a signal. */
@@ -71,7 +37,7 @@ export async function runTestFile(file: string): Promise<FileResult> {
   const startedMs = performance.now();
   try {
     const argv = [
-      ...[...isolationHere(), process.execPath],
+      ...[...isolation().prefix, process.execPath],
       ...[`--test-reporter=${reporter('text')}`, '--test-reporter-destination=stdout'],
       ...[`--test-reporter=${reporter('results')}`, `--test-reporter-destination=${resultsPath}`],
       file,

@@ -1,4 +1,8 @@
-/** Routers that compare digests agree on everything, whatever was lost, also among originals. */
+/**
+ * Routers that compare digests agree on everything, whatever was lost, also among originals.
+ *
+ * @suite short
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../core/peer-name.js';

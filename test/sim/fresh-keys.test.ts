@@ -1,4 +1,8 @@
-/** Connections that get new keys every three minutes, while workloads talk over them. */
+/**
+ * Connections that get new keys every three minutes, while workloads talk over them.
+ *
+ * @suite short
+ */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import type { PeerName } from '../../core/peer-name.js';

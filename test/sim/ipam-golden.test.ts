@@ -1,6 +1,8 @@
 /**
  * What allocators do, step by step, against the transcripts in `test/golden/ipam/`: every message
  * and address with its time, and what the status of each host says in the end.
+ *
+ * @suite short
  */
 import { test } from 'node:test';
 import { type Cidr, parseCidr, parseIpv4 } from '../../core/ipv4.js';

@@ -2,6 +2,8 @@
  * Networks however they were started: hosts that allocate all the time found one ring or several,
  * and meet while they do. Nothing is given twice by hosts in contact, one ring remains, and what
  * was given twice before is shown. `SIM_SEED` repeats a run, `IPAM_SIM_SEEDS` sets how many.
+ *
+ * @suite short
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

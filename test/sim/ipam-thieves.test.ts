@@ -1,6 +1,8 @@
 /**
  * A member that wants the addresses of other living hosts. It may say anything, to anybody, in its
  * own name: they keep their ranges, and go on to hand out addresses. `SIM_SEED` repeats a run.
+ *
+ * @suite short
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -1,4 +1,8 @@
-/** Who gets in, simulated: passwords, limits, own name, overlays, strangers, trust. */
+/**
+ * Who gets in, simulated: passwords, limits, own name, overlays, strangers, trust.
+ *
+ * @suite short
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { equalBytes, utf8 } from '../../core/bytes.js';

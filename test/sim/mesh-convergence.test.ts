@@ -1,4 +1,8 @@
-/** Many routers, simulated: whatever happened, they agree again once the network is quiet. */
+/**
+ * Many routers, simulated: whatever happened, they agree again once the network is quiet.
+ *
+ * @suite short
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {

@@ -1,6 +1,8 @@
 /**
  * What routers of a mesh do, step by step, against the transcripts in `test/golden/mesh/`: every
  * message with its time, and what the status of each host says in the end.
+ *
+ * @suite short
  */
 import { test } from 'node:test';
 import { utf8 } from '../../core/bytes.js';

@@ -1,4 +1,8 @@
-/** Gossip between simulated routers: channels, surrogates, broadcasts, unicasts, failures. */
+/**
+ * Gossip between simulated routers: channels, surrogates, broadcasts, unicasts, failures.
+ *
+ * @suite short
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { utf8 } from '../../core/bytes.js';

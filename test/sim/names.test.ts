@@ -1,4 +1,8 @@
-/** Names in simulated meshes: they converge through partitions, restarts and slow connections. */
+/**
+ * Names in simulated meshes: they converge through partitions, restarts and slow connections.
+ *
+ * @suite short
+ */
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -1,4 +1,8 @@
-/** Rules reach every host, survive splits and restarts, and outlive their author. */
+/**
+ * Rules reach every host, survive splits and restarts, and outlive their author.
+ *
+ * @suite short
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../core/peer-name.js';

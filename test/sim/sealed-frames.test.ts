@@ -2,6 +2,8 @@
  * Whole routers agree on keys for the frames that another one relays, and keep them from it.
  *
  *   [h1] ── [h2] ── [h3]         no connection between h1 and h3
+ *
+ * @suite short
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

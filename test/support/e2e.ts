@@ -7,7 +7,6 @@ import { requireBpf, requireNetns, requireTool, requireTun } from './requirement
 import { IN_KERNEL_VARIABLE } from './thoroughness.js';
 
 export const PASSWORD = 'a-password-of-the-tests-5e1d';
-const ALWAYS_NEEDED = ['nft', 'ping'];
 
 /**
  * A test in namespaces. Skipped, with the reason in the output, where the machine lacks something.
@@ -20,7 +19,7 @@ export function e2e(
 ): void {
   test(name, async (t) => {
     if (!requireTun(t) || !requireNetns(t)) return;
-    if (![...ALWAYS_NEEDED, ...tools].every((tool) => requireTool(t, tool))) return;
+    if (!tools.every((tool) => requireTool(t, tool))) return;
     const lab = Lab.forTest(t);
     await lab.explain(t, () => body(lab, t));
   });

@@ -1,17 +1,39 @@
 /**
- * What a test needs from the machine. Each returns false after skipping the test with a reason
- * that shows in the run's output, so that a machine without it never looks like a pass.
+ * Checks what a test needs from the machine. Each function returns false after skipping the test
+ * with a reason that appears in the summary, so that a missing requirement never looks like a pass.
  */
 import { spawnSync } from 'node:child_process';
-import { accessSync, constants, existsSync } from 'node:fs';
+import { accessSync, constants, existsSync, readFileSync } from 'node:fs';
+import { join } from 'node:path';
 import type { TestContext } from 'node:test';
 import type { Family } from '../../core/ip.js';
 import { BpfMap } from '../../sys/bpf/bpf.js';
+import { aegisAead } from '../../sys/crypto/aegis.js';
+import { assertDeclared } from '../runner/declarations.js';
+import { NETWORK_TOOLS } from '../runner/tools.js';
 
-export function requireRoot(t: TestContext): boolean {
-  if (process.getuid?.() === 0) return true;
-  t.skip('needs root');
+type Skippable = Pick<TestContext, 'skip'>;
+
+/** CAP_NET_ADMIN and CAP_SYS_ADMIN, from linux/capability.h. */
+const ADMIN_CAPABILITIES = (1n << 12n) | (1n << 21n);
+
+/** Requires root with its administrative capabilities. Root in a user namespace is enough. */
+export function requireRoot(t: Skippable): boolean {
+  const status = readFileSync('/proc/self/status', 'utf8');
+  const effective = BigInt(`0x${/^CapEff:\s*(\w+)/m.exec(status)?.[1] ?? 0}`);
+  if (process.getuid?.() === 0 && (effective & ADMIN_CAPABILITIES) === ADMIN_CAPABILITIES) {
+    return true;
+  }
+  t.skip('needs root with CAP_NET_ADMIN and CAP_SYS_ADMIN, or a user namespace');
   return false;
+}
+
+/** Requires the machine's own root, for example to act as another user or to run containers. */
+export function requireRealRoot(t: Skippable): boolean {
+  if (!requireRoot(t)) return false;
+  const mapsAllUsers = /^\s*0\s+0\s+4294967295$/m.test(readFileSync('/proc/self/uid_map', 'utf8'));
+  if (!mapsAllUsers) t.skip('needs root outside a user namespace');
+  return mapsAllUsers;
 }
 
 export function requireTun(t: TestContext): boolean {
@@ -20,15 +42,16 @@ export function requireTun(t: TestContext): boolean {
     accessSync('/dev/net/tun', constants.R_OK | constants.W_OK);
     return true;
   } catch {
-    t.skip('needs /dev/net/tun');
+    t.skip('needs read and write access to /dev/net/tun');
     return false;
   }
 }
 
 let netnsWorks: boolean | null = null;
 
-/** Network namespaces can be made and entered with the `ip` tool. */
+/** Requires network namespaces, and the programs that tests use in them without declaring them. */
 export function requireNetns(t: TestContext): boolean {
+  if (!Object.keys(NETWORK_TOOLS).every((program) => requireTool(t, program))) return false;
   if (!requireRoot(t)) return false;
   if (netnsWorks === null) {
     const name = `wtq-${process.pid}`;
@@ -38,7 +61,7 @@ export function requireNetns(t: TestContext): boolean {
       spawnSync('ip', ['netns', 'del', name]);
     }
   }
-  if (!netnsWorks) t.skip('needs permission to make network namespaces, and the ip tool');
+  if (!netnsWorks) t.skip('needs permission to create network namespaces');
   return netnsWorks;
 }
 
@@ -49,10 +72,20 @@ export function requireIpv6(t: TestContext, family: Family = 6): boolean {
   return false;
 }
 
-/** A program in PATH. */
-export function requireTool(t: Pick<TestContext, 'skip'>, name: string): boolean {
-  const found = spawnSync('sh', ['-c', `command -v "$0"`, name]).status === 0;
+/** Requires a program in PATH. The test file must declare its tool with `@tools`. */
+export function requireTool(t: Skippable, name: string): boolean {
+  assertDeclared(name);
+  const directories = (process.env['PATH'] ?? '').split(':');
+  const found = directories.some((directory) => existsSync(join(directory, name)));
   if (!found) t.skip(`needs the program ${name}`);
+  return found;
+}
+
+/** Requires the AEGIS-256 library. The test file must declare `@tools aegis`. */
+export function requireAegis(t: Skippable): boolean {
+  assertDeclared('aegis');
+  const found = aegisAead() !== null;
+  if (!found) t.skip('needs libaegis (`npm test -- --all-tools` builds it) and a CPU with AES');
   return found;
 }
 

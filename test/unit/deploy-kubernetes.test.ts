@@ -1,4 +1,9 @@
-/** The manifests: by the schemas of Kubernetes, and by what an upgrade and least rights need. */
+/**
+ * The manifests: by the schemas of Kubernetes, and by what an upgrade and least rights need.
+ *
+ * @tools kubectl kubernetes
+ * @suite full
+ */
 import assert from 'node:assert/strict';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';

@@ -1,7 +1,10 @@
 /**
  * The formats of docs/protocol.md are frozen. For each input in `protocol-3.json` the router must
  * write the recorded bytes, and read them back. test/vectors/README.md says how to add a case.
+ *
+ * @tools aegis
  */
+
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -41,6 +44,7 @@ import { decodeRecords, encodeRecords } from '../../router/allow-rules/shared-ru
 import { HostFacts } from '../../router/report/host-facts.js';
 import { loadAead, loadAegis } from '../../sys/crypto/load-aead.js';
 import { ConnectionRig } from '../sim/world/connection-rig.js';
+import { requireAegis } from '../support/requirements.js';
 import { loadVectors, projectRoot } from '../support/vectors.js';
 
 // biome-ignore lint/suspicious/noExplicitAny: each format has its own fields, and a wrong one fails
@@ -405,8 +409,8 @@ test('each format has its vectors', () => {
 
 for (const [format, make] of Object.entries(FORMATS)) {
   for (const [at, vector] of (vectors[format] ?? []).entries()) {
-    const lacksCipher = vector.input.cipher === 'aegis-256' && ciphers.aegis === null;
-    test(`${format}, case ${at + 1}`, { skip: lacksCipher && 'needs libaegis' }, () => {
+    test(`${format}, case ${at + 1}`, (t) => {
+      if (vector.input.cipher === 'aegis-256' && !requireAegis(t)) return;
       const output = asJson(make(vector.input));
       if (vector.output === undefined && process.env['UPDATE_GOLDEN'] !== undefined) {
         vector.output = output;

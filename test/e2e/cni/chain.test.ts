@@ -3,6 +3,8 @@
  * a pod, limits of bandwidth, addresses of another plugin.
  *
  *   pods ── [h1] ──── [h2]
+ *
+ * @tools cni-plugins iptables
  */
 import assert from 'node:assert/strict';
 import type { TestContext } from 'node:test';

@@ -2,6 +2,8 @@
  * The CNI plugin as a runtime calls it, with the router up, down and killed.
  *
  *   pods ── [h1] ──── [h2] ── pods
+ *
+ * @tools cni-plugins
  */
 import assert from 'node:assert/strict';
 import { createHash } from 'node:crypto';

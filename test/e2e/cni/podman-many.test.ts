@@ -2,6 +2,8 @@
  * Many containers of podman at once, and what is left when podman and its monitors are killed.
  *
  *   containers ── [h1]
+ *
+ * @tools cni-plugins iptables podman
  */
 import assert from 'node:assert/strict';
 import { existsSync } from 'node:fs';

@@ -2,6 +2,8 @@
  * Podman as a real runtime of the CNI plugin, one on each host.
  *
  *   containers ── [h1] ──── [h2] ── containers
+ *
+ * @tools cni-plugins iptables podman
  */
 import assert from 'node:assert/strict';
 import { e2e, startMesh, waitFullMesh } from '../../support/e2e.js';

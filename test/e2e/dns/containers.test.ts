@@ -2,6 +2,8 @@
  * Names that containers of an engine get by themselves; the engine is a stand-in with Docker's API.
  *
  *   containers, a namespace with a process each ── [h1]        asked on 127.0.0.1
+ *
+ * @tools dig dnsmasq
  */
 import assert from 'node:assert/strict';
 import { join } from 'node:path';

@@ -2,6 +2,8 @@
  * Names of the rest of the world, and answers of any size.
  *
  *   [h1] ── switch ── [h2] dnsmasq 198.51.100.2, .102, .103: the resolvers of h1
+ *
+ * @tools dig dnsmasq
  */
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';

@@ -2,6 +2,8 @@
  * Hosts get an address and a name on the overlay by themselves, and find each other by it.
  *
  *   [h1] ── switch ── [h2], each with an /etc/hosts of its own
+ *
+ * @tools dnsmasq socat
  */
 import assert from 'node:assert/strict';
 import { mkdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs';

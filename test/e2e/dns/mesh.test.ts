@@ -4,6 +4,8 @@
  *
  *   h1 198.51.100.1 ──┐
  *   h2 … h5 ──────────┴── switch          each host asks itself on loopback
+ *
+ * @tools dig
  */
 import assert from 'node:assert/strict';
 import { attachOneEach, e2e, PASSWORD, startMesh } from '../../support/e2e.js';

@@ -5,6 +5,8 @@
  *   c2 10.40.0.2 ── [h2] 10.40.0.102 ─┴── switch
  *
  * Each host is exposed under its address; workloads ask their own host there.
+ *
+ * @tools busybox dig
  */
 import assert from 'node:assert/strict';
 import { attachOneEach, e2e, startMesh } from '../../support/e2e.js';

@@ -2,6 +2,8 @@
  * Three services of one compose file on two hosts, each with an engine of its own.
  *
  *   web, db ── dockerd ── [h1] router ══ [h2] router ── dockerd ── job
+ *
+ * @tools docker docker-compose iptables
  */
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';

@@ -3,6 +3,8 @@
  * an interface, at each start. And the original's router, which Docker would start again.
  *
  *   /w/w ── waits ── ethwe <── attached by the router of this version
+ *
+ * @tools docker iptables
  */
 import assert from 'node:assert/strict';
 import { mkdirSync, writeFileSync } from 'node:fs';

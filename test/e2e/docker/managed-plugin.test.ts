@@ -3,6 +3,8 @@
  * those of the container image, without the folders of this machine.
  *
  *   c1, c2 (--net=spread) ── dockerd ── plugin with the router, in the host's network
+ *
+ * @tools docker iptables
  */
 import assert from 'node:assert/strict';
 import { copyFileSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs';

@@ -3,6 +3,8 @@
  * they keep when they, the engine or the router start anew.
  *
  *   c1, c2, … (--net=weave) ── [h1] router <── plugin ── dockerd
+ *
+ * @tools docker iptables
  */
 import assert from 'node:assert/strict';
 import type { TestContext } from 'node:test';

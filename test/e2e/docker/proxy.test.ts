@@ -2,6 +2,8 @@
  * The Docker API proxy in front of a real engine, with the engine's own client and a library.
  *
  *   docker, python3-docker ── proxy ── dockerd ── plugin ── [h1] router
+ *
+ * @tools docker iptables
  */
 import assert from 'node:assert/strict';
 import { join } from 'node:path';

@@ -16,6 +16,8 @@
  *   <!-- exit 1 -->                  the last command of the block fails
  *
  * Commands that can't run on such hosts are in blocks of `sh`, and tested by the files below.
+ *
+ * @tools busybox dig docker iperf3 iptables socat tcpdump
  */
 import assert from 'node:assert/strict';
 import { existsSync, readdirSync, readFileSync } from 'node:fs';

@@ -1,4 +1,8 @@
-/** Programs of docs/multicast.md, each started as written there: one listens, another sends. */
+/**
+ * Programs of docs/multicast.md, each started as written there: one listens, another sends.
+ *
+ * @tools gstreamer iperf
+ */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';

@@ -3,6 +3,8 @@
  *
  *   web ── [h1] ─┐
  *   app ── [h2] ─┴── switch
+ *
+ * @tools dig
  */
 import assert from 'node:assert/strict';
 import { e2e, startMesh } from '../../support/e2e.js';

@@ -2,6 +2,8 @@
  * Packets between workloads pass the packet filter, also on a host where this process finds no
  * programs or files for modules. In user-mode Linux, since the module may be a part of this
  * machine's kernel or in use.
+ *
+ * @tools user-mode-linux
  */
 import assert from 'node:assert/strict';
 import { dirname, join } from 'node:path';

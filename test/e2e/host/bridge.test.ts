@@ -1,4 +1,8 @@
-/** The bridge itself: creation, adoption of what Weave Net 2 left, the TAP port, repair, reset. */
+/**
+ * The bridge itself: creation, adoption of what Weave Net 2 left, the TAP port, repair, reset.
+ *
+ * @tools tcpdump
+ */
 import assert from 'node:assert/strict';
 import { type ChildProcess, spawn } from 'node:child_process';
 import { type TestContext, test } from 'node:test';

@@ -2,6 +2,8 @@
  * Containers of a real Docker daemon: addresses and names they get, keep and lose.
  *
  *   c1, c2, … (--net=none) ── [h1] router ── dockerd's socket
+ *
+ * @tools docker iptables
  */
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';

@@ -1,4 +1,8 @@
-/** The host's own addresses on the overlay: reachability, masquerading, repair, memory. */
+/**
+ * The host's own addresses on the overlay: reachability, masquerading, repair, memory.
+ *
+ * @tools iptables
+ */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { type TestContext, test } from 'node:test';

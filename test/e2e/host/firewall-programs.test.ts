@@ -3,6 +3,8 @@
  * Workloads must still get their names from it, and reach each other and the world through it.
  *
  *   workload 10.2.1.1 ── bridge weave 10.2.1.100 [host: dnsmasq, firewall]
+ *
+ * @tools dig dnsmasq firewalld ufw
  */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';

@@ -2,6 +2,8 @@
  * Hosts whose other software drops forwarded packets by default.
  *
  *   world 192.0.2.2 ── up0 192.0.2.1 (host, forward: drop) weave 10.2.1.100 ── 10.2.1.1 workload
+ *
+ * @tools conntrack iptables socat
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';

@@ -2,6 +2,8 @@
  * What we leave on a host is recognised: everything in the list of leftovers is disturbed as other
  * programs do it, and is there exactly once again. After a reset the host is as it was before the
  * launch, so what is written without being in the list fails here, too.
+ *
+ * @tools iptables
  */
 import assert from 'node:assert/strict';
 import { execFile, spawn } from 'node:child_process';

@@ -7,6 +7,8 @@
  *   [h3]                   ──┘
  *
  * A new kind of workload, or a new event, is one more entry of the lists below.
+ *
+ * @tools docker iptables
  */
 import assert from 'node:assert/strict';
 import { existsSync, readFileSync } from 'node:fs';

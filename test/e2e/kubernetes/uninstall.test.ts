@@ -3,6 +3,8 @@
  * has a port of the host.
  *
  *   API server, [h1 node-a, pod] ── switch
+ *
+ * @tools cni-plugins iptables
  */
 import assert from 'node:assert/strict';
 import { copyFileSync, mkdirSync, readdirSync, symlinkSync, writeFileSync } from 'node:fs';

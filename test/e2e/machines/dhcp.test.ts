@@ -2,6 +2,8 @@
  * Virtual machines get address, name and MTU by themselves, and keep them.
  *
  *   vm ── [h1] ── [h2] ── [h3]
+ *
+ * @tools dhcp-clients dnsmasq socat
  */
 import assert from 'node:assert/strict';
 import { e2e, startMesh } from '../../support/e2e.js';

@@ -4,6 +4,8 @@
  *
  *   vm1, container ── [h1] ── [h2] ── vm2
  *                       └── LAN ──┘
+ *
+ * @tools dhcp-clients socat
  */
 import assert from 'node:assert/strict';
 import { LOOPED_LIMIT } from '../../../router/filter/traffic-limit.js';

@@ -2,6 +2,8 @@
  * Virtual machines whose owners gave them an address.
  *
  *   vm1 ── [h1] ── [h2] ── vm2
+ *
+ * @tools dhcp-clients
  */
 import assert from 'node:assert/strict';
 import { e2e, startMesh } from '../../support/e2e.js';

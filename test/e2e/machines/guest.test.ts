@@ -2,6 +2,8 @@
  * A guest with a kernel of its own, behind a TAP device that comes and goes with it.
  *
  *   guest ── [h1] ── [h2] ── client
+ *
+ * @tools dhcp-clients user-mode-linux
  */
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';

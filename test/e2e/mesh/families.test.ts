@@ -2,6 +2,8 @@
  * Hosts whose underlay has one family or the other, or both.
  *
  *   w1 ── [h1 IPv4] ── [h3 both] ── [h2 IPv6] ── w2
+ *
+ * @tools socat
  */
 import assert from 'node:assert/strict';
 import { mkdirSync, writeFileSync } from 'node:fs';

@@ -5,6 +5,8 @@
  *   w1 10.40.0.1 ── [h1] 198.51.100.1 ── switch ── 198.51.100.2 [h2] ── 10.40.0.2 w2
  *                     or 2001:db8:1::1           2001:db8:1::2   │
  *                                                 192.0.2.2 container, behind NAT
+ *
+ * @tools tcpdump
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';

@@ -4,6 +4,8 @@
  * of test machines have IPVS; a socket that sends with a pod's address takes the same way.
  *
  *   free, guest ── any to any     shut: no ingress     silent: no egress
+ *
+ * @tools socat
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

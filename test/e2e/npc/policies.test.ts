@@ -1,6 +1,8 @@
 /**
  * The vector cases by real connections between pods on a real bridge, with the rules in the
  * kernel. After many changes the kernel has the same rules as if the last had been laid at once.
+ *
+ * @suite short
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';

@@ -2,6 +2,8 @@
  * Which cipher seals the data: agreed on by both ends, restricted by --cipher.
  *
  *   [h1] 198.51.100.1 ── switch ── 198.51.100.2 [h2]
+ *
+ * @tools aegis
  */
 import assert from 'node:assert/strict';
 import { aegisAead } from '../../../sys/crypto/aegis.js';

@@ -1,6 +1,8 @@
 /**
  * Hosts behind routers that translate addresses reach each other without a relay where that is
  * possible, and say why where it isn't. test/support/lab/homes.ts has the picture.
+ *
+ * @tools conntrack miniupnpd
  */
 import assert from 'node:assert/strict';
 import { e2e, PASSWORD, startMesh } from '../../support/e2e.js';

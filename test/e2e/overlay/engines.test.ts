@@ -5,6 +5,8 @@
  *   w1 10.40.0.1 ── [h1] ══ loses 1 %, reorders 2 % ══ [h2] ── 10.40.0.2 w2
  *
  * WEAVE_TRANSFER_BYTES sets the length of each TCP stream; `npm run soak -- transfers` sends more.
+ *
+ * @tools socat tcpdump
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';

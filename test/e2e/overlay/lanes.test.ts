@@ -3,6 +3,8 @@
  *
  *   w1 ── [h1] ── switch ── [h2] ── w2        h1 and h2 have three lanes,
  *                   └────── [h3]              h3 has one; w2 moves there in the end
+ *
+ * @tools ethtool iperf3
  */
 import assert from 'node:assert/strict';
 import { e2e, PASSWORD, startMesh, waitFullMesh } from '../../support/e2e.js';

@@ -3,6 +3,8 @@
  *
  *   w1 ── [h1] ── switch ── [h2] ── w2          the switch drops what does not fit, silently
  *   w1 ── [h1] ── gateway ── [h2] ── w2         the gateway sends ICMP "fragmentation needed"
+ *
+ * @tools iperf3
  */
 import assert from 'node:assert/strict';
 import { attachOneEach, e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';

@@ -2,6 +2,8 @@
  * A host can't read the frames that it relays between two others, if those have keys.
  *
  *   w1 ── [h1] ── [h2: tcpdump] ── [h3] ── w3            h1 and h3 have no path to each other
+ *
+ * @tools tcpdump
  */
 import assert from 'node:assert/strict';
 import { attachOneEach, e2e, PASSWORD } from '../../support/e2e.js';

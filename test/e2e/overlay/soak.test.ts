@@ -1,4 +1,8 @@
-/** The short form of `npm run soak`; see bench/soak.ts. */
+/**
+ * The short form of `npm run soak`; see bench/soak.ts.
+ *
+ * @tools iperf3
+ */
 import assert from 'node:assert/strict';
 import { dirname, join } from 'node:path';
 import { test } from 'node:test';

@@ -2,6 +2,8 @@
  * Two hosts with a password carry every kind of traffic.
  *
  *   w1 10.40.0.1 ── [h1] 198.51.100.1 ── switch ── 198.51.100.2 [h2] ── 10.40.0.2 w2
+ *
+ * @tools socat tcpdump
  */
 import assert from 'node:assert/strict';
 import { attachOneEach, e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';

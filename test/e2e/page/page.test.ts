@@ -1,6 +1,8 @@
 /**
  * The status page in a real browser, with running routers and with made-up networks of any size.
  * `WEAVE_SCREENSHOTS=FOLDER` keeps pictures of it, as in docs/status-page/.
+ *
+ * @tools chromium
  */
 import assert from 'node:assert/strict';
 import { mkdirSync } from 'node:fs';

@@ -3,6 +3,8 @@
  * is made to happen. Only the times that a fault has to last are shortened.
  *
  *   prometheus in [h1] ── switch ── [h2], [h3]
+ *
+ * @tools prometheus
  */
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';

@@ -2,6 +2,8 @@
  * Faults that users make, planted one after another, and what `weave doctor` says about each.
  *
  *   [h1] 198.51.100.1 ── switch ── 198.51.100.2 [h2]
+ *
+ * @tools dig iptables ufw
  */
 import assert from 'node:assert/strict';
 import { cpSync } from 'node:fs';

@@ -1,6 +1,8 @@
 /**
  * A healthy network has no faults, whatever its form: `weave doctor`, `weave status`, the status
  * page and the metrics that alerts read have nothing to complain about on any host.
+ *
+ * @tools conntrack
  */
 import assert from 'node:assert/strict';
 import type { Overview } from '../../../api/overview.js';

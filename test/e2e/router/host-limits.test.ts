@@ -2,6 +2,8 @@
  * What a host may refuse without taking itself off the overlay: kernel settings, disk space.
  *
  *   w1 ── [h1] ── switch ── [h2] ── w2
+ *
+ * @tools systemd-analyze
  */
 import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';

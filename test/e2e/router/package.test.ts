@@ -1,4 +1,8 @@
-/** The executables of `npm run package`, built anew and used without this machine's Node. */
+/**
+ * The executables of `npm run package`, built anew and used without this machine's Node.
+ *
+ * @tools aegis qemu-aarch64
+ */
 import assert from 'node:assert/strict';
 import { existsSync, mkdirSync, readFileSync, symlinkSync } from 'node:fs';
 import { arch } from 'node:os';

@@ -2,6 +2,8 @@
  * A real Prometheus reads a running pair, and answers all queries of the dashboard.
  *
  *   prometheus in [h1] ── switch ── [h2]
+ *
+ * @tools prometheus
  */
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';

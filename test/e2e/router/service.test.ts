@@ -3,6 +3,8 @@
  * is what else needs some: it must work, and no log may tell of a refusal.
  *
  *   w1 ── [h1] ── switch ── [h2] ── w2
+ *
+ * @tools systemd-analyze
  */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';

@@ -2,6 +2,8 @@
  * SIGHUP: a new log file after `logrotate`, a changed configuration without a restart.
  *
  *   [h1] ── switch ── [h2]
+ *
+ * @tools logrotate
  */
 import assert from 'node:assert/strict';
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';

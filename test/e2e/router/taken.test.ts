@@ -3,6 +3,8 @@
  * place of its stored state (StateFile). It starts all the same, and says what is missing.
  *
  *   w ── [h1] with another program at each address
+ *
+ * @tools systemd-analyze
  */
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';

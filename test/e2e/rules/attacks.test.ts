@@ -3,6 +3,8 @@
  *
  *   web, near ── [h1] ── [h2] ── db, beside
  *                  └─ [h3] ─┘── far, a virtual machine
+ *
+ * @tools dhcp-clients iptables
  */
 import assert from 'node:assert/strict';
 import { e2eOnOneStage, PASSWORD } from '../../support/e2e.js';

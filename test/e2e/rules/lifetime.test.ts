@@ -2,6 +2,8 @@
  * Rules hold from the first packet of a workload to the removal of the last rule.
  *
  *   web, evil ── [h1] ── [h2] ── db, evil
+ *
+ * @tools dhcp-clients
  */
 import assert from 'node:assert/strict';
 import { e2e, PASSWORD } from '../../support/e2e.js';

@@ -2,12 +2,14 @@
  * Debian's Chromium without a window, driven over a pipe by the protocol of its developer tools.
  * Source: https://chromedevtools.github.io/devtools-protocol/
  */
+
 import { type ChildProcess, spawn, spawnSync } from 'node:child_process';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { extname, join } from 'node:path';
 import type { Readable, Writable } from 'node:stream';
 import type { TestContext } from 'node:test';
+import { assertDeclared } from '../../runner/declarations.js';
 import { waitFor } from '../wait.js';
 
 const ANSWER_MS = 60_000;
@@ -22,6 +24,7 @@ interface Reply {
 
 /** @returns the program, or null after the test was skipped for the lack of one. */
 export function requireBrowser(t: TestContext): string | null {
+  assertDeclared('chromium');
   const found = ['chromium', 'chromium-browser', 'google-chrome'].find(
     (name) => spawnSync('sh', ['-c', `command -v ${name}`]).status === 0,
   );

@@ -2,6 +2,7 @@
  * The programs of a Kubernetes cluster. Its own, which no package of Debian brings, are in the
  * folder that KUBERNETES_BIN names, or come from conda-forge; all others are there or in PATH.
  */
+
 import { spawnSync } from 'node:child_process';
 import {
   accessSync,
@@ -14,7 +15,9 @@ import {
 } from 'node:fs';
 import { dirname, join, resolve } from 'node:path';
 import type { TestContext } from 'node:test';
+import { assertDeclared } from '../../runner/declarations.js';
 import { inOuterNetwork } from '../outer-network.js';
+import { requireRealRoot } from '../requirements.js';
 import { projectRoot } from '../vectors.js';
 
 /** Of conda-forge, such as 1.33.4, by `KUBERNETES_VERSION=1.33.4 npm test -- cluster`. */
@@ -79,6 +82,7 @@ export const searchPath = (): string =>
 
 /** @returns the path of a program of the cluster or of this machine. */
 export function findProgram(name: string): string | null {
+  assertDeclared('kubernetes');
   // `bridge` is also a program of iproute2.
   const isPlugin = PLUGINS.some((plugin) => plugin === name);
   const folders = isPlugin ? [...ownFolder(), PLUGIN_FOLDER] : searchPath().split(':');
@@ -96,6 +100,7 @@ export function findProgram(name: string): string | null {
 
 /** @returns null after skipping the test, with a reason that names what is missing. */
 export function requirePrograms(t: Pick<TestContext, 'skip'>): Programs | null {
+  if (!requireRealRoot(t)) return null;
   const found = [...KUBERNETES, ...PLUGINS, ...OTHERS].map(
     (name) => [name, findProgram(name)] as const,
   );

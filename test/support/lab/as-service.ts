@@ -105,6 +105,9 @@ export function asService(folder: string, unsupported: readonly string[] = []): 
 
 /** Writes the filter as the kernel takes it. */
 function writeFilter(path: string, unsupported: readonly string[]): void {
+  const calls = allowedCalls();
+  // Without systemd-analyze there is no list of system calls, and the router runs unfiltered.
+  if (!calls.has('read')) return;
   const dlopen = declare<(library: string, flags: number) => number>(
     'uintptr_t dlopen(const char*, int)',
   );
@@ -119,9 +122,6 @@ function writeFilter(path: string, unsupported: readonly string[]): void {
   const write = declare<(filter: number, file: number) => number>(
     'int seccomp_export_bpf(uintptr_t, int)',
   );
-  const calls = allowedCalls();
-  // Without systemd's list, e.g. on Alpine.
-  if (!calls.has('read')) return;
   const filter = init(refuse(constants.errno.EPERM));
   for (const call of calls) {
     const number = numberOf(call);

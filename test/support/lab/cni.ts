@@ -1,7 +1,9 @@
 /** A CNI runtime for tests: calls the plugin as the specification says, with pods of a lab. */
+
 import { existsSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import { assertDeclared } from '../../runner/declarations.js';
 import { run } from '../shell.js';
 import type { Host } from './host.js';
 
@@ -126,6 +128,7 @@ export class CniChain {
 
   /** Plugins of Debian that are not there. */
   get missing(): string[] {
+    assertDeclared('cni-plugins');
     const others = this.#plugins.filter(({ type }) => type !== 'weave-net');
     const files = others.map(({ type }) => join(DEBIAN_PLUGINS, type));
     return files.filter((file) => !existsSync(file));

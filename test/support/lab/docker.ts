@@ -6,6 +6,7 @@
  *   containers ── dockerd, in the host's network ─┬─ its socket <── router
  *                                                 └─ /run/docker/plugins ──> router
  */
+
 import { type ChildProcess, spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import {
@@ -19,6 +20,8 @@ import {
 } from 'node:fs';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
+import { assertDeclared } from '../../runner/declarations.js';
+import { requireRealRoot } from '../requirements.js';
 import { type RunResult, run, runSync } from '../shell.js';
 import { waitFor } from '../wait.js';
 import type { Host } from './host.js';
@@ -219,6 +222,8 @@ export class DockerHost {
 
 /** There is an engine. Whether it can run containers shows when it starts. */
 export function requireDocker(t: Pick<TestContext, 'skip'>): boolean {
+  assertDeclared('docker');
+  if (!requireRealRoot(t)) return false;
   const works = DAEMON !== undefined && CLIENT !== undefined && isStatic(BUSYBOX);
   if (!works) t.skip('needs dockerd, the docker client and a static busybox');
   return works;

@@ -3,6 +3,7 @@
  * network namespace and finds the plugin, one network, and a root folder for its containers, which
  * borrow the programs of this machine.
  */
+
 import { spawn, spawnSync } from 'node:child_process';
 import {
   existsSync,
@@ -15,6 +16,8 @@ import {
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
 import { type CniFolders, installCniPlugin } from '../../../cli/io/cni-plugin.js';
+import { assertDeclared } from '../../runner/declarations.js';
+import { requireRealRoot } from '../requirements.js';
 import { type RunResult, run } from '../shell.js';
 import { waitFor } from '../wait.js';
 import type { Host } from './host.js';
@@ -157,6 +160,8 @@ export class PodmanHost {
 
 /** Podman can use CNI networks and run containers here. Else skips the test, with the reason. */
 export function requirePodman(t: TestContext, host: Host): boolean {
+  assertDeclared('podman');
+  if (!requireRealRoot(t)) return false;
   const merged = LINKS.every((name) => {
     return !existsSync(`/${name}`) || lstatSync(`/${name}`).isSymbolicLink();
   });

@@ -11,7 +11,7 @@ import { ApiPath, fillPath } from '../../../api/http-paths.js';
 import { httpTransport } from '../../../api/io/http-transport.js';
 import { CONNECT_TIMEOUT_MS } from '../../../api/limits.js';
 import { RouterClient } from '../../../api/router-client.js';
-import { requireRoot, requireTool } from '../../support/requirements.js';
+import { requireRealRoot, requireTool } from '../../support/requirements.js';
 
 const unix = (path: string) => ({ kind: 'unix', path }) as const;
 
@@ -47,7 +47,7 @@ test('an endpoint without a listener is skipped, and named if all fail', async (
 });
 
 test('whoever listens on the usual port while no router runs is not taken for one', async (t) => {
-  if (!requireRoot(t) || !requireTool(t, 'setpriv')) return;
+  if (!requireRealRoot(t) || !requireTool(t, 'setpriv')) return;
   const source = `
     const server = require('node:http').createServer((_request, response) => response.end('hello'));
     server.listen(0, '127.0.0.1', () => console.log(server.address().port));`;

@@ -1,4 +1,8 @@
-/** Completion scripts, as far as the shells are here. */
+/**
+ * Completion scripts, as far as the shells are here.
+ *
+ * @tools fish zsh
+ */
 import assert from 'node:assert/strict';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';

@@ -1,4 +1,9 @@
-/** The packages of distributions, made of small files instead of the programs. */
+/**
+ * The packages of distributions, made of small files instead of the programs.
+ *
+ * @tools rpm
+ * @suite full
+ */
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';

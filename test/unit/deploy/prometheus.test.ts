@@ -1,4 +1,9 @@
-/** Alert rules and dashboard use metrics that exist; `promtool` checks the rules if it is here. */
+/**
+ * Alert rules and dashboard use metrics that exist; `promtool` checks the rules if it is here.
+ *
+ * @tools prometheus
+ * @suite full
+ */
 import assert from 'node:assert/strict';
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';

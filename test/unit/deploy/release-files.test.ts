@@ -1,4 +1,9 @@
-/** What users check before they install a release, and what apt and dnf check for them. */
+/**
+ * What users check before they install a release, and what apt and dnf check for them.
+ *
+ * @tools apt-ftparchive createrepo_c dnf gpg rpm
+ * @suite full
+ */
 import assert from 'node:assert/strict';
 import {
   appendFileSync,

@@ -10,6 +10,10 @@ test('groups, --only and --thorough come in any order', () => {
   assert.deepEqual(parseRunOptions(['--only', 'gob', 'unit', '--thorough', 'sim']), {
     groups: ['unit', 'sim'],
     only: 'gob',
+    suite: 'all',
+    allTools: true,
+    yes: false,
+    verbose: false,
     thorough: true,
     inKernel: false,
     underlay: '4',
@@ -19,6 +23,17 @@ test('groups, --only and --thorough come in any order', () => {
   assert.equal(parseRunOptions(['--underlay', '6', 'e2e']).underlay, '6');
   assert.throws(() => parseRunOptions(['--only']), UsageError);
   assert.throws(() => parseRunOptions(['--underlay', 'e2e']), UsageError);
+});
+
+test('only a run without a selection is limited to the short suite and its small tools', () => {
+  const scopeOf = (...args: string[]) => {
+    const { suite, allTools } = parseRunOptions(args);
+    return [suite, allTools];
+  };
+  assert.deepEqual(scopeOf(), ['short', false]);
+  assert.deepEqual(scopeOf('--all-tools'), ['short', true]);
+  assert.deepEqual(scopeOf('--only', 'docker'), ['all', true]);
+  assert.deepEqual(scopeOf('--all', '--rest'), ['rest', true]);
 });
 
 for (const words of [['nonsense'], ['--hepl'], ['unit', '--only', 'no-file-has-this-name']]) {

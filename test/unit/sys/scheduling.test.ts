@@ -1,4 +1,5 @@
 /** Short turns and weight on the processor: asked for by one thread, granted to it alone. */
+
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { existsSync } from 'node:fs';
@@ -7,6 +8,7 @@ import { text } from 'node:stream/consumers';
 import { test } from 'node:test';
 import { Worker } from 'node:worker_threads';
 import { askShortTurns, turnNanoseconds } from '../../../sys/scheduling.js';
+import { requireRealRoot } from '../../support/requirements.js';
 
 const TURN = 150_000;
 
@@ -63,10 +65,7 @@ test('a session is preferred by the process that leads it only', async (t) => {
     t.skip('this kernel does not group processes by session');
     return;
   }
-  if (process.getuid?.() !== 0) {
-    t.skip('needs root');
-    return;
-  }
+  if (!requireRealRoot(t)) return;
   const module = new URL('../../../sys/scheduling.js', import.meta.url).href;
   const source = `
     import { readFileSync } from 'node:fs';

@@ -1,4 +1,8 @@
-/** The verdicts over made-up exchanges, then the test itself over the kernel. */
+/**
+ * The verdicts over made-up exchanges, then the test itself over the kernel.
+ *
+ * @tools user-mode-linux
+ */
 import assert from 'node:assert/strict';
 import { readdirSync, readlinkSync } from 'node:fs';
 import { test } from 'node:test';

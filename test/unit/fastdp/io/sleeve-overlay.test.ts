@@ -1,4 +1,9 @@
-/** The data plane's thread with real devices and sockets; see overlay-lab.ts for the topology. */
+/**
+ * The data plane's thread with real devices and sockets; see overlay-lab.ts for the topology.
+ *
+ * @tools aegis
+ */
+
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -10,12 +15,12 @@ import type { DeviceEvent } from '../../../../fastdp/io/messages.js';
 import { OFFLOAD_NAMES, type OffloadName } from '../../../../fastdp/io/offloads.js';
 import { SleeveOverlay } from '../../../../fastdp/io/sleeve-overlay.js';
 import type { DataCipher } from '../../../../mesh/overlay.js';
-import { aegisAead } from '../../../../sys/crypto/aegis.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { UdpPair } from '../../../../sys/udp/udp-pair.js';
 import { ALL_CIPHERS } from '../../../sim/world/two-planes.js';
 import { AGENT } from '../../../support/lab/workload.js';
 import {
+  requireAegis,
   requireIpv6,
   requireNetns,
   requireTool,
@@ -121,10 +126,7 @@ for (const { cipher, changesKeys = false, disabled = [], underlay = 4 } of VARIA
   const name = `ping, a TCP stream and UDP between two hosts, cipher ${cipher}${changes}${off}${over}`;
   test(name, { timeout: 60_000 }, async (t) => {
     if (!hasAll(t) || !requireIpv6(t, underlay)) return;
-    if (cipher === 'aegis-256' && aegisAead() === null) {
-      t.skip('needs libaegis');
-      return;
-    }
+    if (cipher === 'aegis-256' && !requireAegis(t)) return;
     const key = cipher === 'none' ? null : new Uint8Array(32).fill(5);
     const [a, b] = await addPair(t, key, cipher, { disabled, underlay });
     const [code, text] = await run(a.workload, 'ping', '-c3', '-i0.1', '-W3', '10.32.0.2');

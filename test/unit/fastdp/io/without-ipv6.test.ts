@@ -1,4 +1,9 @@
-/** The data plane on a host that has started with `ipv6.disable=1`, in user-mode Linux. */
+/**
+ * The data plane on a host that has started with `ipv6.disable=1`, in user-mode Linux.
+ *
+ * @tools user-mode-linux
+ * @suite full
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { requireUserModeLinux } from '../../../support/lab/user-mode-linux.js';

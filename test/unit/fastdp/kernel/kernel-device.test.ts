@@ -5,6 +5,8 @@
  *   pod a ── bridge ── vxlan ── 192.0.2.1 ══ 192.0.2.2 ── vxlan ── bridge ── pod b
  *                        │       or fd00::1 ══ fd00::2       │
  *                        │ TAP                               │ TAP
+ *
+ * @tools socat
  */
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';

@@ -7,7 +7,7 @@ import { ApiCounters } from '../../../../router/api/counters.js';
 import { callerOf } from '../../../../router/api/io/caller-uid.js';
 import { ApiServer } from '../../../../router/api/server.js';
 import { FakeControl } from '../../../support/fakes/control.js';
-import { requireRoot, requireTool } from '../../../support/requirements.js';
+import { requireRealRoot, requireTool } from '../../../support/requirements.js';
 import { run } from '../../../support/shell.js';
 import { waitFor } from '../../../support/wait.js';
 
@@ -40,7 +40,7 @@ async function request(prefix: readonly string[], host: string, port: number, me
 
 for (const host of ['127.0.0.1', '::1']) {
   test(`over ${host} root may change the router, others may read`, async (t) => {
-    if (!requireRoot(t) || !requireTool(t, 'setpriv')) return;
+    if (!requireRealRoot(t) || !requireTool(t, 'setpriv')) return;
     const { control, counters, port } = await listen(t, host, callerOf);
     assert.match(await request(NOBODY, host, port, 'GET'), /^200 /);
     assert.match(await request(NOBODY, host, port, 'POST'), /^403 only root may change the router/);
@@ -57,7 +57,7 @@ for (const host of ['127.0.0.1', '::1']) {
 }
 
 test('a caller that is gone before the kernel is asked counts as nobody', async (t) => {
-  if (!requireRoot(t) || !requireTool(t, 'setpriv')) return;
+  if (!requireRealRoot(t) || !requireTool(t, 'setpriv')) return;
   const { control, counters, port } = await listen(t, '127.0.0.1', callerOf);
   // For a socket without a program, the kernel gives root as its user.
   const program = `
@@ -74,7 +74,7 @@ test('a caller that is gone before the kernel is asked counts as nobody', async 
 });
 
 test('--http-changes any lets everybody change the router', async (t) => {
-  if (!requireRoot(t) || !requireTool(t, 'setpriv')) return;
+  if (!requireRealRoot(t) || !requireTool(t, 'setpriv')) return;
   const { port } = await listen(t, '127.0.0.1', null);
   assert.match(await request(NOBODY, '127.0.0.1', port, 'POST'), /^200 /);
 });

@@ -1,10 +1,16 @@
-/** The library that deploy/package/libaegis.sh builds, by the test vectors of RFC 10032, A.3. */
+/**
+ * The library that deploy/package/libaegis.sh builds, by the test vectors of RFC 10032, A.3.
+ *
+ * @tools aegis
+ */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fromHex, toHex } from '../../../../core/bytes.js';
 import { aegisAead } from '../../../../sys/crypto/aegis.js';
 import { loadAegis } from '../../../../sys/crypto/load-aead.js';
 import { portableAead } from '../../../../sys/crypto/node-crypto.js';
+import { requireAegis } from '../../../support/requirements.js';
 import { openAegis } from './libaegis.js';
 
 const KEY = fromHex(`1001${'00'.repeat(30)}`);
@@ -33,10 +39,7 @@ const VECTORS: readonly (readonly [string, string | null, string, string])[] = [
 ];
 
 test('the cipher is AEGIS-256', (t) => {
-  if (aegisAead() === null) {
-    t.skip('needs `sh deploy/package/libaegis.sh dist` and a processor with AES instructions');
-    return;
-  }
+  if (!requireAegis(t)) return;
   for (const [aad, plaintext, ciphertext, tag] of VECTORS) {
     const opened = openAegis(KEY, NONCE, fromHex(aad), fromHex(ciphertext + tag));
     assert.equal(opened && toHex(opened), plaintext, tag);

@@ -1,4 +1,8 @@
-/** All implementations against node:crypto, byte for byte, and against misuse. */
+/**
+ * All implementations against node:crypto, byte for byte, and against misuse.
+ *
+ * @tools aegis
+ */
 import assert from 'node:assert/strict';
 import { createDecipheriv, randomBytes } from 'node:crypto';
 import { test } from 'node:test';

@@ -1,4 +1,8 @@
-/** The client against an API server in this process: TLS, credentials that rotate, refusals. */
+/**
+ * The client against an API server in this process: TLS, credentials that rotate, refusals.
+ *
+ * @tools openssl
+ */
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';

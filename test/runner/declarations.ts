@@ -1,0 +1,69 @@
+/**
+ * Reads what a test file declares in its header comment: the tools that it uses (`@tools dig socat`)
+ * and whether `npm test` runs it (`@suite short`) or only `npm run test:all` does (`@suite full`).
+ */
+import { readFileSync } from 'node:fs';
+import { dirname, join } from 'node:path';
+import { fileURLToPath } from 'node:url';
+import { NETWORK_TOOLS, SYSTEM_PROGRAMS, TOOLS } from './tools.js';
+
+/** The directory of the compiled tests. */
+export const COMPILED_TESTS = dirname(dirname(fileURLToPath(import.meta.url)));
+
+export interface Declarations {
+  /** Keys of `TOOLS`. */
+  readonly tools: readonly string[];
+  readonly isShort: boolean;
+}
+
+/** Files in these groups are slow as a rule, so they have to opt in to the short suite. */
+const SLOW_GROUPS = /^(sim|e2e|cluster|interop|boot)\//;
+
+/**
+ * @param name of the test file, such as `unit/core/text`.
+ * @throws Error if the header names an unknown tool or suite.
+ */
+export function parseDeclarations(name: string, source: string): Declarations {
+  const header = /^\/\*\*[\s\S]*?\*\//.exec(source)?.[0] ?? '';
+  const valuesOf = (tag: string): string[] =>
+    [...header.matchAll(new RegExp(`^ \\* @${tag} (.+)$`, 'gm'))].flatMap(([, values = '']) =>
+      values.split(' '),
+    );
+  const tools = valuesOf('tools');
+  const unknown = tools.find((tool) => !Object.hasOwn(TOOLS, tool));
+  if (unknown !== undefined) {
+    throw new Error(`${name} declares the unknown tool "${unknown}"; see test/runner/tools.ts`);
+  }
+  const suite = valuesOf('suite').join(' ') || (SLOW_GROUPS.test(name) ? 'full' : 'short');
+  if (suite !== 'short' && suite !== 'full') {
+    throw new Error(`${name} declares the unknown suite "${suite}"; use short or full`);
+  }
+  return { tools, isShort: suite === 'short' };
+}
+
+/** Reads the source file, because the compiler drops a comment that precedes a type import. */
+export function declarationsOf(name: string): Declarations {
+  const path = join(COMPILED_TESTS, '../../test', `${name}.test.ts`);
+  return parseDeclarations(name, readFileSync(path, 'utf8'));
+}
+
+/** Reports whether a file with these tools may use `wanted`, which is a tool or one of its programs. */
+export function isDeclared(tools: readonly string[], wanted: string): boolean {
+  if (Object.hasOwn(NETWORK_TOOLS, wanted) || SYSTEM_PROGRAMS.includes(wanted)) return true;
+  return tools.some((tool) => tool === wanted || TOOLS[tool]?.packages[wanted] !== undefined);
+}
+
+/**
+ * Fails the running test if its file does not declare a tool, even if the tool is installed.
+ * Otherwise the test would be skipped forever on machines that install only what is declared.
+ */
+export function assertDeclared(wanted: string): void {
+  const file = process.argv[1] ?? '';
+  // Benchmarks share the support code, but have no declarations.
+  if (!file.startsWith(`${COMPILED_TESTS}/`) || !file.endsWith('.test.js')) return;
+  const name = file.slice(COMPILED_TESTS.length + 1, -'.test.js'.length);
+  if (isDeclared(declarationsOf(name).tools, wanted)) return;
+  throw new Error(
+    `test/${name}.test.ts uses ${wanted} without declaring it. Add the tool from test/runner/tools.ts to the @tools line of the file's header comment.`,
+  );
+}

@@ -1,0 +1,59 @@
+/**
+ * Gives each test file its own network, mount and PID namespaces. Files can then run concurrently
+ * and beside this machine's router, and they leave nothing behind, however they end.
+ */
+import { spawnSync } from 'node:child_process';
+import { fileURLToPath } from 'node:url';
+
+/**
+ * Directories that each file gets as an empty tmpfs: named network namespaces and their files in
+ * /etc, the state of this machine's router, and the sockets of container runtimes.
+ */
+const PRIVATE_DIRECTORIES = '/run/netns /etc/netns /etc/weave /var/lib/weave /run/crio /run/nri';
+
+const NAMESPACES = ['--net', '--mount', '--pid', '--fork', '--kill-child', '--mount-proc'];
+
+/** The shell stays as process 1 because it reaps orphans, which Node does not. */
+const withShell = (mounts: string): string[] => [
+  ...['sh', '-ec', `${mounts}\nip link set lo up; code=0; "$@" || code=$?; exit $code`, 'sh'],
+];
+
+export interface Isolation {
+  readonly kind: 'root' | 'user-namespace' | 'none';
+  /** The command that precedes the test's own. */
+  readonly prefix: readonly string[];
+}
+
+const AS_ROOT: Isolation = {
+  kind: 'root',
+  prefix: [
+    ...['unshare', ...NAMESPACES],
+    ...withShell(`for dir in ${PRIVATE_DIRECTORIES}; do
+      mkdir -p $dir; mount -t tmpfs tmpfs $dir
+    done`),
+  ],
+};
+
+/** An ordinary user cannot create mount points, so all of /run is replaced. */
+const IN_USER_NAMESPACE: Isolation = {
+  kind: 'user-namespace',
+  prefix: [
+    ...['unshare', '--user', '--map-root-user', ...NAMESPACES],
+    ...withShell(`mount -t tmpfs -o mode=755 tmpfs /run; mkdir /run/netns
+    for dir in ${PRIVATE_DIRECTORIES}; do
+      if [ -d $dir ]; then mount -t tmpfs tmpfs $dir; fi
+    done`),
+  ],
+};
+
+let chosen: Isolation | undefined;
+
+/** Returns the strongest isolation that this process is allowed to set up. */
+export function isolation(): Isolation {
+  // The probe also checks that the new mounts hide neither Node nor the checkout.
+  const probe = ['ls', process.execPath, fileURLToPath(import.meta.url)];
+  chosen ??= [AS_ROOT, IN_USER_NAMESPACE].find(({ prefix: [program = '', ...args] }) => {
+    return spawnSync(program, [...args, ...probe]).status === 0;
+  }) ?? { kind: 'none', prefix: [] };
+  return chosen;
+}

@@ -1,0 +1,108 @@
+/** The tools that a test file can declare with `@tools`, and the Debian packages that provide them. */
+
+export interface Tool {
+  /** Maps each program name or absolute path that must exist to its Debian package. */
+  readonly packages: Readonly<Record<string, string>>;
+  /**
+   * A small tool takes a few megabytes with its dependencies and is installed without asking. A
+   * large tool needs consent. So does a service, which is never installed where systemd would start it.
+   */
+  readonly kind: 'small' | 'large' | 'service';
+}
+
+const small = (packages: Tool['packages']): Tool => ({ packages, kind: 'small' });
+const large = (packages: Tool['packages']): Tool => ({ packages, kind: 'large' });
+const service = (packages: Tool['packages']): Tool => ({ packages, kind: 'service' });
+
+/** Programs that every test in a network namespace may use without declaring them. */
+export const NETWORK_TOOLS: Tool['packages'] = {
+  ip: 'iproute2',
+  ss: 'iproute2',
+  tc: 'iproute2',
+  nft: 'nftables',
+  nsenter: 'util-linux',
+  ping: 'iputils-ping',
+  sysctl: 'procps',
+  pgrep: 'procps',
+  pkill: 'procps',
+};
+
+/** Programs that come with Debian's base system or with Node, and so need no declaration. */
+export const SYSTEM_PROGRAMS: readonly string[] = [
+  ...['apt-get', 'bash', 'chroot', 'dpkg-deb', 'getent', 'ldd'],
+  ...['mount', 'npm', 'setpriv', 'tar', 'unshare'],
+];
+
+const CNI_PLUGINS = { '/usr/lib/cni/portmap': 'containernetworking-plugins' };
+/** Test containers hold no libraries, so the dynamically linked busybox is not enough. */
+const STATIC_BUSYBOX = {
+  busybox: 'busybox-static',
+  '/var/lib/dpkg/info/busybox-static.list': 'busybox-static',
+};
+
+export const TOOLS: Readonly<Record<string, Tool>> = {
+  busybox: small({ busybox: 'busybox-static' }),
+  conntrack: small({ conntrack: 'conntrack' }),
+  ethtool: small({ ethtool: 'ethtool' }),
+  iptables: small({
+    iptables: 'iptables',
+    'iptables-save': 'iptables',
+    'iptables-nft': 'iptables',
+    'iptables-legacy': 'iptables',
+  }),
+  openssl: small({ openssl: 'openssl' }),
+  socat: small({ socat: 'socat' }),
+  tcpdump: small({ tcpdump: 'tcpdump' }),
+
+  // deploy/bootstrap.mjs installs a compiler for this one, and builds the library from source.
+  aegis: large({}),
+  'apt-ftparchive': large({ 'apt-ftparchive': 'apt-utils' }),
+  chromium: large({ chromium: 'chromium' }),
+  'cni-plugins': large(CNI_PLUGINS),
+  createrepo_c: large({ createrepo_c: 'createrepo-c' }),
+  'dhcp-clients': large({ udhcpc: 'udhcpc', dhclient: 'isc-dhcp-client', dhcpcd: 'dhcpcd-base' }),
+  dig: large({ dig: 'bind9-dnsutils' }),
+  dnf: large({ dnf: 'dnf' }),
+  dnsmasq: large({ dnsmasq: 'dnsmasq-base' }),
+  fish: large({ fish: 'fish' }),
+  gpg: large({ gpg: 'gpg', 'gpg-agent': 'gpg-agent' }),
+  gstreamer: large({
+    'gst-launch-1.0': 'gstreamer1.0-tools',
+    // The path of the plugins depends on the architecture, so their documentation is checked.
+    '/usr/share/doc/gstreamer1.0-plugins-base': 'gstreamer1.0-plugins-base',
+    '/usr/share/doc/gstreamer1.0-plugins-good': 'gstreamer1.0-plugins-good',
+  }),
+  iperf: large({ iperf: 'iperf' }),
+  iperf3: large({ iperf3: 'iperf3' }),
+  kubectl: large({ kubectl: 'kubernetes-client' }),
+  logrotate: large({ logrotate: 'logrotate' }),
+  'qemu-aarch64': large(
+    process.arch === 'x64'
+      ? {
+          'qemu-aarch64': 'qemu-user',
+          '/usr/aarch64-linux-gnu/lib/libstdc++.so.6': 'libstdc++6-arm64-cross',
+        }
+      : {},
+  ),
+  rpm: large({ rpm: 'rpm', rpmbuild: 'rpm' }),
+  'systemd-analyze': large({ 'systemd-analyze': 'systemd' }),
+  'systemd-nspawn': large({ 'systemd-nspawn': 'systemd-container', debootstrap: 'debootstrap' }),
+  'user-mode-linux': large({ 'linux.uml': 'user-mode-linux', kmod: 'kmod' }),
+  zsh: large({ zsh: 'zsh' }),
+
+  docker: service({ dockerd: 'docker.io', docker: 'docker-cli', ...STATIC_BUSYBOX }),
+  'docker-compose': service({ 'docker-compose': 'docker-compose' }),
+  firewalld: service({ firewalld: 'firewalld', 'dbus-daemon': 'dbus-daemon' }),
+  // test/support/cluster/programs.ts downloads Kubernetes itself.
+  kubernetes: service({ containerd: 'containerd', runc: 'runc' }),
+  miniupnpd: service({ miniupnpd: 'miniupnpd-nftables' }),
+  podman: service({ podman: 'podman', runc: 'runc', '/usr/lib/podman/netavark': 'netavark' }),
+  prometheus: service({ prometheus: 'prometheus', promtool: 'prometheus' }),
+  ufw: service({ ufw: 'ufw' }),
+};
+
+/** Returns the programs and packages of those named tools that are of the given kind. */
+export function packagesOf(names: readonly string[], kind: Tool['kind']): Tool['packages'] {
+  const tools = names.flatMap((name) => TOOLS[name] ?? []).filter((tool) => tool.kind === kind);
+  return Object.assign({}, ...tools.map((tool) => tool.packages));
+}

@@ -1,0 +1,49 @@
+/** Checks how the headers of test files select suites and tools. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { isDeclared, parseDeclarations } from '../../runner/declarations.js';
+import { selectFiles, toolsOf } from '../../runner/plan.js';
+import { GROUPS, parseRunOptions } from '../../runner/run-options.js';
+import { TOOLS } from '../../runner/tools.js';
+import { requireAegis, requireTool } from '../../support/requirements.js';
+
+const header = (...lines: string[]): string =>
+  `/**\n${lines.map((line) => ` * ${line}\n`).join('')} */\n`;
+const filesOf = (...args: string[]): string[] => selectFiles(parseRunOptions(args));
+
+test('unit tests are in the short suite by default, and a header overrides the default', () => {
+  const isShort = (name: string, line: string) => parseDeclarations(name, header(line)).isShort;
+  assert.equal(isShort('unit/a', 'Text.'), true);
+  assert.equal(isShort('unit/a', '@suite full'), false);
+  assert.equal(isShort('e2e/a', 'Text.'), false);
+  assert.equal(isShort('e2e/a', '@suite short'), true);
+});
+
+test('tools are read from the header only, and a misspelt declaration is an error', () => {
+  const source = header('@tools dig socat', '@tools zsh') + header('@tools fish');
+  assert.deepEqual(parseDeclarations('unit/a', source).tools, ['dig', 'socat', 'zsh']);
+  assert.throws(() => parseDeclarations('unit/a', header('@tools dog')), /unknown tool "dog"/);
+  assert.throws(() => parseDeclarations('unit/a', header('@suite shrt')), /unknown suite "shrt"/);
+});
+
+test('the short suite and the rest together contain every file exactly once', () => {
+  const both = [...filesOf(), ...filesOf('--all', '--rest')];
+  assert.deepEqual(both.sort(), filesOf('--all').sort());
+});
+
+test('every declaration is valid, and every tool is declared by some file', () => {
+  assert.deepEqual(toolsOf(filesOf(...GROUPS)), Object.keys(TOOLS).sort());
+});
+
+test('a partial run needs only the tools of its own files', () => {
+  assert.deepEqual(toolsOf(filesOf('unit', '--only', 'gob')), []);
+  assert.deepEqual(toolsOf(filesOf('unit', '--only', 'completion')), ['fish', 'zsh']);
+});
+
+test('a test that requires an undeclared tool fails instead of being skipped', () => {
+  const t = { skip: () => assert.fail('skipped') };
+  assert.throws(() => requireTool(t, 'dig'), /uses dig without declaring it/);
+  assert.throws(() => requireAegis(t), /uses aegis without declaring it/);
+  assert.equal(isDeclared(['rpm'], 'rpmbuild'), true);
+  assert.equal(isDeclared(['rpm'], 'dig'), false);
+});
