@@ -47,7 +47,7 @@ interface Story {
   readonly rest?: (scene: Scene, output: string) => Promise<unknown>;
   /** What the story leaves, but the remedy doesn't need to be gone. */
   readonly tidy?: (scene: Scene) => Promise<unknown>;
-  /** It needs no new network, so `npm test` takes it; `npm test -- boot` takes the others. */
+  /** Whether it needs no new network. Such rows run in `e2e/`, and the others in `boot/`. */
   readonly isCheap?: boolean;
 }
 

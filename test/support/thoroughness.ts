@@ -2,8 +2,8 @@
 export const IN_KERNEL_VARIABLE = 'WEAVE_TEST_IN_KERNEL';
 
 /**
- * How long random searches go on. `npm test` takes a share of each, with the same seeds every time;
- * `npm test -- --thorough` takes the whole.
+ * Sets the length of random searches. By default a share of each search runs, with the same seeds
+ * every time. The option `--thorough` runs all of it.
  */
 
 /** The runner sets it for all test files. */

@@ -80,7 +80,7 @@ async function exercise(t: TestContext, w1: Workload, w2: Workload): Promise<voi
   await vlanPing(t, w1, w2);
 }
 
-/** Each cipher once; `npm test -- --thorough` tries every pair. */
+/** Each cipher once; `--thorough` tries every pair. */
 const USUAL = ['aes-256-gcm, offloads', 'nacl, offloads', 'plain, no offloads'];
 const PAIRS = Object.entries(CIPHERS).flatMap(([cipher, { sealed, args }]) =>
   Object.entries(ENGINES).map(([engine, engineArgs], index) => {

@@ -123,3 +123,24 @@ test('a build removes what was compiled from sources that are gone', async (t) =
     ['core/here.js', 'core/here.js.map', 'notes'],
   );
 });
+
+test('large packages are listed, and are installed only if the user agrees', async (t) => {
+  const folder = temporaryFolder(t);
+  writeFileSync(join(folder, 'apt-get'), '');
+  const module = pathToFileURL(join(deploy, 'debian-packages.mjs')).href;
+  const confirm = async (isTerminal: boolean, input: string): Promise<string> => {
+    const program = `
+      const { confirmInstall } = await import(${JSON.stringify(module)});
+      process.getuid = () => 0;
+      process.stdin.isTTY = ${isTerminal};
+      console.log(await confirmInstall({ 'absent-program': 'large-package', 'apt-get': 'apt' }));`;
+    const argv = [process.execPath, '--input-type=module', '--eval', program];
+    const { stdout, stderr } = await run(argv, { env: { PATH: folder }, input });
+    assert.match(stderr, /: large-package\n/);
+    return stdout.trim();
+  };
+  assert.equal(await confirm(true, 'y\n'), 'true');
+  assert.equal(await confirm(true, '\n'), 'false');
+  assert.equal(await confirm(true, ''), 'false');
+  assert.equal(await confirm(false, 'y\n'), 'false');
+});
