@@ -51,7 +51,8 @@ function setting(name: string): string[] {
 
 /** @returns names of system calls. `@name` is a set of systemd's. */
 function allowedCalls(): Set<string> {
-  const { stdout } = spawnSync('systemd-analyze', ['syscall-filter'], { encoding: 'utf8' });
+  const { stdout, error } = spawnSync('systemd-analyze', ['syscall-filter'], { encoding: 'utf8' });
+  if (error !== undefined) return new Set();
   const sets = new Map(
     stdout.split(/\n(?=@)/).map((text) => {
       const [name = '', ...words] = text.split(/\s*\n\s*/);
