@@ -156,7 +156,7 @@ npm test -- [GROUP...] [--only TEXT] [OPTION...]
 
 Options:
   --short, --rest      Run only the files that are in the short suite, or only those that are not.
-  --all-tools          Install the large tools of the short suite too, so that it skips nothing.
+  --all-tools          Also install the large tools that a few tests of the short suite need.
   --yes                Install large tools without asking. Setting CI has the same effect.
   --verbose            Print every test, and the time that each file took.
   --thorough           Run random searches at full length.

@@ -1,4 +1,4 @@
-/** Shows how far a run is: one line that is redrawn on a terminal, or a new line now and then in a log. */
+/** Shows the progress of a run: one redrawn line on a terminal, or periodic lines in a log. */
 import type { FileResult } from './test-file.js';
 
 const TERMINAL_INTERVAL_MS = 250;

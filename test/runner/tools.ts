@@ -5,7 +5,7 @@ export interface Tool {
   readonly packages: Readonly<Record<string, string>>;
   /**
    * A small tool takes a few megabytes with its dependencies and is installed without asking. A
-   * large tool needs consent. So does a service, which is never installed where systemd would start it.
+   * large tool or a service needs consent. A service is never installed where systemd is running.
    */
   readonly kind: 'small' | 'large' | 'service';
 }

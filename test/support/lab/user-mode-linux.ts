@@ -6,7 +6,7 @@ import { mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { requireTool } from '../requirements.js';
+import { requireRealRoot, requireTool } from '../requirements.js';
 import { run } from '../shell.js';
 
 const PROGRAM = 'linux.uml';
@@ -21,7 +21,7 @@ export interface UserModeLinux {
 }
 
 export function requireUserModeLinux(t: Pick<TestContext, 'skip'>): UserModeLinux | null {
-  if (!requireTool(t, PROGRAM)) return null;
+  if (!requireTool(t, PROGRAM) || !requireRealRoot(t)) return null;
   const [release] = readdirSync(MODULES);
   return { modules: join(MODULES, release ?? ''), run: runScript };
 }
