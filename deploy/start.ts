@@ -104,6 +104,13 @@ async function reportConnection(): Promise<void> {
   if (problem !== null) context.note(`The router is not connected yet.\n${problem}`);
 }
 
+/** A router that fails late, for example on a port that is in use, has already created things. */
+function addPurgeAdvice(error: unknown): never {
+  if (!(error instanceof CommandFailure) || context.host.findLeftovers().length === 0) throw error;
+  const advice = "Fix the cause and try again, or remove everything with 'npm stop -- --purge'.";
+  throw new CommandFailure(error.exitCode, `${error.message}\n${advice}`);
+}
+
 async function start(): Promise<number> {
   const [command, ...words] = args;
   if (command === 'join-token') return await joinToken.run(words, context);
@@ -122,7 +129,7 @@ async function start(): Promise<number> {
     return await printSummary('Weave Net is already running.', []);
   }
   const removeUnusedFile = preparePasswordFile(peers);
-  const code = await launchRouter(args, quiet).finally(removeUnusedFile);
+  const code = await launchRouter(args, quiet).catch(addPurgeAdvice).finally(removeUnusedFile);
   if (code !== EXIT.ok || args.includes('--check-config')) return code;
   await reportConnection();
   return await printSummary('Weave Net is running.', args);
