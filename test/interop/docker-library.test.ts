@@ -4,7 +4,7 @@
  * Needs its sources (https://github.com/docker/docker-py) and the Python modules docker, pytest and
  * paramiko: `DOCKER_PY=FOLDER npm test -- interop --only docker-library`.
  *
- * @tools busybox docker iptables
+ * @tools busybox docker iptables python3
  */
 import assert from 'node:assert/strict';
 import { copyFileSync, mkdirSync, symlinkSync, writeFileSync } from 'node:fs';

@@ -46,6 +46,7 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   ethtool: small({ ethtool: 'ethtool' }),
   iptables: small({
     iptables: 'iptables',
+    'ip6tables-save': 'iptables',
     'iptables-save': 'iptables',
     'iptables-nft': 'iptables',
     'iptables-legacy': 'iptables',
@@ -76,6 +77,7 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   iperf3: large({ iperf3: 'iperf3' }),
   kubectl: large({ kubectl: 'kubernetes-client' }),
   logrotate: large({ logrotate: 'logrotate' }),
+  python3: large({ python3: 'python3' }),
   'qemu-aarch64': large(
     process.arch === 'x64'
       ? {

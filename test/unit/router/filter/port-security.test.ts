@@ -15,7 +15,7 @@ import type { NftTool } from '../../../../router/linux/host-modules.js';
 import { createContainerEngines } from '../../../../router/workloads/io/container-engines.js';
 import { newBoard } from '../../../support/board.js';
 import { Lab } from '../../../support/lab/lab.js';
-import { requireNetns, requireTool } from '../../../support/requirements.js';
+import { requireNetns, requireRealRoot } from '../../../support/requirements.js';
 
 const pod = (number: number) => ({
   name: `vethwepl${number}`,
@@ -65,9 +65,12 @@ class Stage {
   }
 }
 
-/** @returns null where the test is skipped. */
+/**
+ * Returns null if the test is skipped. Recent kernels refuse rules that rewrite Ethernet headers
+ * inside a user namespace.
+ */
 const stageFor = (t: TestContext): Stage | null =>
-  requireNetns(t) && requireTool(t, 'nft') ? new Stage(t) : null;
+  requireNetns(t) && requireRealRoot(t) ? new Stage(t) : null;
 
 test('a pod is closed until it is opened, also after a restart of the router', async (t) => {
   const stage = stageFor(t);

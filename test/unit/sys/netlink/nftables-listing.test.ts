@@ -1,4 +1,8 @@
-/** Chains and rules as the kernel of this machine lists them. */
+/**
+ * Chains and rules as the kernel of this machine lists them.
+ *
+ * @tools iptables
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
