@@ -17,6 +17,8 @@ const service = (packages: Tool['packages']): Tool => ({ packages, kind: 'servic
 /** Programs that every test in a network namespace may use without declaring them. */
 export const NETWORK_TOOLS: Tool['packages'] = {
   ip: 'iproute2',
+  // `ip` looks up the names of protocols in this file.
+  '/etc/protocols': 'netbase',
   ss: 'iproute2',
   tc: 'iproute2',
   nft: 'nftables',

@@ -4,7 +4,7 @@
  */
 import { spawnSync } from 'node:child_process';
 import { accessSync, constants, existsSync, readFileSync } from 'node:fs';
-import { join } from 'node:path';
+import { resolve } from 'node:path';
 import type { TestContext } from 'node:test';
 import type { Family } from '../../core/ip.js';
 import { BpfMap } from '../../sys/bpf/bpf.js';
@@ -72,12 +72,12 @@ export function requireIpv6(t: TestContext, family: Family = 6): boolean {
   return false;
 }
 
-/** Requires a program in PATH. The test file must declare its tool with `@tools`. */
+/** Requires a program in PATH, or an absolute path. The test file must declare it with `@tools`. */
 export function requireTool(t: Skippable, name: string): boolean {
   assertDeclared(name);
   const directories = (process.env['PATH'] ?? '').split(':');
-  const found = directories.some((directory) => existsSync(join(directory, name)));
-  if (!found) t.skip(`needs the program ${name}`);
+  const found = directories.some((directory) => existsSync(resolve(directory, name)));
+  if (!found) t.skip(`needs ${name.startsWith('/') ? name : `the program ${name}`}`);
   return found;
 }
 

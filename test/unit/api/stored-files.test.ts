@@ -17,7 +17,7 @@ test('all that routers have stored is found, with copies, but not the lock', (t)
     assert.deepEqual(storedFiles(path).sort(), stored.map((name) => path + name).sort());
     for (const name of [...stored, 'lock', 'notes.txt']) rmSync(path + name);
   }
-  assert.deepEqual(storedFiles('/nowhere/weave'), []);
+  assert.deepEqual(storedFiles(join(folder, 'absent/weave')), []);
 });
 
 test('keys that a killed router has copied for its rehearsal go with the others', (t) => {

@@ -24,6 +24,8 @@ test('a program may ignore its input; a killed one is an error', async () => {
 });
 
 test('the error for a missing program names its package', async () => {
+  // An unreadable directory in the user's PATH would turn ENOENT into EACCES.
+  process.env['PATH'] = '/usr/bin';
   await assert.rejects(of('no-such-program', []), (error: { code: string; message: string }) => {
     assert.equal(error.code, 'tool-missing');
     assert.match(error.message, /"no-such-program" was not found.*some-package/);

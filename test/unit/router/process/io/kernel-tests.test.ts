@@ -1,5 +1,8 @@
 /** Tests of the kernel are repeated after an update, and if they failed. */
 import assert from 'node:assert/strict';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
 import { test } from 'node:test';
 import { silentLogger } from '../../../../../core/log.js';
 import { KernelTests } from '../../../../../router/process/io/kernel-tests.js';
@@ -7,8 +10,11 @@ import { StateStore } from '../../../../../router/state/io/state-store.js';
 import { newBoard } from '../../../../support/board.js';
 
 test('what was passed counts for this boot, kernel and version only', async () => {
+  const directory = mkdtempSync(join(tmpdir(), 'kernel-tests-'));
+  // The store saves in the background, possibly after the test has ended.
+  process.once('exit', () => rmSync(directory, { recursive: true }));
   const store = new StateStore(
-    { dbPrefix: '/nowhere/' },
+    { dbPrefix: `${directory}/` },
     { log: silentLogger, complaints: newBoard() },
   );
   const tests = new KernelTests(store, '3.0.0');
