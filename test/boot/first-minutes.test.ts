@@ -1,7 +1,7 @@
 /**
  * The first minutes of two new servers, and their first update. All they need comes from a web
  * server that has nothing but the folder of a release. What is typed is printed, with keystrokes
- * and seconds; README.md has the commands.
+ * and seconds; docs/releasing.md has the installation commands.
  *
  *   blue ── [p1] 192.0.2.1 ──┬── 192.0.2.2 [p2] ── green
  *                        192.0.2.80
@@ -32,11 +32,11 @@ const WEB_SERVER = '192.0.2.80';
 const INTERVAL_MS = 20;
 const TOOLS = ['busybox', 'gpg', 'apt-ftparchive', 'createrepo_c', 'rpm', 'rpmbuild'];
 
-/** The command that a document shows, by the program that downloads. */
-function installation(document: string, program: string): string {
-  const text = readFileSync(join(projectRoot, document), 'utf8');
-  const [line] = new RegExp(`${program} \\S+/install.sh \\| .*?ADDRESS`).exec(text) ?? [];
-  assert.ok(line !== undefined, `${document} has no such line with ${program}`);
+/** Returns the installation command in docs/releasing.md that downloads with this program. */
+function installation(program: string): string {
+  const text = readFileSync(join(projectRoot, 'docs/releasing.md'), 'utf8');
+  const [line] = new RegExp(`^${program} .*ADDRESS$`, 'm').exec(text) ?? [];
+  assert.ok(line !== undefined, `docs/releasing.md has no installation command with ${program}`);
   return line.replaceAll('ADDRESS', `http://${WEB_SERVER}`);
 }
 
@@ -125,10 +125,8 @@ test('two servers, two lines, and they talk; so they do after a reboot and an up
       rm /etc/apt/sources.list`);
   }
   const newcomer = new Newcomer();
-  const first = installation('README.md', 'curl -fsSL');
-  assert.equal(installation('docs/releasing.md', 'curl -fsSL'), first);
-  await newcomer.types(p1, 'p1', first);
-  await newcomer.types(p2, 'p2', installation('README.md', 'wget -qO-'));
+  await newcomer.types(p1, 'p1', `umask 027; ${installation('curl')}`);
+  await newcomer.types(p2, 'p2', installation('wget'));
   const launched = await newcomer.types(p1, 'p1', 'weave launch');
   assert.match(launched, /^This host is 10\.\d+\.\d+\.\d+, p1\.weave\.local\.$/m);
   const line = /echo \S+ \| weave join \S+/.exec(launched)?.[0] ?? '';

@@ -32,7 +32,7 @@ export const NETWORK_TOOLS: Tool['packages'] = {
 /** Programs that come with Debian's base system or with Node, and so need no declaration. */
 export const SYSTEM_PROGRAMS: readonly string[] = [
   ...['apt-get', 'bash', 'chroot', 'dpkg-deb', 'getent', 'ldd'],
-  ...['mount', 'npm', 'setpriv', 'tar', 'unshare'],
+  ...['mount', 'npm', 'perl', 'setpriv', 'tar', 'unshare'],
 ];
 
 const CNI_PLUGINS = { '/usr/lib/cni/portmap': 'containernetworking-plugins' };
@@ -60,9 +60,17 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   // deploy/bootstrap.mjs installs a compiler for this one, and builds the library from source.
   aegis: large({}),
   'apt-ftparchive': large({ 'apt-ftparchive': 'apt-utils' }),
+  binutils: large({ strip: 'binutils' }),
   chromium: large({ chromium: 'chromium' }),
   'cni-plugins': large(CNI_PLUGINS),
   createrepo_c: large({ createrepo_c: 'createrepo-c' }),
+  // deploy/bootstrap.mjs adds the compiler itself, as it does for `npm run package`.
+  'cross-compiler': large(
+    process.arch === 'x64'
+      ? { 'aarch64-linux-gnu-strip': 'binutils-aarch64-linux-gnu' }
+      : { 'x86_64-linux-gnu-strip': 'binutils-x86-64-linux-gnu' },
+  ),
+  curl: large({ curl: 'curl' }),
   'dhcp-clients': large({ udhcpc: 'udhcpc', dhclient: 'isc-dhcp-client', dhcpcd: 'dhcpcd-base' }),
   dig: large({ dig: 'bind9-dnsutils' }),
   dnf: large({ dnf: 'dnf' }),
@@ -78,6 +86,7 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   iperf: large({ iperf: 'iperf' }),
   iperf3: large({ iperf3: 'iperf3' }),
   kubectl: large({ kubectl: 'kubernetes-client' }),
+  lintian: large({ lintian: 'lintian' }),
   logrotate: large({ logrotate: 'logrotate' }),
   python3: large({ python3: 'python3' }),
   'qemu-aarch64': large(

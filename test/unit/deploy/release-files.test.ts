@@ -7,15 +7,12 @@
 import assert from 'node:assert/strict';
 import {
   appendFileSync,
-  createReadStream,
   mkdirSync,
   mkdtempSync,
   readFileSync,
   rmSync,
   writeFileSync,
 } from 'node:fs';
-import { createServer } from 'node:http';
-import type { AddressInfo } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
@@ -25,9 +22,9 @@ import {
   ReleaseKey,
   signFiles,
 } from '../../../deploy/package/release-files.js';
-import { buildRepository } from '../../../deploy/package/repository.js';
+import { REPOSITORY_TOOLS, writeRepository } from '../../support/package-repository.js';
 import { newReleaseKey } from '../../support/release-key.js';
-import { requireRoot, requireTool } from '../../support/requirements.js';
+import { requireTool } from '../../support/requirements.js';
 import { run, runOk } from '../../support/shell.js';
 import { projectRoot } from '../../support/vectors.js';
 
@@ -63,42 +60,10 @@ test('the commands in the release notes verify the files, and refuse changed one
   assert.notEqual(await verify(), 0);
 });
 
-/** @returns a repository with two versions of an empty package; null after skipping the test. */
-async function repositoryOf(t: TestContext): Promise<string | null> {
-  const tools = ['gpg', 'apt-ftparchive', 'createrepo_c', 'rpmbuild', 'apt-get', 'dnf'];
-  if (!tools.every((tool) => requireTool(t, tool))) return null;
-  const [packages, out] = [folderOf(t), folderOf(t)];
-  for (const number of ['1.0~beta.1', '1.0']) {
-    for (const architecture of ['amd64', 'arm64']) {
-      const tree = join(packages, `${number}-${architecture}`);
-      mkdirSync(join(tree, 'DEBIAN'), { recursive: true });
-      const fields = { Package: 'weave-net', Version: number, Architecture: architecture };
-      const lines = Object.entries({ ...fields, Maintainer: 'x', Description: 'x' });
-      const control = lines.map((line) => `${line.join(': ')}\n`).join('');
-      writeFileSync(join(tree, 'DEBIAN/control'), control);
-      const name = `weave-net_${number}_${architecture}.deb`;
-      await runOk(['dpkg-deb', '--build', tree, join(packages, name)]);
-    }
-    const spec = join(packages, 'weave-net.spec');
-    writeFileSync(
-      spec,
-      `Name: weave-net\nVersion: ${number}\nRelease: 1\nSummary: x\nLicense: x\n%description\n%files\n`,
-    );
-    for (const target of ['x86_64', 'aarch64']) {
-      const folders = ['-D', `_topdir ${packages}`, '-D', `_rpmdir ${packages}`];
-      const name = ['-D', '_rpmfilename %{NAME}-%{VERSION}.%{ARCH}.rpm'];
-      await runOk(['rpmbuild', '-bb', `--target=${target}-linux`, ...folders, ...name, spec]);
-    }
-  }
-  const key = newReleaseKey(t);
-  const publicKey = readFileSync(key.file, 'utf8');
-  buildRepository(packages, out, { publicKey, sign: key.sign });
-  return out;
-}
-
 test('apt and dnf find the newest package for their machine, and refuse changed lists', async (t) => {
-  const [out, etc] = [await repositoryOf(t), folderOf(t)];
-  if (out === null) return;
+  if (![...REPOSITORY_TOOLS, 'apt-get', 'dnf'].every((tool) => requireTool(t, tool))) return;
+  const [out, etc] = [folderOf(t), folderOf(t)];
+  await writeRepository(t, out);
   // As install.sh does it, below a folder of its own.
   const installer = readFileSync(join(out, 'install.sh'), 'utf8');
   const [, armoured = ''] = /<< 'END'\n(.*?)END\n/s.exec(installer) ?? [];
@@ -147,41 +112,6 @@ test('apt and dnf find the newest package for their machine, and refuse changed 
   assert.notEqual((await update()).code, 0);
   appendFileSync(join(out, 'repodata/repomd.xml'), '\n');
   assert.doesNotMatch((await query()).stdout, /weave-net/);
-});
-
-test('install.sh installs by dnf from a web server, and not a changed package', async (t) => {
-  const out = requireRoot(t) ? await repositoryOf(t) : null;
-  if (out === null) return;
-  const server = createServer(({ url = '' }, response) => {
-    createReadStream(join(out, url))
-      .on('error', () => response.writeHead(404).end())
-      .pipe(response);
-  });
-  await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve));
-  t.after(() => server.close().closeAllConnections());
-  const address = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
-
-  /** On a new system below a folder, which has dnf and no apt. */
-  const install = async (): Promise<string> => {
-    const root = folderOf(t);
-    const script = readFileSync(join(out, 'install.sh'), 'utf8').replaceAll(
-      '/etc/',
-      `${root}/etc/`,
-    );
-    const system = `mkdir -p ${root}/etc/yum.repos.d
-      command() { [ "$2" = dnf ]; }
-      dnf() { env no_proxy=127.0.0.1 dnf --installroot=${root} --releasever=1 "$@"; }\n`;
-    const { stdout, stderr } = await run(['sh', '-c', system + script, 'sh', address]);
-    return stdout + stderr;
-  };
-  assert.match(await install(), /^Installed:\s+weave-net-1\.0-1\./m);
-  for (const machine of ['x86_64', 'aarch64']) {
-    const path = join(out, `weave-net-1.0.${machine}.rpm`);
-    writeFileSync(path, readFileSync(path).reverse());
-  }
-  const refused = await install();
-  assert.match(refused, /checksum doesn't match/);
-  assert.doesNotMatch(refused, /^Installed:/m);
 });
 
 test('a release without notes, or without its private key, is refused', (t) => {
