@@ -11,6 +11,7 @@ import { fileURLToPath } from 'node:url';
 import { build } from './build.mjs';
 import {
   BENCH_PEERS,
+  CROSS_TOOLS,
   confirmInstall,
   installTools,
   LAB_TOOLS,
@@ -78,6 +79,7 @@ async function installTestTools(args) {
   const large = {
     ...packagesOf(names, 'large'),
     ...(needsAegis && PACKAGE_TOOLS),
+    ...(names.includes('cross-compiler') && CROSS_TOOLS),
     // systemd would start a service once it is installed, and some of them change the firewall.
     ...(!existsSync('/run/systemd/system') && packagesOf(names, 'service')),
   };
@@ -232,7 +234,9 @@ if (asksHelp) {
   if (Object.hasOwn(SOAK_TESTS, name ?? '')) runBuilt(SOAK_TESTS[name], others);
   runBuilt('bench/soak.js', rest);
 } else if (verb === 'package') {
-  installTools(PACKAGE_TOOLS);
+  const target = /--architecture[= ](\S+)/.exec(rest.join(' '))?.[1];
+  const isCross = target !== process.arch && ['x64', 'arm64', 'all'].includes(target);
+  installTools({ ...PACKAGE_TOOLS, ...(isCross && CROSS_TOOLS) });
   await installAndBuild();
   buildAegis();
   runBuilt('deploy/package/build.js', rest);

@@ -25,17 +25,24 @@ export const LAB_TOOLS = {
   iptables: 'iptables',
   conntrack: 'conntrack',
 };
-const ARM64 = '/usr/aarch64-linux-gnu';
-/** For deploy/package/libaegis.sh, which compiles for arm64 as well. */
+/** These compile AEGIS-256 (deploy/package/libaegis.sh) and strip the binaries of a package. */
 export const PACKAGE_TOOLS = {
   pip3: 'python3-pip',
   gcc: 'gcc',
   '/usr/include/string.h': 'libc6-dev',
-  ...(process.arch === 'x64' && {
-    'aarch64-linux-gnu-gcc': 'gcc-aarch64-linux-gnu',
-    [`${ARM64}/include/string.h`]: 'libc6-dev-arm64-cross',
-  }),
+  strip: 'binutils',
 };
+/** These do the same for the architecture that this machine does not have. */
+export const CROSS_TOOLS =
+  process.arch === 'x64'
+    ? {
+        'aarch64-linux-gnu-gcc': 'gcc-aarch64-linux-gnu',
+        '/usr/aarch64-linux-gnu/include/string.h': 'libc6-dev-arm64-cross',
+      }
+    : {
+        'x86_64-linux-gnu-gcc': 'gcc-x86-64-linux-gnu',
+        '/usr/x86_64-linux-gnu/include/string.h': 'libc6-dev-amd64-cross',
+      };
 /** Other overlay networks, which `npm run bench` compares with this one. */
 export const BENCH_PEERS = {
   tincd: 'tinc',

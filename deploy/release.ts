@@ -61,7 +61,7 @@ function release(): void {
   rmSync(out, { recursive: true, force: true });
   const built = join(out, 'built');
   mkdirSync(built, { recursive: true });
-  run(`node dist/deploy/package/build.js --out ${built} --cache dist-packages/runtimes`);
+  run(`npm run package -- --architecture all --out ${built}`);
   const files = readdirSync(built, { withFileTypes: true }).filter((entry) => entry.isFile());
   for (const { name } of files) copyFileSync(join(built, name), join(out, name));
   for (const architecture of ['x64', 'arm64']) {

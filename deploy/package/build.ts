@@ -3,10 +3,12 @@
  * `npm run package`: executables that need neither Node nor npm, in `dist-packages/`.
  *
  *   node dist/deploy/package/build.js [--out FOLDER] [--cache FOLDER] [--only bun|node]
- *                                     [--architecture x64|arm64] [--uncompressed]
+ *                                     [--architecture x64|arm64|all] [--uncompressed]
+ *
+ * The default architecture is that of this machine.
  */
 import { spawnSync } from 'node:child_process';
-import { mkdirSync, statSync } from 'node:fs';
+import { existsSync, mkdirSync, statSync } from 'node:fs';
 import { dirname, join, relative, resolve } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { parseProgramOptions } from '../../core/io/program-options.js';
@@ -20,8 +22,8 @@ const hasTool = (name: string): boolean =>
 
 /** Packages of distributions, by the tool that makes them. */
 const PACKAGES = [
-  ['dpkg-deb', buildDebianPackage],
-  ['rpmbuild', buildRpmPackage],
+  ['deb', 'dpkg-deb', buildDebianPackage],
+  ['rpm', 'rpmbuild', buildRpmPackage],
 ] as const;
 
 const dist = join(dirname(fileURLToPath(import.meta.url)), '../..');
@@ -31,7 +33,7 @@ const { values } = parseProgramOptions({
     out: { type: 'string', default: join(root, 'dist-packages') },
     cache: { type: 'string', default: join(root, 'dist-packages/runtimes') },
     only: { type: 'string', default: '' },
-    architecture: { type: 'string', default: '' },
+    architecture: { type: 'string', default: process.arch },
     // For tests: compressing takes longer than everything else.
     uncompressed: { type: 'boolean', default: false },
   },
@@ -41,20 +43,31 @@ mkdirSync(out, { recursive: true });
 const built: string[] = [];
 const cache = resolve(values.cache);
 const architectures = (['x64', 'arm64'] as const).filter((name) =>
-  ['', name].includes(values.architecture),
+  ['all', name].includes(values.architecture),
 );
+if (architectures.length === 0 || !['', 'bun', 'node'].includes(values.only)) {
+  console.error('--architecture must be x64, arm64 or all, and --only must be bun or node.');
+  process.exit(2);
+}
 if (values.only !== 'node') built.push(...buildQuickStarters(dist, out, cache, architectures));
 if (values.only !== 'bun') {
   for (const architecture of architectures) {
-    built.push(...buildNodePrograms(root, out, architecture, cache));
+    console.error(`Building the packages for ${architecture} …`);
+    if (!existsSync(join(dist, `aegis/${architecture}.so`))) {
+      console.error('AEGIS-256 was not compiled for it, so its router will use AES-256-GCM.');
+    }
+    buildNodePrograms(root, out, architecture, cache);
     const programs = join(out, `weave-linux-${architecture}`);
-    for (const [tool, buildPackage] of PACKAGES) {
+    built.push(programs);
+    for (const [format, tool, buildPackage] of PACKAGES) {
       const target = { architecture, compressed: !values.uncompressed };
       if (hasTool(tool)) built.push(buildPackage(root, programs, out, target));
-      else console.error(`One package is left out: this machine lacks ${tool}.`);
+      else console.error(`Skipping the .${format} package, because ${tool} is not installed.`);
     }
   }
 }
 for (const file of built) {
-  console.log(`${relative(process.cwd(), file)}  ${(statSync(file).size / 1e6).toFixed(0)} MB`);
+  const stats = statSync(file);
+  const detail = stats.isDirectory() ? '/' : `  ${(stats.size / 1e6).toFixed(0)} MB`;
+  console.log(relative(process.cwd(), file) + detail);
 }

@@ -1,38 +1,73 @@
 /**
- * The Debian package `weave-net`, made by `dpkg-deb`.
- * Source: deb(5), deb-control(5), Debian Policy 6 (maintainer scripts).
+ * Builds the Debian package `weave-net` with `dpkg-deb`.
+ * Source: deb(5), deb-control(5), deb-changelog(5), Debian Policy 6 and 12.
  */
 import { execFileSync } from 'node:child_process';
-import { lstatSync, mkdirSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
+import { createHash } from 'node:crypto';
+import { lstatSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
+import { libraryDependencies } from './debian-dependencies.js';
 import type { Architecture } from './executables.js';
 import { AFTER_INSTALLATION, AFTER_REMOVAL, BEFORE_REMOVAL } from './maintainer-scripts.js';
+import { neededLibraries } from './native-code.js';
 import {
+  compress,
+  DESCRIPTION,
+  DOCUMENTATION,
   fillSystemTree,
   type Layout,
   MAINTAINER,
+  normalizeModes,
   PACKAGE_NAME,
   type PackageTarget,
+  SUMMARY,
+  writeInto,
 } from './system-files.js';
 
 const DEBIAN_ARCHITECTURES: Readonly<Record<Architecture, string>> = {
   x64: 'amd64',
   arm64: 'arm64',
 };
-const LAYOUT: Layout = {
-  units: 'lib/systemd/system',
-  zshCompletions: 'usr/share/zsh/vendor-completions',
-};
+const LAYOUT: Layout = { zshCompletions: 'usr/share/zsh/vendor-completions' };
 
-function kibibytesOf(tree: string): number {
-  const files = readdirSync(tree, { recursive: true, encoding: 'utf8' });
-  const sizes = files.map((file) => Math.ceil(lstatSync(join(tree, file)).size / 1024));
-  return sizes.reduce((sum, size) => sum + size, 0);
+const COPYRIGHT = `Weave Net in TypeScript
+
+Copyright (C) 2026 the contributors to this project
+
+Weave Net is licensed under the Apache License, Version 2.0. On Debian
+systems, its full text is in /usr/share/common-licenses/Apache-2.0.
+
+The package bundles Node.js and several libraries. Their copyright notices
+and licences are in /${DOCUMENTATION}/licenses.txt.
+`;
+
+function changelogOf(version: string): string {
+  const epoch = process.env['SOURCE_DATE_EPOCH'];
+  const date = epoch === undefined ? new Date() : new Date(Number(epoch) * 1000);
+  return `${PACKAGE_NAME} (${version}) stable; urgency=medium
+
+  * Release ${version}. CHANGELOG.md in this directory lists the changes.
+
+ -- ${MAINTAINER}  ${date.toUTCString().replace('GMT', '+0000')}
+`;
+}
+
+/** Returns the installed size, and the checksums that `dpkg --verify` reads. */
+function measure(tree: string): { kibibytes: number; md5sums: string } {
+  let [kibibytes, md5sums] = [0, ''];
+  for (const file of readdirSync(tree, { recursive: true, encoding: 'utf8' }).sort()) {
+    const path = join(tree, file);
+    const stats = lstatSync(path);
+    kibibytes += Math.ceil(stats.size / 1024);
+    if (!stats.isFile()) continue;
+    md5sums += `${createHash('md5').update(readFileSync(path)).digest('hex')}  ${file}\n`;
+  }
+  return { kibibytes, md5sums };
 }
 
 /**
- * @param programs folder with the executables. @param out folder for the package.
- * @returns its path.
+ * Builds the package in `out`, and returns its path.
+ * @param programs the directory with the executables.
  */
 export function buildDebianPackage(
   root: string,
@@ -41,29 +76,34 @@ export function buildDebianPackage(
   { architecture, compressed }: PackageTarget,
 ): string {
   const tree = join(out, `debian-${architecture}`);
-  const { version, description } = fillSystemTree(root, programs, tree, LAYOUT);
-  // A tilde sorts before everything, so that a release follows its previews.
-  const debianVersion = version.replace('-', '~');
+  // A tilde sorts before everything, so that a release follows its prereleases.
+  const version = fillSystemTree(root, programs, tree, LAYOUT).version.replace('-', '~');
+  const overrides = readFileSync(join(root, 'deploy/package/lintian-overrides'));
+  writeInto(tree, `usr/share/lintian/overrides/${PACKAGE_NAME}`, overrides);
+  writeInto(tree, `${DOCUMENTATION}/copyright`, COPYRIGHT);
+  writeInto(tree, `${DOCUMENTATION}/changelog.gz`, compress(changelogOf(version)));
+  const { kibibytes, md5sums } = measure(tree);
   const control = {
     Package: PACKAGE_NAME,
-    Version: debianVersion,
+    Version: version,
     Architecture: DEBIAN_ARCHITECTURES[architecture],
     Maintainer: MAINTAINER,
-    'Installed-Size': kibibytesOf(tree),
-    Depends: 'bash, iproute2, nftables',
+    'Installed-Size': kibibytes,
+    Depends: [...libraryDependencies(neededLibraries(programs)), 'iproute2', 'nftables'].join(', '),
     Section: 'net',
     Priority: 'optional',
-    Description: description,
+    Description: `${SUMMARY}\n${DESCRIPTION}`.replaceAll('\n', '\n '),
   };
   const lines = Object.entries(control).map(([field, value]) => `${field}: ${value}\n`);
+  writeInto(tree, 'DEBIAN/control', lines.join(''));
+  writeInto(tree, 'DEBIAN/md5sums', md5sums);
   const scripts = { postinst: AFTER_INSTALLATION, prerm: BEFORE_REMOVAL, postrm: AFTER_REMOVAL };
-  mkdirSync(join(tree, 'DEBIAN'));
-  writeFileSync(join(tree, 'DEBIAN/control'), lines.join(''));
   for (const [name, script] of Object.entries(scripts)) {
     const text = script.startsWith('#!') ? script : `#!/bin/sh\nset -e\n${script}`;
-    writeFileSync(join(tree, 'DEBIAN', name), text, { mode: 0o755 });
+    writeInto(tree, `DEBIAN/${name}`, text, 0o755);
   }
-  const file = join(out, `${PACKAGE_NAME}_${debianVersion}_${control.Architecture}.deb`);
+  normalizeModes(tree);
+  const file = join(out, `${PACKAGE_NAME}_${version}_${control.Architecture}.deb`);
   const compression = compressed ? ['-Zxz', '-z1'] : ['-Znone'];
   execFileSync('dpkg-deb', ['--root-owner-group', ...compression, '--build', tree, file]);
   rmSync(tree, { recursive: true });

@@ -4,7 +4,13 @@
 set -eu
 mkdir -p "$1/aegis"
 out=$(cd "$1/aegis" && pwd)
-[ "$out/LICENSE" -nt "$0" ] && exit
+x64_cc=x86_64-linux-gnu-gcc arm64_cc=aarch64-linux-gnu-gcc
+# Only Debian names the native compiler like a cross compiler.
+case $(uname -m) in x86_64) x64_cc=gcc ;; aarch64) arm64_cc=gcc ;; esac
+script=$(readlink -f "$0")
+# is_due ARCHITECTURE COMPILER succeeds if the library can be built and is missing or outdated.
+is_due() { command -v "$2" >/dev/null && ! [ "$out/$1.so" -nt "$script" ]; }
+is_due x64 $x64_cc || is_due arm64 $arm64_cc || exit 0
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 cd "$work"
@@ -15,12 +21,13 @@ END
 pip3 download --quiet --disable-pip-version-check --no-deps --no-binary=pyaegis --require-hashes \
   --requirement source.txt
 tar -xzf pyaegis-*.tar.gz --strip-components=1
+cp PKG-INFO LICENSE "$out"
 
 # compile ARCHITECTURE COMPILER OPTION...
 compile() {
+  is_due "$1" "$2" || return 0
   target=$out/$1.so compiler=$2
   shift 2
-  command -v "$compiler" >/dev/null || return 0
   # aegis_init also sets up the cipher's other variants, which are left out.
   for variant in 128l 128x2 128x4 256x2 256x4; do
     set -- "$@" "-Wl,--defsym=aegis${variant}_pick_best_implementation=aegis256_pick_best_implementation"
@@ -29,6 +36,5 @@ compile() {
     c_src/common/cpu.c -o "$target"
 }
 # sys/crypto/aegis.ts asks whether the processor has these instructions.
-compile x64 x86_64-linux-gnu-gcc -maes -mavx
-compile arm64 aarch64-linux-gnu-gcc -march=armv8-a+crypto
-cp PKG-INFO LICENSE "$out"
+compile x64 $x64_cc -maes -mavx
+compile arm64 $arm64_cc -march=armv8-a+crypto

@@ -1,5 +1,5 @@
 /**
- * Man pages weave(8), weaver(8) and weave.yaml(5), from the same texts as `--help` and the manual.
+ * Man pages weave(8), weaver(8), weave-net(8) and weave.yaml(5), from the same texts as `--help`.
  * Source: man(7), man-pages(7).
  */
 
@@ -86,6 +86,16 @@ export function weaverPage(version: string): string {
     '.SH SIGNALS\n.TP\n.B SIGHUP\nRead the settings again and reopen the log.\n' +
     '.TP\n.B SIGTERM\nStop. Workloads keep their interfaces and addresses.\n' +
     `${FILES}.SH SEE ALSO\n.BR weave (8),\n.BR weave.yaml (5)\n`
+  );
+}
+
+export function pluginPage(version: string): string {
+  return (
+    `${page('weave-net', 8, 'CNI plugin for Weave Net', version)}.SH DESCRIPTION\n` +
+    'Container runtimes run this plugin to attach containers to the overlay network. It reads its\n' +
+    'parameters from the CNI environment variables and from standard input, and needs a running\n' +
+    '.BR weaver (8).\n.PP\n.B weave setup\ninstalls the plugin and its network configuration.\n' +
+    '.SH SEE ALSO\n.BR weave (8),\n.BR weaver (8)\n'
   );
 }
 

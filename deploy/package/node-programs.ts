@@ -6,10 +6,12 @@
  *   lib/              Node, `dist` and the packages that it needs
  */
 import {
+  chmodSync,
   copyFileSync,
   cpSync,
   existsSync,
   mkdirSync,
+  readdirSync,
   readFileSync,
   rmSync,
   writeFileSync,
@@ -18,13 +20,20 @@ import { arch } from 'node:os';
 import { join, relative } from 'node:path';
 import { type Architecture, NODE_PROGRAMS, NODE_VERSION } from './executables.js';
 import { writeInventory } from './inventory.js';
+import { stripNativeCode } from './native-code.js';
 import { fetchPackage } from './npm-package.js';
 
-/** Of `dist/`: what only developers need. */
+/** The files in `dist/` that only developers need. */
 const FOR_DEVELOPERS = /^(test|bench|deploy)\b|\.map$|^\./;
-/** Of packages: source code, and builds for other systems. */
-const NOT_NEEDED =
-  /\/koffi\/(vendor|doc)|\.(c|cc|cpp|h|hh|S|asm)$|prebuilds\/(?!linux-|[^/]*$)|\/musl_/;
+/** The files of an npm package that Node never loads, by their path within the package. */
+const NOT_NEEDED = [
+  /^(tests?|docs?|examples?|bench(marks?)?|vendor)(\/|$)/,
+  /(^|\/)\./,
+  /\.(c|cc|cpp|h|hh|inc|S|asm|[cm]?ts|map|html|sh)$/,
+  /(^|\/)(README|CHANGELOG)\.md$/i,
+  // These are builds for the Bare runtime and for musl.
+  /\.bare$|^musl_/,
+];
 /** Builds programs on hosts that start them from their sources. */
 const BUILD_TOOL = 'esbuild';
 
@@ -56,16 +65,42 @@ function neededPackages(root: string): string[] {
   );
 }
 
+/** Copies an npm package without its sources, tests, and binaries for other platforms. */
+function copyPackage(from: string, to: string, architecture: Architecture): void {
+  const filter = (source: string): boolean => {
+    const path = relative(from, source).replace(/^.*node_modules\/(@[^/]+\/)?[^/]+\/?/, '');
+    const platform = /^prebuilds\/([^/]+)/.exec(path)?.[1];
+    if (platform !== undefined && platform !== `linux-${architecture}`) return false;
+    return !NOT_NEEDED.some((pattern) => pattern.test(path));
+  };
+  cpSync(from, to, { recursive: true, filter });
+}
+
+/**
+ * Makes the bundled Node the only executable in `lib`. A script with a `#!` line would look for a
+ * Node on the host, which need not exist.
+ */
+function disableScripts(lib: string): void {
+  for (const entry of readdirSync(lib, { recursive: true, withFileTypes: true })) {
+    if (!entry.isFile()) continue;
+    const path = join(entry.parentPath, entry.name);
+    chmodSync(path, path === join(lib, 'node') ? 0o755 : 0o644);
+    if (!/\.[cm]?js$/.test(path)) continue;
+    const text = readFileSync(path, 'utf8');
+    if (text.startsWith('#!')) writeFileSync(path, text.replace(/^.*/, ''));
+  }
+}
+
 /**
  * @param root of the project. @param cache for downloads.
- * @returns paths of the programs. @throws Error if the npm registry does not answer.
+ * @throws Error if the npm registry does not answer.
  */
 export function buildNodePrograms(
   root: string,
   out: string,
   architecture: Architecture,
   cache: string,
-): string[] {
+): void {
   const folder = join(out, `weave-linux-${architecture}`);
   rmSync(folder, { recursive: true, force: true });
   const lib = join(folder, 'lib');
@@ -80,22 +115,19 @@ export function buildNodePrograms(
     filter: (source) => !FOR_DEVELOPERS.test(relative(dist, source)) && !source.endsWith(others),
   });
   for (const needed of neededPackages(root)) {
-    cpSync(join(root, needed), join(lib, needed), {
-      recursive: true,
-      filter: (source) => !NOT_NEEDED.test(source),
-    });
+    copyPackage(join(root, needed), join(lib, needed), architecture);
   }
   if (architecture !== arch()) {
     const koromix = join(lib, 'node_modules/@koromix');
     rmSync(koromix, { recursive: true, force: true });
     const { version } = readJson<{ version: string }>(root, 'node_modules/koffi/package.json');
     const koffi = fetchPackage(`@koromix/koffi-linux-${architecture}@${version}`, cache);
-    cpSync(koffi, join(koromix, `koffi-linux-${architecture}`), { recursive: true });
+    copyPackage(koffi, join(koromix, `koffi-linux-${architecture}`), architecture);
   }
+  disableScripts(lib);
+  stripNativeCode(lib, architecture);
   writeInventory(root, folder, architecture, node);
-  return NODE_PROGRAMS.map(({ name, entry }) => {
-    const program = join(folder, name);
-    writeFileSync(program, starter(entry), { mode: 0o755 });
-    return program;
-  });
+  for (const { name, entry } of NODE_PROGRAMS) {
+    writeFileSync(join(folder, name), starter(entry), { mode: 0o755 });
+  }
 }

@@ -4,27 +4,30 @@
  * versions left.
  */
 import { execFileSync } from 'node:child_process';
-import { copyFileSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
+import { copyFileSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import type { Architecture } from './executables.js';
 import { AFTER_INSTALLATION, LEAVE_NETWORK } from './maintainer-scripts.js';
+import { neededLibraries } from './native-code.js';
 import {
+  DESCRIPTION,
+  DOCUMENTATION,
   fillSystemTree,
   type Layout,
   MAINTAINER,
+  normalizeModes,
   PACKAGE_NAME,
   type PackageFacts,
   type PackageTarget,
+  SUMMARY,
+  writeInto,
 } from './system-files.js';
 
 const RPM_ARCHITECTURES: Readonly<Record<Architecture, string>> = {
   x64: 'x86_64',
   arm64: 'aarch64',
 };
-const LAYOUT: Layout = {
-  units: 'usr/lib/systemd/system',
-  zshCompletions: 'usr/share/zsh/site-functions',
-};
+const LAYOUT: Layout = { zshCompletions: 'usr/share/zsh/site-functions' };
 
 /** All files and links of the tree, but no folder that belongs to other packages, too. */
 function listed(tree: string): string[] {
@@ -33,21 +36,35 @@ function listed(tree: string): string[] {
     .filter((entry) => !entry.isDirectory())
     .map(({ parentPath, name }) => `${parentPath.slice(tree.length)}/${name}`)
     .filter((path) => !path.startsWith(`/usr/lib/${PACKAGE_NAME}/`));
-  return [`/usr/lib/${PACKAGE_NAME}`, ...files].map((path) => `"${path}"`);
+  const own = [`/usr/share/${PACKAGE_NAME}`, `/${DOCUMENTATION}`, `/${DOCUMENTATION}/docs`];
+  return [
+    ...own.map((path) => `%dir "${path}"`),
+    ...[`/usr/lib/${PACKAGE_NAME}`, ...files].map((path) => `"${path}"`),
+  ];
 }
 
-function specOf({ version, description, license }: PackageFacts, tree: string): string {
+/**
+ * Lists the needed libraries in RPM's notation. rpmbuild's own generator is not used, because it
+ * would also require the libraries of optional addons.
+ */
+function libraryRequirements(tree: string): string[] {
+  return [...neededLibraries(tree)]
+    .flatMap(([soname, versions]) => ['', ...versions].map((name) => `${soname}(${name})(64bit)`))
+    .sort();
+}
+
+function specOf({ version, license }: PackageFacts, tree: string): string {
   return `Name: ${PACKAGE_NAME}
 Version: ${version.replace('-', '~')}
 Release: 1
-Summary: ${description}
+Summary: ${SUMMARY}
 License: ${license}
 Packager: ${MAINTAINER}
-Requires: bash, iproute, nftables
+Requires: ${['bash', 'iproute', 'nftables', ...libraryRequirements(tree)].join(', ')}
 AutoReqProv: no
 
 %description
-${description}
+${DESCRIPTION}
 
 %post
 ${AFTER_INSTALLATION}
@@ -74,13 +91,15 @@ export function buildRpmPackage(
   const work = join(out, `rpm-${architecture}`);
   const tree = join(work, 'tree');
   const facts = fillSystemTree(root, programs, tree, LAYOUT);
+  writeInto(tree, `${DOCUMENTATION}/copyright`, readFileSync(join(root, 'LICENSE')));
+  normalizeModes(tree);
   const spec = join(work, `${PACKAGE_NAME}.spec`);
   writeFileSync(spec, specOf(facts, tree));
   const settings = {
     _topdir: join(work, 'build'),
     _rpmdir: join(work, 'made'),
     _build_id_links: 'none',
-    // Node is as its makers built it.
+    // The binaries are stripped already, and may be for another architecture.
     __os_install_post: '%{nil}',
     _binary_payload: compressed ? 'w3.zstdio' : 'w.ufdio',
   };

@@ -1,10 +1,10 @@
-/**
- * What the packages of distributions install, in the order of their documentation: programs, unit,
- * man pages, completions, texts. Both packages are made of this tree, so they can't differ.
- */
+/** The files that both the Debian and the RPM package install. */
 import {
+  chmodSync,
   cpSync,
+  lstatSync,
   mkdirSync,
+  readdirSync,
   readFileSync,
   renameSync,
   rmSync,
@@ -18,13 +18,17 @@ import { completion } from '../../cli/completion.js';
 import { documentPaths } from '../manual-tables.js';
 import { type Architecture, NODE_PROGRAMS } from './executables.js';
 import { INVENTORY_FILES } from './inventory.js';
-import { settingsPage, weavePage, weaverPage } from './man-pages.js';
+import { pluginPage, settingsPage, weavePage, weaverPage } from './man-pages.js';
 import { weaveCommand } from './weave-command.js';
 
 export const PACKAGE_NAME = 'weave-net';
 export const MAINTAINER = 'Weave Net in TypeScript <weave-net@localhost>';
+export const SUMMARY = 'encrypted Ethernet overlay for hosts and containers';
+export const DESCRIPTION = `Weave Net connects containers, virtual machines and Linux hosts to one
+encrypted Ethernet network. It needs no central server and no database.
+This package contains the router, the weave command and the CNI plugin.`;
 const HOME = `usr/lib/${PACKAGE_NAME}`;
-const DOCUMENTATION = `usr/share/doc/${PACKAGE_NAME}`;
+export const DOCUMENTATION = `usr/share/doc/${PACKAGE_NAME}`;
 
 export interface PackageTarget {
   readonly architecture: Architecture;
@@ -33,13 +37,11 @@ export interface PackageTarget {
 
 /** Where distributions differ. */
 export interface Layout {
-  readonly units: string;
   readonly zshCompletions: string;
 }
 
 export interface PackageFacts {
   readonly version: string;
-  readonly description: string;
   readonly license: string;
 }
 
@@ -58,7 +60,32 @@ match-device=interface-name:weave;interface-name:vethwe*
 managed=0
 `;
 
-/** Fills an empty folder. @param programs folder with the executables. */
+/** Compresses at the highest level, as Debian Policy 12.1 asks. */
+export const compress = (text: string): Buffer => gzipSync(text, { level: 9 });
+
+/** Writes a file below `tree`, and creates its directory. */
+export function writeInto(
+  tree: string,
+  path: string,
+  content: string | Uint8Array,
+  mode = 0o644,
+): void {
+  mkdirSync(dirname(join(tree, path)), { recursive: true });
+  writeFileSync(join(tree, path), content, { mode });
+}
+
+/** Sets all modes to 0755 or 0644, so that they do not depend on the umask of the build. */
+export function normalizeModes(tree: string): void {
+  for (const name of ['.', ...readdirSync(tree, { recursive: true, encoding: 'utf8' })]) {
+    const stats = lstatSync(join(tree, name));
+    if (!stats.isSymbolicLink()) chmodSync(join(tree, name), stats.mode & 0o100 ? 0o755 : 0o644);
+  }
+}
+
+/**
+ * Replaces `tree` with the files that the packages share.
+ * @param programs the directory with the executables.
+ */
 export function fillSystemTree(
   root: string,
   programs: string,
@@ -68,10 +95,8 @@ export function fillSystemTree(
   const facts = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')) as PackageFacts;
   const { version } = facts;
   rmSync(tree, { recursive: true, force: true });
-  const write = (path: string, content: string | Uint8Array): void => {
-    mkdirSync(dirname(join(tree, path)), { recursive: true });
-    writeFileSync(join(tree, path), content, { mode: 0o644 });
-  };
+  const write = (path: string, content: string | Uint8Array): void =>
+    writeInto(tree, path, content);
   cpSync(programs, join(tree, HOME), { recursive: true });
   mkdirSync(join(tree, 'usr/bin'), { recursive: true });
   for (const { name } of NODE_PROGRAMS) {
@@ -82,19 +107,19 @@ export function fillSystemTree(
   const unit = readFileSync(join(root, 'deploy/weave.service'), 'utf8')
     .replace(/\/usr\/bin\/env node \S+\/main\.js/g, `/${HOME}/weaver`)
     .replace(/^Documentation=.*/m, 'Documentation=man:weaver(8) man:weave(8)');
-  write(`${layout.units}/weave.service`, unit);
-  write(`${dirname(layout.units)}/network/10-weave-net.network`, NOT_FOR_NETWORKD);
+  write('usr/lib/systemd/system/weave.service', unit);
+  write('usr/lib/systemd/network/10-weave-net.network', NOT_FOR_NETWORKD);
   write('usr/lib/NetworkManager/conf.d/10-weave-net.conf', NOT_FOR_NETWORK_MANAGER);
-  write('usr/share/man/man8/weave.8.gz', gzipSync(weavePage(version)));
-  write('usr/share/man/man8/weaver.8.gz', gzipSync(weaverPage(version)));
-  write('usr/share/man/man5/weave.yaml.5.gz', gzipSync(settingsPage(version)));
+  write('usr/share/man/man8/weave.8.gz', compress(weavePage(version)));
+  write('usr/share/man/man8/weaver.8.gz', compress(weaverPage(version)));
+  write('usr/share/man/man8/weave-net.8.gz', compress(pluginPage(version)));
+  write('usr/share/man/man5/weave.yaml.5.gz', compress(settingsPage(version)));
   write('usr/share/bash-completion/completions/weave', completion('bash', COMMAND_GROUPS));
   write(`${layout.zshCompletions}/_weave`, completion('zsh', COMMAND_GROUPS));
   write('usr/share/fish/vendor_completions.d/weave.fish', completion('fish', COMMAND_GROUPS));
   for (const file of ['alerts.yaml', 'dashboard.json']) {
     write(`usr/share/${PACKAGE_NAME}/${file}`, readFileSync(join(root, 'deploy/prometheus', file)));
   }
-  write(`${DOCUMENTATION}/copyright`, readFileSync(join(root, 'LICENSE')));
   const texts = ['README.md', 'CHANGELOG.md'].map((name) => join(root, name));
   for (const path of [...texts, ...documentPaths(root)]) {
     write(join(DOCUMENTATION, relative(root, path)), readFileSync(path));

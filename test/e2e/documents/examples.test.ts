@@ -33,7 +33,7 @@ import { waitFor } from '../../support/wait.js';
 
 /** By the beginnings of sections. */
 const TESTED_ELSEWHERE = {
-  'README.md, Start': 'boot/first-minutes',
+  'README.md, Packages': 'e2e/router/debian-package',
   'docs/docker.md, Swarm': 'e2e/docker/managed-plugin',
   'docs/docker.md, Podman': 'e2e/cni/podman',
   'docs/kubernetes.md': 'cluster/life',

@@ -1,7 +1,7 @@
 /**
  * The executables of `npm run package`, built anew and used without this machine's Node.
  *
- * @tools aegis qemu-aarch64
+ * @tools aegis binutils cross-compiler qemu-aarch64
  */
 import assert from 'node:assert/strict';
 import { existsSync, mkdirSync, readFileSync, symlinkSync } from 'node:fs';
@@ -29,7 +29,7 @@ const BARE = { PATH: '/usr/sbin:/sbin:/bin' };
 // Without a network, waiting does not help.
 process.env['npm_config_fetch_retries'] = '0';
 
-function build(out: string, only: string, architecture = ''): Promise<RunResult> {
+function build(out: string, only: string, architecture = 'all'): Promise<RunResult> {
   const options = ['--out', out, '--only', only, '--architecture', architecture, '--uncompressed'];
   const argv = inOuterNetwork([process.execPath, BUILD, ...options]);
   return run(argv, { timeoutMs: BUILD_TIMEOUT_MS });
@@ -48,6 +48,7 @@ function requireArm64(t: TestContext): boolean {
 }
 
 e2e('weaver and weave as executables', [], async (lab, t) => {
+  if (!requireTool(t, 'strip')) return;
   const { code, stderr } = await build(lab.folder, 'node', arch());
   if (code !== 0 && /npm (error|ERR!)/.test(stderr)) {
     t.skip(`needs Node from the npm registry: ${stderr.slice(0, 200)}`);
@@ -70,6 +71,13 @@ e2e('weaver and weave as executables', [], async (lab, t) => {
   const plugin = [join(lib, 'node'), join(lib, 'dist/k8s/cni/io/weave-net.js'), 'weave-ipam'];
   const asked = await run(plugin, { env: { ...BARE, CNI_COMMAND: 'VERSION' } });
   assert.match(asked.stdout, /"supportedVersions"/, asked.stderr);
+  // The native libraries still load after they have been stripped.
+  const print = `
+    const { loadAead } = await import('${lib}/dist/sys/crypto/load-aead.js');
+    const { nativeSecretbox } = await import('${lib}/dist/sys/crypto/secretbox.js');
+    console.log(loadAead().library, (await nativeSecretbox())?.library);`;
+  const loaded = await run([join(lib, 'node'), '--input-type=module', '--eval', print]);
+  assert.match(loaded.stdout, /^OpenSSL 3\S+ sodium-native$/m, loaded.stderr);
   await h1.startRouter({ args: ARGS });
   // The control API, the allocator and a thread of the router have answered.
   const command = [weave, '--socket', h1.socketPath];
@@ -80,7 +88,8 @@ e2e('weaver and weave as executables', [], async (lab, t) => {
 });
 
 e2e('weaver and weave for arm64', [], async (lab, t) => {
-  if (!requireArm64(t)) return;
+  const strip = arch() === 'arm64' ? 'strip' : 'aarch64-linux-gnu-strip';
+  if (!requireArm64(t) || !requireTool(t, strip)) return;
   const { code, stderr } = await build(lab.folder, 'node', 'arm64');
   if (code !== 0 && /npm (error|ERR!)/.test(stderr)) {
     t.skip(`needs Node for arm64 from the npm registry: ${stderr.slice(0, 200)}`);

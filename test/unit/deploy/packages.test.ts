@@ -10,6 +10,7 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
+import { libraryDependencies } from '../../../deploy/package/debian-dependencies.js';
 import { buildDebianPackage } from '../../../deploy/package/debian-package.js';
 import { INVENTORY_FILES } from '../../../deploy/package/inventory.js';
 import { buildRpmPackage } from '../../../deploy/package/rpm-package.js';
@@ -19,8 +20,15 @@ import { projectRoot } from '../../support/vectors.js';
 const output = (...[program = '', ...args]: string[]): string[] =>
   execFileSync(program, args, { encoding: 'utf8' }).trim().split('\n');
 
-test('the Debian and the RPM package install the same files', (t) => {
+const DEBIAN_ONLY = [
+  '/usr/share/doc/weave-net/changelog.gz',
+  '/usr/share/lintian/overrides/weave-net',
+];
+
+test('the Debian and the RPM package install the same readable files, even with umask 077', (t) => {
   if (!['dpkg-deb', 'rpmbuild', 'rpm'].every((tool) => requireTool(t, tool))) return;
+  const umask = process.umask(0o077);
+  t.after(() => process.umask(umask));
   const folder = mkdtempSync(join(tmpdir(), 'weave-packages-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const programs = join(folder, 'programs');
@@ -38,13 +46,21 @@ test('the Debian and the RPM package install the same files', (t) => {
       .map((line) => (line.split(/\s+/)[5] ?? '').slice(1));
     const inRpm = output('rpm', '-qp', '--queryformat', '[%{FILEMODES:perms} %{FILENAMES}\n]', rpm)
       .filter((line) => !line.startsWith('d'))
-      .map((line) => (line.split(' ')[1] ?? '').replace('/usr/lib/systemd/', '/lib/systemd/'))
+      .map((line) => line.split(' ')[1] ?? '')
       .map((path) => path.replace('/zsh/site-functions/', '/zsh/vendor-completions/'));
-    assert.deepEqual(inRpm.sort(), inDebian.sort());
+    assert.deepEqual([...inRpm, ...DEBIAN_ONLY].sort(), inDebian.sort());
+    const modes = [
+      ...output('dpkg-deb', '--contents', debian),
+      ...output('rpm', '-qp', '--queryformat', '[%{FILEMODES:perms}\n]', rpm),
+    ].map((line) => line.slice(0, 10));
+    assert.deepEqual(
+      new Set(modes),
+      new Set(['drwxr-xr-x', '-rwxr-xr-x', '-rw-r--r--', 'lrwxrwxrwx']),
+    );
     for (const path of [
       ...['/usr/bin/weave', '/usr/share/doc/weave-net/licenses.txt'],
       // Network managers leave the interfaces alone.
-      '/lib/systemd/network/10-weave-net.network',
+      '/usr/lib/systemd/network/10-weave-net.network',
       '/usr/lib/NetworkManager/conf.d/10-weave-net.conf',
     ]) {
       assert.ok(inRpm.includes(path), path);
@@ -55,4 +71,22 @@ test('the Debian and the RPM package install the same files', (t) => {
       /"\$1" = 0 .*\n +\S+weave reset/,
     );
   }
+});
+
+test('each Debian dependency has the version of the newest symbol that is needed', () => {
+  const dependencies = (libraries: Record<string, string[]>): string[] =>
+    libraryDependencies(
+      new Map(Object.entries(libraries).map(([soname, versions]) => [soname, new Set(versions)])),
+    );
+  assert.deepEqual(
+    dependencies({
+      'libstdc++.so.6': ['GLIBCXX_3.4.9', 'CXXABI_1.3.12'],
+      'libc.so.6': ['GLIBC_2.9', 'GLIBC_2.2.5'],
+      'libm.so.6': ['GLIBC_2.27'],
+      'libgcc_s.so.1': [],
+    }),
+    ['libc6 (>= 2.27)', 'libgcc-s1', 'libstdc++6 (>= 9)'],
+  );
+  assert.throws(() => dependencies({ 'libnew.so.1': [] }), /libnew\.so\.1 is unknown/);
+  assert.throws(() => dependencies({ 'libstdc++.so.6': ['GLIBCXX_3.4.99'] }), /is unknown/);
 });

@@ -1,0 +1,69 @@
+/**
+ * Builds the real Debian packages, and checks them as a Debian maintainer would.
+ *
+ * @tools aegis binutils cross-compiler lintian
+ */
+import assert from 'node:assert/strict';
+import { mkdtempSync, readdirSync, rmSync } from 'node:fs';
+import { arch, tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import { inOuterNetwork } from '../../support/outer-network.js';
+import { requireTool } from '../../support/requirements.js';
+import { run, runOk } from '../../support/shell.js';
+import { projectRoot } from '../../support/vectors.js';
+
+const BUILD = join(projectRoot, 'dist/deploy/package/build.js');
+const SLOW = { timeoutMs: 300_000 };
+/** Tests build without compression, which takes longer than the rest of the build. */
+const UNCOMPRESSED = 'uses-no-compression-for-control-tarball,uses-no-compression-for-data-tarball';
+
+for (const [architecture, triplet] of [
+  ['x64', 'x86_64-linux-gnu'],
+  ['arm64', 'aarch64-linux-gnu'],
+] as const) {
+  test(`the ${architecture} package passes lintian and declares its libraries`, async (t) => {
+    const strip = architecture === arch() ? 'strip' : `${triplet}-strip`;
+    if (!['lintian', 'dpkg-deb', strip].every((tool) => requireTool(t, tool))) return;
+    const out = mkdtempSync(join(tmpdir(), 'weave-lintian-'));
+    t.after(() => rmSync(out, { recursive: true }));
+    const options = ['--only=node', `--architecture=${architecture}`, '--uncompressed'];
+    const build = await run(inOuterNetwork([process.execPath, BUILD, ...options, '--out', out]), {
+      ...SLOW,
+      env: { npm_config_fetch_retries: '0' },
+    });
+    if (build.code !== 0 && /npm (error|ERR!)/.test(build.stderr)) {
+      t.skip(`needs Node from the npm registry: ${build.stderr.slice(0, 200)}`);
+      return;
+    }
+    assert.equal(build.code, 0, build.stderr);
+    const packageFile = (extension: string): string | undefined =>
+      readdirSync(out)
+        .map((name) => join(out, name))
+        .find((path) => path.endsWith(extension));
+    const deb = packageFile('.deb') ?? '';
+
+    const lintian = await run(['lintian', '--suppress-tags', UNCOMPRESSED, deb], SLOW);
+    assert.equal(lintian.code, 0, lintian.stdout + lintian.stderr);
+    // Warnings change between releases of lintian, so they are shown but do not fail the test.
+    if (lintian.stdout !== '') t.diagnostic(lintian.stdout);
+
+    // glibc 2.28 is what Node needs. A higher version would lock out RHEL 8.
+    assert.match(
+      await runOk(['dpkg-deb', '--field', deb, 'Depends']),
+      /^libc6 \(>= 2\.28\), libgcc-s1 \(>= [\d.]+\), libstdc\+\+6 \(>= \d+\), iproute2, nftables$/m,
+    );
+    const rpm = packageFile('.rpm');
+    if (rpm !== undefined) {
+      const requirements = await runOk(['rpm', '-qp', '--requires', rpm]);
+      assert.match(requirements, /^libc\.so\.6\(GLIBC_2\.28\)\(64bit\)$/m);
+    }
+
+    // lintian recognizes only ELF files, so binaries for macOS and Windows are found by name.
+    const contents = await runOk(['dpkg-deb', '--contents', deb]);
+    assert.deepEqual(contents.match(/[^/]+\/[^/\n]+\.(node|bare|dll|dylib)$/gm)?.sort(), [
+      `linux-${architecture}/sodium-native.node`,
+      `linux_${architecture}/koffi.node`,
+    ]);
+  });
+}
