@@ -157,9 +157,11 @@ test('two servers, two lines, and they talk; so they do after a reboot and an up
   }
   const seconds = ((performance.now() - startedMs) / 1000).toFixed(1);
   // /etc/hosts can still have the name from before the reboot, so the ping may precede the gossip.
-  await waitFor('p1 in the status of p2', DEADLINE_MS, async () =>
-    /Hosts: [\s\S]*p1\.weave\.local\n/.test(await p2.ok('weave status')),
-  );
+  const status = await waitFor('p1 in the status of p2', DEADLINE_MS, async () => {
+    const [hosts] = (await p2.ok('weave status')).match(/Hosts: [\s\S]*/) ?? [''];
+    assert.match(hosts, /p1\.weave\.local\n/);
+    return hosts;
+  });
   assert.match(status, new RegExp(`${told[1]} +p2\\.weave\\.local \\(this host\\)`));
 
   // An update, while workloads talk.
