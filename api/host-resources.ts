@@ -21,11 +21,11 @@ export const RULE_TABLE = 'weave-rules';
 
 /** Marks the router's rules for routing: `proto 87` in `ip rule`. */
 export const ROUTING_PROTOCOL = 87;
-/** Its routing table, see router/linux/io/reply-routes.ts: "WN". */
+/** Its routing table, see host/linux/reply-routes.ts: "WN". */
 export const ANSWER_TABLE = 0x574e;
-/** Another one, see router/linux/io/underlay-routes.ts. */
+/** Another one, see host/linux/underlay-routes.ts. */
 export const UNDERLAY_TABLE = 0x574f;
-/** That of `weave route`, see router/linux/io/lan-routes.ts. */
+/** That of `weave route`, see host/linux/lan-routes.ts. */
 export const LAN_TABLE = 0x5750;
 
 /** Where Docker finds the router as a plugin. */
@@ -47,9 +47,9 @@ export const StateFile = {
   joinTokens: 'join-tokens.json',
   /** The private key, 32 bytes: api/io/host-key-file.ts. */
   hostKey: 'host-key',
-  /** Who belongs to the network, and its password: router/peers/io/members-store.ts. */
+  /** Who belongs to the network, and its password: router/peers/members-store.ts. */
   members: 'members.json',
-  /** Names, attachments, addresses of containers: router/workloads/io/workload-store.ts. */
+  /** Names, attachments, addresses of containers: workloads/registry/workload-store.ts. */
   workloads: 'workloads.json',
   /** Written by the container on a Kubernetes node. */
   cluster: 'cluster.json',
@@ -59,7 +59,7 @@ export const StateFile = {
   fault: 'fault.json',
 } as const;
 
-/** Beside them, with copies: router/process/io/rehearsal.ts. */
+/** Beside them, with copies: router/process/rehearsal.ts. */
 export const REHEARSAL_FOLDER = 'rehearsal';
 
 export interface FaultRecord {

@@ -11,7 +11,7 @@ export const MAX_PEERS_PER_REQUEST = 1000;
 /** Of what names a workload: a namespace, a path, a process or a container. */
 export const MAX_TARGET_CHARS = 4096;
 /** Requests of one listener that wait for an address at the same time. Below the connections that a
- * listener accepts (router/api/io/listen.ts), so that others can still ask what they wait for. */
+ * listener accepts (core/io/listen.ts), so that others can still ask what they wait for. */
 export const MAX_WAITING_REQUESTS = 192;
 
 /** The report of a thousand peers is smaller. */

@@ -1,6 +1,6 @@
 /**
  * JSON bodies of the routes for workloads and for this host's own addresses. The original has no
- * such routes. router/api/request-schemas.ts checks the requests.
+ * such routes. router/http/request-schemas.ts checks the requests.
  */
 
 /**

@@ -8,7 +8,7 @@ import { ByteWriter, utf8 } from '../core/bytes.js';
 import type { Ipv4 } from '../core/ipv4.js';
 import { MAX_CONTROL_FRAME_BYTES, MAX_PEERS } from '../core/limits.js';
 import type { PeerName } from '../core/peer-name.js';
-import { addressCodec } from '../dns/gossip-codec-original.js';
+import { addressCodec } from '../dns/legacy/gossip-codec.js';
 import { encodeNames } from '../dns/name-pages.js';
 import { decodeState, encodeState, MAX_RING_ENTRIES } from '../ipam/peers/codec.js';
 import * as pages from '../mesh/book/page.js';

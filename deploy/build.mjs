@@ -30,11 +30,11 @@ const SETTINGS = ['tsconfig.json', 'package-lock.json', 'deploy/build.mjs'];
 const PROGRAMS = {
   weave: 'cli/weave.js',
   weaver: 'router/main.js',
-  'weave-net': 'k8s/cni/io/weave-net.js',
+  'weave-net': 'cni/plugin/weave-net.js',
 };
 
 /** Runs in browsers, so it is checked against their types. */
-const PAGE = 'page';
+const PAGE = 'dashboard/browser';
 
 function sources() {
   const { include } = JSON.parse(readFileSync(join(projectRoot, 'tsconfig.json'), 'utf8'));
@@ -42,9 +42,7 @@ function sources() {
     readdirSync(join(projectRoot, folder), { recursive: true, encoding: 'utf8' })
       .filter((name) => /\.(ts|json|html|css)$/.test(name))
       .map((name) => join(folder, name));
-  return [...include, PAGE]
-    .filter((folder) => existsSync(join(projectRoot, folder)))
-    .flatMap(inFolder);
+  return include.filter((folder) => existsSync(join(projectRoot, folder))).flatMap(inFolder);
 }
 
 function digestOf(files) {

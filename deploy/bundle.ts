@@ -41,10 +41,10 @@ for (const [outfile, entry] of Object.entries(PROGRAMS)) {
   });
 }
 
-// The status page, see page/README.md.
+// The status page, see dashboard/README.md.
 await build({
-  entryPoints: [join(root, 'page/app.ts')],
-  outfile: join(dist, 'page/app.js'),
+  entryPoints: [join(root, 'dashboard/browser/app.ts')],
+  outfile: join(dist, 'dashboard/browser/app.js'),
   bundle: true,
   format: 'esm',
   target: 'es2022',
@@ -52,4 +52,4 @@ await build({
   logLevel: 'warning',
 });
 for (const file of ['index.html', 'style.css'])
-  copyFileSync(join(root, 'page', file), join(dist, 'page', file));
+  copyFileSync(join(root, 'dashboard/browser', file), join(dist, 'dashboard/browser', file));

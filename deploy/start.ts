@@ -15,7 +15,7 @@ import { CommandFailure, EXIT } from '../cli/exit.js';
 import { awaitConnection } from '../cli/first-connection.js';
 import { issueToken, joinLine } from '../cli/issue-token.js';
 import { optionValue, withoutOption } from '../cli/parse-words.js';
-import { readLocalFile } from '../router/options/io/local-files.js';
+import { readLocalFile } from '../router/options/local-files.js';
 import { settingsFromArguments } from '../router/options/option-sources.js';
 import { interpretStart } from '../router/options/router-config.js';
 import { checkoutContext, runMain } from './source-checkout.js';

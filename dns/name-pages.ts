@@ -6,13 +6,13 @@
  *
  * Texts have their length in front, u16. Ids of Docker's kind, 64 hex digits, have HEX_ID instead,
  * and take 32 bytes. Original routers have no pages: they are believed without
- * (name-channel-original.ts).
+ * (legacy/name-channel.ts).
  */
 import { ByteReader, ByteWriter, fromHex, fromUtf8, toHex, utf8 } from '../core/bytes.js';
 import { DecodeError } from '../core/errors.js';
 import type { PeerName } from '../core/peer-name.js';
 import { type PageBook, SUBJECT } from '../mesh/book/page.js';
-import { MAX_CONTAINER_ID_CHARS, MAX_HOSTNAME_CHARS } from './gossip-codec-original.js';
+import { MAX_CONTAINER_ID_CHARS, MAX_HOSTNAME_CHARS } from './legacy/gossip-codec.js';
 import { identityOf, isLive, MAX_VERSION, type NameEntry } from './name-entry.js';
 import type { Names } from './names.js';
 import { parseRecord, type RecordData } from './record-data.js';

@@ -1,7 +1,7 @@
 /**
  * The state machine of the name table: registers and removes our own names, merges those of other
  * peers, and expires what is gone. Messages, commands and time go in; changes go out through the
- * gossip channels (name-channel-original.ts). Source: docs/reference/weavedns.md 3 to 5.
+ * gossip channels (legacy/name-channel.ts). Source: docs/reference/weavedns.md 3 to 5.
  *
  *   register, remove ────────────> table ──> broadcast of what changed
  *   gossip ── known peer? ──yes──> table ──> pass on what was new
@@ -13,7 +13,7 @@ import { canonical, isWithin } from '../core/domain-name.js';
 import { RequestError } from '../core/errors.js';
 import type { LogFields } from '../core/log.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
-import type { NamesMessage } from './gossip-codec-original.js';
+import type { NamesMessage } from './legacy/gossip-codec.js';
 import { identityOf, isLive, MAX_VERSION, type NameEntry } from './name-entry.js';
 import { NameTable, TOMBSTONE_LIFETIME_S } from './name-table.js';
 import type { RecordData } from './record-data.js';

@@ -22,8 +22,8 @@ import { isOverlayTag } from './control-message.js';
 
 import { GOSSIP_INTERVAL_MS, Gossip } from './gossip/gossip.js';
 import type { AnyChannel, GossipSender, LinkSender } from './gossip-channel.js';
-import { CardsChannel } from './members/cards-channel-original.js';
 import type { KeyBook } from './members/key-book.js';
+import { CardsChannel } from './members/legacy/cards-channel.js';
 import { MeshCounters } from './mesh-counters.js';
 import type { MeshAction, MeshModules, MeshOptions, NewSocket } from './mesh-types.js';
 import { Neighbours } from './neighbours.js';

@@ -7,9 +7,9 @@ import { systemClock } from '../core/clock.js';
 import { Complaints } from '../core/complaints.js';
 import { errorText } from '../core/errors.js';
 import { silentLogger as log } from '../core/log.js';
-import { createHostModules } from './host/io/create-host-modules.js';
-import { leftoversOn, listLeftovers, removeLeftovers } from './host/io/leftovers.js';
-import { createContainerEngines } from './workloads/io/container-engines.js';
+import { createHostModules } from '../host/create-host-modules.js';
+import { leftoversOn, listLeftovers, removeLeftovers } from '../host/leftovers.js';
+import { createContainerEngines } from '../workloads/registry/container-engines.js';
 
 const complaints = new Complaints({ clock: systemClock, log });
 const modules = createHostModules({ engines: createContainerEngines([]) }, { log, complaints });

@@ -15,74 +15,74 @@
 
 import { resolve } from 'node:path';
 import { removeStoredFiles } from '../api/io/stored-files.js';
+import { CniService } from '../cni/cni-service.js';
 import { parseNetworkPassword } from '../core/crypto/network-password.js';
+import { offer } from '../core/io/optional-listeners.js';
 import { type Cidr, FAMILIES, parseCidr } from '../core/ip.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
+import type { Shutdown } from '../core/shutdown.js';
+import { HistoryRecorder } from '../dashboard/history-recorder.js';
+import { RoundTrips } from '../dashboard/round-trips.js';
+import type { DockerService, DockerServiceModules } from '../docker/docker-service.js';
+import type { PluginSocket } from '../docker/plugin-server.js';
 import type { SleeveOverlay } from '../fastdp/io/sleeve-overlay.js';
 import type { Lane } from '../fastdp/lanes/io/lane.js';
-import type { FollowedKind } from '../k8s/api/io/follower.js';
+import { readBridgeMac } from '../host/bridge/bridge.js';
+import { RouteService } from '../host/lan-gateway/route-service.js';
+import { KERNEL_PORT_NAME } from '../host/linux/interface-names.js';
+import type { FollowedKind } from '../kubernetes/client/follower.js';
 import type { MeshRunner } from '../mesh/io/runner.js';
 import { callOnTrial, type TrialOptions } from '../mesh/io/trial-call.js';
 import type { Members } from '../mesh/members/members.js';
 import type { NameHolder } from '../mesh/peer/duplicate-peer-name.js';
-import { AddressService, type AddressServiceModules } from './addresses/address-service.js';
-import { HostAddress } from './addresses/host-address.js';
-import { AddressProbes } from './addresses/io/address-probes.js';
-import { correspondents } from './addresses/io/correspondents.js';
-import { withKeptRange } from './addresses/kept-range.js';
-import { Renumbering } from './addresses/renumber.js';
-import { RuleService } from './allow-rules/io/rule-service.js';
-import type { Control } from './api/control-interface.js';
-import { ApiCounters } from './api/counters.js';
-import { callerOf } from './api/io/caller-uid.js';
-import type { ApiServer } from './api/server.js';
-import { Attachments } from './attach-and-expose.js';
-import { CniService } from './cni/cni-service.js';
-import type { DockerService, DockerServiceModules } from './docker/docker-service.js';
-import type { PluginSocket } from './docker/io/plugin-server.js';
+import { MulticastService } from '../multicast/multicast-service.js';
+import { RuleService } from '../policy/allow/rule-service.js';
+import type { PolicyService, PolicySource } from '../policy/network-policy/policy-service.js';
+import { removePolicies } from '../policy/network-policy/remove-policies.js';
+import { AddressProbes } from '../workloads/addresses/address-probes.js';
+import {
+  AddressService,
+  type AddressServiceModules,
+} from '../workloads/addresses/address-service.js';
+import { correspondents } from '../workloads/addresses/correspondents.js';
+import { HostAddress } from '../workloads/addresses/host-address.js';
+import { withKeptRange } from '../workloads/addresses/kept-range.js';
+import { Renumbering } from '../workloads/addresses/renumber.js';
+import { Attachments } from '../workloads/attach.js';
+import type { NameService, NameServiceModules } from '../workloads/names/name-service.js';
+import { findHostsRoot } from '../workloads/names/write-etc-hosts.js';
+import { BookRunner } from '../workloads/registry/book-runner.js';
+import { WorkloadStore } from '../workloads/registry/workload-store.js';
+import { targetExists } from '../workloads/registry/workload-target.js';
+import { watchLoops } from '../workloads/vms/bridge-loop-watch.js';
+import { DhcpService } from '../workloads/vms/dhcp-service.js';
+import { MachineService, type MachineServiceModules } from '../workloads/vms/machine-service.js';
 import { findHost, type Host } from './find-host.js';
-import { readBridgeMac } from './host/bridge.js';
-import { RouteService } from './lan-gateway/route-service.js';
-import { KERNEL_PORT_NAME } from './linux/interface-names.js';
-import { MulticastService } from './multicast/io/multicast-service.js';
-import { findHostsRoot } from './names/io/write-etc-hosts.js';
-import type { NameService, NameServiceModules } from './names/name-service.js';
-import type { PolicyService, PolicySource } from './network-policies/policy-service.js';
-import { removePolicies } from './network-policies/remove-policies.js';
+import { callerOf } from './http/caller-uid.js';
+import type { Control } from './http/control-interface.js';
+import { ApiCounters } from './http/counters.js';
+import type { ApiServer } from './http/server.js';
 import type { RouterConfig } from './options/router-config.js';
 import { Peering, sharedFeatures } from './peering.js';
 import { continuesLastRun } from './peers/choose-start-targets.js';
-import { firstConnections } from './peers/io/first-connections.js';
-import { JoinService } from './peers/io/join-service.js';
-import { MemberService } from './peers/io/member-service.js';
-import type { MembersStore } from './peers/io/members-store.js';
-import { ownHostKey } from './peers/io/own-host-key.js';
+import { firstConnections } from './peers/first-connections.js';
+import { JoinService } from './peers/join-service.js';
+import { MemberService } from './peers/member-service.js';
+import type { MembersStore } from './peers/members-store.js';
 import { expectOwnName } from './peers/name-taken.js';
 import { networkSecrets } from './peers/network-secrets.js';
+import { ownHostKey } from './peers/own-host-key.js';
 import { PeerCommands } from './peers/peer-commands.js';
-import type { KernelForwarding } from './process/io/kernel-forwarding.js';
-import { ServiceManager } from './process/io/service-manager.js';
-import { TakeOver } from './process/io/take-over.js';
-import { offer } from './process/optional-listeners.js';
-import type { Shutdown } from './process/shutdown.js';
-import { HistoryRecorder } from './report/history-recorder.js';
+import type { KernelForwarding } from './process/kernel-forwarding.js';
+import { ServiceManager } from './process/service-manager.js';
+import { TakeOver } from './process/take-over.js';
+import type { FlowSampler } from './report/flow-sampler.js';
 import { HostFacts } from './report/host-facts.js';
-import type { FlowSampler } from './report/io/flow-sampler.js';
-import { RoundTrips } from './report/round-trips.js';
 import { Reporter } from './reporter.js';
 import type { RouterModules, RunContext, Surroundings } from './run-context.js';
 import { makeFlowSampler, startDataPlane, startKernelForwarding } from './start-data-plane.js';
-import type { StateStore } from './state/io/state-store.js';
-import { importOriginal } from './state/migration/io/import-original.js';
-import { watchLoops } from './virtual-machines/io/bridge-loop-watch.js';
-import { DhcpService } from './virtual-machines/io/dhcp-service.js';
-import {
-  MachineService,
-  type MachineServiceModules,
-} from './virtual-machines/io/machine-service.js';
-import { BookRunner } from './workloads/book-runner.js';
-import { WorkloadStore } from './workloads/io/workload-store.js';
-import { targetExists } from './workloads/workload-target.js';
+import { importOriginal } from './state/legacy/import-database.js';
+import type { StateStore } from './state/state-store.js';
 
 export interface RunModules extends RouterModules {
   /** Another host keeps our peer name. The mesh has stopped. */
@@ -221,7 +221,7 @@ export class RouterRun {
   async #openPluginSocket(): Promise<void> {
     const { managed, globalSocket } = this.#config.docker;
     if (managed === null || globalSocket === null) return;
-    const { PluginSocket } = await import('./docker/io/plugin-server.js');
+    const { PluginSocket } = await import('../docker/plugin-server.js');
     const socket = await PluginSocket.listen(globalSocket);
     this.#shutdown.add('socket of the Docker plugin', () => socket.close());
     this.#pluginSocket = socket;
@@ -268,7 +268,7 @@ export class RouterRun {
     if (this.host === null || readBridgeMac(bridge, this.host.hostModules) === null) {
       return `its bridge ${bridge} is not on the network of this process, which has to be the host's`;
     }
-    const { rehearse } = await import('./process/io/rehearsal.js');
+    const { rehearse } = await import('./process/rehearsal.js');
     const { dbPrefix, socketPath } = this.#config;
     const { words } = this.#context;
     const { env } = this.#modules;
@@ -356,8 +356,8 @@ export class RouterRun {
   /** What is loaded only when it is needed, so that nobody waits for it after the take-over. */
   async #preload(): Promise<void> {
     const { dns, engineSockets } = this.#config;
-    if (dns !== null) await import('./names/name-service.js');
-    if (engineSockets.length > 0) await import('./docker/docker-service.js');
+    if (dns !== null) await import('../workloads/names/name-service.js');
+    if (engineSockets.length > 0) await import('../docker/docker-service.js');
   }
 
   /** Nothing is sent yet. */
@@ -463,7 +463,7 @@ export class RouterRun {
     const { dns: config, ipam, bridge, dockerBridges, engineSockets } = this.#config;
     const { exposesItself, hostRoot } = this.#config;
     if (config === null) return null;
-    const { NameService } = await import('./names/name-service.js');
+    const { NameService } = await import('../workloads/names/name-service.js');
     const range = ipam?.universe ?? null;
     const service = new NameService(
       {
@@ -579,7 +579,7 @@ export class RouterRun {
       if (kinds.length > 0) await this.#followCluster(kinds);
       return null;
     }
-    const { PolicyService } = await import('./network-policies/policy-service.js');
+    const { PolicyService } = await import('../policy/network-policy/policy-service.js');
     const nodeName = env['HOSTNAME'] || nickname;
     const { twins } = hostModules;
     const isSecond = this.#config.kubernetes?.isSecond ?? false;
@@ -594,8 +594,8 @@ export class RouterRun {
 
   /** One watch of the API server for all that need its objects. */
   async #followCluster(kinds: readonly FollowedKind[]): Promise<PolicySource> {
-    const { ApiFollower } = await import('../k8s/api/io/follower.js');
-    const { ApiClient } = await import('../k8s/api/io/client.js');
+    const { ApiFollower } = await import('../kubernetes/client/follower.js');
+    const { ApiClient } = await import('../kubernetes/client/client.js');
     const client = this.#modules.kubernetes?.client ?? new ApiClient(this.#modules.env);
     const random = (): number => this.#surroundings.random.float();
     const follower = new ApiFollower(client, kinds, { clock: this.#surroundings.clock, random });
@@ -611,7 +611,7 @@ export class RouterRun {
   ): Promise<DockerService | null> {
     const { docker: config, bridge, engineSockets, dns } = this.#config;
     if (engineSockets.length === 0 && config.managed === null) return null;
-    const { DockerService } = await import('./docker/docker-service.js');
+    const { DockerService } = await import('../docker/docker-service.js');
     const naming = dns?.naming ?? null;
     const options = { config, bridge, engineSockets, naming };
     const service = new DockerService(options, modules);
@@ -758,7 +758,7 @@ export class RouterRun {
   }
 
   async #startApi(control: Control, { cni }: Services): Promise<void> {
-    const { ApiServer } = await import('./api/server.js');
+    const { ApiServer } = await import('./http/server.js');
     const { http, httpChanges, status, metrics, policyMetrics, socketPath } = this.#config;
     const { log } = this.#surroundings;
     await cni.start({

@@ -1,18 +1,18 @@
 /** This host as the other components see it, and the peer name that it has in the network. */
 import { formatMac, type Mac } from '../core/mac.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
-import { checkOverlap } from './addresses/range-overlap.js';
-import { readBridgeMac } from './host/bridge.js';
-import { HostNetwork } from './host/host-network.js';
-import { createHostModules } from './host/io/create-host-modules.js';
-import type { HostModules } from './linux/host-modules.js';
-import { DEFAULT_TAP_NAME } from './linux/interface-names.js';
+import { readBridgeMac } from '../host/bridge/bridge.js';
+import { createHostModules } from '../host/create-host-modules.js';
+import { HostNetwork } from '../host/host-network.js';
+import type { HostModules } from '../host/linux/host-modules.js';
+import { DEFAULT_TAP_NAME } from '../host/linux/interface-names.js';
+import { checkOverlap } from '../workloads/addresses/range-overlap.js';
+import { Connector } from '../workloads/registry/connect.js';
+import { createContainerEngines } from '../workloads/registry/container-engines.js';
+import { WeaveAttach } from '../workloads/registry/weave-attach.js';
 import { choosePeerName } from './peers/choose-peer-name.js';
-import { readSystemIds } from './peers/io/system-ids.js';
+import { readSystemIds } from './peers/system-ids.js';
 import type { RunContext } from './run-context.js';
-import { Connector } from './workloads/connect.js';
-import { createContainerEngines } from './workloads/io/container-engines.js';
-import { WeaveAttach } from './workloads/weave-attach.js';
 
 export interface Host {
   readonly name: PeerName;
@@ -87,8 +87,8 @@ function chooseName({ config, store, surroundings }: RunContext, modules: HostMo
 
 /** Loaded on nodes of a cluster only. @returns `namespace/name` by the id of the pod's sandbox. */
 async function podNames(procPath: string): Promise<ReadonlyMap<string, string>> {
-  const { findRuntime } = await import('../k8s/runtime/io/find-runtime.js');
-  const { CriClient } = await import('../k8s/runtime/io/cri-client.js');
+  const { findRuntime } = await import('../kubernetes/runtime/find-runtime.js');
+  const { CriClient } = await import('../kubernetes/runtime/cri-client.js');
   const runtime = findRuntime(procPath);
   const sandboxes = runtime === null ? [] : await new CriClient(runtime.socketPath).sandboxes();
   return new Map(sandboxes.map(({ id, namespace, name }) => [id, `${namespace}/${name}`]));

@@ -14,11 +14,11 @@ import { unmetRouterRequirement } from '../core/io/router-requirements.js';
 import { writeToStandardError } from '../core/io/standard-error.js';
 import { type Logger, SwitchableLogger, silentLogger } from '../core/log.js';
 import { formatPeerName } from '../core/peer-name.js';
+import type { KubernetesNode } from '../kubernetes/node/kubernetes-node.js';
 import { LogFile } from '../sys/log-file.js';
 import { limitArenas } from '../sys/malloc.js';
 import { systemRandom } from '../sys/random.js';
-import type { KubernetesNode } from './kubernetes/io/kubernetes-node.js';
-import { readLocalFile } from './options/io/local-files.js';
+import { readLocalFile } from './options/local-files.js';
 import {
   interpretStart,
   type LoadedConfig,
@@ -26,17 +26,17 @@ import {
   type StartRequest,
 } from './options/router-config.js';
 import { choosePeerName } from './peers/choose-peer-name.js';
-import { withPassword } from './peers/io/first-password.js';
-import { readSystemIds } from './peers/io/system-ids.js';
-import { concealSecrets, type GivenSecrets } from './process/io/conceal-secrets.js';
-import { LastFault } from './process/io/last-fault.js';
-import { handleSignals } from './process/io/signals.js';
-import { Successor } from './process/io/start-successor.js';
-import { preferControlThread } from './process/io/thread-priority.js';
+import { withPassword } from './peers/first-password.js';
+import { readSystemIds } from './peers/system-ids.js';
+import { concealSecrets, type GivenSecrets } from './process/conceal-secrets.js';
+import { LastFault } from './process/last-fault.js';
 import { Reload } from './process/reload.js';
+import { handleSignals } from './process/signals.js';
 import { startFailureText } from './process/start-failure.js';
+import { Successor } from './process/start-successor.js';
+import { preferControlThread } from './process/thread-priority.js';
 import type { Router } from './router.js';
-import { expectFiles } from './state/io/expect-files.js';
+import { expectFiles } from './state/expect-files.js';
 
 /** After another router has taken over, so that a service manager does not start this one again. */
 const HANDED_OVER_EXIT_CODE = 4;
@@ -148,7 +148,7 @@ async function prepareKubernetes(
   log: Logger,
 ): Promise<KubernetesNode | null> {
   if (config.kubernetes === null) return null;
-  const { prepareNode } = await import('./kubernetes/io/kubernetes-node.js');
+  const { prepareNode } = await import('../kubernetes/node/kubernetes-node.js');
   return await prepareNode(config, config.kubernetes, { env: given.env, complaints, log });
 }
 
@@ -170,7 +170,7 @@ const createLog = ({ logLevel, logFormat }: RouterConfig): Logger =>
 async function printPeerName(loaded: LoadedConfig): Promise<void> {
   const { config } = loaded;
   const complaints = new Complaints({ clock: systemClock, log: silentLogger });
-  const { StateStore } = await import('./state/io/state-store.js');
+  const { StateStore } = await import('./state/state-store.js');
   const { peerName } = new StateStore(config, { log: silentLogger, complaints }).peek();
   const { name } = choosePeerName(
     {

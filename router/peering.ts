@@ -3,6 +3,8 @@
  * start, names that have to be looked up, discovery on the local network, and what happens to this
  * host that connections have to follow.
  */
+
+import { offer } from '../core/io/optional-listeners.js';
 import { cidrContains, formatCidr, ipOf } from '../core/ip.js';
 import { formatPeerName, parsePeerName } from '../core/peer-name.js';
 import { randomBelow } from '../core/random.js';
@@ -21,12 +23,11 @@ import type { KnownPeer } from '../mesh/peer/known-neighbours.js';
 import type { Host } from './find-host.js';
 import type { RouterConfig } from './options/router-config.js';
 import { chooseStartTargets, continuesLastRun } from './peers/choose-start-targets.js';
-import { NetworkWatch } from './peers/io/network-watch.js';
-import { PortMapping } from './peers/io/port-mapping.js';
-import { currentHostName } from './peers/io/system-ids.js';
-import { UnresolvedTargets } from './peers/io/unresolved-targets.js';
-import { SnapshotWatch } from './process/io/snapshot-watch.js';
-import { offer } from './process/optional-listeners.js';
+import { NetworkWatch } from './peers/network-watch.js';
+import { PortMapping } from './peers/port-mapping.js';
+import { currentHostName } from './peers/system-ids.js';
+import { UnresolvedTargets } from './peers/unresolved-targets.js';
+import { SnapshotWatch } from './process/snapshot-watch.js';
 import type { RunContext } from './run-context.js';
 
 /** Short ids have 12 bits. */
@@ -110,7 +111,7 @@ export class Peering {
     await runner.start();
     shutdown.add('mesh', () => runner.stop());
     if (!lanDiscovery) return;
-    const { LanDiscovery } = await import('./peers/io/discovery-runner.js');
+    const { LanDiscovery } = await import('./peers/discovery-runner.js');
     const { name } = this.#modules.found;
     const discovery = new LanDiscovery(
       { name, port, bridge, dockerBridges, door: members.members?.door ?? null },

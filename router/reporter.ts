@@ -1,6 +1,7 @@
 /** Asks each part of the router how it is, for the report, the metrics and the health probes. */
 import { METRICS_VALID_MS } from '../api/limits.js';
 import type { Report, ReportPodNetwork } from '../api/report.js';
+import type { CniService } from '../cni/cni-service.js';
 import type { Clock } from '../core/clock.js';
 import type { Complaints } from '../core/complaints.js';
 import type { Checks } from '../core/io/periodic-checks.js';
@@ -8,31 +9,31 @@ import { singleFlight } from '../core/io/single-flight.js';
 import { formatCidr, ipOf, isIpv6, parseCidr } from '../core/ip.js';
 import type { Ipv6Twins } from '../core/ipv6-twins.js';
 import { reused } from '../core/reuse-result.js';
+import type { DockerService } from '../docker/docker-service.js';
 import type { SleeveOverlay } from '../fastdp/io/sleeve-overlay.js';
 import type { DataPlaneStatus } from '../fastdp/status.js';
+import type { HostNetwork } from '../host/host-network.js';
 import type { MeshRunner } from '../mesh/io/runner.js';
 import type { MeshStatus } from '../mesh/status.js';
-import type { AddressService } from './addresses/address-service.js';
-import type { HostAddress } from './addresses/host-address.js';
-import type { RuleService } from './allow-rules/io/rule-service.js';
-import type { ReportControl } from './api/control-interface.js';
-import type { ApiCounters } from './api/counters.js';
-import type { Attachments } from './attach-and-expose.js';
-import type { CniService } from './cni/cni-service.js';
-import type { DockerService } from './docker/docker-service.js';
-import type { HostNetwork } from './host/host-network.js';
-import type { MulticastService } from './multicast/io/multicast-service.js';
-import type { NameService } from './names/name-service.js';
-import type { PolicyService } from './network-policies/policy-service.js';
-import type { MemberService } from './peers/io/member-service.js';
-import type { UnresolvedTargets } from './peers/io/unresolved-targets.js';
+import type { MulticastService } from '../multicast/multicast-service.js';
+import type { RuleService } from '../policy/allow/rule-service.js';
+import type { PolicyService } from '../policy/network-policy/policy-service.js';
+import type { AddressService } from '../workloads/addresses/address-service.js';
+import type { HostAddress } from '../workloads/addresses/host-address.js';
+import type { Attachments } from '../workloads/attach.js';
+import type { NameService } from '../workloads/names/name-service.js';
+import type { DhcpService } from '../workloads/vms/dhcp-service.js';
+import type { ReportControl } from './http/control-interface.js';
+import type { ApiCounters } from './http/counters.js';
+import type { MemberService } from './peers/member-service.js';
 import { lostNameText } from './peers/name-taken.js';
-import type { KernelForwarding } from './process/io/kernel-forwarding.js';
+import type { UnresolvedTargets } from './peers/unresolved-targets.js';
+import type { KernelForwarding } from './process/kernel-forwarding.js';
+import type { FlowSampler } from './report/flow-sampler.js';
 import type { HostFacts } from './report/host-facts.js';
-import type { FlowSampler } from './report/io/flow-sampler.js';
-import { probeDevice } from './report/io/probe-device.js';
-import { measureProcess } from './report/io/process-figures.js';
 import { routerMetrics } from './report/metrics.js';
+import { probeDevice } from './report/probe-device.js';
+import { measureProcess } from './report/process-figures.js';
 import { Readiness } from './report/readiness.js';
 import { buildReport, type ReportInput } from './report/report.js';
 import { withKernelTraffic } from './report/report-kernel.js';
@@ -43,8 +44,7 @@ import {
   reviewLoops,
   reviewNames,
 } from './report/status-warnings.js';
-import type { StateStore } from './state/io/state-store.js';
-import type { DhcpService } from './virtual-machines/io/dhcp-service.js';
+import type { StateStore } from './state/state-store.js';
 
 /** Names of workloads in the report. To list them takes a while. */
 const NAMES_VALID_MS = 10_000;

@@ -5,17 +5,17 @@
 import { systemClock } from '../core/clock.js';
 import { errorText } from '../core/errors.js';
 import { Checks } from '../core/io/periodic-checks.js';
+import { Shutdown } from '../core/shutdown.js';
 import type { NameHolder } from '../mesh/peer/duplicate-peer-name.js';
 import { RouterRun, type Running } from './compose.js';
 import type { LoadedConfig } from './options/router-config.js';
-import { leaveName } from './peers/io/change-identity.js';
-import { MembersStore } from './peers/io/members-store.js';
+import { leaveName } from './peers/change-identity.js';
+import { MembersStore } from './peers/members-store.js';
 import { nameTaken } from './peers/name-taken.js';
-import { KernelTests } from './process/io/kernel-tests.js';
-import { usableCiphers } from './process/io/usable-ciphers.js';
-import { Shutdown } from './process/shutdown.js';
+import { KernelTests } from './process/kernel-tests.js';
+import { usableCiphers } from './process/usable-ciphers.js';
 import type { RouterModules, RunContext } from './run-context.js';
-import { StateStore } from './state/io/state-store.js';
+import { StateStore } from './state/state-store.js';
 
 export class Router {
   readonly #modules: RouterModules;

@@ -4,12 +4,12 @@ import type { Complaints } from '../core/complaints.js';
 import type { Checks } from '../core/io/periodic-checks.js';
 import type { Logger } from '../core/log.js';
 import type { Random } from '../core/random.js';
-import type { KubernetesNode } from './kubernetes/io/kubernetes-node.js';
+import type { Shutdown } from '../core/shutdown.js';
+import type { KubernetesNode } from '../kubernetes/node/kubernetes-node.js';
 import type { RouterConfig } from './options/router-config.js';
-import type { MembersStore } from './peers/io/members-store.js';
-import type { KernelTests } from './process/io/kernel-tests.js';
-import type { Shutdown } from './process/shutdown.js';
-import type { StateStore } from './state/io/state-store.js';
+import type { MembersStore } from './peers/members-store.js';
+import type { KernelTests } from './process/kernel-tests.js';
+import type { StateStore } from './state/state-store.js';
 
 /** What the process gives the router. */
 export interface RouterModules {

@@ -7,11 +7,11 @@ import { SleeveOverlay } from '../fastdp/io/sleeve-overlay.js';
 import type { Lane } from '../fastdp/lanes/io/lane.js';
 import { startLanes, usualLanes } from '../fastdp/lanes/io/start-lanes.js';
 import { Steering } from '../fastdp/lanes/io/steering.js';
+import { handleDeviceEvent } from '../host/bridge/device-events.js';
+import { DEFAULT_TAP_NAME, KERNEL_PORT_NAME } from '../host/linux/interface-names.js';
 import type { Host } from './find-host.js';
-import { handleDeviceEvent } from './host/device-events.js';
-import { DEFAULT_TAP_NAME, KERNEL_PORT_NAME } from './linux/interface-names.js';
-import { type KernelForwarding, openKernelForwarding } from './process/io/kernel-forwarding.js';
-import { FlowSampler } from './report/io/flow-sampler.js';
+import { type KernelForwarding, openKernelForwarding } from './process/kernel-forwarding.js';
+import { FlowSampler } from './report/flow-sampler.js';
 import type { RunContext } from './run-context.js';
 
 /**

@@ -77,7 +77,7 @@ function mayImport(from: string, target: string): boolean {
   if (folder === 'router') {
     return to !== 'cli' && (to !== 'sys' || isIo(from) || isEntry(from));
   }
-  if (folder === 'cli') return to === 'cli' || to === 'api' || target === 'k8s/cni/conflist.ts';
+  if (folder === 'cli') return to === 'cli' || to === 'api' || target === 'api/cni-conflist.ts';
   if (folder === 'page') return to === 'page' || (to === 'api' && !isIo(target));
   if (folder === 'deploy') {
     return ['deploy', 'api', 'cli'].includes(to) || target.startsWith('router/options/');
@@ -136,7 +136,7 @@ test('there are no import cycles', () => {
 });
 
 test('no circle leads through the folders of router/', () => {
-  /** `host` for router/host/bridge.ts; empty for router/compose.ts, which knows all folders. */
+  /** `host` for host/bridge/bridge.ts; empty for router/compose.ts, which knows all folders. */
   const roomOf = (path: string): string | undefined => /^router\/([^/]+(?=\/)|)/.exec(path)?.[1];
   let arrows = files.flatMap((file) =>
     [...file.imports, ...lateImportsOf(file.text)].flatMap((specifier) => {

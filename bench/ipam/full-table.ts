@@ -12,8 +12,8 @@ import type { PeerName } from '../../core/peer-name.js';
 import { Allocator } from '../../ipam/allocator.js';
 import { IpamRunner } from '../../ipam/io/runner.js';
 import { readClocks } from '../../ipam/io/standstill.js';
-import { IpamFileStore } from '../../router/state/io/ipam-store.js';
 import { systemRandom } from '../../sys/random.js';
+import { IpamFileStore } from '../../workloads/addresses/ipam-store.js';
 
 const UNIVERSE = parseCidr('10.32.0.0/12');
 const SIZES = [500, 10_000, 100_000];

@@ -9,11 +9,11 @@
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { parseIp } from '../../core/ip.js';
-import { Cluster } from '../../k8s/npc/cluster.js';
-import { Compiler, compile } from '../../k8s/npc/compiler.js';
-import { type Attempt, passes } from '../../k8s/npc/model.js';
-import { parseNamespace, parsePod, parsePolicy } from '../../k8s/npc/parse.js';
-import type { Ruleset } from '../../k8s/npc/ruleset.js';
+import { Cluster } from '../../policy/compiler/cluster.js';
+import { Compiler, compile } from '../../policy/compiler/compiler.js';
+import { type Attempt, passes } from '../../policy/compiler/model.js';
+import { parseNamespace, parsePod, parsePolicy } from '../../policy/compiler/parse.js';
+import type { Ruleset } from '../../policy/compiler/ruleset.js';
 import type { PolicyKind } from '../../test/support/fakes/kubernetes-api.js';
 import type { Lab } from '../../test/support/lab/lab.js';
 import { PolicyBridges } from '../../test/support/policies/kernel/bridges.js';

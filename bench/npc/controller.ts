@@ -1,6 +1,6 @@
 /** A router that enforces policies on the first of the bridges, with an API server of the tests. */
 import { ApiPath } from '../../api/http-paths.js';
-import type { NpcReport } from '../../router/network-policies/report.js';
+import type { NpcReport } from '../../policy/network-policy/report.js';
 import { KubernetesApi } from '../../test/support/fakes/kubernetes-api.js';
 import { Host } from '../../test/support/lab/host.js';
 import type { PolicyBridges } from '../../test/support/policies/kernel/bridges.js';

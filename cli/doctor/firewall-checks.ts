@@ -1,6 +1,6 @@
 /**
  * Packets that a host must let pass, and what `weave doctor` says about those that its packet
- * filter refuses. The router tries them out, see router/filter/find-dropping-rule.ts.
+ * filter refuses. The router tries them out, see host/firewall/find-dropping-rule.ts.
  */
 
 import { isKernelSilent, isSilent } from '../../api/faults.js';

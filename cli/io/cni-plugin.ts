@@ -6,10 +6,10 @@
 import { chmodSync, existsSync, mkdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { CONFLIST_FILE, conflist, OLD_CONFIG_FILE, PLUGIN_NAMES } from '../../k8s/cni/conflist.js';
+import { CONFLIST_FILE, conflist, OLD_CONFIG_FILE, PLUGIN_NAMES } from '../../api/cni-conflist.js';
 
-/** dist/k8s/cni/io/weave-net.js */
-const PLUGIN = fileURLToPath(new URL('../../k8s/cni/io/weave-net.js', import.meta.url));
+/** dist/cni/plugin/weave-net.js */
+const PLUGIN = fileURLToPath(new URL('../../cni/plugin/weave-net.js', import.meta.url));
 
 /** Container runtimes run it with a PATH of their own. */
 const SCRIPT = `#!/bin/sh

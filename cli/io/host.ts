@@ -146,7 +146,7 @@ function isAlive(pid: number): boolean {
   }
 }
 
-/** Checks the owner, and the title, which router/process/io/conceal-secrets.ts sets. */
+/** Checks the owner, and the title, which router/process/conceal-secrets.ts sets. */
 function isRouter(pid: number): boolean {
   try {
     const title = readFileSync(`/proc/${pid}/cmdline`, 'latin1').split('\0')[0];

@@ -4,7 +4,7 @@ export type Architecture = 'x64' | 'arm64';
 
 /** Programs that are started for every call. They are built with Bun, which starts faster. */
 export const QUICK_STARTERS: readonly { readonly name: string; readonly entry: string }[] = [
-  { name: 'weave-net', entry: 'k8s/cni/io/weave-net-bun.js' },
+  { name: 'weave-net', entry: 'cni/plugin/weave-net-bun.js' },
 ];
 
 /** What the packages bring; package.json says which older ones also work. */
@@ -15,7 +15,7 @@ export const NODE_PROGRAMS: readonly { readonly name: string; readonly entry: st
   { name: 'weaver', entry: 'router/main.js' },
   { name: 'weave', entry: 'cli/weave.js' },
   // For `weave setup`, on hosts without Kubernetes.
-  { name: 'weave-net', entry: 'k8s/cni/io/weave-net.js' },
+  { name: 'weave-net', entry: 'cni/plugin/weave-net.js' },
 ];
 
 const BUN_VERSION = '1.4.5';

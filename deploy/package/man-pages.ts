@@ -5,8 +5,8 @@
 
 import { COMMAND_GROUPS } from '../../cli/command-list.js';
 import { commandOptions } from '../../cli/help.js';
+import type { OptionSpec } from '../../core/option-spec.js';
 import { NOT_IN_FILE } from '../../router/options/option-sources.js';
-import type { OptionSpec } from '../../router/options/option-spec.js';
 import { optionGroups } from '../../router/options/option-table.js';
 
 /** Backslashes, hyphens that are typed, and dots at the start of a line have a meaning in roff. */

@@ -1,6 +1,6 @@
 /**
  * How a link knows whether its neighbour can be reached: `path-failover.ts` for routers of this
- * project, `heartbeats-original.ts` for others.
+ * project, `legacy/heartbeats.ts` for others.
  */
 import type { Timeout } from '../../core/clock.js';
 import { type Endpoint, formatEndpoint } from '../../core/ip.js';

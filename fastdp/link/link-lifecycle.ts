@@ -24,7 +24,7 @@ import {
   type ContactOptions,
   ControlTag,
 } from './contact-interface.js';
-import { OriginalHeartbeats } from './heartbeats-original.js';
+import { OriginalHeartbeats } from './legacy/heartbeats.js';
 import { PathFailover } from './path-failover.js';
 import { PathMtu } from './pmtu.js';
 

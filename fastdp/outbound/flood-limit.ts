@@ -1,7 +1,7 @@
 /**
  * Bounds what a workload can have this host send to others that have not asked for it: frames to
  * unknown addresses, which go to every neighbour, and multicast to hosts that get every group.
- * Broadcasts have a limit at the workload's port (router/filter/anti-spoofing-rules.ts).
+ * Broadcasts have a limit at the workload's port (host/firewall/anti-spoofing-rules.ts).
  */
 import { TokenBucket } from '../../core/rate-limit.js';
 

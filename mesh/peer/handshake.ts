@@ -3,7 +3,7 @@
  *
  *   "weave" ‖ min u8 ‖ max u8      both at once; the highest common version counts
  *
- * Then `key-exchange-ours.ts` or `key-exchange-original.ts` takes over.
+ * Then `key-exchange-ours.ts` or `legacy/key-exchange.ts` takes over.
  * Source: docs/reference/wire-protocol.md 3.2.
  */
 import { concatBytes, equalBytes, utf8 } from '../../core/bytes.js';
@@ -17,8 +17,8 @@ import type {
   HandshakeResult,
   ProtocolVersion,
 } from './key-exchange.js';
-import { OriginalExchange } from './key-exchange-original.js';
 import { OurExchange } from './key-exchange-ours.js';
+import { OriginalExchange } from './legacy/key-exchange.js';
 
 /** The protocol versions that we offer. */
 export interface VersionRange {

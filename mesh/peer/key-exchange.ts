@@ -1,6 +1,6 @@
 /**
  * What a handshake needs and what it yields. After the protocol header, one of two exchanges takes
- * over: `key-exchange-ours.ts` (protocol 3) or `key-exchange-original.ts` (protocols 1 and 2).
+ * over: `key-exchange-ours.ts` (protocol 3) or `legacy/key-exchange.ts` (protocols 1 and 2).
  */
 import { ProtocolError } from '../../core/errors.js';
 import type { Random } from '../../core/random.js';

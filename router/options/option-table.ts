@@ -17,13 +17,6 @@ import { toMachineIp } from '../../core/host-cidr.js';
 import { familyOf, isIpv6, isLinkLocal } from '../../core/ip.js';
 import { DEFAULT_CONNECTION_LIMIT, DEFAULT_EAGER, DEFAULT_MTU } from '../../core/limits.js';
 import { isGroupMac, type Mac } from '../../core/mac.js';
-import { type PeerName, parsePeerName } from '../../core/peer-name.js';
-import { BASE_PORT } from '../../core/ports.js';
-import { DATA_PATH_PARTS } from '../../fastdp/io/offloads.js';
-import { CIPHERS } from '../../mesh/peer/negotiate-cipher.js';
-import { dnsOptions } from './dns-options.js';
-import { dockerOptions } from './docker-options.js';
-import { ipamOptions } from './ipam-options.js';
 import {
   absolutePath,
   anything,
@@ -39,7 +32,14 @@ import {
   text,
   type ValuesOf,
   value,
-} from './option-spec.js';
+} from '../../core/option-spec.js';
+import { type PeerName, parsePeerName } from '../../core/peer-name.js';
+import { BASE_PORT } from '../../core/ports.js';
+import { dockerOptions } from '../../docker/options.js';
+import { DATA_PATH_PARTS } from '../../fastdp/io/offloads.js';
+import { CIPHERS } from '../../mesh/peer/negotiate-cipher.js';
+import { ipamOptions } from '../../workloads/addresses/options.js';
+import { dnsOptions } from '../../workloads/names/options.js';
 
 const trustedSubnets = listOf('networks like 10.1.0.0/16 or 2001:db8::/64', parseSourceNetwork);
 

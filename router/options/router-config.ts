@@ -8,15 +8,20 @@ import { fromUtf8 } from '../../core/bytes.js';
 import { type ConfigError, ConfigError as ConfigFault, errorText } from '../../core/errors.js';
 import { helpTable } from '../../core/help-table.js';
 import { isLoopback } from '../../core/listen-address.js';
+import { type OptionSpec, optionHelp } from '../../core/option-spec.js';
 import { parseTargetAddress } from '../../core/target-address.js';
-import { buildDnsConfig } from './dns-options.js';
-import { buildDockerConfig } from './docker-options.js';
-import { buildIpamConfig, type IpamConfig, ipamWarnings } from './ipam-options.js';
+import { buildDockerConfig } from '../../docker/options.js';
 import {
   buildKubernetesConfig,
   type KubernetesConfig,
   withManifest,
-} from './kubernetes-options.js';
+} from '../../kubernetes/options.js';
+import {
+  buildIpamConfig,
+  type IpamConfig,
+  ipamWarnings,
+} from '../../workloads/addresses/options.js';
+import { buildDnsConfig } from '../../workloads/names/options.js';
 import {
   optionHint,
   type Setting,
@@ -25,7 +30,6 @@ import {
   settingsFromEnvironment,
   settingsFromFile,
 } from './option-sources.js';
-import { type OptionSpec, optionHelp } from './option-spec.js';
 import {
   absentOptions,
   type OptionName,

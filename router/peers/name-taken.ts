@@ -4,7 +4,7 @@ import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { hostOf } from '../../core/target-address.js';
 import { excerpt } from '../../core/text.js';
 import type { NameHolder } from '../../mesh/peer/duplicate-peer-name.js';
-import type { RouterState } from '../state/io/state-store.js';
+import type { RouterState } from '../state/state-store.js';
 
 /** How long the status shows it. */
 const SHOWN_MS = 24 * 3_600_000;

@@ -5,19 +5,19 @@ import { errorText, RequestError } from '../../core/errors.js';
 import { formatCidr, ipOf } from '../../core/ip.js';
 import { targetKey } from '../../core/target-address.js';
 import type { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
+import type { HostNetwork } from '../../host/host-network.js';
 import type { RemovalOptions } from '../../ipam/interfaces.js';
 import { resolveTarget } from '../../mesh/io/resolve-target.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';
 import type { ConnectItem } from '../../mesh/peer/direct-peers.js';
-import type { AddressService } from '../addresses/address-service.js';
-import type { AddressProbes } from '../addresses/io/address-probes.js';
-import type { PeerControl, RemovedPeer } from '../api/control-interface.js';
-import type { HostNetwork } from '../host/host-network.js';
+import type { AddressProbes } from '../../workloads/addresses/address-probes.js';
+import type { AddressService } from '../../workloads/addresses/address-service.js';
+import type { PeerControl, RemovedPeer } from '../http/control-interface.js';
 import { expectNotLeftOut } from '../report/status-warnings.js';
-import type { StateStore } from '../state/io/state-store.js';
-import type { JoinService } from './io/join-service.js';
-import type { UnresolvedTargets } from './io/unresolved-targets.js';
+import type { StateStore } from '../state/state-store.js';
+import type { JoinService } from './join-service.js';
 import { removePeer } from './remove-peer.js';
+import type { UnresolvedTargets } from './unresolved-targets.js';
 
 export interface PeerCommandsModules {
   readonly mesh: MeshRunner;

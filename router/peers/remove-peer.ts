@@ -4,9 +4,9 @@ import { parsePeerName } from '../../core/peer-name.js';
 import { canParse } from '../../core/text.js';
 import type { RemovalOptions } from '../../ipam/interfaces.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';
-import type { AddressService } from '../addresses/address-service.js';
-import type { RemovedPeer } from '../api/control-interface.js';
-import type { StateStore } from '../state/io/state-store.js';
+import type { AddressService } from '../../workloads/addresses/address-service.js';
+import type { RemovedPeer } from '../http/control-interface.js';
+import type { StateStore } from '../state/state-store.js';
 
 export interface RemovePeerModules {
   /** null: off. */

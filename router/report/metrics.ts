@@ -14,7 +14,7 @@ import {
   histogram,
   metricsText,
   type Sample,
-} from './metrics-text.js';
+} from '../../core/metrics.js';
 
 export interface ProcessFigures {
   /** Since the last reading, in seconds. */

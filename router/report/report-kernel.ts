@@ -1,10 +1,10 @@
 /** What the report tells about frames that the kernel forwards by itself. */
 import type { ReportExtras } from '../../api/report.js';
+import { mapOf } from '../../core/exact-json.js';
 import { printable } from '../../core/text.js';
 import type { KernelStatus } from '../../fastdp/kernel/io/kernel-overlay.js';
 import type { DataPlaneStatus, PeerTraffic } from '../../fastdp/status.js';
 import type { ConnectionStatus } from '../../mesh/status.js';
-import { mapOf } from './exact-json.js';
 
 export interface KernelReportInput {
   /** Why the kernel forwards frames, or does not. */

@@ -16,32 +16,36 @@ import type {
   ReportRouter,
 } from '../../api/report.js';
 import type { ReportRules } from '../../api/rules.js';
+import { mapOf, presentLists } from '../../core/exact-json.js';
 import { formatMac } from '../../core/mac.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
 import { printable } from '../../core/text.js';
-import type { OffloadState } from '../../fastdp/io/offloads.js';
-import type { DataPlaneStatus } from '../../fastdp/status.js';
-import type { DirectFault } from '../../mesh/pair/direct-links-through-nat.js';
-import type { ConnectionStatus, MeshStatus, PeerStatus } from '../../mesh/status.js';
-import { mapOf, presentLists } from './exact-json.js';
-import type { Flow } from './flow-table.js';
-import type { Facts } from './host-facts.js';
-import {
-  buildDnsExtras,
-  buildDnsReport,
-  type DnsReportInput,
-  type NamedHost,
-} from './report-dns.js';
 import {
   type DockerReportInput,
   reportContainers,
   reportPlugin,
   reportProxy,
-} from './report-docker.js';
-import { buildIpamExtras, buildIpamReport, type IpamReportInput } from './report-ipam.js';
+} from '../../docker/report.js';
+import type { OffloadState } from '../../fastdp/io/offloads.js';
+import type { DataPlaneStatus } from '../../fastdp/status.js';
+import type { DirectFault } from '../../mesh/pair/direct-links-through-nat.js';
+import type { ConnectionStatus, MeshStatus, PeerStatus } from '../../mesh/status.js';
+import { type MulticastReportInput, reportMulticast } from '../../multicast/report.js';
+import {
+  buildIpamExtras,
+  buildIpamReport,
+  type IpamReportInput,
+} from '../../workloads/addresses/report.js';
+import {
+  buildDnsExtras,
+  buildDnsReport,
+  type DnsReportInput,
+  type NamedHost,
+} from '../../workloads/names/report.js';
+import { type MembersReportInput, reportMembers } from '../peers/report-members.js';
+import type { Flow } from './flow-table.js';
+import type { Facts } from './host-facts.js';
 import { fastdpFault, type KernelReportInput, reportKernel } from './report-kernel.js';
-import { type MembersReportInput, reportMembers } from './report-members.js';
-import { type MulticastReportInput, reportMulticast } from './report-multicast.js';
 
 export interface ReportInput {
   readonly ready: boolean;

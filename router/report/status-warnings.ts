@@ -14,12 +14,12 @@ import { printable } from '../../core/text.js';
 import { isLive } from '../../dns/name-entry.js';
 import type { OffloadState } from '../../fastdp/io/offloads.js';
 import type { DataPlaneStatus } from '../../fastdp/status.js';
+import { LOOPED_LIMIT } from '../../host/firewall/traffic-limit.js';
 import { storeSentence } from '../../ipam/io/runner.js';
 import type { MeshStatus } from '../../mesh/status.js';
-import { LOOPED_LIMIT } from '../filter/traffic-limit.js';
+import type { IpamReportInput } from '../../workloads/addresses/report.js';
+import type { DnsReportInput } from '../../workloads/names/report.js';
 import type { Facts } from './host-facts.js';
-import type { DnsReportInput } from './report-dns.js';
-import type { IpamReportInput } from './report-ipam.js';
 
 /** Hosts in one sentence. */
 const MAX_NAMED = 3;

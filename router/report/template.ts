@@ -6,7 +6,7 @@
  * template only reaches what is below the value in hand, so its length bounds the work.
  */
 import { RequestError } from '../../core/errors.js';
-import { isMap, reportJson } from './exact-json.js';
+import { isMap, reportJson } from '../../core/exact-json.js';
 
 const MAX_TEMPLATE_CHARS = 4096;
 const MAX_OUTPUT_CHARS = 16 * 1024 * 1024;

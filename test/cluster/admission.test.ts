@@ -10,13 +10,16 @@ import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { test } from 'node:test';
 import { parseAllDocuments } from 'yaml';
-import { type ApiCall, ApiClient } from '../../k8s/api/io/client.js';
-import { connectedCondition, refusedCondition } from '../../k8s/api/second-network-annotation.js';
-import { ClusterApi } from '../../router/kubernetes/io/cluster-api.js';
-import { PodApi } from '../../router/second-network/io/pod-api.js';
-import { SliceWriter } from '../../router/second-network/io/slice-writer.js';
-import { NodePods } from '../../router/second-network/node-pods.js';
-import { type ServiceSlice, slicesOf } from '../../router/second-network/service-slices.js';
+import { type ApiCall, ApiClient } from '../../kubernetes/client/client.js';
+import {
+  connectedCondition,
+  refusedCondition,
+} from '../../kubernetes/client/second-network-annotation.js';
+import { ClusterApi } from '../../kubernetes/node/cluster-api.js';
+import { NodePods } from '../../kubernetes/second-network/node-pods.js';
+import { PodApi } from '../../kubernetes/second-network/pod-api.js';
+import { type ServiceSlice, slicesOf } from '../../kubernetes/second-network/service-slices.js';
+import { SliceWriter } from '../../kubernetes/second-network/slice-writer.js';
 import { Cluster, manifestText } from '../support/cluster/cluster.js';
 import { requirePrograms } from '../support/cluster/programs.js';
 import { Lab } from '../support/lab/lab.js';

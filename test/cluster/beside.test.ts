@@ -12,7 +12,10 @@ import assert from 'node:assert/strict';
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, type TestContext, test } from 'node:test';
-import { interfacesIn, type PodInterface } from '../../k8s/api/second-network-annotation.js';
+import {
+  interfacesIn,
+  type PodInterface,
+} from '../../kubernetes/client/second-network-annotation.js';
 import { Cluster, isReady, manifestText, type PodView } from '../support/cluster/cluster.js';
 import { BUSYBOX_IMAGE } from '../support/cluster/images.js';
 import type { ClusterNode } from '../support/cluster/node.js';

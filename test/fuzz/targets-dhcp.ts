@@ -1,7 +1,7 @@
 /** What virtual machines send before they have an address. */
 import { DecodeError } from '../../core/errors.js';
 import { parseMac } from '../../core/mac.js';
-import { dhcpSearch, parseDhcp } from '../../router/virtual-machines/dhcp-message.js';
+import { dhcpSearch, parseDhcp } from '../../workloads/vms/dhcp-message.js';
 import type { FuzzTarget } from './target.js';
 
 export const targets: readonly FuzzTarget[] = [

@@ -2,10 +2,10 @@
 import { concatBytes } from '../../core/bytes.js';
 import { parseIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
+import { AddressReclaim } from '../../kubernetes/node/address-reclaim.js';
+import { writeRecord } from '../../kubernetes/node/cluster-record.js';
 import { announcementKey, encodeAnnouncement } from '../../mesh/lan/lan-announcement.js';
 import { MulticastDiscovery } from '../../mesh/lan/multicast-discovery.js';
-import { AddressReclaim } from '../../router/kubernetes/address-reclaim.js';
-import { writeRecord } from '../../router/kubernetes/cluster-record.js';
 import { SeededRandom } from '../sim/world/seeded-random.js';
 import type { FuzzTarget } from './target.js';
 

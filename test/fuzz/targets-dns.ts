@@ -5,14 +5,14 @@ import { DecodeError } from '../../core/errors.js';
 import { parseCidr } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { encodeAnswer, errorContent, judge, limitOf } from '../../dns/encode-answer.js';
-import { addressCodec } from '../../dns/gossip-codec-original.js';
-import { NamesNews } from '../../dns/name-channel-original.js';
+import { addressCodec } from '../../dns/legacy/gossip-codec.js';
+import { NamesNews } from '../../dns/legacy/name-channel.js';
 import { decodeNames, encodeNames } from '../../dns/name-pages.js';
 import { Names } from '../../dns/names.js';
 import { isServerAddress, nameServersOf } from '../../dns/resolv-conf.js';
 import { Zone } from '../../dns/zone-answers.js';
-import { decodeRecords, encodeRecords } from '../../router/allow-rules/shared-rules.js';
-import { decodePage } from '../../router/lan-gateway/route-service.js';
+import { decodePage } from '../../host/lan-gateway/route-service.js';
+import { decodeRecords, encodeRecords } from '../../policy/allow/shared-rules.js';
 import { SeededRandom } from '../sim/world/seeded-random.js';
 import type { FuzzTarget } from './target.js';
 

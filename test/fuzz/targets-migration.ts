@@ -1,6 +1,6 @@
 /** The original's database, damaged in all ways: what is read from it is bounded and checked. */
 import { DecodeError } from '../../core/errors.js';
-import { readOriginalState } from '../../router/state/migration/original-state.js';
+import { readOriginalState } from '../../router/state/legacy/decode-state.js';
 import { originalDatabase } from '../support/original-database.js';
 import type { FuzzTarget } from './target.js';
 

@@ -1,11 +1,11 @@
 /** Objects of the API server: parsed, compiled and rendered, whatever they hold. */
 import { DecodeError } from '../../core/errors.js';
-import { Cluster } from '../../k8s/npc/cluster.js';
-import { compile } from '../../k8s/npc/compiler.js';
-import { parseNamespace, parsePod, parsePolicy } from '../../k8s/npc/parse.js';
-import { renderAll, renderChange } from '../../k8s/npc/render.js';
-import { startRuleset } from '../../k8s/npc/ruleset.js';
-import { parseFlow } from '../../router/network-policies/parse-flow.js';
+import { Cluster } from '../../policy/compiler/cluster.js';
+import { compile } from '../../policy/compiler/compiler.js';
+import { parseNamespace, parsePod, parsePolicy } from '../../policy/compiler/parse.js';
+import { renderAll, renderChange } from '../../policy/compiler/render.js';
+import { startRuleset } from '../../policy/compiler/ruleset.js';
+import { parseFlow } from '../../policy/network-policy/parse-flow.js';
 import { NetlinkWriter } from '../../sys/netlink/netlink-message.js';
 import { parseLoggedPackets } from '../../sys/netlink/packet-log.js';
 import type { FuzzTarget } from './target.js';

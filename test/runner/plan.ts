@@ -22,7 +22,7 @@ export const LONGEST: readonly string[] = [
   'e2e/overlay/faults',
   'e2e/overlay/paths',
   'e2e/overlay/paths-in-kernel',
-  'e2e/page/page',
+  'e2e/dashboard/dashboard',
   'e2e/overlay/one-way',
   'e2e/ipam/mesh',
   'e2e/npc/policies',

@@ -9,14 +9,14 @@ import type { PeerName } from '../../core/peer-name.js';
 import { Book } from '../../mesh/book/book.js';
 import { SUBJECT } from '../../mesh/book/page.js';
 import { NO_SENDER } from '../../mesh/gossip-channel.js';
-import { RuleService } from '../../router/allow-rules/io/rule-service.js';
-import { parseRule, showRule } from '../../router/allow-rules/rule.js';
+import { parseRule, showRule } from '../../policy/allow/rule.js';
+import { RuleService } from '../../policy/allow/rule-service.js';
 import {
   encodeRecords,
   type RuleRecord,
   rulesIn,
   SharedRules,
-} from '../../router/allow-rules/shared-rules.js';
+} from '../../policy/allow/shared-rules.js';
 import { searchSize } from '../support/thoroughness.js';
 import { converge } from './world/expect.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';

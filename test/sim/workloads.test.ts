@@ -11,7 +11,7 @@ import {
   type StoredWorkload,
   WorkloadBook,
   type WorkloadBookAction,
-} from '../../router/workloads/workload-book.js';
+} from '../../workloads/registry/workload-book.js';
 import { searchSize } from '../support/thoroughness.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 

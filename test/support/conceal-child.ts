@@ -1,5 +1,5 @@
 /** A process that hides its secrets, says so and waits to be looked at. */
-import { concealSecrets } from '../../router/process/io/conceal-secrets.js';
+import { concealSecrets } from '../../router/process/conceal-secrets.js';
 
 const given = concealSecrets('weaver');
 const children = process.env['WEAVE_PASSWORD'] ?? 'nothing';

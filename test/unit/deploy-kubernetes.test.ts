@@ -23,7 +23,7 @@ import {
 } from 'kubernetes-models/rbac.authorization.k8s.io/v1';
 import { ConfigMap, Secret, ServiceAccount } from 'kubernetes-models/v1';
 import { parseAllDocuments, parse as parseYaml } from 'yaml';
-import { SUCCESSOR_LIMIT_MS } from '../../router/kubernetes/io/kubernetes-node.js';
+import { SUCCESSOR_LIMIT_MS } from '../../kubernetes/node/kubernetes-node.js';
 import { findProgram } from '../support/cluster/programs.js';
 import { runSync } from '../support/shell.js';
 

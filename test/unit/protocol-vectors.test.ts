@@ -40,7 +40,7 @@ import * as claims from '../../mesh/peer/duplicate-peer-name.js';
 import { FRESH_KEYS_INTERVAL_MS } from '../../mesh/peer/rekeying.js';
 import * as changes from '../../mesh/topology/changes-codec.js';
 import { decodeNeeds, encodeNeeds } from '../../multicast/host-needs.js';
-import { decodeRecords, encodeRecords } from '../../router/allow-rules/shared-rules.js';
+import { decodeRecords, encodeRecords } from '../../policy/allow/shared-rules.js';
 import { HostFacts } from '../../router/report/host-facts.js';
 import { loadAead, loadAegis } from '../../sys/crypto/load-aead.js';
 import { ConnectionRig } from '../sim/world/connection-rig.js';

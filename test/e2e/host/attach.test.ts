@@ -7,7 +7,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { parseCidr } from '../../../core/ip.js';
-import type { HostModules } from '../../../router/linux/host-modules.js';
+import type { HostModules } from '../../../host/linux/host-modules.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
 import { holdFor } from '../../support/wait.js';
 import { HostRig, hasCode, run } from './rig.js';

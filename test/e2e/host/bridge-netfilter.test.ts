@@ -16,8 +16,8 @@ const distRoot = join(dirname(fileURLToPath(import.meta.url)), '../../..');
 const TIMEOUT_MS = 120_000;
 
 const PROGRAM = `
-import { BridgeNetfilter } from '${distRoot}/router/host/bridge-netfilter.js';
-import { createHostModules } from '${distRoot}/router/host/io/create-host-modules.js';
+import { BridgeNetfilter } from '${distRoot}/host/bridge/bridge-netfilter.js';
+import { createHostModules } from '${distRoot}/host/create-host-modules.js';
 import { newBoard } from '${distRoot}/test/support/board.js';
 const say = (text) => console.log(text);
 const log = { error: say, warn: say, info: say, debug: say };

@@ -1,23 +1,23 @@
 /**
  * One host in a network namespace of its own, with workloads in further ones, for the tests of
- * router/host. The test process stays where it is; the tools it starts go inside.
+ * host. The test process stays where it is; the tools it starts go inside.
  */
 import { execFile } from 'node:child_process';
 import type { TestContext } from 'node:test';
 import { promisify } from 'node:util';
 import { DEFAULT_BRIDGE_NAME } from '../../../api/host-resources.js';
+import { PodNetwork } from '../../../cni/pod-network.js';
 import type { Cidr } from '../../../core/ip.js';
 import type { Logger } from '../../../core/log.js';
 import { parseMac } from '../../../core/mac.js';
-import { PodNetwork } from '../../../router/cni/io/pod-network.js';
-import type { ExposureRecord, ExposureStore } from '../../../router/host/exposures.js';
-import { HostNetwork, type HostNetworkOptions } from '../../../router/host/host-network.js';
-import { createHostModules } from '../../../router/host/io/create-host-modules.js';
-import type { HostModules } from '../../../router/linux/host-modules.js';
-import { DEFAULT_TAP_NAME } from '../../../router/linux/interface-names.js';
-import { Connector } from '../../../router/workloads/connect.js';
-import { createContainerEngines } from '../../../router/workloads/io/container-engines.js';
-import { WeaveAttach } from '../../../router/workloads/weave-attach.js';
+import { createHostModules } from '../../../host/create-host-modules.js';
+import { HostNetwork, type HostNetworkOptions } from '../../../host/host-network.js';
+import type { HostModules } from '../../../host/linux/host-modules.js';
+import { DEFAULT_TAP_NAME } from '../../../host/linux/interface-names.js';
+import type { ExposureRecord, ExposureStore } from '../../../host/routes/exposures.js';
+import { Connector } from '../../../workloads/registry/connect.js';
+import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
+import { WeaveAttach } from '../../../workloads/registry/weave-attach.js';
 import { newBoard } from '../../support/board.js';
 import { patient } from '../../support/wait.js';
 

@@ -6,8 +6,11 @@
 import assert from 'node:assert/strict';
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
-import { interfacesIn, type PodInterface } from '../../../k8s/api/second-network-annotation.js';
-import type { Sandbox } from '../../../k8s/runtime/sandbox.js';
+import {
+  interfacesIn,
+  type PodInterface,
+} from '../../../kubernetes/client/second-network-annotation.js';
+import type { Sandbox } from '../../../kubernetes/runtime/sandbox.js';
 import { e2e } from '../../support/e2e.js';
 import { ContainerRuntime } from '../../support/fakes/container-runtime.js';
 import { KubernetesApi } from '../../support/fakes/kubernetes-api.js';

@@ -8,7 +8,7 @@
  * @tools dhcp-clients socat
  */
 import assert from 'node:assert/strict';
-import { LOOPED_LIMIT } from '../../../router/filter/traffic-limit.js';
+import { LOOPED_LIMIT } from '../../../host/firewall/traffic-limit.js';
 import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
 import { withNetns } from '../../../sys/netns.js';
 import { e2e, e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';

@@ -9,10 +9,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Cluster } from '../../../k8s/npc/cluster.js';
-import { compile } from '../../../k8s/npc/compiler.js';
-import { parsePod, parsePolicy } from '../../../k8s/npc/parse.js';
-import { OWN_ADDRESSES_TEST, renderAll, renderChange } from '../../../k8s/npc/render.js';
+import { Cluster } from '../../../policy/compiler/cluster.js';
+import { compile } from '../../../policy/compiler/compiler.js';
+import { parsePod, parsePolicy } from '../../../policy/compiler/parse.js';
+import { OWN_ADDRESSES_TEST, renderAll, renderChange } from '../../../policy/compiler/render.js';
 import { Lab } from '../../support/lab/lab.js';
 import { PolicyBridges } from '../../support/policies/kernel/bridges.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';

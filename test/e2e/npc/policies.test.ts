@@ -6,7 +6,7 @@
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { Compiler } from '../../../k8s/npc/compiler.js';
+import { Compiler } from '../../../policy/compiler/compiler.js';
 import { Lab } from '../../support/lab/lab.js';
 import { PolicyBridges } from '../../support/policies/kernel/bridges.js';
 import {

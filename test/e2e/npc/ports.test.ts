@@ -8,16 +8,16 @@
 import assert from 'node:assert/strict';
 import { parseIp } from '../../../core/ip.js';
 import { parseMac } from '../../../core/mac.js';
-import { Cluster } from '../../../k8s/npc/cluster.js';
-import { compile } from '../../../k8s/npc/compiler.js';
-import { parsePod, parsePolicy } from '../../../k8s/npc/parse.js';
-import { renderAll } from '../../../k8s/npc/render.js';
 import {
   EMPTY_BRIDGE,
   type PortRules,
   portRuleset,
-} from '../../../router/filter/anti-spoofing-rules.js';
-import type { PortLimits } from '../../../router/filter/traffic-limit.js';
+} from '../../../host/firewall/anti-spoofing-rules.js';
+import type { PortLimits } from '../../../host/firewall/traffic-limit.js';
+import { Cluster } from '../../../policy/compiler/cluster.js';
+import { compile } from '../../../policy/compiler/compiler.js';
+import { parsePod, parsePolicy } from '../../../policy/compiler/parse.js';
+import { renderAll } from '../../../policy/compiler/render.js';
 import { e2e } from '../../support/e2e.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { PodAgent } from '../../support/policies/kernel/agent.js';

@@ -9,7 +9,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { compile } from '../../../k8s/npc/compiler.js';
+import { compile } from '../../../policy/compiler/compiler.js';
 import { Lab } from '../../support/lab/lab.js';
 import { PolicyBridges, type Try } from '../../support/policies/kernel/bridges.js';
 import {

@@ -68,7 +68,7 @@ e2e('weaver and weave as executables', [], async (lab, t) => {
   assert.match((await run([weaver, '--version'])).stdout, /^weave \d+\.\d+\.\d+/);
   // What `weave setup` writes runs this.
   const lib = join(folder, 'lib');
-  const plugin = [join(lib, 'node'), join(lib, 'dist/k8s/cni/io/weave-net.js'), 'weave-ipam'];
+  const plugin = [join(lib, 'node'), join(lib, 'dist/cni/plugin/weave-net.js'), 'weave-ipam'];
   const asked = await run(plugin, { env: { ...BARE, CNI_COMMAND: 'VERSION' } });
   assert.match(asked.stdout, /"supportedVersions"/, asked.stderr);
   // The native libraries still load after they have been stripped.

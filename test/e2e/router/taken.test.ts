@@ -11,7 +11,7 @@ import { execFileSync } from 'node:child_process';
 import { mkdirSync, readFileSync, symlinkSync, truncateSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { StateFile } from '../../../api/host-resources.js';
-import { OFFERS, type Offer } from '../../../router/process/optional-listeners.js';
+import { OFFERS, type Offer } from '../../../core/io/optional-listeners.js';
 import { e2e, PASSWORD } from '../../support/e2e.js';
 import { FakeEngine } from '../../support/fakes/engine.js';
 import { asService } from '../../support/lab/as-service.js';

@@ -9,8 +9,8 @@ import {
   AddressReclaim,
   type AddressReclaimAction,
   type StoredRecord,
-} from '../../../router/kubernetes/address-reclaim.js';
-import { readRecord } from '../../../router/kubernetes/cluster-record.js';
+} from '../../../kubernetes/node/address-reclaim.js';
+import { readRecord } from '../../../kubernetes/node/cluster-record.js';
 import type { IpamHost } from './ipam-host.js';
 import type { IpamWorld } from './ipam-world.js';
 import type { SeededRandom } from './seeded-random.js';

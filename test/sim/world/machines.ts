@@ -4,7 +4,7 @@
  */
 import type { Cidr, Ipv4 } from '../../../core/ipv4.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { registerNames } from '../../../dns/name-channel-original.js';
+import { registerNames } from '../../../dns/legacy/name-channel.js';
 import { Names } from '../../../dns/names.js';
 import { Allocator } from '../../../ipam/allocator.js';
 import type { IpamMeshView } from '../../../ipam/interfaces.js';

@@ -6,7 +6,7 @@
 import { concatBytes, utf8 } from '../../../core/bytes.js';
 import { HostKey } from '../../../core/crypto/host-key.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { addressCodec } from '../../../dns/gossip-codec-original.js';
+import { addressCodec } from '../../../dns/legacy/gossip-codec.js';
 import { decodeState, encodeState } from '../../../ipam/peers/codec.js';
 import { MAX_VERSION } from '../../../ipam/ring/ring.js';
 import { encodePages, signPage } from '../../../mesh/book/page.js';

@@ -4,7 +4,7 @@ import { type HostHistory, type NetworkPast, ROUND_TRIP } from '../../../api/ove
 import type { Report } from '../../../api/report.js';
 import { ByteWriter } from '../../../core/bytes.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
-import type { Control } from '../../../router/api/control-interface.js';
+import type { Control } from '../../../router/http/control-interface.js';
 import { emptyReport } from '../fakes/control.js';
 
 /** What is wrong, by the place of the hosts. */

@@ -113,7 +113,7 @@ function buildProduct(folder: string, programs: Programs): string {
   // Bun's executable is tested by e2e/router/package; nodes of the lab have this machine's files.
   const plugin = join(root, 'usr/local/lib/weave-net/weave-net');
   mkdirSync(dirname(plugin), { recursive: true });
-  const script = join(distRoot, 'k8s/cni/io/weave-net.js');
+  const script = join(distRoot, 'cni/plugin/weave-net.js');
   writeFileSync(plugin, `#!/bin/sh\nexec ${process.execPath} ${script} "$@"\n`);
   chmodSync(plugin, 0o755);
   const reference = join(dirname(plugin), 'reference');

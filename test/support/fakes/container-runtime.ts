@@ -6,9 +6,9 @@
 import { createServer as createHttpServer } from 'node:http2';
 import { createServer, type Socket } from 'node:net';
 import { join } from 'node:path';
-import { encodeMessage, Message } from '../../../k8s/runtime/protobuf.js';
-import type { Sandbox } from '../../../k8s/runtime/sandbox.js';
-import { encodeTtrpc, MessageType, TtrpcReader } from '../../../k8s/runtime/ttrpc.js';
+import { encodeMessage, Message } from '../../../kubernetes/runtime/protobuf.js';
+import type { Sandbox } from '../../../kubernetes/runtime/sandbox.js';
+import { encodeTtrpc, MessageType, TtrpcReader } from '../../../kubernetes/runtime/ttrpc.js';
 
 const TO_PLUGIN = 1;
 const TO_RUNTIME = 2;

@@ -10,8 +10,7 @@ import { errorText } from '../../../core/errors.js';
 import { formatCidr } from '../../../core/ip.js';
 import { parseTargetAddress } from '../../../core/target-address.js';
 import type { RemovalOptions } from '../../../ipam/interfaces.js';
-import { parseRule, showRule } from '../../../router/allow-rules/rule.js';
-import { parseAddressArguments } from '../../../router/api/address-arguments.js';
+import { parseRule, showRule } from '../../../policy/allow/rule.js';
 import type {
   AttachOptions,
   CallOptions,
@@ -21,8 +20,9 @@ import type {
   NamesControl,
   PolicyControl,
   RemovedPeer,
-} from '../../../router/api/control-interface.js';
+} from '../../../router/http/control-interface.js';
 import type { Health } from '../../../router/report/readiness.js';
+import { parseAddressArguments } from '../../../workloads/addresses/address-arguments.js';
 import type { FakeIpam } from './ipam.js';
 
 export function emptyReport(): Report {

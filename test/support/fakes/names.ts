@@ -4,8 +4,8 @@ import type { ReportDns } from '../../../api/report.js';
 import { parsePeerName } from '../../../core/peer-name.js';
 import { type NameFilter, Names } from '../../../dns/names.js';
 import type { RecordData } from '../../../dns/record-data.js';
-import type { AddNameOptions, NamesControl } from '../../../router/api/control-interface.js';
-import { buildDnsReport } from '../../../router/report/report-dns.js';
+import type { AddNameOptions, NamesControl } from '../../../router/http/control-interface.js';
+import { buildDnsReport } from '../../../workloads/names/report.js';
 
 const NOW_S = 1_795_380_805;
 

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Report } from '../../../api/report.js';
-import { presentLists } from '../../../router/report/exact-json.js';
+import { presentLists } from '../../../core/exact-json.js';
 import { fixture } from './fixture.js';
 
 test('a host that can read none of the rules does not say that there are none', async (t) => {

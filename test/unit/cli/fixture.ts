@@ -14,8 +14,8 @@ import type {
 } from '../../../cli/host-actions.js';
 import { run } from '../../../cli/run.js';
 import { silentLogger } from '../../../core/log.js';
-import { ApiCounters } from '../../../router/api/counters.js';
-import { ApiServer } from '../../../router/api/server.js';
+import { ApiCounters } from '../../../router/http/counters.js';
+import { ApiServer } from '../../../router/http/server.js';
 import { FakeControl } from '../../support/fakes/control.js';
 
 export interface Outcome {

@@ -5,7 +5,7 @@ import { ApiPath } from '../../../api/http-paths.js';
 import type { Report } from '../../../api/report.js';
 import { type ApiAnswer, Unreachable } from '../../../api/transport.js';
 import { run } from '../../../cli/run.js';
-import { buildOverview } from '../../../router/report/build-overview.js';
+import { buildOverview } from '../../../dashboard/build-overview.js';
 import { madeUpNetwork, nicknameOf } from '../../support/browser/made-up-network.js';
 import { emptyReport } from '../../support/fakes/control.js';
 import { FakeHost, fixture } from './fixture.js';

@@ -8,7 +8,7 @@ import {
   isInterfaceName,
   MAX_INTERFACE_NAME,
   workloadPortName,
-} from '../../../router/linux/interface-names.js';
+} from '../../../host/linux/interface-names.js';
 
 test('usable addresses are returned unchanged', () => {
   for (const text of [

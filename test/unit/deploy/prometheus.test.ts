@@ -24,7 +24,7 @@ interface Rules {
 
 /** All names of metrics in the sources of router and policy controller. */
 function knownMetrics(): ReadonlySet<string> {
-  const folders = ['router/report', 'router/network-policies'];
+  const folders = ['router/report', 'policy/network-policy'];
   const texts = folders.flatMap((folder) =>
     readdirSync(join(projectRoot, folder))
       .filter((name) => name.includes('metrics'))

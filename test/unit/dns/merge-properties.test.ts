@@ -3,8 +3,8 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import type { PeerName } from '../../../core/peer-name.js';
-import { addressCodec } from '../../../dns/gossip-codec-original.js';
-import { NamesNews } from '../../../dns/name-channel-original.js';
+import { addressCodec } from '../../../dns/legacy/gossip-codec.js';
+import { NamesNews } from '../../../dns/legacy/name-channel.js';
 import { identityOf, isLive, type NameEntry } from '../../../dns/name-entry.js';
 import { NameTable } from '../../../dns/name-table.js';
 

@@ -3,8 +3,8 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../core/peer-name.js';
 import { parsePeerName } from '../../../core/peer-name.js';
-import { addressCodec } from '../../../dns/gossip-codec-original.js';
-import { NamesNews } from '../../../dns/name-channel-original.js';
+import { addressCodec } from '../../../dns/legacy/gossip-codec.js';
+import { NamesNews } from '../../../dns/legacy/name-channel.js';
 import { MAX_VERSION, type NameEntry, orderInLists } from '../../../dns/name-entry.js';
 import {
   MAX_ENTRIES,

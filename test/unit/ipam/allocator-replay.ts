@@ -11,7 +11,7 @@ import {
   encodeUnicast,
 } from '../../../ipam/peers/codec.js';
 import { ORIGINAL_TUNING } from '../../../ipam/tuning.js';
-import { WorkloadBook } from '../../../router/workloads/workload-book.js';
+import { WorkloadBook } from '../../../workloads/registry/workload-book.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';
 import { type RangeText, type RingText, rangeFrom } from './ring/ring-vectors.js';
 import { type StateText, stateFrom, stateText } from './state-text.js';

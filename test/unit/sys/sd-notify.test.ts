@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { silentLogger } from '../../../core/log.js';
-import { ServiceManager } from '../../../router/process/io/service-manager.js';
+import { ServiceManager } from '../../../router/process/service-manager.js';
 import { libc } from '../../../sys/libc.js';
 import { Memory } from '../../../sys/memory.js';
 import { sdNotify } from '../../../sys/sd-notify.js';

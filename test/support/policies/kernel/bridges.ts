@@ -3,8 +3,8 @@
  * and for many pods. A namespace may stand for several pods, an address each.
  */
 import assert from 'node:assert/strict';
-import { renderAll, renderChange, TABLES } from '../../../../k8s/npc/render.js';
-import type { Ruleset } from '../../../../k8s/npc/ruleset.js';
+import { renderAll, renderChange, TABLES } from '../../../../policy/compiler/render.js';
+import type { Ruleset } from '../../../../policy/compiler/ruleset.js';
 import type { Lab } from '../../lab/lab.js';
 import { runSync } from '../../shell.js';
 import { holdFor, patient } from '../../wait.js';

@@ -6,7 +6,7 @@
  */
 import assert from 'node:assert/strict';
 import { ApiPath } from '../../../../api/http-paths.js';
-import type { NpcReport } from '../../../../router/network-policies/report.js';
+import type { NpcReport } from '../../../../policy/network-policy/report.js';
 import { waitFullMesh } from '../../e2e.js';
 import { type ApiKind, KubernetesApi, type StoredObject } from '../../fakes/kubernetes-api.js';
 import { addressOf, CniRuntime, type Pod } from '../../lab/cni.js';

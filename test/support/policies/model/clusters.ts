@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict';
 import fc from 'fast-check';
 import { type Ip, parseIp } from '../../../../core/ip.js';
-import { Cluster } from '../../../../k8s/npc/cluster.js';
-import type { Pod, Protocol } from '../../../../k8s/npc/objects.js';
-import { parseNamespace, parsePod, parsePolicy } from '../../../../k8s/npc/parse.js';
+import { Cluster } from '../../../../policy/compiler/cluster.js';
+import type { Pod, Protocol } from '../../../../policy/compiler/objects.js';
+import { parseNamespace, parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
 import { loadVectors } from '../../vectors.js';
 import {
   type Labels,

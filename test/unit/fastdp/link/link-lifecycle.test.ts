@@ -5,7 +5,7 @@ import { parseIp } from '../../../../core/ip.js';
 import { SocketAddress } from '../../../../core/socket-address.js';
 import { Traffic } from '../../../../fastdp/counters.js';
 import { ContactFrame } from '../../../../fastdp/link/contact-interface.js';
-import { SLOW_HEARTBEAT_MS } from '../../../../fastdp/link/heartbeats-original.js';
+import { SLOW_HEARTBEAT_MS } from '../../../../fastdp/link/legacy/heartbeats.js';
 import {
   DOUBT_MS,
   type LinkAction,

@@ -12,7 +12,7 @@ import {
   secretboxOpen,
 } from '../../../../core/crypto/nacl.js';
 import { encodeFeatures } from '../../../../mesh/peer/features.js';
-import { MessageSeal } from '../../../../mesh/peer/session-crypto-original.js';
+import { MessageSeal } from '../../../../mesh/peer/legacy/session-crypto.js';
 import { ConnectionRig, type RigOptions } from '../../../sim/world/connection-rig.js';
 
 const password = utf8('open sesame');

@@ -10,7 +10,7 @@ import { secretboxOpen, secretboxSeal } from '../../../../core/crypto/nacl.js';
 import { GobDecoder } from '../../../../core/gob/index.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
 import { decodeFeatures, featureMapSchema } from '../../../../mesh/peer/features.js';
-import { MessageSeal } from '../../../../mesh/peer/session-crypto-original.js';
+import { MessageSeal } from '../../../../mesh/peer/legacy/session-crypto.js';
 import { ConnectionRig } from '../../../sim/world/connection-rig.js';
 import { loadVectors } from '../../../support/vectors.js';
 

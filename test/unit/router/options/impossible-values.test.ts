@@ -5,7 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { VARIABLES } from '../../../../router/options/kubernetes-options.js';
+import { VARIABLES } from '../../../../kubernetes/options.js';
 import { type OptionName, optionSpecs } from '../../../../router/options/option-table.js';
 import type { FileReader } from '../../../../router/options/password.js';
 import { interpretStart } from '../../../../router/options/router-config.js';

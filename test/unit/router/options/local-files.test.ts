@@ -4,7 +4,7 @@ import { mkdtempSync, rmSync, symlinkSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { readLocalFile } from '../../../../router/options/io/local-files.js';
+import { readLocalFile } from '../../../../router/options/local-files.js';
 
 test('a password behind a link to nowhere is not taken for none', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-files-'));

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { CIPHERS } from '../../../../mesh/peer/negotiate-cipher.js';
-import { usableCiphers } from '../../../../router/process/io/usable-ciphers.js';
+import { usableCiphers } from '../../../../router/process/usable-ciphers.js';
 
 test('only ciphers that this host can use are accepted', () => {
   assert.deepEqual(usableCiphers(CIPHERS, true), CIPHERS);

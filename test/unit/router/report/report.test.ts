@@ -2,11 +2,11 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Report } from '../../../../api/report.js';
+import { reportJson } from '../../../../core/exact-json.js';
 import { parseMac } from '../../../../core/mac.js';
 import { type PeerName, parsePeerName } from '../../../../core/peer-name.js';
 import type { ConnectionStatus } from '../../../../mesh/status.js';
-import { reportJson } from '../../../../router/report/exact-json.js';
-import { measureProcess } from '../../../../router/report/io/process-figures.js';
+import { measureProcess } from '../../../../router/report/process-figures.js';
 import { buildReport } from '../../../../router/report/report.js';
 import { statusPage, statusPages } from '../../../../router/report/status-pages.js';
 import { reviewDataPlane } from '../../../../router/report/status-warnings.js';

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { RequestError } from '../../../../core/errors.js';
-import { mapOf, presentLists } from '../../../../router/report/exact-json.js';
+import { mapOf, presentLists } from '../../../../core/exact-json.js';
 import { runTemplate } from '../../../../router/report/template.js';
 
 const report = {

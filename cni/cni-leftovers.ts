@@ -1,0 +1,78 @@
+/** Performs the requests that CNI plugins left on disk while no router was running. */
+import { z } from 'zod';
+import type { CniRequest } from '../api/cni.js';
+import { listSpooled, makeSpool, readSpooled, removeSpooled } from '../api/io/cni-spool.js';
+import type { Complaints } from '../core/complaints.js';
+import { errorCode, errorText } from '../core/errors.js';
+import type { Checks } from '../core/io/periodic-checks.js';
+import type { Logger } from '../core/log.js';
+import { cniRequest } from './request-schema.js';
+
+export interface CniLeftoversModules {
+  readonly log: Logger;
+  readonly complaints: Complaints;
+  readonly checks: Checks;
+  /** @returns whether it succeeded, so that the file can be removed. */
+  readonly perform: (request: CniRequest) => Promise<boolean>;
+}
+
+export class CniLeftovers {
+  readonly #folder: string;
+  readonly #modules: CniLeftoversModules;
+  #endChecks: () => void = () => {};
+  #running: Promise<void> = Promise.resolve();
+
+  constructor(folder: string, modules: CniLeftoversModules) {
+    this.#folder = folder;
+    this.#modules = modules;
+  }
+
+  /** To be called before a pod is attached: its end may come while no router runs. */
+  prepare(): void {
+    try {
+      makeSpool(this.#folder);
+    } catch (error) {
+      const fields = { code: errorCode(error), error: errorText(error) };
+      this.#modules.log.warn('pods that end without this router may keep their addresses', fields);
+    }
+  }
+
+  /** Resolves after the first check. */
+  async start(): Promise<void> {
+    await this.drain();
+    const { checks } = this.#modules;
+    // A plugin may have tried just before the socket was opened.
+    this.#endChecks = checks.every(5000, 'requests of CNI plugins', () => this.drain());
+  }
+
+  async stop(): Promise<void> {
+    this.#endChecks();
+    await this.#running;
+  }
+
+  /** Resolves when every request that was on disk at the time of the call has been tried. */
+  drain(): Promise<void> {
+    this.#running = this.#running.then(() => this.#drainNow());
+    return this.#running;
+  }
+
+  async #drainNow(): Promise<void> {
+    const { log, complaints, perform } = this.#modules;
+    const key = 'requests of CNI plugins';
+    try {
+      for (const path of listSpooled(this.#folder)) {
+        const request = cniRequest.safeParse(readSpooled(path));
+        if (!request.success) {
+          const fields = { path, error: z.prettifyError(request.error) };
+          log.warn('dropping an unreadable request that a CNI plugin left on disk', fields);
+        }
+        if (!request.success || (await perform(request.data))) removeSpooled(path);
+      }
+      complaints.set(key, null);
+    } catch (error) {
+      const text =
+        'requests that CNI plugins left on disk could not be performed, and are tried again';
+      complaints.set(key, `${text}: ${errorText(error)}`);
+    }
+  }
+}

@@ -1,0 +1,60 @@
+/**
+ * The CNI plugins as an executable by Bun. Loading Node's modules would take Bun several times as
+ * long as everything else, so this entry point reads, sends and prints by Bun's own functions, and
+ * loads what few calls need only in those calls. Names and settings as in weave-net.ts.
+ */
+import { DEFAULT_CNI_SPOOL, DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
+import { CNI_TIMEOUT_MS } from '../../api/limits.js';
+import { failureReason, type Transport, Unreachable } from '../../api/transport.js';
+import { errorCode } from '../../core/errors.js';
+import { askRouter } from './ask-router.js';
+import { pluginNamed, runPlugin } from './plugin.js';
+
+/** The part of Bun that is used. Source: its documentation of `fetch` and of files. */
+interface BunRuntime {
+  readonly stdin: { text(): Promise<string> };
+  readonly stdout: object;
+  write(destination: object, text: string): Promise<number>;
+}
+declare const Bun: BunRuntime;
+
+const { env } = process;
+const socketPath = env['WEAVE_SOCKET'] || DEFAULT_SOCKET_PATH;
+const folder = env['WEAVE_CNI_STATE'] || DEFAULT_CNI_SPOOL;
+
+const router: Transport = {
+  send: async ({ method, path, json, timeoutMs }) => {
+    const options: RequestInit & { readonly unix: string } = {
+      method,
+      unix: socketPath,
+      headers: { 'Content-Type': 'application/json' },
+      body: JSON.stringify(json),
+      signal: AbortSignal.timeout(timeoutMs ?? CNI_TIMEOUT_MS),
+    };
+    try {
+      const response = await fetch(`http://localhost${path}`, options);
+      return { status: response.status, body: await response.text() };
+    } catch (error) {
+      const isLate = (error as Error).name === 'TimeoutError';
+      const reason = isLate ? 'timeout' : failureReason(errorCode(error));
+      if (reason === null) throw error;
+      throw new Unreachable(reason, [socketPath]);
+    }
+  },
+};
+
+const { stdout, exitCode } = await runPlugin(pluginNamed(process.argv0), {
+  env,
+  stdin: () => Bun.stdin.text(),
+  ask: (request) => askRouter(router, request),
+  spool: async (key, request) => {
+    const { spoolRequest } = await import('../../api/io/cni-spool.js');
+    spoolRequest(folder, key, request);
+  },
+  delegate: async (type, command, stdin) => {
+    const { delegate } = await import('./delegate.js');
+    return await delegate(type, command, stdin, env);
+  },
+});
+await Bun.write(Bun.stdout, stdout);
+process.exit(exitCode);

@@ -1,0 +1,35 @@
+#!/usr/bin/env node
+/**
+ * The CNI plugins `weave-net` and `weave-ipam`: one program under two names, or with one of them
+ * as its argument. For a router with other paths, WEAVE_SOCKET names its socket and
+ * WEAVE_CNI_STATE the spool folder.
+ */
+import { DEFAULT_CNI_SPOOL, DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
+import { spoolRequest } from '../../api/io/cni-spool.js';
+import { httpTransport } from '../../api/io/http-transport.js';
+import { askRouter } from './ask-router.js';
+import { delegate } from './delegate.js';
+import { pluginNamed, runPlugin } from './plugin.js';
+
+const { env } = process;
+const router = httpTransport([{ kind: 'unix', path: env['WEAVE_SOCKET'] || DEFAULT_SOCKET_PATH }]);
+const folder = env['WEAVE_CNI_STATE'] || DEFAULT_CNI_SPOOL;
+
+async function readInput(): Promise<string> {
+  let text = '';
+  for await (const chunk of process.stdin.setEncoding('utf8')) text += chunk;
+  return text;
+}
+
+const { stdout, exitCode } = await runPlugin(
+  pluginNamed(process.argv[2] ?? process.argv[1] ?? ''),
+  {
+    env,
+    stdin: readInput,
+    ask: (request) => askRouter(router, request),
+    spool: async (key, request) => spoolRequest(folder, key, request),
+    delegate: (type, command, stdin) => delegate(type, command, stdin, env),
+  },
+);
+process.exitCode = exitCode;
+process.stdout.write(stdout);

@@ -1,0 +1,29 @@
+/** Schema of the body of `POST /cni`. */
+import { z } from 'zod';
+import { CONTAINER_ID, INTERFACE_NAME, MAX_NETNS_PATH_CHARS } from '../api/cni.js';
+
+const emptyOr =
+  (pattern: RegExp) =>
+  (text: string): boolean =>
+    text === '' || pattern.test(text);
+
+export const cniRequest = z.strictObject({
+  plugin: z.enum(['weave-net', 'weave-ipam']),
+  command: z.enum(['ADD', 'DEL', 'CHECK', 'STATUS', 'GC']),
+  // No colon: other components of the router own addresses under identifiers with one, which no
+  // request for a container may reach.
+  containerId: z
+    .string()
+    .refine(emptyOr(CONTAINER_ID), 'expected at most 128 letters, digits, "_", "." and "-"'),
+  netns: z
+    .string()
+    .max(MAX_NETNS_PATH_CHARS)
+    .refine(emptyOr(/^\/[^\0]*$/), 'expected a path'),
+  ifName: z.string().refine(emptyOr(INTERFACE_NAME), 'expected the name of an interface'),
+  config: z.record(z.string(), z.unknown()),
+  pod: z.string().max(512).optional(),
+  arguments: z
+    .strictObject({ ip: z.string().max(64).optional(), mac: z.string().max(64).optional() })
+    .optional(),
+  ipamResult: z.unknown().optional(),
+});

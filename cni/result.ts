@@ -1,0 +1,143 @@
+/**
+ * Formats results for each CNI version, and parses those of other plugins.
+ * Source: CNI specification 0.2.0, 0.3.1, 1.0.0, 1.1.0, section "Result types".
+ */
+import { z } from 'zod';
+import { CniCode, CniError } from '../api/cni.js';
+import {
+  type Cidr,
+  type Family,
+  familyOf,
+  formatCidr,
+  type Ip,
+  parseCidr,
+  parseIp,
+  toIp,
+} from '../core/ip.js';
+import type { Route } from './network-config.js';
+
+export interface ResultInterface {
+  readonly name: string;
+  readonly mac: string;
+  /** Path of the namespace; absent for the end on the host. */
+  readonly sandbox?: string;
+}
+
+/** An address of the pod, with that of its gateway in the same family. */
+export interface ResultAddress {
+  readonly address: Cidr;
+  readonly gateway: Ip | null;
+}
+
+/** The result of an attach, independent of the CNI version. */
+export interface AttachmentResult {
+  /** The end on the host, then the end in the pod; empty for an IPAM plugin. */
+  readonly interfaces: readonly ResultInterface[];
+  /** IPv4 first. */
+  readonly ips: readonly ResultAddress[];
+  readonly routes: readonly Route[];
+  readonly dns: Readonly<Record<string, unknown>>;
+}
+
+/** Index of the pod's end among the interfaces. */
+const POD_INTERFACE = 1;
+
+export function formatResult(
+  version: string,
+  { interfaces, ips, routes, dns }: AttachmentResult,
+): Record<string, unknown> {
+  const routesField = (some: readonly Route[]): object =>
+    some.length === 0 ? {} : { routes: some.map(routeTexts) };
+  if (version.startsWith('0.1.') || version.startsWith('0.2.')) {
+    const part = (family: Family): object => {
+      const first = ips.find(({ address }) => familyOf(address.address) === family);
+      if (first === undefined) return {};
+      const { address, ...gateway } = textsOf(first);
+      const own = routes.filter(({ destination }) => familyOf(destination.address) === family);
+      return { [`ip${family}`]: { ip: address, ...gateway, ...routesField(own) } };
+    };
+    return { cniVersion: version, ...part(4), ...part(6), dns };
+  }
+  const place = interfaces.length === 0 ? {} : { interface: POD_INTERFACE };
+  return {
+    cniVersion: version,
+    ...(interfaces.length === 0 ? {} : { interfaces }),
+    ips: ips.map((one) => ({
+      // Version 1.0.0 removed this field.
+      ...(version.startsWith('0.') ? { version: `${familyOf(one.address.address)}` } : {}),
+      ...place,
+      ...textsOf(one),
+    })),
+    ...routesField(routes),
+    dns,
+  };
+}
+
+const textsOf = ({ address, gateway }: ResultAddress) => ({
+  address: formatCidr(address),
+  ...(gateway === null ? {} : { gateway }),
+});
+
+const routeTexts = ({ destination, gateway }: Route) => ({
+  dst: formatCidr(destination),
+  ...(gateway === null ? {} : { gw: gateway }),
+});
+
+const foreignRoute = z.object({ dst: z.string(), gw: z.string().optional() });
+const addressFields = { gateway: z.string().optional() };
+const foreignPart = z
+  .object({ ip: z.string(), ...addressFields, routes: z.array(foreignRoute).optional() })
+  .optional();
+const foreignResult = z.object({
+  ip4: foreignPart,
+  ip6: foreignPart,
+  ips: z.array(z.object({ address: z.string(), ...addressFields })).optional(),
+  routes: z.array(foreignRoute).optional(),
+  dns: z.record(z.string(), z.unknown()).optional(),
+});
+
+/** @returns the addresses in the result of another plugin. @throws {CniError}, {DecodeError} */
+export function parseForeignResult(value: unknown): AttachmentResult {
+  const parsed = foreignResult.safeParse(value);
+  const { ip4, ip6, ips = [], routes = [], dns = {} } = parsed.success ? parsed.data : {};
+  const old = [ip4, ip6].flatMap((part) => part ?? []);
+  const all = [...old.map(({ ip, gateway }) => ({ address: ip, gateway })), ...ips];
+  if (all.length === 0) {
+    throw new CniError(CniCode.failed, 'the IPAM plugin returned no address; see its log');
+  }
+  const addresses = all.map(({ address, gateway }) => ({
+    address: parseCidr(address),
+    gateway: gateway === undefined || gateway === '' ? null : parseIp(gateway),
+  }));
+  return {
+    interfaces: [],
+    ips: addresses.sort((a, b) => familyOf(a.address.address) - familyOf(b.address.address)),
+    routes: [...old.flatMap((part) => part.routes ?? []), ...routes].map(({ dst, gw }) => ({
+      destination: parseCidr(dst),
+      gateway: toIp(gw ?? ''),
+    })),
+    dns,
+  };
+}
+
+const previousResult = foreignResult.extend({
+  interfaces: z.array(z.object({ name: z.string(), sandbox: z.string().optional() })).default([]),
+  ips: z
+    .array(z.object({ address: z.string(), interface: z.number().int().optional() }))
+    .default([]),
+});
+
+/** @returns the addresses of an interface of the pod in an earlier result. @throws {CniError} */
+export function previousAddresses(value: unknown, ifName: string): string[] {
+  const parsed = previousResult.safeParse(value);
+  if (!parsed.success) {
+    throw new CniError(CniCode.invalidConfig, 'prevResult: expected the result of the ADD');
+  }
+  const { interfaces, ips } = parsed.data;
+  return ips
+    .filter(({ interface: at }) => {
+      const owner = at === undefined ? undefined : interfaces[at];
+      return owner?.name === ifName && Boolean(owner.sandbox);
+    })
+    .map(({ address }) => formatCidr(parseCidr(address)));
+}

@@ -1,0 +1,395 @@
+/**
+ * Performs the CNI verbs: allocates addresses, makes and removes interfaces, and rolls back when a
+ * step fails. Verbs for one attachment are serialised, others run concurrently.
+ * Source: CNI specification 1.1.0 section 2; docs/reference/kubernetes.md 1.
+ */
+
+import {
+  ATTACHMENT_PREFIX,
+  attachmentIdent,
+  CniCode,
+  CniError,
+  type CniReply,
+  type CniRequest,
+  isForeignIpam,
+  networkPrefix,
+} from '../api/cni.js';
+import { errorText } from '../core/errors.js';
+import {
+  bitsOf,
+  type Cidr,
+  cidrContains,
+  type Family,
+  familyOf,
+  formatCidr,
+  type Ip,
+  isLinkLocal,
+  networkOf,
+} from '../core/ip.js';
+import type { Ipv6Twins } from '../core/ipv6-twins.js';
+import { SerialQueue } from '../core/serial-queue.js';
+import type { IpamRunner } from '../ipam/io/runner.js';
+import type { PlannedRoute } from '../workloads/registry/connect.js';
+import {
+  type CniConfig,
+  parseConfig,
+  subnetOf,
+  type WantedAddress,
+  type Wishes,
+  wishesOf,
+} from './network-config.js';
+import { addRoutes, foreignOffer, isOfFamily, offerOf, planRoutes } from './pod-addressing.js';
+import type { PodNetwork } from './pod-network.js';
+import { type AttachmentResult, formatResult, previousAddresses } from './result.js';
+
+/** Cannot be the identifier of an attachment. */
+const EXPOSE_KEY = 'expose';
+
+/** The allocator. Addresses of pods are released by DEL or GC, not when their port has gone. */
+export interface PodAddresses {
+  readonly defaultSubnet: Cidr;
+  /** All that it gives out. */
+  readonly universe: Cidr;
+  readonly runner: Pick<IpamRunner, 'allocate' | 'claim' | 'list' | 'lookup' | 'release'>;
+}
+
+export type VerbsNetwork = Pick<
+  PodNetwork,
+  'bridge' | 'bridgeAddresses' | 'attach' | 'addresses' | 'missing' | 'idents' | 'remove'
+>;
+
+export interface ConnectedPod {
+  readonly addresses: readonly Cidr[];
+  readonly routes: readonly PlannedRoute[];
+}
+
+export interface VerbsModules {
+  readonly network: VerbsNetwork;
+  /** null: the allocator is off. */
+  readonly addresses: PodAddresses | null;
+  readonly twins: Ipv6Twins;
+  /** Those in which the cluster gives its pods addresses. */
+  readonly families: () => readonly Family[];
+  /** Gives the bridge an address in a subnet (null: the default subnet). */
+  readonly expose: (subnet: Cidr | null, signal: AbortSignal) => Promise<void>;
+  readonly ready: () => boolean;
+  /** A pod has these addresses, and routes through this host. */
+  readonly onConnected: (ident: string, port: string, given: ConnectedPod) => void;
+  /** A field of a configuration has no effect. */
+  readonly onIgnored: (field: string) => void;
+}
+
+interface Attachment {
+  readonly request: CniRequest;
+  readonly config: CniConfig;
+  readonly ident: string;
+}
+
+export class CniVerbs {
+  readonly #modules: VerbsModules;
+  /**
+   * Serialises the verbs of one attachment, and those that expose the bridge. BOUNDED by the
+   * connections of the API.
+   */
+  readonly #queue = new SerialQueue();
+  readonly counters = { adds: 0, deletes: 0, checks: 0, collected: 0, failures: 0 };
+
+  constructor(modules: VerbsModules) {
+    this.#modules = modules;
+  }
+
+  /** Never rejects: the reply contains the error. */
+  async run(request: CniRequest, signal: AbortSignal): Promise<CniReply> {
+    try {
+      const { network, onIgnored } = this.#modules;
+      const config = parseConfig(request.config, request, network.bridge, onIgnored);
+      const { containerId, ifName, command } = request;
+      const ident = attachmentIdent(config.name, containerId, ifName);
+      const attachment = { request, config, ident };
+      if (command === 'STATUS') return { result: this.#status() };
+      if (command === 'GC') return { result: await this.#collect(config) };
+      return await this.#queue.run(ident, async () => ({
+        result: await this.#perform(attachment, signal),
+      }));
+    } catch (error) {
+      this.counters.failures += 1;
+      const isOurs = error instanceof CniError;
+      return {
+        error: {
+          code: isOurs ? error.code : CniCode.failed,
+          msg: errorText(error),
+          details: isOurs ? error.details : '',
+        },
+      };
+    }
+  }
+
+  async #perform(attachment: Attachment, signal: AbortSignal) {
+    const { plugin, command } = attachment.request;
+    switch (command) {
+      case 'ADD':
+        this.counters.adds += 1;
+        return plugin === 'weave-ipam'
+          ? await this.#allocate(attachment, signal)
+          : await this.#add(attachment, signal);
+      case 'DEL':
+        this.counters.deletes += 1;
+        await this.#delete(attachment);
+        return null;
+      default:
+        this.counters.checks += 1;
+        this.#check(attachment);
+        return null;
+    }
+  }
+
+  async #allocate({ request, config, ident }: Attachment, signal: AbortSignal) {
+    const { cidrs } = await this.#obtain(ident, config, wishesOf(config, request), signal);
+    return formatResult(config.cniVersion, this.#offer(config, cidrs));
+  }
+
+  /** A repeated call gets the address that the attachment has. */
+  async #obtain(
+    ident: string,
+    config: CniConfig,
+    { addresses: wanted }: Wishes,
+    signal: AbortSignal,
+  ): Promise<{ readonly cidrs: readonly Cidr[]; readonly fresh: boolean }> {
+    const { runner } = this.#builtIn();
+    const subnet = subnetOf(config);
+    const holder = { ident, watched: false };
+    if (wanted.length === 0) {
+      const { cidr, fresh } = await runner.allocate({ ...holder, subnet }, { signal });
+      return { cidrs: [cidr], fresh };
+    }
+    const { cidrs, ipv4: cidr } = this.#locate(wanted, subnet);
+    const other = runner.lookup(ident, null).find(({ address }) => address !== cidr.address);
+    if (other !== undefined) {
+      throw new CniError(
+        CniCode.failed,
+        `this attachment has the address ${formatCidr(other)} already, not ${cidr.address}`,
+        'delete it first',
+      );
+    }
+    const request = { ...holder, cidr, optimistic: false };
+    return { cidrs, fresh: await runner.claim(request, { signal, isUnused: true }) };
+  }
+
+  /** @returns the same with their prefixes, and what the allocator calls them. */
+  #locate(wanted: readonly WantedAddress[], subnet: Cidr | null) {
+    const { twins } = this.#modules;
+    const { defaultSubnet, universe } = this.#builtIn();
+    const network = twins.expectIpv4Of(subnet ?? defaultSubnet);
+    const range = subnet === null ? universe : network;
+    const cidrs = wanted.map(({ ip, prefixLength }) => ({
+      address: ip,
+      prefixLength: prefixLength ?? network.prefixLength + bitsOf(ip) - bitsOf(network.address),
+    }));
+    const [ipv4, ...others] = cidrs.map((cidr) => twins.expectIpv4Of(cidr));
+    if (ipv4 !== undefined && !cidrContains(range, ipv4.address)) {
+      throw new CniError(
+        CniCode.invalidConfig,
+        `${ipv4.address} is not in ${formatCidr(range)}, the range of this network`,
+        'ask for a free address of that range, or for any',
+      );
+    }
+    if (ipv4 !== undefined && others.every(({ address }) => address === ipv4.address)) {
+      return { cidrs, ipv4 };
+    }
+    throw new CniError(
+      CniCode.invalidConfig,
+      `a pod can have one address of each family, which belong together, not ${cidrs.map(formatCidr).join(' and ')}`,
+      'ask for the IPv4 address only',
+    );
+  }
+
+  async #add({ request, config, ident }: Attachment, signal: AbortSignal) {
+    const { network, addresses: allocator, onConnected } = this.#modules;
+    if (request.netns === '') {
+      throw new CniError(CniCode.invalidEnvironment, 'CNI_NETNS: ADD needs a network namespace');
+    }
+    const isForeign = isForeignIpam(config.ipam.type);
+    const wishes = wishesOf(config, request);
+    const granted = isForeign ? null : await this.#obtain(ident, config, wishes, signal);
+    try {
+      const offer =
+        granted === null ? foreignOffer(request, config) : this.#offer(config, granted.cidrs);
+      const own = new Set<Ip>();
+      const given = await addRoutes(offer, config, async (cidr) => {
+        const gateway = await this.#gateway(cidr, config, signal);
+        if (cidrContains(networkOf(cidr), gateway)) own.add(gateway);
+        return gateway;
+      });
+      const planned = planRoutes(given);
+      const addresses = given.ips.map(({ address }) => address);
+      const { interfaces, routedElsewhere } = await network.attach({
+        ident,
+        netns: request.netns,
+        ifName: request.ifName,
+        addresses,
+        pod: request.pod ?? null,
+        routes: planned,
+        mac: wishes.mac,
+        mtu: config.mtu || null,
+        hairpin: config.hairpinMode,
+      });
+      const elsewhere = new Set(routedElsewhere.map(formatCidr));
+      const leadsHere = ({ destination, gateway }: PlannedRoute): boolean =>
+        gateway !== null && own.has(gateway) && !elsewhere.has(formatCidr(destination));
+      const [port = { name: '' }] = interfaces;
+      onConnected(ident, port.name, { addresses, routes: planned.filter(leadsHere) });
+      const routes = given.routes.filter(
+        ({ destination }) => !elsewhere.has(formatCidr(networkOf(destination))),
+      );
+      return formatResult(config.cniVersion, { ...given, interfaces, routes });
+    } catch (error) {
+      if (granted?.fresh === true) await allocator?.runner.release(ident);
+      throw error;
+    }
+  }
+
+  #offer(config: CniConfig, granted: readonly Cidr[]): AttachmentResult {
+    const { twins, families } = this.#modules;
+    return offerOf(config, granted, twins, families());
+  }
+
+  /**
+   * @returns the address of the bridge in the pod's subnet, else its first one of the family. A
+   *   bridge without one gets it.
+   */
+  async #gateway(address: Cidr, config: CniConfig, signal: AbortSignal): Promise<Ip> {
+    const { network } = this.#modules;
+    const isForeign = isForeignIpam(config.ipam.type);
+    const find = (): Cidr | undefined => {
+      const all = network.bridgeAddresses().filter(isOfFamily(address.address));
+      const own = all.filter((one) => !isLinkLocal(one));
+      return own.find((one) => cidrContains(networkOf(address), one.address)) ?? own[0];
+    };
+    let found = find();
+    if (found === undefined && (!isForeign || this.#modules.addresses !== null)) {
+      // The first pods of a host often come together: one of them exposes the bridge for all.
+      found = await this.#queue.run(EXPOSE_KEY, async () => {
+        const subnet = isForeign ? null : subnetOf(config);
+        if (find() === undefined) await this.#modules.expose(subnet, signal);
+        return find();
+      });
+    }
+    if (found !== undefined) return found.address;
+    const text = `no gateway: the bridge has no IPv${familyOf(address.address)} address`;
+    throw new CniError(CniCode.failed, text, 'set ipam.gateway or run "weave expose CIDR"');
+  }
+
+  /** Succeeds also if there is nothing to delete. */
+  async #delete({ request, config, ident }: Attachment): Promise<void> {
+    const { network, addresses } = this.#modules;
+    // First the interface: once released, the address may be given to another pod at once.
+    if (request.plugin === 'weave-net') await network.remove(ident);
+    if (addresses === null || isForeignIpam(config.ipam.type)) return;
+    await addresses.runner.release(ident);
+    // Weave Net 2 filed addresses under the container's id alone.
+    await addresses.runner.release(request.containerId);
+  }
+
+  #check({ request, config, ident }: Attachment): void {
+    const { network, addresses } = this.#modules;
+    const isForeign = isForeignIpam(config.ipam.type);
+    if (!isForeign && (addresses?.runner.lookup(ident, subnetOf(config)) ?? []).length === 0) {
+      throw checkFailed('the address is not allocated on this host');
+    }
+    if (request.plugin === 'weave-ipam') return;
+    const present = network.addresses(ident, request.netns, request.ifName);
+    if (present === null)
+      throw checkFailed(`${request.ifName} is missing or not connected to the bridge`);
+    if (config.prevResult === undefined) {
+      throw new CniError(CniCode.invalidConfig, 'prevResult: CHECK needs the result of the ADD');
+    }
+    const wanted = previousAddresses(config.prevResult, request.ifName);
+    const lost = wanted.find((address) => !present.includes(address));
+    if (lost !== undefined) throw checkFailed(`${request.ifName} has lost its address ${lost}`);
+  }
+
+  /** Releases whatever belongs to no valid attachment, e.g. after a crash of the runtime. */
+  async #collect(config: CniConfig): Promise<null> {
+    const valid = config['cni.dev/valid-attachments'];
+    if (valid === undefined) {
+      const text = 'cni.dev/valid-attachments: GC needs the list of valid attachments';
+      throw new CniError(CniCode.invalidConfig, text);
+    }
+    const living = new Set(
+      valid.map(({ containerID, ifname }) => attachmentIdent(config.name, containerID, ifname)),
+    );
+    await this.#forgetAllBut(living, networkPrefix(config.name), false);
+    return null;
+  }
+
+  /** After a boot, before the first request: addresses of pods that have lost their interface. */
+  async forgetLost(): Promise<void> {
+    await this.#forgetAllBut(new Set(), ATTACHMENT_PREFIX, true);
+  }
+
+  async #forgetAllBut(
+    living: ReadonlySet<string>,
+    prefix: string,
+    keepsConnected: boolean,
+  ): Promise<void> {
+    const { network, addresses } = this.#modules;
+    const held = (addresses?.runner.list() ?? []).map(({ ident }) => ident);
+    const present = [...network.idents(prefix), ...held.filter((one) => one.startsWith(prefix))];
+    const dead = new Set(present.filter((ident) => !living.has(ident)));
+    const turns = [...dead].map((ident) =>
+      this.#queue.run(ident, async () => {
+        // Only now: an ADD may have been under way.
+        const isKept = keepsConnected && network.missing([ident]).length === 0;
+        if (!isKept) await this.#forget(ident);
+      }),
+    );
+    await Promise.all(turns);
+  }
+
+  /** As the allocator knows them; none from another one. */
+  addressesOf(ident: string): readonly Ip[] {
+    const { addresses, twins, families } = this.#modules;
+    const all = twins.complete(addresses?.runner.lookup(ident, null) ?? []);
+    return all.map(({ address }) => address).filter((ip) => families().includes(familyOf(ip)));
+  }
+
+  /** Attachments that have an address, but no interface on the bridge. */
+  lost(): readonly string[] {
+    const { network, addresses } = this.#modules;
+    const held = (addresses?.runner.list() ?? []).map(({ ident }) => ident);
+    return network.missing(held.filter((ident) => ident.startsWith(ATTACHMENT_PREFIX)));
+  }
+
+  /** Takes a pod's interface and address away. */
+  async discard(ident: string): Promise<void> {
+    await this.#queue.run(ident, () => this.#forget(ident));
+  }
+
+  async #forget(ident: string): Promise<void> {
+    await this.#modules.network.remove(ident);
+    await this.#modules.addresses?.runner.release(ident);
+    this.counters.collected += 1;
+  }
+
+  #status(): null {
+    if (!this.#modules.ready()) {
+      throw new CniError(CniCode.notAvailable, 'the router is starting', 'try again in a moment');
+    }
+    // Throws if there is no bridge, without which no pod can be attached.
+    this.#modules.network.bridgeAddresses();
+    return null;
+  }
+
+  #builtIn(): PodAddresses {
+    const { addresses } = this.#modules;
+    if (addresses !== null) return addresses;
+    throw new CniError(
+      CniCode.invalidConfig,
+      'the allocator of the router is off',
+      'start the router with --ipalloc-range, or set ipam.type to another plugin',
+    );
+  }
+}
+
+const checkFailed = (text: string): CniError =>
+  new CniError(CniCode.checkFailed, text, 'delete the pod, so that the runtime recreates it');

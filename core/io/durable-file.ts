@@ -1,0 +1,140 @@
+/**
+ * A JSON file that survives `kill -9` and power loss at any time. A new version is written to a
+ * temporary file, synced and renamed, so that the path always leads to a complete file. It starts
+ * with the version of the state and a checksum. A damaged file is reported and kept under another
+ * name, never silently overwritten.
+ */
+import { createHash } from 'node:crypto';
+import { readFileSync } from 'node:fs';
+import { z } from 'zod';
+import { errorText, WeaveError } from '../errors.js';
+import type { Logger } from '../log.js';
+import { moveAside } from './move-aside.js';
+import { replaceFile, replaceFileSync } from './replace-file.js';
+
+/** Of all files of the state. Increased whenever an older router would misread one of them. */
+export const STATE_VERSION = 2;
+
+/** @throws {WeaveError} `state-newer` */
+export function expectKnown(path: string, version: number): void {
+  if (version <= STATE_VERSION) return;
+  throw new WeaveError(
+    'state-newer',
+    `${path} was written by a newer version of Weave Net, and stays as it is: install that version ` +
+      "again, or run 'weave reset --force' to start without it",
+  );
+}
+
+export interface DurableFileOptions<T> {
+  readonly path: string;
+  readonly content: z.ZodType<T>;
+}
+
+const fileSchema = z.object({
+  schema: z.number().int(),
+  /** SHA-256 in hex of the JSON text of `state`. */
+  sha256: z.string(),
+  state: z.unknown(),
+});
+const STATE_KEY = '"state":';
+
+const checksum = (text: string): string => createHash('sha256').update(text).digest('hex');
+
+export class DurableFile<T> {
+  readonly path: string;
+  readonly #options: DurableFileOptions<T>;
+  readonly #log: Logger;
+
+  constructor(options: DurableFileOptions<T>, modules: { log: Logger }) {
+    this.path = options.path;
+    this.#options = options;
+    this.#log = modules.log;
+  }
+
+  /**
+   * @returns null if there is no file, or if it is damaged; it is then kept under another name.
+   * @throws {WeaveError} `state-newer` if a later version of the program wrote it,
+   * `state-unreadable`.
+   */
+  load(): T | null {
+    let text: string;
+    try {
+      text = readFileSync(this.path, 'utf8');
+    } catch (error) {
+      if ((error as NodeJS.ErrnoException).code === 'ENOENT') return null;
+      throw new WeaveError('state-unreadable', `${this.path}: ${errorText(error)}`);
+    }
+    try {
+      return this.#parse(text);
+    } catch (error) {
+      if (error instanceof WeaveError && error.code === 'state-newer') throw error;
+      this.#setAside(errorText(error));
+      return null;
+    }
+  }
+
+  /** Changes nothing, whatever is in the file. @returns null if it cannot be used. */
+  peek(): T | null {
+    try {
+      return this.#parse(readFileSync(this.path, 'utf8'));
+    } catch {
+      return null;
+    }
+  }
+
+  /** @throws {WeaveError} `state-unwritable`; the previous content remains intact. */
+  replaceSync(content: T): void {
+    try {
+      replaceFileSync(this.path, this.#format(content));
+    } catch (error) {
+      throw this.#unwritable(error);
+    }
+  }
+
+  /**
+   * Like `replaceSync`, without blocking. Calls must not overlap.
+   * @throws {WeaveError} `state-unwritable`
+   */
+  async replace(content: T): Promise<void> {
+    try {
+      await replaceFile(this.path, this.#format(content));
+    } catch (error) {
+      throw this.#unwritable(error);
+    }
+  }
+
+  /**
+   * Renames the file, so that starting with an empty state loses nothing.
+   * @returns the new path; null on a read-only disk.
+   */
+  moveAside(suffix: string): string | null {
+    return moveAside(this.path, suffix);
+  }
+
+  #format(content: T): string {
+    const state = JSON.stringify(content);
+    return `{"schema":${STATE_VERSION},"sha256":"${checksum(state)}",\n${STATE_KEY}${state}}\n`;
+  }
+
+  #unwritable(error: unknown): WeaveError {
+    return new WeaveError('state-unwritable', `${this.path}: ${errorText(error)}`);
+  }
+
+  #parse(text: string): T {
+    const file = fileSchema.parse(JSON.parse(text));
+    expectKnown(this.path, file.schema);
+    // The original text, since parsing and serialising would reorder keys that look like numbers.
+    const state = text.slice(text.indexOf(STATE_KEY) + STATE_KEY.length, text.lastIndexOf('}'));
+    if (checksum(state) !== file.sha256) throw new Error('checksum mismatch');
+    return this.#options.content.parse(file.state);
+  }
+
+  #setAside(why: string): void {
+    this.#log.error('stored state is damaged; starting without it', {
+      code: 'state-damaged',
+      file: this.path,
+      kept: this.moveAside('damaged'),
+      why: why.replaceAll('\n', ' '),
+    });
+  }
+}

@@ -1,0 +1,324 @@
+/** Asks the router for its overview every few seconds, and shows it. */
+import { LEVELS } from '../../api/host-health.js';
+import type { NetworkPast, Overview, OverviewHost } from '../../api/overview.js';
+import { namesOf, type Rates, ratesBetween, rateText, timeText } from '../../api/overview-texts.js';
+import { formatDuration } from '../../core/duration.js';
+import { Distances } from './distances.js';
+import { byId, copyable, html, show, svg } from './elements.js';
+import { hourCharts } from './hour.js';
+import { MAX_CORNERS } from './layout.js';
+import { drawMap } from './map.js';
+import { Matrix } from './matrix.js';
+import {
+  dropRow,
+  eventRow,
+  fillTable,
+  flowRow,
+  groupRow,
+  hostButton,
+  hostRow,
+  problemItem,
+  showAll,
+  workloadRow,
+} from './tables.js';
+
+const INTERVAL_MS = 3_000;
+const HIDDEN_INTERVAL_MS = 30_000;
+const HISTORY_INTERVAL_MS = 60_000;
+/** The others are in the table of hosts, where they come first. */
+const MAX_PROBLEMS = 6;
+const MAX_OWN_WORKLOADS = 25;
+const MAX_NEWS = 8;
+const ICON_COLOURS = { ok: '%230b7a75', warning: '%23b26a00', fault: '%23c4262e' };
+
+const search = byId('search') as HTMLInputElement;
+const place = byId('map-place');
+const map = svg('svg', { id: 'map', role: 'listbox', 'aria-label': 'Hosts; arrow keys move' });
+const matrix = new Matrix(showPair);
+place.append(map, matrix.canvas);
+let overview: Overview | null = null;
+/** Peer name, or address of an unknown host. */
+let chosen: string | null = null;
+let rates: ReadonlyMap<string | null, Rates> = new Map();
+let lastMs = 0;
+let history: NetworkPast = { hosts: {}, roundTrips: {} };
+let historyMs = 0;
+const distances = new Distances();
+
+const hostsText = (count: number): string => `${count} ${count === 1 ? 'host' : 'hosts'}`;
+const idOf = ({ name, nickname }: OverviewHost): string => name ?? nickname;
+
+function render(): void {
+  if (overview === null) return;
+  const { hosts, workloads, drops, flows, groups, removed, events } = overview;
+  const wanted = search.value.trim().toLowerCase();
+  const matches = (...texts: readonly (string | null)[]): boolean =>
+    texts.some((text) => text?.toLowerCase().includes(wanted));
+  const found = new Set<number>();
+  for (const { host, name, address } of workloads) {
+    if (host !== null && wanted !== '' && matches(name, address)) found.add(host);
+  }
+  for (const [index, { nickname, name, address, dnsName, path }] of hosts.entries()) {
+    if (matches(nickname, name, address, dnsName, path?.underlay ?? null)) found.add(index);
+  }
+  const index = hosts.findIndex((host) => idOf(host) === chosen);
+  showVerdict(overview);
+  const isLarge = hosts.length > MAX_CORNERS;
+  const state = {
+    width: place.clientWidth,
+    chosen: index < 0 ? null : index,
+    rates,
+    found: wanted === '' ? null : found,
+    distances,
+  };
+  document.body.classList.toggle('large', isLarge);
+  map.toggleAttribute('hidden', isLarge);
+  for (const part of [matrix.canvas, byId('legend'), byId('pair')]) part.hidden = !isLarge;
+  byId('map-title').textContent = isLarge ? 'Round trips' : 'Map';
+  if (isLarge) matrix.draw(overview, state);
+  else drawMap(map, overview, state);
+  const ranks = hosts.map(rankOf);
+  const order = [...found].sort((a, b) => (ranks[b] ?? 0) - (ranks[a] ?? 0) || a - b);
+  const [[usualVersion = null] = []] = versionsOf(hosts);
+  const toHostRow = (at: number): HTMLElement => {
+    const host = hosts[at] as OverviewHost;
+    return hostRow(host, at, rates.get(host.name), history.hosts[host.name ?? ''], usualVersion);
+  };
+  fillTable('hosts', order, toHostRow, 'No host matches');
+  const shown = workloads.filter(({ name, address, host }) =>
+    matches(name, address, hosts[host ?? -1]?.nickname ?? null),
+  );
+  const none = wanted === '' ? 'None with a name, and none on this host' : 'No workload matches';
+  fillTable('workloads', shown, (one) => workloadRow(one, hosts), none);
+  byId('flows-section').hidden = flows === null;
+  const busy = (flows ?? []).filter(({ from, to, service }) => matches(from, to, service));
+  fillTable('flows', busy, flowRow, 'None at the moment');
+  byId('groups-section').hidden = groups.length === 0;
+  const listed = groups.filter(({ group, from, to }) => matches(group, ...from, ...to));
+  fillTable('groups', listed, groupRow, 'No group matches');
+  fillTable('drops', drops, dropRow, 'None');
+  const news = events.filter(({ host, text }) => matches(host, text));
+  fillTable('events', news, eventRow, 'Nothing has happened yet', MAX_NEWS);
+  byId('removed').hidden = removed.length === 0;
+  byId('removed').textContent = `Removed from the network: ${removed.join(', ')}`;
+  showDetails(index);
+}
+
+/** It is well now. */
+const wasFaulty = ({ name, level }: OverviewHost): boolean =>
+  level === 'ok' && (history.hosts[name ?? '']?.levels ?? []).some((one) => one && one !== 'ok');
+
+/** What deserves a look comes first, as the table of a large network is cut. */
+const rankOf = (host: OverviewHost, index: number): number =>
+  4 * LEVELS.indexOf(host.level) + 2 * Number(distances.slow.has(index)) + Number(wasFaulty(host));
+
+/** With the number of their hosts, the most frequent first. */
+function versionsOf(hosts: readonly OverviewHost[]): (readonly [string, number])[] {
+  const counts = new Map<string, number>();
+  for (const { version } of hosts) {
+    if (version !== null) counts.set(version, (counts.get(version) ?? 0) + 1);
+  }
+  return [...counts].sort((a, b) => b[1] - a[1]);
+}
+
+function showPair(from: number, to: number): void {
+  const names = [from, to].map((at) => overview?.hosts[at]?.nickname ?? '');
+  // Hosts choose their nicknames, and this is pasted into a shell.
+  const isPlain = from !== to && names.every((name) => /^\w[\w.-]*$/.test(name));
+  const trace = isPlain ? [html('p', {}, copyable(`weave trace ${names.join(' ')}`, 'code'))] : [];
+  show(byId('pair'), [html('p', {}, matrix.describe(from, to)), ...trace]);
+}
+
+function showVerdict(now: Overview): void {
+  const { summary, problems, hosts } = now;
+  const [self] = hosts;
+  const title = byId('summary');
+  // A screen reader would read it again.
+  if (title.textContent !== summary.text) title.textContent = summary.text;
+  title.className = summary.level;
+  document.title = `${summary.text} · Weave Net`;
+  const dot = `<circle cx='4' cy='4' r='4' fill='${ICON_COLOURS[summary.level]}'/>`;
+  const icon = `<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 8 8'>${dot}</svg>`;
+  byId('icon').setAttribute('href', `data:image/svg+xml,${icon}`);
+  const own = [self?.address, self?.dnsName].flatMap((text) =>
+    text == null ? [] : copyable(text),
+  );
+  show(byId('own'), [html('span', {}, self?.nickname ?? ''), ...own]);
+  const lines = [factsOf(hosts), notesOf(now)].filter((line) => line.length > 0);
+  show(
+    byId('facts'),
+    lines.map((line) => html('p', {}, ...line.map((one) => html('span', {}, one)))),
+  );
+  const isAlone = hosts.length === 1;
+  document.body.classList.toggle('alone', isAlone);
+  if (isAlone) (byId('add') as HTMLDetailsElement).open = true;
+  const items = problems.slice(0, MAX_PROBLEMS).map((problem, at) => {
+    const names = problem.hosts.length > 1 ? namesOf(now, problem.hosts) : null;
+    const [first = 0] = problem.hosts;
+    return problemItem(problem, [names ?? hostButton(hosts[first], first, `problem-${at}`)]);
+  });
+  const isCut = problems.length > items.length;
+  const rest = 'There are more: the hosts concerned come first in the table.';
+  show(byId('problems'), [...items, ...(isCut ? [html('li', { class: 'note' }, rest)] : [])]);
+}
+
+function factsOf(hosts: readonly OverviewHost[]): string[] {
+  const paths = hosts.flatMap(({ path }) => (path === null ? [] : [path]));
+  const plain = paths.filter(({ encrypted }) => !encrypted).length;
+  const times = paths.flatMap(({ milliseconds: ms }) => (ms === null ? [] : [ms]));
+  const median = times.sort((a, b) => a - b)[Math.floor(times.length / 2)];
+  const used = hosts.reduce((sum, { addressesInUse }) => sum + (addressesInUse ?? 0), 0);
+  return [
+    ...(paths.length === 0
+      ? []
+      : plain === 0
+        ? ['Encrypted']
+        : [plain === paths.length ? 'Not encrypted' : `${plain} connections not encrypted`]),
+    ...(median === undefined ? [] : [`${timeText(median)} median round trip`]),
+    ...(used === 0 ? [] : [`${used.toLocaleString('en')} addresses in use`]),
+  ];
+}
+
+/** Worth knowing, but nothing to repair. */
+function notesOf(now: Overview): string[] {
+  const slow = [...distances.slow];
+  const faulty = now.hosts.flatMap((host, index) => (wasFaulty(host) ? index : []));
+  const versions = versionsOf(now.hosts).map(
+    ([version, count]) => `${version} (${hostsText(count)})`,
+  );
+  const slowest = timeText(slow[0]?.[1] ?? 0);
+  return [
+    slow.length > 0 &&
+      `Slower than the rest: ${namesOf(
+        now,
+        slow.map(([at]) => at),
+      )} (${slow.length > 1 ? 'up to ' : ''}${slowest})`,
+    faulty.length > 0 && `Recovered in the last hour: ${namesOf(now, faulty)}`,
+    versions.length > 1 && `Versions differ: ${versions.join(', ')}`,
+  ].filter((note) => note !== false);
+}
+
+function showDetails(index: number): void {
+  const details = byId('details');
+  const host = overview?.hosts[index];
+  details.hidden = host === undefined;
+  if (host === undefined) return;
+  const { name, address, dnsName, fingerprint, version, path } = host;
+  const { linkCount, fault, addressesInUse, uptimeSeconds } = host;
+  const hour = history.hosts[name ?? ''];
+  const rate = rates.get(name) ?? null;
+  const own = (overview?.workloads ?? []).filter((workload) => workload.host === index);
+  const names = own.slice(0, MAX_OWN_WORKLOADS).map((one) => `${one.name} (${one.address})`);
+  const size = path?.mtu == null ? '' : `, MTU ${path.mtu}`;
+  const facts: readonly (readonly [string, Node | string | null])[] = [
+    ['Problem', fault || null],
+    ['Address', address && copyable(address)],
+    ['DNS name', dnsName && copyable(dnsName)],
+    ['Peer name', name && copyable(name)],
+    ['Key', fingerprint],
+    ['Version', version],
+    ['Uptime', uptimeSeconds === null ? null : formatDuration(1000 * uptimeSeconds)],
+    ['Underlay', path && copyable(path.underlay)],
+    ['Traffic', rate && `${rateText(rate.sent)} sent, ${rateText(rate.received)} received`],
+    ['Path', path && `${path.overlay}, ${path.encrypted ? '' : 'not '}encrypted${size}`],
+    ['Connections', hostsText(linkCount)],
+    ['Addresses in use', addressesInUse === null ? null : String(addressesInUse)],
+    ['Workloads', names.join(', ') || 'none with a name'],
+  ];
+  show(details, [
+    html('h2', {}, host.nickname),
+    html(
+      'dl',
+      {},
+      ...facts.flatMap(([term, text]) =>
+        text === null ? [] : [html('dt', {}, term), html('dd', {}, text)],
+      ),
+    ),
+    ...(hour === undefined ? [] : hourCharts(hour)),
+  ]);
+}
+
+async function ask(path: string): Promise<unknown> {
+  const response = await fetch(path, { signal: AbortSignal.timeout(10_000) });
+  if (!response.ok) throw new Error(await response.text());
+  return await response.json();
+}
+
+async function refresh(): Promise<void> {
+  // A tab in the background costs the router less, and its title stays true.
+  const isResting = document.hidden && performance.now() - lastMs < HIDDEN_INTERVAL_MS;
+  if (isResting && overview !== null) return void setTimeout(refresh, INTERVAL_MS);
+  try {
+    const next = (await ask('/overview')) as Overview;
+    const nowMs = performance.now();
+    const [, ...others] = next.hosts;
+    const isNew = others.some(({ name }) => name !== null && !(name in history.hosts));
+    // In a large network it is long.
+    if (overview === null || nowMs - historyMs > HISTORY_INTERVAL_MS / (isNew ? 6 : 1)) {
+      history = (await ask('/history')) as NetworkPast;
+      historyMs = nowMs;
+    }
+    if (overview !== null) rates = ratesBetween(overview, next, (nowMs - lastMs) / 1000);
+    [overview, lastMs] = [next, nowMs];
+    distances.update(next.hosts, history.roundTrips);
+    render();
+  } catch {
+    byId('summary').textContent = 'The router does not answer; what you see below is old';
+    byId('summary').className = 'fault';
+  }
+  setTimeout(refresh, INTERVAL_MS);
+}
+
+function choose(element: Element | null): void {
+  const index = element?.closest('[data-host]')?.getAttribute('data-host');
+  const host = overview?.hosts[Number(index ?? -1)];
+  if (host === undefined) return;
+  chosen = idOf(host) === chosen ? null : idOf(host);
+  render();
+  byId('details').scrollIntoView({ block: 'nearest' });
+}
+
+/** Browsers have `navigator.clipboard` only for HTTPS and localhost. */
+function copy(button: Element): void {
+  getSelection()?.selectAllChildren(button);
+  if (!document.execCommand('copy')) return;
+  getSelection()?.removeAllRanges();
+  button.setAttribute('title', 'Copied');
+}
+
+document.addEventListener('click', ({ target }) => {
+  const button = (target as Element).closest('.copy');
+  if (button !== null) {
+    copy(button);
+    return;
+  }
+  const list = (target as Element).closest('[data-all]')?.getAttribute('data-all') ?? null;
+  if (list === null) choose(target as Element);
+  else {
+    showAll(list);
+    render();
+  }
+});
+map.addEventListener('keydown', (event) => {
+  const node = (event.target as Element).closest('[data-host]');
+  if (node === null) return;
+  const step = { ArrowRight: 1, ArrowDown: 1, ArrowLeft: -1, ArrowUp: -1 }[event.key];
+  if (event.key === 'Enter' || event.key === ' ') choose(node);
+  else if (step === undefined) return;
+  else {
+    const all = [...map.querySelectorAll<SVGElement>('[data-host]')];
+    all[(all.indexOf(node as SVGElement) + step + all.length) % all.length]?.focus();
+  }
+  event.preventDefault();
+});
+document.addEventListener('keydown', (event) => {
+  if (event.key === '/' && document.activeElement !== search) {
+    search.focus();
+    event.preventDefault();
+  }
+});
+search.addEventListener('input', render);
+// The matrix is painted.
+matchMedia('(prefers-color-scheme: dark)').addEventListener('change', render);
+new ResizeObserver(render).observe(place);
+void refresh();

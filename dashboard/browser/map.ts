@@ -1,0 +1,151 @@
+/** The map: hosts on a ring, connections between them, traffic as the width of a line. */
+import { LinkState, type Overview, type OverviewHost } from '../../api/overview.js';
+import { type Rates, STATE_TEXTS, timeText } from '../../api/overview-texts.js';
+import { show, svg } from './elements.js';
+import { arrange, LABEL_GAP_PX, type Place } from './layout.js';
+
+/** How far lines stay away from the centre. */
+const BEND = 0.4;
+/** Room for a name and what belongs to it. */
+const MIN_NAME_PX = 80;
+const MAX_NAME_PX = 150;
+const FONT = '13px system-ui, sans-serif';
+const pen = document.createElement('canvas').getContext('2d');
+
+function widthOf(text: string, font = FONT): number {
+  if (pen === null) return 8 * text.length;
+  pen.font = font;
+  return pen.measureText(text).width;
+}
+
+/** @returns the text, or what of it fits. The names of hosts often differ at their end only. */
+export function shorten(text: string, pixels: number, font = FONT): string {
+  let short = text;
+  for (let kept = text.length >> 1; kept > 0 && widthOf(short, font) > pixels; kept--) {
+    short = `${text.slice(0, kept)}…${text.slice(-kept)}`;
+  }
+  return short;
+}
+
+export interface MapState {
+  readonly width: number;
+  /** Index of the chosen host, or null. */
+  readonly chosen: number | null;
+  /** Hosts that match the search; null: nothing is searched. */
+  readonly found: ReadonlySet<number> | null;
+  readonly rates: ReadonlyMap<string | null, Rates>;
+}
+
+export function drawMap(map: Element, overview: Overview, state: MapState): void {
+  const { width, chosen, found } = state;
+  const { hosts } = overview;
+  const texts = hosts.flatMap((host) => [host.nickname, secondLineOf(host)]);
+  const longest = Math.max(...texts.map((text) => widthOf(text)));
+  const wanted = Math.min(Math.max(longest + LABEL_GAP_PX, MIN_NAME_PX), MAX_NAME_PX);
+  const names = Math.min(wanted, 0.3 * width);
+  // A host alone sees where the next one will be.
+  const count = Math.max(2, hosts.length);
+  const { top, height, places } = arrange(count, width, names);
+  map.setAttribute('viewBox', `${-width / 2} ${top} ${width} ${height}`);
+  map.setAttribute('height', String(Math.ceil(height)));
+  const nodes = hosts.map((host, index) =>
+    svg(
+      'g',
+      {
+        class: `${host.level} ${host.state}${found?.has(index) === false ? ' faded' : ''}`,
+        transform: `translate(${places[index]?.x} ${places[index]?.y})`,
+        role: 'option',
+        'data-key': `map-${host.name ?? host.nickname}`,
+        'data-host': index,
+        // One stop for the tab key; arrow keys move on.
+        tabindex: index === (chosen ?? 0) ? 0 : -1,
+        'aria-selected': `${index === chosen}`,
+        'aria-label': `${host.nickname}, ${measureOf(host)}`,
+      },
+      svg('title', {}, `${host.nickname}: ${measureOf(host)}`),
+      ...markOf(host.level, host.state),
+      ...labelOf(host, places[index] as Place, names),
+    ),
+  );
+  map.classList.toggle('choosing', chosen !== null);
+  const next = hosts.length === 1 ? nextHost(places) : [];
+  show(map, [...linesOf(overview, places, state), ...next, ...nodes]);
+}
+
+/** What matters most about a host, in two words. */
+function measureOf({ state, path }: OverviewHost): string {
+  if (state === 'lossy') return `${path?.lossPercent} % loss`;
+  if (path === null || path.milliseconds === null) return STATE_TEXTS[state];
+  return timeText(path.milliseconds);
+}
+
+const secondLineOf = (host: OverviewHost): string =>
+  host.state === 'self' ? (host.address ?? 'this host') : measureOf(host);
+
+function nextHost([from, to]: readonly Place[]): Element[] {
+  const { x = 0, y = 0 } = to ?? {};
+  return [
+    svg('path', { class: 'next', d: `M${(from?.x ?? 0) + 12} ${y}H${x - 7}` }),
+    svg('circle', { class: 'next', cx: x, cy: y, r: 6 }),
+    svg('text', { class: 'measure', x: x + LABEL_GAP_PX, y: y + 4 }, 'next host'),
+  ];
+}
+
+/** Its form tells as much as its colour. */
+export function markOf(level: string, state: string): Element[] {
+  if (level === 'fault') return [svg('path', { class: 'mark', d: 'M-5 -5L5 5M5 -5L-5 5' })];
+  if (level === 'warning') return [svg('path', { class: 'mark', d: 'M0 -7L7.5 6H-7.5Z' })];
+  if (state !== 'self') return [svg('circle', { class: 'mark', r: 5.5 })];
+  return [svg('circle', { class: 'halo', r: 10 }), svg('circle', { class: 'mark', r: 5.5 })];
+}
+
+function labelOf(host: OverviewHost, { label }: Place, room: number): Element[] {
+  const { x, y, anchor } = label;
+  const [name, second] = [host.nickname, secondLineOf(host)].map((text) =>
+    shorten(text, room - LABEL_GAP_PX),
+  ) as [string, string];
+  return [
+    svg('text', { x, y, 'text-anchor': anchor }, name),
+    svg('text', { x, y: y + 15, 'text-anchor': anchor, class: 'measure' }, second),
+  ];
+}
+
+function linesOf(
+  { hosts, links }: Overview,
+  places: readonly Place[],
+  { chosen, rates }: MapState,
+): Element[] {
+  const working: Element[] = [];
+  const failing: Element[] = [];
+  const direct = new Set<number>();
+  const draw = (from: number, to: number, kind: string): void => {
+    const [a, b] = [places[from], places[to]] as [Place, Place];
+    if (from === 0 || to === 0) direct.add(from + to);
+    const { sent = 0, received = 0 } = rates.get(hosts[from + to]?.name ?? null) ?? {};
+    const load = from === 0 || to === 0 ? sent + received : 0;
+    // One step for each tenfold from 10 kbit/s on.
+    const width = 1 + Math.max(0, Math.floor(Math.log10(load + 1) - 3));
+    const isChosen = from === chosen || to === chosen;
+    (kind === 'works' ? working : failing).push(
+      svg('path', {
+        class: `link ${kind}${isChosen ? ' chosen' : ''}`,
+        'stroke-width': kind === 'works' ? width : 2.5,
+        d: `M${a.x} ${a.y}Q${BEND * (a.x + b.x)} ${BEND * (a.y + b.y)} ${b.x} ${b.y}`,
+      }),
+    );
+  };
+  for (let at = 0; at < links.length; at += 3) {
+    const [from, to, state] = links.slice(at, at + 3) as [number, number, number];
+    const other = hosts[from + to];
+    const isOurs = from === 0 || to === 0;
+    if (isOurs && other?.level === 'warning') draw(from, to, 'warning');
+    else draw(from, to, state === LinkState.works ? 'works' : 'warning');
+  }
+  for (const [index, { level, path }] of hosts.entries()) {
+    if (index === 0 || direct.has(index)) continue;
+    if (level === 'fault') draw(0, index, 'fault');
+    else if (path !== null) draw(0, index, level === 'warning' ? 'warning' : 'works');
+  }
+  // What fails lies above the rest.
+  return [...working, ...failing];
+}

@@ -1,0 +1,108 @@
+/** Whether the network is well, and if not, what is wrong and where. */
+import { type JudgedHost, LEVELS, type Level } from '../api/host-health.js';
+import { LinkState, type Overview, type OverviewProblem } from '../api/overview.js';
+
+/** Of a network in two halves, each link between them fails. */
+const MAX_PROBLEMS = 20;
+
+/**
+ * Hosts with the same fault share a problem. BOUNDED by MAX_PROBLEMS.
+ * @param links as in the overview, those that work or not
+ * @param warnings of this host, each with its own remedy
+ */
+export function findProblems(
+  hosts: readonly JudgedHost[],
+  links: readonly number[],
+  warnings: readonly string[],
+): OverviewProblem[] {
+  const problems = new Map<string, OverviewProblem & { readonly hosts: number[] }>();
+  const add = (level: Level, host: readonly number[], text: string, fix: string | null): void => {
+    const known = problems.get(text);
+    if (known === undefined) problems.set(text, { level, hosts: [...host], text, fix });
+    else known.hosts.push(...host);
+  };
+  for (const [index, { level, fault, fix }] of hosts.entries()) {
+    if (level !== 'ok') add(level, [index], fault, fix);
+  }
+  for (const [from, to] of oneWayLinks(links)) {
+    const text = `one-way connection to ${hosts[to]?.nickname}`;
+    add('warning', [from], text, `run 'weave doctor' on ${hosts[from]?.nickname}`);
+  }
+  for (const text of warnings) add('warning', [0], text, null);
+  return [...problems.values()]
+    .sort((a, b) => LEVELS.indexOf(b.level) - LEVELS.indexOf(a.level))
+    .slice(0, MAX_PROBLEMS);
+}
+
+/**
+ * The worst alone: the rest is among the problems.
+ * @param notReady as in `buildOverview` @param warnings how many problems of this host there are
+ */
+export function summarize(
+  hosts: readonly JudgedHost[],
+  links: readonly number[],
+  notReady: string | null,
+  warnings: number,
+): Overview['summary'] {
+  const network = summarizeNetwork(hosts, links, notReady);
+  if (warnings === 0 || network.level !== 'ok') return network;
+  const count = warnings === 1 ? '1 warning' : `${warnings} warnings`;
+  return { level: 'warning', text: `${network.text}; ${count}` };
+}
+
+function summarizeNetwork(
+  hosts: readonly JudgedHost[],
+  links: readonly number[],
+  notReady: string | null,
+): Overview['summary'] {
+  const others = hosts.slice(1);
+  const at = (wanted: Level): number => others.filter(({ level }) => level === wanted).length;
+  const [faulty, poor] = [at('fault'), at('warning')];
+  const count = hosts.length;
+  if (faulty > 0 && faulty === others.length) {
+    const whom = faulty === 1 ? 'the other host' : `any of the ${faulty} other hosts`;
+    return { level: 'fault', text: `This host can't reach ${whom}` };
+  }
+  if (notReady !== null) return { level: 'fault', text: `This host isn't ready: ${notReady}` };
+  if (faulty > 0) return { level: 'fault', text: `${faulty} of ${count} hosts can't be reached` };
+  const connecting = others.filter(({ state }) => state === 'connecting').length;
+  if (connecting > 0 && connecting === poor) {
+    const text = `Connecting to ${connecting === 1 ? 'another host' : `${connecting} hosts`}`;
+    return { level: 'warning', text };
+  }
+  if (poor > 0) {
+    const text = `${poor} of ${count} hosts ${poor === 1 ? 'has' : 'have'} a poor connection`;
+    return { level: 'warning', text };
+  }
+  const { length: oneWay } = oneWayLinks(links);
+  if (oneWay > 0) {
+    const what = oneWay === 1 ? '1 connection' : `${oneWay} connections`;
+    return {
+      level: 'warning',
+      text: `${what} between other hosts ${oneWay === 1 ? 'works' : 'work'} in one direction only`,
+    };
+  }
+  if (count === 1) return { level: 'ok', text: 'Ready for a second host' };
+  // On purpose, else it would be a fault.
+  const stopped = others.filter(({ state }) => state === 'stopped').length;
+  const running = count - stopped;
+  if (running === 1) {
+    const others = stopped === 1 ? 'The other host is' : `The ${stopped} other hosts are`;
+    return { level: 'ok', text: `${others} stopped` };
+  }
+  if (stopped > 0) return { level: 'ok', text: `${running} of ${count} hosts run, all connected` };
+  return { level: 'ok', text: `${count === 2 ? 'Both' : `All ${count}`} hosts are connected` };
+}
+
+/**
+ * Between other hosts; those of this host are judged as such. Where no data passes at all, others
+ * relay it, which is no problem.
+ */
+function oneWayLinks(links: readonly number[]): (readonly [from: number, to: number])[] {
+  const found: [number, number][] = [];
+  for (let at = 0; at < links.length; at += 3) {
+    const [from, to, state] = links.slice(at, at + 3) as [number, number, number];
+    if (state === LinkState.oneWay && from !== 0 && to !== 0) found.push([from, to]);
+  }
+  return found;
+}

@@ -1,0 +1,77 @@
+/**
+ * Payloads of the original's gossip channel for names, `nameserver`, which carries IPv4 addresses.
+ * Source: docs/reference/weavedns.md 4.1.
+ *
+ *   {Timestamp, Entries: [{ContainerID, Origin, Addr, Hostname, Version, Tombstone}]}
+ */
+import { GobDecoder, GobEncoder, gob } from '../../core/gob/index.js';
+import { formatIpv4, type Ipv4, parseIpv4 } from '../../core/ipv4.js';
+import type { PeerName } from '../../core/peer-name.js';
+import { MAX_VERSION, type NameEntry, orderOnWire } from '../name-entry.js';
+
+export interface NamesMessage {
+  /** Clock of the sender, Unix seconds. */
+  readonly timestamp: number;
+  readonly entries: readonly NameEntry[];
+}
+
+/** The longest valid name has 254 characters; nobody can query a longer one. */
+export const MAX_HOSTNAME_CHARS = 254;
+/** Container ids have 64 characters, namespace paths a few more. */
+export const MAX_CONTAINER_ID_CHARS = 1024;
+
+const addressEntry = gob.struct('Entry', {
+  ContainerID: gob.string,
+  Origin: gob.uint48,
+  Addr: gob.uint32,
+  Hostname: gob.string,
+  Version: gob.int53,
+  Tombstone: gob.int53,
+});
+const addressMessage = gob.struct('GossipData', {
+  Timestamp: gob.int53,
+  Entries: gob.slice(addressEntry, 'Entries'),
+});
+
+type WireEntry = gob.ValueOf<typeof addressEntry>;
+
+const isUsable = ({ Hostname, ContainerID, Version }: WireEntry): boolean =>
+  Hostname.length <= MAX_HOSTNAME_CHARS &&
+  ContainerID.length <= MAX_CONTAINER_ID_CHARS &&
+  Version <= MAX_VERSION;
+
+export const addressCodec = {
+  channel: 'nameserver',
+  carries: ({ type }: NameEntry): boolean => type === 'A',
+  encode({ timestamp, entries }: NamesMessage): Uint8Array {
+    const Entries = [...entries].sort(orderOnWire).map((entry) => ({
+      ContainerID: entry.containerId,
+      Origin: entry.origin,
+      Addr: parseIpv4(entry.data),
+      Hostname: entry.hostname,
+      Version: entry.version,
+      Tombstone: entry.tombstone,
+    }));
+    return new GobEncoder().encode(addressMessage, { Timestamp: timestamp, Entries }).finish();
+  },
+  /**
+   * @returns the entries, and how many were skipped because they exceed a limit above.
+   * @throws {DecodeError} codes of gob
+   */
+  decode(payload: Uint8Array): NamesMessage & { readonly unusable: number } {
+    const { Timestamp, Entries } = new GobDecoder(payload).next(addressMessage);
+    const usable = Entries.filter(isUsable);
+    const entries = usable.map(
+      (wire): NameEntry => ({
+        hostname: wire.Hostname,
+        origin: wire.Origin as PeerName,
+        containerId: wire.ContainerID,
+        version: wire.Version,
+        tombstone: wire.Tombstone,
+        type: 'A',
+        data: formatIpv4(wire.Addr as Ipv4),
+      }),
+    );
+    return { timestamp: Timestamp, entries, unusable: Entries.length - usable.length };
+  },
+};

@@ -1,0 +1,384 @@
+/**
+ * Connects container engines with the router: serves the Docker network plugin and the API proxy,
+ * and tells the parts below what happens to containers.
+ *
+ *   engine ── plugin socket ──> network driver, IPAM driver ──> bridge, allocator
+ *   book of workloads ── container started, renamed, removed ──> joined containers, leases
+ */
+import type { Clock } from '../core/clock.js';
+import type { Complaints } from '../core/complaints.js';
+import { errorCode, errorText, WeaveError } from '../core/errors.js';
+import { editFile } from '../core/io/edit-file.js';
+import { offer } from '../core/io/optional-listeners.js';
+import type { Checks } from '../core/io/periodic-checks.js';
+import { type Cidr, formatCidr, type Ip, parseCidr } from '../core/ip.js';
+import type { Logger } from '../core/log.js';
+import { SerialQueue } from '../core/serial-queue.js';
+import type { HostNetwork } from '../host/host-network.js';
+import type { HostModules } from '../host/linux/host-modules.js';
+import type { AddressService } from '../workloads/addresses/address-service.js';
+import type { NameService } from '../workloads/names/name-service.js';
+import type { ContainerNaming } from '../workloads/names/options.js';
+import { addressOf } from '../workloads/names/workload-names.js';
+import type { BookRunner, WorkloadListener } from '../workloads/registry/book-runner.js';
+import type { Connector } from '../workloads/registry/connect.js';
+import type { ContainerEvent } from '../workloads/registry/engine-api.js';
+import type { StoredLease, WorkloadStore } from '../workloads/registry/workload-store.js';
+import { DockerEngines } from './docker-engines.js';
+import { KernelEndpointLinks } from './endpoint-links.js';
+import { EngineNetworks, LOCAL_DRIVER } from './engine-networks.js';
+import { IpamDriver } from './ipam-driver.js';
+import { JoinedContainers } from './joined-containers.js';
+import { type Lease, Leases } from './leases.js';
+import { OriginalContainers } from './legacy/containers.js';
+import { NetworkDriver } from './network-driver.js';
+import type { DockerConfig, ProxyConfig } from './options.js';
+import type { PluginCounters } from './plugin-app.js';
+import { PluginSocket } from './plugin-server.js';
+import { ProxyService } from './proxy-service.js';
+import { Reconnections } from './reconnections.js';
+import type { DockerReportInput } from './report.js';
+
+export interface DockerServiceOptions {
+  readonly config: DockerConfig;
+  readonly bridge: string;
+  readonly engineSockets: readonly string[];
+  /** How names are derived from containers; null: the name service is off. */
+  readonly naming: ContainerNaming | null;
+}
+
+export interface DockerServiceModules {
+  readonly host: HostNetwork;
+  readonly hostModules: HostModules;
+  readonly connector: Connector;
+  readonly workloads: BookRunner;
+  readonly workloadStore: WorkloadStore;
+  /** The socket of the driver "weave", if it was opened before everything else. */
+  readonly opened: PluginSocket | null;
+  /** null: off. */
+  readonly ipam: AddressService | null;
+  /** null: off. */
+  readonly names: NameService | null;
+  readonly clock: Clock;
+  readonly complaints: Complaints;
+  readonly checks: Checks;
+  readonly log: Logger;
+}
+
+const CHECK_INTERVAL_MS = 1000;
+const RETRY_INTERVAL_MS = 15_000;
+
+export class DockerService implements WorkloadListener {
+  readonly #options: DockerServiceOptions;
+  readonly #modules: DockerServiceModules;
+  readonly #engines: DockerEngines;
+  readonly #links: KernelEndpointLinks;
+  readonly #leases: Leases;
+  readonly #ipam: IpamDriver;
+  readonly #network: NetworkDriver;
+  readonly #networks: EngineNetworks;
+  readonly #joined: JoinedContainers;
+  readonly #former: OriginalContainers;
+  readonly #reconnections: Reconnections;
+  readonly #queue = new SerialQueue();
+  #listening: PluginSocket[] = [];
+  #proxy: ProxyService | null = null;
+  #endChecks = (): void => {};
+  #isEnding = false;
+  #isOffered = false;
+  readonly counters: PluginCounters & Record<string, number> = {
+    'docker-requests': 0,
+    'docker-request-failures': 0,
+  };
+
+  /** @throws {SysError} */
+  constructor(options: DockerServiceOptions, modules: DockerServiceModules) {
+    this.#options = options;
+    this.#modules = modules;
+    const { config, bridge, engineSockets } = options;
+    const { host, hostModules, connector, workloads, workloadStore, ipam, names } = modules;
+    const { clock, complaints, log } = modules;
+    const onChange = (): void => workloadStore.touch();
+    this.#leases = new Leases(heldLeases(workloadStore.loaded.leases, ipam), clock, onChange);
+    workloadStore.keep('leases', () => this.#leases.list().map(storedLease));
+    const engines = new DockerEngines(engineSockets);
+    this.#engines = engines;
+    this.#links = new KernelEndpointLinks(bridge, { ...hostModules, connector });
+    this.#ipam = new IpamDriver({
+      addresses: ipam,
+      leases: this.#leases,
+      findStarting: (ids) => this.#engines.findStarting(ids),
+      isPresent: (address) => this.#isPresent(address),
+      after: (ms) => AbortSignal.timeout(ms),
+      onReleased: (lease) => this.#removeNames(lease),
+      log,
+    });
+    const defaultSubnet = config.meshSocket === null ? null : (ipam?.defaultSubnet ?? null);
+    this.#networks = new EngineNetworks(
+      { managed: config.managed, defaultSubnet: defaultSubnet && formatCidr(defaultSubnet) },
+      workloadStore.loaded.networks,
+      { engines, onChange, clock, complaints, log },
+    );
+    workloadStore.keep('networks', () => this.#networks.list());
+    this.#joined = new JoinedContainers({
+      engines,
+      leases: this.#leases,
+      links: this.#links,
+      host,
+      workloads,
+      names,
+      twins: hostModules.twins,
+    });
+    this.#former = new OriginalContainers(config.proxy?.isDefault ?? true, {
+      engines,
+      workloads,
+      complaints,
+    });
+    this.#reconnections = new Reconnections(workloadStore.loaded.reconnections, {
+      engines,
+      complaints,
+      save: async () => {
+        workloadStore.touch();
+        await workloadStore.saved();
+      },
+    });
+    workloadStore.keep('reconnections', () => this.#reconnections.list());
+    this.#network = new NetworkDriver({
+      leases: this.#leases,
+      ipam: this.#ipam,
+      links: this.#links,
+      editFile: (path, edit) => editFile(path, edit),
+      networks: this.#networks,
+      twins: hostModules.twins,
+      log,
+    });
+  }
+
+  /** Once everything else works: engines may have waited for the plugin. */
+  async start(): Promise<void> {
+    const { workloads, checks } = this.#modules;
+    await this.#dropLost();
+    const { managed } = this.#options.config;
+    if (managed !== null || this.#engines.areExpected()) await this.#serveAll();
+    workloads.subscribe(this);
+    const stops = [
+      checks.every(CHECK_INTERVAL_MS, 'containers on Docker networks', async () => {
+        if (this.#networks.hasLost()) await this.#prepareNetworks();
+        await this.#joined.settleAll();
+      }),
+      checks.every(RETRY_INTERVAL_MS, 'containers off their Docker network', () =>
+        this.#reconnections.retry(),
+      ),
+    ];
+    this.#endChecks = () => {
+      for (const stop of stops) stop();
+    };
+    // The engine may already have been listed. Not awaited: it may call the plugin meanwhile.
+    void workloads.handleListed();
+  }
+
+  async stop(): Promise<void> {
+    this.#isEnding = true;
+    this.#endChecks();
+    await this.#proxy?.stop();
+    this.#proxy = null;
+    await Promise.all(this.#listening.splice(0).map((one) => one.close()));
+  }
+
+  /** For `weave reset`: removes our networks from all engines, which need the plugin for it. */
+  async discard(): Promise<void> {
+    // They would create a network again.
+    this.#isEnding = true;
+    this.#endChecks();
+    if (this.#isServing) await this.#networks.removeAll(await this.#engines.present());
+    await this.stop();
+  }
+
+  /**
+   * A container on a Docker network gets another address, which only its engine can give it.
+   * @returns the new one; null: no engine gave it this one. @throws {WeaveError}
+   */
+  async renumber(address: Ip): Promise<string | null> {
+    const { endpoint, container, isReleased } = this.#leases.at(address) ?? {};
+    // Its container is stopped, and would start with the address that another host has.
+    if (isReleased === true) await this.#ipam.drop(address);
+    if (endpoint == null || container == null) return null;
+    const { network } = endpoint;
+    for (const socket of await this.#engines.present()) {
+      if ((await this.#engines.idOf(socket, container.id)) === null) continue;
+      const aliases = (await this.#engines.aliases(container.id)).get(network) ?? [];
+      // Else the address would be kept for the container.
+      const release = (): Promise<void> => this.#ipam.drop(address);
+      const plan = { engine: socket, container, network, aliases };
+      await this.#reconnections.start(plan, release);
+      const lease = this.#leases.list().findLast((one) => one.endpoint?.network === network);
+      await this.#joined.settleAll();
+      return lease === undefined ? null : formatCidr(lease.cidr);
+    }
+    return null;
+  }
+
+  report(): DockerReportInput {
+    const { config } = this.#options;
+    const used = this.#leases.list().filter(({ isReleased }) => !isReleased);
+    return {
+      plugin: this.#isServing ? config : null,
+      proxy: this.#proxy === null ? null : [this.#proxy.address],
+      containers: [...new Set(used.flatMap(({ container }) => container?.name ?? []))].sort(),
+      reservedAddresses: this.#leases.list().length - used.length,
+    };
+  }
+
+  handleContainer({ kind, id, formerName }: ContainerEvent): void {
+    const listAgain = (): void => {
+      void this.handleContainersListed().catch((error) => this.#logFailure(error));
+    };
+    if (kind === 'started') {
+      void this.#joined.settleAll().catch((error) => this.#logFailure(error));
+      // Weave Net 2 attached its containers at each start, and they wait for it.
+      if (this.#modules.workloads.book.isDetached(id)) listAgain();
+    } else if (kind === 'destroyed') {
+      void this.#ipam.forget(id).catch((error) => this.#logFailure(error));
+      if (this.#former.hasRouter) listAgain();
+    } else if (kind === 'renamed') {
+      void this.#joined.settleAll(id).catch((error) => this.#logFailure(error));
+      if (formerName === undefined) return;
+      void this.#joined.rename(id, formerName).catch((error) => this.#logFailure(error));
+    }
+  }
+
+  /** An engine was reached, perhaps after a time without events. */
+  async handleContainersListed(): Promise<void> {
+    await this.#queue.run('engine', async () => {
+      const sockets = await this.#engines.present();
+      // The plugin's sockets may belong to the next router by now.
+      if (this.#isEnding) return;
+      if (sockets.length > 0 && !this.#isServing) await this.#serveAll();
+      else this.#proxy?.openToUsersOfEngine();
+      if (this.#isServing) await this.#networks.prepare(sockets);
+      await this.#releaseMissed();
+      // The containers of this version are more important.
+      await this.#former.follow().catch((error) => this.#logFailure(error));
+    });
+  }
+
+  get #isServing(): boolean {
+    return this.#listening.length > 0;
+  }
+
+  /** Interfaces do not survive a restart of the host, and engines don't always tell. */
+  async #dropLost(): Promise<void> {
+    for (const { cidr, endpoint, isForeign } of this.#leases.list()) {
+      const isLost = endpoint !== null && !this.#links.exists(endpoint.id);
+      if (isForeign && isLost) await this.#ipam.drop(cidr.address);
+    }
+  }
+
+  async #serveAll(): Promise<void> {
+    const { meshSocket, globalSocket, proxy } = this.#options.config;
+    if (this.#isOffered) return;
+    this.#isOffered = true;
+    const serve = (path: string, scope: 'local' | 'global') => () => this.#serve(path, scope);
+    if (meshSocket !== null) {
+      await offer('plugin-mesh-socket', serve(meshSocket, 'local'), this.#modules);
+    }
+    if (globalSocket !== null) {
+      await offer('plugin-socket', serve(globalSocket, 'global'), this.#modules);
+    }
+    const { ipam } = this.#modules;
+    if (proxy === null || meshSocket === null || ipam === null) return;
+    if (this.#options.engineSockets.length === 0) return;
+    await offer('proxy', () => this.#startProxy(proxy, ipam.defaultSubnet), this.#modules);
+  }
+
+  async #startProxy(proxy: ProxyConfig, defaultSubnet: Cidr): Promise<void> {
+    if (this.#isEnding) return;
+    // It connects containers with networks of the plugin.
+    if (!this.#isServing)
+      throw new WeaveError('plugin-missing', 'the Docker network plugin is off');
+    const { engineSockets, naming } = this.#options;
+    const { names, workloads, log } = this.#modules;
+    const [present] = await this.#engines.present();
+    const service = new ProxyService(proxy, present ?? (engineSockets[0] as string), {
+      engines: this.#engines,
+      workloads,
+      names,
+      naming,
+      log,
+      defaultSubnet,
+      driver: LOCAL_DRIVER,
+    });
+    this.#proxy = service;
+    try {
+      await service.start();
+    } catch (error) {
+      this.#proxy = null;
+      await service.stop();
+      throw error;
+    }
+  }
+
+  async #serve(path: string, scope: 'local' | 'global'): Promise<void> {
+    if (this.#isEnding) return;
+    const { log } = this.#modules;
+    const ipam = scope === 'local' ? this.#ipam : null;
+    const opened = scope === 'global' ? this.#modules.opened : null;
+    const socket = opened ?? (await PluginSocket.listen(path));
+    this.#listening.push(socket);
+    socket.serve({ scope }, { network: this.#network, ipam, counters: this.counters, log });
+    log.info('serving the Docker network plugin', { socket: path });
+  }
+
+  async #prepareNetworks(): Promise<void> {
+    await this.#queue.run('engine', async () => {
+      await this.#networks.prepare(await this.#engines.present());
+    });
+  }
+
+  /** Containers may have stopped or gone without the engine reaching this plugin. */
+  async #releaseMissed(): Promise<void> {
+    const { host, workloads } = this.#modules;
+    const known = this.#leases.list().filter(({ container }) => container !== null);
+    if (known.length === 0) return;
+    const attachments = await host.attachments();
+    const present = new Set(attachments.flatMap(({ cidrs }) => cidrs.map(addressOf)));
+    for (const { cidr, container, endpoint, isReleased } of known) {
+      const { address } = cidr;
+      const state = workloads.containerState(container?.id ?? '', container?.engine);
+      const isUsed = present.has(address) || this.#leases.isNew(address);
+      if (state === null || state === 'running' || (isUsed && !isReleased)) continue;
+      if (endpoint !== null) await this.#links.remove(endpoint.id);
+      if (!isReleased) await this.#ipam.release(address);
+      if (state === 'gone' && container !== null) await this.#ipam.forget(container.id);
+    }
+  }
+
+  #removeNames({ container, cidr }: Lease): void {
+    if (container === null) return;
+    this.#modules.names?.workloadDetached(container.id, [formatCidr(cidr)]);
+  }
+
+  async #isPresent(address: Ip): Promise<boolean> {
+    const start = `${address}/`;
+    const attachments = await this.#modules.host.attachments();
+    return attachments.some(({ cidrs }) => cidrs.some((cidr) => cidr.startsWith(start)));
+  }
+
+  #logFailure(error: unknown): void {
+    this.#modules.log.warn('a container on a Docker network could not be set up completely', {
+      code: errorCode(error),
+      error: errorText(error),
+    });
+  }
+}
+
+/** The allocator may have lost what it had stored: others can have, or get, the address then. */
+const heldLeases = (stored: readonly StoredLease[], ipam: AddressService | null) =>
+  stored
+    .map((lease) => ({ ...lease, cidr: parseCidr(lease.cidr) }))
+    .filter(({ cidr: { address } }) => ipam === null || ipam.runner.holderOf(address) === address);
+
+const storedLease = ({ takenMs: _, cidr, ...lease }: Lease): StoredLease => ({
+  ...lease,
+  cidr: formatCidr(cidr),
+});

@@ -1,0 +1,88 @@
+/** Interfaces for endpoints of container engines, which move them into their containers. */
+import { INTERFACE_PREFIX } from '../api/host-resources.js';
+import { parseCidr } from '../core/ip.js';
+import { parseMac } from '../core/mac.js';
+import { neighbourSettings } from '../host/bridge/sysctls.js';
+import type { HostModules } from '../host/linux/host-modules.js';
+import { ENDPOINT_PORT_PREFIXES } from '../host/linux/interface-names.js';
+import type { Attachment } from '../host/linux/link-state.js';
+import type { Connector } from '../workloads/registry/connect.js';
+import type { EndpointLinks } from './network-driver.js';
+
+/** Characters of an endpoint's id that fit into the name of an interface. */
+const ID_CHARS = 8;
+/** Weave Net 2 used another prefix, and one more character. */
+const [PORT_PREFIX, ORIGINAL_PORT_PREFIX] = ENDPOINT_PORT_PREFIXES;
+const ORIGINAL_ID_CHARS = 9;
+
+type EndpointLinksModules = Pick<HostModules, 'ip' | 'netns' | 'sysctl'> & {
+  readonly connector: Connector;
+};
+
+export class KernelEndpointLinks implements EndpointLinks {
+  readonly #bridge: string;
+  readonly #modules: EndpointLinksModules;
+
+  constructor(bridge: string, modules: EndpointLinksModules) {
+    this.#bridge = bridge;
+    this.#modules = modules;
+  }
+
+  async create(endpoint: string, mac: string | null, mtu: number | null): Promise<string> {
+    const { ip, netns, connector } = this.#modules;
+    // More would not pass the bridge.
+    const isLess = mtu !== null && mtu < (ip.link(netns.host, this.#bridge)?.mtu ?? 0);
+    const { link } = await connector.attach({
+      netns: netns.host,
+      interfaceName: this.farEnd(endpoint),
+      portName: portName(endpoint),
+      alias: '',
+      addresses: [],
+      routes: [],
+      hairpin: false,
+      pod: null,
+      guardsMulticast: false,
+      mac: mac === null ? null : parseMac(mac),
+      mtu: isLess ? mtu : null,
+    });
+    return link.mac;
+  }
+
+  farEnd(endpoint: string): string {
+    return `${INTERFACE_PREFIX}g${endpoint.slice(0, ID_CHARS)}`;
+  }
+
+  async remove(endpoint: string): Promise<void> {
+    const { ip, netns, connector } = this.#modules;
+    const original = ORIGINAL_PORT_PREFIX + endpoint.slice(0, ORIGINAL_ID_CHARS);
+    for (const name of [portName(endpoint), original]) {
+      const port = ip.link(netns.host, name);
+      if (port !== null) await connector.detach(port);
+    }
+  }
+
+  exists(endpoint: string): boolean {
+    const { ip, netns } = this.#modules;
+    return ip.link(netns.host, portName(endpoint)) !== null;
+  }
+
+  /** What engines leave out once the interface is in its container. @param alias for `weave ps` */
+  async complete(
+    { portName, netnsPath, interfaceName, cidrs }: Attachment,
+    alias: string,
+  ): Promise<void> {
+    const { ip, netns, sysctl } = this.#modules;
+    ip.change(netns.host, [{ setLink: portName, alias }]);
+    const inside = netns.open(netnsPath);
+    try {
+      sysctl.writeAll(inside, neighbourSettings(interfaceName, cidrs.map(parseCidr)));
+      await netns.announce(inside, interfaceName);
+    } finally {
+      inside.close();
+    }
+  }
+}
+
+/** The end on the bridge. */
+export const portName = (endpoint: string): string =>
+  `${PORT_PREFIX}${endpoint.slice(0, ID_CHARS)}`;

@@ -1,0 +1,196 @@
+/**
+ * Answers the plugin protocol of container engines: POST requests with JSON. An
+ * error is `{"Err": TEXT}` with status 400 or 500; engines show the text to the user.
+ * Source: docs/reference/docker.md 1 "Routes"; Docker Engine plugin API.
+ */
+import type { RequestListener } from 'node:http';
+import { z } from 'zod';
+import { MAX_BODY_BYTES } from '../api/limits.js';
+import { errorCode, errorText, RequestError, WeaveError } from '../core/errors.js';
+import { answerRoutes, type HttpRoute, send } from '../core/io/http-routes.js';
+import type { Logger } from '../core/log.js';
+import type { IpamDriver } from './ipam-driver.js';
+import type { NetworkDriver } from './network-driver.js';
+
+export interface PluginServerOptions {
+  /** `local`: we coordinate networks between hosts; `global`: the engine's cluster does. */
+  readonly scope: 'local' | 'global';
+}
+
+export interface PluginServerModules {
+  readonly network: NetworkDriver;
+  /** null: the engine allocates addresses itself. */
+  readonly ipam: IpamDriver | null;
+  readonly counters: PluginCounters;
+  readonly log: Logger;
+}
+
+export interface PluginCounters {
+  'docker-requests': number;
+  'docker-request-failures': number;
+}
+
+const CONTENT_TYPE = 'application/vnd.docker.plugins.v1.2+json';
+
+/** Go's encoder writes null or leaves fields out for empty values. */
+const text = z
+  .string()
+  .max(4096)
+  .nullish()
+  .transform((value) => value ?? '');
+const options = z
+  .record(z.string(), z.unknown())
+  .nullish()
+  .transform((value) => value ?? {});
+const id = (expected: string) =>
+  z.string({ error: expected }).regex(/^[0-9A-Za-z]{9,128}$/, expected);
+const NetworkID = id('expected the id of a network');
+/** The names of interfaces are made of it. */
+const EndpointID = id('expected the id of an endpoint');
+
+const endpoint = z.object({ NetworkID, EndpointID });
+const createNetwork = z.object({ NetworkID, Options: options });
+const createEndpoint = endpoint.extend({
+  Interface: z
+    .object({
+      Address: text,
+      AddressIPv6: text,
+      MacAddress: text.refine((mac) => mac === '' || /^([0-9a-f]{2}:){5}[0-9a-f]{2}$/i.test(mac), {
+        error: 'expected a MAC address like 0e:77:0a:20:00:01',
+      }),
+    })
+    .nullish()
+    .transform((value) => value ?? null),
+  Options: options,
+});
+const join = endpoint.extend({ SandboxKey: text });
+const requestPool = z.object({ Pool: text, SubPool: text, V6: z.boolean().nullish() });
+const address = z.object({ PoolID: text, Address: text });
+const requestAddress = address.extend({ Options: options });
+
+type Handler = (body: unknown) => object | null | Promise<object | null>;
+
+/** @param schema describes the body; `work` returns the answer. */
+function handler<T>(schema: z.ZodType<T>, work: (body: T) => ReturnType<Handler>): Handler {
+  return (body) => {
+    const result = schema.safeParse(body ?? {});
+    if (result.success) return work(result.data);
+    const issues = result.error.issues.map(({ path, message }) =>
+      path.length === 0 ? message : `${path.join('.')}: ${message}`,
+    );
+    throw new RequestError('request-invalid', issues.join('; '));
+  };
+}
+
+function networkRoutes(network: NetworkDriver, scope: string): Record<string, Handler> {
+  return {
+    '/NetworkDriver.GetCapabilities': () => ({ Err: '', Scope: scope, ConnectivityScope: '' }),
+    '/NetworkDriver.CreateNetwork': handler(createNetwork, (request) => {
+      network.createNetwork(request);
+      return {};
+    }),
+    '/NetworkDriver.DeleteNetwork': handler(z.object({ NetworkID }), (request) => {
+      network.deleteNetwork(request.NetworkID);
+      return {};
+    }),
+    '/NetworkDriver.AllocateNetwork': handler(z.object({ Options: options }), ({ Options }) => ({
+      Err: '',
+      Options,
+    })),
+    '/NetworkDriver.FreeNetwork': () => ({}),
+    '/NetworkDriver.CreateEndpoint': handler(createEndpoint, async (request) => ({
+      Err: '',
+      Interface: await network.createEndpoint(request, request.Interface, request.Options),
+    })),
+    '/NetworkDriver.Join': handler(join, (request) => ({
+      Err: '',
+      ...network.join(request, request.SandboxKey),
+    })),
+    '/NetworkDriver.EndpointOperInfo': () => ({ Err: '', Value: {} }),
+    '/NetworkDriver.Leave': handler(endpoint, (request) => {
+      network.leave(request.EndpointID);
+      return {};
+    }),
+    '/NetworkDriver.DeleteEndpoint': handler(endpoint, async (request) => {
+      await network.deleteEndpoint(request.EndpointID);
+      return {};
+    }),
+    // Nodes that join or leave the engine's cluster; and ports that its own proxy publishes.
+    '/NetworkDriver.DiscoverNew': () => ({}),
+    '/NetworkDriver.DiscoverDelete': () => ({}),
+    '/NetworkDriver.ProgramExternalConnectivity': () => ({}),
+    '/NetworkDriver.RevokeExternalConnectivity': () => ({}),
+  };
+}
+
+function ipamRoutes(ipam: IpamDriver): Record<string, Handler> {
+  return {
+    '/IpamDriver.GetCapabilities': () => ({
+      RequiresMACAddress: false,
+      RequiresRequestReplay: false,
+    }),
+    '/IpamDriver.GetDefaultAddressSpaces': () => ({
+      LocalDefaultAddressSpace: 'weavelocal',
+      GlobalDefaultAddressSpace: 'weaveglobal',
+    }),
+    '/IpamDriver.RequestPool': handler(requestPool, (request) =>
+      ipam.requestPool({ ...request, V6: request.V6 === true }),
+    ),
+    '/IpamDriver.ReleasePool': () => ({}),
+    '/IpamDriver.RequestAddress': handler(requestAddress, async (request) => ({
+      Address: await ipam.requestAddress(request),
+      Data: {},
+    })),
+    '/IpamDriver.ReleaseAddress': handler(address, async (request) => {
+      await ipam.releaseAddress(request);
+      return {};
+    }),
+  };
+}
+
+function parseBody(text: string): unknown {
+  try {
+    return JSON.parse(text);
+  } catch (error) {
+    throw new RequestError('request-invalid', `the request is not JSON: ${errorText(error)}`);
+  }
+}
+
+/** Answers the requests of an engine. */
+export function answerEngine(
+  { scope }: PluginServerOptions,
+  { network, ipam, counters, log }: PluginServerModules,
+): RequestListener {
+  const implemented = ipam === null ? ['NetworkDriver'] : ['NetworkDriver', 'IpamDriver'];
+  const handlers: Record<string, Handler> = {
+    '/Plugin.Activate': () => ({ Implements: implemented }),
+    ...networkRoutes(network, scope),
+    ...(ipam === null ? {} : ipamRoutes(ipam)),
+  };
+  const routes = Object.entries(handlers).map(
+    ([path, handle]): HttpRoute => ({
+      method: 'POST',
+      path,
+      handle: async ({ body }, response) => {
+        counters['docker-requests'] += 1;
+        send(response, 200, CONTENT_TYPE, JSON.stringify(await handle(body)));
+      },
+    }),
+  );
+  return answerRoutes({
+    routes,
+    maxBodyBytes: MAX_BODY_BYTES,
+    parseBody,
+    onUnknown: (_path, _isKnown, response) =>
+      send(response, 404, 'text/plain', '404 page not found\n'),
+    onError: (error, request, response) => {
+      counters['docker-request-failures'] += 1;
+      const isExpected = error instanceof WeaveError;
+      const fields = { request, code: errorCode(error), error: errorText(error) };
+      if (isExpected) log.warn('a request of the container engine was refused', fields);
+      else log.error('a request of the container engine failed', fields);
+      const answer = JSON.stringify({ Err: errorText(error) });
+      send(response, isExpected ? 400 : 500, CONTENT_TYPE, answer);
+    },
+  });
+}

@@ -1,0 +1,30 @@
+/** Sends packets through the packet filter, and reads what the kernel reports about them. */
+import type { TraceStep } from '../../core/nftables.js';
+import { receiveFrame, sendPacket } from '../../sys/ethernet/inject-packet.js';
+import { PacketTrace } from '../../sys/netlink/packet-trace.js';
+import type { PacketTool } from '../linux/host-modules.js';
+import { insideNetns } from '../linux/inside-netns.js';
+
+/** The kernel reports at once, but a busy one handles what it receives a little later. */
+const WAIT_MS = 50;
+const MAX_WAITS = 6;
+
+export const packetTool: PacketTool = {
+  async follow(netns, { bytes, device }, isOver): Promise<readonly TraceStep[]> {
+    const trace = insideNetns(netns, () => new PacketTrace());
+    try {
+      insideNetns(netns, () => {
+        if (device === null) sendPacket(bytes);
+        else receiveFrame(device, bytes);
+      });
+      const steps = trace.read();
+      for (let waits = 0; waits < MAX_WAITS && !isOver(steps); waits++) {
+        await trace.wait(WAIT_MS);
+        steps.push(...trace.read());
+      }
+      return steps;
+    } finally {
+      trace.close();
+    }
+  },
+};

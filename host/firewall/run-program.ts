@@ -1,0 +1,112 @@
+/** Runs an external program in a network namespace, with limits on time and output. */
+import { type ChildProcess, spawn } from 'node:child_process';
+import { closeSync } from 'node:fs';
+import { WeaveError } from '../../core/errors.js';
+import { openMemoryFile } from '../../sys/memory-file.js';
+import type { NetnsHandle } from '../linux/host-modules.js';
+import { insideNetns } from '../linux/inside-netns.js';
+
+export interface ProgramResult {
+  readonly exitCode: number;
+  readonly stdout: string;
+  /** Trimmed. */
+  readonly stderr: string;
+}
+
+export interface ProgramRun {
+  readonly program: string;
+  readonly args: readonly string[];
+  readonly netns: NetnsHandle;
+  readonly input?: string;
+  /** Debian package with the program, for the error if it is missing. */
+  readonly debianPackage: string;
+  readonly onStart?: (pid: number) => void;
+}
+
+/**
+ * Another program may hold the kernel's lock for a while, and tens of thousands of rules take
+ * seconds on a busy host. If a run that is only slow were ended, the next one would be no faster.
+ */
+const TIMEOUT_MS = 120_000;
+/** Enough for several thousand interfaces with all details. */
+const MAX_OUTPUT_BYTES = 64 * 1024 * 1024;
+
+/**
+ * @returns the result also if the exit code is not 0.
+ * @throws {WeaveError} `tool-missing`, `tool-timeout`, `tool-output-too-long`, `tool-failed`
+ */
+export function runProgram(run: ProgramRun): Promise<ProgramResult> {
+  return new Promise((resolve, reject) => {
+    const child = start(run);
+    if (child.pid !== undefined) run.onStart?.(child.pid);
+    const stdout = collect(child, child.stdout);
+    const stderr = collect(child, child.stderr);
+    let failure: WeaveError | null = null;
+    const timer = setTimeout(() => {
+      failure = new WeaveError(
+        'tool-timeout',
+        `"${run.program}" did not finish within ${TIMEOUT_MS / 1000} s`,
+      );
+      child.kill('SIGKILL');
+    }, TIMEOUT_MS);
+    child.on('error', (error: NodeJS.ErrnoException) => {
+      clearTimeout(timer);
+      reject(startError(run, error));
+    });
+    child.on('close', (exitCode, signal) => {
+      clearTimeout(timer);
+      if (failure === null && (stdout.isFull() || stderr.isFull())) {
+        failure = new WeaveError('tool-output-too-long', `"${run.program}" printed too much`);
+      }
+      if (failure === null && exitCode === null) {
+        failure = new WeaveError('tool-failed', `"${run.program}" was killed by ${signal}`);
+      }
+      if (failure !== null) reject(failure);
+      else
+        resolve({ exitCode: exitCode ?? -1, stdout: stdout.text(), stderr: stderr.text().trim() });
+    });
+  });
+}
+
+/** The child process inherits the namespace of the thread that forks it. */
+function start({ program, args, netns, input }: ProgramRun): ChildProcess {
+  const path = `${process.env['PATH'] ?? ''}:/usr/sbin:/sbin:/usr/bin:/bin`;
+  const env = { PATH: path, LC_ALL: 'C' };
+  const file = input === undefined ? null : openMemoryFile(input);
+  try {
+    const stdio = [file ?? 'ignore', 'pipe', 'pipe'] as const;
+    return insideNetns(netns, () => spawn(program, args, { env, stdio: [...stdio] }));
+  } finally {
+    if (file !== null) closeSync(file);
+  }
+}
+
+function startError({ program, debianPackage }: ProgramRun, error: NodeJS.ErrnoException): Error {
+  if (error.code !== 'ENOENT') {
+    return new WeaveError('tool-failed', `cannot run "${program}": ${error.message}`);
+  }
+  return new WeaveError(
+    'tool-missing',
+    `the program "${program}" was not found; install it (Debian and Ubuntu: package ` +
+      `${debianPackage})`,
+  );
+}
+
+interface Collected {
+  text(): string;
+  isFull(): boolean;
+}
+
+function collect(child: ChildProcess, stream: NodeJS.ReadableStream | null): Collected {
+  const chunks: Buffer[] = [];
+  let size = 0;
+  stream?.on('data', (chunk: Buffer) => {
+    size += chunk.length;
+    if (size <= MAX_OUTPUT_BYTES) chunks.push(chunk);
+    else child.kill('SIGKILL');
+  });
+  return {
+    text: () => Buffer.concat(chunks).toString('utf8'),
+    isFull: () => size > MAX_OUTPUT_BYTES,
+  };
+}

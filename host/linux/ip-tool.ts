@@ -1,0 +1,123 @@
+/** Interfaces, addresses and routes by netlink. Source: rtnetlink(7). */
+
+import { closeSync, constants, openSync } from 'node:fs';
+import { errorText, WeaveError } from '../../core/errors.js';
+import { Errno } from '../../sys/libc.js';
+import { failedWith } from '../../sys/netlink/netlink.js';
+import { type Link, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
+import type { IpTool, NetnsHandle, PairPlan } from './host-modules.js';
+import { insideNetns } from './inside-netns.js';
+import type { IpChange, LinkSettings } from './ip-change.js';
+import { leadToLans } from './lan-routes.js';
+import { LinkRemoval } from './link-removal.js';
+import { MAX_BRIDGE_MTU } from './link-state.js';
+import { pinMtu, readDeviceTo, readLink, readLinks, readRoutes } from './links.js';
+import { leadAnswers } from './reply-routes.js';
+import { UnderlayRoutes } from './underlay-routes.js';
+import { withNetlink } from './with-netlink.js';
+
+/** @param host in which pairs begin, and interfaces are removed. */
+export function createIpTool(host: NetnsHandle): IpTool {
+  const underlay = new UnderlayRoutes();
+  const removal = new LinkRemoval(() => insideNetns(host, () => new RouteNetlink()));
+  return {
+    links: readLinks,
+    link: readLink,
+    routes: readRoutes,
+    deviceTo: readDeviceTo,
+    pinMtu,
+    leadAnswers,
+    leadToLans,
+    keepUnderlay: (netns, plan) => underlay.keep(netns, plan),
+    change: (netns, changes) => {
+      if (changes.length === 0) return;
+      withNetlink(netns, (netlink) => {
+        for (const change of changes) make(netlink, change);
+      });
+    },
+    addPair: (plan) => withNetlink(host, (netlink) => addPair(netlink, plan)),
+    remove: (index) => removal.remove(index),
+  };
+}
+
+function make(netlink: RouteNetlink, change: IpChange): void {
+  try {
+    if ('addBridge' in change) netlink.addBridge({ ...change, name: change.addBridge });
+    else if ('openBridge' in change) netlink.openBridge(netlink.link(change.openBridge).index);
+    else if ('setBridge' in change) {
+      const { index } = netlink.link(change.setBridge);
+      if (change.maxLearned !== undefined) netlink.limitLearnedAddresses(index, change.maxLearned);
+      if (change.filtersPackets !== undefined) netlink.filterBridge(index, change.filtersPackets);
+      if (change.snoopsMulticast) netlink.snoopMulticast(index);
+    } else if ('setLink' in change) setLink(netlink, change.setLink, change);
+    else if ('addRoute' in change) {
+      const { addRoute: destination, gateway, dev } = change;
+      netlink.addRoute({ destination, gateway, device: netlink.link(dev).index });
+    } else if ('deleteRoute' in change) {
+      const { deleteRoute: destination, gateway, dev } = change;
+      netlink.deleteRoute({ destination, gateway, device: netlink.link(dev).index });
+    } else {
+      const device = netlink.link(change.dev).index;
+      if ('addAddress' in change) netlink.addAddress(device, change.addAddress);
+      else netlink.deleteAddress(device, change.deleteAddress);
+    }
+  } catch (error) {
+    throw failed(nameOf(change), error);
+  }
+}
+
+function nameOf(change: IpChange): string {
+  if ('addBridge' in change) return change.addBridge;
+  if ('openBridge' in change) return change.openBridge;
+  if ('setBridge' in change) return change.setBridge;
+  return 'setLink' in change ? change.setLink : change.dev;
+}
+
+const BRIDGE_FULL = 'the bridge has 1023 ports, and the kernel allows no more';
+
+function failed(interfaceName: string, error: unknown): WeaveError {
+  const reason = failedWith(error, Errno.EXFULL) ? BRIDGE_FULL : errorText(error);
+  return new WeaveError('ip-failed', `interface "${interfaceName}": ${reason}`, { cause: error });
+}
+
+function setLink(netlink: RouteNetlink, name: string, settings: LinkSettings): void {
+  const { index } = netlink.link(name);
+  const { mtu, mac, alias, master, hairpin, getsAllGroups, group, up } = settings;
+  if (mtu !== undefined) netlink.setMtu(index, mtu);
+  if (mac !== undefined) netlink.setMac(index, mac);
+  if (alias !== undefined) netlink.setAlias(index, alias);
+  if (master !== undefined) {
+    netlink.setMaster(index, master === null ? 0 : netlink.link(master).index);
+  }
+  if (hairpin !== undefined) netlink.setHairpin(index, hairpin);
+  if (getsAllGroups) netlink.giveAllGroups(index);
+  if (group !== undefined) netlink.setGroup(index, group);
+  if (up) netlink.setUp(index);
+}
+
+function addPair(netlink: RouteNetlink, plan: PairPlan): Pick<Link, 'index' | 'mac'> {
+  const { port, bridge, name, netns, mac, alias } = plan;
+  const fd = openSync(netns.path ?? '/proc/thread-self/ns/net', constants.O_RDONLY);
+  try {
+    const { index: master, mtu: bridgeMtu } = netlink.link(bridge);
+    const mtu = plan.mtu ?? Math.min(bridgeMtu, MAX_BRIDGE_MTU);
+    netlink.addVeth({ name: port, peerName: name, peerNetnsFd: fd, peerMac: mac, mtu, master });
+    const made = netlink.link(port);
+    if (alias !== undefined) nameOrDelete(netlink, made.index, alias);
+    return made;
+  } catch (error) {
+    // Which of the two names is taken, the caller knows.
+    throw failedWith(error, Errno.EEXIST) ? error : failed(port, error);
+  } finally {
+    closeSync(fd);
+  }
+}
+
+function nameOrDelete(netlink: RouteNetlink, index: number, alias: string): void {
+  try {
+    netlink.setAlias(index, alias);
+  } catch (error) {
+    netlink.deleteLink(index);
+    throw error;
+  }
+}

@@ -1,0 +1,101 @@
+/** Reads interfaces and routes of a network namespace by netlink, without starting a program. */
+import type { Family, Ip } from '../../core/ip.js';
+import { Errno } from '../../sys/libc.js';
+import { failedWith } from '../../sys/netlink/netlink.js';
+import type { InterfaceAddress, Link, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
+import type { NetnsHandle } from './host-modules.js';
+import { type LinkState, MAX_BRIDGE_MTU, type RouteState } from './link-state.js';
+import { withNetlink } from './with-netlink.js';
+
+type NameOf = (index: number) => string | null;
+
+/** @throws {SysError} */
+export const readLinks = (netns: NetnsHandle): LinkState[] =>
+  withNetlink(netns, (netlink) => {
+    const links = netlink.links();
+    const names = new Map(links.map(({ index, name }) => [index, name]));
+    const addresses = netlink.addresses();
+    return links.map((link) => stateOf(link, (index) => names.get(index) ?? null, addresses));
+  });
+
+/** Takes as long on a host with hundreds of interfaces. @throws {SysError} */
+export const readLink = (netns: NetnsHandle, which: string | number): LinkState | null =>
+  withNetlink(netns, (netlink) => {
+    const link = find(netlink, which);
+    if (link === null) return null;
+    return stateOf(link, (index) => find(netlink, index)?.name ?? null, netlink.addresses());
+  });
+
+function find(netlink: RouteNetlink, which: string | number): Link | null {
+  if (which === 0) return null;
+  try {
+    return netlink.link(which);
+  } catch (error) {
+    if (failedWith(error, Errno.ENODEV)) return null;
+    throw error;
+  }
+}
+
+// Without spreads, which would take longer than all the rest.
+const stateOf = (
+  link: Link,
+  nameOf: NameOf,
+  addresses: readonly InterfaceAddress[],
+): LinkState => ({
+  index: link.index,
+  name: link.name,
+  kind: link.kind,
+  mac: link.mac,
+  mtu: link.mtu,
+  up: link.isUp,
+  carrier: link.hasCarrier,
+  alias: link.alias,
+  group: link.group,
+  hairpin: link.hairpin,
+  getsAllGroups: link.getsAllGroups,
+  master: nameOf(link.master),
+  peerIndex: link.kind === 'veth' && link.peerIndex !== 0 ? link.peerIndex : null,
+  peerName: link.kind === 'veth' && link.peerNetnsId === null ? nameOf(link.peerIndex) : null,
+  peerNetnsId: link.kind === 'veth' ? link.peerNetnsId : null,
+  stp: link.bridge?.spanningTree === true,
+  multicastSnooping: link.bridge?.multicastSnooping === true,
+  multicastQuerier: link.bridge?.multicastQuerier === true,
+  filtersPackets: link.bridge?.filtersPackets === true,
+  addresses: addresses
+    .filter(({ device, isGlobal }) => isGlobal && device === link.index)
+    .map(({ address, prefixLength }) => ({ address, prefixLength })),
+});
+
+/** @throws {SysError} */
+export const readRoutes = (netns: NetnsHandle, family: Family = 4): RouteState[] =>
+  withNetlink(netns, (netlink) => {
+    const routes = netlink.routes(family);
+    const devices = new Set(routes.map(({ device }) => device));
+    const names = new Map([...devices].map((index) => [index, find(netlink, index)?.name ?? '']));
+    return routes.map(({ destination, device, gateway }) => ({
+      destination: destination,
+      device: names.get(device) ?? '',
+      gateway,
+    }));
+  });
+
+/**
+ * Setting the present value does not count as a change (br_change_mtu in the kernel), so another
+ * value is set first. @throws {SysError}
+ */
+export const pinMtu = (netns: NetnsHandle, bridge: string, mtuBytes: number): void =>
+  withNetlink(netns, (netlink) => {
+    const { index } = netlink.link(bridge);
+    netlink.setMtu(index, mtuBytes < MAX_BRIDGE_MTU ? mtuBytes + 1 : mtuBytes - 1);
+    netlink.setMtu(index, mtuBytes);
+  });
+
+/** @returns name of the interface over which packets to the address leave; empty: none. */
+export const readDeviceTo = (netns: NetnsHandle, address: Ip): string =>
+  withNetlink(netns, (netlink) => {
+    try {
+      return netlink.link(netlink.deviceTo(address)).name;
+    } catch {
+      return '';
+    }
+  });

@@ -1,0 +1,228 @@
+/** Network namespaces of this host, by files and setns. Source: namespaces(7), ip-netns(8). */
+import {
+  closeSync,
+  constants,
+  fstatSync,
+  openSync,
+  readdirSync,
+  readFileSync,
+  statSync,
+} from 'node:fs';
+import { setTimeout as delay } from 'node:timers/promises';
+import { errorCode, isShortage, RequestError } from '../../core/errors.js';
+import { readLegacyFilter } from '../../sys/legacy-filter.js';
+import { libc } from '../../sys/libc.js';
+import { netnsIdOf } from '../../sys/netlink/netns-id.js';
+import { withNetns } from '../../sys/netns.js';
+import { parseOverflows, type TableReadings } from './full-kernel-tables.js';
+import type { KnownNetns, NetnsHandle, NetnsTool } from './host-modules.js';
+import { insideNetns } from './inside-netns.js';
+import { withNetlink } from './with-netlink.js';
+
+const NAMED_DIRS = ['/run/netns', '/var/run/netns'];
+/** Seen from a container, those of the host are below the root of its first process. */
+const namedDirsOf = (procPath: string): readonly string[] =>
+  procPath === '/proc' ? NAMED_DIRS : [...NAMED_DIRS, `${procPath}/1/root/run/netns`];
+/** The kernel may put off a change of carrier for a second. Source: linux/net/core/link_watch.c. */
+const PORT_WAIT_MS = 1500;
+const PORT_POLL_MS = 2;
+
+export interface NetnsToolOptions {
+  /** `--proc-path`: /proc of the host. */
+  readonly procPath: string;
+  /** Namespace to use instead of the router's own, for tests with several hosts. */
+  readonly hostNetnsPath?: string;
+}
+
+export function createNetnsTool({ procPath, hostNetnsPath }: NetnsToolOptions): NetnsTool {
+  const namedDirs = namedDirsOf(procPath);
+  const host = hostNetnsPath === undefined ? ownNetns() : openNetns(hostNetnsPath);
+  return {
+    host,
+    open: openNetns,
+    findNamed: (name) => findNamed(namedDirs, name),
+    findProcess: (pid) => {
+      const path = `${procPath}/${pid}/ns/net`;
+      return inodeOf(path) === null ? null : path;
+    },
+    nameOf: (inode) => nameOf(namedDirs, inode),
+    containerOf: (pid) => {
+      const id = containerOf(`${procPath}/${pid}/cgroup`);
+      // If the router runs in a container, its own child processes are not a workload.
+      return id === containerOf(`${procPath}/self/cgroup`) ? null : id;
+    },
+    idOf: (netns) => insideNetns(host, () => idOf(netns)),
+    list: () => listNetns(namedDirs, procPath),
+    async announce(netns, interfaceName): Promise<void> {
+      const endMs = performance.now() + PORT_WAIT_MS;
+      while (isComingUp(host, netns, interfaceName) && performance.now() < endMs) {
+        await delay(PORT_POLL_MS);
+      }
+      withNetlink(netns, (netlink) => netlink.announce(netlink.link(interfaceName)));
+    },
+    // It looks for a module of that name when it is asked for an interface that does not exist.
+    // Source: linux/net/core/dev_ioctl.c, `dev_load`.
+    loadModule: (name) => void libc.ifNameToIndex(name),
+    traffic: (netns) =>
+      withNetlink(netns, (netlink) => ({
+        atMs: performance.now(),
+        ports: netlink.received(),
+      })),
+    // `thread-self`, since only this thread is in the namespace.
+    isCaptured: (netns, interfaceIndex) =>
+      insideNetns(netns, () => readFileSync('/proc/thread-self/net/packet', 'utf8'))
+        .split('\n')
+        .slice(1)
+        .some((line) => Number(line.trim().split(/\s+/)[4]) === interfaceIndex),
+    readTables: (netns) => insideNetns(netns, readTables),
+    legacyFilter: (netns) =>
+      insideNetns(netns, () => (readLegacyTables().includes('filter') ? readLegacyFilter() : null)),
+  };
+}
+
+/** It or its port has a carrier, but frames would still be lost. */
+function isComingUp(host: NetnsHandle, netns: NetnsHandle, interfaceName: string): boolean {
+  const link = withNetlink(netns, (netlink) => netlink.link(interfaceName));
+  const port = link.kind === 'veth' ? withNetlink(host, (all) => all.link(link.peerIndex)) : link;
+  return [link, port].some(({ hasCarrier, isRunning }) => hasCarrier && !isRunning);
+}
+
+function readTables(): TableReadings {
+  const numberIn = (key: string): number | null => {
+    const text = readIfThere(`/proc/sys/net/${key}`);
+    return text === null ? null : Number(text);
+  };
+  const statistics = readIfThere('/proc/thread-self/net/stat/arp_cache');
+  return {
+    neighbourOverflows: statistics === null ? null : parseOverflows(statistics),
+    maxNeighbours: numberIn('ipv4/neigh/default/gc_thresh3'),
+    connections: numberIn('netfilter/nf_conntrack_count'),
+    maxConnections: numberIn('netfilter/nf_conntrack_max'),
+  };
+}
+
+function readIfThere(path: string): string | null {
+  try {
+    return readFileSync(path, 'utf8');
+  } catch {
+    return null;
+  }
+}
+
+/** Without legacy tables the file does not exist. Only root can read it. */
+function readLegacyTables(): string[] {
+  try {
+    return readFileSync('/proc/thread-self/net/ip_tables_names', 'utf8').split('\n');
+  } catch {
+    return [];
+  }
+}
+
+function ownNetns(): NetnsHandle {
+  return { path: null, inode: statSync('/proc/thread-self/ns/net').ino, close: () => {} };
+}
+
+function openNetns(path: string): NetnsHandle {
+  let fd: number;
+  try {
+    // Non-blocking, since a path given by a user may be a FIFO without a writer.
+    fd = openSync(path, constants.O_RDONLY | constants.O_NONBLOCK);
+  } catch (error) {
+    if (isShortage(error)) throw error;
+    const text = `no network namespace at ${path} (${errorCode(error)})`;
+    throw new RequestError('netns-not-found', text);
+  }
+  let isOpen = true;
+  const handle: NetnsHandle = {
+    // By the descriptor, so that all later steps use the same namespace.
+    path: `/proc/${process.pid}/fd/${fd}`,
+    inode: fstatSync(fd).ino,
+    close: () => {
+      if (isOpen) closeSync(fd);
+      isOpen = false;
+    },
+  };
+  try {
+    withNetns(handle.path as string, () => {});
+    return handle;
+  } catch (error) {
+    handle.close();
+    if (isShortage(error)) throw error;
+    throw new RequestError('netns-invalid', `${path} is not a network namespace`);
+  }
+}
+
+function findNamed(dirs: readonly string[], name: string): string | null {
+  if (name === '' || name === '.' || name === '..' || name.includes('/')) return null;
+  const paths = dirs.map((dir) => `${dir}/${name}`);
+  return paths.find((path) => inodeOf(path) !== null) ?? null;
+}
+
+function nameOf(dirs: readonly string[], inode: number): string | null {
+  for (const dir of dirs) {
+    const name = entries(dir).find((entry) => inodeOf(`${dir}/${entry}`) === inode);
+    if (name !== undefined) return name;
+  }
+  return null;
+}
+
+/** All engines put the container's id into the name of its cgroup. Source: cgroups(7). */
+function containerOf(cgroupFile: string): string | null {
+  try {
+    // The last id is that of the innermost container.
+    return (
+      readFileSync(cgroupFile, 'utf8')
+        .match(/[0-9a-f]{64}/g)
+        ?.at(-1) ?? null
+    );
+  } catch {
+    return null;
+  }
+}
+
+/** Must run in the host's namespace, in which the id is valid. */
+function idOf(netns: NetnsHandle): number | null {
+  if (netns.path === null) return null;
+  const fd = openSync(netns.path, constants.O_RDONLY);
+  try {
+    return netnsIdOf(fd);
+  } finally {
+    closeSync(fd);
+  }
+}
+
+/** Process ids by number. An `Intl.Collator` would cost the start 15 ms. */
+const byNumber = (a: string, b: string): number => a.length - b.length || (a < b ? -1 : 1);
+
+/** Names take precedence over process ids. */
+function listNetns(namedDirs: readonly string[], procPath: string): KnownNetns[] {
+  const byInode = new Map<number, KnownNetns>();
+  const add = (name: string | null, target: string, path: string): void => {
+    const inode = inodeOf(path);
+    if (inode !== null && !byInode.has(inode)) byInode.set(inode, { name, target, path, inode });
+  };
+  for (const dir of namedDirs) {
+    for (const name of entries(dir)) add(name, name, `${dir}/${name}`);
+  }
+  for (const pid of entries(procPath)) {
+    if (/^\d+$/.test(pid)) add(null, pid, `${procPath}/${pid}/ns/net`);
+  }
+  return [...byInode.values()];
+}
+
+function entries(dir: string): string[] {
+  try {
+    return readdirSync(dir).sort(byNumber);
+  } catch (error) {
+    if (isShortage(error)) throw error;
+    return [];
+  }
+}
+
+function inodeOf(path: string): number | null {
+  try {
+    return statSync(path).ino;
+  } catch {
+    return null;
+  }
+}

@@ -1,0 +1,206 @@
+/**
+ * Runs reflectors: sends one request at a time for each kind of objects, reads lists in pages and
+ * watches as streams of lines. Source: Kubernetes API concepts.
+ */
+import type { IncomingMessage } from 'node:http';
+import { createInterface } from 'node:readline';
+import { z } from 'zod';
+import type { Clock } from '../../core/clock.js';
+import { errorText } from '../../core/errors.js';
+import { type ApiClient, ApiFailure, MAX_BODY_BYTES } from './client.js';
+import { Reflector, type ReflectorAction, type ReflectorSink, WATCH_SECONDS } from './reflector.js';
+
+const PAGE_SIZE = 500;
+const LIST_TIMEOUT_MS = 60_000;
+/** Limit for the reason of a failure in the log. */
+const MAX_REASON_CHARS = 200;
+
+const pageSchema = z.object({
+  metadata: z.object({ resourceVersion: z.string(), continue: z.string().optional() }),
+  items: z.array(z.unknown()).nullish(),
+});
+const eventSchema = z.object({ type: z.string(), object: z.unknown() });
+
+export interface FollowedKind {
+  /** e.g. `/api/v1/pods`. */
+  readonly path: string;
+  /** Of some objects only, e.g. `spec.nodeName=node-1`. Default: all. */
+  readonly fieldSelector?: string;
+  /** The cluster may not know the kind, and has none of it then. */
+  readonly isOptional?: boolean;
+  readonly sink: ReflectorSink;
+}
+
+interface Loop {
+  readonly kind: Omit<FollowedKind, 'sink'>;
+  readonly reflector: Reflector;
+}
+
+export class ApiFollower {
+  readonly #client: ApiClient;
+  readonly #clock: Clock;
+  readonly #loops: readonly Loop[];
+  readonly #aborter = new AbortController();
+  #running: Promise<unknown> = Promise.resolve();
+
+  constructor(
+    client: ApiClient,
+    kinds: readonly FollowedKind[],
+    modules: { readonly clock: Clock; readonly random: () => number },
+  ) {
+    this.#client = client;
+    this.#clock = modules.clock;
+    const keyOf = ({ path, fieldSelector = '' }: FollowedKind): string =>
+      `${path} ${fieldSelector}`;
+    const byKey = new Map(kinds.map((kind) => [keyOf(kind), kind]));
+    this.#loops = [...byKey].map(([key, kind]) => {
+      const sink = allOf(kinds.filter((one) => keyOf(one) === key).map((one) => one.sink));
+      const reflector = new Reflector({ sink, random: modules.random }, modules.clock.nowMs());
+      return { kind, reflector };
+    });
+  }
+
+  get synced(): boolean {
+    return this.#loops.every(({ reflector }) => reflector.synced);
+  }
+
+  start(): void {
+    this.#running = Promise.all(this.#loops.map((loop) => this.#follow(loop)));
+  }
+
+  async stop(): Promise<void> {
+    this.#aborter.abort();
+    await this.#running;
+  }
+
+  get #stopped(): boolean {
+    return this.#aborter.signal.aborted;
+  }
+
+  async #follow({ kind, reflector }: Loop): Promise<void> {
+    while (!this.#stopped) {
+      const due = reflector.nextTimeout();
+      if (due === null) throw new Error(`the reflector of ${kind.path} has no next step`);
+      const nowMs = this.#clock.nowMs();
+      if (due.atMs > nowMs) await this.#sleep(due.atMs - nowMs);
+      const action = reflector.pollAction(this.#clock.nowMs());
+      if (action === null) continue;
+      try {
+        await this.#perform(kind, action, reflector);
+      } catch (error) {
+        if (this.#stopped) return;
+        if (kind.isOptional && error instanceof ApiFailure && error.status === 404) {
+          reflector.handleAbsence(this.#clock.nowMs());
+          continue;
+        }
+        reflector.handleFailure(reasonOf(error), this.#clock.nowMs());
+      }
+    }
+  }
+
+  async #perform(
+    { path, fieldSelector }: Loop['kind'],
+    action: ReflectorAction,
+    reflector: Reflector,
+  ): Promise<void> {
+    const selection = fieldSelector === undefined ? {} : { fieldSelector };
+    if (action.kind === 'list') {
+      const query = new URLSearchParams({ ...selection, limit: `${PAGE_SIZE}` });
+      if (action.continueToken !== '') query.set('continue', action.continueToken);
+      const value = await this.#client.json({
+        method: 'GET',
+        path,
+        query,
+        right: `list ${resourceOf(path)}`,
+        timeoutMs: LIST_TIMEOUT_MS,
+        signal: this.#aborter.signal,
+      });
+      const page = pageSchema.parse(value);
+      const { resourceVersion, continue: continueToken = '' } = page.metadata;
+      const items = page.items ?? [];
+      reflector.handlePage({ items, resourceVersion, continueToken }, this.#clock.nowMs());
+      return;
+    }
+    const query = new URLSearchParams({
+      ...selection,
+      watch: 'true',
+      allowWatchBookmarks: 'true',
+      resourceVersion: action.resourceVersion,
+      timeoutSeconds: `${WATCH_SECONDS}`,
+    });
+    const response = await this.#client.open({
+      method: 'GET',
+      path,
+      query,
+      right: `watch ${resourceOf(path)}`,
+      timeoutMs: (WATCH_SECONDS + 30) * 1000,
+      signal: this.#aborter.signal,
+    });
+    reflector.handleWatchOpen(this.#clock.nowMs());
+    await this.#readEvents(response, reflector);
+    reflector.handleWatchEnd(this.#clock.nowMs());
+  }
+
+  async #readEvents(response: IncomingMessage, reflector: Reflector): Promise<void> {
+    let sinceLine = 0;
+    response.on('data', (chunk: Buffer) => {
+      const end = chunk.lastIndexOf(10);
+      sinceLine = end < 0 ? sinceLine + chunk.length : chunk.length - end;
+      if (sinceLine > MAX_BODY_BYTES)
+        response.destroy(new Error(`an event is longer than ${MAX_BODY_BYTES} bytes`));
+    });
+    const lines = createInterface({ input: response, crlfDelay: Number.POSITIVE_INFINITY });
+    // readline hides errors of its input, but a broken connection must count as a failure.
+    let failure: Error | null = null;
+    response.on('error', (error) => {
+      failure = error;
+    });
+    for await (const line of lines) {
+      if (line === '') continue;
+      const { type, object } = eventSchema.parse(JSON.parse(line));
+      if (type === 'ERROR') {
+        response.destroy();
+        throw ApiFailure.of(object);
+      }
+      reflector.handleEvent(type, object);
+    }
+    if (failure !== null) throw failure;
+  }
+
+  #sleep(ms: number): Promise<void> {
+    return new Promise((resolve) => {
+      const timer = setTimeout(done, ms);
+      const { signal } = this.#aborter;
+      function done(): void {
+        clearTimeout(timer);
+        signal.removeEventListener('abort', done);
+        resolve();
+      }
+      signal.addEventListener('abort', done);
+    });
+  }
+}
+
+/** One watch for several listeners. None of them knows what the others need of an object. */
+function allOf(sinks: readonly ReflectorSink[]): ReflectorSink {
+  if (sinks.length === 1) return sinks[0] as ReflectorSink;
+  const each = (tell: (sink: ReflectorSink) => void): void => {
+    for (const sink of sinks) tell(sink);
+  };
+  return {
+    replaceAll: (objects) => each((sink) => sink.replaceAll(objects)),
+    set: (object) => each((sink) => sink.set(object)),
+    remove: (object) => each((sink) => sink.remove(object)),
+    failing: (reason) => each((sink) => sink.failing(reason)),
+  };
+}
+
+const resourceOf = (path: string): string => path.split('/').at(-1) ?? '';
+
+function reasonOf(error: unknown): string {
+  const code = (error as { code?: unknown } | null)?.code;
+  const text = errorText(error);
+  const isSystem = typeof code === 'string' && /^[A-Z]/.test(code) && !text.includes(code);
+  const full = isSystem ? `${code} ${text}` : text;
+  return full.slice(0, MAX_REASON_CHARS);
+}

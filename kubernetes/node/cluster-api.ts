@@ -1,0 +1,226 @@
+/**
+ * Single requests to the API server: the record of peers, a node, and this node's status. Source:
+ * docs/reference/kubernetes.md 4, 7.
+ */
+import { z } from 'zod';
+import { BRIDGE_ADDRESS_ANNOTATION } from '../client/bridge-address.js';
+import { type ApiClient, ApiFailure } from '../client/client.js';
+import type { PasswordSecret } from '../options.js';
+import type { StoredRecord } from './address-reclaim.js';
+import type { Annotations } from './cluster-record.js';
+import type { SecretState, StoredPassword } from './mesh-password.js';
+
+export const NODES_PATH = '/api/v1/nodes';
+const NAMESPACE = 'kube-system';
+const CONFIG_MAP = 'weave-net';
+const CONFIG_MAPS_PATH = `/api/v1/namespaces/${NAMESPACE}/configmaps`;
+const CONFIG_MAP_PATH = `${CONFIG_MAPS_PATH}/${CONFIG_MAP}`;
+const JSON_TYPE = 'application/json';
+
+/** Of the pods of the DaemonSet. */
+const POD_LABEL = 'name=weave-net';
+/** Asked while the kubelet waits for this container to end. */
+const PODS_TIMEOUT_MS = 1_000;
+
+const podsSchema = z.looseObject({
+  items: z.array(
+    z.looseObject({ metadata: z.looseObject({ deletionTimestamp: z.string().nullish() }) }),
+  ),
+});
+const configMapSchema = z.looseObject({
+  metadata: z.looseObject({
+    resourceVersion: z.string(),
+    uid: z.string(),
+    annotations: z.record(z.string(), z.string()).nullish(),
+  }),
+});
+const serviceRangesSchema = z.object({
+  items: z.array(z.object({ spec: z.object({ cidrs: z.array(z.string()) }) })),
+});
+const namespaceSchema = z.looseObject({ metadata: z.looseObject({ uid: z.string() }) });
+const secretSchema = z.looseObject({ data: z.record(z.string(), z.string()).nullish() });
+type ConfigMap = z.infer<typeof configMapSchema>;
+
+const fromBase64 = (text: string): string => Buffer.from(text, 'base64').toString('utf8');
+
+const secretPath = (namespace: string, name: string): string =>
+  `/api/v1/namespaces/${encodeURIComponent(namespace)}/secrets/${encodeURIComponent(name)}`;
+
+export class ClusterApi {
+  readonly #client: ApiClient;
+  /** As last read or written. */
+  #configMap: ConfigMap | null = null;
+  #secret: z.infer<typeof secretSchema> | null = null;
+
+  constructor(client: ApiClient) {
+    this.#client = client;
+  }
+
+  /**
+   * Clears the condition NetworkUnavailable, and tells the address of the bridge.
+   * @throws {ApiFailure}, or an error of the connection.
+   */
+  async networkAvailable(nodeName: string, bridgeAddress: string): Promise<void> {
+    const now = new Date().toISOString().replace(/\.\d+Z$/, 'Z');
+    const condition = {
+      type: 'NetworkUnavailable',
+      status: 'False',
+      reason: 'WeaveIsUp',
+      message: 'Weave pod has set this',
+      lastTransitionTime: now,
+      lastHeartbeatTime: now,
+    };
+    await this.#client.json({
+      method: 'PATCH',
+      path: `${NODES_PATH}/${encodeURIComponent(nodeName)}/status`,
+      right: 'patch nodes/status',
+      body: {
+        type: 'application/strategic-merge-patch+json',
+        value: {
+          metadata: { annotations: { [BRIDGE_ADDRESS_ANNOTATION]: bridgeAddress } },
+          status: { conditions: [condition] },
+        },
+      },
+    });
+  }
+
+  /** Asks the API server, because the list of nodes may be out of date. */
+  async nodeExists(name: string): Promise<boolean> {
+    const path = `${NODES_PATH}/${encodeURIComponent(name)}`;
+    const found = await orNull(404, () =>
+      this.#client.json({ method: 'GET', path, right: 'get nodes' }),
+    );
+    return found !== null;
+  }
+
+  /** @returns what no other cluster has, also after a restore; null: it does not tell. */
+  async clusterId(): Promise<string | null> {
+    const path = `/api/v1/namespaces/${NAMESPACE}`;
+    const right = 'get namespaces';
+    const found = await orNull(404, () => this.#client.json({ method: 'GET', path, right }));
+    return found === null ? null : namespaceSchema.parse(found).metadata.uid;
+  }
+
+  /** @returns none before Kubernetes 1.33, which doesn't tell them. */
+  async serviceRanges(): Promise<readonly string[]> {
+    const path = '/apis/networking.k8s.io/v1/servicecidrs';
+    const right = 'list servicecidrs';
+    const found = await orNull(404, () => this.#client.json({ method: 'GET', path, right }));
+    const items = found === null ? [] : serviceRangesSchema.parse(found).items;
+    return items.flatMap(({ spec }) => spec.cidrs);
+  }
+
+  /** Whether the pod of this node is being deleted, and there is another one already. */
+  async isReplaced(nodeName: string): Promise<boolean> {
+    const value = await this.#client.json({
+      method: 'GET',
+      path: '/api/v1/pods',
+      query: new URLSearchParams({
+        labelSelector: POD_LABEL,
+        fieldSelector: `spec.nodeName=${nodeName}`,
+      }),
+      right: 'list pods',
+      timeoutMs: PODS_TIMEOUT_MS,
+    });
+    const { items } = podsSchema.parse(value);
+    const leaving = items.filter(({ metadata }) => metadata.deletionTimestamp != null);
+    return leaving.length > 0 && leaving.length < items.length;
+  }
+
+  /** @returns null if it does not exist. */
+  async readRecord(): Promise<StoredRecord | null> {
+    const right = `get configmaps/${CONFIG_MAP} in ${NAMESPACE}`;
+    const path = CONFIG_MAP_PATH;
+    const value = await orNull(404, () => this.#client.json({ method: 'GET', path, right }));
+    this.#configMap = null;
+    return value === null ? null : this.#note(value);
+  }
+
+  /** @returns null if the record has changed since it was read. */
+  async writeRecord(annotations: Annotations): Promise<StoredRecord | null> {
+    const value = await this.#write(annotations);
+    return value === null ? null : this.#note(value);
+  }
+
+  async #write(annotations: Annotations): Promise<unknown | null> {
+    const old = this.#configMap;
+    if (old === null) {
+      const metadata = { name: CONFIG_MAP, namespace: NAMESPACE, annotations };
+      const value = { apiVersion: 'v1', kind: 'ConfigMap', metadata };
+      const right = `create configmaps in ${NAMESPACE}`;
+      const body = { type: JSON_TYPE, value };
+      const call = { method: 'POST', path: CONFIG_MAPS_PATH, right, body } as const;
+      return await orNull(409, () => this.#client.json(call));
+    }
+    const value = { ...old, metadata: { ...old.metadata, annotations } };
+    const right = `update configmaps/${CONFIG_MAP} in ${NAMESPACE}`;
+    const call = {
+      method: 'PUT',
+      path: CONFIG_MAP_PATH,
+      right,
+      body: { type: JSON_TYPE, value },
+    } as const;
+    // The whole ConfigMap may have been deleted, too.
+    return await orNull(409, () => orNull(404, () => this.#client.json(call)));
+  }
+
+  /** @returns null if there is no such secret; a password of null if it has no such key. */
+  async readPassword(secret: PasswordSecret): Promise<StoredPassword | null> {
+    const data = await this.#readSecret(secret);
+    if (data === null) return null;
+    const encoded = data[secret.key] ?? '';
+    return { password: encoded === '' ? null : fromBase64(encoded) };
+  }
+
+  /**
+   * @param isOld whether a newer password has replaced this one.
+   * @returns `current` also for an empty text, which turns encryption off; null: no secret.
+   */
+  async passwordState(
+    secret: PasswordSecret,
+    isOld: (password: string) => boolean,
+  ): Promise<SecretState | null> {
+    const data = await this.#readSecret(secret);
+    if (data === null) return null;
+    const encoded = data[secret.key];
+    if (encoded === undefined) return 'empty';
+    return isOld(fromBase64(encoded)) ? 'old' : 'current';
+  }
+
+  async #readSecret({ namespace, name }: PasswordSecret): Promise<Record<string, string> | null> {
+    const right = `get secrets/${name} in ${namespace}`;
+    const path = secretPath(namespace, name);
+    const value = await orNull(404, () => this.#client.json({ method: 'GET', path, right }));
+    if (value === null) return null;
+    this.#secret = secretSchema.parse(value);
+    return this.#secret.data ?? {};
+  }
+
+  /** After one of the above. @returns false if somebody else has written since. */
+  async writePassword({ namespace, name, key }: PasswordSecret, password: string) {
+    const old = this.#secret;
+    const data = { ...old?.data, [key]: Buffer.from(password, 'utf8').toString('base64') };
+    const call = {
+      method: 'PUT',
+      path: secretPath(namespace, name),
+      right: `update secrets/${name} in ${namespace}`,
+      body: { type: JSON_TYPE, value: { ...old, data } },
+    } as const;
+    return (await orNull(409, () => this.#client.json(call))) !== null;
+  }
+
+  #note(value: unknown): StoredRecord {
+    this.#configMap = configMapSchema.parse(value);
+    const { resourceVersion, uid, annotations } = this.#configMap.metadata;
+    return { resourceVersion, uid, annotations: annotations ?? {} };
+  }
+}
+
+async function orNull<T>(status: number, call: () => Promise<T>): Promise<T | null> {
+  try {
+    return await call();
+  } catch (error) {
+    if (error instanceof ApiFailure && error.status === status) return null;
+    throw error;
+  }
+}

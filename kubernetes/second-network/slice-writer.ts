@@ -1,0 +1,83 @@
+/** Keeps this node's EndpointSlices at the API server as they have to be. */
+import { z } from 'zod';
+import { type ApiClient, ApiFailure } from '../client/client.js';
+import { inParallel } from './in-parallel.js';
+import { MAX_CALLS } from './pod-api.js';
+import { nodeLabel, type ServiceSlice } from './service-slices.js';
+
+const GROUP = '/apis/discovery.k8s.io/v1';
+const NOT_FOUND = 404;
+
+const nodeSchema = z.object({ metadata: z.object({ uid: z.string() }) });
+const listSchema = z.object({
+  items: z.array(z.object({ metadata: z.object({ namespace: z.string(), name: z.string() }) })),
+});
+
+const pathOf = ({ namespace, name }: { readonly namespace: string; readonly name: string }) =>
+  `${GROUP}/namespaces/${encodeURIComponent(namespace)}/endpointslices/${encodeURIComponent(name)}`;
+
+/** Each call may reject with what the API server says, and can be repeated. */
+export class SliceWriter {
+  readonly #client: Pick<ApiClient, 'json'>;
+  readonly #nodeName: string;
+  /** By path, as last written. null: those of an earlier run aren't known yet. */
+  #written: Map<string, string> | null = null;
+  #nodeUid: string | null = null;
+
+  constructor(client: Pick<ApiClient, 'json'>, nodeName: string) {
+    this.#client = client;
+    this.#nodeName = nodeName;
+  }
+
+  async node(): Promise<{ readonly name: string; readonly uid: string }> {
+    const path = `/api/v1/nodes/${encodeURIComponent(this.#nodeName)}`;
+    this.#nodeUid ??= nodeSchema.parse(
+      await this.#client.json({ method: 'GET', path, right: 'get nodes' }),
+    ).metadata.uid;
+    return { name: this.#nodeName, uid: this.#nodeUid };
+  }
+
+  /** A namespace may refuse its slice, by a quota or as it ends. The others get theirs. */
+  async write(slices: readonly ServiceSlice[]): Promise<void> {
+    const written = await this.#listOwn();
+    const wanted = new Map(slices.map((one) => [pathOf(one.metadata), one]));
+    const paths = [...new Set([...wanted.keys(), ...written.keys()])];
+    await inParallel(paths, MAX_CALLS, async (path) => {
+      const value = wanted.get(path);
+      if (value === undefined) await this.#delete(path);
+      else if (written.get(path) !== JSON.stringify(value)) await this.#apply(path, value);
+      if (value === undefined) written.delete(path);
+      else written.set(path, JSON.stringify(value));
+    });
+  }
+
+  async #apply(path: string, value: ServiceSlice): Promise<void> {
+    await this.#client.json({
+      method: 'PATCH',
+      path,
+      right: 'patch endpointslices',
+      query: new URLSearchParams({ fieldManager: 'weave-net', force: 'true' }),
+      body: { type: 'application/apply-patch+yaml', value },
+    });
+  }
+
+  async #delete(path: string): Promise<void> {
+    const call = { method: 'DELETE', path, right: 'delete endpointslices' } as const;
+    await this.#client.json(call).catch((error: unknown) => {
+      if (!(error instanceof ApiFailure) || error.status !== NOT_FOUND) throw error;
+    });
+  }
+
+  async #listOwn(): Promise<Map<string, string>> {
+    if (this.#written !== null) return this.#written;
+    const found = await this.#client.json({
+      method: 'GET',
+      path: `${GROUP}/endpointslices`,
+      right: 'list endpointslices',
+      query: new URLSearchParams({ labelSelector: nodeLabel(this.#nodeName) }),
+    });
+    const paths = listSchema.parse(found).items.map(({ metadata }) => pathOf(metadata));
+    this.#written = new Map(paths.map((path) => [path, '']));
+    return this.#written;
+  }
+}

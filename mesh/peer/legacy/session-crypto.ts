@@ -1,0 +1,50 @@
+/**
+ * Encryption of control messages with originals: NaCl secretbox. Each direction has its own nonces.
+ *
+ *   nonce byte 0      bit 7: the sender opened the connection; bit 6: TCP
+ *   bytes 1 … 15      0
+ *   bytes 16 … 23     u64be sequence of the message in its direction
+ *
+ * Source: docs/reference/wire-protocol.md 3.7.
+ */
+import { secretboxOpen, secretboxSeal } from '../../../core/crypto/nacl.js';
+import { NONCE_BYTES } from '../../../core/crypto/nacl-sizes.js';
+
+const OUTBOUND_BIT = 0x80;
+const TCP_BIT = 0x40;
+const SEQUENCE_OFFSET = 16;
+
+/** Seals or opens the messages of one direction. */
+export class MessageSeal {
+  readonly #key: Uint8Array;
+  /** The same array for all messages. */
+  readonly #nonce = new Uint8Array(NONCE_BYTES);
+  readonly #view = new DataView(this.#nonce.buffer);
+  /** Of the next message. No session lives to send 2^53. */
+  #sequence = 0;
+
+  constructor(key: Uint8Array, senderIsOutbound: boolean) {
+    this.#key = key;
+    this.#nonce[0] = (senderIsOutbound ? OUTBOUND_BIT : 0) | TCP_BIT;
+  }
+
+  /** @returns the encrypted message, 16 bytes longer. */
+  seal(message: Uint8Array): Uint8Array {
+    const sealed = secretboxSeal(message, this.#currentNonce(), this.#key);
+    this.#sequence++;
+    return sealed;
+  }
+
+  /** @returns null if the message is not authentic; the sequence does not advance then. */
+  open(sealed: Uint8Array): Uint8Array | null {
+    const message = secretboxOpen(sealed, this.#currentNonce(), this.#key);
+    if (message !== null) this.#sequence++;
+    return message;
+  }
+
+  #currentNonce(): Uint8Array {
+    this.#view.setUint32(SEQUENCE_OFFSET, Math.floor(this.#sequence / 2 ** 32));
+    this.#view.setUint32(SEQUENCE_OFFSET + 4, this.#sequence >>> 0);
+    return this.#nonce;
+  }
+}

@@ -1,0 +1,103 @@
+/** The part of the report about multicast groups. */
+import type { ReportMulticast, ReportPorts } from '../api/report.js';
+import { formatMac, type Mac } from '../core/mac.js';
+import { formatPeerName, type PeerName } from '../core/peer-name.js';
+import { printable } from '../core/text.js';
+import type { GroupStream } from '../fastdp/status.js';
+import type { MulticastStatus } from './multicast-table.js';
+
+export interface MulticastReportInput {
+  readonly status: MulticastStatus;
+  /** Of this host. */
+  readonly workloads: readonly {
+    /** `aa:bb:…` */
+    readonly mac: string;
+    readonly name: string;
+    /** Its port on the bridge. */
+    readonly portName: string;
+  }[];
+}
+
+type Group = ReportMulticast['Groups'][number];
+
+export function reportMulticast(
+  { status, workloads }: MulticastReportInput,
+  streams: readonly GroupStream[],
+  ports: ReportPorts | null,
+  nicknames: ReadonlyMap<PeerName, string>,
+): ReportMulticast {
+  const known = new Map(workloads.map((one) => [one.mac, one]));
+  const nameOf = (mac: Mac): string => printable(known.get(formatMac(mac))?.name ?? formatMac(mac));
+  const host = (peer: PeerName) => ({
+    Peer: formatPeerName(peer),
+    NickName: nicknames.get(peer) ?? '',
+  });
+  const dropped = new Map(
+    ports?.Dropped.flatMap(({ Port, Reason, Frames }) =>
+      Reason === 'multicast-limit' ? [[Port, Frames]] : [],
+    ),
+  );
+  const groups = new Map<string, { -readonly [K in keyof Group]: Group[K] }>(
+    status.groups.map(({ group, listeners }) => [
+      group,
+      {
+        Group: group,
+        Listeners: listeners.map(({ host: peer, workloads: macs }) => ({
+          ...host(peer),
+          Workloads: macs.map(nameOf),
+        })),
+        Senders: [],
+      },
+    ]),
+  );
+  for (const stream of streams) {
+    const { group, mac } = stream;
+    const entry = groups.get(group) ?? { Group: group, Listeners: [], Senders: [] };
+    const sender = {
+      Workload: nameOf(mac),
+      FramesPerSecond: stream.framesPerSecond,
+      Frames: stream.frames,
+      Bytes: stream.bytes,
+      Copies: stream.copies,
+      UnaskedCopies: stream.unaskedCopies,
+      DroppedCopies: stream.droppedCopies,
+      DroppedFrames: dropped.get(known.get(formatMac(mac))?.portName ?? '') ?? 0,
+    };
+    groups.set(group, { ...entry, Senders: [...entry.Senders, sender] });
+  }
+  return {
+    Groups: [...groups.values()],
+    Everything: status.everything.map(({ host: peer, reason }) => ({
+      ...host(peer),
+      Reason: printable(reason),
+    })),
+  };
+}
+
+/** For people. @returns who sends from this host, and who gets it. */
+export function multicastRows(multicast: ReportMulticast | undefined): {
+  readonly group: string;
+  readonly from: readonly string[];
+  readonly to: readonly string[];
+}[] {
+  const { Groups: groups = [], Everything: everything = [] } = multicast ?? {};
+  const hostOf = ({ Peer, NickName }: { readonly Peer: string; readonly NickName: string }) =>
+    NickName || Peer;
+  const isInUse = ({ Senders, Listeners }: Group): boolean =>
+    Listeners.length > 0 || Senders.some(({ FramesPerSecond }) => FramesPerSecond > 0);
+  const rows = groups
+    .filter(isInUse)
+    .map(({ Group: group, Senders: senders, Listeners: listeners }) => ({
+      group,
+      from: senders.map((one) => `${one.Workload}, ${one.FramesPerSecond} frames/s`),
+      to: listeners.map((one) =>
+        one.Workloads.length === 0 ? hostOf(one) : `${hostOf(one)} (${one.Workloads.join(', ')})`,
+      ),
+    }));
+  const reasons = [...new Set(everything.map(({ Reason }) => Reason))];
+  const floods = reasons.map((reason) => {
+    const hosts = everything.filter(({ Reason }) => Reason === reason).map(hostOf);
+    return `${hosts.join(', ')}: ${reason}`;
+  });
+  return floods.length === 0 ? rows : [...rows, { group: 'every group', from: [], to: floods }];
+}

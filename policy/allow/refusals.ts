@@ -1,0 +1,36 @@
+/** What rules have refused on this host lately, from the packets that the kernel has logged. */
+import type { ReportRules } from '../../api/rules.js';
+import { toMachineIp } from '../../core/host-cidr.js';
+import { isProbe } from '../../host/firewall/probe-packet.js';
+import { parseFlow } from '../network-policy/parse-flow.js';
+import type { Groups } from './name-groups.js';
+import { FORGED } from './rule-tables.js';
+
+const MAX_LINES = 20;
+const KEEP_MS = 3600_000;
+
+export class Refusals {
+  /** Oldest first. BOUNDED by MAX_LINES. */
+  readonly #lines = new Map<string, { readonly packets: number; readonly atMs: number }>();
+
+  handlePacket(payload: Buffer, prefix: string, groups: Groups, nowMs: number): void {
+    const flow = parseFlow(payload);
+    if (flow === null || isProbe(payload) || (!flow.opens && prefix !== FORGED)) return;
+    const { source, destination, protocol, destinationPort: port } = flow;
+    if (toMachineIp(destination) === null) return;
+    const from = groups.nameOf(source);
+    const who = prefix === FORGED ? `another machine with the address of ${from}` : from;
+    const service = `${protocol.toLowerCase()}${port === 0 ? '' : `/${port}`}`;
+    const text = `${who} -> ${groups.nameOf(destination)} ${service}`;
+    const packets = (this.#lines.get(text)?.packets ?? 0) + 1;
+    this.#lines.delete(text);
+    this.#lines.set(text, { packets, atMs: nowMs });
+    const [oldest = ''] = this.#lines.keys();
+    if (this.#lines.size > MAX_LINES) this.#lines.delete(oldest);
+  }
+
+  list(nowMs: number): ReportRules['Refused'] {
+    const recent = [...this.#lines].filter(([, { atMs }]) => nowMs - atMs < KEEP_MS);
+    return recent.reverse().map(([text, { packets }]) => ({ Text: text, Packets: packets }));
+  }
+}

@@ -1,0 +1,44 @@
+/** The TCP connections of a network namespace. Source: proc_net(5). */
+import { existsSync, readFileSync } from 'node:fs';
+import { endianness } from 'node:os';
+import { type Ip, ipFromBytes } from '../../core/ip.js';
+import type { NetnsTool } from '../../host/linux/host-modules.js';
+import { insideNetns } from '../../host/linux/inside-netns.js';
+
+const FILES = ['tcp', 'tcp6'].map((name) => `/proc/thread-self/net/${name}`);
+const [ESTABLISHED, LISTENING] = ['01', '0A'];
+
+/** @param path of the namespace; null: the host's. @returns those that others have opened. */
+export function incomingConnections(
+  path: string | null,
+  netns: NetnsTool,
+): { from: Ip; to: Ip; port: number }[] {
+  const rows = readTables(path, netns)
+    .flatMap((text) => text.trim().split('\n').slice(1))
+    .map((line) => {
+      const [, local = '', remote = '', state] = line.trim().split(/\s+/);
+      return { local, remote, state, port: Number.parseInt(local.slice(-4), 16) };
+    });
+  const served = new Set(rows.flatMap(({ state, port }) => (state === LISTENING ? port : [])));
+  return rows
+    .filter(({ state, port }) => state === ESTABLISHED && served.has(port))
+    .map(({ local, remote, port }) => ({ from: addressOf(remote), to: addressOf(local), port }));
+}
+
+function readTables(path: string | null, netns: NetnsTool): string[] {
+  const read = (): string[] => FILES.filter(existsSync).map((file) => readFileSync(file, 'latin1'));
+  try {
+    return insideNetns({ ...netns.host, path: path ?? netns.host.path }, read);
+  } catch {
+    // The workload has just ended.
+    return [];
+  }
+}
+
+/** @param text `0100007F:0016`, in words of 32 bits as the processor has them. */
+function addressOf(text: string): Ip {
+  const bytes = Buffer.from(text.slice(0, -5), 'hex');
+  if (endianness() === 'LE') bytes.swap32();
+  const isMapped = bytes.toString('hex').startsWith(`${'0'.repeat(20)}ffff`);
+  return ipFromBytes(isMapped ? bytes.subarray(12) : bytes);
+}

@@ -1,0 +1,47 @@
+/**
+ * Where the API has what policies are made of. For the second network these are other policies, and
+ * other addresses of pods.
+ */
+import type { Ipv6Twins } from '../../core/ipv6-twins.js';
+import type { FollowedKind } from '../../kubernetes/client/follower.js';
+import type { Kind, Objects } from '../compiler/cluster.js';
+import {
+  isForSecondNetwork,
+  parseMultiPolicy,
+  parseNamespace,
+  parseNode,
+  parsePod,
+  parsePolicy,
+  parseSecondPod,
+  trimNode,
+  trimPod,
+} from '../compiler/parse.js';
+import type { Parsed } from '../compiler/parse-parts.js';
+
+interface ObjectSource<T> extends Pick<FollowedKind, 'path' | 'isOptional'> {
+  readonly parse: (raw: unknown, twins: Ipv6Twins) => Parsed<T>;
+  /** Of large objects with thousands of their kind. */
+  readonly trim?: (raw: unknown) => unknown;
+  /** Default: all do. */
+  readonly concerns?: (raw: unknown) => boolean;
+}
+
+export type ClusterSources = { readonly [K in Kind]: ObjectSource<Objects[K]> };
+
+export const CLUSTER_NETWORK: ClusterSources = {
+  namespaces: { path: '/api/v1/namespaces', parse: parseNamespace },
+  nodes: { path: '/api/v1/nodes', parse: parseNode, trim: trimNode },
+  pods: { path: '/api/v1/pods', parse: parsePod, trim: trimPod },
+  policies: { path: '/apis/networking.k8s.io/v1/networkpolicies', parse: parsePolicy },
+};
+
+export const SECOND_NETWORK: ClusterSources = {
+  ...CLUSTER_NETWORK,
+  pods: { ...CLUSTER_NETWORK.pods, parse: parseSecondPod },
+  policies: {
+    path: '/apis/k8s.cni.cncf.io/v1beta1/multi-networkpolicies',
+    isOptional: true,
+    parse: parseMultiPolicy,
+    concerns: isForSecondNetwork,
+  },
+};

@@ -1,0 +1,41 @@
+/**
+ * Established connections pass all policies. A pod that gets the address of an earlier one would
+ * inherit those that the kernel still tracks, so they are deleted before its port is opened.
+ */
+
+import type { Complaints } from '../../core/complaints.js';
+import { errorText } from '../../core/errors.js';
+import type { Ip } from '../../core/ip.js';
+import type { Logger } from '../../core/log.js';
+import { Conntrack } from '../../sys/netlink/conntrack.js';
+
+export class InheritedConnections {
+  readonly #log: Logger;
+  readonly #complaints: Complaints;
+  #conntrack: Conntrack | null = null;
+
+  constructor({ log, complaints }: { readonly log: Logger; readonly complaints: Complaints }) {
+    this.#log = log;
+    this.#complaints = complaints;
+  }
+
+  /** @param addresses of pods that had no connection yet. */
+  end(addresses: ReadonlySet<Ip>): void {
+    let fault: string | null = null;
+    try {
+      this.#conntrack ??= new Conntrack();
+      const count = this.#conntrack.forget(addresses);
+      if (count > 0) {
+        this.#log.info('connections of earlier pods ended with their addresses', { count });
+      }
+    } catch (error) {
+      fault = `new pods may inherit connections of their address: ${errorText(error)}`;
+    }
+    this.#complaints.set('connections of earlier pods', fault);
+  }
+
+  close(): void {
+    this.#conntrack?.close();
+    this.#conntrack = null;
+  }
+}

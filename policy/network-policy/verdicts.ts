@@ -1,0 +1,123 @@
+/**
+ * Names and addresses for the verdicts that people read: `weave npc explain` and the line about a
+ * dropped connection.
+ */
+import { invalidPort, parsePort } from '../../api/policies.js';
+import { RequestError } from '../../core/errors.js';
+import { familyOf, type Ip, toIp } from '../../core/ip.js';
+import type { Cluster } from '../compiler/cluster.js';
+import { type Explanation, explain } from '../compiler/explain.js';
+import {
+  hasPolicies,
+  keyOf,
+  type Node,
+  type Pod,
+  type Protocol,
+  selects,
+} from '../compiler/objects.js';
+import type { DropReasons } from './drop-log.js';
+import type { PacketFlow } from './parse-flow.js';
+
+/**
+ * @param from `namespace/pod`, or an address. @param to likewise.
+ * @param port `80`, `80/udp`, or the name of a port of `to`, `http`; empty is 80/tcp.
+ * @throws {RequestError} for an unknown pod, one without an address, or a wrong port.
+ */
+export function explainByNames(
+  cluster: Cluster,
+  from: string,
+  to: string,
+  port: string,
+): Explanation {
+  const [sources, targets] = [endpoint(cluster, from), endpoint(cluster, to)];
+  const pair = sources.addresses.flatMap((source) =>
+    targets.addresses
+      .filter((target) => familyOf(target) === familyOf(source))
+      .map((target) => ({ source, target })),
+  )[0];
+  if (pair === undefined) {
+    throw new RequestError('family-differs', `${from} and ${to} have no family in common`);
+  }
+  const notes = [sources, targets].flatMap(({ pod }) =>
+    pod?.hostNetwork ? [`${keyOf(pod)} is on the host's network: policies do not judge it`] : [],
+  );
+  const node = nodeAt(cluster, pair.source);
+  const target = podAt(cluster, pair.target);
+  if (node !== null && target?.node === node.name) {
+    const line = `${node.name} is the node of ${keyOf(target)}, and always reaches it`;
+    return { allowed: true, lines: [line, ...notes] };
+  }
+  const bridge = node?.bridges.find((one) => familyOf(one) === familyOf(pair.source));
+  if (bridge !== undefined && target !== null) {
+    notes.push(`${node?.name} reaches pods of other nodes from its bridge, ${bridge}`);
+  }
+  const source = (target !== null && bridge) || pair.source;
+  const attempt = { from: source, to: pair.target, ...portOf(port, targets.pod) };
+  const { allowed, lines } = explain(cluster, attempt);
+  return { allowed, lines: [...lines, ...notes] };
+}
+
+interface Endpoint {
+  readonly pod: Pod | null;
+  readonly addresses: readonly Ip[];
+}
+
+function endpoint(cluster: Cluster, text: string): Endpoint {
+  if (!text.includes('/')) {
+    const ip = toIp(text);
+    if (ip !== null) return { pod: podAt(cluster, ip), addresses: [ip] };
+    const expected = 'expected NAMESPACE/POD or an address';
+    throw new RequestError('endpoint-invalid', `${expected}, got "${text.slice(0, 100)}"`);
+  }
+  const pod = cluster.pods.get(text);
+  if (pod === undefined) {
+    throw new RequestError('pod-unknown', `there is no pod "${text.slice(0, 300)}" in the cluster`);
+  }
+  if (pod.addresses.length === 0) {
+    throw new RequestError('pod-without-address', `the pod ${text} has no address yet`);
+  }
+  return { pod, addresses: pod.addresses };
+}
+
+function portOf(text: string, target: Pod | null): { protocol: Protocol; port: number } {
+  const { number, name, protocol } = parsePort(text === '' ? '80' : text);
+  const named = target?.ports.find((one) => one.name === name && one.protocol === protocol);
+  const port = named?.number ?? number;
+  if (port === null) throw invalidPort(text);
+  return { protocol, port };
+}
+
+/** @param prefix of the rule that logged the packet: the direction. */
+export function dropReasons(cluster: Cluster, flow: PacketFlow, prefix: string): DropReasons {
+  const [from, to] = [podAt(cluster, flow.source), podAt(cluster, flow.destination)];
+  const direction = prefix === 'ingress' || prefix === 'egress' ? prefix : null;
+  const isolated = direction === 'ingress' ? to : direction === 'egress' ? from : null;
+  const policies: string[] = [];
+  if (isolated !== null && direction !== null) {
+    for (const policy of cluster.policies.values()) {
+      const applies = policy.namespace === isolated.namespace && policy[direction] !== null;
+      if (applies && selects(policy.pods, isolated.labels)) policies.push(keyOf(policy));
+    }
+  }
+  return {
+    from: from === null ? (nodeAt(cluster, flow.source)?.name ?? null) : keyOf(from),
+    to: to === null ? null : keyOf(to),
+    direction,
+    policies,
+  };
+}
+
+/** @param address that the cluster shows of it, or that of its bridge. */
+function nodeAt(cluster: Cluster, address: Ip): Node | null {
+  for (const node of cluster.nodes.values()) {
+    if (node.bridges.includes(address) || node.addresses.includes(address)) return node;
+  }
+  return null;
+}
+
+function podAt(cluster: Cluster, address: Ip): Pod | null {
+  for (const pod of cluster.pods.values()) {
+    if (hasPolicies(pod) && pod.addresses.includes(address)) return pod;
+  }
+  return null;
+}

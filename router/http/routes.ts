@@ -1,0 +1,352 @@
+/**
+ * Routes of the API and their handlers. Where the original has the same route, error messages and
+ * status codes are the same. Services that are off have no routes.
+ * Source: docs/reference/http-api.md 2, 3, 6, 7, 8; test/vectors/data/http-api-calls.json.
+ */
+import { type Endpoint, findEndpoint } from '../../api/find-endpoint.js';
+import { ApiPath, fillPath } from '../../api/http-paths.js';
+import { MAX_PING_BYTES, MIN_PING_BYTES, type PingTarget } from '../../api/ping.js';
+import type { Report } from '../../api/report.js';
+import { cniRoutes } from '../../cni/routes.js';
+import { parseHostName } from '../../core/domain-name.js';
+import { errorText, RequestError } from '../../core/errors.js';
+import { reportJson } from '../../core/exact-json.js';
+import { type HttpRequest, type HttpResponse, send } from '../../core/io/http-routes.js';
+import {
+  clientSignal,
+  jsonBody,
+  parameters,
+  type Route,
+  sendJson,
+  sendJsonText,
+  sendText,
+  switchParameter,
+} from '../../core/io/route-helpers.js';
+import { formatCidr, parseCidr } from '../../core/ip.js';
+import { PendingRequests } from '../../core/pending-requests.js';
+import { overviewRoutes } from '../../dashboard/routes.js';
+import { ruleRoutes } from '../../policy/allow/routes.js';
+import { policyRoutes } from '../../policy/network-policy/routes.js';
+import { ipamRoutes } from '../../workloads/addresses/routes.js';
+import { nameRoutes } from '../../workloads/names/routes.js';
+import type { Health } from '../report/readiness.js';
+import { statusPage, statusPages } from '../report/status-pages.js';
+import { runTemplate } from '../report/template.js';
+import type { AttachControl, Control, PeerControl, ReportControl } from './control-interface.js';
+import { membersRoute, peerRemovalRoutes, peerRoutes } from './peer-routes.js';
+import {
+  attachRequest,
+  detachRequest,
+  exposeRequest,
+  hideRequest,
+  packetFilterRequest,
+} from './request-schemas.js';
+
+function hostName(text: string): string {
+  try {
+    return parseHostName(text);
+  } catch (error) {
+    throw new RequestError('name-invalid', errorText(error));
+  }
+}
+
+function cidrParameter(request: HttpRequest): string {
+  const { ip, length } = request.params as { ip: string; length: string };
+  try {
+    return formatCidr(parseCidr(`${ip}/${length}`));
+  } catch (error) {
+    throw new RequestError('cidr-invalid', errorText(error));
+  }
+}
+
+const metricsRoute = (metrics: () => Promise<string>): Route => ({
+  method: 'GET',
+  path: ApiPath.metrics,
+  handle: async (_request, reply) =>
+    send(reply, 200, 'text/plain; version=0.0.4; charset=utf-8', await metrics()),
+});
+
+export const metricsRoutes = (control: Control): Route[] => [
+  metricsRoute(() => control.reporter.publicMetrics()),
+];
+
+/** For health probes of orchestrators. The body contains the reason. */
+function healthRoutes({ health }: ReportControl): Route[] {
+  const answer = (reply: HttpResponse, { ok, text }: Health) =>
+    sendText(reply, ok ? 200 : 503, `${text}\n`);
+  return [
+    {
+      method: 'GET',
+      path: ApiPath.ready,
+      handle: async (_request, reply) => answer(reply, await health.ready()),
+    },
+    {
+      method: 'GET',
+      path: ApiPath.live,
+      handle: async (_request, reply) => answer(reply, health.live()),
+    },
+  ];
+}
+
+/** Read-only. */
+export function statusRoutes(control: Control): Route[] {
+  const statusCode = (): number => (control.reporter.ready() ? 200 : 503);
+  return [
+    metricsRoute(() => control.reporter.metrics()),
+    ...healthRoutes(control.reporter),
+    ...overviewRoutes(control),
+    {
+      method: 'GET',
+      path: ApiPath.status,
+      handle: async (_request, reply) =>
+        sendText(reply, statusCode(), frontPage(await control.reporter.report())),
+    },
+    ...pages.map(
+      ([name, render]): Route => ({
+        method: 'GET',
+        path: fillPath(ApiPath.statusPage, name),
+        handle: async (_request, reply) => {
+          const page = render(await control.reporter.report());
+          if (page === null) return sendText(reply, 404, `${name} is disabled\n`);
+          return sendText(reply, statusCode(), page);
+        },
+      }),
+    ),
+    {
+      method: 'GET',
+      path: ApiPath.report,
+      handle: (request, reply) => report(control.reporter, request, reply),
+    },
+  ];
+}
+
+/** Those who ask at the same time get the same report, of which each text is made once. */
+function once<Text>(render: (report: Report) => Text): (report: Report) => Text {
+  const texts = new WeakMap<Report, { readonly text: Text }>();
+  return (report) => {
+    const made = texts.get(report) ?? { text: render(report) };
+    texts.set(report, made);
+    return made.text;
+  };
+}
+
+const jsonOf = once((report) => reportJson(report, 4));
+const frontPage = once(statusPage);
+const pages = [...statusPages].map(([name, render]) => [name, once(render)] as const);
+
+/** JSON is sent only for exactly this header; otherwise a template is required. */
+async function report(reporter: ReportControl, request: HttpRequest, reply: HttpResponse) {
+  if (request.headers.accept === 'application/json') {
+    return sendJsonText(reply, jsonOf(await reporter.report()));
+  }
+  const formats = parameters(request, 'format');
+  if (formats.length !== 1) {
+    throw new RequestError('format-missing', 'error: must supply one format parameter');
+  }
+  return sendText(reply, 200, runTemplate(formats[0] as string, await reporter.report()));
+}
+
+/** All routes, including those that change the network. */
+export function controlRoutes(control: Control): Route[] {
+  const pending = new PendingRequests();
+  return [
+    ...statusRoutes(control),
+    ...peerRoutes(control),
+    pingRoute(control.peers, pending),
+    packetFilterRoute(control, pending),
+    ...peerRemovalRoutes(control.peers),
+    ...(control.members === null ? [] : [membersRoute(control.members, pending)]),
+    endpointRoute(control),
+    ...(control.policies === null
+      ? []
+      : policyRoutes(control.policies, (name) => endpointCalled(name, control))),
+    ...(control.ipam === null ? [] : ipamRoutes(control.ipam, pending)),
+    ...(control.names === null ? [] : nameRoutes(control.names)),
+    ...ruleRoutes(control.rules, control.lans),
+    ...exposeRoutes(control.attachments, pending),
+    ...workloadRoutes(control, pending),
+    ...cniRoutes(control.cni, pending),
+    {
+      method: 'POST',
+      path: ApiPath.reset,
+      handle: async (_request, reply) => {
+        return sendText(reply, 200, await control.reset());
+      },
+    },
+    {
+      method: 'POST',
+      path: ApiPath.stop,
+      handle: async (_request, reply) => {
+        reply.once('close', () => control.stop());
+        return sendText(reply, 202, '');
+      },
+    },
+    {
+      method: 'POST',
+      path: ApiPath.handOver,
+      handle: async (_request, reply) => {
+        reply.once('close', () => control.handOver());
+        return sendText(reply, 202, '');
+      },
+    },
+  ];
+}
+
+async function endpointCalled(name: string, control: Control): Promise<Endpoint> {
+  const [report, attachments] = await Promise.all([
+    control.reporter.report(),
+    control.attachments.list(),
+  ]);
+  const podAddresses = (pod: string) => control.policies?.podAddresses(pod) ?? [];
+  return findEndpoint(name, { report, attachments, podAddresses });
+}
+
+const endpointRoute = (control: Control): Route => ({
+  method: 'GET',
+  path: ApiPath.endpoint,
+  parameters: ['name'],
+  handle: async (request, reply) =>
+    sendJson(reply, await endpointCalled(parameters(request, 'name')[0] ?? '', control)),
+});
+
+function pingRoute(peers: PeerControl, pending: PendingRequests): Route {
+  return {
+    method: 'GET',
+    path: ApiPath.ping,
+    parameters: ['peer', 'address', 'bytes'],
+    handle: async (request, reply) => {
+      const target = pingTarget(request);
+      return sendJson(reply, await pending.run(() => peers.ping(target)));
+    },
+  };
+}
+
+/** Packets are sent for it, so only those who may change something can ask. */
+const packetFilterRoute = (control: Control, pending: PendingRequests): Route => ({
+  method: 'POST',
+  path: ApiPath.packetFilter,
+  handle: async (request, reply) => {
+    const { packets } = jsonBody(packetFilterRequest, request);
+    return sendJson(reply, {
+      verdicts: await pending.run(() => control.askPacketFilter(packets)),
+    });
+  },
+});
+
+function pingTarget(request: HttpRequest): PingTarget {
+  const [peer, address, bytes] = ['peer', 'address', 'bytes'].map(
+    (name) => parameters(request, name)[0],
+  );
+  if (address !== undefined && peer === undefined) return { address };
+  if (peer === undefined || address !== undefined) {
+    throw new RequestError('ping-invalid', 'expected either peer or address');
+  }
+  const packetBytes = Number(bytes ?? MIN_PING_BYTES);
+  if (Number.isInteger(packetBytes) && packetBytes >= MIN_PING_BYTES) {
+    if (packetBytes <= MAX_PING_BYTES) return { peer, packetBytes };
+  }
+  throw new RequestError(
+    'ping-invalid',
+    `bytes: expected a whole number from ${MIN_PING_BYTES} to ${MAX_PING_BYTES}`,
+  );
+}
+
+function exposeRoutes(attachments: AttachControl, pending: PendingRequests): Route[] {
+  return [
+    {
+      method: 'POST',
+      path: ApiPath.exposeCidr,
+      parameters: ['skipNAT'],
+      handle: async (request, reply) => {
+        const cidr = cidrParameter(request);
+        const masquerade = !switchParameter(request, 'skipNAT');
+        try {
+          await attachments.expose([cidr], { masquerade });
+        } catch (error) {
+          if (error instanceof RequestError) throw error;
+          throw new RequestError('expose-failed', `unable to expose: ${errorText(error)}`, 500);
+        }
+        return sendText(reply, 204, '');
+      },
+    },
+    {
+      method: 'DELETE',
+      path: ApiPath.exposeCidr,
+      handle: async (request, reply) => {
+        await attachments.hide([cidrParameter(request)]);
+        return sendText(reply, 204, '');
+      },
+    },
+    {
+      method: 'POST',
+      path: ApiPath.expose,
+      handle: async (request, reply) => {
+        const { addresses, ...options } = jsonBody(exposeRequest, request);
+        const signal = clientSignal(reply);
+        const exposed = await pending.run(() =>
+          attachments.expose(addresses, { ...options, signal }),
+        );
+        return sendJson(reply, { addresses: exposed });
+      },
+    },
+    {
+      method: 'POST',
+      path: ApiPath.hide,
+      handle: async (request, reply) => {
+        const { addresses } = jsonBody(hideRequest, request);
+        return sendJson(reply, await attachments.hide(addresses));
+      },
+    },
+    {
+      method: 'GET',
+      path: ApiPath.exposures,
+      handle: async (_request, reply) =>
+        sendJson(reply, { exposures: await attachments.exposures() }),
+    },
+  ];
+}
+
+function workloadRoutes(control: Control, pending: PendingRequests): Route[] {
+  return [
+    {
+      method: 'POST',
+      path: ApiPath.attach,
+      handle: async (request, reply) => {
+        const { target, addresses, options } = jsonBody(attachRequest, request);
+        const names = options.names?.map(hostName) ?? null;
+        const signal = clientSignal(reply);
+        const attached = await pending.run(() =>
+          control.attachments.attach(target, addresses, { ...options, names, signal }),
+        );
+        const fault = options.gateway
+          ? await control.attachments.leadOut(target, { signal })
+          : null;
+        return sendJson(reply, { addresses: attached, ...(fault === null ? {} : { fault }) });
+      },
+    },
+    {
+      method: 'POST',
+      path: ApiPath.detach,
+      handle: async (request, reply) => {
+        const { target, addresses } = jsonBody(detachRequest, request);
+        return sendJson(reply, { addresses: await control.attachments.detach(target, addresses) });
+      },
+    },
+    {
+      method: 'GET',
+      path: ApiPath.proxyAddresses,
+      handle: async (_request, reply) => {
+        const { Proxy: proxy } = await control.reporter.report();
+        if (proxy === undefined) return sendText(reply, 404, '404 page not found\n');
+        const lines = (proxy.Addresses ?? []).map((address) => `${address}\n`);
+        return sendText(reply, 200, lines.join(''));
+      },
+    },
+    {
+      method: 'GET',
+      path: ApiPath.attachments,
+      handle: async (_request, reply) =>
+        sendJson(reply, { attachments: await control.attachments.list() }),
+    },
+  ];
+}

@@ -1,0 +1,93 @@
+/**
+ * HTTP server of the router with up to five listeners: control API (TCP and a Unix socket for
+ * root), status (read-only), metrics and those of network policies. Sizes and times are limited,
+ * and malformed requests are counted. answer-requests.ts answers.
+ * Source: docs/reference/http-api.md 1, 9.
+ */
+
+import { type Listening, listen } from '../../core/io/listen.js';
+import type { Offer } from '../../core/io/optional-listeners.js';
+import { isLoopback, type ListenAddress } from '../../core/listen-address.js';
+import {
+  type ApiServerModules,
+  answerRequests,
+  type Purpose,
+  type RequestChecks,
+} from './answer-requests.js';
+
+export interface ApiServerOptions {
+  /** null: off. */
+  readonly http: ListenAddress | null;
+  readonly status: ListenAddress | null;
+  readonly metrics: ListenAddress | null;
+  readonly policyMetrics?: ListenAddress | null;
+  readonly socketPath: string | null;
+}
+
+type Offering = (option: Offer, open: () => Promise<void>) => Promise<void>;
+
+export class ApiServer {
+  readonly #options: ApiServerOptions;
+  readonly #modules: ApiServerModules;
+  #listening: Listening[] = [];
+
+  constructor(options: ApiServerOptions, modules: ApiServerModules) {
+    this.#options = options;
+    this.#modules = modules;
+  }
+
+  /** Addresses of the listeners, in the order in which they were opened. */
+  get addresses(): readonly string[] {
+    return this.#listening.map((listening) => listening.address);
+  }
+
+  /** A sentence; null: clients find all listeners. */
+  get fault(): string | null {
+    const missing = this.#listening.find((listening) => !listening.isOpen());
+    return missing === undefined ? null : `the socket ${missing.address} was deleted`;
+  }
+
+  /**
+   * Opens all listeners.
+   * @param offer opens one, now or later. By default, a failure closes the others.
+   * @throws {WeaveError} `listen-failed`
+   */
+  async start(offer: Offering = (_option, open) => open()): Promise<void> {
+    const { http, socketPath, status, metrics, policyMetrics = null } = this.#options;
+    const socket = socketPath === null ? null : ({ kind: 'unix', path: socketPath } as const);
+    // A Unix socket has a file mode instead.
+    const callerOf = http?.kind === 'tcp' ? this.#modules.callerOf : null;
+    const listeners = [
+      ['http-addr', http, 'control', { host: true, callerOf, socketPath }],
+      ['socket', socket, 'control', {}],
+      ['status-addr', status, 'status', { host: isLoopback(status) }],
+      ['metrics-addr', metrics, 'metrics', {}],
+      ['npc-metrics-addr', policyMetrics, 'policy-metrics', {}],
+    ] as const;
+    try {
+      for (const [option, address, purpose, checks] of listeners) {
+        if (address !== null) await offer(option, () => this.#listen(address, purpose, checks));
+      }
+    } catch (error) {
+      await this.close();
+      throw error;
+    }
+  }
+
+  /** Aborts open requests. Can be called at any time. */
+  async close(): Promise<void> {
+    const listening = this.#listening;
+    this.#listening = [];
+    await Promise.all(listening.map((one) => one.close()));
+  }
+
+  async #listen(address: ListenAddress, purpose: Purpose, checks: RequestChecks): Promise<void> {
+    const host = checks.host === true && address.kind === 'tcp';
+    const answer = answerRequests(purpose, { ...checks, host }, this.#modules);
+    const onMalformed = (code: string): void => {
+      const slow = code === 'ERR_HTTP_REQUEST_TIMEOUT';
+      this.#modules.counters.reject(slow ? 'timeout' : 'malformed');
+    };
+    this.#listening.push(await listen(address, answer, onMalformed));
+  }
+}

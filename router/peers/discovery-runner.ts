@@ -1,0 +1,106 @@
+/** `--discovery multicast`: finds routers on the local network and connects the mesh to them. */
+
+import { INTERFACE_PREFIX } from '../../api/host-resources.js';
+import type { Clock } from '../../core/clock.js';
+import { isDockerBridge } from '../../core/docker-bridges.js';
+import type { Logger } from '../../core/log.js';
+import type { PeerName } from '../../core/peer-name.js';
+import type { Random } from '../../core/random.js';
+import { LanSockets } from '../../mesh/io/lan-sockets.js';
+import { announcementKey } from '../../mesh/lan/lan-announcement.js';
+import { MulticastDiscovery } from '../../mesh/lan/multicast-discovery.js';
+import type { ConnectItem } from '../../mesh/peer/direct-peers.js';
+
+export interface LanDiscoveryOptions {
+  readonly name: PeerName;
+  readonly port: number;
+  /** Secret. */
+  readonly door: Uint8Array | null;
+  readonly bridge: string;
+  /** `--docker-bridge` */
+  readonly dockerBridges: readonly string[];
+}
+
+export interface LanDiscoveryModules {
+  readonly mesh: {
+    canReach(peer: PeerName): boolean;
+    connect(items: readonly ConnectItem[], replace: boolean): void;
+    forget(texts: readonly string[]): void;
+  };
+  readonly clock: Clock;
+  readonly random: Random;
+  readonly log: Logger;
+}
+
+export class LanDiscovery {
+  readonly #modules: LanDiscoveryModules;
+  readonly #neighbours: MulticastDiscovery;
+  readonly #sockets: LanSockets;
+  #timer: NodeJS.Timeout | undefined;
+
+  constructor(options: LanDiscoveryOptions, modules: LanDiscoveryModules) {
+    const { name, port, door, bridge, dockerBridges } = options;
+    this.#modules = modules;
+    const { clock, random, mesh, log } = modules;
+    this.#neighbours = new MulticastDiscovery(
+      { name, port, key: announcementKey(door) },
+      { random, isKnown: (peer) => mesh.canReach(peer) },
+      clock.nowMs(),
+    );
+    this.#sockets = new LanSockets({
+      onDatagram: (bytes, source) => {
+        this.#neighbours.handleDatagram(bytes, source, clock.nowMs());
+        this.#drain();
+      },
+      isExcluded: (name) => isOfWorkloads(name, bridge, dockerBridges),
+      log,
+    });
+  }
+
+  get counters(): Readonly<Record<string, number>> {
+    return this.#neighbours.counters;
+  }
+
+  /** @throws {WeaveError} `lan-listen-failed` */
+  async start(): Promise<void> {
+    await this.#sockets.open();
+    this.#tick();
+  }
+
+  stop(): void {
+    clearTimeout(this.#timer);
+    this.#sockets.close();
+  }
+
+  #tick(): void {
+    const { clock } = this.#modules;
+    this.#neighbours.handleTimeout(clock.nowMs(), clock.wallMs());
+    this.#drain();
+    const waitMs = Math.max(0, this.#neighbours.nextTimeout().atMs - clock.nowMs());
+    this.#timer = setTimeout(() => this.#tick(), waitMs);
+  }
+
+  #drain(): void {
+    const { mesh, log } = this.#modules;
+    for (;;) {
+      const action = this.#neighbours.pollAction();
+      if (action === null) return;
+      if (action.type === 'announce') this.#sockets.send(action.bytes);
+      else if (action.type === 'forget') mesh.forget([action.text]);
+      else {
+        log.info('discovered a router on the local network', { address: action.item.text });
+        mesh.connect([action.item], false);
+      }
+    }
+  }
+}
+
+/** A container that announces itself would be called, and so could join a mesh without password. */
+export const isOfWorkloads = (
+  interfaceName: string,
+  bridge: string,
+  dockerBridges: readonly string[],
+): boolean =>
+  interfaceName === bridge ||
+  interfaceName.startsWith(INTERFACE_PREFIX) ||
+  isDockerBridge(interfaceName, dockerBridges);

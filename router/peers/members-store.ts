@@ -1,0 +1,139 @@
+/**
+ * Keeps on disk what makes this host a member of its network: its key, and what it knows of the
+ * others. The password file follows, so that it always has the newest password.
+ */
+import { realpathSync } from 'node:fs';
+import { z } from 'zod';
+import { StateFile } from '../../api/host-resources.js';
+import { fromUtf8, utf8 } from '../../core/bytes.js';
+import type { Clock } from '../../core/clock.js';
+import type { Complaints } from '../../core/complaints.js';
+import { parseNetworkPassword } from '../../core/crypto/network-password.js';
+import { DecodeError, errorText } from '../../core/errors.js';
+import { DelayedSave } from '../../core/io/delayed-save.js';
+import { DurableFile } from '../../core/io/durable-file.js';
+import { replaceFileSync } from '../../core/io/replace-file.js';
+import { MAX_PEERS } from '../../core/limits.js';
+import type { Logger } from '../../core/log.js';
+import type { PeerName } from '../../core/peer-name.js';
+import type { Random } from '../../core/random.js';
+import { Members, type MembersState } from '../../mesh/members/members.js';
+import { ownHostKey } from './own-host-key.js';
+
+/** From here on the user is asked to remove hosts that are gone. At MAX_PEERS no host can join. */
+const MANY_MEMBERS = 9_000;
+const CROWDED =
+  `the network has over ${MANY_MEMBERS} members and room for ${MAX_PEERS}; remove those that are ` +
+  'gone: weave remove HOST...';
+
+const stateSchema = z.object({
+  version: z.literal(1),
+  roster: z.string(),
+  hosts: z.array(z.object({ record: z.string(), seenMs: z.number(), since: z.number() })),
+  ownGuests: z.array(z.string()),
+});
+
+export interface MembersStoreOptions {
+  readonly dbPrefix: string;
+  /** See `LoadedConfig`. Secret. */
+  readonly password: Uint8Array | null;
+  readonly passwordFile: string | null;
+}
+
+export interface MembersStoreModules {
+  readonly clock: Pick<Clock, 'wallMs'>;
+  readonly random: Random;
+  readonly log: Logger;
+  readonly complaints: Complaints;
+}
+
+export class MembersStore {
+  /** Has the newest password, unless it can't be written; null: there is none. */
+  readonly passwordFile: string | null;
+  /** null: there is no password, or `open` wasn't called yet. */
+  members: Members | null = null;
+  readonly #dbPrefix: string;
+  readonly #modules: MembersStoreModules;
+  readonly #file: DurableFile<MembersState>;
+  readonly #save: DelayedSave;
+  #password: Uint8Array | null;
+
+  constructor(options: MembersStoreOptions, modules: MembersStoreModules) {
+    const { dbPrefix, password, passwordFile } = options;
+    this.passwordFile = passwordFile;
+    this.#dbPrefix = dbPrefix;
+    this.#password = password;
+    this.#modules = modules;
+    const path = `${dbPrefix}${StateFile.members}`;
+    this.#file = new DurableFile({ path, content: stateSchema }, modules);
+    this.#save = new DelayedSave('members of the network', {
+      save: async () => {
+        if (this.members !== null) await this.#file.replace(this.members.state());
+      },
+      complaints: modules.complaints,
+    });
+  }
+
+  /** To be called once no other router uses the state. @returns null: there is no password. */
+  open(name: PeerName): Members | null {
+    if (this.#password === null) return null;
+    const hostKey = ownHostKey(this.#dbPrefix, this.#modules);
+    const options = { name, hostKey, password: parseNetworkPassword(this.#password) };
+    const { random, clock } = this.#modules;
+    const modules = { random, wallMs: () => clock.wallMs() };
+    try {
+      this.members = new Members({ ...options, state: this.#file.load() }, modules);
+    } catch (error) {
+      if (!(error instanceof DecodeError)) throw error;
+      const fields = { kept: this.#file.moveAside('damaged'), error: errorText(error) };
+      this.#modules.log.error('stored members are damaged; starting without them', fields);
+      this.members = new Members(options, modules);
+    }
+    this.#followPassword();
+    return this.members;
+  }
+
+  /** The newest that this process knows; null: the network has none. Secret. */
+  get password(): Uint8Array | null {
+    return this.#password;
+  }
+
+  /** Whether the password is the newest of this network, or was one before. */
+  knows(password: Uint8Array): boolean {
+    return this.members?.knows(parseNetworkPassword(password)) ?? false;
+  }
+
+  /** The members have changed. */
+  update(): void {
+    this.#save.touch();
+    this.#followPassword();
+    const count = this.members?.list().length ?? 0;
+    this.#modules.complaints.set('members', count > MANY_MEMBERS ? CROWDED : null);
+  }
+
+  /** Writes pending changes now. */
+  async flush(): Promise<void> {
+    await this.#save.flush();
+  }
+
+  /** Hosts that lose their state, and those with Weave Net 2, need the newest one. */
+  #followPassword(): void {
+    const newest = this.members?.password() ?? null;
+    if (newest === null || fromUtf8(this.#password ?? new Uint8Array(0)) === newest) return;
+    this.#password = utf8(newest);
+    if (this.passwordFile === null) return;
+    const { log, complaints } = this.#modules;
+    try {
+      // A link leads to where the user keeps it.
+      replaceFileSync(realpathSync(this.passwordFile), `${newest}\n`);
+      log.info('the network has a new password', { file: this.passwordFile });
+      complaints.set('password file', null);
+    } catch (error) {
+      complaints.set(
+        'password file',
+        `${this.passwordFile} has a former password of the network, and the new one can't be written ` +
+          `(${errorText(error)}): make it writable, then restart the router`,
+      );
+    }
+  }
+}

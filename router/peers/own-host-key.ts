@@ -1,0 +1,22 @@
+/** The key of this host, made at the first start. */
+import { readHostKey, storeHostKey } from '../../api/io/host-key-file.js';
+import { HOST_SEED_BYTES, HostKey } from '../../core/crypto/host-key.js';
+import { errorText } from '../../core/errors.js';
+import type { Logger } from '../../core/log.js';
+import type { Random } from '../../core/random.js';
+
+export function ownHostKey(
+  dbPrefix: string,
+  { random, log }: { readonly random: Random; readonly log: Logger },
+): HostKey {
+  const fresh = random.bytes(HOST_SEED_BYTES);
+  try {
+    const stored = readHostKey(dbPrefix);
+    if (stored !== null) return new HostKey(stored);
+    storeHostKey(dbPrefix, fresh);
+  } catch (error) {
+    // Without a disk the host works as well, but is a new member after each start.
+    log.warn('cannot store the key of this host', { error: errorText(error) });
+  }
+  return new HostKey(fresh);
+}

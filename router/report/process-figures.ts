@@ -1,0 +1,38 @@
+/** What the router's process uses, for the metrics. */
+import { readdirSync, readFileSync } from 'node:fs';
+import { monitorEventLoopDelay } from 'node:perf_hooks';
+import type { ProcessFigures } from './metrics.js';
+
+/** Each sample wakes up the process, so they must be rare. Delays that matter are longer. */
+const RESOLUTION_MS = 250;
+
+/** Starts to measure. Each call of the function that it returns starts a new period for delays. */
+export function measureProcess(): () => ProcessFigures {
+  const delays = monitorEventLoopDelay({ resolution: RESOLUTION_MS });
+  delays.enable();
+  // Samples include the interval of the timer.
+  const seconds = (nanoseconds: number): number =>
+    delays.count === 0 ? 0 : Math.max(0, nanoseconds / 1e9 - RESOLUTION_MS / 1e3);
+  const startSeconds = Math.round(Date.now() / 1e3 - process.uptime());
+  return () => {
+    const { user, system } = process.cpuUsage();
+    const figures = {
+      eventLoopDelay: {
+        median: seconds(delays.percentile(50)),
+        p99: seconds(delays.percentile(99)),
+        max: seconds(delays.max),
+      },
+      cpuSeconds: { user: user / 1e6, system: system / 1e6 },
+      residentBytes: process.memoryUsage.rss(),
+      virtualBytes: 1024 * numberIn('/proc/self/status', /^VmSize:\s+(\d+)/m),
+      openFiles: readdirSync('/proc/self/fd').length,
+      maxFiles: numberIn('/proc/self/limits', /^Max open files\s+(\d+)/m),
+      startSeconds,
+    };
+    delays.reset();
+    return figures;
+  };
+}
+
+const numberIn = (path: string, pattern: RegExp): number =>
+  Number(pattern.exec(readFileSync(path, 'utf8'))?.[1]);

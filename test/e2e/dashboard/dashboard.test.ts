@@ -1,0 +1,261 @@
+/**
+ * The status page in a real browser, with running routers and with made-up networks of any size.
+ * `WEAVE_SCREENSHOTS=FOLDER` keeps pictures of it, as in docs/status-page/.
+ *
+ * @tools chromium
+ */
+import assert from 'node:assert/strict';
+import { mkdirSync } from 'node:fs';
+import { join, resolve } from 'node:path';
+import { type TestContext, test } from 'node:test';
+import { silentLogger } from '../../../core/log.js';
+import { ApiCounters } from '../../../router/http/counters.js';
+import { ApiServer } from '../../../router/http/server.js';
+import { Browser, requireBrowser, type View } from '../../support/browser/browser.js';
+import {
+  type Faults,
+  madeUpNetwork,
+  madeUpPast,
+  nicknameOf,
+} from '../../support/browser/made-up-network.js';
+import { attachOneEach, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
+import { FakeControl } from '../../support/fakes/control.js';
+import type { Host } from '../../support/lab/host.js';
+import { switchedHosts } from '../../support/lab/topologies.js';
+
+const pictures = process.env['WEAVE_SCREENSHOTS'] ?? '';
+const WIDE: View = { width: 1280, height: 800, scheme: 'light' };
+const TRAFFIC = "document.querySelector('#hosts [data-label=traffic]:not(.none)')";
+const PHONE: View = { width: 390, height: 844, scheme: 'dark' };
+
+/** Those of docs/status-page/, with some traffic. */
+async function takePictures(
+  browser: Browser,
+  control: FakeControl,
+  count: number,
+  faults: Faults,
+): Promise<void> {
+  const views: readonly (readonly [string, number, View])[] = [
+    ['three-hosts', 3, { ...WIDE, height: 720 }],
+    ['30-hosts', 30, { ...WIDE, height: 1010 }],
+    ['300-hosts', 300, { ...WIDE, height: 880, scheme: 'dark' }],
+  ];
+  for (const [name, , view] of views.filter((one) => one[1] === count)) {
+    await browser.view(view);
+    control.base = madeUpNetwork(count, faults, 3);
+    await browser.waitFor('traffic', TRAFFIC);
+    mkdirSync(pictures, { recursive: true });
+    await browser.screenshot(join(resolve(pictures), `${name}.webp`));
+  }
+}
+
+const summary = "document.getElementById('summary').textContent";
+const textOf = (id: string): string => `document.getElementById('${id}').textContent`;
+
+e2e('three running hosts, one of which dies', [], async (lab, t) => {
+  const program = requireBrowser(t);
+  if (program === null) return;
+  const { hosts } = switchedHosts(lab, 3);
+  const args = ['--sample-flows', '--ipalloc-range', '10.32.0.0/16'];
+  await startMesh(hosts, { password: PASSWORD, args });
+  const [w1, w2] = await attachOneEach(hosts);
+  const [h1, h2, h3] = hosts as [Host, Host, Host];
+  const address = (await h1.weaveOk('expose')).trim();
+  const browser = await Browser.open(t, program, h1.netns, 'http://127.0.0.1:6782/');
+  await browser.view(WIDE);
+  await browser.waitFor('summary', `${summary} === 'All 3 hosts are connected'`);
+  await browser.waitFor('own address', `${textOf('own')}.includes('${address}')`);
+  await browser.waitFor('round trips', `/ ms/.test(${textOf('map')})`);
+  const ping = ['ping', '-n', '-i', '0.05', '-s', '1300', w2?.address ?? ''];
+  lab.start(w1?.netns ?? '', ping, { label: 'ping' });
+  await browser.waitFor('throughput', TRAFFIC);
+  await browser.waitFor('flows', `/${w2?.address}icmp[\\d.]+ [kM]bit/.test(${textOf('flows')})`);
+  await h3.stopRouter('SIGKILL');
+  // The topology forgets it, the page doesn't, and neither do the others that judge.
+  await browser.waitFor('verdict', `/^1 of 3 hosts can't be reached/.test(${summary})`);
+  await browser.waitFor(
+    'reason',
+    `/^host3: .*no router is running there/.test(${textOf('problems')})`,
+  );
+  await browser.waitFor('event', `/host3: .*no router/.test(${textOf('events')})`);
+  assert.match(await h1.weaveOk('events'), /host3 has joined\n.*\n?.* host3: .*no router/);
+  assert.match(
+    await h1.weaveOk('top', '--interval', '0.2'),
+    /can't be reached\n.*\nhost3 .*no router/s,
+  );
+  assert.match(
+    (await h1.weave('doctor')).stdout,
+    /^FAULT +to host3: .*no router is running there$/m,
+  );
+  const metrics = (await h1.api('GET', '/metrics')).body;
+  assert.match(metrics, /^weave_hosts\{state="stopped"\} 1$/m);
+  const uptimes = "[...document.querySelectorAll('#hosts [data-label=up]:not(.none)')]";
+  await browser.waitFor('the uptimes of two hosts', `${uptimes}.length === 2`);
+  assert.match(await browser.evaluate(`${uptimes}[1].textContent`), /^\d+ (s|min)$/);
+  await h2.weaveOk('password', 'rotate');
+  await browser.waitFor('password', `/host1 has the .* new password/.test(${textOf('events')})`);
+  assert.deepEqual(browser.complaints, [], 'no error, and nothing that the policy refuses');
+});
+
+/** Serves made-up networks. */
+async function openMadeUp(t: TestContext, program: string, count: number, faults: Faults = {}) {
+  const control = new FakeControl();
+  control.base = madeUpNetwork(count, faults);
+  Object.assign(control.recorder, madeUpPast(count, faults, Date.now() / 1000));
+  const server = new ApiServer(
+    {
+      http: null,
+      metrics: null,
+      socketPath: null,
+      status: { kind: 'tcp', host: '127.0.0.1', port: 0 },
+    },
+    { control, counters: new ApiCounters(), callerOf: null, log: silentLogger },
+  );
+  await server.start();
+  t.after(() => server.close());
+  const browser = await Browser.open(t, program, null, `http://${server.addresses[0]}/`);
+  return { control, browser };
+}
+
+/** Names in the map that overlap each other, or leave it. */
+const COLLISIONS = `(() => {
+  const frame = document.getElementById('map').getBoundingClientRect();
+  const texts = [...document.querySelectorAll('#map text')]
+    .map((text) => ({ name: text.textContent, box: text.getBoundingClientRect() }));
+  const outside = texts.filter(({ box }) => box.left < frame.left - 1 || box.right > frame.right + 1
+    || box.top < frame.top - 1 || box.bottom > frame.bottom + 1);
+  // Letters fill three quarters of a line.
+  const meet = (a, b) => a.left < b.right && b.left < a.right
+    && a.top + a.height / 4 < b.bottom && b.top + b.height / 4 < a.bottom;
+  return [
+    ...outside.map(({ name }) => name + ' is outside'),
+    ...texts.flatMap(({ name, box }, at) => texts.slice(at + 1)
+      .flatMap((other) => meet(box, other.box) ? [name + ' meets ' + other.name] : [])),
+  ];
+})()`;
+
+/** Texts with less contrast than WCAG 2 AA asks for, 4.5:1. */
+const FAINT = `(() => {
+  const rgb = (text) => text.match(/[\\d.]+/g).map(Number);
+  const light = ([r, g, b]) => [r, g, b].map((c) => c / 255)
+    .map((c) => c <= 0.04045 ? c / 12.92 : ((c + 0.055) / 1.055) ** 2.4)
+    .reduce((sum, c, at) => sum + c * [0.2126, 0.7152, 0.0722][at], 0);
+  const behind = (node) => {
+    const colour = rgb(getComputedStyle(node).backgroundColor);
+    return colour[3] === 0 && node.parentElement ? behind(node.parentElement) : colour;
+  };
+  return [...document.querySelectorAll('body *')].filter((node) => node.checkVisibility()
+    && [...node.childNodes].some((child) => child.nodeType === 3 && child.data.trim() !== ''))
+    .flatMap((node) => {
+      const style = getComputedStyle(node);
+      const colour = node.closest('svg') ? style.fill : style.color;
+      const [a, b] = [light(rgb(colour)), light(behind(node))];
+      const ratio = (Math.max(a, b) + 0.05) / (Math.min(a, b) + 0.05);
+      return ratio < 4.5 ? [node.textContent + ' ' + ratio.toFixed(1)] : [];
+    });
+})()`;
+
+const OVERFLOW = 'document.documentElement.scrollWidth - document.documentElement.clientWidth';
+
+test('readable with 1, 3, 30 and 300 hosts, on a phone and a desk, by day and night', async (t) => {
+  const program = requireBrowser(t);
+  if (program === null) return;
+  const { control, browser } = await openMadeUp(t, program, 1);
+  await browser.waitFor('the page', `/second/.test(${summary})`);
+  for (const count of [1, 3, 12, 30, 80, 300]) {
+    const faults = count < 30 ? {} : { stopped: 17, lossy: 6, slow: 24, oneWay: [7, 23] as const };
+    control.base = madeUpNetwork(count, faults);
+    Object.assign(control.recorder, madeUpPast(count, faults, Date.now() / 1000));
+    // It asks for the past only once a minute.
+    await browser.evaluate('window.isOld = true; location.reload()');
+    await browser.waitFor('the new page', '!window.isOld');
+    const isLarge = count > 12;
+    await browser.waitFor(`${count} hosts`, `new RegExp('${count} hosts|second').test(${summary})`);
+    for (const view of [WIDE, PHONE]) {
+      await browser.view(view);
+      await browser.waitFor(
+        'the map fits',
+        `document.getElementById('${isLarge ? 'matrix' : 'map'}').clientWidth ===
+          document.getElementById('map-place').clientWidth`,
+      );
+      const what = `${count} hosts, ${view.width} pixels`;
+      if (!isLarge) assert.deepEqual(await browser.evaluate(COLLISIONS), [], what);
+      assert.deepEqual(await browser.evaluate(FAINT), [], what);
+      assert.equal(await browser.evaluate(OVERFLOW), 0, `nothing to scroll sideways: ${what}`);
+    }
+    if (pictures !== '') await takePictures(browser, control, count, faults);
+    if (count > 1) continue;
+    const invitation = "document.getElementById('add').innerText";
+    assert.match(await browser.evaluate(invitation), /weave join-token/);
+    assert.equal(await browser.evaluate(summary), 'Ready for a second host');
+  }
+  assert.deepEqual(browser.complaints, []);
+});
+
+test('faults among 300 hosts stand out, search and keyboard lead to a host', async (t) => {
+  const program = requireBrowser(t);
+  if (program === null) return;
+  const faults = { stopped: 42, lossy: 6, oneWay: [7, 123] } as const;
+  const { browser } = await openMadeUp(t, program, 300, faults);
+  await browser.view(WIDE);
+  await browser.waitFor('summary', `/^1 of 300 hosts/.test(${summary})`);
+  assert.equal(await browser.evaluate(summary), "1 of 300 hosts can't be reached");
+  const problems = await browser.evaluate<string>(textOf('problems'));
+  const [stopped, lossy, from, to] = [42, 6, 7, 123].map(nicknameOf);
+  assert.match(
+    problems,
+    new RegExp(`^${stopped}: .*${lossy}: 12 % .*${from}: one-way connection to ${to}`),
+  );
+  const rows = "[...document.querySelectorAll('#hosts tr')].map((row) => row.textContent)";
+  const [first, second] = await browser.evaluate<string[]>(rows);
+  assert.match(`${first} ${second}`, new RegExp(`^${stopped}.*stopped.* ${lossy}.*lossy.*12 %`));
+  await browser.evaluate("document.querySelector('[data-all=hosts]').click()");
+  assert.equal((await browser.evaluate<string[]>(rows)).length, 300);
+  // By keyboard alone: search, a host and its details, and the connection of two others.
+  await browser.press('/');
+  for (const letter of 'shop-250') await browser.press(letter);
+  await browser.waitFor('search', `${rows}.length === 1`);
+  await browser.evaluate("document.querySelector('#hosts button').focus()");
+  await browser.press('Enter');
+  await browser.waitFor('details', `/Peer name7a:/.test(${textOf('details')})`);
+  const focus = "document.activeElement.getAttribute('data-key')";
+  assert.match(await browser.evaluate(focus), /^host-/, 'the focus stays');
+  await browser.evaluate("document.getElementById('matrix').focus()");
+  for (const key of ['ArrowDown', 'ArrowDown', 'ArrowRight']) await browser.press(key);
+  await browser.waitFor(
+    'a pair',
+    `/^(ams-\\S+) – (ams-\\S+): 0\\.\\d+ msweave trace \\1 \\2$/.test(${textOf('pair')})`,
+  );
+  await browser.evaluate(`document.addEventListener('copy', () => {
+    window.copied = getSelection().toString();
+  }); document.querySelector('#pair button').focus()`);
+  await browser.press('Enter');
+  await browser.waitFor('a copy', '/^weave trace \\S+ \\S+\\s*$/.test(window.copied)');
+  assert.deepEqual(browser.complaints, []);
+});
+
+/** @returns texts of these elements, as far as they are on the first screen. */
+const inSight = (selector: string): string =>
+  `[...document.querySelectorAll('${selector}')]
+    .filter((one) => one.getBoundingClientRect().bottom < innerHeight).map((one) => one.textContent)`;
+
+test('a slow host among 300, and a short fault long ago, show without a click', async (t) => {
+  const program = requireBrowser(t);
+  if (program === null) return;
+  // Only the others have measured the slow one.
+  const { browser } = await openMadeUp(t, program, 300, { slow: 211, relayed: 211 });
+  await browser.waitFor('summary', `${summary} === 'All 300 hosts are connected'`);
+  t.diagnostic(`shown after ${await browser.evaluate('Math.round(performance.now())')} ms`);
+  const [slow, away] = [211, 224].map(nicknameOf);
+  for (const view of [PHONE, WIDE]) {
+    await browser.view(view);
+    const notes = (await browser.evaluate<string[]>(inSight('#facts span'))).join('; ');
+    assert.match(notes, new RegExp(`Slower than the rest: ${slow} \\(\\d{3} ms\\);`));
+    assert.match(notes, new RegExp(`Recovered in the last hour: ${away};`));
+    assert.match(notes, /Versions differ: 3.0.1 \(299 hosts\), 3.0.0 \(1 host\)$/);
+  }
+  const rows = await browser.evaluate<string[]>(inSight('#hosts tr'));
+  assert.match(rows[0] ?? '', new RegExp(`^${slow}3.0.0relayed`));
+  assert.match(rows[1] ?? '', new RegExp(`^${away}connectedFaults in 1 of the last 60 minutes`));
+  assert.equal((await browser.evaluate<string[]>(inSight('#hosts rect.fault'))).length, 1);
+});

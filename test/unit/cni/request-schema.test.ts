@@ -1,0 +1,26 @@
+/** Validation of requests from the CNI plugin. */
+import assert from 'node:assert/strict';
+import { describe, it } from 'node:test';
+import { cniRequest } from '../../../cni/request-schema.js';
+
+const request = (containerId: string): boolean =>
+  cniRequest.safeParse({
+    plugin: 'weave-net',
+    command: 'DEL',
+    containerId,
+    netns: '',
+    ifName: 'eth0',
+    config: {},
+  }).success;
+
+describe('requests of the CNI plugin', () => {
+  it('accepts container ids as the specification defines them', () => {
+    for (const id of ['', 'a', '0b71fe', 'pod-1.example_x']) assert.equal(request(id), true, id);
+  });
+
+  it('refuses identifiers of other holders of addresses', () => {
+    for (const id of ['weave:expose', 'cni:a:eth0', '-a', '../x', 'a b', 'x'.repeat(129)]) {
+      assert.equal(request(id), false, id);
+    }
+  });
+});

@@ -1,0 +1,93 @@
+/** Writes of a slow or broken disk: never two at once, and the last change is always written. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { setImmediate as nextTurn } from 'node:timers/promises';
+import { DelayedSave } from '../../../../core/io/delayed-save.js';
+import { newBoard } from '../../../support/board.js';
+import { waitFor } from '../../../support/wait.js';
+
+/** A disk that takes as long as the test wants. */
+function rig() {
+  const disk = { content: 0, present: 0, writes: [] as ((fault?: Error) => void)[] };
+  const save = new DelayedSave('numbers', {
+    save: async () => {
+      const written = disk.present;
+      await new Promise<void>((resolve, reject) =>
+        disk.writes.push((fault) => (fault === undefined ? resolve() : reject(fault))),
+      );
+      disk.content = written;
+    },
+    complaints: newBoard(),
+  });
+  const change = (): void => {
+    disk.present++;
+    save.touch();
+  };
+  return { disk, save, change };
+}
+
+test('changes during a slow write are written after it', async () => {
+  const { disk, save, change } = rig();
+  change();
+  await waitFor('write', 5000, () => disk.writes.length === 1);
+  change();
+  change();
+  const saved = save.saved();
+  const flushed = save.flush();
+  await nextTurn();
+  assert.equal(disk.writes.length, 1, 'only one write at a time');
+  disk.writes[0]?.();
+  await waitFor('second write', 5000, () => disk.writes.length === 2);
+  assert.equal(disk.content, 1);
+  disk.writes[1]?.();
+  assert.equal(await saved, null);
+  await flushed;
+  assert.equal(disk.content, 3);
+  assert.equal(disk.writes.length, 2);
+});
+
+test('the end waits for a write and prevents others', async () => {
+  const { disk, save, change } = rig();
+  change();
+  const flushed = save.flush();
+  await waitFor('write', 5000, () => disk.writes.length === 1);
+  change();
+  let isOver = false;
+  const end = save.end().then(() => {
+    isOver = true;
+  });
+  await nextTurn();
+  assert.equal(isOver, false);
+  disk.writes[0]?.();
+  await Promise.all([end, flushed]);
+  change();
+  await save.flush();
+  assert.equal(disk.writes.length, 1);
+});
+
+test('what could not be written is tried again without a further change', async (t) => {
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  const { disk, save, change } = rig();
+  change();
+  t.mock.timers.tick(5);
+  disk.writes[0]?.(new Error('ENOSPC'));
+  assert.equal(await save.saved(), 'ENOSPC');
+  t.mock.timers.tick(10_000);
+  assert.equal(disk.writes.length, 2);
+  disk.writes[1]?.();
+  assert.equal(await save.saved(), null);
+  assert.equal(disk.content, 1);
+});
+
+test('after a write that took long, the next begins within a second', async (t) => {
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  const { disk, save, change } = rig();
+  change();
+  t.mock.timers.tick(5);
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 200);
+  disk.writes[0]?.();
+  await save.flush();
+  change();
+  t.mock.timers.tick(1000);
+  assert.equal(disk.writes.length, 2);
+});

@@ -1,0 +1,95 @@
+/** The overview: what the headline says, which problems are listed, and what is known of hosts. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { JudgedHost } from '../../../api/host-health.js';
+import { LinkState, MAX_LINKS } from '../../../api/overview.js';
+import { buildOverview } from '../../../dashboard/build-overview.js';
+import { findProblems, summarize } from '../../../dashboard/find-problems.js';
+import { madeUpNetwork, nicknameOf } from '../../support/browser/made-up-network.js';
+
+const HOSTS: Readonly<Record<string, Partial<JudgedHost>>> = {
+  self: { state: 'self' },
+  good: { state: 'connected' },
+  off: { state: 'stopped' },
+  new: { state: 'connecting', level: 'warning', fault: 'not connected yet' },
+  poor: { state: 'lossy', level: 'warning', fault: '7 % packet loss' },
+  dead: { state: 'unreachable', level: 'fault', fault: 'no answer' },
+};
+
+const hostsOf = (kinds: string): JudgedHost[] =>
+  kinds.split(' ').map((kind, index) => ({
+    name: `${index}`,
+    nickname: `host${index}`,
+    connection: null,
+    state: 'connected',
+    level: 'ok',
+    fault: '',
+    fix: null,
+    ...HOSTS[kind],
+  }));
+
+test('the headline names the worst, and nothing else', () => {
+  const cases: readonly (readonly [hosts: string, text: string, level: string])[] = [
+    ['self', 'Ready for a second host', 'ok'],
+    ['self good', 'Both hosts are connected', 'ok'],
+    ['self good good', 'All 3 hosts are connected', 'ok'],
+    ['self good off', '2 of 3 hosts run, all connected', 'ok'],
+    ['self good new', 'Connecting to another host', 'warning'],
+    ['self good poor new', '2 of 4 hosts have a poor connection', 'warning'],
+    ['self good poor dead', "1 of 4 hosts can't be reached", 'fault'],
+    ['self dead', "This host can't reach the other host", 'fault'],
+    ['self dead dead', "This host can't reach any of the 2 other hosts", 'fault'],
+  ];
+  for (const [hosts, text, level] of cases) {
+    assert.deepEqual(summarize(hostsOf(hosts), [], null, 0), { text, level });
+  }
+  const notReady = summarize(hostsOf('self good'), [], 'the router is starting', 1);
+  assert.deepEqual(notReady, {
+    level: 'fault',
+    text: "This host isn't ready: the router is starting",
+  });
+  const betweenOthers = (state: number) =>
+    summarize(hostsOf('self good good'), [1, 2, state], null, 0).level;
+  assert.equal(betweenOthers(LinkState.oneWay), 'warning');
+  assert.equal(betweenOthers(LinkState.pending), 'ok', 'this host relays');
+  assert.deepEqual(summarize(hostsOf('self good'), [], null, 2), {
+    level: 'warning',
+    text: 'Both hosts are connected; 2 warnings',
+  });
+});
+
+test('hosts with the same fault share a problem, and the worst comes first', () => {
+  const problems = findProblems(hostsOf('self poor dead good dead'), [], ['the disk is full']);
+  assert.deepEqual(
+    problems.map(({ hosts, text }) => [hosts, text]),
+    [
+      [[2, 4], 'no answer'],
+      [[1], '7 % packet loss'],
+      [[0], 'the disk is full'],
+    ],
+  );
+});
+
+test('a network in two halves does not make the overview grow without a limit', () => {
+  const links = Array.from({ length: 3000 }, (_, at) => [(at % 50) + 1, 51 + (at % 49), 2]).flat();
+  const hosts = hostsOf(['self', ...Array(100).fill('good')].join(' '));
+  assert.equal(findProblems(hosts, links, []).length, 20);
+});
+
+test('addresses in use are known of all hosts, and links that work are left out if there are many', () => {
+  const small = buildOverview(madeUpNetwork(20, { oneWay: [3, 5] }), [], null);
+  assert.equal(small.links.length / 3, (20 * 19) / 2);
+  const large = buildOverview(madeUpNetwork(60, { oneWay: [3, 5] }), [], null);
+  assert.ok((60 * 59) / 2 > MAX_LINKS);
+  const [from, to, state] = large.links;
+  assert.deepEqual([large.links.length, state], [3, LinkState.oneWay]);
+  const names = [from, to].map((index) => large.hosts[index ?? -1]?.nickname);
+  assert.deepEqual(names, [nicknameOf(3), nicknameOf(5)]);
+  assert.deepEqual([large.hosts[from ?? -1]?.linkCount, large.hosts[2]?.linkCount], [58, 59]);
+  assert.equal(large.workloads.length, 60, 'hosts are no workloads');
+  const [, second] = large.hosts;
+  assert.deepEqual(
+    [second?.nickname, second?.address, second?.dnsName, second?.addressesInUse],
+    [nicknameOf(5), '10.32.0.6', `${nicknameOf(5)}.weave.local`, 3],
+  );
+});

@@ -1,0 +1,144 @@
+/** What the router remembers of the network: events, and the last hour of each connection. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { HOST_STATES, type HostState } from '../../../api/host-health.js';
+import { eventText } from '../../../api/overview-texts.js';
+import { MAX_PEERS } from '../../../core/limits.js';
+import { glimpseOf } from '../../../dashboard/build-overview.js';
+import { type EventRecord, Events } from '../../../dashboard/events.js';
+import { LinkHistory } from '../../../dashboard/link-history.js';
+import { type Faults, madeUpNetwork, nicknameOf } from '../../support/browser/made-up-network.js';
+
+const LOOK_MS = 10_000;
+const NOTHING: EventRecord = { events: [], hosts: {}, version: '', passwordId: '' };
+const [, one, two, three] = [0, 1, 2, 3].map(nicknameOf);
+
+/** @returns a function that looks at a network some times. Its result is what is new. */
+function watcher(events: Events) {
+  let nowMs = 0;
+  return (count: number, faults: Faults = {}, looks = 2, change = {}): string[] =>
+    Array.from({ length: looks }, () => {
+      nowMs += LOOK_MS;
+      const glimpse = { ...glimpseOf(madeUpNetwork(count, faults)), ...change };
+      return events.look(glimpse, nowMs, 1000 + nowMs).map((one) => one.host + eventText(one));
+    }).flat();
+}
+
+test('hosts join, fail, recover and leave; nothing is told twice', () => {
+  const events = new Events(NOTHING, 0);
+  const see = watcher(events);
+  assert.deepEqual(see(3), [`${one} has joined`, `${two} has joined`]);
+  assert.deepEqual(see(3, { lossy: 1 }, 1), [], 'one look may be an accident');
+  assert.deepEqual(see(3), []);
+  assert.deepEqual(see(3, { lossy: 1 }, 5), [`${one}: 12 % packet loss`]);
+  assert.deepEqual(see(3), [`${one} has recovered`]);
+  const [stopped] = see(3, { stopped: 2 });
+  assert.match(stopped ?? '', new RegExp(`^${two}: unreachable .*no router is running there$`));
+  assert.deepEqual(see(4), [`${three} has joined`, `${two} has recovered`]);
+  assert.deepEqual(see(3, {}, 11), [], 'it may come back');
+  assert.deepEqual(see(3, {}, 3), [`${three} has left`]);
+  assert.deepEqual(see(3, {}, 2, { removed: [`x by ${one}`] }), [`x was removed by ${one}`]);
+  assert.equal(events.list[0]?.text, `was removed by ${one}`, 'newest first');
+});
+
+test('a host has joined if data has passed, in whatever state the first look finds it', () => {
+  const isPresent: Record<Exclude<HostState, 'self'>, boolean> = {
+    connected: true,
+    unencrypted: true,
+    relayed: true,
+    slow: true,
+    lossy: true,
+    connecting: false,
+    stopped: false,
+    unreachable: false,
+  };
+  const [self, other] = glimpseOf(madeUpNetwork(2)).hosts;
+  assert.ok(other?.name);
+  for (const state of HOST_STATES.filter((name) => name !== 'self')) {
+    for (const wasInTopology of [false, true]) {
+      const events = new Events(NOTHING, 0);
+      if (wasInTopology) events.noteDeparture(other.name);
+      const hosts = [self, { ...other, state, level: 'warning', fault: state }];
+      const [first] = watcher(events)(2, {}, 2, { hosts });
+      const expected = isPresent[state] || wasInTopology ? `${one} has joined` : undefined;
+      assert.equal(first, expected, `${state}, was in the topology: ${wasInTopology}`);
+    }
+  }
+});
+
+test('a host that joins and dies between two looks leaves both events', () => {
+  const events = new Events(NOTHING, 0);
+  const see = watcher(events);
+  see(2);
+  events.noteDeparture('7a:00:00:00:00:03');
+  assert.match(
+    see(3, { stopped: 2 }).join('\n'),
+    new RegExp(`^${two} has joined\n${two}: unreachable .*no router is running there$`),
+  );
+});
+
+test('invented peers cause no events, and only a limited number is remembered', () => {
+  const events = new Events(NOTHING, 0);
+  const see = watcher(events);
+  see(2);
+  for (let count = 0; count < MAX_PEERS; count++) events.noteDeparture(`invented ${count}`);
+  events.noteDeparture('7a:00:00:00:00:03');
+  assert.deepEqual(see(3, { stopped: 2 }), []);
+  events.noteDeparture('7a:00:00:00:00:03');
+  assert.equal(see(3, { stopped: 2 }).length, 2, 'a look makes room');
+});
+
+test('a restart loses no event and repeats none; an update is one', () => {
+  const events = new Events(NOTHING, 0);
+  watcher(events)(3);
+  watcher(events)(3, { stopped: 2 });
+  const stored = JSON.parse(JSON.stringify(events.record)) as EventRecord;
+  const later = new Events(stored, 0);
+  const see = watcher(later);
+  assert.deepEqual(see(3, { stopped: 2 }, 3), [], 'it was off before');
+  assert.deepEqual(see(3), [`${two} has recovered`]);
+  assert.deepEqual(see(3, {}, 2, { version: '3.1.0' }), [`${nicknameOf(0)} was updated to 3.1.0`]);
+  assert.equal(later.list.length, 5);
+});
+
+test('a new password is an event, also if it came while the router was off', () => {
+  const events = new Events(NOTHING, 0);
+  const news = [`${nicknameOf(0)} has the network's new password`];
+  assert.deepEqual(watcher(events)(1, {}, 2, { passwordId: 'a' }), []);
+  assert.deepEqual(watcher(events)(1, {}, 2, { passwordId: 'b' }), news);
+  assert.deepEqual(watcher(new Events(events.record, 0))(1, {}, 2, { passwordId: 'b' }), []);
+  assert.deepEqual(watcher(new Events(events.record, 0))(1, {}, 2, { passwordId: 'c' }), news);
+});
+
+test('a host is relayed if its connection fails, and not if it needs none', () => {
+  const see = watcher(new Events(NOTHING, 0));
+  see(3);
+  assert.deepEqual(see(3, { relayed: 1 }, 3, { detours: new Set() }), []);
+  assert.deepEqual(see(3, { relayed: 1 }, 3), [`${one} is relayed by other hosts`]);
+  assert.deepEqual(see(3, { relayed: 1 }, 3, { detours: new Set() }), [], 'between attempts');
+  assert.deepEqual(see(3), [`${one} is connected directly`]);
+});
+
+test('an hour of each connection, the worst of each minute', () => {
+  const history = new LinkHistory();
+  const look = (minute: number, faults: Faults = {}, seconds = 0): void =>
+    history.look(glimpseOf(madeUpNetwork(3, faults, seconds)), minute * 60_000);
+  look(100);
+  look(130, { lossy: 2 }, 1);
+  look(130, {}, 1);
+  look(159);
+  const hour = history.hosts['7a:00:00:00:00:03'];
+  assert.ok(hour !== undefined);
+  assert.deepEqual([hour.levels.length, hour.bytes.length], [60, 60]);
+  assert.deepEqual([hour.levels[0], hour.levels[30], hour.levels[59]], ['ok', 'warning', 'ok']);
+  assert.deepEqual([hour.lossPercent[30], hour.lossPercent[31]], [12, null]);
+  assert.ok((hour.bytes[30] ?? 0) > 0 && hour.bytes[59] === 0);
+  look(160);
+  assert.equal(
+    history.hosts['7a:00:00:00:00:03']?.levels[0],
+    null,
+    'after an hour it is forgotten',
+  );
+  look(10_000);
+  assert.equal(history.hosts['7a:00:00:00:00:03']?.levels.filter(Boolean).length, 1);
+});

@@ -1,0 +1,45 @@
+/** What hosts tell each other about round trips, and how rarely. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { readRoundTrips } from '../../../api/overview.js';
+import { type PeerName, parsePeerName } from '../../../core/peer-name.js';
+import { RoundTrips } from '../../../dashboard/round-trips.js';
+import type { Page, PageBook, Reader } from '../../../mesh/book/page.js';
+
+const [SELF, ONE, TWO] = [1, 2, 3].map((digit) => `7a:00:00:00:00:0${digit}`) as [
+  string,
+  string,
+  string,
+];
+
+test('a page comes with the first measurements, and when one has changed by half', () => {
+  const pages: Uint8Array[] = [];
+  let reader: Reader<unknown> | null = null;
+  const book: PageBook = {
+    follow: (_subject, one) => {
+      reader = one as Reader<unknown>;
+    },
+    write: (_subject, _number, content) => pages.push(content),
+    isAuthor: () => true,
+  };
+  const trips = new RoundTrips(book, 0);
+  const measure = (ms: number, nowMs: number): number => {
+    const measured = [[ONE, ms] as const, [TWO, null] as const];
+    trips.measured(new Map(measured), nowMs);
+    return pages.length;
+  };
+  assert.equal(measure(10, 10_000), 0, 'more are about to be measured');
+  assert.equal(measure(10, 40_000), 1);
+  assert.equal(measure(100, 60_000), 1, 'not that often');
+  assert.equal(measure(12, 700_000), 1, 'nearly the same');
+  assert.equal(measure(25, 710_000), 2);
+
+  const { decode, onPages } = reader as unknown as Reader<unknown>;
+  const said = decode(pages[1] as Uint8Array, {} as Page);
+  const author = parsePeerName(SELF) as PeerName;
+  onPages(author, [said]);
+  const milliseconds = readRoundTrips(trips.report()[SELF] ?? '').get(ONE) ?? 0;
+  assert.ok(Math.abs(milliseconds - 25) < 4, `${milliseconds}`);
+  onPages(author, []);
+  assert.deepEqual(trips.report(), {});
+});

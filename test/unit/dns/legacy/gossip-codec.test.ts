@@ -1,0 +1,69 @@
+/** Payloads of names: byte for byte the original's, and what is tolerated in those of others. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { fromHex, toHex } from '../../../../core/bytes.js';
+import { DecodeError } from '../../../../core/errors.js';
+import { cutList } from '../../../../core/gob/cut.js';
+import { addressCodec } from '../../../../dns/legacy/gossip-codec.js';
+import { orderInLists, orderOnWire } from '../../../../dns/name-entry.js';
+import { loadVectors } from '../../../support/vectors.js';
+import { entry, fromVector, type VectorEntry } from '../entries.js';
+
+interface Message {
+  readonly timestamp: number;
+  readonly entries: readonly VectorEntry[];
+}
+
+interface GossipVectors {
+  readonly cases: readonly {
+    readonly name: string;
+    readonly hex: string;
+    readonly wire: Message;
+    readonly after_decode_sorted: readonly VectorEntry[];
+  }[];
+  readonly other_encoders: readonly {
+    readonly name: string;
+    readonly hex: string;
+    readonly wire: Message;
+  }[];
+}
+
+const { cases, other_encoders: others } = loadVectors<GossipVectors>('dns-gossip.json');
+
+for (const { name, hex, wire, after_decode_sorted: inLists } of cases) {
+  test(`payload of the original: ${name}`, () => {
+    const entries = wire.entries.map(fromVector);
+    const decoded = addressCodec.decode(fromHex(hex));
+    assert.deepEqual(decoded, { timestamp: wire.timestamp, entries, unusable: 0 });
+    const parts = [...cutList(fromHex(hex), 1)].map(addressCodec.decode);
+    assert.deepEqual(
+      parts.flatMap((part) => part.entries),
+      entries,
+    );
+    const shuffled = [...entries].reverse();
+    const encoded = addressCodec.encode({ timestamp: wire.timestamp, entries: shuffled });
+    assert.equal(toHex(encoded), hex);
+    assert.deepEqual([...shuffled].sort(orderOnWire), entries);
+    assert.deepEqual([...shuffled].sort(orderInLists), inLists.map(fromVector));
+  });
+}
+
+for (const { name, hex, wire } of others) {
+  test(`payload of another encoder: ${name}`, () => {
+    const { timestamp, entries } = addressCodec.decode(fromHex(hex));
+    assert.deepEqual({ timestamp, entries }, { ...wire, entries: wire.entries.map(fromVector) });
+  });
+}
+
+test('entries that exceed a limit are skipped and counted, the others are decoded', () => {
+  const good = entry();
+  const long = entry({ hostname: `${'a'.repeat(255)}.` });
+  const payload = addressCodec.encode({ timestamp: 5, entries: [long, good] });
+  assert.deepEqual(addressCodec.decode(payload), { timestamp: 5, entries: [good], unusable: 1 });
+});
+
+test('malformed payloads are errors', () => {
+  for (const bytes of [[], [1], [0xff, 0xff], [3, 4, 0, 1]]) {
+    assert.throws(() => addressCodec.decode(Uint8Array.from(bytes)), DecodeError);
+  }
+});

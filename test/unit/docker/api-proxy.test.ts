@@ -1,0 +1,179 @@
+/** The Docker API proxy in front of an engine that only pretends: streams, upgrades, changes. */
+import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { createServer, type IncomingMessage, request } from 'node:http';
+import { connect } from 'node:net';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { Readable } from 'node:stream';
+import { type TestContext, test } from 'node:test';
+import { setTimeout as delay } from 'node:timers/promises';
+import { RequestError } from '../../../core/errors.js';
+import { silentLogger } from '../../../core/log.js';
+import { ApiProxy, type CreateHook } from '../../../docker/api-proxy.js';
+
+const ID = 'ab'.repeat(32);
+const LARGE_BYTES = 3 * 1024 * 1024;
+
+interface Seen {
+  readonly line: string;
+  readonly headers: IncomingMessage['headers'];
+  readonly body: string;
+}
+
+async function textOf(message: IncomingMessage): Promise<string> {
+  const chunks: Buffer[] = [];
+  for await (const chunk of message) chunks.push(chunk as Buffer);
+  return Buffer.concat(chunks).toString();
+}
+
+const UNCHANGED: CreateHook = async (body) => ({ body, afterCreate: async () => {} });
+
+async function start(t: TestContext, beforeCreate = UNCHANGED) {
+  const folder = mkdtempSync(join(tmpdir(), 'proxy-'));
+  const [engineSocket, socketPath] = [join(folder, 'engine'), join(folder, 'proxy')];
+  const seen: Seen[] = [];
+  const engine = createServer(async (message, response) => {
+    const line = `${message.method} ${message.url}`;
+    seen.push({ line, headers: message.headers, body: await textOf(message) });
+    if (message.url === '/events') {
+      // The answer begins at once, and its first line comes when the test wants.
+      response.flushHeaders();
+      engine.once('event', () => response.end('{}\n'));
+    } else if (message.url === '/images/json') response.end(Buffer.alloc(LARGE_BYTES, 'x'));
+    else if (line.startsWith('POST') && line.includes('/create')) {
+      response.writeHead(201, { 'Content-Type': 'application/json' });
+      response.end(JSON.stringify({ Id: ID, Warnings: [] }));
+    } else if (message.url?.endsWith('/json')) response.end('{"Memory":9223372036854771712}');
+    else response.writeHead(204).end();
+  });
+  engine.on('upgrade', (message, socket, head) => {
+    seen.push({ line: `${message.method} ${message.url}`, headers: message.headers, body: '' });
+    if (message.url === '/exec/gone/start') {
+      socket.end('HTTP/1.1 404 Not Found\r\nContent-Length: 2\r\nConnection: close\r\n\r\n{}');
+      return;
+    }
+    socket.write('HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n');
+    const input: Buffer[] = [head];
+    socket.on('data', (chunk: Buffer) => input.push(chunk));
+    // Like `wc`: the output begins when the input has ended. It comes in lines.
+    socket.on('end', () => {
+      const lines = `got ${Buffer.concat(input)}`.match(/.{1,700}/gs) ?? [];
+      Readable.from(lines).pipe(socket);
+    });
+  });
+  await new Promise<void>((resolve) => engine.listen(engineSocket, resolve));
+  const proxy = new ApiProxy(engineSocket, beforeCreate, silentLogger);
+  await proxy.listen(socketPath);
+  t.after(async () => {
+    await proxy.close();
+    engine.close();
+    engine.closeAllConnections();
+    rmSync(folder, { recursive: true });
+  });
+  const send = async (method: string, path: string, body = '') => {
+    const call = request({ socketPath, method, path, headers: { Host: '/run/docker.sock' } });
+    call.end(body);
+    const [response] = (await once(call, 'response')) as [IncomingMessage];
+    return { status: response.statusCode, response, text: () => textOf(response) };
+  };
+  return { engine, seen, send, socketPath };
+}
+
+test('requests and answers of any size and duration pass unchanged', async (t) => {
+  const { engine, seen, send } = await start(t);
+  const images = await send('GET', '/images/json');
+  assert.equal((await images.text()).length, LARGE_BYTES);
+  const built = await send('POST', '/build?t=a', 'y'.repeat(LARGE_BYTES));
+  assert.equal(built.status, 204);
+  assert.equal(seen.at(-1)?.body.length, LARGE_BYTES);
+  assert.equal(seen.at(-1)?.headers.host, 'localhost', 'some clients send a path');
+  const events = await send('GET', '/events');
+  assert.equal(events.status, 200, 'before there is any event');
+  engine.emit('event');
+  assert.equal(await events.text(), '{}\n');
+  const started = await send('POST', '/v1.41/containers/a/start');
+  assert.equal(started.status, 204);
+});
+
+test('an upgraded connection is a pipe, and its input may end first', async (t) => {
+  const { socketPath } = await start(t);
+  const socket = connect({ path: socketPath, allowHalfOpen: true });
+  const headers = 'Host: x\r\nConnection: Upgrade\r\nUpgrade: tcp\r\nContent-Length: 2';
+  socket.write(`POST /exec/1/start HTTP/1.1\r\n${headers}\r\n\r\n{}`);
+  await once(socket, 'data');
+  socket.end(' input');
+  let output = '';
+  for await (const chunk of socket) output += chunk;
+  assert.equal(output, 'got {} input');
+});
+
+test('output that waits for a slow client is not lost when the engine closes', async (t) => {
+  const { socketPath } = await start(t);
+  const headers = 'Host: x\r\nConnection: Upgrade\r\nUpgrade: tcp';
+  // Of some of these sizes the end waits in the proxy, since the kernel has no room for it.
+  const sizes = Array.from({ length: 9 }, (_, i) => 320_000 + i * 10_000);
+  const received = sizes.map(async (size) => {
+    const socket = connect({ path: socketPath, allowHalfOpen: true });
+    socket.write(`POST /exec/1/start HTTP/1.1\r\n${headers}\r\n\r\n`);
+    await once(socket, 'data');
+    socket.pause();
+    socket.end(Buffer.alloc(size, 'x'));
+    await delay(200);
+    let bytes = 0;
+    for await (const chunk of socket) bytes += chunk.length;
+    return bytes - 'got '.length;
+  });
+  assert.deepEqual(await Promise.all(received), sizes);
+});
+
+test('each connection carries one request, so that no later one passes unchanged', async (t) => {
+  const { seen, send, socketPath } = await start(t);
+  const { response } = await send('GET', '/info');
+  assert.equal(response.headers.connection, 'close');
+  const headers = { Host: '/run/docker.sock', Connection: 'Upgrade', Upgrade: 'tcp' };
+  const call = request({ socketPath, method: 'POST', path: '/exec/gone/start', headers });
+  call.end();
+  const [refused] = (await once(call, 'response')) as [IncomingMessage];
+  assert.equal(refused.statusCode, 404);
+  assert.equal(await textOf(refused), '{}');
+  assert.equal(seen.at(-1)?.headers.host, 'localhost');
+  assert.equal(seen.at(-1)?.headers.connection, 'Upgrade, close', 'the engine ends it, too');
+});
+
+test('a container is created as the router wants, and removed if it can not be connected', async (t) => {
+  const steps: string[] = [];
+  let failure: Error | null = null;
+  const { seen, send } = await start(t, async (body, name) => {
+    if (name === 'wrong') throw new RequestError('cidr-invalid', 'invalid CIDR address: x');
+    return {
+      body: { ...body, Hostname: name },
+      afterCreate: async (id) => {
+        steps.push(`connect ${id.slice(0, 4)}`);
+        if (failure !== null) throw failure;
+      },
+    };
+  });
+  const body = '{"Memory":9223372036854771712}';
+  const created = await send('POST', '/v1.41/containers/create?name=web', body);
+  assert.equal(created.status, 201);
+  assert.deepEqual(JSON.parse(await created.text()), { Id: ID, Warnings: [] });
+  assert.equal(seen.at(-1)?.body, '{"Memory":9223372036854771712,"Hostname":"web"}');
+  assert.deepEqual(steps, ['connect abab']);
+  failure = new RequestError('address-in-use', 'the address is in use');
+  const refused = await send('POST', '/containers/create', '{}');
+  assert.equal(refused.status, 400);
+  assert.equal(await refused.text(), '{"message":"Weave Net: the address is in use"}');
+  assert.equal(seen.at(-1)?.line, `DELETE /containers/${ID}?force=true`);
+  const wrong = await send('POST', '/containers/create?name=wrong', '{}');
+  assert.match(await wrong.text(), /invalid CIDR address: x/);
+});
+
+test('an engine that is away is reported in its own form', async (t) => {
+  const { engine, send } = await start(t);
+  engine.close();
+  const answer = await send('GET', '/info');
+  assert.equal(answer.status, 500);
+  assert.match(JSON.parse(await answer.text()).message, /cannot reach the container engine/);
+});

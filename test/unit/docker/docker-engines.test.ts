@@ -1,0 +1,33 @@
+/** What the plugin asks of container engines, against sockets that answer as engines do. */
+import assert from 'node:assert/strict';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { createServer, type RequestListener } from 'node:http';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { type TestContext, test } from 'node:test';
+import { DockerEngines } from '../../../docker/docker-engines.js';
+
+const CONTAINER = 'c'.repeat(64);
+
+async function listen(t: TestContext, path: string, answer: RequestListener): Promise<string> {
+  const server = createServer(answer);
+  await new Promise<void>((resolve) => server.listen(path, resolve));
+  t.after(() => {
+    server.close();
+    server.closeAllConnections();
+  });
+  return path;
+}
+
+test('beside Podman, a Docker that is starting is known by its silence', async (t) => {
+  const folder = mkdtempSync(join(tmpdir(), 'engines-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  const docker = await listen(t, join(folder, 'docker'), () => {});
+  const podman = await listen(t, join(folder, 'podman'), ({ url }, response) => {
+    if (url === '/_ping') response.end('OK');
+    else if (url === '/version') response.end('{"Components":[{"Name":"Podman Engine"}]}');
+    else response.writeHead(404).end('{"message":"no such container"}');
+  });
+  const engines = new DockerEngines([docker, podman]);
+  assert.equal(await engines.findStarting([CONTAINER]), null);
+});

@@ -1,0 +1,97 @@
+/** The Docker service while containers are stopped, and while it stops itself. */
+import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { existsSync, mkdtempSync, rmSync } from 'node:fs';
+import { createServer } from 'node:http';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import { systemClock } from '../../../core/clock.js';
+import { type Ip, parseCidr, parseIp } from '../../../core/ip.js';
+import { Ipv6Twins } from '../../../core/ipv6-twins.js';
+import { silentLogger } from '../../../core/log.js';
+import { DockerService, type DockerServiceModules } from '../../../docker/docker-service.js';
+import type { StoredLease } from '../../../workloads/registry/workload-store.js';
+import { newBoard } from '../../support/board.js';
+import { waitFor } from '../../support/wait.js';
+
+const ADDRESS = '10.36.0.5';
+
+function makeService({
+  stored = [],
+  held = new Map(),
+  meshSocket = null,
+  engineSockets = [],
+}: {
+  readonly stored?: readonly StoredLease[];
+  readonly held?: Map<Ip, string>;
+  readonly meshSocket?: string | null;
+  readonly engineSockets?: readonly string[];
+}) {
+  const kept = new Map<string, () => unknown>();
+  const runner = {
+    holderOf: (address: Ip) => held.get(address) ?? null,
+    free: async (_: string, address: Ip) => void held.delete(address),
+  };
+  const service = new DockerService(
+    {
+      config: { managed: null, meshSocket, globalSocket: null, proxy: null },
+      bridge: 'weave',
+      engineSockets,
+      naming: null,
+    },
+    {
+      workloadStore: {
+        loaded: { leases: stored, networks: [], reconnections: [] },
+        keep: (part: string, list: () => unknown) => void kept.set(part, list),
+        touch: () => {},
+      },
+      hostModules: { twins: new Ipv6Twins(null) },
+      ipam: { runner, defaultSubnet: parseCidr('10.36.0.0/16') },
+      clock: systemClock,
+      complaints: newBoard(),
+      log: silentLogger,
+      names: null,
+    } as unknown as DockerServiceModules,
+  );
+  return { service, leases: () => kept.get('leases')?.() };
+}
+
+test('a stopped container does not start with an address that another host has', async () => {
+  const held = new Map([[parseIp(ADDRESS), ADDRESS]]);
+  const lease: StoredLease = {
+    cidr: `${ADDRESS}/16`,
+    isReleased: true,
+    isForeign: false,
+    endpoint: null,
+    container: { id: 'c'.repeat(64), name: 'web', engine: '/run/docker.sock' },
+  };
+  const { service, leases } = makeService({ stored: [lease], held });
+  assert.deepEqual(leases(), [lease]);
+  assert.equal(await service.renumber(parseIp(ADDRESS)), null);
+  assert.deepEqual([leases(), held.size], [[], 0]);
+});
+
+test('an engine that answers after the stop gets no plugin from this router', async (t) => {
+  const folder = mkdtempSync(join(tmpdir(), 'weave-docker-'));
+  t.after(() => rmSync(folder, { recursive: true, force: true }));
+  const asked: string[] = [];
+  let answer = (): void => {};
+  const engine = createServer((request, response) => {
+    asked.push(request.url ?? '');
+    answer = () => void response.end('{"Components":[]}');
+    if (asked.length > 1) answer();
+  });
+  const [engineSocket, meshSocket] = [join(folder, 'engine.sock'), join(folder, 'mesh.sock')];
+  engine.listen(engineSocket);
+  await once(engine, 'listening');
+  t.after(() => engine.close());
+  const { service } = makeService({ meshSocket, engineSockets: [engineSocket] });
+  t.after(() => service.stop());
+  const listed = service.handleContainersListed();
+  await waitFor('question', 2000, () => asked.length > 0);
+  await service.stop();
+  answer();
+  await listed;
+  assert.deepEqual([asked.length, existsSync(meshSocket)], [1, false]);
+});

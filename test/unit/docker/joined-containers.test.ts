@@ -1,0 +1,62 @@
+/** Containers that their engine has connected with a network of the plugin. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { parseCidr } from '../../../core/ip.js';
+import { Ipv6Twins } from '../../../core/ipv6-twins.js';
+import { JoinedContainers } from '../../../docker/joined-containers.js';
+import { Leases } from '../../../docker/leases.js';
+import type { Attachment } from '../../../host/linux/link-state.js';
+
+const [WEB, NETWORK] = ['c'.repeat(64), 'n'.repeat(64)];
+const CIDR = parseCidr('10.36.0.1/21');
+
+test('after a restart the port of a container is the new one, and its names are given once', async () => {
+  const leases = new Leases([], { nowMs: () => 0, wallMs: () => 0 }, () => {});
+  const ports = new Map<string, string>();
+  const named: string[] = [];
+  let isUp = false;
+  let endpoint = '';
+  const joined = new JoinedContainers({
+    leases,
+    engines: {
+      present: async () => ['/run/docker.sock'],
+      network: async () =>
+        ({ Containers: { [WEB]: { Name: 'web', EndpointID: endpoint } } }) as never,
+      aliases: async () => new Map([[NETWORK, ['shop', WEB.slice(0, 12)]]]),
+    },
+    twins: new Ipv6Twins(parseCidr('fd00::/96')),
+    links: { complete: async () => {} },
+    host: {
+      attachments: async () => [
+        {
+          portName: `vethwed${endpoint.slice(0, 8)}`,
+          isUp,
+          cidrs: ['10.36.0.1/21', 'fd00::a24:1/117', '10.99.0.1/24'],
+        } as unknown as Attachment,
+      ],
+    },
+    workloads: {
+      containerState: () => 'running',
+      expect: (id, port) => void ports.set(port ?? '', id),
+      book: { ports: () => ports, isAttached: () => ports.size > 0, wishOf: () => null },
+    },
+    names: {
+      workloadAttached: async (_id, cidrs, names) => void named.push(`${names} ${cidrs}`),
+    },
+  });
+  for (const digit of ['1', '2']) {
+    endpoint = digit.repeat(64);
+    leases.use(CIDR);
+    const state = { id: endpoint, network: NETWORK, sandbox: '/run/x', hasMulticastRoute: false };
+    leases.update(CIDR.address, { endpoint: state });
+    isUp = false;
+    await joined.settleAll();
+    assert.equal(named.length, Number(digit) - 1, 'the engine is still about to give it addresses');
+    isUp = true;
+    await joined.settleAll();
+    await joined.settleAll();
+  }
+  assert.deepEqual([...ports.keys()], ['vethwed11111111', 'vethwed22222222']);
+  const expected = 'web.,shop. 10.36.0.1/21,fd00::a24:1/117';
+  assert.deepEqual(named, [expected, expected]);
+});

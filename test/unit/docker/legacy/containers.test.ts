@@ -1,0 +1,35 @@
+/** Containers of Weave Net 2 are attached side by side. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { OriginalContainers } from '../../../../docker/legacy/containers.js';
+import type { Wish } from '../../../../workloads/registry/workload-book.js';
+import { newBoard } from '../../../support/board.js';
+
+test('one that waits for an address holds up neither the others nor the engine', async () => {
+  const wishes = new Map<string, Wish>();
+  const attached: string[] = [];
+  const made = { program: '/w/w', mode: 'default', restarts: false };
+  const former = new OriginalContainers(true, {
+    engines: {
+      startedBy: async () => [
+        { ...made, id: 'a', name: 'a', env: [] },
+        { ...made, id: 'b', name: 'b', env: ['WEAVE_CIDR=10.2.1.1/24'] },
+      ],
+    },
+    workloads: {
+      containerState: () => 'running',
+      wish: (id, wish) => void wishes.set(id, wish),
+      restarted: (id) => {
+        attached.push(id);
+        return new Promise(() => {});
+      },
+      book: { wishOf: (id) => wishes.get(id) ?? null, isDetached: () => false },
+    },
+    complaints: newBoard(),
+  });
+  await Promise.race([former.follow(), new Promise(setImmediate)]);
+  assert.deepEqual(attached, ['a', 'b']);
+  assert.deepEqual(wishes.get('b')?.cidrs, ['10.2.1.1/24']);
+  await former.follow();
+  assert.equal(attached.length, 2);
+});

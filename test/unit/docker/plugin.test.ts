@@ -1,0 +1,376 @@
+/** The Docker plugin's drivers behind their protocol, with an allocator and interfaces in memory. */
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { RequestError } from '../../../core/errors.js';
+import { type Ip, parseCidr } from '../../../core/ip.js';
+import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../../core/ipv4.js';
+import { Ipv6Twins } from '../../../core/ipv6-twins.js';
+import { silentLogger } from '../../../core/log.js';
+import { type EngineAddresses, IpamDriver } from '../../../docker/ipam-driver.js';
+import { Leases } from '../../../docker/leases.js';
+import { NetworkDriver, type NetworkSettings } from '../../../docker/network-driver.js';
+import { answerEngine } from '../../../docker/plugin-app.js';
+import { hostRangeOf } from '../../../ipam/space/range.js';
+import { inject } from '../../support/inject.js';
+
+const NETWORK = 'b'.repeat(64);
+const endpointId = (digit: number): string => `${digit}`.repeat(64);
+const container = (name: string) => ({ id: name.repeat(32).slice(0, 64), name, engine: 'x' });
+
+/** Gives the lowest free address. */
+class FakeAddresses implements EngineAddresses {
+  readonly defaultSubnet = parseCidr('10.36.0.0/16');
+  readonly held = new Map<Ip, string>();
+  readonly runner: {
+    -readonly [Name in keyof EngineAddresses['runner']]: EngineAddresses['runner'][Name];
+  } = {
+    allocate: async ({ subnet }, { signal } = {}) => {
+      const range = subnet ?? this.defaultSubnet;
+      const { start, end } = hostRangeOf(toIpv4Cidr(range));
+      for (let number = start as Ipv4; number < end; number++) {
+        const address = formatIpv4(number);
+        if (this.held.has(address)) continue;
+        this.held.set(address, address);
+        return { cidr: { address, prefixLength: range.prefixLength }, fresh: true };
+      }
+      if (signal?.aborted === false) {
+        await new Promise((resolve) => signal.addEventListener('abort', resolve));
+      }
+      throw new RequestError('ipam-cancelled', 'cancelled');
+    },
+    claim: async ({ cidr }) => {
+      this.held.set(cidr.address, cidr.address);
+      return true;
+    },
+    free: async (_ident, address) => void this.held.delete(address),
+    holderOf: (address) => this.held.get(address) ?? null,
+    explain: () => [{ code: null, text: 'all addresses are in use', subject: '' }],
+  };
+}
+
+class PluginRig {
+  readonly addresses = new FakeAddresses();
+  readonly leases: Leases;
+  readonly links = new Map<string, string>();
+  readonly files = new Map<string, string>();
+  /** Of the last link. */
+  mtu: number | null = null;
+  readonly counters = { 'docker-requests': 0, 'docker-request-failures': 0 };
+  /** Containers that the engine starts now; null: the engine itself is starting. */
+  starting: ReadonlySet<string> | null = new Set();
+  nowMs = 0;
+  isPresent = async (_: Ip): Promise<boolean> => false;
+  readonly ipam: IpamDriver;
+  readonly #app;
+
+  constructor() {
+    const clock = { nowMs: () => this.nowMs, wallMs: () => this.nowMs };
+    this.leases = new Leases([], clock, () => {});
+    this.ipam = new IpamDriver({
+      addresses: this.addresses,
+      leases: this.leases,
+      findStarting: async () => this.starting,
+      isPresent: (address) => this.isPresent(address),
+      after: (ms) => {
+        const controller = new AbortController();
+        setTimeout(() => controller.abort(), ms / 1000);
+        return controller.signal;
+      },
+      onReleased: () => {},
+      log: silentLogger,
+    });
+    const { ipam } = this;
+    const networks = new Map<string, NetworkSettings>();
+    const network = new NetworkDriver({
+      leases: this.leases,
+      ipam,
+      links: {
+        create: async (endpoint, mac, mtu) => {
+          this.mtu = mtu;
+          this.links.set(endpoint, mac ?? '0e:00:00:00:00:01');
+          return mac ?? '0e:00:00:00:00:01';
+        },
+        farEnd: (endpoint) => `vethweg${endpoint.slice(0, 8)}`,
+        remove: async (endpoint) => void this.links.delete(endpoint),
+      },
+      twins: new Ipv6Twins(parseCidr('fd00:1:2::/96')),
+      editFile: (path, edit) => {
+        const text = this.files.get(path);
+        if (text === undefined) throw new Error('ENOENT');
+        this.files.set(path, edit(text));
+      },
+      networks: {
+        get: (id) => networks.get(id) ?? null,
+        set: (id, settings) => networks.set(id, settings),
+        delete: (id) => networks.delete(id),
+      },
+      log: silentLogger,
+    });
+    const modules = { network, ipam, counters: this.counters, log: silentLogger };
+    this.#app = answerEngine({ scope: 'local' }, modules);
+  }
+
+  async send(method: string, body: string | Buffer): Promise<{ status: number; text: string }> {
+    const request = { method: 'POST', url: `/${method}`, payload: body } as const;
+    const { status, body: text } = await inject(this.#app, request);
+    return { status, text };
+  }
+
+  async ask(method: string, body: object = {}): Promise<Record<string, unknown>> {
+    return JSON.parse((await this.send(method, JSON.stringify(body))).text);
+  }
+
+  /** As an engine starts a container. @returns its address, or the error. */
+  async start(name: string, digit: number, pool = POOL, address = ''): Promise<unknown> {
+    const request = { PoolID: pool, Address: address };
+    const answer = await this.ask('IpamDriver.RequestAddress', request);
+    if (answer['Err'] !== undefined) return answer['Err'];
+    const endpoint = { NetworkID: NETWORK, EndpointID: endpointId(digit) };
+    const Interface = { Address: answer['Address'], MacAddress: '' };
+    await this.ask('NetworkDriver.CreateEndpoint', { ...endpoint, Interface });
+    await this.ask('NetworkDriver.Join', { ...endpoint, SandboxKey: `/run/${name}` });
+    const cidr = parseCidr(answer['Address'] as string);
+    this.leases.update(cidr.address, { container: container(name) });
+    return answer['Address'];
+  }
+
+  async stop(address: string, digit: number): Promise<void> {
+    const endpoint = { NetworkID: NETWORK, EndpointID: endpointId(digit) };
+    await this.ask('NetworkDriver.Leave', endpoint);
+    await this.ask('NetworkDriver.DeleteEndpoint', endpoint);
+    const [Address] = address.split('/');
+    await this.ask('IpamDriver.ReleaseAddress', { PoolID: POOL, Address });
+  }
+}
+
+const POOL = 'weave-10.36.0.0/16-10.36.0.0/16';
+
+test('answers have the form that engines expect', async () => {
+  const rig = new PluginRig();
+  const [NetworkID, EndpointID] = [NETWORK, endpointId(7)];
+  assert.deepEqual(JSON.parse((await rig.send('Plugin.Activate', '')).text), {
+    Implements: ['NetworkDriver', 'IpamDriver'],
+  });
+  assert.deepEqual(await rig.ask('IpamDriver.RequestPool', { Pool: '', Options: null }), {
+    PoolID: POOL,
+    Pool: '10.36.0.0/16',
+    Data: { 'com.docker.network.gateway': '10.36.0.0/16' },
+  });
+  const Options = { 'com.docker.network.generic': { 'works.weave.multicast': '' } };
+  assert.deepEqual(await rig.ask('NetworkDriver.CreateNetwork', { NetworkID, Options }), {});
+  const Address = (await rig.ask('IpamDriver.RequestAddress', { PoolID: POOL }))['Address'];
+  assert.equal(Address, '10.36.0.1/16');
+  const endpoint = { NetworkID, EndpointID };
+  const create = { ...endpoint, Interface: { Address, AddressIPv6: '', MacAddress: '' } };
+  // Also on networks that were created without IPv6.
+  assert.deepEqual(await rig.ask('NetworkDriver.CreateEndpoint', create), {
+    Err: '',
+    Interface: { MacAddress: '0e:77:0a:24:00:01', AddressIPv6: 'fd00:1:2::a24:1/112' },
+  });
+  assert.deepEqual(await rig.ask('NetworkDriver.Join', { ...endpoint, SandboxKey: '/run/a' }), {
+    Err: '',
+    InterfaceName: { SrcName: 'vethweg77777777', DstName: '', DstPrefix: 'ethwe' },
+    Gateway: '',
+    GatewayIPv6: '',
+    StaticRoutes: [{ Destination: '224.0.0.0/4', RouteType: 1, NextHop: '' }],
+    DisableGatewayService: false,
+  });
+});
+
+test('engines release the IPv6 address as well, of no pool', async () => {
+  const rig = new PluginRig();
+  const release = { PoolID: '', Address: 'fd00:1:2::a24:1' };
+  assert.deepEqual(await rig.ask('IpamDriver.ReleaseAddress', release), {});
+});
+
+test("a container's own name leads to its addresses in the overlay alone", async () => {
+  const rig = new PluginRig();
+  const path = `/var/lib/docker/containers/${'c'.repeat(64)}/hosts`;
+  const others = '127.0.0.1\tlocalhost web.weave.local\n172.17.0.2\tdb web db\n';
+  const docker = '172.17.0.3\tweb.weave.local web\nfd00::3\tweb.weave.local web\n';
+  rig.files.set(path, `${others}${docker}`);
+  const connect = async (digit: number, value: unknown): Promise<unknown> => {
+    const Address = (await rig.ask('IpamDriver.RequestAddress', { PoolID: POOL }))['Address'];
+    const request = { NetworkID: NETWORK, EndpointID: endpointId(digit), Interface: { Address } };
+    const Options = { 'works.weave.hosts': value };
+    return (await rig.ask('NetworkDriver.CreateEndpoint', { ...request, Options }))['Err'];
+  };
+  assert.equal(await connect(1, `web.weave.local ${path}`), '');
+  assert.equal(rig.files.get(path), others);
+  // As the engine does before it connects the next network.
+  const first = `${others}10.36.0.1\tweb.weave.local web\n`;
+  rig.files.set(path, first);
+  assert.equal(await connect(2, `web.weave.local ${path}`), '');
+  assert.equal(rig.files.get(path), first);
+  for (const [index, value] of ['web /etc/hosts', `web ${path}.gone`, 7].entries()) {
+    assert.equal(await connect(3 + index, value), '', 'the container starts in any case');
+  }
+});
+
+test('a container gets its address again, a new one does not get it', async () => {
+  const rig = new PluginRig();
+  const [a, b, c] = [container('a').id, container('b').id, container('c').id];
+  assert.equal(await rig.start('a', 1), '10.36.0.1/16');
+  assert.equal(await rig.start('b', 2), '10.36.0.2/16');
+  await rig.stop('10.36.0.1/16', 1);
+  await rig.stop('10.36.0.2/16', 2);
+  rig.starting = new Set([b]);
+  assert.equal(await rig.start('b', 3), '10.36.0.2/16');
+  rig.starting = new Set();
+  assert.equal(await rig.start('c', 4), '10.36.0.3/16');
+  rig.starting = new Set([a]);
+  assert.equal(await rig.start('a', 5), '10.36.0.1/16');
+  // The engine starts, and with it what ran before: it answers no questions.
+  await rig.stop('10.36.0.3/16', 4);
+  rig.starting = null;
+  assert.equal(await rig.start('c', 6), '10.36.0.3/16');
+  assert.equal(rig.leases.at(parseCidr('10.36.0.3/16').address)?.container?.id, c);
+});
+
+test('a container that never ran keeps no address', async () => {
+  const rig = new PluginRig();
+  await rig.ask('IpamDriver.RequestAddress', { PoolID: POOL });
+  await rig.ask('IpamDriver.ReleaseAddress', { PoolID: POOL, Address: '10.36.0.1' });
+  assert.equal(rig.addresses.held.size, 0);
+  assert.deepEqual(rig.leases.list(), []);
+});
+
+test('a full network takes the address of the container that stopped first', async () => {
+  const rig = new PluginRig();
+  const pool = 'weave-10.36.0.0/30-10.36.0.0/30';
+  assert.equal(await rig.start('a', 1, pool), '10.36.0.1/30');
+  assert.equal(await rig.start('b', 2, pool), '10.36.0.2/30');
+  const full = /no address from 10\.36\.0\.0\/30 within 20 s: all addresses are in use$/;
+  assert.match(String(await rig.start('c', 3, pool)), full);
+  await rig.stop('10.36.0.2/30', 2);
+  await rig.stop('10.36.0.1/30', 1);
+  assert.equal(await rig.start('c', 3, pool), '10.36.0.2/30');
+});
+
+test('exact addresses are refused while somebody on this host has them', async () => {
+  const rig = new PluginRig();
+  assert.equal(await rig.start('a', 1, POOL, '10.36.4.4'), '10.36.4.4/16');
+  assert.match(String(await rig.start('b', 2, POOL, '10.36.4.4')), /already in use .* by a$/);
+  rig.addresses.held.set(parseCidr('10.36.5.5/16').address, 'weave:expose');
+  assert.match(String(await rig.start('b', 2, POOL, '10.36.5.5')), /by weave:expose$/);
+  assert.match(String(await rig.start('b', 2, POOL, '10.37.0.1')), /not in the subnet/);
+  // Its release was lost: the engine stopped it while no router ran.
+  rig.nowMs += 120_000;
+  assert.equal(await rig.start('a', 3, POOL, '10.36.4.4'), '10.36.4.4/16');
+  await rig.stop('10.36.4.4/16', 3);
+  assert.equal(await rig.start('b', 4, POOL, '10.36.4.4'), '10.36.4.4/16');
+});
+
+test('an address that changes hands while another call waits stays allocated', async () => {
+  const rig = new PluginRig();
+  for (const [digit, address] of ['10.36.4.4', '10.36.4.5'].entries()) {
+    await rig.start('a', digit, POOL, address);
+    await rig.stop(`${address}/16`, digit);
+  }
+  const { free } = rig.addresses.runner;
+  let store = (): void => {};
+  const isStored = new Promise<void>((resolve) => {
+    store = resolve;
+  });
+  rig.addresses.runner.free = async (ident, address) => {
+    await free(ident, address);
+    await isStored;
+  };
+  const forgotten = rig.ipam.forget(container('a').id);
+  assert.equal(await rig.start('b', 3, POOL, '10.36.4.5'), '10.36.4.5/16');
+  store();
+  await forgotten;
+  assert.deepEqual([...rig.addresses.held.values()], ['10.36.4.5']);
+  // The release of one that seemed to be lost comes while the host is searched for it.
+  rig.nowMs += 120_000;
+  rig.isPresent = async (address) => {
+    await rig.ipam.drop(address);
+    return false;
+  };
+  assert.equal(await rig.start('c', 4, POOL, '10.36.4.5'), '10.36.4.5/16');
+  assert.deepEqual([...rig.addresses.held.values()], ['10.36.4.5']);
+});
+
+test('addresses that the engine chose itself are claimed, and free when their endpoint is', async () => {
+  const rig = new PluginRig();
+  const create = (digit: number) =>
+    rig.ask('NetworkDriver.CreateEndpoint', {
+      NetworkID: NETWORK,
+      EndpointID: endpointId(digit),
+      Interface: { Address: '10.36.7.2/24', MacAddress: '0E:00:00:00:00:07' },
+    });
+  const taken = { Err: '', Interface: { AddressIPv6: 'fd00:1:2::a24:702/120' } };
+  assert.deepEqual(await create(1), taken);
+  assert.equal(rig.links.get(endpointId(1)), '0E:00:00:00:00:07');
+  assert.match(String((await create(2))['Err']), /already in use on this host/);
+  const endpoint = { NetworkID: NETWORK, EndpointID: endpointId(1) };
+  await rig.ask('NetworkDriver.DeleteEndpoint', endpoint);
+  assert.equal(rig.addresses.held.size, 0);
+  assert.deepEqual(await create(2), taken);
+});
+
+test('a container has one route for multicast, over the first network that has it', async () => {
+  const rig = new PluginRig();
+  const join = async (network: string, digit: number, sandbox: string): Promise<boolean> => {
+    const endpoint = { NetworkID: network, EndpointID: endpointId(digit) };
+    const { Address } = await rig.ask('IpamDriver.RequestAddress', { PoolID: POOL });
+    await rig.ask('NetworkDriver.CreateEndpoint', { ...endpoint, Interface: { Address } });
+    const reply = await rig.ask('NetworkDriver.Join', { ...endpoint, SandboxKey: sandbox });
+    return reply['StaticRoutes'] !== null;
+  };
+  const Options = { 'com.docker.network.generic': { 'works.weave.multicast': 'true' } };
+  const second = 'c'.repeat(64);
+  await rig.ask('NetworkDriver.CreateNetwork', { NetworkID: NETWORK, Options });
+  await rig.ask('NetworkDriver.CreateNetwork', { NetworkID: second, Options: {} });
+  assert.equal(await join(second, 1, '/run/a'), false, 'off by default');
+  assert.equal(await join(NETWORK, 2, '/run/a'), true);
+  assert.equal(await join(NETWORK, 3, '/run/a'), false);
+  assert.equal(await join(NETWORK, 4, '/run/b'), true);
+});
+
+test('a network has the MTU that its option says', async () => {
+  const rig = new PluginRig();
+  const create = (mtu: string) => {
+    const Options = { 'com.docker.network.generic': { 'com.docker.network.driver.mtu': mtu } };
+    return rig.ask('NetworkDriver.CreateNetwork', { NetworkID: NETWORK, Options });
+  };
+  await create('1200');
+  await rig.start('one', 1);
+  assert.equal(rig.mtu, 1200);
+  await create('0');
+  await rig.start('two', 2);
+  assert.equal(rig.mtu, null);
+  assert.match(String((await create('big'))['Err']), /unrecognized value "big" .* 68 or more/);
+});
+
+test('every request gets an answer that says what was wrong', async () => {
+  const rig = new PluginRig();
+  const ids = { NetworkID: NETWORK, EndpointID: endpointId(1) };
+  const refusals: [method: string, body: string, expected: RegExp][] = [
+    ['NetworkDriver.Join', '{', /not JSON/],
+    ['NetworkDriver.Join', '[]', /expected/],
+    ['NetworkDriver.Join', '{"NetworkID":7}', /NetworkID: expected the id of a network/],
+    ['NetworkDriver.CreateEndpoint', JSON.stringify(ids), /Interface is missing/],
+    [
+      'NetworkDriver.CreateEndpoint',
+      JSON.stringify({ ...ids, Interface: { Address: '10.36.0.1/16', MacAddress: 'x' } }),
+      /Interface\.MacAddress: expected a MAC address/,
+    ],
+    ['IpamDriver.RequestPool', '{"Pool":"10.36.0.1/16"}', /subnet: /],
+    ['IpamDriver.RequestPool', '{"Pool":"fd00::/64","V6":true}', /without --ipv6/],
+    ['IpamDriver.RequestPool', '{"Pool":"10.36.0.0/16","SubPool":"10.37.0.0/24"}', /not within/],
+    ['IpamDriver.RequestAddress', '{"PoolID":"x"}', /Unrecognized pool ID: x/],
+    ['IpamDriver.RequestAddress', `{"PoolID":"${POOL}","Address":"x"}`, /invalid IP address/],
+    ['IpamDriver.ReleaseAddress', `{"PoolID":"${POOL}"}`, /invalid IP address/],
+  ];
+  for (const [method, body, expected] of refusals) {
+    const { status, text } = await rig.send(method, body);
+    assert.equal(status, 400, `${method} ${body}: ${text}`);
+    assert.match(JSON.parse(text).Err, expected);
+  }
+  assert.equal(rig.counters['docker-request-failures'], refusals.length);
+  assert.equal((await rig.send('NetworkDriver.Unknown', '{}')).status, 404);
+  assert.equal((await rig.send('IpamDriver.RequestPool', Buffer.alloc(300_000, 32))).status, 400);
+  assert.deepEqual([...rig.links], []);
+});

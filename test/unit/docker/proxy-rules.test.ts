@@ -1,0 +1,100 @@
+/** What the Docker API proxy changes of requests for containers. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { parseCidr } from '../../../core/ip.js';
+import { parseExactly, stringifyExactly } from '../../../docker/json-digits.js';
+import { type Json, ownNameOf, type ProxyRules, planCreate } from '../../../docker/proxy-rules.js';
+
+const RULES: ProxyRules = {
+  isDefault: true,
+  defaultSubnet: parseCidr('10.32.0.0/12'),
+  dns: {
+    address: '172.17.0.1',
+    domain: 'weave.local',
+    naming: { label: null, match: /(.*)/g, replacement: '$1' },
+  },
+};
+const DEFAULT = { network: 'weave', subnet: null, address: null };
+
+const plan = (body: Json, name = '', rules = RULES) => planCreate(body, name, rules);
+const withCidr = (value: string, mode = 'default') =>
+  plan({ Env: ['A=1', `WEAVE_CIDR=${value}`], HostConfig: { NetworkMode: mode } });
+
+test('name, domain and name server are added, everything else stays', () => {
+  const body = { Image: 'alpine', Env: ['X=1'], HostConfig: { Binds: ['/a:/b'] } };
+  assert.deepEqual(plan(body, 'web'), {
+    body: {
+      Image: 'alpine',
+      Env: ['X=1'],
+      Hostname: 'web',
+      Domainname: 'weave.local',
+      HostConfig: { Binds: ['/a:/b'], Dns: ['172.17.0.1'], DnsSearch: ['.'] },
+    },
+    connections: [DEFAULT],
+    later: [],
+  });
+  const own = { Hostname: 'own', HostConfig: { Dns: ['1.1.1.1'], DnsSearch: ['a'] } };
+  assert.deepEqual(plan(own, 'web')?.body, {
+    Hostname: 'own',
+    HostConfig: { Dns: ['1.1.1.1', '172.17.0.1'], DnsSearch: ['a'] },
+  });
+  assert.deepEqual(plan({})?.body, {
+    HostConfig: { Dns: ['172.17.0.1'], DnsSearch: ['weave.local'] },
+  });
+  const long = 'x'.repeat(60);
+  assert.equal(plan({}, long)?.body['Hostname'], undefined);
+  assert.deepEqual(plan(body, 'web', { ...RULES, dns: null })?.body, body);
+});
+
+test('the host name follows a label, a pattern and its replacement', () => {
+  const naming = { label: 'app', match: /^aws-(\d+)-(.*)$/g, replacement: `\${2}-$1` };
+  const rules = { ...RULES, dns: { address: '1.2.3.4', domain: 'weave.local', naming } };
+  const hostname = (body: Json, name: string) => plan(body, name, rules)?.body['Hostname'];
+  assert.equal(hostname({}, 'aws-12-shop'), 'shop-12');
+  assert.equal(hostname({ Labels: { app: 'aws-7-till' } }, 'other'), 'till-7');
+  assert.equal(hostname({ Labels: { app: '' } }, 'other'), 'other');
+});
+
+test('WEAVE_CIDR chooses networks and addresses', () => {
+  assert.deepEqual(withCidr('')?.connections, [DEFAULT]);
+  assert.equal(withCidr('none'), null);
+  assert.deepEqual(withCidr('net:default 10.2.1.5/24 net:10.2.2.0/24')?.connections, [
+    DEFAULT,
+    { network: 'weave-10.2.1.0-24', subnet: '10.2.1.0/24', address: '10.2.1.5' },
+    { network: 'weave-10.2.2.0-24', subnet: '10.2.2.0/24', address: null },
+  ]);
+  assert.deepEqual(withCidr('ip:10.32.0.9/12')?.connections, [
+    { ...DEFAULT, address: '10.32.0.9' },
+  ]);
+  // A container is connected once with each network, and not at all if it has none.
+  assert.deepEqual(withCidr('net:default net:10.32.4.0/24')?.later, ['net:10.32.4.0/24']);
+  assert.deepEqual(withCidr('10.2.1.5/24 10.2.1.6/24')?.later, ['10.2.1.6/24']);
+  assert.deepEqual(withCidr('10.2.1.5/32')?.later, ['10.2.1.5/32']);
+  const isolated = withCidr('', 'none');
+  assert.deepEqual([isolated?.connections, isolated?.later], [[], ['net:10.32.0.0/12']]);
+  assert.throws(() => withCidr('10.2.1.5'), /invalid CIDR address: 10\.2\.1\.5/);
+});
+
+test('containers with another network, or without the variable if it is needed, are left alone', () => {
+  for (const mode of ['host', 'container:a', 'shop']) assert.equal(withCidr('', mode), null, mode);
+  const rules = { ...RULES, isDefault: false };
+  assert.equal(plan({ Env: null }, 'a', rules), null);
+  assert.notEqual(plan({ Env: ['WEAVE_CIDR='] }, 'a', rules), null);
+});
+
+test('the own name of a container, unless the user gives it an address', () => {
+  const [Hostname, Domainname] = ['web', 'weave.local'];
+  const withHosts = (...ExtraHosts: string[]) =>
+    ownNameOf({ Hostname, Domainname, HostConfig: { ExtraHosts } }, 'f'.repeat(64));
+  assert.equal(withHosts('web2:10.1.1.1', 'db:10.1.1.2'), 'web.weave.local');
+  assert.equal(withHosts('web:10.1.1.1'), null);
+  assert.equal(withHosts('web.weave.local=10.1.1.1'), null);
+  assert.equal(ownNameOf({ Hostname: '' }, 'f'.repeat(64)), 'f'.repeat(12));
+});
+
+test('large numbers keep their digits', () => {
+  const text = '{"a":9223372036854771712,"b":"9223372036854771712","c":[-1234567890123456789,1.5]}';
+  assert.equal(stringifyExactly(parseExactly(text)), text);
+  const tricky = '{"a":"\\\\\\"9223372036854771712","b":"\\u0000"}';
+  assert.equal(stringifyExactly(parseExactly(tricky)), tricky);
+});

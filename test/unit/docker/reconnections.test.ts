@@ -1,0 +1,87 @@
+/** Another address for a container on a Docker network, whose engine fails half-way. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { type Reconnection, Reconnections } from '../../../docker/reconnections.js';
+import { newBoard } from '../../support/board.js';
+
+const SOCKET = '/run/docker.sock';
+const WEB: Reconnection = {
+  engine: SOCKET,
+  container: { id: 'c'.repeat(64), name: 'web' },
+  network: 'n'.repeat(64),
+  aliases: ['www'],
+};
+
+function rig(stored: readonly Reconnection[] = []) {
+  const state = {
+    isConnected: true,
+    exists: true,
+    hasNetwork: true,
+    fault: null as Error | null,
+    sockets: [SOCKET] as string[],
+    saved: [] as number[],
+    calls: [] as string[],
+  };
+  const complaints = newBoard();
+  const fail = (): void => {
+    if (state.fault !== null) throw state.fault;
+  };
+  const reconnections = new Reconnections(stored, {
+    complaints,
+    save: async () => state.saved.push(reconnections.list().length),
+    engines: {
+      present: async () => state.sockets,
+      idOf: async (_socket, id) => (state.exists ? id : null),
+      network: async () => (state.hasNetwork ? ({} as never) : null),
+      aliases: async () => new Map(state.isConnected ? [[WEB.network, []]] : []),
+      disconnect: async () => {
+        state.calls.push('disconnect');
+        state.isConnected = false;
+      },
+      connect: async (_socket, _network, _container, { aliases } = {}) => {
+        state.calls.push(`connect as ${aliases}`);
+        fail();
+        state.isConnected = true;
+      },
+    },
+  });
+  return { state, complaints, reconnections };
+}
+
+test('a container that could not be connected again is, and the status says so until then', async () => {
+  const { state, complaints, reconnections } = rig();
+  state.fault = new Error('no address is free');
+  const between = async (): Promise<void> => {
+    // It would get its former address again.
+    await reconnections.retry();
+    state.calls.push('released');
+  };
+  await assert.rejects(reconnections.start(WEB, between), /no address is free/);
+  assert.deepEqual(state.calls, ['disconnect', 'released', 'connect as www']);
+  assert.deepEqual(state.saved, [1], 'before it was taken off');
+  assert.match(complaints.all.join(), /^the container web is off its .*: no address is free$/);
+  await reconnections.retry();
+  assert.equal(complaints.all.length, 1);
+  state.fault = null;
+  await reconnections.retry();
+  assert.deepEqual([state.isConnected, complaints.all, state.saved], [true, [], [1, 0]]);
+  await reconnections.retry();
+  assert.equal(state.calls.length, 5);
+});
+
+test('the next router goes on, unless there is nothing left to connect', async () => {
+  const next = rig([WEB]);
+  next.state.isConnected = false;
+  next.state.sockets = [];
+  await next.reconnections.retry();
+  assert.equal(next.reconnections.list().length, 1, 'the engine may be starting');
+  next.state.sockets = [SOCKET];
+  await next.reconnections.retry();
+  assert.deepEqual(next.state.calls, ['connect as www']);
+  for (const gone of [{ exists: false }, { hasNetwork: false }, { isConnected: true }]) {
+    const { state, reconnections } = rig([WEB]);
+    Object.assign(state, { isConnected: false, ...gone });
+    await reconnections.retry();
+    assert.deepEqual([state.calls, reconnections.list()], [[], []], JSON.stringify(gone));
+  }
+});

@@ -1,0 +1,143 @@
+/** Plans for the bridge, from the links of a host. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import {
+  type BridgeFacts,
+  type BridgePlan,
+  pinMac,
+  planBridge,
+} from '../../../../host/bridge/bridge-plan.js';
+import { formerNeighbourLimits, roomForNeighbours } from '../../../../host/bridge/sysctls.js';
+import type { LinkState } from '../../../../host/linux/link-state.js';
+import { link } from '../linux/links.js';
+
+const PEER_MAC = '82:00:00:00:00:01';
+
+const bridgeLink = (fields: Partial<LinkState> = {}): LinkState =>
+  link({ name: 'weave', mac: PEER_MAC, kind: 'bridge', ...fields });
+
+function plan(
+  links: LinkState[],
+  mtu: number | null = null,
+  facts: Partial<BridgeFacts> = {},
+): BridgePlan {
+  return planBridge(
+    { bridge: 'weave', tapName: 'vethwe-tap', mtu, peerMac: PEER_MAC },
+    { links, ownsTap: false, isCaptured: () => false, ...facts },
+  );
+}
+
+test('a host without a bridge gets one with the default MTU', () => {
+  const { changes, adopted, mtuBytes } = plan([]);
+  assert.equal(adopted, false);
+  assert.equal(mtuBytes, 1376);
+  assert.deepEqual(changes, [{ addBridge: 'weave', mac: PEER_MAC, mtu: 1376 }]);
+});
+
+test('an existing bridge keeps its MTU unless another is given or it exceeds the maximum', () => {
+  assert.equal(plan([bridgeLink()]).mtuBytes, 1500);
+  assert.equal(plan([bridgeLink()], 1400).mtuBytes, 1400);
+  const huge = plan([bridgeLink({ mtu: 65535 })]);
+  assert.equal(huge.mtuBytes, 65521);
+  assert.equal(huge.adopted, true);
+  assert.deepEqual(huge.warnings, []);
+});
+
+test('settings of an existing bridge', () => {
+  assert.deepEqual(plan([bridgeLink()]).changes, []);
+  for (const option of ['stp', 'multicastQuerier']) {
+    assert.deepEqual(plan([bridgeLink({ [option]: true })]).changes, [{ openBridge: 'weave' }]);
+  }
+  assert.deepEqual(plan([bridgeLink({ multicastSnooping: true })]).changes, []);
+});
+
+test('workloads without a bridge are connected to the new one', () => {
+  const { changes } = plan([
+    link({ name: 'vethwepl0000001', kind: 'veth', alias: 'cni:weave:pod:eth0' }),
+    link({ name: 'vethwepl0000002', master: 'other', kind: 'veth' }),
+    link({ name: 'veth1', kind: 'veth' }),
+    // Containers on networks of Docker, and the other end of one that is about to start.
+    link({ name: 'vethwed1234abcd', kind: 'veth' }),
+    link({ name: 'vethwl1234abcde', kind: 'veth' }),
+    link({ name: 'vethweg1234abcd', kind: 'veth' }),
+  ]);
+  assert.deepEqual(
+    changes.slice(1),
+    ['vethwepl0000001', 'vethwed1234abcd', 'vethwl1234abcde'].map((name, index) => ({
+      setLink: name,
+      master: 'weave',
+      hairpin: index === 0,
+      up: true,
+    })),
+  );
+});
+
+test("the original's port goes, unless it belongs to another bridge", () => {
+  const port = (master: string | null, other: string): LinkState =>
+    link({
+      name: 'vethwe-bridge',
+      index: 7,
+      kind: 'veth',
+      peerName: other,
+      master,
+    });
+  const capture = plan([bridgeLink(), port('weave', 'vethwe-pcap')]);
+  assert.deepEqual(capture.removed, [7]);
+  assert.deepEqual(capture.warnings, []);
+  const datapath = plan([bridgeLink(), port('weave', 'vethwe-datapath')]);
+  assert.deepEqual(datapath.removed, [7]);
+  assert.equal(datapath.warnings.length, 1);
+  assert.deepEqual(plan([port(null, 'vethwe-pcap')]).removed, [7]);
+  assert.deepEqual(plan([port('other', 'vethwe-pcap')]).removed, []);
+});
+
+test('other devices of the same name and running routers are refused', () => {
+  const code = (wanted: string) => (error: { code: string }) => error.code === wanted;
+  const kind = (other: string) => [bridgeLink({ kind: other })];
+  assert.throws(() => plan(kind('openvswitch')), code('bridge-type-differs'));
+  assert.throws(() => plan(kind('openvswitch')), /weave reset/);
+  assert.throws(() => plan(kind('dummy')), code('bridge-name-taken'));
+  const tap = link({ name: 'vethwe-tap', carrier: true });
+  assert.throws(() => plan([tap]), code('router-running'));
+  plan([tap], null, { ownsTap: true });
+  // A persistent device that nobody holds open has no carrier.
+  plan([link({ name: 'vethwe-tap', carrier: false })]);
+  const capture = link({ name: 'vethwe-pcap' });
+  assert.throws(() => plan([capture], null, { isCaptured: () => true }), code('router-running'));
+  plan([capture]);
+});
+
+test('the address of the bridge is set only while it is not its own', () => {
+  const options = { bridge: 'weave', peerMac: PEER_MAC };
+  const set = [{ setLink: 'weave', mac: PEER_MAC }];
+  assert.deepEqual(pinMac(options, []), set);
+  assert.deepEqual(pinMac(options, [bridgeLink({ mac: '82:00:00:00:00:99' })]), set);
+  assert.deepEqual(pinMac(options, [bridgeLink()]), set, 'it would take that of its first port');
+  const port = link({ name: 'vethwepl1', mac: '82:00:00:00:00:77', master: 'weave' });
+  // The kernel forgets the neighbours of the host each time.
+  assert.deepEqual(pinMac(options, [bridgeLink(), port]), []);
+  const source = { ...port, mac: PEER_MAC };
+  assert.deepEqual(pinMac(options, [bridgeLink(), source]), set, 'it is that of a port');
+  assert.deepEqual(pinMac({ ...options, peerMac: '83:00:00:00:00:01' }, []), []);
+});
+
+test('the kernel remembers more neighbours than by default, never fewer than it did', () => {
+  const raised = (thresh2: string | null, thresh3: string | null): string[] =>
+    roomForNeighbours((key) => (key.endsWith('2') ? thresh2 : thresh3)).map((pair) =>
+      pair.join(' '),
+    );
+  assert.deepEqual(
+    raised('512', '1024'),
+    ['ipv4', 'ipv6'].flatMap((family) => [
+      `net/${family}/neigh/default/gc_thresh2 33281`,
+      `net/${family}/neigh/default/gc_thresh3 66561`,
+    ]),
+  );
+  assert.equal(raised('512', '262144').length, 2);
+  assert.deepEqual(raised('131072', '262144'), []);
+  assert.deepEqual(raised(null, null), []);
+  const former = (value: string) =>
+    formerNeighbourLimits((key) => (key.endsWith('2') ? value : null));
+  assert.deepEqual(former('33281')[0], ['net/ipv4/neigh/default/gc_thresh2', '512']);
+  for (const value of ['512', '32768', '40000', '65536']) assert.deepEqual(former(value), []);
+});

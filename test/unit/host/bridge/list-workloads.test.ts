@@ -1,0 +1,110 @@
+/** Nothing counts as gone because a process has just ended, or this host lacks resources. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { RequestError, SysError } from '../../../../core/errors.js';
+import { silentLogger } from '../../../../core/log.js';
+import type { Bridge } from '../../../../host/bridge/bridge.js';
+import { Attachments } from '../../../../host/bridge/list-workloads.js';
+import type { HostModules, KnownNetns, NetnsHandle } from '../../../../host/linux/host-modules.js';
+import { targetExists } from '../../../../workloads/registry/workload-target.js';
+import { link } from '../linux/links.js';
+
+const EMFILE = new SysError('open', 24, 'EMFILE');
+
+/** One workload. @param open whether the process is still there; may throw. */
+function rig(open: (pid: string) => boolean) {
+  const port = link({
+    index: 5,
+    name: 'vethwepl1',
+    kind: 'veth',
+    master: 'weave',
+    peerIndex: 2,
+    peerNetnsId: 0,
+  });
+  const bridge = link({ index: 3, name: 'weave', kind: 'bridge' });
+  /** A health check with a lower number than the workload, since numbers begin anew some day. */
+  let isChecking = true;
+  const netns = {
+    host: { path: null, inode: 1, close: () => {} },
+    list: (): KnownNetns[] => {
+      const target = isChecking ? '300' : '4000';
+      isChecking = false;
+      return [{ name: null, target, path: target, inode: 7 }];
+    },
+    open: (path: string) => {
+      if (open(path)) return { path, inode: 7, close: () => {} };
+      throw new RequestError('netns-not-found', 'it has ended');
+    },
+    idOf: () => 0,
+    nameOf: () => null,
+    containerOf: () => null,
+    findNamed: () => null,
+    findProcess: () => null,
+  };
+  const ip = { links: () => [link({ index: 2, name: 'ethwe' })] };
+  const modules = { netns, ip, log: silentLogger } as unknown as HostModules;
+  const required = { require: () => ({ bridge, links: [bridge, port] }) } as unknown as Bridge;
+  return { attachments: new Attachments(required, modules), modules };
+}
+
+test('a workload is found by another process if the first has just ended', async () => {
+  const { attachments } = rig((pid) => pid === '4000');
+  assert.deepEqual(
+    (await attachments.list()).map(({ portName }) => portName),
+    ['vethwepl1'],
+  );
+});
+
+test('without file descriptors there is no list, and nobody counts as dead', async () => {
+  const { attachments, modules } = rig(() => {
+    throw EMFILE;
+  });
+  await assert.rejects(attachments.list(), { code: 'EMFILE' });
+  assert.equal(targetExists('/run/containers/c1/net', modules.netns), true);
+});
+
+test('each of many namespaces is asked once, and others get their turn meanwhile', async () => {
+  const count = 300;
+  const indexes = Array.from({ length: count }, (_, index) => index);
+  const ports = indexes.map((index) =>
+    link({
+      index: 10 + index,
+      name: `vethwepl${index}`,
+      kind: 'veth',
+      master: 'weave',
+      // The last namespace is that of the first port.
+      peerIndex: 2,
+      peerNetnsId: count - index,
+    }),
+  );
+  let asked = 0;
+  const netns = {
+    host: { path: null, inode: 1, close: () => {} },
+    list: (): KnownNetns[] =>
+      indexes.map((index) => {
+        const name = `c${index}`;
+        return { name, target: name, path: `${index}`, inode: 100 + index };
+      }),
+    open: (path: string) => ({ path, inode: 100 + Number(path), close: () => {} }),
+    idOf: ({ inode }: NetnsHandle) => {
+      asked += 1;
+      return inode - 99;
+    },
+    nameOf: () => assert.fail('looked through all names for one'),
+  };
+  const ip = { links: () => [link({ index: 2, name: 'ethwe' })] };
+  const modules = { netns, ip, log: silentLogger } as unknown as HostModules;
+  const bridge = { require: () => ({ bridge: link({ name: 'weave' }), links: ports }) };
+  let turns = 0;
+  const others = async (): Promise<void> => {
+    for (; turns < count; turns++) await new Promise(setImmediate);
+  };
+  void others();
+  const found = await new Attachments(bridge as unknown as Bridge, modules).list();
+  assert.deepEqual(
+    found.map(({ ident }) => ident),
+    indexes.map((index) => `c${count - 1 - index}`),
+  );
+  assert.equal(asked, count);
+  assert.ok(turns > 10, `${turns}`);
+});

@@ -1,0 +1,191 @@
+/** Accept rules in chains of other programs: which chains need them, and the scripts. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { ListedChain } from '../../../../core/nftables.js';
+import {
+  allowanceScript,
+  askersAmong,
+  type ForeignChain,
+  foreignChains,
+  isInPlace,
+  refusesByDefault,
+} from '../../../../host/firewall/foreign-chain-scripts.js';
+
+const MAC = '82:00:00:00:00:01';
+const FAMILIES = { inet: 1, ip: 2, bridge: 7, ip6: 10 };
+const HOOKS = { input: 1, forward: 2, output: 3 };
+
+function chain(
+  family: keyof typeof FAMILIES,
+  table: string,
+  name: string,
+  { hook = 'forward', type = 'filter', drops = false }: Partial<Place> = {},
+): ListedChain {
+  const place = { number: HOOKS[hook], type, dropsByDefault: drops };
+  return { family: FAMILIES[family], table, name, hook: place };
+}
+interface Place {
+  readonly hook: keyof typeof HOOKS;
+  readonly type: string;
+  readonly drops: boolean;
+}
+const rule = (...steps: string[]) => ({ handle: 1, comment: null, digest: '', steps });
+/** Of our chain. */
+const rulesIn = (script: string): string[] =>
+  [...script.matchAll(/^add rule \S+ \S+ \S+ (.*) accept$/gm)].map(([, text = '']) => text);
+
+function only(listing: ListedChain): ForeignChain {
+  const [found] = foreignChains([listing]);
+  assert.ok(found !== undefined);
+  return found;
+}
+
+test('chains for what is forwarded or received are found, except our own and those whose names need quoting', () => {
+  const found = foreignChains([
+    chain('ip', 'filter', 'FORWARD', { drops: true }),
+    chain('inet', 'firewalld', 'filter_FORWARD'),
+    chain('ip6', 'filter', 'FORWARD'),
+    chain('ip', 'weave', 'forward'),
+    chain('ip6', 'weave', 'forward'),
+    chain('inet', 'weave', 'forward'),
+    chain('ip', 'filter', 'INPUT', { hook: 'input' }),
+    chain('ip', 'filter', 'OUTPUT', { hook: 'output' }),
+    chain('ip', 'mangle', 'FORWARD', { type: 'route' }),
+    chain('bridge', 'filter', 'FORWARD'),
+    chain('ip', 'filter', 'a; flush ruleset'),
+    { ...chain('ip', 'filter', 'DOCKER-USER'), hook: null },
+  ]);
+  assert.deepEqual(
+    found.map(({ key }) => key),
+    [
+      'ip filter FORWARD',
+      'inet firewalld filter_FORWARD',
+      'ip6 filter FORWARD',
+      'inet weave forward',
+      'ip filter INPUT',
+    ],
+  );
+});
+
+test('a chain drops by default by its policy or by an unconditional last rule', () => {
+  const dropping = only(chain('ip', 'filter', 'FORWARD', { drops: true }));
+  const accepting = only(chain('inet', 'firewalld', 'filter_FORWARD'));
+  const match = ['meta', '== eth0'];
+  assert.equal(refusesByDefault(dropping, []), true);
+  assert.equal(refusesByDefault(accepting, []), false);
+  for (const [rules, refuses] of [
+    [[rule('reject')], true],
+    [[rule('counter', 'log', 'drop')], true],
+    [[rule('comment', 'counter', 'REJECT')], true],
+    [[rule(...match, 'drop')], false],
+    [[rule('drop'), rule(...match, 'accept')], false],
+    [[rule('counter', 'LOG')], false],
+    [[rule('jump X')], false],
+    [[rule()], false],
+  ] as const) {
+    assert.equal(refusesByDefault(accepting, rules), refuses, JSON.stringify(rules));
+  }
+});
+
+test('the script replaces our chain and what leads to it, and nothing else', () => {
+  const firewalld = only(chain('inet', 'firewalld', 'filter_FORWARD'));
+  const wanted = {
+    bridge: 'weave',
+    bridgeMac: MAC,
+    askers: ['weave'],
+    networks: ['10.2.1.0/24'],
+    dnsPort: 53,
+  };
+  const jumps = [7, 9].map((handle) => ({ ...rule('jump weave/filter_FORWARD'), handle }));
+  const own = 'inet firewalld weave/filter_FORWARD';
+  assert.deepEqual(allowanceScript(firewalld, jumps, wanted).trimEnd().split('\n'), [
+    `add chain ${own}`,
+    `flush chain ${own}`,
+    `add rule ${own} iifname "weave" oifname "weave" accept`,
+    `add rule ${own} oifname "weave" ip daddr 10.2.1.0/24 accept`,
+    `add rule ${own} iifname "weave" accept`,
+    `add rule ${own} oifname "weave" ct state established,related accept`,
+    'delete rule inet firewalld filter_FORWARD handle 7',
+    'delete rule inet firewalld filter_FORWARD handle 9',
+    'insert rule inet firewalld filter_FORWARD jump weave/filter_FORWARD',
+  ]);
+});
+
+test('one rule leads to ours, behind what is refused on purpose and before what is by default', () => {
+  const [ours, guard, drop] = [rule('jump weave/F'), rule('jump DOCKER-USER'), rule('drop')];
+  const one = rule('meta', '== eth0', 'drop');
+  for (const [rules, isRight] of [
+    [[ours], true],
+    [[one, guard, one, ours, drop], true],
+    [[ours, drop, guard], true],
+    [[one, drop], false],
+    [[ours, { ...ours }], false],
+    [[ours, guard], false],
+    [[drop, ours], false],
+  ] as const) {
+    assert.equal(isInPlace(rules, 'weave/F'), isRight, JSON.stringify(rules));
+  }
+});
+
+test('iptables chains get only rules that iptables can list; IPv6 chains only those for switched frames', () => {
+  const wanted = {
+    bridge: 'weave',
+    bridgeMac: MAC,
+    askers: ['weave'],
+    networks: ['10.2.1.0/24'],
+    dnsPort: 53,
+  };
+  const forward = only(chain('ip', 'filter', 'FORWARD'));
+  const script = allowanceScript(forward, [], wanted);
+  assert.doesNotMatch(script, /ct state/);
+  assert.equal(rulesIn(script).length, 3);
+  const forward6 = only(chain('ip6', 'filter', 'FORWARD'));
+  assert.deepEqual(rulesIn(allowanceScript(forward6, [], wanted)), [
+    'iifname "weave" oifname "weave"',
+  ]);
+});
+
+test('of what this host receives, workloads are let in with questions for names only', () => {
+  const input = only(chain('ip', 'filter', 'INPUT', { hook: 'input' }));
+  const names = ['br-lan', 'br-0a1b2c3d4e5f', 'docker_gwbridge', 'weave', 'mybr0', 'eth0'];
+  const links = names.map((name) => ({ name, kind: name === 'eth0' ? '' : 'bridge' }));
+  const askers = askersAmong(links, 'weave', ['mybr0', 'eth0']);
+  const wanted = {
+    bridge: 'weave',
+    bridgeMac: MAC,
+    askers,
+    networks: ['10.2.1.0/24'],
+    dnsPort: 53,
+  };
+  const devices = ['weave', 'br-0a1b2c3d4e5f', 'docker_gwbridge', 'mybr0'];
+  assert.deepEqual(
+    rulesIn(allowanceScript(input, [], wanted)),
+    devices.flatMap((device) =>
+      ['udp', 'tcp'].map((protocol) => `iifname "${device}" ${protocol} dport 53`),
+    ),
+  );
+  assert.deepEqual(rulesIn(allowanceScript(input, [], { ...wanted, dnsPort: null })), []);
+});
+
+test('workloads with IPv6 addresses need the same rules for IPv6, and neighbour discovery', () => {
+  const wanted = {
+    bridge: 'weave',
+    bridgeMac: MAC,
+    askers: ['weave'],
+    dnsPort: 53,
+    networks: ['10.2.1.0/24', 'fd00::a02:100/120'],
+  };
+  const rulesOf = (listing: ListedChain): string[] =>
+    rulesIn(allowanceScript(only(listing), [], wanted));
+  assert.deepEqual(rulesOf(chain('ip6', 'filter', 'FORWARD')), [
+    'iifname "weave" oifname "weave"',
+    'oifname "weave" ip6 daddr fd00::a02:100/120',
+    'iifname "weave"',
+  ]);
+  const names = ['iifname "weave" udp dport 53', 'iifname "weave" tcp dport 53'];
+  assert.deepEqual(rulesOf(chain('ip6', 'filter', 'INPUT', { hook: 'input' })), names);
+  assert.deepEqual(rulesOf(chain('inet', 'strict', 'input', { hook: 'input' })), [
+    ...names,
+    'iifname "weave" icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert }',
+  ]);
+});

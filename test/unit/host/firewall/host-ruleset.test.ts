@@ -1,0 +1,184 @@
+/** Packet-filter scripts, and the parser for listings. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { parseCidr, parseIp } from '../../../../core/ip.js';
+import { hostRuleset } from '../../../../host/firewall/host-ruleset.js';
+
+const bridgeMac = '82:00:00:00:00:01';
+const exposure = (cidr: string, masquerade: boolean) => ({ cidr: parseCidr(cidr), masquerade });
+
+test('traffic to ranges of this host is not masqueraded', () => {
+  const input = {
+    bridge: 'weave',
+    bridgeMac,
+    apiPorts: [],
+    meshPort: 6783,
+    exposures: [exposure('10.2.1.1/24', true)],
+  };
+  const ranges = ['10.2.1.0-10.2.1.63', '10.2.1.128-10.2.1.191'];
+  const lines = hostRuleset({ ...input, keepSourcesTo: ranges }).split('\n');
+  const at = lines.indexOf(`ip daddr { ${ranges.join(', ')} } return`);
+  assert.ok(at > 0 && at < lines.findIndex((line) => line.endsWith(' masquerade')));
+  // Without ranges yet, and without the option.
+  for (const keepSourcesTo of [[], null]) {
+    assert.equal(hostRuleset({ ...input, keepSourcesTo }), hostRuleset(input));
+  }
+});
+
+test('the host script replaces the whole table in one transaction', () => {
+  const script = hostRuleset({
+    bridge: 'weave',
+    bridgeMac,
+    apiPorts: [6784],
+    meshPort: 6783,
+    exposures: [
+      exposure('10.2.1.1/24', true),
+      exposure('10.2.1.2/24', true),
+      exposure('10.3.0.1/16', false),
+    ],
+  });
+  const lines = script.split('\n');
+  assert.deepEqual(lines.slice(0, 3), [
+    'add table ip weave',
+    'delete table ip weave',
+    'table ip weave {',
+  ]);
+  assert.deepEqual(
+    lines.filter((line) => line.includes('masquerade') || /^ip .*return$/.test(line)),
+    [
+      'ip saddr 10.2.1.0/24 ip daddr 224.0.0.0/4 return',
+      'ip daddr 10.2.1.0/24 ip saddr != 10.2.1.0/24 masquerade',
+      'ip saddr 10.2.1.0/24 ip daddr != 10.2.1.0/24 masquerade',
+    ],
+  );
+});
+
+test('without a TCP port of the API there is no rule to protect it', () => {
+  const input = { bridge: 'br0', bridgeMac, apiPorts: [], meshPort: 6783, exposures: [] };
+  const script = hostRuleset(input);
+  assert.doesNotMatch(script, /tcp dport 678[24]/);
+});
+
+test('the rules need no expression that kernels of some distributions lack', () => {
+  const input = { bridge: 'weave', bridgeMac, apiPorts: [6784], meshPort: 6783 };
+  const script = hostRuleset({ ...input, exposures: [exposure('10.2.1.1/24', true)] });
+  assert.match(script, /tcp dport 6784 counter drop/);
+  assert.doesNotMatch(script, /\bfib\b/);
+});
+
+test('only VXLAN of other hosts is not tracked, and only where connections are', () => {
+  const neighbours = [parseIp('192.0.2.2')];
+  const input = { bridge: 'weave', bridgeMac, apiPorts: [], meshPort: 6783, hasFreeVxlan: true };
+  assert.doesNotMatch(hostRuleset({ ...input, neighbours, exposures: [] }), /notrack/);
+  const exposures = [exposure('10.2.1.1/24', true)];
+  assert.deepEqual(hostRuleset({ ...input, neighbours, exposures }).match(/6784 .* notrack/g), [
+    '6784 meta l4proto udp ip saddr { 192.0.2.2 } notrack',
+    '6784 meta l4proto udp ip daddr { 192.0.2.2 } notrack',
+  ]);
+  assert.doesNotMatch(hostRuleset({ ...input, exposures }), /notrack/);
+  const isTracked = { hasFreeVxlan: false };
+  assert.doesNotMatch(hostRuleset({ ...input, neighbours, exposures, ...isTracked }), /notrack/);
+});
+
+test('the kernel tracks no connections unless there is something to masquerade', () => {
+  const input = { bridge: 'weave', bridgeMac, apiPorts: [6784], meshPort: 6783 };
+  const tracking = /type nat|masquerade|\bct /;
+  for (const exposures of [[], [exposure('10.3.0.1/16', false)]]) {
+    const keepSourcesTo = ['10.2.1.0-10.2.1.63'];
+    assert.doesNotMatch(hostRuleset({ ...input, exposures, keepSourcesTo }), tracking);
+  }
+  const exposures = [exposure('10.3.0.1/16', true)];
+  assert.match(hostRuleset({ ...input, exposures }), tracking);
+});
+
+test('neither workloads nor containers of Docker reach the port of routers', () => {
+  const containerBridges = ['docker0', 'br-0a1b2c3d4e5f'];
+  const input = { bridge: 'br0', bridgeMac, apiPorts: [], meshPort: 7000, exposures: [] };
+  const script = hostRuleset({ ...input, containerBridges });
+  const lines = script.split('\n');
+  const bridges = '{ "br0", "docker0", "docker_gwbridge", "br-0a1b2c3d4e5f" }';
+  assert.deepEqual(
+    lines.filter((line) => / (drop|return)$/.test(line) || line.includes('goto')),
+    [
+      'ct status dnat return',
+      'ip daddr 127.0.0.0/8 iif != lo goto loopback',
+      `th dport 7000 iifname ${bridges} goto peers`,
+      `th dport 7001 iifname ${bridges} goto peers`,
+      'ct status dnat return',
+      `iifname ${bridges} ip saddr != 127.0.0.0/8 counter drop`,
+      'th dport 7000 goto other-hosts',
+      'th dport 7001 goto other-hosts',
+      'ct direction reply return',
+      'iifname "br0" oifname != "br0" goto peers',
+      'iifname "docker0" oifname != "docker0" goto peers',
+      'iifname "docker_gwbridge" oifname != "docker_gwbridge" goto peers',
+      'iifname "br-0a1b2c3d4e5f" oifname != "br-0a1b2c3d4e5f" goto peers',
+      'tcp dport 7000 tcp flags & (syn | ack) == syn counter drop',
+      'udp dport 7000-7001 counter drop',
+      'ct status dnat return',
+    ],
+  );
+});
+
+test('VXLAN of other hosts passes by the other rules, unless one is about it', () => {
+  const underlay = { name: 'eth0', index: 2 };
+  const input = {
+    bridge: 'weave',
+    bridgeMac,
+    apiPorts: [],
+    meshPort: 6783,
+    exposures: [],
+    underlay,
+  };
+  const early = /th dport 6784 iif 2 ip protocol 17 accept/;
+  const script = hostRuleset(input);
+  assert.match(script, early);
+  assert.ok(script.indexOf('goto loopback') < script.search(early));
+  // The hosts are connected over a network of containers.
+  assert.doesNotMatch(hostRuleset({ ...input, containerBridges: ['eth0'] }), early);
+});
+
+test('only the router speaks to hosts in trusted subnets in the name of this one', () => {
+  const input = { bridge: 'weave', bridgeMac, apiPorts: [], meshPort: 7000, exposures: [] };
+  assert.doesNotMatch(hostRuleset(input), /own-name/);
+  const trustedSubnets = [parseCidr('10.0.0.0/8'), parseCidr('10.1.0.0/16')];
+  const rules = hostRuleset({ ...input, trustedSubnets, hasForeignNat: true });
+  assert.deepEqual(rules.match(/udp dport .* own-name/g), [
+    'udp dport 7000-7001 ip daddr 10.0.0.0/8 goto own-name',
+    'udp dport 7000-7001 ip daddr 10.1.0.0/16 goto own-name',
+  ]);
+  assert.match(rules, /ct status snat counter drop\nmeta skuid != 0 counter drop/);
+  // Without NAT there is no need to track connections.
+  assert.doesNotMatch(hostRuleset({ ...input, trustedSubnets }), /\bct /);
+});
+
+test('with IPv6 the same holds there, each family with its own addresses', () => {
+  const input = {
+    bridge: 'weave',
+    bridgeMac,
+    apiPorts: [6784],
+    meshPort: 6783,
+    hasFreeVxlan: true,
+    exposures: [exposure('10.2.1.1/24', true), exposure('fd00:2::1/108', true)],
+    neighbours: [parseIp('192.0.2.2'), parseIp('2001:db8::2')],
+    trustedSubnets: [parseCidr('198.51.100.0/24'), parseCidr('2001:db8:1::/48')],
+    keepSourcesTo: ['10.2.1.0-10.2.1.63'],
+    nameServer: { addresses: ['10.2.1.1', 'fd00:2::1'], port: 6787, clientPort: 53 },
+  };
+  const [ipv4 = '', ipv6 = '', ...more] = hostRuleset({ ...input, hasIpv6: true }).split(
+    /(?=^add table )/m,
+  );
+  assert.deepEqual(more, []);
+  assert.equal(ipv4, hostRuleset(input));
+  assert.doesNotMatch(ipv4, /ip6|::/);
+  assert.match(ipv6, /^add table ip6 weave\ndelete table ip6 weave\ntable ip6 weave \{/);
+  // Outside of names, nothing of the other family.
+  assert.doesNotMatch(ipv6, /\bip (saddr|daddr|protocol)|\d+\.\d+\.\d+\.\d+|icmp /);
+  const without = (text: string): string[] =>
+    text.split('\n').flatMap((line) => /^(chain|type) .*/.exec(line)?.[0] ?? []);
+  const isInBoth = (line: string): boolean => line !== 'chain loopback {';
+  assert.deepEqual(
+    without(ipv6),
+    without(ipv4.replaceAll('ipv4_addr', 'ipv6_addr')).filter(isInBoth),
+  );
+});

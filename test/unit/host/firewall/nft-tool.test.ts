@@ -1,0 +1,71 @@
+/** Rules written without the program `nft`. */
+import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
+import { test } from 'node:test';
+import { parseCidr } from '../../../../core/ip.js';
+import { multicastGuard } from '../../../../host/firewall/host-ruleset.js';
+import { nftTool } from '../../../../host/firewall/nft-tool.js';
+import type { NetnsHandle } from '../../../../host/linux/host-modules.js';
+import { sendFrame } from '../../../../sys/ethernet/packet-socket.js';
+import { withNetns } from '../../../../sys/netns.js';
+import { requireNetns, requireTool } from '../../../support/requirements.js';
+import { EtherType, ethernet, igmpQuery, ipv4, Protocol } from '../../../support/traffic/frames.js';
+import { waitFor } from '../../../support/wait.js';
+import { addNetns, cable } from '../../sys/netns-lab.js';
+
+const handleOf = (path: string): NetnsHandle => ({ path, inode: 0, close: () => {} });
+
+test('a workload accepts multicast from its own networks; chains of others stay', async (t) => {
+  if (!requireNetns(t) || !requireTool(t, 'nft')) return;
+  const { name, path } = addNetns(t, 'w');
+  const netns = handleOf(path);
+  const listed = (): string =>
+    execFileSync('ip', ['netns', 'exec', name, 'nft', 'list', 'ruleset'], { encoding: 'utf8' });
+  const addresses = ['10.2.1.1/24', '10.2.1.2/24', '10.4.1.1/32', '10.6.1.1/20'].map(parseCidr);
+  for (const device of ['ethwe', 'ethwe', 'eth0']) {
+    nftTool.guardMulticast(netns, multicastGuard(device, addresses));
+  }
+  const match = 'ip daddr 224.0.0.0/4 iifname "ethwe"';
+  assert.deepEqual(
+    listed()
+      .split('\n')
+      .map((line) => line.trim())
+      .filter((line) => line.includes('ethwe')),
+    [
+      'chain input-ethwe {',
+      `${match} ip saddr 10.2.1.0/24 accept`,
+      `${match} ip saddr 10.4.1.1 accept`,
+      `${match} ip saddr 10.6.0.0/20 accept`,
+      `${match} counter packets 0 bytes 0 drop`,
+    ],
+  );
+  assert.match(listed(), /hook input priority filter; policy accept/);
+  nftTool.removeChain(netns, 'weave', 'input-ethwe');
+  nftTool.removeChain(netns, 'weave', 'input-ethwe');
+  assert.match(listed(), /chain input-eth0/);
+  assert.doesNotMatch(listed(), /input-ethwe/);
+  nftTool.removeChain(netns, 'weave', 'input-eth0');
+  nftTool.removeChain(netns, 'weave', null);
+  assert.equal(listed(), '');
+});
+
+test('a workload with rules for multicast hears who asks for its groups', async (t) => {
+  if (!requireNetns(t) || !requireTool(t, 'nft')) return;
+  const [host, workload] = [addNetns(t, 'h'), addNetns(t, 'w')];
+  cable(host, 'port', null, workload, 'ethwe', '10.2.1.1/24');
+  nftTool.guardMulticast(
+    handleOf(workload.path),
+    multicastGuard('ethwe', [parseCidr('10.2.1.1/24')]),
+  );
+  const group = '239.1.2.3';
+  workload.ip('addr', 'add', `${group}/32`, 'dev', 'ethwe', 'autojoin');
+  const query = ipv4({ from: '0.0.0.0', to: group }, Protocol.igmp, igmpQuery(group), { ttl: 1 });
+  const macs = { from: '02:00:00:00:00:01', to: '01:00:5e:01:02:03' };
+  withNetns(host.path, () => sendFrame('port', ethernet(macs, EtherType.ipv4, query)));
+  const memberships = (): string =>
+    execFileSync('ip', ['netns', 'exec', workload.name, 'cat', '/proc/net/igmp'], {
+      encoding: 'utf8',
+    });
+  // Users, and whether a timer for the answer runs.
+  await waitFor('an answer', 1000, () => /030201EF +1 1:/.test(memberships()));
+});

@@ -1,0 +1,186 @@
+/** Ports of pods in this machine's kernel: which are closed, and what is known after a restart. */
+import assert from 'node:assert/strict';
+import { type TestContext, test } from 'node:test';
+import { PORT_TABLE } from '../../../../api/host-resources.js';
+import { SysError, WeaveError } from '../../../../core/errors.js';
+import { parseIp } from '../../../../core/ip.js';
+import { silentLogger } from '../../../../core/log.js';
+import { parseMac } from '../../../../core/mac.js';
+import { createHostModules } from '../../../../host/create-host-modules.js';
+import { EMPTY_BRIDGE } from '../../../../host/firewall/anti-spoofing-rules.js';
+import { FilterWriter } from '../../../../host/firewall/filter-writer.js';
+import { nftTool } from '../../../../host/firewall/nft-tool.js';
+import { PortSecurity } from '../../../../host/firewall/port-security.js';
+import type { NftTool } from '../../../../host/linux/host-modules.js';
+import { createContainerEngines } from '../../../../workloads/registry/container-engines.js';
+import { newBoard } from '../../../support/board.js';
+import { Lab } from '../../../support/lab/lab.js';
+import { requireNetns, requireRealRoot } from '../../../support/requirements.js';
+
+const pod = (number: number) => ({
+  name: `vethwepl${number}`,
+  mac: parseMac(`02:00:00:00:00:0${number}`),
+  addresses: [parseIp(`10.32.0.${number}`)],
+  pod: `default/pod-${number}`,
+});
+const [FIRST, SECOND] = [pod(1), pod(2)];
+const BOTH = new Set([FIRST.name, SECOND.name]);
+
+class Stage {
+  readonly #t: TestContext;
+  readonly #lab: Lab;
+  readonly #netns: string;
+  #writer: FilterWriter | null = null;
+  readonly complaints = newBoard();
+  repairs = 0;
+
+  constructor(t: TestContext) {
+    this.#t = t;
+    this.#lab = Lab.forTest(t);
+    this.#netns = this.#lab.addNetns('ports');
+    t.after(() => this.#writer?.stop());
+  }
+
+  /** A router that starts after the one before has ended. @param faults of this host's kernel. */
+  async start(present: ReadonlySet<string>, faults: Partial<NftTool> = {}): Promise<PortSecurity> {
+    await this.#writer?.stop();
+    const modules = createHostModules(
+      { hostNetnsPath: `/run/netns/${this.#netns}`, engines: createContainerEngines([]) },
+      { log: silentLogger, complaints: this.complaints },
+    );
+    this.#t.after(() => modules.netns.host.close());
+    const adapted = { ...modules, nft: { ...modules.nft, ...faults } };
+    this.#writer = new FilterWriter(adapted);
+    const options = { checksPods: true, expectNpc: true };
+    const security = new PortSecurity(options, adapted, this.#writer, () => {
+      this.repairs += 1;
+    });
+    await security.setUp(present, async () => []);
+    return security;
+  }
+
+  async table(): Promise<string> {
+    const argv = ['nft', '-s', 'list', 'table', 'bridge', PORT_TABLE];
+    return (await this.#lab.exec(this.#netns, argv)).stdout;
+  }
+}
+
+/**
+ * Returns null if the test is skipped. Recent kernels refuse rules that rewrite Ethernet headers
+ * inside a user namespace.
+ */
+const stageFor = (t: TestContext): Stage | null =>
+  requireNetns(t) && requireRealRoot(t) ? new Stage(t) : null;
+
+test('a pod is closed until it is opened, also after a restart of the router', async (t) => {
+  const stage = stageFor(t);
+  if (stage === null) return;
+  const hooks = async (): Promise<boolean> => /priority -249/.test(await stage.table());
+  let security = await stage.start(new Set());
+  assert.equal(await hooks(), false);
+  await security.add(FIRST);
+  await security.add(SECOND);
+  assert.equal(await hooks(), true);
+  const [first] = security.ports() ?? [];
+  assert.ok(first);
+  // Another pod gets a port of that name.
+  await security.delete(FIRST.name);
+  await security.add({ ...FIRST, pod: 'default/another' });
+  security.open([first]);
+  assert.equal(security.report().Closed, 2);
+  security.open((security.ports() ?? []).filter(({ name }) => name === SECOND.name));
+  const known = (): unknown =>
+    (security.ports() ?? []).map((port) => `${port.pod} ${port.isClosed}`).sort();
+  assert.deepEqual(known(), ['default/another true', 'default/pod-2 false']);
+  security = await stage.start(BOTH);
+  assert.deepEqual(known(), ['default/another true', 'default/pod-2 false']);
+  assert.deepEqual(security.addressesByPort().get(SECOND.name), SECOND.addresses);
+  security.open(security.ports() ?? []);
+  assert.equal(await hooks(), false);
+  // One that has gone while no router ran.
+  security = await stage.start(new Set([SECOND.name]));
+  assert.deepEqual(known(), ['default/pod-2 false']);
+  assert.equal(stage.repairs, 0);
+});
+
+test('pods that stay closed are named in the status, with who tells why', async (t) => {
+  const stage = stageFor(t);
+  if (stage === null) return;
+  const security = await stage.start(new Set());
+  await security.add(FIRST);
+  await security.add(SECOND);
+  for (let i = 0; i < 11; i++) await security.review(BOTH);
+  assert.deepEqual(stage.complaints.all, [], 'policies may take a moment');
+  await security.review(BOTH);
+  assert.match(stage.complaints.all.join(), /^2 pods .* no network .*"weave status npc" says why/);
+  security.open((security.ports() ?? []).slice(0, 1));
+  await security.review(BOTH);
+  assert.match(stage.complaints.all.join(), /^a pod of this node has had no network/);
+  security.open(security.ports() ?? []);
+  await security.review(BOTH);
+  assert.deepEqual(stage.complaints.all, []);
+});
+
+test('without file descriptors the rules of pods stay as they are', async (t) => {
+  const stage = stageFor(t);
+  if (stage === null) return;
+  await (await stage.start(new Set())).add(FIRST);
+  const before = await stage.table();
+  const listElements = (): never => {
+    throw new SysError('socket', 24, 'EMFILE');
+  };
+  await assert.rejects(stage.start(BOTH, { listElements }), { code: 'EMFILE' });
+  assert.equal(await stage.table(), before);
+});
+
+/** An `nft` that refuses some scripts. */
+const refusing = (pattern: RegExp, error: string): Partial<NftTool> => ({
+  apply: async (_, script) => {
+    if (pattern.test(script)) throw new WeaveError('nft-failed', `nft: /dev/stdin:11: ${error}`);
+  },
+});
+
+for (const [version, error] of [
+  ['0.9.3', 'Error: syntax error, unexpected string'],
+  ['0.9.8', 'Error: can not use variable sized data types (integer) in concat expressions'],
+] as const) {
+  test(`nft ${version}, which finds no fields inside ICMP, gets rules without them`, async (t) => {
+    const stage = stageFor(t);
+    if (stage === null) return;
+    const security = await stage.start(new Set(), refusing(/typeof|@th|vlan id/, error));
+    assert.equal(security.report().State, 'on');
+    assert.deepEqual(stage.complaints.all, []);
+  });
+}
+
+test('a pod that comes while the kernel refuses rules gets them later', async (t) => {
+  const stage = stageFor(t);
+  if (stage === null) return;
+  let isRefusing = false;
+  const security = await stage.start(new Set(), {
+    apply: async (netns, script) => {
+      if (isRefusing) throw new WeaveError('nft-failed', 'nft: out of memory');
+      await nftTool.apply(netns, script);
+    },
+  });
+  isRefusing = true;
+  await security.review(BOTH, { ...EMPTY_BRIDGE, mtu: 1400 });
+  await security.add(FIRST);
+  assert.equal(security.report().State, 'failed');
+  isRefusing = false;
+  const told: unknown[] = [];
+  security.onPorts = () => void told.push(security.ports());
+  await security.review(BOTH, { ...EMPTY_BRIDGE, mtu: 1400 });
+  assert.match(await stage.table(), new RegExp(`"${FIRST.name}"`));
+  assert.deepEqual(told, [[{ ...FIRST, isClosed: false }]], 'its policies are told');
+});
+
+test('any other refusal is reported, and does not weaken the rules', async (t) => {
+  const error = 'Error: Could not process rule: Operation not supported';
+  const stage = stageFor(t);
+  if (stage === null) return;
+  const security = await stage.start(new Set(), refusing(/./, error));
+  assert.equal(security.report().State, 'failed');
+  assert.equal(stage.complaints.all.length, 1);
+  assert.equal(security.ports(), null);
+});

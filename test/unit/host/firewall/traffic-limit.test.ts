@@ -1,0 +1,17 @@
+/** Workloads that send more than anybody needs. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { TRAFFIC_LIMITS, TrafficLimit } from '../../../../host/firewall/traffic-limit.js';
+
+test('ports above a limit are found, by frames and by bytes', () => {
+  const limit = new TrafficLimit();
+  const at = (seconds: number, frames: number, bytes: number) =>
+    limit.check({ atMs: seconds * 1000, ports: new Map([['p1', { frames, bytes }]]) });
+  const { frames, bytes } = TRAFFIC_LIMITS;
+  assert.deepEqual(at(1, 50 * frames, 0), [], 'what was before is not known');
+  assert.deepEqual(at(6, 55 * frames, 0), []);
+  assert.deepEqual(at(11, 60 * frames + 1, 0), ['p1']);
+  assert.deepEqual(at(12, 60 * frames + 1, bytes), []);
+  assert.deepEqual(at(13, 60 * frames + 1, 2 * bytes + 1), ['p1']);
+  assert.deepEqual(limit.check({ atMs: 14_000, ports: new Map() }), []);
+});

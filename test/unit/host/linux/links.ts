@@ -1,0 +1,27 @@
+/** Interfaces for the tests of plans. */
+import type { LinkState } from '../../../../host/linux/link-state.js';
+
+const PLAIN: LinkState = {
+  index: 2,
+  name: 'eth0',
+  kind: '',
+  mac: '',
+  mtu: 1500,
+  up: true,
+  carrier: false,
+  master: null,
+  peerIndex: null,
+  peerName: null,
+  peerNetnsId: null,
+  hairpin: false,
+  getsAllGroups: false,
+  alias: '',
+  group: 0,
+  stp: false,
+  multicastSnooping: false,
+  multicastQuerier: false,
+  filtersPackets: false,
+  addresses: [],
+};
+
+export const link = (fields: Partial<LinkState>): LinkState => ({ ...PLAIN, ...fields });

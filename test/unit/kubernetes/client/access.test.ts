@@ -1,0 +1,13 @@
+/** Where the API server is, as the environment of a pod says. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { findApiAccess } from '../../../../kubernetes/client/access.js';
+
+test('the API server has a name or an address of either family', () => {
+  const originOf = (host: string, port = '6443'): string =>
+    findApiAccess({ KUBERNETES_SERVICE_HOST: host, KUBERNETES_SERVICE_PORT: port }).server.origin;
+  assert.equal(originOf('10.96.0.1'), 'https://10.96.0.1:6443');
+  assert.equal(originOf('fd00:10:96::1'), 'https://[fd00:10:96::1]:6443');
+  assert.equal(originOf('api.test', '443'), 'https://api.test');
+  assert.throws(() => findApiAccess({}), { code: 'api-access' });
+});

@@ -1,0 +1,350 @@
+/** The record of a cluster's peers: written by one, and one at a time. */
+import assert from 'node:assert/strict';
+import { describe, it } from 'node:test';
+import {
+  AddressReclaim,
+  type AddressReclaimAction,
+} from '../../../../kubernetes/node/address-reclaim.js';
+import {
+  type Annotations,
+  gonePeers,
+  readRecord,
+  withoutPeer,
+  withPeer,
+  withTaker,
+  writeRecord,
+} from '../../../../kubernetes/node/cluster-record.js';
+
+const A = '7a:00:00:00:00:0a';
+const B = '7a:00:00:00:00:0b';
+const C = '7a:00:00:00:00:0c';
+const D = '7a:00:00:00:00:0d';
+const KEY = 'kube-peers.weave.works/';
+/** Beyond any rest. */
+const LATER_MS = 3_600_000;
+
+/** @param former removed peers with their nodes; without any, it is as the original writes it. */
+function annotations(
+  peers: Record<string, string>,
+  takers: Record<string, string> = {},
+  former: Record<string, string> = {},
+) {
+  const list = Object.entries(peers).map(([PeerName, NodeName]) => ({ PeerName, NodeName }));
+  const markers = Object.entries(takers).map(([peer, taker]) => [
+    KEY + peer.replaceAll(':', '_'),
+    taker,
+  ]);
+  const removed =
+    Object.keys(former).length > 0 ? [['weave-net/former', JSON.stringify(former)]] : [];
+  return {
+    [`${KEY}peers`]: JSON.stringify({ Peers: list }),
+    ...Object.fromEntries([...markers, ...removed]),
+  };
+}
+
+/** Of the ConfigMap. */
+const UID = 'uid-1';
+
+class Rig {
+  readonly membership: AddressReclaim;
+  nowMs = 0;
+
+  constructor(nodes: readonly string[] | null = ['node-a', 'node-b'], isEncrypted = false) {
+    const self = { peer: A, node: 'node-a' };
+    this.membership = new AddressReclaim(self, { random: () => 0.5, isEncrypted }, 0);
+    if (nodes !== null) this.membership.handleNodes(new Set(nodes), 0);
+  }
+
+  /** The next action, after as much time as it takes. */
+  next(): AddressReclaimAction | null {
+    this.nowMs = Math.max(this.nowMs, this.membership.nextTimeout()?.atMs ?? 0);
+    this.membership.handleTimeout(this.nowMs);
+    return this.membership.pollAction();
+  }
+
+  /** Answers `read` with this. */
+  read(stored: Annotations | null, resourceVersion = '1'): AddressReclaimAction | null {
+    assert.deepEqual(this.next(), { kind: 'read' });
+    const record = stored === null ? null : { annotations: stored, resourceVersion, uid: UID };
+    this.membership.handleRecord(record, this.nowMs);
+    return this.membership.pollAction();
+  }
+
+  get rests(): boolean {
+    return (this.membership.nextTimeout()?.atMs ?? 0) > this.nowMs + 60_000;
+  }
+}
+
+describe('the record of a cluster', () => {
+  it('is that of the original, and what others annotated stays', () => {
+    const stored = { ...annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A }), other: 'x' };
+    const record = readRecord(stored);
+    assert.deepEqual(record.peers[1], { peer: B, node: 'node-b' });
+    assert.equal(record.takers.get(B), A);
+    assert.deepEqual(writeRecord(stored, record), stored);
+    const removed = writeRecord(stored, withoutPeer(record, B));
+    assert.deepEqual(removed, {
+      ...annotations({ [A]: 'node-a' }, {}, { [B]: 'node-b' }),
+      other: 'x',
+    });
+    const back = withPeer(readRecord(removed), { peer: B, node: 'node-b' });
+    assert.deepEqual(writeRecord(removed, withTaker(back, B, A)), stored);
+  });
+
+  it('remembers that its nodes had a password', () => {
+    const listed = annotations({ [A]: 'node-a', [B]: 'node-b' });
+    const plain = new Rig();
+    assert.equal(plain.read(listed), null);
+    const rig = new Rig(undefined, true);
+    const action = rig.read(listed);
+    assert.equal(action?.kind, 'write');
+    const written = action?.kind === 'write' ? action.annotations : {};
+    const record = readRecord(written);
+    assert.ok(record.isEncrypted);
+    assert.equal(record.peers.length, 2);
+    rig.membership.handleRecord(
+      { annotations: written, resourceVersion: '2', uid: UID },
+      rig.nowMs,
+    );
+    assert.ok(rig.rests, 'once');
+    assert.ok(readRecord(writeRecord(written, withoutPeer(record, B))).isEncrypted);
+  });
+
+  it('drops the marks of a peer that goes', () => {
+    const record = readRecord(annotations({ [A]: 'node-a', [B]: 'b', [C]: 'c' }, { [B]: C }));
+    assert.equal(withoutPeer(record, C).takers.size, 0);
+    assert.equal(withTaker(record, B, A).takers.get(B), A);
+  });
+
+  it('tells who is gone: no node, or our node under another name', () => {
+    const record = readRecord(annotations({ [A]: 'node-a', [B]: 'node-a', [C]: 'c', [D]: 'd' }));
+    const gone = gonePeers(record, { peer: A, node: 'node-a' }, new Set(['node-a', 'd']));
+    assert.deepEqual(
+      gone.map(({ peer }) => peer),
+      [B, C],
+    );
+  });
+});
+
+describe('membership', () => {
+  it('makes the record, and enters this node', () => {
+    const rig = new Rig();
+    const action = rig.read(null);
+    assert.deepEqual(action, {
+      kind: 'write',
+      annotations: annotations({ [A]: 'node-a' }),
+      resourceVersion: null,
+    });
+    const stored = { annotations: annotations({ [A]: 'node-a' }), resourceVersion: '2', uid: UID };
+    rig.membership.handleRecord(stored, rig.nowMs);
+    assert.equal(rig.membership.listedIn, UID);
+    assert.ok(rig.rests);
+  });
+
+  it('takes over from a node that is gone, in four steps', () => {
+    const rig = new Rig(['node-a']);
+    const before = annotations({ [A]: 'node-a', [B]: 'node-b' });
+    assert.deepEqual(rig.read(before), { kind: 'look-up', node: 'node-b' });
+    rig.membership.handleNode(false, rig.nowMs);
+    const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
+    assert.deepEqual(rig.next(), { kind: 'write', annotations: marked, resourceVersion: '1' });
+    rig.membership.handleRecord({ annotations: marked, resourceVersion: '2', uid: UID }, rig.nowMs);
+    // Between the two the node may have come back.
+    assert.deepEqual(rig.next(), { kind: 'look-up', node: 'node-b' });
+    rig.membership.handleNode(false, rig.nowMs);
+    assert.deepEqual(rig.next(), { kind: 'remove', peer: B, node: 'node-b' });
+    rig.membership.handleRemoved();
+    const after = annotations({ [A]: 'node-a' }, {}, { [B]: 'node-b' });
+    assert.deepEqual(rig.next(), { kind: 'write', annotations: after, resourceVersion: '2' });
+    rig.membership.handleRecord({ annotations: after, resourceVersion: '3', uid: UID }, rig.nowMs);
+    assert.ok(rig.rests);
+  });
+
+  it('leaves a peer whose addresses somebody else takes, unless that one is gone, too', () => {
+    const peers = { [A]: 'node-a', [B]: 'node-b', [C]: 'node-c' };
+    const rig = new Rig(['node-a', 'node-c']);
+    assert.equal(rig.read(annotations(peers, { [B]: C })), null);
+    assert.ok(rig.rests);
+    const later = new Rig(['node-a']);
+    const without = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: C });
+    assert.deepEqual(later.read(without), { kind: 'look-up', node: 'node-b' });
+  });
+
+  it('goes on where a conflict stopped it, without taking over twice', () => {
+    const rig = new Rig(['node-a']);
+    const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
+    assert.deepEqual(rig.read(marked), { kind: 'look-up', node: 'node-b' });
+    rig.membership.handleNode(false, rig.nowMs);
+    assert.equal(rig.next()?.kind, 'remove');
+    rig.membership.handleRemoved();
+    assert.equal(rig.next()?.kind, 'write');
+    rig.membership.handleConflict(rig.nowMs);
+    const action = rig.read({ ...marked, other: 'x' }, '7');
+    const after = { ...annotations({ [A]: 'node-a' }, {}, { [B]: 'node-b' }), other: 'x' };
+    assert.deepEqual(action, { kind: 'write', annotations: after, resourceVersion: '7' });
+  });
+
+  it('has its router look some minutes later what a removed peer got since', () => {
+    const rig = new Rig(['node-a']);
+    const after = annotations({ [A]: 'node-a' }, {}, { [B]: 'node-b' });
+    assert.equal(rig.read(after), null);
+    const seenMs = rig.nowMs;
+    assert.deepEqual(rig.read(after), { kind: 'clear', peer: B });
+    assert.ok(rig.nowMs >= seenMs + 5 * 60_000);
+    rig.membership.handleFailure('the peer is alive', rig.nowMs);
+    assert.equal(rig.membership.problem, null);
+    assert.ok(rig.rests);
+    assert.deepEqual(rig.read(after), { kind: 'clear', peer: B });
+    rig.membership.handleCleared();
+    const cleared = annotations({ [A]: 'node-a' });
+    assert.deepEqual(rig.next(), { kind: 'write', annotations: cleared, resourceVersion: '1' });
+  });
+
+  it('leaves a removed peer alone while its node is there and not known to run another', () => {
+    const rig = new Rig();
+    const after = annotations({ [A]: 'node-a' }, {}, { [B]: 'node-b' });
+    for (let reviews = 0; reviews < 4; reviews++) assert.equal(rig.read(after), null);
+    // Weave Net 2 has entered it again, and does not know who is a former peer.
+    const returned = annotations({ [A]: 'node-a', [B]: 'node-b' }, {}, { [B]: 'node-b' });
+    for (let reviews = 0; reviews < 4; reviews++) assert.equal(rig.read(returned), null);
+    assert.equal(rig.read(after), null);
+    const replaced = annotations({ [A]: 'node-a', [C]: 'node-b' }, {}, { [B]: 'node-b' });
+    assert.deepEqual(rig.read(replaced), { kind: 'clear', peer: B });
+  });
+
+  it('leaves the addresses to another machine that has taken the place of the node', () => {
+    const rig = new Rig(['node-a']);
+    const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
+    assert.deepEqual(rig.read(marked), { kind: 'look-up', node: 'node-b' });
+    rig.membership.handleNode(true, rig.nowMs);
+    rig.membership.handleNodes(new Set(['node-a', 'node-b']), rig.nowMs);
+    assert.ok((rig.membership.nextTimeout()?.atMs ?? LATER_MS) <= rig.nowMs + 60_000);
+    const replaced = { [A]: 'node-a', [B]: 'node-b', [C]: 'node-b' };
+    const withdrawn = annotations(replaced);
+    assert.deepEqual(rig.read(annotations(replaced, { [B]: A })), {
+      kind: 'write',
+      annotations: withdrawn,
+      resourceVersion: '1',
+    });
+    // The new machine alone knows that it has another name than the old one.
+    const other = new AddressReclaim({ peer: C, node: 'node-b' }, { random: () => 0.5 }, 0);
+    other.handleNodes(new Set(['node-a', 'node-b']), 0);
+    other.handleTimeout(10_000);
+    assert.equal(other.pollAction()?.kind, 'read');
+    const marks = annotations(replaced, { [B]: A });
+    other.handleRecord({ annotations: marks, resourceVersion: '1', uid: UID }, 10_000);
+    assert.equal(other.pollAction(), null);
+    assert.ok((other.nextTimeout()?.atMs ?? LATER_MS) <= 70_000, 'it looks again soon');
+    other.handleTimeout(70_000);
+    assert.equal(other.pollAction()?.kind, 'read');
+    other.handleRecord({ annotations: withdrawn, resourceVersion: '1', uid: UID }, 70_000);
+    assert.deepEqual(other.pollAction(), {
+      kind: 'write',
+      annotations: annotations(replaced, { [B]: C }),
+      resourceVersion: '1',
+    });
+  });
+
+  it('finishes what it has taken when the node comes back before the last write', () => {
+    const rig = new Rig(['node-a']);
+    const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
+    rig.read(marked);
+    rig.membership.handleNode(false, rig.nowMs);
+    assert.equal(rig.next()?.kind, 'remove');
+    rig.membership.handleRemoved();
+    assert.equal(rig.next()?.kind, 'write');
+    rig.membership.handleNodes(new Set(['node-a', 'node-b']), rig.nowMs);
+    rig.membership.handleConflict(rig.nowMs);
+    const after = annotations({ [A]: 'node-a' }, {}, { [B]: 'node-b' });
+    assert.deepEqual(rig.read(marked), {
+      kind: 'write',
+      annotations: after,
+      resourceVersion: '1',
+    });
+  });
+
+  it('concludes nothing from a list that is behind', () => {
+    const rig = new Rig(['node-a']);
+    rig.read(annotations({ [A]: 'node-a', [B]: 'node-b' }));
+    rig.membership.handleNode(true, rig.nowMs);
+    assert.ok(rig.rests);
+  });
+
+  it('concludes nothing without the nodes, and looks when one left', () => {
+    const rig = new Rig(null);
+    rig.read(annotations({ [A]: 'node-a', [B]: 'node-b' }));
+    assert.match(rig.membership.problem ?? '', /not known yet/);
+    assert.ok(rig.rests);
+    rig.membership.handleNodes(new Set(['node-a', 'node-b']), rig.nowMs);
+    assert.ok((rig.membership.nextTimeout()?.atMs ?? LATER_MS) <= rig.nowMs + 5_000);
+    assert.equal(rig.read(annotations({ [A]: 'node-a', [B]: 'node-b' })), null);
+    rig.membership.handleNodes(new Set(['node-a', 'node-b', 'node-c']), rig.nowMs);
+    assert.ok(rig.rests, 'a new node is no reason to look');
+    rig.membership.handleNodes(new Set(['node-a', 'node-c']), rig.nowMs);
+    assert.ok((rig.membership.nextTimeout()?.atMs ?? LATER_MS) <= rig.nowMs + 5_000);
+  });
+
+  it('waits while the router refuses, longer each time', () => {
+    const rig = new Rig(['node-a']);
+    const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
+    const waits: number[] = [];
+    for (let round = 0; round < 10; round++) {
+      assert.deepEqual(rig.read(marked), { kind: 'look-up', node: 'node-b' });
+      rig.membership.handleNode(false, rig.nowMs);
+      assert.equal(rig.next()?.kind, 'remove');
+      rig.membership.handleFailure('the peer is alive', rig.nowMs);
+      waits.push((rig.membership.nextTimeout()?.atMs ?? 0) - rig.nowMs);
+    }
+    assert.match(rig.membership.problem ?? '', /alive/);
+    assert.ok((waits[0] ?? LATER_MS) < 1_000);
+    assert.ok(waits.every((wait, index) => wait >= (waits[index - 1] ?? 0) && wait <= 60_000));
+  });
+
+  it('takes over from the others while one that was deleted goes on running', () => {
+    const rig = new Rig(['node-a']);
+    const peers = { [A]: 'node-a', [B]: 'node-b', [C]: 'node-c', [D]: 'node-d' };
+    const marked = annotations(peers, { [B]: A, [C]: A, [D]: A });
+    const tried: string[] = [];
+    for (let round = 0; round < 6; round++) {
+      assert.equal(rig.read(marked)?.kind, 'look-up');
+      rig.membership.handleNode(false, rig.nowMs);
+      const action = rig.next();
+      tried.push(action?.kind === 'remove' ? action.peer : '');
+      rig.membership.handleFailure('the peer is alive', rig.nowMs);
+    }
+    assert.deepEqual(tried, [B, C, D, B, C, D]);
+  });
+
+  it('says that another node has its name, and that its own node is unknown', () => {
+    const clone = new Rig();
+    assert.equal(clone.read(annotations({ [A]: 'node-b' })), null);
+    assert.match(clone.membership.problem ?? '', /"node-b" has the same peer name.*copied disk/);
+    assert.equal(clone.membership.clash, clone.membership.problem);
+    const waitMs = (clone.membership.nextTimeout()?.atMs ?? 0) - clone.nowMs;
+    assert.ok(waitMs <= 60_000, 'the other one may have gone just now');
+    const renamed = new AddressReclaim(
+      { peer: A, node: 'node-a' },
+      { random: () => 0.5, isReady: (node) => node !== 'node-b' },
+      0,
+    );
+    renamed.handleNodes(new Set(['node-a', 'node-b']), 0);
+    const stored = { annotations: annotations({ [A]: 'node-b' }), resourceVersion: '1', uid: UID };
+    renamed.handleRecord(stored, 0);
+    assert.match(renamed.problem ?? '', /this node's former name, delete the node "node-b"/);
+    assert.equal(renamed.clash, null);
+    const moved = new Rig(['node-a']);
+    assert.equal(moved.read(annotations({ [A]: 'node-b' }))?.kind, 'write');
+    const unknown = new Rig(['node-b']);
+    assert.equal(unknown.read(annotations({})), null);
+    assert.match(unknown.membership.problem ?? '', /no node "node-a"/);
+  });
+
+  it('touches nothing when the record is damaged', () => {
+    const odd = '{"Peers":[{"PeerName":"peers","NodeName":"x"}]}';
+    for (const text of ['{', '[]', '{"Peers":[{"PeerName":1}]}', odd]) {
+      const rig = new Rig();
+      assert.equal(rig.read({ [`${KEY}peers`]: text }), null, text);
+      assert.match(rig.membership.problem ?? '', /damaged/);
+    }
+  });
+});

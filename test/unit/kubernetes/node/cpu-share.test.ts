@@ -1,0 +1,26 @@
+/** Where a container's share of busy processors is, as kubelets arrange control groups. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { shareFiles } from '../../../../kubernetes/node/cpu-share.js';
+
+test('version 2, by systemd', () => {
+  const pod = '/kubepods.slice/kubepods-burstable.slice/kubepods-burstable-pod5.slice';
+  assert.deepEqual(shareFiles(`0::${pod}/cri-containerd-1.scope\n`, 1024), [
+    { path: `/sys/fs/cgroup${pod}/cri-containerd-1.scope/cpu.weight`, value: 39 },
+    { path: `/sys/fs/cgroup${pod}/cpu.weight`, value: 39 },
+  ]);
+});
+
+test('version 1, with version 2 beside it', () => {
+  const pod = '/kubepods/burstable/pod5';
+  const groups = `4:cpu,cpuacct:${pod}/1\n1:name=systemd:${pod}/1\n0::/system.slice/x\n`;
+  assert.deepEqual(shareFiles(groups, 1024), [
+    { path: `/sys/fs/cgroup/cpu${pod}/1/cpu.shares`, value: 1024 },
+    { path: `/sys/fs/cgroup/cpu${pod}/cpu.shares`, value: 1024 },
+  ]);
+});
+
+test('a process outside of Kubernetes is left alone', () => {
+  assert.deepEqual(shareFiles('0::/user.slice/session-1.scope\n', 1024), []);
+  assert.deepEqual(shareFiles('', 1024), []);
+});

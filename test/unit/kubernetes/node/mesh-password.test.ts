@@ -1,0 +1,161 @@
+/**
+ * The password of a cluster: made once, taken by all, and never forced on a cluster without one.
+ */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { WeaveError } from '../../../../core/errors.js';
+import { silentLogger } from '../../../../core/log.js';
+import {
+  findPassword,
+  keepPassword,
+  type PasswordModules,
+} from '../../../../kubernetes/node/mesh-password.js';
+
+class FakeSecret {
+  version = 0;
+  password: string | null = null;
+  /** Another node writes between our reading and writing. */
+  rival: string | null = null;
+
+  modules(runsWithout = false): PasswordModules {
+    let readVersion = -1;
+    return {
+      read: async () => {
+        readVersion = this.version;
+        return { password: this.password };
+      },
+      write: async (password) => {
+        if (this.rival !== null) this.#store(this.rival);
+        this.rival = null;
+        if (readVersion !== this.version) return false;
+        this.#store(password);
+        return true;
+      },
+      runsWithout: async () => runsWithout,
+      runsWith: async () => false,
+      generate: () => 'generated',
+    };
+  }
+
+  #store(password: string): void {
+    this.version += 1;
+    this.password = password;
+  }
+}
+
+test('the first node fills the secret, the next ones take what is there', async () => {
+  const secret = new FakeSecret();
+  const first = await findPassword(secret.modules());
+  assert.deepEqual(first, { password: 'generated', source: 'generated' });
+  const second = await findPassword(secret.modules(true));
+  assert.deepEqual(second, { password: 'generated', source: 'stored' });
+});
+
+test('of two nodes that start together one decides', async () => {
+  const secret = new FakeSecret();
+  secret.rival = 'of the other node';
+  const found = await findPassword(secret.modules());
+  assert.deepEqual(found, { password: 'of the other node', source: 'stored' });
+});
+
+test('a cluster that runs without a password goes on without', async () => {
+  const secret = new FakeSecret();
+  const found = await findPassword(secret.modules(true));
+  assert.deepEqual(found, { password: '', source: 'none' });
+  assert.equal(secret.password, null);
+});
+
+test('without the secret nothing starts unencrypted', async () => {
+  const modules = { ...new FakeSecret().modules(), read: async () => null };
+  await assert.rejects(
+    findPassword(modules),
+    (error: unknown) => error instanceof WeaveError && error.code === 'password-secret-missing',
+  );
+});
+
+test('random bytes are refused, as a part of them, or nothing, would be the password', async () => {
+  const secret = new FakeSecret();
+  for (const bytes of [
+    [0, 0x61],
+    [0x61, 0, 0x62],
+    [0x61, 0xe4],
+  ]) {
+    secret.password = Buffer.from(bytes).toString('utf8');
+    await assert.rejects(findPassword(secret.modules()), { code: 'password-secret-invalid' });
+  }
+});
+
+test('an emptied secret gets the password back from a node that runs', async () => {
+  const secret = new FakeSecret();
+  const modules = { ...secret.modules(), runsWith: async () => true };
+  await assert.rejects(findPassword(modules), { code: 'password-secret-emptied' });
+  assert.equal(secret.password, null, 'a new one would cut this node off');
+
+  // Missing at first: this password came from elsewhere. Then set, removed with the secret, empty.
+  const looks = ['empty', 'current', null, 'empty', 'current'] as const;
+  const over = new Error('over');
+  const stored: number[] = [];
+  let look = -1;
+  const keeping = keepPassword({
+    look: async () => looks[look] ?? null,
+    store: async () => stored.push(look) > 0,
+    nodes: () => 3,
+    random: () => 0.5,
+    log: silentLogger,
+    sleep: async (ms) => {
+      assert.equal(ms, look < 0 ? 10_000 : 30_000, 'in a large cluster the next look is far away');
+      look += 1;
+      if (look === looks.length) throw over;
+    },
+  });
+  await assert.rejects(keeping, over);
+  assert.deepEqual(stored, [3]);
+});
+
+test('an old password in the secret gives way to the newest', async () => {
+  let stored = 0;
+  const over = new Error('over');
+  const keeping = keepPassword({
+    look: async () => (stored === 0 ? 'old' : 'current'),
+    store: async () => ++stored > 0,
+    nodes: () => 1,
+    random: () => 0.5,
+    log: silentLogger,
+    sleep: async () => {
+      if (stored > 0) throw over;
+    },
+  });
+  await assert.rejects(keeping, over);
+  assert.equal(stored, 1);
+});
+
+test('a large cluster, too, soon fills a secret that is emptied after its start', async () => {
+  const count = 1000;
+  let [nowMs, isStored, restoredMs] = [0, true, Number.POSITIVE_INFINITY];
+  const sleepers: { readonly atMs: number; readonly wake: () => void }[] = [];
+  for (let node = 0; node < count; node++) {
+    let looks = 0;
+    void keepPassword({
+      look: async () => (isStored ? 'current' : 'empty'),
+      store: async () => {
+        [isStored, restoredMs] = [true, nowMs];
+        return true;
+      },
+      nodes: () => count,
+      log: silentLogger,
+      random: () => (node * 0.618 + ++looks * 0.377) % 1,
+      sleep: (ms) => new Promise((wake) => sleepers.push({ atMs: nowMs + ms, wake })),
+    });
+  }
+  // After five minutes a new node makes another password.
+  const [emptiedMs, limitMs] = [60_000, 300_000];
+  while (restoredMs > nowMs && nowMs < limitMs) {
+    const next = sleepers.reduce((first, one) => (one.atMs < first.atMs ? one : first));
+    sleepers.splice(sleepers.indexOf(next), 1);
+    if (nowMs < emptiedMs && next.atMs >= emptiedMs) isStored = false;
+    nowMs = next.atMs;
+    next.wake();
+    await new Promise(setImmediate);
+  }
+  assert.ok(restoredMs < limitMs);
+});

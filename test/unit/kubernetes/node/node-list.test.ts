@@ -1,0 +1,135 @@
+/** The list of nodes, and whom to call by it. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import fc from 'fast-check';
+import { NodeList } from '../../../../kubernetes/node/node-list.js';
+
+const address = (type: string, text: string) => ({ type, address: text });
+const node = (name: string, ...addresses: object[]) => ({
+  metadata: { name },
+  status: { addresses },
+});
+
+function nodeList(): { readonly list: NodeList; readonly seen: { changes: number } } {
+  const seen = { changes: 0 };
+  const changed = (): void => {
+    seen.changes += 1;
+  };
+  return { list: new NodeList({ changed, failing: () => {} }), seen };
+}
+
+test('peers of nodes: internal before external, IPv4 before IPv6, not this one', () => {
+  const { list } = nodeList();
+  assert.equal(list.isComplete, false);
+  list.replaceAll([
+    node('a', address('InternalIP', 'fd00::a'), address('InternalIP', '198.51.100.11')),
+    node('b', address('ExternalIP', '203.0.113.5'), address('InternalIP', '198.51.100.12')),
+    node('c', address('ExternalIP', '203.0.113.6'), address('Hostname', 'c')),
+    node('d', address('ExternalIP', '203.0.113.7'), address('InternalIP', 'FD00:0::1234')),
+    { metadata: { name: 'e' } },
+  ]);
+  assert.equal(list.isComplete, true);
+  assert.deepEqual(list.peers('a'), ['198.51.100.12', '203.0.113.6', '[fd00::1234]']);
+  assert.deepEqual(list.peers('b'), ['198.51.100.11', '203.0.113.6', '203.0.113.7']);
+  assert.deepEqual(list.unreachable('a'), ['e']);
+  assert.deepEqual([...list.names], ['a', 'b', 'c', 'd', 'e']);
+  const families = [...'abcde'].map((name) => list.stateOf(name)?.families.join());
+  assert.deepEqual(families, ['4,6', '4', '4', '6', '']);
+});
+
+test('a node with the other family only cannot be called, but counts', () => {
+  const { list } = nodeList();
+  list.replaceAll([
+    node('a', address('InternalIP', '198.51.100.11')),
+    node('ipv6', address('InternalIP', 'fd00::1'), address('Hostname', 'ipv6')),
+    node('both', address('InternalIP', '198.51.100.12'), address('InternalIP', 'fd00::2')),
+    node('none', address('Hostname', 'none')),
+  ]);
+  assert.deepEqual(list.peers('a'), ['198.51.100.12']);
+  assert.deepEqual(list.unreachable('a'), ['ipv6', 'none']);
+  assert.deepEqual(list.peers('ipv6'), ['[fd00::2]']);
+  assert.deepEqual(list.peers('none'), ['198.51.100.11', '198.51.100.12', '[fd00::1]']);
+  for (const name of ['a', 'ipv6', 'unknown']) {
+    const others = name === 'unknown' ? 4 : 3;
+    assert.equal(list.routerCount(name), others + 1, 'or each could found a network of its own');
+  }
+});
+
+test('nodes that run no router are neither called nor counted', () => {
+  const { list } = nodeList();
+  const labelled = (name: string, labels: object): object => ({
+    metadata: { name, labels },
+    status: { addresses: [address('InternalIP', '198.51.100.12')] },
+  });
+  list.replaceAll([
+    node('a', address('InternalIP', '198.51.100.11')),
+    labelled('windows', { 'kubernetes.io/os': 'windows' }),
+    labelled('azure', { 'kubernetes.io/os': 'linux', type: 'virtual-kubelet' }),
+    labelled('aws', { 'eks.amazonaws.com/compute-type': 'fargate' }),
+  ]);
+  assert.deepEqual(list.peers('a'), []);
+  assert.equal(list.routerCount('a'), 1);
+  // Each exists, so nobody takes for deleted what runs there.
+  assert.equal(list.names.size, 4);
+});
+
+test('a node that has the address of this one cannot be called, but counts', () => {
+  const { list } = nodeList();
+  const nat = address('InternalIP', '10.0.2.15');
+  list.replaceAll([node('a', nat), node('b', nat), node('c', address('InternalIP', '10.0.3.1'))]);
+  assert.deepEqual(list.peers('a'), ['10.0.3.1']);
+  assert.deepEqual(list.unreachable('a'), ['b']);
+  assert.equal(list.routerCount('a'), 3, 'or both would take all addresses of pods for their own');
+  assert.deepEqual(list.peers('c'), ['10.0.2.15', '10.0.2.15']);
+});
+
+test('of several addresses the first one counts', () => {
+  const { list } = nodeList();
+  // Such as the address of a load balancer, which another node may have next.
+  const moving = address('InternalIP', '198.51.100.99');
+  list.replaceAll([node('b', address('InternalIP', '198.51.100.12'), moving)]);
+  assert.deepEqual(list.peers('a'), ['198.51.100.12']);
+});
+
+test('a node with another system runs no router', () => {
+  const { list } = nodeList();
+  const addresses = [address('InternalIP', '198.51.100.12')];
+  const labels = { 'kubernetes.io/os': 'windows' };
+  list.replaceAll([
+    node('a', address('InternalIP', '198.51.100.11')),
+    { metadata: { name: 'w', labels }, status: { addresses } },
+    { metadata: { name: 'later', labels } },
+  ]);
+  assert.deepEqual(list.peers('a'), []);
+  assert.deepEqual(list.unreachable('a'), []);
+  // Its object is there, so nobody takes it for a deleted node.
+  assert.ok(list.names.has('w'));
+});
+
+test('only names and addresses are changes', () => {
+  const { list, seen } = nodeList();
+  list.replaceAll([]);
+  assert.equal(seen.changes, 1);
+  list.set(node('a', address('InternalIP', '198.51.100.11')));
+  assert.equal(seen.changes, 2);
+  list.set(node('a', address('InternalIP', '198.51.100.11')));
+  list.replaceAll([node('a', address('InternalIP', '198.51.100.11'))]);
+  assert.equal(seen.changes, 2);
+  list.set(node('a', address('InternalIP', '198.51.100.99')));
+  list.remove(node('a'));
+  list.remove(node('a'));
+  assert.equal(seen.changes, 4);
+});
+
+test('whatever the API server sends is taken or counted', () => {
+  fc.assert(
+    fc.property(fc.array(fc.jsonValue()), (values) => {
+      const { list } = nodeList();
+      list.replaceAll(values);
+      for (const value of values) list.set(value);
+      for (const value of values) list.remove(value);
+      assert.equal(list.names.size, 0);
+      assert.ok(list.skipped <= values.length * 3);
+    }),
+  );
+});

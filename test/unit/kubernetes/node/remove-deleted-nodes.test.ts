@@ -1,0 +1,62 @@
+/** Nodes that leave the cluster leave the network, by the hand of one of the others. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import {
+  type ClusterView,
+  DeletedNodes,
+} from '../../../../kubernetes/node/remove-deleted-nodes.js';
+
+const MINUTE = 60_000;
+
+const view = (
+  nodes: readonly string[],
+  { former = [], members = ['a', 'b', 'c', 'd'], ready = nodes }: Record<string, readonly string[]>,
+): ClusterView => ({
+  record: {
+    peers: ['a', 'b', 'c', 'd']
+      .filter((peer) => !former.includes(peer))
+      .map((peer) => ({ peer, node: `node-${peer}` })),
+    former: new Map(former.map((peer) => [peer, `node-${peer}`])),
+    takers: new Map(),
+    isEncrypted: true,
+  },
+  nodes: new Set(nodes.map((peer) => `node-${peer}`)),
+  isReady: (node) => ready.some((peer) => node === `node-${peer}`),
+  isMember: (peer) => members.includes(peer),
+});
+
+const peersOf = (gone: ReturnType<DeletedNodes['due']>): string =>
+  gone.map(({ peer }) => peer).join('');
+
+test('a deleted node is removed after a minute, by the first of the others', () => {
+  const [a, b] = [new DeletedNodes('a'), new DeletedNodes('b')];
+  const now = view(['a', 'b', 'd'], {});
+  for (const one of [a, b]) assert.equal(peersOf(one.due(now, 0)), '');
+  assert.equal(peersOf(a.due(now, MINUTE - 1)), '');
+  assert.equal(peersOf(a.due(now, MINUTE)), 'c');
+  assert.equal(peersOf(b.due(now, MINUTE)), '');
+  assert.equal(peersOf(b.due(view(['a', 'b', 'd'], { ready: ['b', 'd'] }), MINUTE)), 'c');
+});
+
+test('nodes that are deleted one by one cost one change of the password in ten minutes', () => {
+  const one = new DeletedNodes('a');
+  one.due(view(['a', 'b', 'd'], {}), 0);
+  assert.equal(peersOf(one.due(view(['a', 'b', 'd'], {}), MINUTE)), 'c');
+  one.handleRemoved(MINUTE);
+  const members = ['a', 'b', 'd'];
+  assert.equal(peersOf(one.due(view(['a', 'd'], { members }), 2 * MINUTE)), '');
+  // The record has forgotten it meanwhile.
+  const later = { ...view(['a', 'd'], { members }), isReady: () => true };
+  const record = { ...later.record, peers: later.record.peers.filter(({ peer }) => peer !== 'b') };
+  assert.equal(peersOf(one.due({ ...later, record }, 10 * MINUTE)), '');
+  assert.equal(peersOf(one.due({ ...later, record }, 11 * MINUTE)), 'b');
+});
+
+test('a node that is registered again stays, as do hosts outside of the cluster', () => {
+  const one = new DeletedNodes('a');
+  one.due(view(['a', 'b', 'd'], { former: ['c'] }), 0);
+  one.due(view(['a', 'b', 'c', 'd'], { former: ['c'] }), MINUTE / 2);
+  assert.equal(peersOf(one.due(view(['a', 'b', 'd'], { former: ['c'] }), MINUTE)), '');
+  const outside = view(['a', 'b', 'c', 'd'], { members: ['a', 'b', 'c', 'd', 'x'] });
+  assert.equal(peersOf(one.due(outside, 5 * MINUTE)), '');
+});

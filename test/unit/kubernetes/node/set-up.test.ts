@@ -1,0 +1,139 @@
+/** Order of a node's set-up, and what happens when a step fails. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { ReportIpam } from '../../../../api/report.js';
+import { WeaveError } from '../../../../core/errors.js';
+import { parseCidr, parseIp } from '../../../../core/ip.js';
+import { serviceFault } from '../../../../kubernetes/node/service-range-overlap.js';
+import {
+  missingRouters,
+  type SetUpModules,
+  setUpNode,
+} from '../../../../kubernetes/node/set-up.js';
+
+const OPTIONS = { nodeName: 'node-a', exposeCidr: null };
+
+/** A node whose steps fail as often as told. */
+class FakeNode {
+  readonly calls: string[] = [];
+  readonly waits: number[] = [];
+  readonly logged: string[] = [];
+  readonly failures: Map<string, number>;
+
+  constructor(failures: Record<string, number> = {}) {
+    this.failures = new Map(Object.entries(failures));
+  }
+
+  get modules(): SetUpModules {
+    const note = (text: string, fields = {}) => {
+      this.logged.push(`${text} ${JSON.stringify(fields)}`);
+    };
+    return {
+      router: {
+        notReady: async () => (this.#fails('ready') ? 'parts are starting' : null),
+        expose: async () => {
+          this.#step('expose');
+          return ['10.32.0.1/12'];
+        },
+      },
+      host: {
+        installPlugin: async () => this.#step('plugin'),
+        writeConflist: async () => {
+          this.#step('conflist');
+          return true;
+        },
+        overruled: async () => (this.#fails('overruled') ? 'another plugin comes first' : null),
+      },
+      cluster: {
+        notListed: () => (this.#fails('listed') ? 'it was not written yet' : null),
+        clash: () => (this.#fails('clash') ? 'another node has this peer name' : null),
+        networkAvailable: async (address) => this.#step(`condition ${address}`),
+      },
+      log: { error: note, warn: note, info: note, debug: note },
+      sleep: async (ms) => {
+        this.waits.push(ms);
+      },
+    };
+  }
+
+  #fails(step: string): boolean {
+    const left = this.failures.get(step) ?? 0;
+    this.failures.set(step, left - 1);
+    this.calls.push(left > 0 ? `${step} failed` : step);
+    return left > 0;
+  }
+
+  #step(step: string): void {
+    if (this.#fails(step)) throw new WeaveError('step-failed', `${step} does not work`);
+  }
+}
+
+test('each step comes after the one before, the condition last', async () => {
+  const node = new FakeNode();
+  await setUpNode(OPTIONS, node.modules);
+  const order = 'ready,listed,clash,expose,plugin,conflist,overruled,condition 10.32.0.1';
+  assert.equal(node.calls.join(), order);
+  assert.deepEqual(node.waits, []);
+});
+
+test('nothing is installed before the router is ready', async () => {
+  const node = new FakeNode({ ready: 3 });
+  await setUpNode(OPTIONS, node.modules);
+  const failed = ['ready failed', 'ready failed', 'ready failed'];
+  const ready = [...failed, 'ready', 'listed', 'clash', 'expose'];
+  assert.deepEqual(node.calls.slice(0, 8), [...ready, 'plugin']);
+  // A reason is told once, not every half second.
+  assert.equal(node.logged.filter((line) => line.includes('parts are starting')).length, 1);
+});
+
+test('a refusal of the API server is tried again, more and more slowly', async () => {
+  const node = new FakeNode({ 'condition 10.32.0.1': 12 });
+  await setUpNode(OPTIONS, node.modules);
+  assert.equal(node.calls.at(-1), 'condition 10.32.0.1');
+  assert.deepEqual(node.waits.slice(0, 3), [250, 500, 1000]);
+  assert.equal(Math.max(...node.waits), 30_000);
+  assert.equal(node.calls.filter((call) => call === 'conflist').length, 1);
+  assert.equal(node.logged.filter((line) => line.includes('step-failed')).length, 1);
+});
+
+test('a copy of another node gives out no addresses', async () => {
+  const node = new FakeNode({ clash: 1000 });
+  await setUpNode(OPTIONS, node.modules);
+  assert.equal(node.calls.slice(0, node.calls.indexOf('expose')).length, 1003);
+  assert.match(node.logged.join('\n'), /another node has this peer name/);
+});
+
+test('a record that can not be written holds nothing up for long', async () => {
+  const node = new FakeNode({ listed: 1000 });
+  await setUpNode(OPTIONS, node.modules);
+  assert.equal(node.calls.at(-1), 'condition 10.32.0.1');
+  const waitedMs = node.waits.reduce((sum, ms) => sum + ms, 0);
+  assert.ok(waitedMs > 20_000 && waitedMs < 40_000, `${waitedMs}`);
+});
+
+test('services in the network of the pods are found out', () => {
+  const fault = (service: string | undefined, network: string, own = '192.0.2.1') => {
+    const ipv6Range = parseCidr('fd00:10::/48');
+    const ipam = { defaultSubnet: parseCidr(network), ipv6Range, allowOverlap: false };
+    return serviceFault(service, ipam, [parseIp(own)]);
+  };
+  // k3s without the range that the documentation gives.
+  assert.match(fault('10.43.0.1', '10.32.0.0/12') ?? '', /10\.43\.0\.1.* 10\.32\.0\.0\/12; set /);
+  assert.equal(fault('10.43.0.1', '10.42.0.0/16'), null);
+  const ipv6 = fault('fd00:10::a2b:1', '10.32.0.0/12') ?? '';
+  assert.match(ipv6, /fd00:10::a2b:1.* fd00:10::a20:0\/108; set IPALLOC_RANGE6 /);
+  assert.equal(fault('fd00:10::5:0:1', '10.32.0.0/12'), null, 'pods use a part of the range');
+  assert.equal(fault('10.43.0.1', '10.32.0.0/12', '10.43.0.1'), null, 'the node answers');
+  for (const other of ['10.96.0.1', 'fd00::1', 'api.test', undefined]) {
+    assert.equal(fault(other, '10.32.0.0/12'), null);
+  }
+  assert.equal(serviceFault('10.43.0.1', null, []), null, 'the router gives no addresses');
+});
+
+test('nodes that never come are told of, as nothing else shows them', () => {
+  const report = (Paxos: ReportIpam['Paxos']): ReportIpam => ({ Paxos }) as ReportIpam;
+  const two = report({ Elector: true, KnownNodes: 1, Quorum: 3 });
+  assert.match(missingRouters(two) ?? '', /runs on 3 nodes, .* on 1\. .*kubectl delete node/);
+  assert.equal(missingRouters(report({ Elector: true, KnownNodes: 3, Quorum: 3 })), null);
+  assert.equal(missingRouters(report(null)), null, 'they have agreed');
+});

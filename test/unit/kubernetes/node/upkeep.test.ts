@@ -1,0 +1,147 @@
+/** A node that was set up, and what other software does to it. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { silentLogger } from '../../../../core/log.js';
+import type { NodeState } from '../../../../kubernetes/node/node-list.js';
+import { Upkeep, type UpkeepModules } from '../../../../kubernetes/node/upkeep.js';
+import { newBoard } from '../../../support/board.js';
+
+const FORMER = '10.40.0.0/12';
+const NOW = '10.50.0.1/16';
+const WELL: NodeState = {
+  families: [4],
+  isReady: true,
+  denial: null,
+  runtimeFault: null,
+  internal: [],
+  bridgeAddress: '10.50.0.1',
+  podCidrs: [],
+};
+
+class FakeNode {
+  missing: string[] = [];
+  restored = 0;
+  isReadOnly = false;
+  overruled: string | null = null;
+  invalid: string | null = null;
+  noted: readonly string[] = [NOW];
+  isReady = true;
+  workloads: readonly string[] = [];
+  readonly hidden: string[] = [];
+  object: NodeState | undefined = WELL;
+  readonly told: string[] = [];
+  readonly board = newBoard();
+  readonly upkeep: Upkeep;
+
+  constructor() {
+    const modules: UpkeepModules = {
+      host: {
+        missing: async () => this.missing,
+        restore: async () => {
+          if (this.isReadOnly) throw new Error('EROFS');
+          this.restored += 1;
+          this.missing = [];
+        },
+        overruled: async () => this.overruled,
+        invalidConfig: async () => this.invalid,
+        bridgeAddresses: async () => this.noted,
+        noteBridgeAddresses: async (addresses) => {
+          if (this.isReadOnly) throw new Error('EROFS');
+          this.noted = addresses;
+        },
+      },
+      router: {
+        notReady: async () => (this.isReady ? null : 'no connection'),
+        workloadAddresses: async () => this.workloads,
+        hide: async (cidr) => void this.hidden.push(cidr),
+      },
+      cluster: {
+        node: () => this.object,
+        networkAvailable: async (address) => {
+          this.told.push(address);
+          this.object = WELL;
+        },
+      },
+      exposed: [NOW],
+      complaints: this.board,
+      log: silentLogger,
+    };
+    this.upkeep = new Upkeep(modules);
+  }
+
+  /** As after another interval. @returns what the status says. */
+  async look(): Promise<string> {
+    for (const check of Object.values(this.upkeep.checks)) await check().catch(() => {});
+    return this.board.all.join();
+  }
+}
+
+test('deleted files come back, unless an administrator is removing all of them', async () => {
+  const node = new FakeNode();
+  node.missing = ['weave-net'];
+  await node.look();
+  node.missing = ['weave-net', 'weave-ipam'];
+  await node.look();
+  assert.equal(node.restored, 0);
+  await node.look();
+  assert.equal(node.restored, 1);
+  node.isReadOnly = true;
+  node.missing = ['weave-net'];
+  await node.look();
+  assert.match(await node.look(), /do not get this network: .* cannot be restored: EROFS$/);
+});
+
+test('the status tells of another network that pods get, until that is over', async () => {
+  const node = new FakeNode();
+  node.overruled = 'the container runtime uses 10-flannel.conflist';
+  assert.equal(await node.look(), `new pods do not get this network: ${node.overruled}`);
+  node.overruled = null;
+  assert.equal(await node.look(), '');
+});
+
+test('the remedy for a runtime that ignores the network depends on the cause', async () => {
+  const node = new FakeNode();
+  node.object = { ...WELL, runtimeFault: 'cni plugin not initialized' };
+  assert.equal(await node.look(), '', 'it may just have started');
+  assert.match(await node.look(), /no pods start.*restart it/);
+  node.invalid = '05-old.conf';
+  assert.match(await node.look(), /remove the invalid 05-old\.conf/);
+  node.object = WELL;
+  assert.equal(await node.look(), '');
+});
+
+test('a node that is marked as without a network gets pods again once it is ready', async () => {
+  const node = new FakeNode();
+  await node.look();
+  assert.deepEqual(node.told, []);
+  node.object = { ...WELL, denial: 'NoRouteCreated' };
+  node.isReady = false;
+  await node.look();
+  assert.deepEqual(node.told, [], 'not while it is true');
+  node.isReady = true;
+  await node.look();
+  assert.deepEqual(node.told, ['10.50.0.1']);
+  // Deleted and made again.
+  node.object = { ...WELL, bridgeAddress: null };
+  await node.look();
+  assert.equal(node.told.length, 2);
+  node.object = undefined;
+  await node.look();
+  assert.equal(node.told.length, 2);
+});
+
+test('the former address goes after the last pod of its network, and no other one', async () => {
+  const node = new FakeNode();
+  node.noted = [FORMER];
+  node.workloads = ['10.40.0.7/12', '10.50.0.2/16'];
+  node.isReadOnly = true;
+  await node.look();
+  node.isReadOnly = false;
+  await node.look();
+  assert.deepEqual(node.noted, [NOW, FORMER]);
+  assert.deepEqual(node.hidden, []);
+  node.workloads = ['10.50.0.2/16'];
+  await node.look();
+  assert.deepEqual(node.hidden, [FORMER]);
+  assert.deepEqual(node.noted, [NOW]);
+});

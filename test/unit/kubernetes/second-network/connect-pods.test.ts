@@ -1,0 +1,132 @@
+/** What the second network asks of the CNI verbs, and when addresses of former pods go. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { attachmentIdent, type CniReply, type CniRequest } from '../../../../api/cni.js';
+import type { ConnectedPod } from '../../../../cni/pod-network.js';
+import { parseCidr } from '../../../../core/ip.js';
+import type { Sandbox } from '../../../../kubernetes/runtime/sandbox.js';
+import { checkRange } from '../../../../kubernetes/second-network/cluster-ranges.js';
+import {
+  type PodConnections,
+  PodConnector,
+} from '../../../../kubernetes/second-network/connect-pods.js';
+import { LostAttachments } from '../../../../kubernetes/second-network/lost-attachments.js';
+import { parseWish } from '../../../../kubernetes/second-network/parse-annotation.js';
+
+const SANDBOX: Sandbox = {
+  id: 's1',
+  uid: 'u1',
+  namespace: 'x',
+  name: 'a',
+  annotations: new Map(),
+  netns: '/run/netns/a',
+};
+const { signal } = new AbortController();
+
+class FakeCni implements PodConnections {
+  readonly asked: CniRequest[] = [];
+  names = ['lo', 'eth0'];
+  pods: ConnectedPod[] = [];
+  reply: CniReply = { result: {} };
+
+  connectedPods = () => this.pods;
+  interfaceNames = () => this.names;
+  lost = () => [];
+  discard = async (ident: string): Promise<void> => {
+    this.pods = this.pods.filter(
+      (one) => attachmentIdent(one.network, one.containerId, one.interface) !== ident,
+    );
+  };
+  run = async (request: CniRequest): Promise<CniReply> => {
+    this.asked.push(request);
+    await Promise.resolve();
+    if ('error' in this.reply) return this.reply;
+    const { containerId, ifName, pod = '' } = request;
+    const given = { mac: '02:00:00:00:00:01', ips: ['198.18.0.1'] };
+    this.pods.push({ network: 'weave', containerId, pod, interface: ifName, ...given });
+    return this.reply;
+  };
+}
+
+test('a pod gets one interface, however many ask for it, and its routes stay', async () => {
+  const cni = new FakeCni();
+  const connector = new PodConnector(cni);
+  const wish = parseWish('true') ?? assert.fail();
+  const calls = [1, 2, 3].map(() => connector.connect(SANDBOX, wish, signal));
+  const results = await Promise.all(calls);
+  assert.deepEqual(
+    results.map((all) => all.map((one) => `${one.interface} ${one.ips}`).join()),
+    ['net1 198.18.0.1', 'net1 198.18.0.1', 'net1 198.18.0.1'],
+  );
+  const [request, ...others] = cni.asked;
+  assert.equal(others.length, 0);
+  assert.deepEqual(request, {
+    plugin: 'weave-net',
+    command: 'ADD',
+    containerId: 's1',
+    pod: 'u1',
+    netns: '/run/netns/a',
+    ifName: 'net1',
+    arguments: {},
+    config: { cniVersion: '1.1.0', name: 'weave', ipam: { routes: [{ dst: '224.0.0.0/4' }] } },
+  });
+  await connector.disconnect('s1');
+  await connector.disconnect('s1');
+  assert.deepEqual(cni.pods, []);
+});
+
+test('another network may have taken the name, and the pod may choose', async () => {
+  const cni = new FakeCni();
+  cni.names = ['lo', 'eth0', 'net1'];
+  const connector = new PodConnector(cni);
+  await connector.connect(SANDBOX, parseWish('true') ?? assert.fail(), signal);
+  const text = 'lan0, 198.18.0.7 02:00:00:00:00:07';
+  await connector.connect({ ...SANDBOX, id: 's2' }, parseWish(text) ?? assert.fail(), signal);
+  assert.deepEqual(
+    cni.asked.map(({ ifName, arguments: given }) => [ifName, given]),
+    [
+      ['net2', {}],
+      ['lan0', { ip: '198.18.0.7', mac: '02:00:00:00:00:07' }],
+    ],
+  );
+  cni.reply = { error: { code: 100, msg: 'the address 198.18.0.7 is in use', details: 'by b' } };
+  await assert.rejects(
+    connector.connect({ ...SANDBOX, id: 's3' }, parseWish('198.18.0.7') ?? assert.fail(), signal),
+    /^CniError: the address 198.18.0.7 is in use: by b$/,
+  );
+});
+
+test('the annotation says what the pod wants', () => {
+  const any = { ip: null, mac: null, interfaceName: null };
+  assert.deepEqual(parseWish('true'), any);
+  assert.deepEqual(parseWish('True, net5'), { ...any, interfaceName: 'net5' });
+  assert.deepEqual(parseWish('fd00::7'), { ...any, ip: 'fd00::7' });
+  for (const text of [undefined, '', ' ', 'false']) assert.equal(parseWish(text), null);
+  for (const text of ['lo', 'a/b', '198.18.0.7/16', 'net1,net2', '300.1.1.1', 'x'.repeat(16)]) {
+    assert.throws(() => parseWish(text), /annotation-invalid|expected/, text);
+  }
+});
+
+test('an address without interface is released a minute after its pod', () => {
+  const lost = new LostAttachments();
+  const [a, b] = ['a', 'b'].map((id) => attachmentIdent('weave', id, 'net1')) as [string, string];
+  assert.deepEqual(lost.due([a, b], new Set(['b']), 0), []);
+  // Its pod was about to start.
+  assert.deepEqual(lost.due([b], new Set(), 30_000), []);
+  assert.deepEqual(lost.due([a, b], new Set(), 60_000), []);
+  assert.deepEqual(lost.due([a, b], new Set(), 90_000), [b]);
+  assert.deepEqual(lost.due([a], new Set(), 120_000), [a]);
+});
+
+test('the range must not meet those of the cluster', () => {
+  const range = parseCidr('198.18.0.0/16');
+  const free = { nodes: ['192.0.2.1', 'fd00::1'], pods: ['10.42.0.0/24'], services: ['10.96.0.1'] };
+  checkRange(range, free);
+  for (const taken of [
+    { nodes: ['198.18.3.4'] },
+    { pods: ['198.16.0.0/12'] },
+    { services: ['198.18.0.1'] },
+  ]) {
+    assert.throws(() => checkRange(range, { ...free, ...taken }), /198\.18\.0\.0\/16 can't be/);
+  }
+});

@@ -1,0 +1,96 @@
+/** Names of pods on the second network: in the cluster's DNS, and for hosts outside. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { PodNames as Names } from '../../../../kubernetes/second-network/pod-names.js';
+import { PodNames } from '../../../../kubernetes/second-network/pod-names.js';
+import type { ConnectedNodePod } from '../../../../kubernetes/second-network/pod-tasks.js';
+import { NamedServices, slicesOf } from '../../../../kubernetes/second-network/service-slices.js';
+
+const NODE = { name: 'node-1', uid: 'n1' };
+
+function connected(
+  name: string,
+  ips: readonly string[],
+  change: Partial<ConnectedNodePod['pod']> = {},
+): ConnectedNodePod {
+  const pod = {
+    namespace: 'x',
+    name,
+    uid: `uid-${name}`,
+    runtimeUid: name,
+    annotation: 'true',
+    hostNetwork: false,
+    isEnding: false,
+    hasStarted: true,
+    isReady: true,
+    condition: null,
+    labels: new Map([['app', name[0] ?? '']]),
+    ...change,
+  };
+  return { pod, interfaces: [{ interface: 'net1', mac: '02:00:00:00:00:01', ips }] };
+}
+
+function services(...objects: readonly (readonly [string, string | undefined])[]): NamedServices {
+  const found = new NamedServices(
+    () => {},
+    () => {},
+  );
+  found.replaceAll(
+    objects.map(([name, text]) => {
+      const annotations = text === undefined ? {} : { 'weave.works/network': text };
+      return found.trim({ metadata: { name, namespace: 'x', uid: name, annotations }, spec: {} });
+    }),
+  );
+  return found;
+}
+
+test('a service with the annotation gives the addresses of its pods', () => {
+  const pods = [
+    connected('a1', ['198.18.0.1', 'fd00::1']),
+    connected('a2', ['198.18.0.2'], { isReady: false }),
+    connected('b.c', ['198.18.0.3']),
+    connected('a3', ['198.18.0.4'], { namespace: 'y' }),
+  ];
+  const { all } = services(
+    ['all', 'true'],
+    ['some', 'app=a'],
+    ['none', 'app=z'],
+    ['other', undefined],
+  );
+  const slices = slicesOf(all, pods, NODE).map(({ metadata, addressType, endpoints }) => [
+    `${metadata.labels['kubernetes.io/service-name']} ${addressType}`,
+    endpoints.map((one) => [...one.addresses, one.hostname, one.conditions.ready].join(' ')),
+  ]);
+  const both = ['198.18.0.1 a1 true', '198.18.0.2 a2 false'];
+  assert.deepEqual(slices, [
+    ['all IPv4', [...both, '198.18.0.3  true']],
+    ['all IPv6', ['fd00::1 a1 true']],
+    ['some IPv4', both],
+    ['some IPv6', ['fd00::1 a1 true']],
+  ]);
+});
+
+test('a service that loses the annotation loses its names', () => {
+  const found = services(['all', 'true']);
+  found.set({ metadata: { name: 'all', namespace: 'x', uid: 'all' } });
+  assert.deepEqual(found.all, []);
+});
+
+test('hosts outside find pods by name and namespace, and no former ones', async () => {
+  const table = new Map([['pod:uid-old old.x.weave.local.', '198.18.0.9']]);
+  const names: ConstructorParameters<typeof Names>[0] = {
+    domain: 'weave.local.',
+    list: () => [...table.keys()].map((key) => ({ containerId: key.split(' ')[0] }) as never),
+    add: async (id, { data }, name) => void table.set(`${id} ${name}`, data),
+    remove: async ({ containerId }) => {
+      for (const key of table.keys()) if (key.startsWith(`${containerId} `)) table.delete(key);
+    },
+  };
+  const pods = new PodNames(names);
+  await pods.update([connected('a', ['198.18.0.1'])]);
+  assert.deepEqual([...table], [['pod:uid-a a.x.weave.local.', '198.18.0.1']]);
+  await pods.update([connected('a', ['198.18.0.2'])]);
+  assert.deepEqual([...table.values()], ['198.18.0.2']);
+  await pods.update([]);
+  assert.deepEqual([...table], []);
+});

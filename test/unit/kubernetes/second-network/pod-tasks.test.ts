@@ -1,0 +1,105 @@
+/** Which pods get an interface on the second network, and what their status says. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import {
+  connectedCondition,
+  refusedCondition,
+} from '../../../../kubernetes/client/second-network-annotation.js';
+import type { NodePod } from '../../../../kubernetes/second-network/node-pods.js';
+import { type FiledInterface, PodReview } from '../../../../kubernetes/second-network/pod-tasks.js';
+
+const pod = (name: string, change: Partial<NodePod> = {}): NodePod => ({
+  namespace: 'x',
+  name,
+  uid: name,
+  runtimeUid: name,
+  annotation: 'true',
+  hostNetwork: false,
+  isEnding: false,
+  hasStarted: false,
+  isReady: true,
+  condition: null,
+  labels: new Map(),
+  ...change,
+});
+
+const filed = (owner: string, ip = '198.18.0.1'): FiledInterface => ({
+  pod: owner,
+  interface: 'net1',
+  mac: '02:00:00:00:00:01',
+  ips: [ip],
+});
+
+/** `connect NAME`, `tell NAME STATUS MESSAGE` */
+function due(
+  review: PodReview,
+  pods: readonly NodePod[],
+  interfaces: readonly FiledInterface[] = [],
+  nowMs = 0,
+): string[] {
+  const { connect, tell } = review.due(pods, interfaces, nowMs);
+  return [
+    ...connect.map((one) => `connect ${one.pod.name}`),
+    ...tell.map(({ pod: { name }, condition: { status, message } }) => {
+      const text = message?.startsWith('[') ? JSON.parse(message)[0].ips[0] : message;
+      return `tell ${name} ${status} ${text}`;
+    }),
+  ];
+}
+
+test('pods that ask for an interface and have none get one', () => {
+  const pods = [
+    ...[pod('asks'), pod('never', { annotation: undefined }), pod('no', { annotation: 'false' })],
+    ...[pod('ended', { isEnding: true }), pod('has'), pod('named')],
+  ];
+  assert.deepEqual(due(new PodReview(), pods, [filed('has'), filed('x/named', '198.18.0.2')]), [
+    ...['connect asks', 'tell has True 198.18.0.1', 'tell named True 198.18.0.2'],
+  ]);
+});
+
+test('the status of a pod is written once, also if Multus has connected it', () => {
+  const review = new PodReview();
+  const one = pod('a', { annotation: undefined });
+  assert.deepEqual(due(review, [one], [filed('a')]), ['tell a True 198.18.0.1']);
+  const condition = connectedCondition([filed('a')]);
+  review.handleTold('a', condition, 0);
+  assert.deepEqual(due(review, [one], [filed('a')], 1000), []);
+  // The API server should have told it long since.
+  assert.deepEqual(due(review, [one], [filed('a')], 10_000), ['tell a True 198.18.0.1']);
+  assert.deepEqual(due(review, [{ ...one, condition }], [filed('a')], 10_000), []);
+  const other = due(review, [{ ...one, condition }], [filed('a', '198.18.0.9')], 10_000);
+  assert.deepEqual(other, ['tell a True 198.18.0.9']);
+});
+
+test('the owner of a pod learns why it has no interface, and it is tried again', () => {
+  const review = new PodReview();
+  assert.deepEqual(due(review, [pod('a')]), ['connect a']);
+  assert.ok(review.handleFailure('a', 'no free address', 0));
+  assert.deepEqual(due(review, [pod('a')], [], 999), ['tell a False no free address']);
+  const condition = refusedCondition('no free address');
+  assert.deepEqual(due(review, [pod('a', { condition })], [], 1000), ['connect a']);
+  assert.ok(!review.handleFailure('a', 'no free address', 1000), 'known already');
+  assert.deepEqual(due(review, [pod('a', { condition })], [], 2999), []);
+  assert.deepEqual(due(review, [pod('a', { condition })], [], 3000), ['connect a']);
+  assert.deepEqual(due(review, [pod('a', { condition })], [filed('a')], 3000), [
+    'tell a True 198.18.0.1',
+  ]);
+});
+
+test('what no interface can be given for is said', () => {
+  const [first = ''] = due(new PodReview(), [pod('a', { annotation: '198.18.0.7, 198.18.0.8' })]);
+  assert.match(first, /tell a False expected "true", or an address.*got "198.18.0.7, 198.18.0.8"/);
+  assert.deepEqual(due(new PodReview(), [pod('a', { hostNetwork: true })]), [
+    'tell a False a pod on the host network can have no interface of its own',
+  ]);
+});
+
+test('an address that a pod has lost is not claimed for it any longer', () => {
+  const condition = connectedCondition([filed('a')]);
+  const former = pod('a', { annotation: undefined, condition });
+  assert.deepEqual(due(new PodReview(), [former]), [
+    'tell a False its interface on the second network is gone',
+  ]);
+  // Where ports have no rules, it isn't known whose they are.
+  assert.deepEqual(due(new PodReview(), [former], [filed('')]), []);
+});

@@ -1,0 +1,100 @@
+/** Pods of one node, with a made-up runtime and API server: none keeps the others waiting. */
+import assert from 'node:assert/strict';
+import { mkdirSync, mkdtempSync, rmSync, symlinkSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { type TestContext, test } from 'node:test';
+import type { CniReply, CniRequest } from '../../../../api/cni.js';
+import type { ConnectedPod } from '../../../../cni/pod-network.js';
+import { systemClock } from '../../../../core/clock.js';
+import { Checks } from '../../../../core/io/periodic-checks.js';
+import { silentLogger } from '../../../../core/log.js';
+import { ApiClient } from '../../../../kubernetes/client/client.js';
+import type { PodConnections } from '../../../../kubernetes/second-network/connect-pods.js';
+import { SecondNetwork } from '../../../../kubernetes/second-network/second-network.js';
+import { newBoard } from '../../../support/board.js';
+import { ContainerRuntime } from '../../../support/fakes/container-runtime.js';
+import { KubernetesApi } from '../../../support/fakes/kubernetes-api.js';
+import { holdFor, waitFor } from '../../../support/wait.js';
+
+const LIMIT_MS = 20_000;
+const NODE = 'node-a';
+
+/** The address that `stuck` asks for belongs to a host that is off. */
+class Cni implements PodConnections {
+  readonly pods: ConnectedPod[] = [];
+  /** As on a kernel without rules for ports. */
+  isAnonymous = false;
+  connectedPods = () => this.pods;
+  interfaceNames = () => ['lo', 'eth0'];
+  lost = () => [];
+  discard = async () => {};
+  run = async ({ containerId, ifName, pod = '' }: CniRequest): Promise<CniReply> => {
+    if (containerId === 'stuck') await new Promise(() => {});
+    const given = { mac: '02:00:00:00:00:01', ips: ['198.18.0.1'] };
+    const owner = this.isAnonymous ? '' : pod;
+    this.pods.push({ network: 'weave', containerId, pod: owner, interface: ifName, ...given });
+    return { result: {} };
+  };
+}
+
+async function start(t: TestContext, names: readonly string[]) {
+  const folder = mkdtempSync(join(tmpdir(), 'second-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  const run = join(folder, '1/root/run');
+  mkdirSync(join(run, 'crio'), { recursive: true });
+  symlinkSync('1', join(folder, 'self'));
+  const runtime = await ContainerRuntime.start(run, false);
+  t.after(() => runtime.close());
+  const api = KubernetesApi.start();
+  t.after(() => api.down());
+  api.put('nodes', { metadata: { name: NODE } });
+  const complaints = newBoard();
+  const network = new SecondNetwork(
+    { nodeName: NODE, procPath: folder },
+    {
+      client: new ApiClient({ KUBE_API: api.url }),
+      clock: systemClock,
+      log: silentLogger,
+      complaints,
+    },
+  );
+  for (const name of names) {
+    const common = { uid: name, namespace: 'x', name, annotations: new Map<string, string>() };
+    runtime.sandboxes.set(name, { ...common, id: name, netns: `/run/netns/${name}` });
+  }
+  network.pods.replaceAll(
+    names.map((name) => ({
+      metadata: {
+        name,
+        namespace: 'x',
+        uid: name,
+        annotations: { 'weave.works/network': 'true' },
+      },
+      spec: {},
+      status: { phase: 'Running' },
+    })),
+  );
+  const checks = new Checks(complaints);
+  t.after(() => checks.stop());
+  const cni = new Cni();
+  network.begin(cni, null, checks);
+  return { api, cni, network };
+}
+
+test('a pod whose address is waited for delays no other', async (t) => {
+  const { api, cni } = await start(t, ['stuck', 'a', 'b']);
+  const isTold = (name: string): boolean =>
+    api.patches.some(({ path }) => path.includes(`/pods/${name}/status`));
+  await waitFor('the status of the others', LIMIT_MS, () => isTold('a') && isTold('b'));
+  assert.equal(cni.pods.length, 2);
+});
+
+test('without rules for ports, the runtime tells whose an interface is', async (t) => {
+  const { api, cni } = await start(t, ['a']);
+  cni.isAnonymous = true;
+  const told = (): string => api.patches.map(({ body }) => body).join();
+  await waitFor('its status', LIMIT_MS, () => told().includes('198.18.0.1'));
+  await holdFor(1_500);
+  assert.equal(api.events.length, 1, 'the interface came once');
+});

@@ -1,0 +1,30 @@
+/** Which EndpointSlices a node writes, and what a namespace that refuses its own one means. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { type ApiCall, ApiFailure } from '../../../../kubernetes/client/client.js';
+import type { ServiceSlice } from '../../../../kubernetes/second-network/service-slices.js';
+import { SliceWriter } from '../../../../kubernetes/second-network/slice-writer.js';
+
+const FOLDER = '/apis/discovery.k8s.io/v1/namespaces';
+
+test('a namespace that refuses its slice keeps no other from its names', async () => {
+  const calls: string[] = [];
+  const client = {
+    json: async ({ method, path }: ApiCall): Promise<unknown> => {
+      calls.push(`${method} ${path.replace(FOLDER, '')}`);
+      if (path.includes('/full/')) throw new ApiFailure(403, 'exceeded quota');
+      return { items: [{ metadata: { namespace: 'old', name: 's' } }] };
+    },
+  };
+  const writer = new SliceWriter(client, 'node-a');
+  const slices = ['full', 'x'].map((namespace) => ({ metadata: { namespace, name: 's' } }));
+  const write = (): Promise<void> => writer.write(slices as unknown as ServiceSlice[]);
+  await assert.rejects(write(), /exceeded quota/);
+  assert.deepEqual(calls.splice(0).slice(1), [
+    'PATCH /full/endpointslices/s',
+    'PATCH /x/endpointslices/s',
+    'DELETE /old/endpointslices/s',
+  ]);
+  await assert.rejects(write(), /exceeded quota/);
+  assert.deepEqual(calls, ['PATCH /full/endpointslices/s'], 'the others are as they have to be');
+});

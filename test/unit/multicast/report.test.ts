@@ -1,0 +1,98 @@
+/** Who sends to a group and who listens, in report, status, page, metrics and doctor. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { aboutMulticast } from '../../../api/findings.js';
+import type { Report, ReportPorts } from '../../../api/report.js';
+import { reportJson } from '../../../core/exact-json.js';
+import { parseMac } from '../../../core/mac.js';
+import { buildOverview } from '../../../dashboard/build-overview.js';
+import type { GroupStream } from '../../../fastdp/status.js';
+import { buildReport } from '../../../router/report/report.js';
+import { statusPages } from '../../../router/report/status-pages.js';
+import { dataPlane, input, metrics, one, two } from '../router/report/report-rig.js';
+
+const [camera, viewer] = ['02:00:00:00:00:01', '02:00:00:00:00:02'].map(parseMac) as [
+  ReturnType<typeof parseMac>,
+  ReturnType<typeof parseMac>,
+];
+const GROUP = '239.1.2.3';
+const WORKLOADS = [{ mac: '02:00:00:00:00:01', name: 'camera', portName: 'vethwepl1' }];
+
+const stream = (changed: Partial<GroupStream> = {}): GroupStream => ({
+  mac: camera,
+  group: GROUP,
+  framesPerSecond: 25_000,
+  frames: 100,
+  bytes: 130_000,
+  copies: 200,
+  unaskedCopies: 50,
+  droppedCopies: 0,
+  ...changed,
+});
+
+function reportInput(streams: readonly GroupStream[], dropped: ReportPorts['Dropped'] = []) {
+  return {
+    dataPlane: { ...dataPlane, streams },
+    ports: { State: 'on', Pods: 0, Closed: 0, Dropped: dropped },
+    multicast: {
+      status: {
+        groups: [
+          {
+            group: GROUP,
+            listeners: [
+              { host: one, workloads: [viewer] },
+              { host: two, workloads: [] },
+            ],
+          },
+        ],
+        everything: [{ host: two, reason: 'it runs Weave Net 2' }],
+      },
+      workloads: WORKLOADS,
+    },
+  };
+}
+
+test('a group without senders reaches the command line with an empty list', () => {
+  const { WeaveNet: own } = JSON.parse(reportJson(buildReport(input(reportInput([]))))) as Report;
+  assert.deepEqual(own?.Multicast?.Groups[0]?.Senders, []);
+  assert.deepEqual(own?.Multicast?.Groups[0]?.Listeners[1]?.Workloads, []);
+});
+
+test('groups are listed with senders, listeners, and why others get them', async () => {
+  const parts = reportInput([stream(), stream({ group: '239.9.9.9', framesPerSecond: 1 })]);
+  const report = buildReport(input(parts));
+  assert.deepEqual(statusPages.get('multicast')?.(report)?.split('\n'), [
+    '239.1.2.3        from  camera, 25000 frames/s',
+    '                 to    host1 (02:00:00:00:00:02); host2',
+    '239.9.9.9        from  camera, 1 frames/s',
+    '                 to    nobody',
+    'every group      to    host2: it runs Weave Net 2',
+    '',
+  ]);
+  assert.deepEqual(buildOverview(report, [], null).groups[0], {
+    group: GROUP,
+    from: ['camera, 25000 frames/s'],
+    to: ['host1 (02:00:00:00:00:02)', 'host2'],
+  });
+  const text = await metrics(parts);
+  assert.match(text, /^weave_multicast_groups 1$/m);
+  assert.match(text, /^weave_multicast_flooded_hosts 1$/m);
+  const copies = `weave_multicast_copies_total{workload="camera",group="${GROUP}"} 200`;
+  assert.ok(text.includes(`\n${copies}\n`));
+});
+
+test('the doctor names workload, group and rate where frames are lost', () => {
+  const lossesIn = (changed: Partial<GroupStream>, dropped?: ReportPorts['Dropped']) => {
+    const slower = stream({ group: '239.255.0.1', framesPerSecond: 2 });
+    const report = buildReport(input(reportInput([stream(changed), slower], dropped)));
+    const findings = aboutMulticast(report);
+    return findings.filter(({ about }) => about === 'camera').map(({ text }) => text);
+  };
+  const sends = 'sends 25000 frames a second to 239.1.2.3';
+  const tooMany = [{ Port: 'vethwepl1', Reason: 'multicast-limit', Frames: 7 }] as const;
+  assert.deepEqual(lossesIn({}), []);
+  assert.deepEqual(lossesIn({}, tooMany), [`${sends}; 7 above its limit were lost`]);
+  assert.deepEqual(lossesIn({ droppedCopies: 9 }), [
+    `${sends}, and 9 copies for hosts that get every group were lost`,
+  ]);
+});

@@ -1,0 +1,54 @@
+/** Rules as users type them, and as hosts share them. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import fc from 'fast-check';
+import { parseRule, ruleOf, ruleText, showRule } from '../../../../policy/allow/rule.js';
+
+const parse = (text: string) => parseRule(...(text.split(' ') as [string, string]), 'weave.local.');
+
+test('a rule has one form, however it is written', () => {
+  for (const [typed, shown] of [
+    ['Web DB.weave.local.:5432', 'web -> db tcp/5432'],
+    ['any db.shop:53/UDP', 'any -> db.shop udp/53'],
+    ['10.1.2.3/16 192.0.2.7:8000-8010', '10.1.0.0/16 -> 192.0.2.7/32 tcp/8000-8010'],
+    ['fd00::1 [2001:DB8::5/64]:80/sctp', 'fd00::1/128 -> 2001:db8::/64 sctp/80'],
+    ['nobody 2001:db8::1', 'nobody -> 2001:db8::1/128'],
+  ] as const) {
+    assert.equal(showRule(parse(typed)), shown);
+    assert.deepEqual(ruleOf(ruleText(parse(typed))), parse(typed));
+  }
+});
+
+test('what would mean something else than it says is refused', () => {
+  for (const [typed, reason] of [
+    ['web any', /can't be a target/],
+    ['nobody db:22', /don't close single ports/],
+    ['0.0.0.0/0 db', /write "any"/],
+    ['web 10.1.2', /expected a name/],
+    ['web *', /expected a name/],
+    ['web:80 db', /expected a name/],
+    ...['db:', 'db:0', 'db:65536', 'db:90-80', 'db:80/icmp'].map(
+      (to) => [`web ${to}`, /expected a port/] as const,
+    ),
+  ] as const) {
+    assert.throws(() => parse(typed), reason, typed);
+  }
+});
+
+test('every rule that is accepted here is accepted by other hosts', () => {
+  const parts = ['a', 'B', '1', '.', '-', '_', ':', '/', '[', ']', 'any', '::', '.weave.local'];
+  const word = fc.array(fc.constantFrom(...parts), { maxLength: 6 }).map((all) => all.join(''));
+  fc.assert(
+    fc.property(word, word, (from, to) => {
+      const rule = (() => {
+        try {
+          return parse(`${from} ${to}`);
+        } catch {
+          return null;
+        }
+      })();
+      if (rule !== null) assert.deepEqual(ruleOf(ruleText(rule)), rule);
+    }),
+    { numRuns: 20_000, seed: 53 },
+  );
+});

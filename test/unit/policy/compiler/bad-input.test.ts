@@ -1,0 +1,96 @@
+/** Objects that are malformed end in a named reason; events out of order do no harm. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import fc from 'fast-check';
+import { parseCidr } from '../../../../core/ip.js';
+import { Cluster } from '../../../../policy/compiler/cluster.js';
+import { parseNamespace, parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
+
+const policy = (spec: object) => parsePolicy({ metadata: { name: 'p', namespace: 'x' }, spec });
+const from = (peer: object) => policy({ podSelector: {}, ingress: [{ from: [peer] }] });
+const at = (port: object) => policy({ podSelector: {}, ingress: [{ ports: [port] }] });
+
+const unknownSelector = { matchExpressions: [{ key: 'a', operator: 'Near', values: ['b'] }] };
+
+test('a policy whose pods or directions are unknown is refused by name and code', () => {
+  const refusals: readonly (readonly [ReturnType<typeof policy>, string])[] = [
+    [policy({ podSelector: unknownSelector }), 'selector-invalid'],
+    [policy({ policyTypes: ['Sideways'] }), 'object-malformed'],
+  ];
+  for (const [parsed, code] of refusals) {
+    assert.ok(!parsed.ok);
+    assert.deepEqual([parsed.name, parsed.code], ['x/p', code]);
+  }
+});
+
+test('what is not understood in a rule allows nothing, and its pods stay isolated', () => {
+  const rules: readonly (readonly [ReturnType<typeof policy>, RegExp])[] = [
+    [from({}), /^ingress rule 1, peer 1 allows nothing: .*neither a selector nor an ipBlock/],
+    [from({ podSelector: unknownSelector }), /operator "Near" is unknown/],
+    [from({ podSelector: {}, ipBlock: { cidr: '10.0.0.0/8' } }), /both/],
+    [from({ ipBlock: { cidr: '10.0.0.0/33' } }), /no range/],
+    [from({ ipBlock: { cidr: '10.0.0.0/8', except: ['10'] } }), /no range/],
+    [at({ port: 80, endPort: 79 }), /endPort 79/],
+    [at({ port: 'web', endPort: 90 }), /endPort 90/],
+    [at({ protocol: 'ICMP' }), /^ingress rule 1, port 1 allows nothing: .*"ICMP"/],
+  ];
+  for (const [parsed, warning] of rules) {
+    assert.ok(parsed.ok);
+    assert.match(parsed.warnings.join(), warning);
+    assert.deepEqual(parsed.value.ingress, []);
+  }
+});
+
+test('what is understood of a policy holds', () => {
+  const peers = [{ later: {} }, { podSelector: {} }];
+  const parsed = policy({
+    podSelector: {},
+    policyTypes: ['Ingress', 'Sideways'],
+    ingress: [{ from: peers, ports: [{ port: 80 }, { protocol: 'ICMP' }] }],
+  });
+  assert.ok(parsed.ok);
+  assert.equal(parsed.warnings.length, 3);
+  assert.equal(parsed.value.egress, null);
+  const [rule, more] = parsed.value.ingress ?? [];
+  assert.deepEqual([rule?.peers?.length, rule?.ports?.length, more], [1, 1, undefined]);
+});
+
+test('bits beyond the prefix are cleared and told', () => {
+  const parsed = from({ ipBlock: { cidr: '10.1.2.3/8', except: ['fd00::1/16'] } });
+  assert.ok(parsed.ok);
+  assert.equal(parsed.warnings.length, 2);
+  assert.deepEqual(parsed.value.ingress?.[0]?.peers, [
+    { kind: 'block', cidr: parseCidr('10.0.0.0/8'), except: [parseCidr('fd00::/16')] },
+  ]);
+});
+
+test('any value ends in an object or a reason', () => {
+  const inputs = fc.oneof(
+    fc.anything(),
+    fc.record({ metadata: fc.anything(), spec: fc.anything() }),
+  );
+  fc.assert(
+    fc.property(inputs, (raw) => {
+      for (const parse of [parsePod, parseNamespace, parsePolicy]) {
+        const parsed = parse(raw);
+        assert.ok(parsed.ok || parsed.reason.length > 0);
+      }
+    }),
+    { numRuns: 1000 },
+  );
+});
+
+test('the deletion of an earlier pod does not remove its successor', () => {
+  const cluster = new Cluster();
+  const pod = (uid: string) => {
+    const parsed = parsePod({ metadata: { name: 'p', namespace: 'x', uid } });
+    assert.ok(parsed.ok);
+    return parsed.value;
+  };
+  cluster.set('pods', pod('1'));
+  cluster.set('pods', pod('2'));
+  assert.equal(cluster.delete('pods', pod('1')), false);
+  assert.equal(cluster.pods.get('x/p')?.uid, '2');
+  assert.equal(cluster.delete('pods', pod('2')), true);
+  assert.equal(cluster.delete('pods', pod('2')), false);
+});

@@ -1,0 +1,102 @@
+/** What holds for every packet: order among other rules, multicast, selectors of any size. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { parseIp } from '../../../../core/ip.js';
+import { Cluster } from '../../../../policy/compiler/cluster.js';
+import { compile } from '../../../../policy/compiler/compiler.js';
+import { passes } from '../../../../policy/compiler/model.js';
+import { parseNamespace, parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
+import {
+  fixedChains,
+  HOOK_PRIORITY,
+  renderAll,
+  renderChange,
+} from '../../../../policy/compiler/render.js';
+import { startRuleset } from '../../../../policy/compiler/ruleset.js';
+
+const NODE = 'n1';
+
+function cluster(namespaces: number): Cluster {
+  const all = new Cluster();
+  const put = (raw: object, index: number): void => {
+    const pod = parsePod(raw);
+    assert.ok(pod.ok, `${index}`);
+    all.set('pods', pod.value);
+  };
+  for (let index = 0; index < namespaces; index++) {
+    const name = `ns-${index}`;
+    const namespace = parseNamespace({ metadata: { name, labels: { team: 'a' } } });
+    assert.ok(namespace.ok);
+    all.set('namespaces', namespace.value);
+    put(
+      {
+        metadata: { namespace: name, name: 'p', labels: {} },
+        spec: { nodeName: NODE },
+        status: { phase: 'Running', podIP: `10.40.${index >> 8}.${index & 255}` },
+      },
+      index,
+    );
+  }
+  const policy = parsePolicy({
+    metadata: { namespace: 'ns-0', name: 'team' },
+    spec: {
+      podSelector: {},
+      ingress: [{ from: [{ namespaceSelector: { matchLabels: { team: 'a' } } }] }],
+    },
+  });
+  assert.ok(policy.ok);
+  all.set('policies', policy.value);
+  return all;
+}
+
+test('one selector holds any number of namespaces, in as many rules as for one', () => {
+  const many = compile(cluster(3000), NODE, { allowMulticast: true });
+  const attempt = { to: parseIp('10.40.0.0'), protocol: 'TCP', port: 80 } as const;
+  assert.ok(passes(many, 'ingress', { ...attempt, from: parseIp('10.40.11.183') }));
+  assert.ok(!passes(many, 'ingress', { ...attempt, from: parseIp('10.41.0.1') }));
+  const few = compile(cluster(1), NODE, { allowMulticast: true });
+  assert.deepEqual([...many.chains.keys()], [...few.chains.keys()]);
+});
+
+test('multicast is accepted before any policy, or judged like everything else', () => {
+  const rules = (allowMulticast: boolean): readonly string[] =>
+    fixedChains(startRuleset({ bridge: 'weave', allowMulticast })).forward;
+  const accepts = ['ip daddr 224.0.0.0/4 accept', 'ip6 daddr ff00::/8 accept'];
+  const allowed = rules(true);
+  for (const accept of accepts) {
+    assert.ok(allowed.includes(accept));
+    assert.ok(allowed.indexOf(accept) < allowed.indexOf('jump egress'));
+    assert.ok(!rules(false).includes(accept));
+  }
+});
+
+test('policies are judged after service translation and before ordinary filters', () => {
+  assert.ok(HOOK_PRIORITY > -100 && HOOK_PRIORITY < 0);
+});
+
+test('packets pass the rules only while something is isolated', () => {
+  const content = cluster(1);
+  const isolated = compile(content, NODE, { allowMulticast: true });
+  content.delete('policies', { namespace: 'ns-0', name: 'team', uid: '' });
+  const open = compile(content, NODE, { allowMulticast: true });
+  const hooks = (script: string): string[] =>
+    [...script.matchAll(/^add chain inet weave-npc (\w+) \{/gm)].map(([, name = '']) => name);
+  assert.deepEqual(hooks(renderAll(open)), []);
+  assert.deepEqual(hooks(renderAll(isolated)), ['forward']);
+  assert.deepEqual(hooks(renderChange(open, isolated)), ['forward']);
+  assert.match(renderChange(isolated, open), /delete chain inet weave-npc forward\nadd chain/);
+  // IPVS may come and go with kube-proxy.
+  const [withIpvs, idle] = [isolated, open].map((ruleset) => ({
+    ...ruleset,
+    ownPackets: 'addresses' as const,
+  }));
+  assert.deepEqual(hooks(renderChange(isolated, withIpvs)), ['forward', 'output']);
+  assert.deepEqual(hooks(renderChange(idle, withIpvs)), ['forward', 'output']);
+  assert.deepEqual(hooks(renderChange(withIpvs, idle)), []);
+  assert.deepEqual(hooks(renderChange(withIpvs, isolated)), ['forward']);
+  // Without a rule that asks for it, the kernel would not know which connections exist.
+  assert.match(
+    renderAll(open),
+    /add rule inet weave-npc forward ct state established,related accept/,
+  );
+});

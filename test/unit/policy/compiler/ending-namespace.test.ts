@@ -1,0 +1,82 @@
+/** The API server may delete the policies of a namespace before its pods (CVE-2024-7598). */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { parseIp } from '../../../../core/ip.js';
+import { Cluster } from '../../../../policy/compiler/cluster.js';
+import { compile } from '../../../../policy/compiler/compiler.js';
+import { parseNamespace, parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
+
+function put(cluster: Cluster, uid: string, isEnding: boolean, resourceVersion = '1'): void {
+  const deletionTimestamp = isEnding ? { deletionTimestamp: '2026-12-20T10:00:00Z' } : {};
+  const metadata = { name: 'x', uid, resourceVersion, ...deletionTimestamp };
+  const namespace = parseNamespace({ metadata });
+  assert.ok(namespace.ok);
+  cluster.set('namespaces', namespace.value);
+}
+
+function policy(uid: string) {
+  const parsed = parsePolicy({
+    metadata: { name: 'deny', namespace: 'x', uid },
+    spec: { podSelector: {}, policyTypes: ['Ingress'] },
+  });
+  assert.ok(parsed.ok);
+  return parsed.value;
+}
+
+function clusterWithPod(): Cluster {
+  const cluster = new Cluster();
+  put(cluster, 'first', false);
+  const pod = parsePod({
+    metadata: { name: 'a', namespace: 'x', uid: 'a' },
+    spec: { nodeName: 'n1' },
+    status: { podIP: '10.0.0.1' },
+  });
+  assert.ok(pod.ok);
+  cluster.set('pods', pod.value);
+  cluster.set('policies', policy('p1'));
+  return cluster;
+}
+
+const isIsolated = (cluster: Cluster): boolean =>
+  compile(cluster, 'n1', { allowMulticast: true }).ingress.has(parseIp('10.0.0.1'));
+
+test('policies hold until the namespace is gone', () => {
+  const cluster = clusterWithPod();
+  put(cluster, 'first', true);
+  cluster.delete('policies', { namespace: 'x', name: 'deny', uid: 'p1' });
+  assert.ok(isIsolated(cluster));
+  cluster.replaceAll('policies', []);
+  assert.ok(isIsolated(cluster), 'after another list');
+  cluster.delete('namespaces', { name: 'x', uid: 'first' });
+  assert.ok(!isIsolated(cluster));
+  assert.equal(cluster.policies.size, 0);
+});
+
+test('a new namespace of that name begins without them, and keeps its own', () => {
+  const cluster = clusterWithPod();
+  put(cluster, 'first', true);
+  cluster.replaceAll('policies', []);
+  put(cluster, 'second', false);
+  assert.ok(!isIsolated(cluster));
+  cluster.set('policies', policy('p2'));
+  put(cluster, 'second', false);
+  assert.ok(isIsolated(cluster));
+  cluster.delete('policies', { namespace: 'x', name: 'deny', uid: 'p2' });
+  assert.ok(!isIsolated(cluster), 'a namespace that stays lets its policies go');
+});
+
+test('policies come back if they were deleted with their namespace, which is told later', () => {
+  const cluster = clusterWithPod();
+  // By the administrator, and the namespace after it.
+  cluster.delete('policies', { namespace: 'x', name: 'deny', uid: 'p1', version: 20 });
+  put(cluster, 'first', true, '21');
+  assert.ok(!isIsolated(cluster));
+  const other = clusterWithPod();
+  other.delete('policies', { namespace: 'x', name: 'deny', uid: 'p1', version: 20 });
+  put(other, 'first', false, '18');
+  assert.ok(!isIsolated(other));
+  put(other, 'first', true, '19');
+  assert.ok(isIsolated(other));
+  other.delete('namespaces', { name: 'x', uid: 'first' });
+  assert.ok(!isIsolated(other));
+});

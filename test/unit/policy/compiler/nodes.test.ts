@@ -1,0 +1,96 @@
+/** Nodes in an `ipBlock`: they reach pods of other nodes from their bridge, by another address. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { parseCidr, parseIp } from '../../../../core/ip.js';
+import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
+import { BRIDGE_ADDRESS_ANNOTATION } from '../../../../kubernetes/client/bridge-address.js';
+import { Cluster } from '../../../../policy/compiler/cluster.js';
+import { Compiler } from '../../../../policy/compiler/compiler.js';
+import { passes } from '../../../../policy/compiler/model.js';
+import { parseNode, parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
+import { renderChange } from '../../../../policy/compiler/render.js';
+import { dropReasons, explainByNames } from '../../../../policy/network-policy/verdicts.js';
+
+const twins = new Ipv6Twins(parseCidr('fd00::/96'));
+
+const putNode = (cluster: Cluster, name: string, address: string, bridge?: string): boolean => {
+  const annotations = bridge === undefined ? {} : { [BRIDGE_ADDRESS_ANNOTATION]: bridge };
+  const addresses = [
+    { type: 'Hostname', address: name },
+    { type: 'InternalIP', address },
+  ];
+  const parsed = parseNode({ metadata: { name, annotations }, status: { addresses } }, twins);
+  assert.ok(parsed.ok);
+  return cluster.set('nodes', parsed.value);
+};
+
+function clusterWith(ipBlock: object): Cluster {
+  const cluster = new Cluster();
+  const pod = parsePod({
+    metadata: { namespace: 'x', name: 'web' },
+    spec: { nodeName: 'n1' },
+    status: { phase: 'Running', podIPs: [{ ip: '10.32.5.5' }, { ip: 'fd00::a20:505' }] },
+  });
+  const policy = parsePolicy({
+    metadata: { namespace: 'x', name: 'nodes' },
+    spec: { podSelector: {}, ingress: [{ from: [{ ipBlock }] }] },
+  });
+  assert.ok(pod.ok && policy.ok);
+  cluster.set('pods', pod.value);
+  cluster.set('policies', policy.value);
+  return cluster;
+}
+
+const attempt = { to: parseIp('10.32.5.5'), protocol: 'TCP', port: 80 } as const;
+
+test('a node is allowed by the address that the cluster shows', () => {
+  const cluster = clusterWith({ cidr: '192.0.2.0/24', except: ['192.0.2.128/25'] });
+  const compiler = new Compiler(cluster, 'n1', { allowMulticast: true });
+  const before = compiler.compile();
+  putNode(cluster, 'n1', '192.0.2.1', '10.32.0.1');
+  putNode(cluster, 'n2', '192.0.2.2');
+  putNode(cluster, 'n3', '192.0.2.130', '10.40.0.1');
+  assert.ok(!passes(compiler.compile(), 'ingress', { ...attempt, from: parseIp('10.36.0.1') }));
+  putNode(cluster, 'n2', '192.0.2.2', '10.36.0.1');
+  const after = compiler.compile();
+  assert.ok(passes(after, 'ingress', { ...attempt, from: parseIp('10.36.0.1') }));
+  assert.ok(!passes(after, 'ingress', { ...attempt, from: parseIp('10.40.0.1') }));
+  assert.match(renderChange(before, after), /add element .* nodes4-\w+ \{ 10.32.0.1, 10.36.0.1 \}/);
+  // Nodes report their state every few minutes.
+  assert.equal(putNode(cluster, 'n2', '192.0.2.2', '10.36.0.1'), false);
+
+  const { allowed, lines } = explainByNames(cluster, '192.0.2.2', 'x/web', '80');
+  assert.ok(allowed);
+  assert.match(lines.join('\n'), /allows it: a node in an ipBlock/);
+  assert.equal(lines.at(-1), 'n2 reaches pods of other nodes from its bridge, 10.36.0.1');
+  assert.equal(explainByNames(cluster, '192.0.2.130', 'x/web', '80').allowed, false);
+  assert.deepEqual(explainByNames(cluster, '192.0.2.1', 'x/web', '80').lines, [
+    'n1 is the node of x/web, and always reaches it',
+  ]);
+  const flow = { source: '10.40.0.1', destination: '10.32.5.5' } as never;
+  assert.equal(dropReasons(cluster, flow, 'ingress').from, 'n3');
+});
+
+test('a node that an exception names is refused, whatever the address of its bridge', () => {
+  const cluster = clusterWith({ cidr: '0.0.0.0/0', except: ['192.0.2.2/32'] });
+  putNode(cluster, 'n2', '192.0.2.2', '10.36.0.1');
+  putNode(cluster, 'n3', '192.0.2.3', '10.40.0.1');
+  const rules = new Compiler(cluster, 'n1', { allowMulticast: true }).compile();
+  assert.ok(!passes(rules, 'ingress', { ...attempt, from: parseIp('10.36.0.1') }));
+  assert.ok(passes(rules, 'ingress', { ...attempt, from: parseIp('10.40.0.1') }));
+});
+
+test('nodes with IPv6 addresses are known by those of their bridges', () => {
+  const cluster = clusterWith({ cidr: '2001:db8::/64', except: ['2001:db8::3/128'] });
+  putNode(cluster, 'n2', '2001:db8::2', '10.36.0.1');
+  putNode(cluster, 'n3', '2001:db8::3', '10.40.0.1');
+  const rules = new Compiler(cluster, 'n1', { allowMulticast: true }).compile();
+  const admits = (from: string, to: string): boolean =>
+    passes(rules, 'ingress', { ...attempt, from: parseIp(from), to: parseIp(to) });
+  assert.ok(admits('fd00::a24:1', 'fd00::a20:505'));
+  assert.ok(!admits('fd00::a28:1', 'fd00::a20:505'), 'an exception');
+  assert.ok(!admits('10.36.0.1', '10.32.5.5'), 'the block has no IPv4 addresses');
+  const { allowed, lines } = explainByNames(cluster, '2001:db8::2', 'x/web', '80');
+  assert.ok(allowed);
+  assert.equal(lines.at(-1), 'n2 reaches pods of other nodes from its bridge, fd00::a24:1');
+});

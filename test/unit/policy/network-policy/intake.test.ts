@@ -1,0 +1,128 @@
+/** Of the pods of a large cluster only what policies need is kept while they are listed. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
+import { silentLogger } from '../../../../core/log.js';
+import { Reflector } from '../../../../kubernetes/client/reflector.js';
+import {
+  connectedCondition,
+  refusedCondition,
+} from '../../../../kubernetes/client/second-network-annotation.js';
+import { Cluster } from '../../../../policy/compiler/cluster.js';
+import { parsePod } from '../../../../policy/compiler/parse.js';
+import {
+  CLUSTER_NETWORK,
+  SECOND_NETWORK,
+} from '../../../../policy/network-policy/cluster-sources.js';
+import { NpcCounters } from '../../../../policy/network-policy/counters.js';
+import { Intake } from '../../../../policy/network-policy/intake.js';
+import { newBoard } from '../../../support/board.js';
+
+test('a list of pods is kept without what policies do not need', () => {
+  const cluster = new Cluster();
+  const modules = {
+    sources: CLUSTER_NETWORK,
+    cluster,
+    twins: new Ipv6Twins(null),
+    counters: new NpcCounters(),
+    log: silentLogger,
+    complaints: newBoard(),
+  };
+  const intake = new Intake({ ...modules, onChange: () => {} });
+  const sink = intake.sink('pods');
+  const kept: unknown[] = [];
+  const replaceAll = (pods: readonly unknown[]): void => {
+    kept.push(...pods);
+    sink.replaceAll(pods);
+  };
+  const reflector = new Reflector({ sink: { ...sink, replaceAll }, random: () => 0 }, 0);
+  const annotations = { 'last-applied': 'long '.repeat(999) };
+  const metadata = { name: 'a', namespace: 'x', uid: '1', labels: { app: 'a' }, annotations };
+  const ports = [{ name: 'web', containerPort: 80 }];
+  const pod = {
+    metadata: { ...metadata, managedFields: [{ manager: 'long '.repeat(999) }] },
+    spec: { nodeName: 'n1', containers: [{ name: 'c', ports, env: ['long '.repeat(999)] }] },
+    status: { phase: 'Running', podIP: '10.0.0.1', containerStatuses: ['long '.repeat(999)] },
+  };
+  reflector.pollAction(0);
+  reflector.handlePage(
+    { items: [pod, { metadata: 7 }], resourceVersion: '5', continueToken: '' },
+    0,
+  );
+  assert.ok(JSON.stringify(kept).length < 500);
+  const parsed = parsePod(pod);
+  assert.deepEqual(cluster.pods.get('x/a'), parsed.ok ? parsed.value : null);
+  assert.equal(intake.problems().length, 1, 'what is malformed is still named');
+});
+
+test('on the second network pods have the addresses of their status, and policies name it', () => {
+  const cluster = new Cluster();
+  const modules = {
+    cluster,
+    counters: new NpcCounters(),
+    log: silentLogger,
+    twins: new Ipv6Twins(null),
+  };
+  const intake = new Intake({
+    ...modules,
+    sources: SECOND_NETWORK,
+    complaints: newBoard(),
+    onChange: () => {},
+  });
+  const interfaces = [{ interface: 'net1', mac: '02:00:00:00:00:07', ips: ['198.18.0.7'] }];
+  const told = connectedCondition(interfaces);
+  const pod = (name: string, conditions: object[], annotation = ''): object => ({
+    metadata: {
+      name,
+      namespace: 'x',
+      uid: name,
+      annotations: { 'weave.works/network': annotation },
+    },
+    spec: { nodeName: 'n1' },
+    status: { phase: 'Running', podIP: '10.0.0.1', conditions },
+  });
+  const ready = { type: 'Ready', status: 'True' };
+  intake
+    .sink('pods')
+    .replaceAll([
+      pod('with', [ready, told]),
+      pod('without', [ready]),
+      pod('thief', [ready], '198.18.0.7'),
+      pod('refused', [refusedCondition('198.18.0.7')]),
+    ]);
+  const addresses = [...cluster.pods.values()].map((one) => [one.name, one.addresses.join()]);
+  assert.deepEqual(Object.fromEntries(addresses), {
+    with: '198.18.0.7',
+    without: '',
+    thief: '',
+    refused: '',
+  });
+  const policy = (name: string, networks?: string): object => ({
+    metadata: {
+      name,
+      namespace: 'x',
+      uid: name,
+      ...(networks && { annotations: { 'k8s.v1.cni.cncf.io/policy-for': networks } }),
+    },
+    spec: {},
+  });
+  const policies = intake.sink('policies');
+  policies.replaceAll([
+    policy('ours', 'macvlan, weave'),
+    policy('elsewhere', 'net/weave'),
+    policy('theirs', 'weave-2'),
+    policy('nobodys'),
+  ]);
+  assert.deepEqual([...cluster.policies.keys()], ['x/ours', 'x/elsewhere']);
+  assert.deepEqual(
+    intake.problems().map(({ name, reason }) => [name, reason]),
+    [
+      [
+        'x/nobodys',
+        'it holds for no network: the annotation k8s.v1.cni.cncf.io/policy-for is missing',
+      ],
+    ],
+  );
+  policies.set(policy('ours', 'macvlan'));
+  assert.deepEqual([...cluster.policies.keys()], ['x/elsewhere']);
+});

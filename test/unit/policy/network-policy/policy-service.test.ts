@@ -1,0 +1,42 @@
+/** What an earlier run has left in the kernel when policies start. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
+import { silentLogger } from '../../../../core/log.js';
+import { DELETE_FRAME_TABLE } from '../../../../policy/compiler/frame-rules.js';
+import {
+  type PolicyHost,
+  PolicyService,
+} from '../../../../policy/network-policy/policy-service.js';
+import { newBoard } from '../../../support/board.js';
+
+test('rules for ports go when ports are not filed any more', async () => {
+  for (const ports of [null, []]) {
+    const done: string[] = [];
+    const kept = { start: () => void done.push('start'), handleChange: () => {} };
+    const filter = {
+      keep: () => kept,
+      apply: async (script: string) => {
+        done.push(script);
+        throw new Error('this kernel has no tables of the bridge family');
+      },
+    };
+    const host = {
+      network: { filter, portSecurity: { ports: () => ports } },
+      modules: { sysctl: { read: () => null }, netns: {} },
+    };
+    const service = new PolicyService(
+      {
+        version: '',
+        nodeName: 'a',
+        bridge: 'weave',
+        allowMulticast: false,
+        isSecond: false,
+        twins: new Ipv6Twins(null),
+      },
+      { log: silentLogger, clock: { nowMs: () => 0, wallMs: () => 0 }, complaints: newBoard() },
+    );
+    await service.start(host as unknown as PolicyHost, { server: '', isSynced: () => false });
+    assert.deepEqual(done, ports === null ? [DELETE_FRAME_TABLE, 'start'] : ['start']);
+  }
+});

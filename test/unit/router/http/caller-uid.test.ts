@@ -1,0 +1,80 @@
+/** Who may change the router over loopback TCP: real connections of root and of other users. */
+import assert from 'node:assert/strict';
+import { type TestContext, test } from 'node:test';
+import { silentLogger } from '../../../../core/log.js';
+import type { ApiServerModules } from '../../../../router/http/answer-requests.js';
+import { callerOf } from '../../../../router/http/caller-uid.js';
+import { ApiCounters } from '../../../../router/http/counters.js';
+import { ApiServer } from '../../../../router/http/server.js';
+import { FakeControl } from '../../../support/fakes/control.js';
+import { requireRealRoot, requireTool } from '../../../support/requirements.js';
+import { run } from '../../../support/shell.js';
+import { waitFor } from '../../../support/wait.js';
+
+const off = { status: null, metrics: null, socketPath: null };
+const NOBODY = ['setpriv', '--reuid=65534', '--regid=65534', '--clear-groups'];
+
+async function listen(t: TestContext, host: string, caller: ApiServerModules['callerOf']) {
+  const [control, counters] = [new FakeControl(), new ApiCounters()];
+  const modules = { control, counters, callerOf: caller, log: silentLogger };
+  const server = new ApiServer({ ...off, http: { kind: 'tcp', host, port: 0 } }, modules);
+  await server.start();
+  t.after(() => server.close());
+  const port = Number(server.addresses[0]?.split(':').at(-1));
+  return { control, counters, port };
+}
+
+/** Sends one request from a process of its own. @returns status and body. */
+async function request(prefix: readonly string[], host: string, port: number, method: string) {
+  const path = method === 'GET' ? '/status' : '/connect?peer=a';
+  const program = `
+    const { request } = require('node:http');
+    request({ host: '${host}', port: ${port}, method: '${method}', path: '${path}' }, (answer) => {
+      process.stdout.write(answer.statusCode + ' ');
+      answer.pipe(process.stdout);
+    }).end();`;
+  const { stdout, stderr } = await run([...prefix, process.execPath, '--eval', program]);
+  assert.equal(stderr, '');
+  return stdout;
+}
+
+for (const host of ['127.0.0.1', '::1']) {
+  test(`over ${host} root may change the router, others may read`, async (t) => {
+    if (!requireRealRoot(t) || !requireTool(t, 'setpriv')) return;
+    const { control, counters, port } = await listen(t, host, callerOf);
+    assert.match(await request(NOBODY, host, port, 'GET'), /^200 /);
+    assert.match(await request(NOBODY, host, port, 'POST'), /^403 only root may change the router/);
+    // Root within a user namespace of its own is not root of this host.
+    const pretended = [...NOBODY, 'unshare', '--user', '--map-root-user'];
+    if ((await run([...pretended, 'true'])).code === 0) {
+      assert.match(await request(pretended, host, port, 'POST'), /^403 /);
+    }
+    assert.deepEqual(control.targets, []);
+    assert.match(await request([], host, port, 'POST'), /^200 /);
+    assert.deepEqual(control.targets, ['a']);
+    assert.ok((counters.rejections()['not-root'] ?? 0) >= 1);
+  });
+}
+
+test('a caller that is gone before the kernel is asked counts as nobody', async (t) => {
+  if (!requireRealRoot(t) || !requireTool(t, 'setpriv')) return;
+  const { control, counters, port } = await listen(t, '127.0.0.1', callerOf);
+  // For a socket without a program, the kernel gives root as its user.
+  const program = `
+    const { connect } = require('node:net');
+    for (let i = 0; i < 20; i++) {
+      const socket = connect(${port}, '127.0.0.1', () => {
+        socket.write('POST /connect?peer=a HTTP/1.1\\r\\nHost: localhost\\r\\n\\r\\n');
+        socket.destroy();
+      });
+    }`;
+  await run([...NOBODY, process.execPath, '--eval', program]);
+  await waitFor('refusals', 10_000, async () => (counters.rejections()['not-root'] ?? 0) >= 10);
+  assert.deepEqual(control.targets, []);
+});
+
+test('--http-changes any lets everybody change the router', async (t) => {
+  if (!requireRealRoot(t) || !requireTool(t, 'setpriv')) return;
+  const { port } = await listen(t, '127.0.0.1', null);
+  assert.match(await request(NOBODY, '127.0.0.1', port, 'POST'), /^200 /);
+});

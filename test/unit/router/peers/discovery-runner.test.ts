@@ -1,0 +1,16 @@
+/** Where routers look for each other on the local network. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { isOfWorkloads } from '../../../../router/peers/discovery-runner.js';
+
+test('workloads and containers are not asked whether they are routers', () => {
+  const names = ['weave', 'vethwe-tap', 'docker0', 'docker_gwbridge', 'br-0a1b2c3d4e5f', 'mybr0'];
+  assert.deepEqual(
+    names.filter((name) => !isOfWorkloads(name, 'weave', ['mybr0'])),
+    [],
+  );
+  assert.deepEqual(
+    ['eth0', 'br-lan', 'br0', 'wlan0'].filter((name) => isOfWorkloads(name, 'weave', ['mybr0'])),
+    [],
+  );
+});

@@ -1,0 +1,34 @@
+/** How long the rest of the start waits for the peers. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { ConnectionStatus } from '../../../../mesh/status.js';
+import { firstConnections } from '../../../../router/peers/first-connections.js';
+
+const TOO_LATE_MS = 30_000;
+
+function meshIn(states: readonly ConnectionStatus['state'][]) {
+  let asked = 0;
+  return {
+    asked: () => asked,
+    status: () => {
+      const state = states[Math.min(asked, states.length - 1)];
+      asked += 1;
+      return { connections: [{ state }, { state: 'established' }] as ConnectionStatus[] };
+    },
+  };
+}
+
+test('it ends with the last peer that connects, or cannot', async () => {
+  for (const last of ['established', 'failed', 'retrying'] as const) {
+    const mesh = meshIn(['waiting', 'connecting', 'pending', last, 'pending']);
+    await firstConnections(Promise.resolve(), mesh);
+    assert.equal(mesh.asked(), 4, last);
+  }
+});
+
+test('a peer that does not answer, or whose name is not found, is not waited for', async () => {
+  const startedMs = performance.now();
+  await firstConnections(Promise.resolve(), meshIn(['connecting']));
+  await firstConnections(new Promise(() => {}), meshIn(['established']));
+  assert.ok(performance.now() - startedMs < TOO_LATE_MS);
+});

@@ -1,0 +1,34 @@
+/** The password of a new network, made by the first start. */
+import assert from 'node:assert/strict';
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import { StateFile } from '../../../../api/host-resources.js';
+import { fromUtf8 } from '../../../../core/bytes.js';
+import { parseNetworkPassword } from '../../../../core/crypto/network-password.js';
+import type { LoadedConfig } from '../../../../router/options/router-config.js';
+import { withPassword } from '../../../../router/peers/first-password.js';
+import { systemRandom } from '../../../../sys/random.js';
+
+test('the first start fills the empty file, unless a network expects this host', (t) => {
+  const folder = mkdtempSync(join(tmpdir(), 'weave-password-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  const [dbPrefix, passwordFile] = [join(folder, 'db-'), join(folder, 'password')];
+  const start = (peers: string[], password: Uint8Array | null = null): Uint8Array | null => {
+    writeFileSync(passwordFile, '');
+    const loaded = { config: { dbPrefix, peers }, password, passwordFile };
+    return withPassword(loaded as unknown as LoadedConfig, systemRandom).password;
+  };
+  const made = start([]) ?? new Uint8Array(0);
+  assert.ok(parseNetworkPassword(made).secret !== null);
+  assert.equal(readFileSync(passwordFile, 'utf8'), `${fromUtf8(made)}\n`);
+  assert.notDeepEqual(start([]), made);
+  assert.deepEqual(start(['host1'], made), made);
+  assert.throws(
+    () => start(['host1']),
+    /password of host1's network: run 'weave join-token' there/,
+  );
+  writeFileSync(`${dbPrefix}${StateFile.members}`, '');
+  assert.throws(() => start([]), /password is empty; write the password of this host's network/);
+});

@@ -1,0 +1,147 @@
+/** A change of members as the command sees it: who is waited for, and what becomes of addresses. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { RequestError } from '../../../../core/errors.js';
+import { formatPeerName, type PeerName } from '../../../../core/peer-name.js';
+import type { IpamStatus } from '../../../../ipam/interfaces.js';
+import type { Members } from '../../../../mesh/members/members.js';
+import type { MeshStatus } from '../../../../mesh/status.js';
+import {
+  MemberService,
+  type MemberServiceModules,
+} from '../../../../router/peers/member-service.js';
+import type { RouterState } from '../../../../router/state/state-store.js';
+import { connection, mesh } from '../report/report-rig.js';
+
+const [SELF, NEAR, OFF, THIEF] = [1, 2, 3, 4] as PeerName[] as [
+  ...[PeerName, PeerName, PeerName, PeerName],
+];
+
+/** @param release what `weave rmpeer` does. */
+const allocator = (
+  release: (peer: string) => Promise<number>,
+  owners: readonly PeerName[] = [],
+): MemberServiceModules['ipam'] => ({
+  runner: {
+    status: () =>
+      ({ owners: owners.map((peer) => ({ peer, nickname: '' })) }) as unknown as IpamStatus,
+    takeOver: release,
+  },
+});
+
+function service(
+  changed: Partial<MemberServiceModules> = {},
+  status: Partial<MeshStatus> = {},
+  gone: PeerName | null = null,
+) {
+  const waiting = new Set([NEAR, OFF]);
+  let members = [SELF, NEAR, OFF, THIEF];
+  let nowMs = 0;
+  const calls: string[] = [];
+  const made = new MemberService({
+    members: {
+      list: () => members.map((name) => ({ name, isMember: true })),
+      remove: (names: readonly PeerName[]) => {
+        members = members.filter((name) => !names.includes(name));
+      },
+      change: () => {
+        calls.push('look');
+        if (calls.length > 2) waiting.delete(NEAR);
+        return { heard: [], awaited: [...waiting] };
+      },
+    } as unknown as Members,
+    mesh: {
+      status: () => mesh({ name: SELF, ...status }),
+      canReach: (peer) => peer !== OFF,
+      isGoneForGood: (peer) => peer === gone,
+      removePeer: () => false,
+    },
+    ipam: allocator(async () => 256),
+    store: {
+      state: { memberNicknames: { [formatPeerName(OFF)]: 'off' } } as unknown as RouterState,
+      update: () => {},
+      flush: async () => {},
+    },
+    passwordFile: null,
+    nodeOf: () => null,
+    clock: { nowMs: () => nowMs++, wallMs: () => 0 },
+    ...changed,
+  });
+  return { made, calls };
+}
+
+test('the answer comes once all hosts in reach have heard, and names the others', async () => {
+  const { made, calls } = service();
+  const reply = await made.change({ remove: [formatPeerName(THIEF)], back: [] });
+  assert.deepEqual(reply, { members: 3, awaited: ['off'], addresses: 256, faults: [] });
+  assert.ok(calls.length > 2);
+});
+
+test('a host that has left for good is not waited for, but belongs to the network no more', async () => {
+  const { made } = service({}, {}, THIEF);
+  assert.equal((await made.change({ remove: [], back: [] })).members, 3);
+});
+
+test('addresses are released once no host sees the removed one, or the reason is told', async () => {
+  let refusals = 2;
+  const release = async (): Promise<number> => {
+    if (refusals-- > 0) throw new RequestError('refused', 'it is alive', 409);
+    return 7;
+  };
+  const request = { remove: [formatPeerName(THIEF)], back: [] };
+  assert.equal((await service({ ipam: allocator(release) }).made.change(request)).addresses, 7);
+  refusals = Number.POSITIVE_INFINITY;
+  let nowMs = 0;
+  const clock = { nowMs: () => (nowMs += 3000), wallMs: () => 0 };
+  const { addresses, faults } = await service({ ipam: allocator(release), clock }).made.change(
+    request,
+  );
+  assert.equal(addresses, 0);
+  assert.match(
+    faults.join(),
+    /^the addresses of .* become free once most other hosts can be reach/,
+  );
+});
+
+test('what a removed host still owns is released later, by the host that removed it', async () => {
+  const released: string[] = [];
+  const one = (name: PeerName, removedBy: PeerName | null) => ({
+    name,
+    removedBy,
+    isMember: removedBy === null,
+  });
+  const { made } = service({
+    members: {
+      // NEAR was removed, and has joined again.
+      list: () => [
+        one(SELF, null),
+        one(NEAR, null),
+        one(NEAR, SELF),
+        one(THIEF, SELF),
+        one(OFF, NEAR),
+      ],
+    } as unknown as Members,
+    ipam: allocator(async (peer) => released.push(peer), [SELF, NEAR, OFF, THIEF]),
+  });
+  await made.check();
+  assert.deepEqual(released, [formatPeerName(THIEF)]);
+});
+
+test('a node that is in the cluster is not removed: it would come back', async () => {
+  const request = { remove: [formatPeerName(THIEF)], back: [] };
+  const { made, calls } = service({ nodeOf: () => 'node-d' });
+  await assert.rejects(made.change(request), /kubectl delete node node-d/);
+  assert.deepEqual(calls, []);
+});
+
+test('a host does not remove itself, and knows when the others have removed it', async () => {
+  const request = { remove: [formatPeerName(SELF)], back: [] };
+  await assert.rejects(service().made.change(request), /can't remove itself/);
+  const refused = connection({ state: 'failed', lastError: { code: 'removed', text: '' } });
+  assert.ok(service({}, { connections: [refused] }).made.isLeftOut());
+  assert.ok(!service({}, { connections: [refused, connection({})] }).made.isLeftOut());
+  const out = service({}, { connections: [refused] });
+  const others = { remove: [formatPeerName(THIEF)], back: [] };
+  await assert.rejects(out.made.change(others), /^RequestError: this host was removed from the/);
+  assert.deepEqual(out.calls, [], 'nobody would hear of it');
+});

@@ -1,0 +1,116 @@
+/** What makes a host a member, on disk. */
+
+import assert from 'node:assert/strict';
+import {
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  statSync,
+  writeFileSync,
+} from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { type TestContext, test } from 'node:test';
+import { storedFiles } from '../../../../api/io/stored-files.js';
+import { utf8 } from '../../../../core/bytes.js';
+import { systemClock } from '../../../../core/clock.js';
+import { parseNetworkPassword } from '../../../../core/crypto/network-password.js';
+import { silentLogger } from '../../../../core/log.js';
+import type { PeerName } from '../../../../core/peer-name.js';
+import { makeCard, markOf } from '../../../../mesh/members/card.js';
+import { MembersStore } from '../../../../router/peers/members-store.js';
+import { systemRandom } from '../../../../sys/random.js';
+import { newBoard } from '../../../support/board.js';
+
+const NAME = 1 as PeerName;
+
+function hostWith(t: TestContext, password: string) {
+  const folder = mkdtempSync(join(tmpdir(), 'members-'));
+  t.after(() => rmSync(folder, { recursive: true, force: true }));
+  const passwordFile = join(folder, 'password');
+  const complaints = newBoard();
+  writeFileSync(passwordFile, `${password}\n`);
+  const start = (dbPrefix = join(folder, 'db')): MembersStore => {
+    const text = readFileSync(passwordFile, 'utf8').trim();
+    return new MembersStore(
+      { dbPrefix, password: utf8(text), passwordFile },
+      { clock: systemClock, random: systemRandom, log: silentLogger, complaints },
+    );
+  };
+  return { folder, passwordFile, start, complaints };
+}
+
+test('a host has one key for all its starts, and another one after a reset', async (t) => {
+  const { folder, start } = hostWith(t, 'sesame');
+  const store = start();
+  const first = store.open(NAME)?.hostKey.publicKey;
+  assert.deepEqual(start().open(NAME)?.hostKey.publicKey, first);
+  store.update();
+  await store.flush();
+  assert.equal(statSync(join(folder, 'dbmembers.json')).mode & 0o777, 0o600);
+  for (const path of storedFiles(join(folder, 'db'))) rmSync(path);
+  assert.ok(!existsSync(join(folder, 'dbmembers.json')) && !existsSync(join(folder, 'dbhost-key')));
+  assert.notDeepEqual(start().open(NAME)?.hostKey.publicKey, first);
+});
+
+test('where nothing can be stored, the router starts all the same', (t) => {
+  const { folder, start } = hostWith(t, 'sesame');
+  mkdirSync(join(folder, 'dbhost-key.new'));
+  assert.ok(start().open(NAME));
+});
+
+test('the password file and the next start follow the newest roster', async (t) => {
+  const { passwordFile, start } = hostWith(t, 'sesame');
+  const store = start();
+  const members = store.open(NAME);
+  assert.ok(members);
+  members.rotate();
+  store.update();
+  const newest = members.password();
+  assert.match(newest ?? '', /^weave3-/);
+  assert.equal(readFileSync(passwordFile, 'utf8'), `${newest}\n`);
+  assert.equal(statSync(passwordFile).mode & 0o777, 0o600);
+  await store.flush();
+  assert.equal(start().open(NAME)?.password(), newest);
+  // As by a configuration management that knows only the first one.
+  writeFileSync(passwordFile, 'sesame\n');
+  assert.ok(store.knows(utf8('sesame')) && !store.knows(utf8('another network')));
+  assert.equal(start().open(NAME)?.password(), newest);
+  assert.equal(readFileSync(passwordFile, 'utf8'), `${newest}\n`);
+});
+
+test('the status says if the password file keeps a former password', async (t) => {
+  const { passwordFile, start, complaints } = hostWith(t, 'sesame');
+  const store = start();
+  store.open(NAME)?.rotate();
+  mkdirSync(`${passwordFile}.new`);
+  store.update();
+  assert.match(complaints.all.join(), /^\/.*password has a former password.* restart the router$/);
+  await store.flush();
+  rmSync(`${passwordFile}.new`, { recursive: true });
+  start().open(NAME);
+  assert.deepEqual(complaints.all, []);
+});
+
+test('a network that is nearly full says so, and how to make room', (t) => {
+  const password = `weave3-${'A'.repeat(64)}`;
+  const { start, complaints } = hostWith(t, password);
+  const store = start();
+  const members = store.open(NAME);
+  const { secret } = parseNetworkPassword(utf8(password));
+  assert.ok(members && secret);
+  const join = (first: number, count: number): void => {
+    const cards = Array.from({ length: count }, (_, i) =>
+      makeCard((first + i) as PeerName, new Uint8Array(32).fill(1)),
+    );
+    const hosts = cards.map((card) => ({ card, mark: markOf(secret, card.id), vote: null }));
+    members.learn({ roster: null, hosts }, null);
+    store.update();
+  };
+  join(2, 8_999);
+  assert.deepEqual(complaints.all, []);
+  join(9_001, 1);
+  assert.match(complaints.all.join(), /has over 9000 members and room for 10000; remove/);
+});

@@ -1,0 +1,77 @@
+/** Who belongs to the network, as the status shows it. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { parseCidr } from '../../../../core/ip.js';
+import type { PeerName } from '../../../../core/peer-name.js';
+import { buildOverview } from '../../../../dashboard/build-overview.js';
+import type { Member } from '../../../../mesh/members/members.js';
+import { buildReport } from '../../../../router/report/report.js';
+import { statusPage, statusPages } from '../../../../router/report/status-pages.js';
+import { reviewIpv6 } from '../../../../router/report/status-warnings.js';
+import { newBoard } from '../../../support/board.js';
+import { connection, input, mesh } from '../report/report-rig.js';
+
+const own = mesh().name;
+const member = (name: number, changed: Partial<Member> = {}): Member => ({
+  name: name as PeerName,
+  id: `id${name}`,
+  fingerprint: `key-${name}`,
+  isMember: true,
+  letInBy: null,
+  newSinceMs: null,
+  removedBy: null,
+  ...changed,
+});
+
+test('members and removed hosts are listed with their keys and by whom', () => {
+  const members = [
+    member(5, { letInBy: own }),
+    member(own),
+    member(7),
+    member(6, { isMember: false, removedBy: 5 as PeerName }),
+    member(7, { fingerprint: 'key-0', isMember: false, removedBy: own }),
+  ];
+  const nicknames = new Map([5, 6, 7].map((name) => [name as PeerName, `host${name}`]));
+  const shown = { localPeer: own, members, nicknames: nicknames.set(own, 'host1') };
+  const isGoneForGood = (peer: PeerName): boolean => peer === 5;
+  const report = buildReport(input({ members: { ...shown, isGoneForGood, passwordFile: '/p' } }));
+  const page = statusPages.get('members')?.(report) ?? '';
+  assert.deepEqual(
+    page.split('\n').map((line) => line.replace(/^\S+\((\S*)\) +/, '$1 ')),
+    [
+      `host1 key-${own} this host`,
+      'host5 key-5 let in by host1, has left',
+      'host7 key-7 started with the password',
+      'host6 key-6 removed by host5',
+      'host7 key-0 former key, removed by host1',
+      '',
+    ],
+  );
+  assert.match(statusPage(report), new RegExp(`^ +Fingerprint: key-${own}$`, 'm'));
+  const { hosts, removed } = buildOverview(report, [], null);
+  assert.deepEqual([hosts[0]?.fingerprint, removed], [`key-${own}`, ['host6 by host5']]);
+  assert.equal(statusPages.get('members')?.(buildReport(input())), null);
+});
+
+test('a removed host says so with the remedy, as long as nobody accepts it', () => {
+  const refused = connection({ state: 'failed', lastError: { code: 'removed', text: '' } });
+  const pageOf = (...connections: ReturnType<typeof connection>[]): string =>
+    statusPage(buildReport(input({ mesh: mesh({ connections }) })));
+  assert.match(
+    pageOf(refused),
+    /^ +Warning: this host was removed from the network; run 'weave join/m,
+  );
+  assert.doesNotMatch(pageOf(refused, connection({})), /removed/);
+});
+
+test('hosts whose workloads have other IPv6 addresses are named', () => {
+  const board = newBoard();
+  const range = parseCidr('fd00:1::/96');
+  const connections = ['fd00:1::/96', null, 'fd00:2::/96'].map((ipv6Range) =>
+    connection({ ipv6Range }),
+  );
+  reviewIpv6(board, range, mesh({ connections }));
+  assert.match(board.all.join(), /^workloads here .* fd00:1::\/96, but host2 has fd00:2::\/96: /);
+  reviewIpv6(board, null, mesh({ connections }));
+  assert.deepEqual(board.all, []);
+});

@@ -1,0 +1,52 @@
+/** Secrets of a real process cannot be seen from outside. */
+import assert from 'node:assert/strict';
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { readFileSync } from 'node:fs';
+import { test } from 'node:test';
+import { fileURLToPath } from 'node:url';
+import { inEnvironment } from '../../../../router/process/conceal-secrets.js';
+
+const CHILD = fileURLToPath(new URL('../../../support/conceal-child.js', import.meta.url));
+
+async function look(args: readonly string[], env: Record<string, string>) {
+  const child = spawn(process.execPath, [CHILD, ...args], {
+    env: { PATH: process.env['PATH'], ...env },
+    stdio: ['pipe', 'pipe', 'inherit'],
+  });
+  try {
+    const [chunk] = (await once(child.stdout, 'data')) as [Buffer];
+    const cmdline = readFileSync(`/proc/${child.pid}/cmdline`, 'utf8');
+    return { said: chunk.toString().trimEnd(), cmdline };
+  } finally {
+    child.stdin.end();
+    await once(child, 'exit');
+  }
+}
+
+test('a password in the arguments is removed from the process list', async () => {
+  const { said, cmdline } = await look(['--port=1', '--password', 'top-secret', 'peer'], {});
+  assert.equal(said, 'true nothing --port=1 --password <redacted> peer');
+  assert.ok(cmdline.startsWith('weaver'), cmdline);
+  assert.ok(!cmdline.includes('secret'));
+  assert.match(cmdline, /^weaver\0*$/);
+});
+
+test('a password in the environment is not inherited', async () => {
+  const { said } = await look([], { WEAVE_PASSWORD: 'top-secret' });
+  assert.match(said, /^true nothing/);
+});
+
+test('another process gets a password in its environment, and the one that counts', () => {
+  const env = { WEAVE_PASSWORD: 'other' };
+  const move = (...argv: string[]) => {
+    const moved = inEnvironment({ argv, env });
+    return [moved.env['WEAVE_PASSWORD'], ...moved.argv];
+  };
+  assert.deepEqual(move('--password', 'one', 'peer'), ['one', 'peer']);
+  assert.deepEqual(move('--password=a=b', '--password-file=f', '--port=1'), ['a=b', '--port=1']);
+  assert.deepEqual(move('--password-file', 'f', '--password=one', '--no-dns'), ['one', '--no-dns']);
+  assert.deepEqual(move('--password-file=f', 'peer'), ['other', '--password-file=f', 'peer']);
+  // An empty one means that there is none.
+  assert.deepEqual(move('--password='), ['other', '--password=']);
+});

@@ -1,0 +1,28 @@
+/** Tests of the kernel are repeated after an update, and if they failed. */
+import assert from 'node:assert/strict';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import { silentLogger } from '../../../../core/log.js';
+import { KernelTests } from '../../../../router/process/kernel-tests.js';
+import { StateStore } from '../../../../router/state/state-store.js';
+import { newBoard } from '../../../support/board.js';
+
+test('what was passed counts for this boot, kernel and version only', async () => {
+  const directory = mkdtempSync(join(tmpdir(), 'kernel-tests-'));
+  // The store saves in the background, possibly after the test has ended.
+  process.once('exit', () => rmSync(directory, { recursive: true }));
+  const store = new StateStore(
+    { dbPrefix: `${directory}/` },
+    { log: silentLogger, complaints: newBoard() },
+  );
+  const tests = new KernelTests(store, '3.0.0');
+  assert.equal(tests.isPassed('offloads'), false);
+  store.update({ passedTests: tests.records({ offloads: true, forwarding: false }) });
+  assert.deepEqual([tests.isPassed('offloads'), tests.isPassed('forwarding')], [true, false]);
+  assert.equal(new KernelTests(store, '3.0.1').isPassed('offloads'), false);
+  const [record = ''] = store.state.passedTests;
+  store.update({ passedTests: [record.replace(/.$/, '?')] });
+  assert.equal(tests.isPassed('offloads'), false, 'another boot');
+});

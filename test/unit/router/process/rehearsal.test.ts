@@ -1,0 +1,34 @@
+/** A rehearsal ends with the router that holds it, however that ends. */
+import assert from 'node:assert/strict';
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { existsSync, mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import { requireNetns } from '../../../support/requirements.js';
+import { waitFor } from '../../../support/wait.js';
+
+const MAIN = join(import.meta.dirname, '../../../../router/main.js');
+const LIMIT_MS = 60_000;
+
+test('a router whose channel closes ends', async (t) => {
+  if (!requireNetns(t)) return;
+  const folder = mkdtempSync(join(tmpdir(), 'rehearsal-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  const socket = join(folder, 'socket');
+  const options = [`--db-prefix=${folder}/`, `--socket=${socket}`, '--host-root=', '--docker-api='];
+  const router = spawn(
+    'unshare',
+    [
+      ...['--net', '--mount', '--pid', '--fork', '--kill-child', '--mount-proc'],
+      ...[process.execPath, MAIN, ...options, '--no-dns', '--plugin=false', '--password='],
+    ],
+    { stdio: ['ignore', 'ignore', 'ignore', 'ipc'] },
+  );
+  t.after(() => router.kill('SIGKILL'));
+  const exit = once(router, 'exit');
+  await waitFor('its socket', LIMIT_MS, () => existsSync(socket));
+  router.disconnect();
+  assert.deepEqual(await exit, [1, null]);
+});

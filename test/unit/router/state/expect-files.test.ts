@@ -1,0 +1,99 @@
+/** The stored state of a newer version: each file that we write has one, and stays as it is. */
+import assert from 'node:assert/strict';
+import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import { StateFile } from '../../../../api/host-resources.js';
+import { utf8 } from '../../../../core/bytes.js';
+import { systemClock } from '../../../../core/clock.js';
+import { HostKey } from '../../../../core/crypto/host-key.js';
+import { silentLogger as log } from '../../../../core/log.js';
+import { peerNameFromNumber } from '../../../../core/peer-name.js';
+import type { IpamSnapshot } from '../../../../ipam/interfaces.js';
+import { HostFiles } from '../../../../kubernetes/node/host-files.js';
+import { JoinService } from '../../../../router/peers/join-service.js';
+import { MembersStore } from '../../../../router/peers/members-store.js';
+import { expectFiles } from '../../../../router/state/expect-files.js';
+import { StateStore } from '../../../../router/state/state-store.js';
+import { systemRandom as random } from '../../../../sys/random.js';
+import { IpamFileStore } from '../../../../workloads/addresses/ipam-store.js';
+import { WorkloadStore } from '../../../../workloads/registry/workload-store.js';
+import { newBoard } from '../../../support/board.js';
+
+type FileKind = keyof typeof StateFile;
+/** Without a version, and why they need none. */
+const WITHOUT: Readonly<Partial<Record<FileKind, string>>> = {
+  lock: 'nothing is written to it',
+  hostKey: '32 bytes in every version',
+  fault: 'of one process; the refusal itself is written to it',
+};
+const NAME = peerNameFromNumber(1);
+const ADDRESSES: IpamSnapshot = {
+  localPeer: 1,
+  universe: { start: 0, end: 256 },
+  ring: { seeds: [1], entries: [] },
+  owned: [],
+  vote: null,
+  uid: '7',
+  reclaimAfterMs: null,
+};
+
+/** All that routers write, on hosts and on nodes of Kubernetes. */
+async function writeAll(dbPrefix: string): Promise<void> {
+  const modules = { log, random, clock: systemClock, complaints: newBoard() };
+  const state = new StateStore({ dbPrefix }, modules);
+  state.update({});
+  const workloads = new WorkloadStore({ dbPrefix, localPeer: NAME }, modules);
+  workloads.touch();
+  const password = utf8('sesame');
+  const members = new MembersStore({ dbPrefix, password, passwordFile: null }, modules);
+  members.open(NAME);
+  members.update();
+  for (const store of [state, workloads, members]) await store.flush();
+  const addresses = new IpamFileStore({ dbPrefix }, modules);
+  const { owned: _, ...head } = ADDRESSES;
+  await addresses.save({ head, holders: new Map(), snapshot: () => ADDRESSES });
+  await addresses.close();
+  const identity = { name: NAME, hostKey: new HostKey(random.bytes(32)) };
+  const secrets = { password: 'sesame', options: {} };
+  new JoinService({ dbPrefix, identity, secrets }, { ...modules, members: null }).issue({
+    validMs: 60_000,
+    uses: 1,
+  });
+  const host = new HostFiles({
+    dbPrefix,
+    log,
+    hostRoot: '/none',
+    pluginPath: '/none',
+    runFolder: '/none',
+    hairpin: false,
+    runtime: { plugins: '/none', configurations: '/none' },
+  });
+  await host.noteListed({ peer: '', record: '', cluster: null });
+  await host.noteBridgeAddresses([]);
+}
+
+test('whichever file is newer, the router refuses, and changes none', async (t) => {
+  const folder = mkdtempSync(join(tmpdir(), 'weave-newer-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  const dbPrefix = join(folder, 'weave');
+  await writeAll(dbPrefix);
+  expectFiles(dbPrefix, log);
+  // It would be moved away.
+  mkdirSync(dbPrefix + StateFile.fault);
+  const contents = (): string[] =>
+    readdirSync(folder).map((name) =>
+      name.endsWith(StateFile.fault) ? name : `${name} ${readFileSync(join(folder, name), 'hex')}`,
+    );
+  for (const kind of Object.keys(StateFile) as FileKind[]) {
+    if (kind in WITHOUT) continue;
+    const path = dbPrefix + StateFile[kind];
+    const text = readFileSync(path, 'utf8');
+    writeFileSync(path, text.replace(/"schema":\d+/, '"schema":1000'));
+    const before = contents();
+    assert.throws(() => expectFiles(dbPrefix, log), { code: 'state-newer' }, kind);
+    assert.deepEqual(contents(), before, kind);
+    writeFileSync(path, text);
+  }
+});

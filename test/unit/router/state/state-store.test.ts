@@ -1,0 +1,103 @@
+/** The state file: round trip, damaged files, file mode. */
+import assert from 'node:assert/strict';
+import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { dirname, join } from 'node:path';
+import { type TestContext, test } from 'node:test';
+import { type Logger, silentLogger } from '../../../../core/log.js';
+import { StateStore } from '../../../../router/state/state-store.js';
+import { newBoard } from '../../../support/board.js';
+
+function makeStore(
+  t: TestContext,
+  log: Logger = silentLogger,
+  complaints = newBoard(log),
+): StateStore {
+  const directory = mkdtempSync(join(tmpdir(), 'weave-state-'));
+  t.after(() => rmSync(directory, { recursive: true }));
+  return new StateStore({ dbPrefix: join(directory, 'deep/weave-') }, { log, complaints });
+}
+
+function reopen(store: StateStore, log: Logger = silentLogger): StateStore {
+  return new StateStore(
+    { dbPrefix: store.path.replace(/state\.json$/, '') },
+    { log, complaints: newBoard(log) },
+  );
+}
+
+test('starts empty, and restores what was stored', async (t) => {
+  const store = makeStore(t);
+  assert.deepEqual(store.load().targets, []);
+  store.update({ peerName: '82:00:00:00:00:01', targets: ['192.0.2.1', 'host2:6000'] });
+  store.update({ passedTests: ['x'] });
+  await store.flush();
+  const again = reopen(store).load();
+  assert.deepEqual(again, {
+    peerName: '82:00:00:00:00:01',
+    targets: ['192.0.2.1', 'host2:6000'],
+    neighbours: [],
+    givenTargets: [],
+    exposures: null,
+    rules: [],
+    routes: [],
+    range: null,
+    passedTests: ['x'],
+    memberNicknames: {},
+    lostName: null,
+    record: { events: [], hosts: {}, version: '', passwordId: '' },
+  });
+  assert.equal(statSync(store.path).mode & 0o777, 0o600);
+});
+
+test('invalid names and addresses of peers are left out with a warning', async (t) => {
+  const store = makeStore(t);
+  const good = { name: '82:00:00:00:00:02', address: '192.0.2.2:6783' };
+  store.update({
+    peerName: 'host1',
+    targets: ['192.0.2.2'],
+    neighbours: [{ ...good, name: 'host2' }, good, { ...good, address: 'nowhere' }],
+  });
+  await store.flush();
+  const warnings: unknown[] = [];
+  const log = { ...silentLogger, warn: (_: string, fields?: object) => warnings.push(fields) };
+  const { peerName, targets, neighbours } = reopen(store, log).load();
+  assert.deepEqual(
+    { peerName, targets, neighbours },
+    {
+      peerName: null,
+      targets: ['192.0.2.2'],
+      neighbours: [good],
+    },
+  );
+  assert.match(JSON.stringify(warnings), /host1.*host2.*nowhere/);
+});
+
+test('damaged files are reported and kept under another name', async (t) => {
+  const store = makeStore(t);
+  store.update({ targets: ['192.0.2.1'] });
+  await store.flush();
+  const good = readFileSync(store.path, 'utf8');
+  const damaged = [good.slice(0, 40), '', 'null', good.replace('192.0.2.1', '192.0.2.9'), '\0\0\0'];
+  for (const [index, text] of damaged.entries()) {
+    writeFileSync(store.path, text);
+    const errors: string[] = [];
+    const log = { ...silentLogger, error: (line: string) => errors.push(line) };
+    assert.deepEqual(reopen(store, log).load().targets, []);
+    assert.equal(errors.length, 1);
+    // One does not overwrite the other.
+    assert.equal(readFileSync(`${store.path}.damaged-${index + 1}`, 'utf8'), text);
+  }
+});
+
+test('what a full disk refuses is written later, and the status tells until then', async (t) => {
+  const board = newBoard();
+  const store = makeStore(t, silentLogger, board);
+  const folder = dirname(store.path);
+  writeFileSync(folder, 'in the place of the folder');
+  store.update({ targets: ['192.0.2.1'] });
+  await store.flush();
+  assert.match(board.all.join(), /they cannot be saved: .*ENOTDIR|EEXIST/);
+  rmSync(folder);
+  await store.flush();
+  assert.deepEqual([reopen(store).load().targets, board.all], [['192.0.2.1'], []]);
+});

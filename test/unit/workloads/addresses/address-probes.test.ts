@@ -1,0 +1,120 @@
+/**
+ * Asking the network who uses an address: what is sent, what counts, and a bridge that goes away.
+ */
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { type Ip, parseCidr, parseIp } from '../../../../core/ip.js';
+import { silentLogger } from '../../../../core/log.js';
+import type { Mac } from '../../../../core/mac.js';
+import type { ArpAnswer } from '../../../../sys/ethernet/arp-probe.js';
+import { AddressProbes, type ProbeSocket } from '../../../../workloads/addresses/address-probes.js';
+import { newBoard } from '../../../support/board.js';
+import { nextIp } from '../../../support/next-ip.js';
+
+const MAC = 0x0a0b0c0d0e0f as Mac;
+const FIRST = parseIp('10.32.0.1');
+const nextOf = (address: Ip) => (count: number) =>
+  Array.from({ length: count }, (_, i) => nextIp(address, 1 + i));
+
+function rig() {
+  const state = { asked: [] as Ip[], used: new Set<Ip>(), isBroken: false, opened: 0 };
+  const clock = { ms: 0 };
+  let answers: ArpAnswer[] = [];
+  const fail = (): void => {
+    if (state.isBroken) throw new Error('ENXIO');
+  };
+  const open = (): ProbeSocket => {
+    state.opened++;
+    return {
+      ask: (address) => {
+        fail();
+        state.asked.push(address);
+        if (state.used.has(address)) answers.push({ address, mac: MAC });
+      },
+      receive: () => {
+        fail();
+        return answers.splice(0);
+      },
+      close: () => {},
+    };
+  };
+  const warnings: string[] = [];
+  const complaints = newBoard({ ...silentLogger, warn: (text) => warnings.push(text) });
+  const probes = new AddressProbes('weave', {
+    host: { routes: { machineWith: (ip) => (ip === '192.0.2.7' ? 'this host on "eth0"' : null) } },
+    clock: { nowMs: () => clock.ms, wallMs: () => 0 },
+    complaints,
+    open,
+    sleep: async (ms) => {
+      clock.ms += ms;
+    },
+  });
+  const late = (answer: ArpAnswer): void => {
+    answers = [answer];
+    probes.collect();
+  };
+  return { state, clock, probes, warnings, late };
+}
+
+test('silence means free, and the next candidates are asked at the same time', async () => {
+  const { state, clock, probes } = rig();
+  const third = nextIp(FIRST, 2);
+  state.used.add(third);
+  assert.equal(await probes.whoUses(FIRST, nextOf(FIRST)), null);
+  assert.equal(state.asked.length, 5);
+  const beganMs = clock.ms;
+  const second = nextIp(FIRST, 1);
+  assert.equal(await probes.whoUses(second, nextOf(second)), null);
+  assert.equal(await probes.whoUses(third, nextOf(third)), MAC);
+  assert.ok(clock.ms === beganMs, 'without another wait');
+  // Later it counts no more.
+  state.used.clear();
+  clock.ms += 60_000;
+  assert.equal(await probes.whoUses(third), null);
+});
+
+test('many at once ask for more at once', async () => {
+  const { state, probes } = rig();
+  for (let count = 0; count < 200; count++) {
+    const address = nextIp(FIRST, count);
+    await probes.whoUses(address, nextOf(address));
+  }
+  assert.equal(new Set(state.asked).size, state.asked.length, 'each once');
+  assert.ok(state.asked.length < 400);
+});
+
+test('a late answer is told, one that is waited for is not', async () => {
+  const { state, probes, late } = rig();
+  const told: ArpAnswer[] = [];
+  probes.onLateAnswer = (answer) => told.push(answer);
+  state.used.add(FIRST);
+  assert.equal(await probes.whoUses(FIRST), MAC);
+  const second = nextIp(FIRST, 1);
+  assert.equal(await probes.whoUses(second), null);
+  assert.deepEqual(told, []);
+  late({ address: second, mac: MAC });
+  late({ address: nextIp(FIRST, 9), mac: MAC });
+  assert.deepEqual(told, [{ address: second, mac: MAC }], 'only what was asked');
+});
+
+test('a bridge that is gone keeps nobody from getting an address', async () => {
+  const { state, probes, warnings } = rig();
+  state.isBroken = true;
+  assert.equal(await probes.whoUses(FIRST), null);
+  assert.equal(await probes.whoUses(FIRST), null);
+  assert.equal(warnings.length, 1);
+  state.isBroken = false;
+  state.used.add(FIRST);
+  assert.equal(await probes.whoUses(FIRST), MAC);
+});
+
+test('nobody can ask for the address that a machine has outside of the overlay', async () => {
+  const { state, probes } = rig();
+  await assert.rejects(
+    probes.expectUnused(parseCidr('192.0.2.7/24')),
+    /^RequestError: 192\.0\.2\.7\/24 can't be used: it is the address of this host on "eth0"$/,
+  );
+  assert.deepEqual(state.asked, []);
+  await probes.expectUnused(parseCidr('192.0.2.8/24'));
+});

@@ -1,0 +1,132 @@
+/** Which addresses found on a host belong to its workloads when the router starts. */
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { formatCidr, parseCidr, parseIp } from '../../../../core/ip.js';
+import { formatIpv4, toCidr, toIpv4Cidr } from '../../../../core/ipv4.js';
+import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
+import type { Mac } from '../../../../core/mac.js';
+import type { IpamSnapshot } from '../../../../ipam/interfaces.js';
+import {
+  filedHolders,
+  findPreClaims,
+  findUsed,
+  type InspectedHost,
+} from '../../../../workloads/addresses/addresses-in-use.js';
+
+type Workload = readonly [ident: string, portName: string, cidrs: readonly string[]];
+
+/** @param pods what the ports of pods let through. */
+function host(
+  workloads: readonly Workload[],
+  pods: Readonly<Record<string, readonly string[]>> = {},
+): InspectedHost {
+  return {
+    bridgeState: () => Promise.resolve({ mac: 2 as Mac, mtu: 1376, cidrs: ['10.32.0.1/12'] }),
+    attachments: () =>
+      Promise.resolve(
+        workloads.map(([ident, portName, cidrs]) => ({
+          ident,
+          portName,
+          cidrs,
+          target: ident,
+          netnsPath: `/run/netns/${ident}`,
+          interfaceName: 'eth0',
+          mac: '02:00:00:00:00:01',
+          mtuBytes: 1376,
+          isUp: true,
+        })),
+      ),
+    portSecurity: {
+      addressesByPort: () =>
+        new Map(Object.entries(pods).map(([port, own]) => [port, own.map(parseIp)])),
+    },
+  };
+}
+
+const filedAs = (holders: Readonly<Record<string, string>>) =>
+  new Map(
+    Object.entries(holders).map(([address, ident]) => [
+      parseIp(address),
+      { ident, watched: false },
+    ]),
+  );
+
+const twins = new Ipv6Twins(parseCidr('fd00:1:2::/96'));
+
+async function claimed(
+  found: InspectedHost,
+  filed: Parameters<typeof findPreClaims>[1],
+): Promise<string[]> {
+  const { claims } = await findPreClaims(found, filed, twins);
+  return claims.slice(1).map(({ ident, cidr }) => `${ident} ${formatCidr(toCidr(cidr))}`);
+}
+
+test('a pod that gives itself addresses gets none of them at the next start', async () => {
+  const taken = Array.from({ length: 5000 }, (_, i) => `10.33.${i >> 8}.${i & 255}/12`);
+  const greedy = ['cni-1', 'vethwepl1', ['10.32.0.7/12', '10.32.0.8/12', ...taken]] as const;
+  const pods = { vethwepl1: ['10.32.0.7'] };
+  const filed = filedAs({ '10.32.0.7': 'cni:weave:1:eth0' });
+  assert.deepEqual(await claimed(host([greedy], pods), filed), ['cni:weave:1:eth0 10.32.0.7/12']);
+  // Also if nothing is stored any more.
+  assert.deepEqual(await claimed(host([greedy], pods), new Map()), ['cni-1 10.32.0.7/12']);
+});
+
+test('an address of an engine is not freed with its container, also if all else is lost', async () => {
+  const found = host([['c1', 'vethwepg1', ['10.32.0.7/12']]]);
+  const { claims } = await findPreClaims(found, filedHolders(null, ['10.32.0.7/12']), twins);
+  const leased = {
+    ident: '10.32.0.7',
+    cidr: toIpv4Cidr(parseCidr('10.32.0.7/12')),
+    watched: false,
+  };
+  assert.deepEqual(claims.slice(1), [leased]);
+  const owned = [{ ident: 'c1', watched: true, cidrs: [[leased.cidr.address, 12]] }];
+  const filed = filedHolders({ owned } as unknown as IpamSnapshot, ['10.32.0.7/12']);
+  assert.equal(
+    filed.get(formatIpv4(leased.cidr.address))?.ident,
+    'c1',
+    'the allocator knows better',
+  );
+});
+
+test('other workloads keep what they have, but not the whole range', async () => {
+  const many = Array.from({ length: 5000 }, (_, i) => `10.33.${i >> 8}.${i & 255}/12`);
+  const filed = filedAs({ '10.32.0.9': 'c1' });
+  const found = await claimed(host([['c1', 'vethwepl1', [...many, '10.32.0.9/12']]]), filed);
+  assert.equal(found.length, 256 + 1);
+  assert.equal(found.at(-1), 'c1 10.32.0.9/12');
+});
+
+test('an address that a workload has taken from another stays with its holder', async () => {
+  const workloads: Workload[] = [
+    ['c1', 'vethwepl1', ['10.32.0.7/12']],
+    ['c2', 'vethwepl2', ['10.32.0.8/12', '10.32.0.7/12']],
+  ];
+  const filed = filedAs({ '10.32.0.7': 'c1', '10.32.0.8': 'c2' });
+  const { claims, ports } = await findPreClaims(host(workloads), filed, twins);
+  assert.equal(claims.length, 3);
+  // Else c1 would count as ended together with c2.
+  assert.deepEqual(
+    [...ports],
+    [
+      ['c1', 'vethwepl1'],
+      ['c2', 'vethwepl2'],
+    ],
+  );
+  assert.equal(
+    formatCidr(toCidr(claims[1]?.cidr ?? toIpv4Cidr(parseCidr('0.0.0.0/0')))),
+    '10.32.0.7/12',
+  );
+});
+
+test('an IPv6 address counts as the IPv4 address that it contains, once', async () => {
+  const both = ['10.32.0.7/12', 'fd00:1:2::a20:7/108'];
+  const workloads: Workload[] = [
+    ['c1', 'vethwepl1', [...both, '2001:db8::a20:9/64']],
+    ['cni-2', 'vethwepl2', ['fd00:1:2::a20:8/108', 'fd00:1:2::a20:9/108']],
+  ];
+  const found = host(workloads, { vethwepl2: ['fd00:1:2::a20:8'] });
+  assert.deepEqual(await claimed(found, new Map()), ['c1 10.32.0.7/12', 'cni-2 10.32.0.8/12']);
+  assert.deepEqual((await findUsed(found, twins)).get('cni-2'), ['10.32.0.8', '10.32.0.9']);
+});

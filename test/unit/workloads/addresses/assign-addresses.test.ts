@@ -1,0 +1,48 @@
+/** Attaches and detaches of one workload at the same time. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { parseCidr } from '../../../../core/ip.js';
+import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
+import { silentLogger } from '../../../../core/log.js';
+import {
+  Addressing,
+  type AddressingModules,
+} from '../../../../workloads/addresses/assign-addresses.js';
+
+test('a workload that gets an address while it loses another one keeps its interface', async () => {
+  let present = ['10.2.1.1/24'];
+  let finish = (): void => {};
+  const addressing = new Addressing({
+    ipam: null,
+    host: { routes: { clashes: () => [] } },
+    probes: { expectUnused: async () => {} },
+    log: silentLogger,
+    twins: new Ipv6Twins(null),
+    workloads: {
+      expect: () => {},
+      identify: async () => ({ id: 'blue', portName: 'p1', addresses: present.map(parseCidr) }),
+    },
+    weaveAttach: {
+      attach: async (_target: string, cidrs: readonly string[]) => {
+        await new Promise<void>((resolve) => {
+          finish = resolve;
+        });
+        present = [...present, ...cidrs];
+        return cidrs;
+      },
+      detach: async (_target: string, cidrs: readonly string[]) => {
+        present = present.filter((cidr) => !cidrs.includes(cidr));
+        return cidrs;
+      },
+    },
+  } as unknown as AddressingModules);
+  const attaching = addressing.attach('blue', ['10.2.1.2/24'], { multicastRoute: false });
+  await new Promise(setImmediate);
+  const detaching = addressing.detach('blue', ['10.2.1.1/24']);
+  // By now the detach waits for its turn.
+  await new Promise(setImmediate);
+  finish();
+  await attaching;
+  assert.deepEqual(await detaching, { id: 'blue', cidrs: ['10.2.1.1/24'], isLast: false });
+  assert.deepEqual(present, ['10.2.1.2/24']);
+});

@@ -1,0 +1,54 @@
+/** When a host that gives its workloads other addresses may exchange data. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { parseCidr, toCidr } from '../../../../core/ipv4.js';
+import { silentLogger } from '../../../../core/log.js';
+import type { PeerName } from '../../../../core/peer-name.js';
+import type { Mesh } from '../../../../mesh/mesh.js';
+import { systemRandom } from '../../../../sys/random.js';
+import {
+  AddressService,
+  type AddressServiceModules,
+} from '../../../../workloads/addresses/address-service.js';
+import type { Renumbering } from '../../../../workloads/addresses/renumber.js';
+import { waitFor } from '../../../support/wait.js';
+
+test('no data flows until the last workload has its new address, also after another meeting', async () => {
+  const subnet = parseCidr('10.32.0.0/12');
+  const mesh = {
+    dataHold: () => null,
+    onPending: () => {},
+    topology: { peers: new Map() },
+    canReach: () => false,
+    isNameInDoubt: () => false,
+    isExcused: () => false,
+  } as unknown as Mesh;
+  const clock = { nowMs: () => 0, wallMs: () => 0 };
+  const modules = { mesh, clock, random: systemRandom, log: silentLogger };
+  const init = { mode: 'consensus', peers: 1 };
+  const config = {
+    universe: toCidr(subnet),
+    defaultSubnet: toCidr(subnet),
+    init,
+    reclaimAfterMs: null,
+  };
+  const service = new AddressService(
+    {
+      config: config as never,
+      localPeer: 1 as PeerName,
+      nickname: 'a',
+      dbPrefix: '/nowhere/',
+      keepSources: false,
+    },
+    { ...modules, probes: {}, hostModules: {} } as unknown as AddressServiceModules,
+  );
+  let finish = (): void => {};
+  const replace = (): Promise<void> => new Promise((resolve) => (finish = resolve));
+  await service.renumberWith({ replace, recent: [] } as unknown as Renumbering);
+  const stray = { ident: 'blue', cidr: parseCidr('10.32.0.5/12'), owner: 2 as PeerName };
+  service.runner.onArrived([stray]);
+  service.runner.onArrived([]);
+  assert.notEqual(mesh.dataHold(), null);
+  finish();
+  await waitFor('data', 1000, () => mesh.dataHold() === null, 1);
+});

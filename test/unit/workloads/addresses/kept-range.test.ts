@@ -1,0 +1,25 @@
+/** Settings with another range wait while workloads have addresses of the present one. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { formatCidr, parseCidr } from '../../../../core/ip.js';
+import { defaultIpv6Range } from '../../../../core/ipv6-twins.js';
+import { withKeptRange } from '../../../../workloads/addresses/kept-range.js';
+import type { IpamConfig } from '../../../../workloads/addresses/options.js';
+
+test('the range that is in use stays in force, with its IPv6 addresses', () => {
+  const universe = parseCidr('10.50.0.0/16');
+  const given = { universe, defaultSubnet: universe, ipv6Range: defaultIpv6Range(universe) };
+  const kept = { universe: '10.36.0.0/16', defaultSubnet: '10.36.0.0/16', isUsed: true };
+  const { ipam, fault } = withKeptRange(given as IpamConfig, kept);
+  assert.ok(ipam !== null);
+  assert.deepEqual(
+    [ipam.universe, ipam.defaultSubnet].map(formatCidr),
+    Array(2).fill('10.36.0.0/16'),
+  );
+  assert.deepEqual(ipam.ipv6Range, defaultIpv6Range(ipam.universe));
+  assert.match(
+    fault ?? '',
+    /^ipalloc-range 10\.50\.0\.0\/16 is not in force: .* 'weave reset' on all/,
+  );
+  assert.equal(withKeptRange(given as IpamConfig, { ...kept, isUsed: false }).ipam, given);
+});

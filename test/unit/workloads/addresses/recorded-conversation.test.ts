@@ -1,0 +1,88 @@
+/** Replays recorded requests about addresses to the original, with a real allocator. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { systemClock } from '../../../../core/clock.js';
+import { RequestError } from '../../../../core/errors.js';
+import { parseCidr, toCidr } from '../../../../core/ipv4.js';
+import { silentLogger } from '../../../../core/log.js';
+import { parsePeerName } from '../../../../core/peer-name.js';
+import { Allocator } from '../../../../ipam/allocator.js';
+import { IpamRunner } from '../../../../ipam/io/runner.js';
+import { readClocks } from '../../../../ipam/io/standstill.js';
+import { answerApi } from '../../../../router/http/answer-requests.js';
+import { ApiCounters } from '../../../../router/http/counters.js';
+import { controlRoutes } from '../../../../router/http/routes.js';
+import { systemRandom } from '../../../../sys/random.js';
+import { FakeControl } from '../../../support/fakes/control.js';
+import { inject } from '../../../support/inject.js';
+import { loadVectors } from '../../../support/vectors.js';
+
+interface Call {
+  readonly method: string;
+  readonly path: string;
+  readonly status: number;
+  readonly body: string;
+}
+
+/** Alone in the mesh, like the router that was recorded. */
+function lonelyRunner(): IpamRunner {
+  const self = { name: parsePeerName('82:00:00:00:00:01'), nickname: 'host1' };
+  const range = parseCidr('10.32.0.0/12');
+  const machine = new Allocator(
+    {
+      localPeer: self.name,
+      nickname: self.nickname,
+      uid: 1n,
+      universe: range,
+      defaultSubnet: range,
+      reclaimAfterMs: null,
+      init: { mode: 'consensus', peers: null },
+    },
+    {
+      random: systemRandom,
+      mesh: {
+        peers: () => [self],
+        uidOf: () => 1n,
+        isReachable: (peer) => peer === self.name,
+        targetCount: () => 0,
+        isCloned: () => false,
+        isExcused: () => false,
+        admitsOriginals: () => true,
+      },
+    },
+  );
+  const store = { load: () => null, save: async () => {}, setAside: () => {} };
+  const runner = new IpamRunner({
+    machine,
+    store,
+    clock: systemClock,
+    log: silentLogger,
+    readClocks,
+  });
+  runner.start(null, [], { unicast: () => false, broadcast: () => {}, neighbours: () => {} });
+  return runner;
+}
+
+test('responses to recorded requests about addresses are those of the original', async (t) => {
+  const control = new FakeControl();
+  const runner = lonelyRunner();
+  t.after(() => runner.stop());
+  const expectRunning = async (ident: string): Promise<void> => {
+    throw new RequestError('ipam-cancelled', `${ident} is not running`);
+  };
+  const defaultSubnet = toCidr(parseCidr('10.32.0.0/12'));
+  const ipam = { defaultSubnet, keepsSources: false, runner, expectRunning };
+  const routes = controlRoutes(Object.assign(control, { ipam }));
+  const app = answerApi(routes, {}, { counters: new ApiCounters(), log: silentLogger });
+  const { calls } = loadVectors<{ calls: Call[] }>('http-api-calls.json');
+  const ours = calls.filter(({ path }) => /^\/(ip|ipinfo|ring|peer)(\/|$)/.test(path));
+  assert.ok(ours.length >= 29);
+  for (const { method, path, status, body } of ours) {
+    // Of two equal calls the recording has the second: the first one freed what was there.
+    if (method === 'DELETE' && /not found for|no addresses for/.test(body)) {
+      assert.equal((await inject(app, { method, url: path })).status, 204, path);
+    }
+    const answer = await inject(app, { method, url: path });
+    assert.deepEqual([answer.status, answer.body], [status, body], `${method} ${path}`);
+  }
+});

@@ -1,0 +1,158 @@
+/** What becomes of each kind of workload whose address belongs to another host. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { type Ip, parseIp, parseCidr as parseIpv6 } from '../../../../core/ip.js';
+import { parseCidr } from '../../../../core/ipv4.js';
+import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
+import { silentLogger } from '../../../../core/log.js';
+import type { PeerName } from '../../../../core/peer-name.js';
+import type { Attachment } from '../../../../host/linux/link-state.js';
+import { EXPOSE_IDENT } from '../../../../ipam/interfaces.js';
+import {
+  formatRenumbered,
+  Renumbering,
+  type RenumberModules,
+} from '../../../../workloads/addresses/renumber.js';
+import { NO_WISH } from '../../../../workloads/registry/workload-book.js';
+
+const CONTAINER = 'c'.repeat(64);
+
+interface Case {
+  readonly ident: string;
+  readonly attachment?: Partial<Attachment>;
+  readonly isExposed?: boolean;
+  readonly isTaken?: boolean;
+  readonly byEngine?: string;
+  readonly fails?: boolean;
+  /** Workloads like this one; 1 unless given. */
+  readonly count?: number;
+}
+
+async function replace(given: Case) {
+  const cidr = parseCidr('10.32.0.5/12');
+  const done: string[] = [];
+  const note = (text: string): void => void done.push(text);
+  const answer = (): readonly string[] => {
+    if (given.fails === true) throw new Error('no free address');
+    return ['10.40.0.3/12'];
+  };
+  const attachment = { ident: given.ident, target: 'blue', cidrs: ['10.32.0.5/12'] };
+  const modules: RenumberModules = {
+    control: {
+      attach: async (target, addresses, { names }) => {
+        note(`attach ${target} ${addresses.join(' ')} ${names === null ? 'nameless' : ''}`.trim());
+        return answer();
+      },
+      detach: async (target, addresses) => {
+        note(`detach ${target} ${addresses.join(' ')}`);
+        return addresses;
+      },
+      expose: async (addresses, { masquerade }) => {
+        note(`expose ${addresses.join(' ')} ${masquerade}`);
+        return answer();
+      },
+      hide: async (addresses) => {
+        note(`hide ${addresses.join(' ')}`);
+        return { addresses };
+      },
+    },
+    host: {
+      attachments: async () =>
+        given.attachment === undefined
+          ? []
+          : [{ ...attachment, ...given.attachment } as unknown as Attachment],
+      exposures: () => [
+        { cidr: '10.32.0.1/12', masquerade: true, automatic: false },
+        ...(given.isExposed === true
+          ? [{ cidr: '10.32.0.5/12', masquerade: false, automatic: true }]
+          : []),
+      ],
+    },
+    engines: { names: async () => new Map([[CONTAINER, 'web']]) },
+    runner: {
+      holderOf: () => given.ident,
+      free: async (ident, address: Ip) => note(`free ${ident.slice(0, 5)} ${address}`),
+    },
+    docker: { renumber: async () => given.byEngine ?? null },
+    book: {
+      wishOf: (id) => (id === CONTAINER ? { ...NO_WISH, nameless: ['10.32.0.5/12'] } : null),
+    },
+    names: { follow: (before, after) => note(`follow ${before} ${after}`) },
+    cni: { discard: async (ident) => note(`discard ${ident}`) },
+    twins: new Ipv6Twins(parseIpv6('fd00::/96')),
+    nowMs: () => 0,
+    log: silentLogger,
+  };
+  const renumbering = new Renumbering(modules);
+  const { ident, count = 1 } = given;
+  const taken = new Set(given.isTaken === false ? [] : [parseIp('10.32.0.5')]);
+  await renumbering.replace(Array(count).fill({ ident, cidr, owner: 7 as PeerName }), taken);
+  return { done, said: renumbering.recent.map(formatRenumbered) };
+}
+
+test('an attached workload: first the new address and its names, then the old one goes', async () => {
+  const { done, said } = await replace({ ident: 'blue', attachment: {} });
+  assert.deepEqual(done, [
+    'free blue 10.32.0.5',
+    'attach blue net:10.32.0.0/12',
+    'follow 10.32.0.5/12 10.40.0.3/12',
+    'detach blue 10.32.0.5/12',
+  ]);
+  assert.deepEqual(said, ['blue: 10.32.0.5 -> 10.40.0.3']);
+});
+
+test('containers: attached as before, or by their engine', async () => {
+  const attached = await replace({ ident: CONTAINER, attachment: {} });
+  assert.equal(attached.done[1], 'attach blue net:10.32.0.0/12 nameless');
+  assert.deepEqual(attached.said, ['web: 10.32.0.5 -> 10.40.0.3']);
+  const attachment = { ident: CONTAINER };
+  const onNetwork = await replace({ ident: '10.32.0.5', attachment, byEngine: '10.40.0.9/12' });
+  assert.deepEqual(onNetwork, { done: [], said: ['web: 10.32.0.5 -> 10.40.0.9'] });
+});
+
+test('the host itself keeps its settings', async () => {
+  const { done, said } = await replace({ ident: EXPOSE_IDENT, isExposed: true });
+  assert.deepEqual(done, [
+    'free weave 10.32.0.5',
+    'expose net:10.32.0.0/12 false',
+    'follow 10.32.0.5/12 10.40.0.3/12',
+    'hide 10.32.0.5/12',
+  ]);
+  assert.deepEqual(said, ['this host: 10.32.0.5 -> 10.40.0.3']);
+});
+
+test('a pod is cut off only if somebody else has its address for certain', async () => {
+  const pod = { ident: 'cni:weave:0123456789abcdef:eth0', attachment: {} };
+  assert.deepEqual((await replace({ ...pod, isTaken: false })).done, []);
+  const { done, said } = await replace(pod);
+  assert.deepEqual(done, [`discard ${pod.ident}`]);
+  assert.match(said.join(), /^pod 0123456789ab: 10\.32\.0\.5 -> none/);
+});
+
+test('without another address the old one goes all the same, and that is said', async () => {
+  const { done, said } = await replace({ ident: 'blue', attachment: {}, fails: true });
+  assert.equal(done.at(-1), 'detach blue 10.32.0.5/12');
+  assert.match(said.join(), /^blue: 10\.32\.0\.5 -> none/);
+  assert.deepEqual(await replace({ ident: 'elsewhere' }), { done: [], said: [] });
+});
+
+test('where no address is free, the host is not cut off for half a minute per workload', async (t) => {
+  const limits: number[] = [];
+  t.mock.method(AbortSignal, 'timeout', (limitMs: number) => {
+    limits.push(limitMs);
+    return AbortSignal.abort();
+  });
+  await replace({ ident: 'blue', attachment: {}, fails: true, count: 3 });
+  assert.deepEqual(limits, [30_000, 1_000, 1_000]);
+});
+
+test('a workload with IPv6 alone gets IPv6 alone again', async () => {
+  const attachment = { cidrs: ['10.2.1.7/24', 'fd00::a02:107/120', 'fd00::a20:5/108'] };
+  const { done } = await replace({ ident: 'blue', attachment });
+  assert.deepEqual(done, [
+    'free blue 10.32.0.5',
+    'attach blue net:fd00::a20:0/108',
+    'follow fd00::a20:5/108 10.40.0.3/12',
+    'detach blue fd00::a20:5/108',
+  ]);
+});

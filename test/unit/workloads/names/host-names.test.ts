@@ -1,0 +1,133 @@
+/** Names of hosts: from the nickname, and never one for two of them. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { HOST_IDENT } from '../../../../api/workloads.js';
+import { silentLogger } from '../../../../core/log.js';
+import type { PeerName } from '../../../../core/peer-name.js';
+import { Names } from '../../../../dns/names.js';
+import { parseAddress } from '../../../../dns/record-data.js';
+import { HostNames, hostLabel } from '../../../../workloads/names/host-names.js';
+
+const DOMAIN = 'weave.local.';
+
+/** Hosts whose tables are equal after `tell`. */
+class Mesh {
+  readonly #tables: Names[] = [];
+
+  host(peer: number, nickname: string, former: string | null = null) {
+    const names = new Names(
+      { localPeer: peer as PeerName, domain: DOMAIN },
+      { clock: { nowMs: () => 0, wallMs: () => 1.7e12 }, isKnownPeer: () => true, warn: () => {} },
+    );
+    this.#tables.push(names);
+    const host = { nickname, addresses: [`10.32.0.${peer}`], knowsOthers: true };
+    const own = new HostNames(peer as PeerName, {
+      names,
+      log: silentLogger,
+      addresses: () => host.addresses,
+      nickname: () => host.nickname,
+      knowsOthers: () => host.knowsOthers,
+    });
+    if (former !== null) own.restore(former);
+    return Object.assign(host, {
+      names,
+      check: () => own.check(),
+      name: () => own.list().find((one) => one.peer === peer)?.hostname ?? null,
+      list: () => own.list().map(({ hostname, address }) => `${hostname} ${address}`),
+    });
+  }
+
+  tell(): void {
+    for (const from of this.#tables) {
+      for (const to of this.#tables) to.table.merge([...from.table.all()]);
+    }
+  }
+}
+
+test('a nickname becomes a label', () => {
+  const labels = ['p1', 'Web_1.fra.example.com', 'ip-10-0-0-1.ec2.internal', 'Mein Rechner!', '…'];
+  const expected = ['p1', 'web-1', 'ip-10-0-0-1', 'mein-rechner', null];
+  assert.deepEqual(labels.map(hostLabel), expected);
+});
+
+test('a host that is called otherwise has only its new name', () => {
+  const host = new Mesh().host(1, 'debian');
+  host.check();
+  host.nickname = 'db1';
+  host.check();
+  assert.deepEqual(host.list(), ['db1.weave.local. 10.32.0.1']);
+});
+
+test('a newcomer with the nickname of another host gets a name of its own, and keeps it', () => {
+  const mesh = new Mesh();
+  const old = mesh.host(9, 'debian');
+  old.check();
+  assert.equal(old.name(), 'debian.weave.local.');
+  const newcomer = mesh.host(2, 'debian');
+  newcomer.knowsOthers = false;
+  newcomer.check();
+  assert.equal(newcomer.name(), null, 'until it knows the others');
+  newcomer.knowsOthers = true;
+  mesh.tell();
+  newcomer.check();
+  assert.equal(newcomer.name(), 'debian-0002.weave.local.');
+  mesh.tell();
+  old.check();
+  assert.deepEqual(old.list(), [
+    'debian-0002.weave.local. 10.32.0.2',
+    'debian.weave.local. 10.32.0.9',
+  ]);
+  // Started anew while the other one is off.
+  const again = new Mesh().host(2, 'debian', 'debian-0002.weave.local.');
+  again.check();
+  assert.equal(again.name(), 'debian-0002.weave.local.');
+});
+
+test('a name that would be more than a name in /etc/hosts is left out', () => {
+  const mesh = new Mesh();
+  const [honest, hostile] = [mesh.host(1, 'p1'), mesh.host(2, 'p2')];
+  honest.check();
+  for (const label of ['a\nfe80::1\tlocalhost\t#', 'a localhost', 'www.bank', '']) {
+    hostile.names.register(`${label}.${DOMAIN}`, HOST_IDENT, parseAddress('10.32.0.2'));
+  }
+  mesh.tell();
+  assert.deepEqual(honest.list(), ['p1.weave.local. 10.32.0.1']);
+});
+
+test('of two hosts that meet with one name, one gets another', () => {
+  const mesh = new Mesh();
+  const hosts = [mesh.host(1, 'debian'), mesh.host(2, 'debian')];
+  for (const host of hosts) host.check();
+  mesh.tell();
+  for (const host of hosts) host.check();
+  const names = hosts.map((host) => host.name());
+  assert.deepEqual(names, ['debian.weave.local.', 'debian-0002.weave.local.']);
+});
+
+test('the name goes with the address, and yields to a workload that has it', () => {
+  const host = new Mesh().host(1, 'web');
+  host.check();
+  host.addresses = ['10.32.0.7'];
+  host.check();
+  assert.deepEqual(host.list(), ['web.weave.local. 10.32.0.7']);
+  host.names.register('web.weave.local.', 'container', { type: 'A', data: '10.32.0.8' });
+  host.check();
+  assert.equal(host.name(), 'web-0001.weave.local.');
+  host.addresses = [];
+  host.check();
+  assert.deepEqual(host.list(), []);
+});
+
+test('a host with addresses of both families has one name for them', () => {
+  const host = new Mesh().host(1, 'p1');
+  const records = (): string[] =>
+    host.names.own().map(({ hostname, type, data }) => `${hostname} ${type} ${data}`);
+  host.check();
+  host.addresses = ['10.32.0.1', 'fd00::a20:1'];
+  host.check();
+  assert.deepEqual(records(), ['p1.weave.local. A 10.32.0.1', 'p1.weave.local. AAAA fd00::a20:1']);
+  assert.deepEqual(host.list(), ['p1.weave.local. 10.32.0.1']);
+  host.addresses = ['10.32.0.7', 'fd00::a20:7'];
+  host.check();
+  assert.deepEqual(records(), ['p1.weave.local. A 10.32.0.7', 'p1.weave.local. AAAA fd00::a20:7']);
+});

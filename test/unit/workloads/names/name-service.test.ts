@@ -1,0 +1,51 @@
+/** The name service learns of workloads without looking at all others each time. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
+import { silentLogger } from '../../../../core/log.js';
+import type { PeerName } from '../../../../core/peer-name.js';
+import { NameService, type NameServiceModules } from '../../../../workloads/names/name-service.js';
+
+test('to attach a workload does not list the others', async () => {
+  let lists = 0;
+  const host = {
+    attachments: async () => {
+      lists += 1;
+      return [];
+    },
+    bridgeState: async () => ({ cidrs: [] }),
+  };
+  const clock = { nowMs: () => 0, wallMs: () => 0 };
+  const workloads = { book: { wishOf: () => null } };
+  const workloadStore = { touch: () => {} };
+  const hostModules = { twins: new Ipv6Twins(null) };
+  const given = { host, hostModules, workloads, workloadStore, clock, log: silentLogger };
+  const modules = given as unknown as NameServiceModules;
+  const service = new NameService(
+    {
+      config: {
+        domain: 'weave.local.',
+        listen: { host: null, port: 53, clientPort: 53 },
+        ttlSeconds: 1,
+        upstreamTimeoutMs: 1000,
+        resolvConfPath: null,
+        allowed: [],
+        naming: { label: null, match: /(.*)/g, replacement: '$1' },
+      },
+      localPeer: 1 as PeerName,
+      bridge: 'weave',
+      range: null,
+      engineSockets: [],
+      dockerBridges: [],
+      namesHost: false,
+      hostsRoot: null,
+    },
+    modules,
+  );
+  for (let n = 1; n <= 9; n++) {
+    await service.workloadAttached(`c${n}`, [`10.2.1.${n}/24`], [`web${n}.weave.local`]);
+  }
+  await service.stop();
+  assert.equal(service.list().length, 9);
+  assert.equal(lists, 0);
+});

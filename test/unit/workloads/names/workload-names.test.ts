@@ -1,0 +1,117 @@
+/** DNS names of workloads and containers: derivation, registration, removal. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { ContainerInfo } from '../../../../core/containers.js';
+import { parseCidr } from '../../../../core/ip.js';
+import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
+import { silentLogger } from '../../../../core/log.js';
+import { containerFqdn } from '../../../../workloads/names/container-name.js';
+import type { ContainerNaming } from '../../../../workloads/names/options.js';
+import { WorkloadNames } from '../../../../workloads/names/workload-names.js';
+import { NO_WISH, type Wish } from '../../../../workloads/registry/workload-book.js';
+import { NamesRig } from '../../dns/entries.js';
+
+const PLAIN: ContainerNaming = { label: null, match: /(.*)/g, replacement: '$1' };
+const ID = 'ab'.repeat(32);
+
+const container = (changed: Partial<ContainerInfo> = {}): ContainerInfo => ({
+  id: ID,
+  isRunning: true,
+  name: 'web',
+  hostname: ID.slice(0, 12),
+  domainname: '',
+  labels: {},
+  ...changed,
+});
+
+test('the name is the full host name, a label, the host name or the container name', () => {
+  const named = (changed: Partial<ContainerInfo>, naming = PLAIN) =>
+    containerFqdn(container(changed), naming, 'weave.local.');
+  assert.equal(named({}), 'web.weave.local.');
+  // As with --net=container:OTHER.
+  assert.equal(named({ hostname: '0123456789ab' }), 'web.weave.local.');
+  assert.equal(named({ hostname: 'h' }), 'h.weave.local.');
+  assert.equal(named({ hostname: 'h', domainname: 'foo.bar' }), 'h.foo.bar.');
+  assert.equal(named({ hostname: 'h.foo.bar' }), 'h.foo.bar.');
+  const label = { ...PLAIN, label: 'app' };
+  assert.equal(named({ labels: { app: 'shop' }, hostname: 'h' }, label), 'shop.weave.local.');
+  assert.equal(named({ hostname: 'h' }, label), 'h.weave.local.');
+  const rewritten = { ...PLAIN, match: /^aws-(\d+)-(.*)$/g, replacement: `my-\${2}-$1` };
+  assert.equal(named({ name: 'aws-12-foo' }, rewritten), 'my-foo-12.weave.local.');
+  assert.equal(named({ name: 'other' }, rewritten), 'other.weave.local.');
+  assert.equal(named({ name: 'a'.repeat(53) }), null, 'longer than a host name may be');
+  assert.equal(named({ name: 'no name' }), null);
+});
+
+function rig() {
+  const names = new NamesRig();
+  const engine = new Map<string, ContainerInfo>();
+  const state = { wish: null as Wish | null };
+  const workloads = new WorkloadNames(PLAIN, {
+    names: names.names,
+    inspect: async (target) => {
+      if (target === 'broken') throw new Error('the engine is gone');
+      return engine.get(target) ?? null;
+    },
+    book: { wishOf: () => state.wish },
+    twins: new Ipv6Twins(parseCidr('fd00::/96')),
+    log: silentLogger,
+  });
+  const live = (): string[] =>
+    names
+      .live()
+      .map(({ hostname, data }) => `${hostname} ${data}`)
+      .sort();
+  return { engine, workloads, live, names: names.names, state };
+}
+
+test('names given at attach are completed, and removed with their address', async () => {
+  const { workloads, live } = rig();
+  await workloads.attached('broken', ['10.1.0.1/24', '10.2.0.1/24'], ['web.', 'x.example.']);
+  assert.deepEqual(live(), ['web.weave.local. 10.1.0.1', 'web.weave.local. 10.2.0.1']);
+  workloads.detached('broken', ['10.1.0.1/24']);
+  assert.deepEqual(live(), ['web.weave.local. 10.2.0.1']);
+});
+
+test('a container has its own name, unless it has ended', async () => {
+  const { engine, workloads, live } = rig();
+  engine.set(ID, container());
+  await workloads.attached(ID, ['10.1.0.1/24'], []);
+  assert.deepEqual(live(), ['web.weave.local. 10.1.0.1']);
+  engine.set(ID, container({ isRunning: false }));
+  assert.equal(await workloads.nameOf(ID), null);
+});
+
+test('a container attached without names has none for these addresses', async () => {
+  const { engine, workloads, live, names, state } = rig();
+  engine.set(ID, container());
+  // Its engine may have been listed before the call for it was at its end.
+  await workloads.attached(ID, ['10.1.0.1/24'], []);
+  state.wish = { ...NO_WISH, nameless: ['10.1.0.1/24'] };
+  await workloads.attached(ID, ['10.1.0.1/24'], []);
+  assert.deepEqual(live(), []);
+  await workloads.attached(ID, ['10.1.0.1/24', '10.2.0.1/24'], []);
+  names.register('db.weave.local.', ID, { type: 'A', data: '10.1.0.1' });
+  const named = ['db.weave.local. 10.1.0.1', 'web.weave.local. 10.2.0.1'];
+  assert.deepEqual(live(), named, 'by hand, and for another network');
+});
+
+test('a renamed container keeps only the names that it has for another reason', async () => {
+  const { engine, workloads, live, names } = rig();
+  const cidrs = ['10.1.0.1/24'];
+  const rename = async (before: string, name: string, given: string[], hostname?: string) => {
+    engine.set(ID, container({ name, ...(hostname === undefined ? {} : { hostname }) }));
+    const former = { container: before, given: [`${before}.`] };
+    await workloads.attached(ID, cidrs, given, former);
+  };
+  engine.set(ID, container());
+  await workloads.attached(ID, cidrs, ['web.', 'shop.']);
+  names.register('web.weave.local.', ID, { type: 'A', data: '10.1.0.99' });
+  await rename('web', 'old', ['old.', 'shop.']);
+  const added = 'web.weave.local. 10.1.0.99';
+  assert.deepEqual(live(), ['old.weave.local. 10.1.0.1', 'shop.weave.local. 10.1.0.1', added]);
+  await rename('old', 'new', ['new.', 'shop.', 'OLD.']);
+  assert.ok(live().includes('old.weave.local. 10.1.0.1'), 'an alias');
+  await rename('new', 'next', ['next.'], 'new');
+  assert.ok(live().includes('new.weave.local. 10.1.0.1'), 'the host name');
+});

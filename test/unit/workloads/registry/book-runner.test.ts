@@ -1,0 +1,108 @@
+/** The book's decisions are carried out, and its listeners told, also if one of them fails. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { silentLogger } from '../../../../core/log.js';
+import { BookRunner, type BookRunnerModules } from '../../../../workloads/registry/book-runner.js';
+import { NO_WISH } from '../../../../workloads/registry/workload-book.js';
+import { newBoard } from '../../../support/board.js';
+
+const ID = 'ab'.repeat(32);
+
+function rig(first: readonly string[] | null) {
+  const complaints = newBoard();
+  const state = { ports: first, interfaces: ['a'], nowMs: 0, saves: 0 };
+  const modules = {
+    workloadStore: { loaded: { workloads: [] }, keep: () => {}, touch: () => void state.saves++ },
+    host: { interfaceNames: async () => new Set(state.interfaces), attachments: async () => [] },
+    namespaceExists: () => false,
+    clock: { nowMs: () => state.nowMs, wallMs: () => 0 },
+    log: silentLogger,
+    complaints,
+    ports: () => state.ports,
+  } as unknown as BookRunnerModules;
+  return {
+    state,
+    complaints,
+    workloads: new BookRunner({ bridge: 'weave', engineSockets: [] }, modules),
+  };
+}
+
+test('listeners are told once of a change of ports; one that failed is told again', async () => {
+  const { state, workloads } = rig(['a']);
+  const calls: string[] = [];
+  let fails = true;
+  workloads.subscribe({
+    handlePortsChanged: async () => {
+      calls.push('changed');
+      if (fails) throw new Error('not now');
+    },
+  });
+  await workloads.check();
+  state.ports = null;
+  await workloads.check();
+  assert.deepEqual(calls, [], 'a bridge that is missing for a short time is no change');
+  state.ports = ['a', 'b'];
+  await assert.rejects(workloads.check(), /not now/);
+  fails = false;
+  await workloads.check();
+  await workloads.check();
+  assert.deepEqual(calls, ['changed', 'changed']);
+});
+
+test('an engine that was reached is told to all, also if one of them fails', async () => {
+  const { workloads } = rig([]);
+  let told = 0;
+  const handleContainersListed = async (): Promise<void> => {
+    told += 1;
+    throw new Error('not now');
+  };
+  for (let i = 0; i < 2; i++) workloads.subscribe({ handleContainersListed });
+  await workloads.handleListed();
+  assert.equal(told, 2);
+});
+
+test('a workload whose port has gone loses names, requests and addresses', async () => {
+  const { state, workloads } = rig(['a']);
+  const calls: string[] = [];
+  workloads.use({
+    names: {
+      remove: ({ containerId }) => {
+        calls.push(`names of ${containerId}`);
+        return [];
+      },
+    },
+    addresses: {
+      cancelOf: (id) => void calls.push(`requests of ${id}`),
+      workloadGone: (id) => void calls.push(`addresses of ${id}`),
+      holderOf: () => null,
+    },
+  });
+  workloads.expect('blue', 'a');
+  state.ports = [];
+  state.interfaces = [];
+  await workloads.check();
+  assert.deepEqual(calls, ['names of blue', 'requests of blue']);
+  state.nowMs = 31_000;
+  await workloads.check();
+  assert.deepEqual(calls.slice(2), ['addresses of blue']);
+});
+
+test('whoever starts a container can wait until it is attached again', async () => {
+  const { workloads, complaints } = rig([]);
+  const calls: string[] = [];
+  workloads.wish(ID, { ...NO_WISH, cidrs: ['10.36.0.1/16'] });
+  await workloads.restarted(ID);
+  assert.deepEqual(complaints.all, [], 'the router is still starting');
+  workloads.use({
+    attach: async (_id, addresses) => {
+      calls.push(addresses.join(' '));
+      if (addresses[0] === '10.36.0.1/16') {
+        throw Object.assign(new Error('taken'), { code: 'ipam-not-free' });
+      }
+      return ['10.36.0.9/16'];
+    },
+  });
+  await workloads.restarted(ID);
+  assert.deepEqual(calls, ['10.36.0.1/16', 'net:10.36.0.0/16']);
+  assert.deepEqual(workloads.book.wishOf(ID)?.cidrs, ['10.36.0.9/16']);
+});

@@ -1,0 +1,98 @@
+/** Whose interface it is, from the links of both namespaces; and turns of the event loop. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { silentLogger } from '../../../../core/log.js';
+import type { NetnsHandle } from '../../../../host/linux/host-modules.js';
+import { podPortName, workloadPortName } from '../../../../host/linux/interface-names.js';
+import type { LinkState } from '../../../../host/linux/link-state.js';
+import { Connector, type ConnectorModules } from '../../../../workloads/registry/connect.js';
+import { link } from '../../host/linux/links.js';
+
+const handle = (inode: number): NetnsHandle => ({ path: null, inode, close: () => {} });
+const [HOST, WORKLOAD] = [handle(1), handle(4026532177)];
+
+function connector(inside: LinkState | null, port: LinkState | null): Connector {
+  const modules = {
+    ip: {
+      link: (netns: NetnsHandle, which: string | number) => {
+        if (netns === HOST) return port !== null && which === port.index ? port : null;
+        return inside?.name === which ? inside : null;
+      },
+    },
+    netns: { host: HOST, idOf: () => 1 },
+    log: silentLogger,
+  };
+  return new Connector('weave', modules as unknown as ConnectorModules);
+}
+
+const veth = (fields: Partial<LinkState>): LinkState => link({ kind: 'veth', ...fields });
+const inner = veth({ name: 'ethwe', index: 2, peerIndex: 9, peerNetnsId: 0 });
+const portWith = (fields: Partial<LinkState> = {}): LinkState => {
+  const name = workloadPortName(WORKLOAD.inode);
+  return veth({ name, index: 9, peerIndex: 2, peerNetnsId: 1, ...fields });
+};
+
+test('an interface is recognised by its bridge or by the name of its port', () => {
+  const find = (port: LinkState | null, inside: LinkState | null = inner, alias = 'c1') =>
+    connector(inside, port).find(WORKLOAD, 'ethwe', alias)?.port.name ?? null;
+  assert.equal(find(portWith()), workloadPortName(WORKLOAD.inode));
+  const original = portWith({ name: 'vethwepl4711', master: 'weave' });
+  assert.equal(find(original), 'vethwepl4711');
+  assert.equal(find(null, null), null);
+  assert.equal(find(null), null);
+  for (const fields of [
+    { name: 'veth7' },
+    { master: 'docker0' },
+    { peerIndex: 3 },
+    // The same two numbers, but another namespace.
+    { peerNetnsId: 2, master: 'weave' },
+    { peerNetnsId: null, peerName: 'here' },
+  ]) {
+    assert.equal(find(portWith(fields)), null, JSON.stringify(fields));
+  }
+  assert.equal(find(portWith(), { ...inner, kind: 'dummy', peerIndex: null }), null);
+});
+
+test('a pod keeps its interface to itself, whatever its alias says, and others share theirs', () => {
+  const pod = 'cni:net:c1:ethwe';
+  const find = (port: Partial<LinkState>, alias: string) =>
+    connector(inner, portWith({ master: 'weave', ...port })).find(WORKLOAD, 'ethwe', alias) !==
+    null;
+  for (const alias of [pod, '', 'uplink of c1']) {
+    const port = { name: podPortName(pod), alias };
+    assert.equal(find(port, pod), true, alias);
+    assert.equal(find(port, 'cni:other:c1:ethwe'), false, alias);
+  }
+  assert.equal(find({ name: podPortName(pod), alias: pod }, '/run/netns/c1'), false);
+  assert.equal(find({ alias: '/run/netns/c1' }, pod), false);
+  assert.equal(find({ alias: '/run/netns/c1' }, '4711'), true, 'the same in other words');
+});
+
+test('no two workloads are attached in the same turn of the event loop', async () => {
+  const turns: number[] = [];
+  let turn = 0;
+  const ip = {
+    link: () => {
+      turns.push(turn);
+      throw new Error('it has ended');
+    },
+  };
+  const one = new Connector('weave', { ip } as unknown as ConnectorModules);
+  const plan = {
+    netns: WORKLOAD,
+    interfaceName: 'eth0',
+    alias: '',
+    addresses: [],
+    routes: [],
+    mac: null,
+    mtu: null,
+    hairpin: false,
+    pod: null,
+    guardsMulticast: false,
+  };
+  const attaches = Array.from({ length: 50 }, () => assert.rejects(one.attach(plan)));
+  const all = Promise.all(attaches).then(() => true);
+  const next = (): Promise<boolean> => new Promise((resolve) => setImmediate(resolve, false));
+  while (!(await Promise.race([all, next()]))) turn += 1;
+  assert.equal(new Set(turns).size, 50);
+});

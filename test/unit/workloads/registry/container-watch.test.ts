@@ -1,0 +1,173 @@
+/** Following containers over Docker's API: list, events, broken streams, invalid events. */
+import assert from 'node:assert/strict';
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { createServer, type Server, type ServerResponse } from 'node:http';
+import { tmpdir } from 'node:os';
+import { dirname, join } from 'node:path';
+import { type TestContext, test } from 'node:test';
+import { setImmediate } from 'node:timers/promises';
+import { silentLogger } from '../../../../core/log.js';
+import { ContainerWatch } from '../../../../workloads/registry/container-watch.js';
+import { isEngineAwake } from '../../../../workloads/registry/engine-presence.js';
+import { waitFor } from '../../../support/wait.js';
+
+const [A, B, C] = ['a', 'b', 'c'].map((digit) => digit.repeat(64)) as [string, string, string];
+
+class FakeEngine {
+  readonly path: string;
+  containers: { Id: string; State?: string }[] = [];
+  streams: ServerResponse[] = [];
+  #server: Server | null = null;
+
+  constructor(path: string) {
+    this.path = path;
+  }
+
+  async start(): Promise<void> {
+    this.#server = createServer((request, response) => {
+      if (request.url?.startsWith('/events') === true) {
+        response.writeHead(200).flushHeaders();
+        this.streams.push(response);
+        return;
+      }
+      assert.equal(request.url, '/containers/json?all=true');
+      response.end(JSON.stringify(this.containers));
+    });
+    await new Promise<void>((resolve) => this.#server?.listen(this.path, resolve));
+  }
+
+  say(text: string): void {
+    for (const stream of this.streams) stream.write(text);
+  }
+
+  event(Action: string, ID: string, Attributes = {}): void {
+    this.say(`${JSON.stringify({ Type: 'container', Action, Actor: { ID, Attributes } })}\n`);
+  }
+
+  stop(): void {
+    this.streams = [];
+    this.#server?.closeAllConnections();
+    this.#server?.close();
+  }
+}
+
+function rig(t: TestContext) {
+  const folder = mkdtempSync(join(tmpdir(), 'weave-engine-'));
+  const engine = new FakeEngine(join(folder, 'engine.sock'));
+  const seen: string[] = [];
+  const watch = new ContainerWatch(
+    [join(folder, 'absent.sock'), engine.path],
+    {
+      onEvent: ({ kind, id, formerName = '' }) =>
+        seen.push(`${kind} ${id[0]} ${formerName}`.trim()),
+      onListed: () => seen.push('listed'),
+    },
+    silentLogger,
+  );
+  t.after(() => {
+    watch.stop();
+    engine.stop();
+    rmSync(folder, { recursive: true });
+  });
+  return { engine, watch, seen };
+}
+
+test('list, events, and changes while the engine was not running', async (t) => {
+  const { engine, watch, seen } = rig(t);
+  const states = () => [A, B, C].map((id) => watch.stateOf(id));
+  assert.deepEqual(states(), [null, null, null], 'no engine, no answer');
+  engine.containers = [{ Id: A }, { Id: C, State: 'exited' }];
+  await engine.start();
+  watch.start();
+  await waitFor('list', 2_000, () => seen.includes('listed'));
+  assert.deepEqual(states(), ['running', 'gone', 'stopped']);
+  assert.equal(watch.engineOf(A), engine.path);
+  const other = join(dirname(engine.path), 'absent.sock');
+  assert.equal(watch.stateOf(B, other), null, 'its own engine is away');
+  engine.event('start', B);
+  // Half an event, then its rest; podman's words; what is none.
+  const died = JSON.stringify({ Type: 'container', status: 'died', Actor: { ID: A } });
+  engine.say(`${died.slice(0, 20)}`);
+  engine.say(`${died.slice(20)}\ngarbage\n{}\nnull\n{"Action":"die"}\n`);
+  engine.event('exec_start', A);
+  engine.event('rename', B, { oldName: '/web' });
+  await waitFor('events', 2_000, () => seen.length === 4);
+  assert.deepEqual(seen, ['listed', 'started b', 'died a', 'renamed b web']);
+  assert.deepEqual(states(), ['stopped', 'running', 'stopped']);
+  const created = 'd'.repeat(64);
+  engine.event('create', created);
+  await waitFor('a new container', 2_000, () => watch.stateOf(created) === 'stopped');
+  engine.stop();
+  await waitFor('loss', 2_000, () => watch.stateOf(B) === null);
+  engine.containers = [];
+  await engine.start();
+  await waitFor('new list', 5_000, () => seen.at(-1) === 'listed' && seen.length === 6);
+  assert.equal(watch.stateOf(B), 'gone');
+});
+
+test('a Docker engine that systemd would start is left asleep', async (t) => {
+  const root = mkdtempSync(join(tmpdir(), 'weave-host-'));
+  t.after(() => rmSync(root, { recursive: true }));
+  const write = (path: string, text: string): void => {
+    mkdirSync(dirname(join(root, path)), { recursive: true });
+    writeFileSync(join(root, path), text);
+  };
+  const [docker, podman] = ['/run/docker.sock', '/run/podman/podman.sock'];
+  const isAwake = () => [isEngineAwake(docker, root), isEngineAwake(podman, root)];
+  write('/proc/1/comm', 'systemd\n');
+  assert.deepEqual(isAwake(), [false, false]);
+  for (const path of [docker, podman]) write(path, '');
+  assert.deepEqual(isAwake(), [false, true]);
+  write('/proc/4711/comm', 'dockerd\n');
+  assert.deepEqual(isAwake(), [true, true]);
+  rmSync(join(root, '/proc/4711'), { recursive: true });
+  assert.deepEqual(isAwake(), [false, true]);
+  // All processes are looked at only if there is a new one.
+  write('/proc/loadavg', '0.00 0.01 0.05 1/123 4711\n');
+  assert.deepEqual(isAwake(), [false, true]);
+  write('/proc/4712/comm', 'dockerd\n');
+  assert.deepEqual(isAwake(), [false, true]);
+  write('/proc/loadavg', '0.00 0.01 0.05 1/124 4712\n');
+  assert.deepEqual(isAwake(), [true, true]);
+  rmSync(join(root, '/proc/4712'), { recursive: true });
+  assert.deepEqual(isAwake(), [false, true]);
+  // In a container, and without systemd, nobody else would start it.
+  write('/proc/1/comm', 'weaver\n');
+  assert.deepEqual(isAwake(), [true, true]);
+  // And it is not called until it is up.
+  const { engine, seen } = rig(t);
+  await engine.start();
+  let isUp = false;
+  const asked: string[] = [];
+  const handlers = { onEvent: () => {}, onListed: () => seen.push('listed') };
+  const watch = new ContainerWatch([engine.path], handlers, silentLogger, async (path) => {
+    asked.push(path);
+    if (asked.length === 1) throw new Error('EMFILE');
+    return isUp;
+  });
+  t.after(() => watch.stop());
+  watch.start();
+  await waitFor('a second look', 5_000, () => asked.length === 2);
+  assert.deepEqual([engine.streams.length, watch.stateOf(A)], [0, null]);
+  isUp = true;
+  await waitFor('list', 5_000, () => seen.includes('listed'));
+});
+
+test('the longer an engine is stopped, the less often it is looked for', async (t) => {
+  const { engine } = rig(t);
+  await engine.start();
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  let looks = 0;
+  const handlers = { onEvent: () => {}, onListed: () => {} };
+  const watch = new ContainerWatch([engine.path], handlers, silentLogger, async () => {
+    looks += 1;
+    return false;
+  });
+  t.after(() => watch.stop());
+  watch.start();
+  for (let seconds = 0; seconds < 60; seconds++) {
+    await setImmediate();
+    t.mock.timers.tick(1000);
+  }
+  assert.ok(looks >= 12 && looks < 20, `${looks} times within a minute`);
+});

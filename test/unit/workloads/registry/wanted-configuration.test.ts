@@ -1,0 +1,43 @@
+/** What a workload's interface is to have, for each state of its host. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { formatCidr, parseCidr } from '../../../../core/ip.js';
+import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
+import {
+  ROUTES_OUT,
+  wantedConfiguration,
+} from '../../../../workloads/registry/wanted-configuration.js';
+
+const cidrs = (texts: string) => texts.split(' ').filter(Boolean).map(parseCidr);
+
+function gateways(own: string, exposed: string, forwardsIpv6: boolean): string {
+  const host = {
+    addresses: cidrs(exposed),
+    forwardsIpv6,
+    resolverBeside: (address: string) => ({ address, search: 'weave.local.' }),
+  };
+  const { routes, resolver } = wantedConfiguration({ routes: ROUTES_OUT }, cidrs(own), host);
+  return [...routes.map(({ gateway }) => gateway), resolver?.address].join(' ');
+}
+
+test('gateways and name server are the first addresses of the host beside the workload', () => {
+  const both = '10.2.1.5/24 fd00::a02:105/120';
+  const host = '10.9.0.1/16 10.2.1.1/24 fd00::a02:101/120 10.2.1.2/24';
+  assert.equal(gateways(both, host, true), '10.2.1.1 fd00::a02:101 10.2.1.1');
+  assert.equal(gateways(both, host, false), '10.2.1.1  10.2.1.1', 'IPv6 would lead nowhere');
+  assert.equal(gateways('fd00::a02:105/120', host, false), ' fd00::a02:101 fd00::a02:101');
+  assert.equal(gateways('10.2.1.200/28', host, true), '  ', 'no neighbour of it');
+  assert.equal(gateways(both, '', true), '  ');
+});
+
+test('IPv6 addresses follow the range; those that others have set stay', () => {
+  const present = cidrs('10.2.1.5/24 fd00::a02:105/120 10.2.1.7/24 fd00::5/64 fd77::a02:107/120');
+  const twinsFor = (range: string | null) => {
+    const twins = new Ipv6Twins(range === null ? null : parseCidr(range));
+    const { missing, stale } = twins.review(present, cidrs('10.2.1.5/24'));
+    return [missing, stale].map((list) => list.map(formatCidr).join());
+  };
+  assert.deepEqual(twinsFor('fd00::/96'), ['', '']);
+  assert.deepEqual(twinsFor('fd11::/96'), ['fd11::a02:105/120', 'fd00::a02:105/120']);
+  assert.deepEqual(twinsFor(null), ['', 'fd00::a02:105/120']);
+});

@@ -1,0 +1,63 @@
+/** `DISCOVER` is what udhcpc 1.35 sends; dnsmasq and `udhcpc` read ours in test/e2e/machines. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { Ip } from '../../../../core/ip.js';
+import { parseMac } from '../../../../core/mac.js';
+import { DhcpType, dhcpReply, parseDhcp } from '../../../../workloads/vms/dhcp-message.js';
+
+const MAC = parseMac('52:54:00:00:00:01');
+const HEAD = 'ffffffffffff5254000000010800';
+const IP = '450001480000000040113a9600000000ffffffff';
+const UDP = '0044004301340000';
+const BOOTP = `0101060012345678${'00'.repeat(20)}525400000001${'00'.repeat(202)}63825363`;
+const OPTIONS = '3501013d07015254000000013902024037070103060c0f1c2a3c0c756468637020312e33352e30';
+const NAME = '0c0477656231ff';
+const DISCOVER = Buffer.from(HEAD + IP + UDP + BOOTP + OPTIONS + NAME, 'hex');
+
+test('a question is read, and the answer has what a machine needs', () => {
+  const question = parseDhcp(DISCOVER);
+  assert.deepEqual(
+    { ...question, client: Buffer.from(question.client).toString('hex') },
+    {
+      type: DhcpType.discover,
+      isReply: false,
+      transaction: 0x12345678,
+      card: MAC,
+      current: null,
+      wanted: null,
+      server: null,
+      hostName: 'web1',
+      client: '01525400000001',
+    },
+  );
+  const from = { mac: parseMac('7a:00:00:00:00:01'), address: '10.32.0.1' as Ip };
+  const settings = {
+    prefixLength: 12,
+    gateway: from.address,
+    nameServer: from.address,
+    domain: 'weave.local',
+    mtuBytes: 1376,
+  };
+  const frame = Buffer.from(dhcpReply(question, from, '10.32.0.7' as Ip, settings));
+  // To the machine alone, from port 67 to 68, with a checksum that is right.
+  assert.equal(frame.subarray(0, 14).toString('hex'), '5254000000017a00000000010800');
+  assert.equal(frame.readUInt32BE(34), (67 << 16) | 68);
+  let sum = 0;
+  for (let at = 14; at < 34; at += 2) sum += frame.readUInt16BE(at);
+  assert.equal((sum & 0xffff) + (sum >>> 16), 0xffff);
+  const answer = parseDhcp(frame);
+  assert.equal(answer.type, DhcpType.offer);
+  assert.equal(answer.server, from.address);
+  const text = frame.toString('hex');
+  const options = ['0104fff00000', '03040a200001', '06040a200001', '1a020560', '33040001518 0'];
+  for (const option of options) assert.ok(text.includes(option.replace(' ', '')), option);
+  const refusal = parseDhcp(dhcpReply(question, from, null, settings));
+  assert.equal(refusal.type, DhcpType.nak);
+});
+
+test('what is cut off is an error', () => {
+  const options = DISCOVER.indexOf('63825363', 0, 'hex') + 4;
+  for (const bytes of [0, 42, 100, options - 1, options + 2, DISCOVER.length - 2]) {
+    assert.throws(() => parseDhcp(DISCOVER.subarray(0, bytes)), { code: 'truncated' });
+  }
+});

@@ -1,0 +1,89 @@
+/** Who answers a virtual machine, when, and with which address. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { Ip } from '../../../../core/ip.js';
+import type { Mac } from '../../../../core/mac.js';
+import { type DhcpMessage, DhcpType } from '../../../../workloads/vms/dhcp-message.js';
+import { DhcpServer } from '../../../../workloads/vms/dhcp-server.js';
+
+const [OWN, OTHER, A, B] = ['10.32.0.1', '10.32.0.2', '10.32.0.7', '10.32.0.8'] as Ip[];
+const CARD = 0x525400112233 as Mac;
+
+/** What a host says at once, and after half a second. */
+function ask(
+  question: Partial<DhcpMessage>,
+  { held = [] as Ip[], lost = [] as Ip[], isBeside = true, own = OWN as Ip | null } = {},
+  then: Partial<DhcpMessage> | null = null,
+): string[] {
+  const server = new DhcpServer({
+    ownAddress: () => own,
+    held: (card) => (card === CARD ? held : []),
+    isLost: (address) => lost.includes(address),
+  });
+  const message = {
+    type: DhcpType.discover,
+    isReply: false,
+    transaction: 1,
+    card: CARD,
+    current: null,
+    wanted: null,
+    server: null,
+    hostName: '',
+    client: new Uint8Array(),
+  };
+  const said: string[] = [];
+  const listen = (moment: string): void => {
+    for (let one = server.pollAction(); one !== null; one = server.pollAction()) {
+      const about = one.type === 'obtain' ? one.wanted : one.address;
+      said.push(`${moment}: ${one.type} ${about ?? 'none'}`);
+    }
+  };
+  server.handleMessage({ ...message, ...question }, isBeside, 0);
+  listen('at once');
+  if (then !== null) server.handleMessage({ ...message, ...then }, isBeside, 100);
+  listen('then');
+  server.handleTimeout(499);
+  listen('too early');
+  server.handleTimeout(500);
+  listen('later');
+  assert.equal(server.nextTimeout(), null);
+  return said;
+}
+
+const request = (rest: Partial<DhcpMessage>) => ({ type: DhcpType.request, ...rest });
+
+test('who holds the address answers at once, wherever the machine is', () => {
+  for (const isBeside of [true, false]) {
+    assert.deepEqual(ask({}, { held: [A], isBeside }), [`at once: answer ${A}`]);
+    assert.deepEqual(ask({ wanted: B }, { held: [A, B], isBeside }), [`at once: answer ${B}`]);
+    const renewal = request({ current: A });
+    assert.deepEqual(ask(renewal, { held: [A], isBeside }), [`at once: answer ${A}`]);
+  }
+});
+
+test('else the host beside the machine does, unless the machine names another one', () => {
+  assert.deepEqual(ask({ wanted: A }), [`later: obtain ${A}`]);
+  assert.deepEqual(ask({}, { isBeside: false }), []);
+  assert.deepEqual(ask({}, {}, request({ wanted: A, server: OTHER })), []);
+  assert.deepEqual(ask({}, {}, {}), ['later: obtain none'], 'it asks again');
+  assert.deepEqual(ask(request({ wanted: A })), [`later: obtain ${A}`]);
+});
+
+test('a machine is refused an address only by the host that knows better', () => {
+  const after = request({ wanted: B });
+  assert.deepEqual(ask(after, { held: [A] }), ['at once: answer none']);
+  assert.deepEqual(ask(after, { held: [A], isBeside: false }), []);
+  assert.deepEqual(ask(request({ wanted: B, server: OWN })), ['at once: answer none']);
+});
+
+test('an address that others have the better right to ends at the next renewal', () => {
+  const taken = { held: [A], lost: [A] };
+  assert.deepEqual(ask(request({ current: A }), taken), ['at once: answer none']);
+  assert.deepEqual(ask({ wanted: A }, taken), [`later: obtain ${A}`]);
+  const declined = { type: DhcpType.decline, wanted: A, server: OWN };
+  assert.deepEqual(ask(declined, { held: [A] }), [`at once: declined ${A}`]);
+});
+
+test('a host without an address says nothing', () => {
+  assert.deepEqual(ask({}, { held: [A], own: null }), []);
+});

@@ -1,0 +1,90 @@
+/** The allocator in the report: keys of the original, and additional information. */
+import type { ReportIpam, ReportIpamExtras } from '../../api/report.js';
+import { mapOf } from '../../core/exact-json.js';
+import { formatCidr, formatIpv4 } from '../../core/ipv4.js';
+import { formatPeerName } from '../../core/peer-name.js';
+import { printable } from '../../core/text.js';
+import type { IpamFinding, IpamStatus } from '../../ipam/interfaces.js';
+import type { IpamStoreStatus } from '../../ipam/io/runner.js';
+
+export interface IpamReportInput {
+  readonly status: IpamStatus;
+  readonly findings: readonly IpamFinding[];
+  readonly store: IpamStoreStatus;
+  readonly counters: Readonly<Record<string, number>>;
+  /** `NAME: ADDRESS -> ADDRESS`, see addresses/renumber.ts. */
+  readonly renumbered: readonly string[];
+  /** Where workloads have their IPv6 addresses; null: nowhere. */
+  readonly ipv6Range: string | null;
+}
+
+export function buildIpamReport(status: IpamStatus): ReportIpam {
+  const { vote } = status;
+  return {
+    Paxos:
+      vote === null
+        ? null
+        : { Elector: vote.elector, KnownNodes: vote.knownNodes, Quorum: vote.quorum },
+    Range: formatCidr(status.universe),
+    RangeNumIPs: status.universeAddresses,
+    ActiveIPs: status.activeAddresses,
+    DefaultSubnet: formatCidr(status.defaultSubnet),
+    Entries: status.entries.map((entry) => ({
+      Token: formatIpv4(entry.token),
+      Size: entry.size,
+      Peer: formatPeerName(entry.peer),
+      Nickname: printable(entry.nickname),
+      IsKnownPeer: entry.known,
+      Version: entry.version,
+    })),
+    PendingClaims: status.pendingClaims.map(({ ident, cidr }) => ({
+      Ident: printable(ident),
+      CIDR: { Addr: formatIpv4(cidr.address), PrefixLen: cidr.prefixLength },
+    })),
+    PendingAllocates: status.pendingAllocates.map(
+      ({ ident, subnet }) => `${printable(ident)} ${formatCidr(subnet)}`,
+    ),
+  };
+}
+
+export function buildIpamExtras(input: IpamReportInput): ReportIpamExtras {
+  const { status, store, counters, renumbered } = input;
+  return {
+    Summary: status.summary,
+    Ipv6Range: input.ipv6Range,
+    Owners: status.owners.map((owner) => ({
+      Peer: formatPeerName(owner.peer),
+      NickName: printable(owner.nickname),
+      Addresses: owner.addresses,
+      Free: owner.free,
+      Reachable: owner.reachable,
+      UnreachableSeconds: Math.round(owner.unreachableMs / 1000),
+      Stopped: owner.isExcused,
+    })),
+    Conflicts: status.conflicts.map((conflict) => ({
+      Start: formatIpv4(conflict.start),
+      Size: conflict.end - conflict.start,
+      Ours: formatPeerName(conflict.ours),
+      Theirs: formatPeerName(conflict.theirs),
+      Seconds: Math.round(conflict.sinceMs / 1000),
+      Reason: printable(conflict.reason),
+    })),
+    Stranded: status.stranded.map(({ ident, cidr, owner }) => ({
+      Ident: printable(ident),
+      Cidr: formatCidr(cidr),
+      Owner: formatPeerName(owner),
+    })),
+    Duplicates: status.duplicates.map(({ cidr, ident, peer, peerIdent }) => ({
+      Cidr: formatCidr(cidr),
+      Ident: printable(ident),
+      Peer: formatPeerName(peer),
+      PeerIdent: printable(peerIdent),
+    })),
+    Renumbered: renumbered.map(printable),
+    Held: status.held,
+    RingEntries: status.entries.length,
+    Saves: store.saves,
+    SaveFailures: store.failures,
+    Counters: mapOf(counters),
+  };
+}

@@ -1,0 +1,213 @@
+/**
+ * Routes of the allocator: paths, responses and error messages of the original, and `/ipam/check`.
+ * Source: docs/reference/ipam.md 16, docs/reference/http-api.md 4;
+ * test/vectors/data/http-api-calls.json.
+ */
+
+import { aboutAddresses } from '../../api/findings.js';
+import { ApiPath } from '../../api/http-paths.js';
+import { errorText, RequestError } from '../../core/errors.js';
+import type { HttpRequest, HttpResponse } from '../../core/io/http-routes.js';
+import { clientSignal, isOn, type Route, sendJson, sendText } from '../../core/io/route-helpers.js';
+import { type Cidr, formatCidr, type Ip, parseCidr } from '../../core/ip.js';
+import { formatIpv4, parseIpv4 } from '../../core/ipv4.js';
+import type { PendingRequests } from '../../core/pending-requests.js';
+import { ANONYMOUS_IDENT } from '../../ipam/interfaces.js';
+import type { IpamControl } from '../../router/http/control-interface.js';
+import { parseNetwork } from './address-arguments.js';
+
+/** Container ids have 64. */
+const MAX_IDENT_CHARS = 256;
+
+export function ipamRoutes(ipam: IpamControl, pending: PendingRequests): Route[] {
+  return [
+    ...allocationRoutes(ipam, pending),
+    ...lookupRoutes(ipam),
+    ...releaseRoutes(ipam),
+    {
+      method: 'GET',
+      path: ApiPath.ring,
+      handle: async (_request, reply) => {
+        const signal = clientSignal(reply);
+        await pending.run(() => ipam.runner.prime({ signal }));
+        return sendText(reply, 200, '');
+      },
+    },
+    {
+      method: 'GET',
+      path: ApiPath.defaultSubnet,
+      handle: async (_request, reply) => sendText(reply, 200, formatCidr(ipam.defaultSubnet)),
+    },
+    {
+      method: 'GET',
+      path: ApiPath.tracker,
+      handle: async (_request, reply) =>
+        sendText(reply, 200, ipam.keepsSources ? 'no-masq-local\n' : '\n'),
+    },
+    {
+      method: 'GET',
+      path: ApiPath.ipamCheck,
+      handle: async (_request, reply) =>
+        sendJson(reply, { findings: aboutAddresses(ipam.runner.explain()) }),
+    },
+  ];
+}
+
+function allocationRoutes(ipam: IpamControl, pending: PendingRequests): Route[] {
+  const holderOf = (request: HttpRequest) => {
+    return { ident: identOf(request), watched: isOn(request, 'check-alive') };
+  };
+  /** @throws {RequestError} if the workload for which the address is has ended */
+  const run = <T>({ ident, watched }: ReturnType<typeof holderOf>, ask: () => Promise<T>) =>
+    pending.run(async () => {
+      if (watched && ident !== ANONYMOUS_IDENT) await ipam.expectRunning(ident);
+      return await ask();
+    });
+  const allocate = async (request: HttpRequest, reply: HttpResponse, subnet: Cidr | null) => {
+    const [holder, signal] = [holderOf(request), clientSignal(reply)];
+    return await answerWhenDone(reply, async () => {
+      const wish = { ...holder, subnet };
+      const { cidr } = await run(holder, () => ipam.runner.allocate(wish, { signal }));
+      return sendText(reply, 200, formatCidr(cidr));
+    });
+  };
+  return [
+    {
+      method: 'POST',
+      path: ApiPath.addressesOf,
+      handle: (request, reply) => allocate(request, reply, null),
+    },
+    {
+      method: 'POST',
+      path: ApiPath.cidrOf,
+      handle: (request, reply) => allocate(request, reply, subnetOf(request)),
+    },
+    {
+      method: 'PUT',
+      path: ApiPath.cidrOf,
+      handle: async (request, reply) => {
+        const [holder, signal] = [holderOf(request), clientSignal(reply)];
+        const optimistic = isOn(request, 'noErrorOnUnknown');
+        const wish = { ...holder, cidr: cidrOf(request), optimistic };
+        return await answerWhenDone(reply, async () => {
+          await prefixed('Unable to claim: ', async () => {
+            await run(holder, () => ipam.runner.claim(wish, { signal }));
+          });
+          return sendText(reply, 204, '');
+        });
+      },
+    },
+  ];
+}
+
+function lookupRoutes(ipam: IpamControl): Route[] {
+  const lookup = async (request: HttpRequest, reply: HttpResponse, subnet: Cidr | null) => {
+    const cidrs = ipam.runner.lookup(identOf(request), subnet);
+    return sendText(reply, 200, cidrs.map(formatCidr).join(' '));
+  };
+  return [
+    {
+      method: 'GET',
+      path: ApiPath.addressesOf,
+      handle: (request, reply) => lookup(request, reply, null),
+    },
+    {
+      method: 'GET',
+      path: ApiPath.cidrOf,
+      handle: (request, reply) => lookup(request, reply, subnetOf(request)),
+    },
+    {
+      method: 'GET',
+      path: ApiPath.addresses,
+      handle: async (_request, reply) => {
+        const owned = ipam.runner.list().map(({ ident, cidrs }) => ({
+          containerid: ident,
+          addrs: cidrs.map(formatCidr),
+        }));
+        return sendJson(reply, { owned: owned.length === 0 ? null : owned });
+      },
+    },
+  ];
+}
+
+function releaseRoutes(ipam: IpamControl): Route[] {
+  return [
+    {
+      method: 'DELETE',
+      path: ApiPath.addressOf,
+      handle: async (request, reply) => {
+        const address = addressOf(request);
+        await prefixed('Unable to free: ', () => ipam.runner.free(identOf(request), address));
+        return sendText(reply, 204, '');
+      },
+    },
+    {
+      method: 'DELETE',
+      path: ApiPath.addressesOf,
+      handle: async (request, reply) => {
+        await ipam.runner.freeAll(identOf(request));
+        return sendText(reply, 204, '');
+      },
+    },
+  ];
+}
+
+function identOf(request: HttpRequest): string {
+  const { id } = request.params as { id: string };
+  if (id.length > 0 && id.length <= MAX_IDENT_CHARS && !/[\p{Cc}\u2028\u2029]/u.test(id)) return id;
+  throw new RequestError(
+    'ident-invalid',
+    `identifier: expected 1 to ${MAX_IDENT_CHARS} printable characters`,
+  );
+}
+
+const cidrText = (request: HttpRequest): string => {
+  const { ip, length } = request.params as { ip: string; length: string };
+  return `${ip}/${length}`;
+};
+
+const subnetOf = (request: HttpRequest): Cidr => parseNetwork(cidrText(request));
+
+function cidrOf(request: HttpRequest): Cidr {
+  const text = cidrText(request);
+  if (/^[0-9a-f.]*:/i.test(text)) {
+    throw new RequestError('cidr-invalid', `invalid Non-IPv4 address not supported: ${text}`);
+  }
+  try {
+    return parseCidr(text);
+  } catch (error) {
+    throw new RequestError('cidr-invalid', errorText(error));
+  }
+}
+
+function addressOf(request: HttpRequest): Ip {
+  const { ip } = request.params as { ip: string };
+  try {
+    return formatIpv4(parseIpv4(ip));
+  } catch {
+    throw new RequestError('ip-invalid', `invalid IP Address: ${ip.slice(0, 64)}`);
+  }
+}
+
+/** Errors of cancelled requests. Clients of the original expect status 200 for these. */
+const CANCELLED: ReadonlySet<string> = new Set(['ipam-cancelled', 'ipam-leaving']);
+const isCancelled = (error: unknown): boolean =>
+  error instanceof RequestError && CANCELLED.has(error.code);
+
+async function answerWhenDone(reply: HttpResponse, work: () => Promise<void>) {
+  try {
+    return await work();
+  } catch (error) {
+    if (isCancelled(error)) return sendText(reply, 200, 'cancelled');
+    throw error;
+  }
+}
+
+async function prefixed(prefix: string, work: () => Promise<void>): Promise<void> {
+  try {
+    await work();
+  } catch (error) {
+    if (!(error instanceof RequestError) || isCancelled(error)) throw error;
+    throw new RequestError(error.code, `${prefix}${error.message}`, error.httpStatus);
+  }
+}

@@ -1,0 +1,138 @@
+/**
+ * Routes of the name service, with the error messages of the original.
+ * Source: docs/reference/weavedns.md 11, test/vectors/data/http-api-calls.json.
+ */
+import { ApiPath } from '../../api/http-paths.js';
+import { parseHostName } from '../../core/domain-name.js';
+import { DecodeError, RequestError } from '../../core/errors.js';
+import { expectHostAddress } from '../../core/host-cidr.js';
+import type { HttpRequest, HttpResponse } from '../../core/io/http-routes.js';
+import { parameters, type Route, sendText, switchParameter } from '../../core/io/route-helpers.js';
+import { bitsOf, parseIp } from '../../core/ip.js';
+import { MAX_CONTAINER_ID_CHARS } from '../../dns/legacy/gossip-codec.js';
+import { type NameEntry, orderInLists } from '../../dns/name-entry.js';
+import type { NameFilter } from '../../dns/names.js';
+import { parseAddress, parseRecord, type RecordData } from '../../dns/record-data.js';
+import type { NamesControl } from '../../router/http/control-interface.js';
+
+interface Path {
+  readonly container?: string;
+  readonly ip?: string;
+}
+
+export function nameRoutes(names: NamesControl): Route[] {
+  const text = (path: string, value: () => string): Route => ({
+    method: 'GET',
+    path,
+    handle: async (_request, reply) => sendText(reply, 200, value()),
+  });
+  const add = (request: HttpRequest, reply: HttpResponse) => addName(names, request, reply);
+  const remove = async (request: HttpRequest, reply: HttpResponse) => {
+    await names.remove(filterOf(request));
+    return sendText(reply, 204, '');
+  };
+  return [
+    text(ApiPath.domain, () => names.domain),
+    text(ApiPath.dnsAddress, () => names.address()),
+    text(ApiPath.dnsAddressAndPort, () => names.addressAndPort()),
+    ...[ApiPath.nameOf, ApiPath.namesOf].map(
+      (path): Route => ({
+        method: 'PUT',
+        path,
+        parameters: ['fqdn', 'type', 'data', 'check-alive'],
+        handle: add,
+      }),
+    ),
+    // An overlooked parameter would remove more than intended.
+    ...[ApiPath.nameOf, ApiPath.namesOf, ApiPath.names].map(
+      (path): Route => ({
+        method: 'DELETE',
+        path,
+        parameters: ['fqdn', 'type', 'data'],
+        handle: remove,
+      }),
+    ),
+    {
+      method: 'GET',
+      path: ApiPath.names,
+      handle: (request, reply) => listNames(names, request, reply),
+    },
+  ];
+}
+
+async function addName(names: NamesControl, request: HttpRequest, reply: HttpResponse) {
+  const { container = '' } = request.params as Path;
+  const record = recordOf(request);
+  if (record === undefined) {
+    throw new RequestError(
+      'record-missing',
+      'expected an address in the path, or the parameters type and data',
+    );
+  }
+  if (container.length > MAX_CONTAINER_ID_CHARS) {
+    throw new RequestError(
+      'container-invalid',
+      `container: expected at most ${MAX_CONTAINER_ID_CHARS} characters`,
+    );
+  }
+  if (record.type === 'A' || record.type === 'AAAA') {
+    const address = parseIp(record.data);
+    expectHostAddress({ address, prefixLength: bitsOf(address) });
+  }
+  const checkAlive = switchParameter(request, 'check-alive');
+  await names.add(container, record, nameOf(request) ?? null, { checkAlive });
+  return sendText(reply, 204, '');
+}
+
+async function listNames(names: NamesControl, request: HttpRequest, reply: HttpResponse) {
+  if (request.headers.accept !== 'application/json') return sendText(reply, 405, '');
+  const entries = [...names.list()].sort(orderInLists).map(viewOf);
+  return sendText(reply, 200, `${entries.length === 0 ? 'null' : JSON.stringify(entries)}\n`);
+}
+
+const viewOf = (entry: NameEntry) => ({
+  ContainerID: entry.containerId,
+  Origin: entry.origin,
+  // The original has only IPv4 addresses. Other records have additional fields.
+  ...(entry.type === 'A' ? { Addr: entry.data } : { Type: entry.type, Data: entry.data }),
+  Hostname: entry.hostname,
+  Version: entry.version,
+  Tombstone: entry.tombstone,
+});
+
+/** Reads query and form, since an overlooked parameter would remove more than intended. */
+function filterOf(request: HttpRequest): NameFilter {
+  const { container } = request.params as Path;
+  const [hostname, record] = [nameOf(request), recordOf(request)];
+  return {
+    ...(hostname === undefined ? {} : { hostname }),
+    ...(container === undefined ? {} : { containerId: container }),
+    ...(record === undefined ? {} : { record }),
+  };
+}
+
+function nameOf(request: HttpRequest): string | undefined {
+  const [fqdn = ''] = parameters(request, 'fqdn');
+  return fqdn === '' ? undefined : checked(() => parseHostName(fqdn));
+}
+
+function recordOf(request: HttpRequest): RecordData | undefined {
+  const { ip } = request.params as Path;
+  if (ip !== undefined) {
+    return checked(
+      () => parseAddress(ip),
+      () => `invalid IP Address: ${ip}`,
+    );
+  }
+  const [[type], [data = '']] = [parameters(request, 'type'), parameters(request, 'data')];
+  return type === undefined ? undefined : checked(() => parseRecord(type, data));
+}
+
+function checked<T>(parse: () => T, text?: () => string): T {
+  try {
+    return parse();
+  } catch (error) {
+    if (!(error instanceof DecodeError)) throw error;
+    throw new RequestError(error.code, text?.() ?? error.message);
+  }
+}

@@ -1,0 +1,45 @@
+/**
+ * Asks container engines for everything from which a container's DNS name is made.
+ * Source: Docker Engine API, "Inspect a container".
+ */
+import { z } from 'zod';
+import type { ContainerInfo } from '../../core/containers.js';
+import { engineGet } from './engine-api.js';
+import { isEngineAwake } from './engine-presence.js';
+
+const inspection = z.object({
+  Id: z.string(),
+  Name: z.string().default(''),
+  State: z.object({ Running: z.boolean().default(false) }),
+  Config: z.object({
+    Hostname: z.string().default(''),
+    Domainname: z.string().default(''),
+    Labels: z.record(z.string(), z.string()).nullish(),
+  }),
+});
+
+/**
+ * @param target id, start of an id or name, as a user writes it.
+ * @returns null if no engine is running or none knows the container.
+ * @throws {WeaveError} `container-engine-failed`
+ */
+export async function inspectContainer(
+  sockets: readonly string[],
+  target: string,
+): Promise<ContainerInfo | null> {
+  for (const socketPath of sockets.filter((path) => isEngineAwake(path))) {
+    const answer = await engineGet(socketPath, `/containers/${encodeURIComponent(target)}/json`);
+    const parsed = inspection.safeParse(answer);
+    if (!parsed.success) continue;
+    const { Id, Name, State, Config } = parsed.data;
+    return {
+      id: Id,
+      isRunning: State.Running,
+      name: Name.replace(/^\//, ''),
+      hostname: Config.Hostname,
+      domainname: Config.Domainname,
+      labels: Config.Labels ?? {},
+    };
+  }
+  return null;
+}

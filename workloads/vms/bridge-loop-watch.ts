@@ -1,0 +1,48 @@
+/**
+ * Finds ports through which frames come back, as when two hosts have one LAN on their bridges. A
+ * frame has no hop count, so it would circle for ever.
+ *
+ *   probe ──> bridge ──> overlay ──> other host ──> LAN ──> port: the packet filter drops it, and
+ *                                                           throttles the port while probes come
+ */
+import { ByteWriter } from '../../core/bytes.js';
+import type { Clock } from '../../core/clock.js';
+import type { Checks } from '../../core/io/periodic-checks.js';
+import { parseMac } from '../../core/mac.js';
+import { LOOP_PROBE } from '../../host/firewall/anti-spoofing-rules.js';
+import type { HostNetwork } from '../../host/host-network.js';
+import type { HostFacts } from '../../router/report/host-facts.js';
+import { sendFrame } from '../../sys/ethernet/packet-socket.js';
+
+export interface LoopWatchModules {
+  readonly host: Pick<HostNetwork, 'portSecurity'>;
+  readonly facts: Pick<HostFacts, 'review'>;
+  readonly clock: Clock;
+  readonly checks: Checks;
+}
+
+const TICK_MS = 1000;
+/** Each probe reaches all hosts, many of which have virtual machines, and these rarely loop. */
+const MACHINES_MS = 60_000;
+/** Source: IEEE 802, "local experimental 2". */
+const ETHER_TYPE = 0x88b6;
+const MIN_PAYLOAD_BYTES = 46;
+
+export function watchLoops(name: string, { host, facts, clock, checks }: LoopWatchModules): void {
+  let known = '';
+  let nextMs = 0;
+  checks.every(TICK_MS, 'loops', () => {
+    const { otherPorts, hasNetworks, mac } = host.portSecurity.bridge;
+    const looped = otherPorts.length === 0 ? [] : host.portSecurity.loopedPorts();
+    facts.review(looped);
+    const state = `${otherPorts} ${looped}`;
+    // At the next tick: the rules for a new port may not be laid yet.
+    if (state !== known) nextMs = 0;
+    const isDue = state === known && otherPorts.length > 0 && clock.nowMs() >= nextMs;
+    known = state;
+    if (!isDue) return;
+    nextMs = clock.nowMs() + (hasNetworks || looped.length > 0 ? LOOP_PROBE.everyMs : MACHINES_MS);
+    const head = new ByteWriter().u48be(parseMac(LOOP_PROBE.to)).u48be(parseMac(mac));
+    sendFrame(name, head.u16be(ETHER_TYPE).bytes(new Uint8Array(MIN_PAYLOAD_BYTES)).finish());
+  });
+}
