@@ -2,16 +2,16 @@
 import { z } from 'zod';
 import type { CniRequest } from '../api/cni.js';
 import { listSpooled, makeSpool, readSpooled, removeSpooled } from '../api/io/cni-spool.js';
-import type { Complaints } from '../core/complaints.js';
 import { errorCode, errorText } from '../core/errors.js';
-import type { Checks } from '../core/io/periodic-checks.js';
+import type { Health } from '../core/health.js';
+import type { Scheduler } from '../core/io/scheduler.js';
 import type { Logger } from '../core/log.js';
 import { cniRequest } from './request-schema.js';
 
 export interface CniLeftoversModules {
   readonly log: Logger;
-  readonly complaints: Complaints;
-  readonly checks: Checks;
+  readonly health: Health;
+  readonly scheduler: Scheduler;
   /** @returns whether it succeeded, so that the file can be removed. */
   readonly perform: (request: CniRequest) => Promise<boolean>;
 }
@@ -40,9 +40,9 @@ export class CniLeftovers {
   /** Resolves after the first check. */
   async start(): Promise<void> {
     await this.drain();
-    const { checks } = this.#modules;
+    const { scheduler } = this.#modules;
     // A plugin may have tried just before the socket was opened.
-    this.#endChecks = checks.every(5000, 'requests of CNI plugins', () => this.drain());
+    this.#endChecks = scheduler.every(5000, 'requests of CNI plugins', () => this.drain());
   }
 
   async stop(): Promise<void> {
@@ -57,7 +57,7 @@ export class CniLeftovers {
   }
 
   async #drainNow(): Promise<void> {
-    const { log, complaints, perform } = this.#modules;
+    const { log, health, perform } = this.#modules;
     const key = 'requests of CNI plugins';
     try {
       for (const path of listSpooled(this.#folder)) {
@@ -68,11 +68,11 @@ export class CniLeftovers {
         }
         if (!request.success || (await perform(request.data))) removeSpooled(path);
       }
-      complaints.set(key, null);
+      health.set(key, null);
     } catch (error) {
       const text =
         'requests that CNI plugins left on disk could not be performed, and are tried again';
-      complaints.set(key, `${text}: ${errorText(error)}`);
+      health.set(key, `${text}: ${errorText(error)}`);
     }
   }
 }

@@ -1,9 +1,9 @@
 /** Connects the CNI verbs with the host network and the allocator of this router. */
 import { dirname, join } from 'node:path';
 import { attachmentIdent, type CniReply, type CniRequest } from '../api/cni.js';
-import type { Complaints } from '../core/complaints.js';
 import { errorCode, errorText } from '../core/errors.js';
-import type { Checks } from '../core/io/periodic-checks.js';
+import type { Health } from '../core/health.js';
+import type { Scheduler } from '../core/io/scheduler.js';
 import { type Cidr, type Family, formatCidr } from '../core/ip.js';
 import type { Logger } from '../core/log.js';
 import type { HostModules } from '../host/linux/host-modules.js';
@@ -37,8 +37,8 @@ export interface CniServiceModules {
   readonly workloads: Pick<BookRunner, 'expect' | 'wish' | 'lead'>;
   readonly workloadStore: WorkloadStore;
   readonly log: Logger;
-  readonly complaints: Complaints;
-  readonly checks: Checks;
+  readonly health: Health;
+  readonly scheduler: Scheduler;
 }
 
 type CniRouter = Pick<AttachControl, 'expose'> & Pick<ReportControl, 'ready'>;
@@ -58,7 +58,7 @@ export class CniService {
   /** @throws {SysError} */
   constructor(options: CniServiceOptions, modules: CniServiceModules) {
     const { hostModules, connector, ipam, families, workloads, workloadStore } = modules;
-    const { log, complaints, checks } = modules;
+    const { log, health, scheduler } = modules;
     this.#log = log;
     this.#network = new PodNetwork(options, { ...hostModules, connector });
     this.#verbs = new CniVerbs({
@@ -84,8 +84,8 @@ export class CniService {
     this.#boot = `${bootId()} ${hostModules.netns.host.inode}`;
     this.#leftovers = new CniLeftovers(folder, {
       log,
-      complaints,
-      checks,
+      health,
+      scheduler,
       perform: async (request) =>
         'result' in (await this.#verbs.run(request, new AbortController().signal)),
     });

@@ -9,7 +9,7 @@ export type Sample = readonly [
 ];
 
 /** A metric, and how to read it from the input of a scrape. */
-export type Family<Input> = readonly [
+export type MetricFamily<Input> = readonly [
   kind: 'counter' | 'gauge' | 'histogram',
   name: string,
   help: string,
@@ -17,17 +17,19 @@ export type Family<Input> = readonly [
   read: (input: Input) => readonly Sample[] | number | boolean | null | undefined,
 ];
 
-type Reader<Input> = Family<Input>[3];
+type Reader<Input> = MetricFamily<Input>[3];
 
-export const counter = <Input>(name: string, help: string, read: Reader<Input>): Family<Input> => [
-  'counter',
-  ...([name, help, read] as const),
-];
+export const counter = <Input>(
+  name: string,
+  help: string,
+  read: Reader<Input>,
+): MetricFamily<Input> => ['counter', ...([name, help, read] as const)];
 
-export const gauge = <Input>(name: string, help: string, read: Reader<Input>): Family<Input> => [
-  'gauge',
-  ...([name, help, read] as const),
-];
+export const gauge = <Input>(
+  name: string,
+  help: string,
+  read: Reader<Input>,
+): MetricFamily<Input> => ['gauge', ...([name, help, read] as const)];
 
 /** The library's metrics count by themselves, while ours are read from a report at each scrape. */
 class ReadMetric extends Gauge {
@@ -54,7 +56,7 @@ class ReadMetric extends Gauge {
 
 /** Samples with equal labels are added up. A metric without samples is absent. */
 export async function metricsText<Input>(
-  families: readonly Family<Input>[],
+  families: readonly MetricFamily<Input>[],
   input: Input,
 ): Promise<string> {
   const registry = new Registry();

@@ -4,7 +4,7 @@ import type { NetworkEvent, NetworkPast } from '../api/overview.js';
 import { eventText } from '../api/overview-texts.js';
 import type { Report } from '../api/report.js';
 import type { Clock } from '../core/clock.js';
-import type { Checks } from '../core/io/periodic-checks.js';
+import type { Scheduler } from '../core/io/scheduler.js';
 import type { Logger } from '../core/log.js';
 import { formatPeerName } from '../core/peer-name.js';
 import type { Mesh } from '../mesh/mesh.js';
@@ -18,7 +18,7 @@ const INTERVAL_MS = 10_000;
 
 export interface HistoryRecorderModules {
   readonly store: StateStore;
-  readonly checks: Checks;
+  readonly scheduler: Scheduler;
   readonly clock: Clock;
   readonly log: Logger;
   readonly mesh: Pick<Mesh, 'onPeerGone'>;
@@ -48,8 +48,8 @@ export class HistoryRecorder {
 
   /** @param passwordId see `Glimpse`; it stays out of the report, which every user may read. */
   start(report: () => Promise<Report>, passwordId: () => string): void {
-    const { checks, store, clock, log, roundTrips } = this.#modules;
-    checks.every(INTERVAL_MS, 'the network', async () => {
+    const { scheduler, store, clock, log, roundTrips } = this.#modules;
+    scheduler.every(INTERVAL_MS, 'the network', async () => {
       const glimpse = glimpseOf(await report(), passwordId());
       this.#history.look(glimpse, clock.nowMs());
       const measured = glimpse.hosts.flatMap(({ name, path }): [string, number | null][] =>

@@ -6,11 +6,11 @@
  *   book of workloads ── container started, renamed, removed ──> joined containers, leases
  */
 import type { Clock } from '../core/clock.js';
-import type { Complaints } from '../core/complaints.js';
 import { errorCode, errorText, WeaveError } from '../core/errors.js';
+import type { Health } from '../core/health.js';
 import { editFile } from '../core/io/edit-file.js';
 import { offer } from '../core/io/optional-listeners.js';
-import type { Checks } from '../core/io/periodic-checks.js';
+import type { Scheduler } from '../core/io/scheduler.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../core/ip.js';
 import type { Logger } from '../core/log.js';
 import { SerialQueue } from '../core/serial-queue.js';
@@ -60,8 +60,8 @@ export interface DockerServiceModules {
   /** null: off. */
   readonly names: NameService | null;
   readonly clock: Clock;
-  readonly complaints: Complaints;
-  readonly checks: Checks;
+  readonly health: Health;
+  readonly scheduler: Scheduler;
   readonly log: Logger;
 }
 
@@ -97,7 +97,7 @@ export class DockerService implements WorkloadListener {
     this.#modules = modules;
     const { config, bridge, engineSockets } = options;
     const { host, hostModules, connector, workloads, workloadStore, ipam, names } = modules;
-    const { clock, complaints, log } = modules;
+    const { clock, health, log } = modules;
     const onChange = (): void => workloadStore.touch();
     this.#leases = new Leases(heldLeases(workloadStore.loaded.leases, ipam), clock, onChange);
     workloadStore.keep('leases', () => this.#leases.list().map(storedLease));
@@ -117,7 +117,7 @@ export class DockerService implements WorkloadListener {
     this.#networks = new EngineNetworks(
       { managed: config.managed, defaultSubnet: defaultSubnet && formatCidr(defaultSubnet) },
       workloadStore.loaded.networks,
-      { engines, onChange, clock, complaints, log },
+      { engines, onChange, clock, health, log },
     );
     workloadStore.keep('networks', () => this.#networks.list());
     this.#joined = new JoinedContainers({
@@ -132,11 +132,11 @@ export class DockerService implements WorkloadListener {
     this.#former = new OriginalContainers(config.proxy?.isDefault ?? true, {
       engines,
       workloads,
-      complaints,
+      health,
     });
     this.#reconnections = new Reconnections(workloadStore.loaded.reconnections, {
       engines,
-      complaints,
+      health,
       save: async () => {
         workloadStore.touch();
         await workloadStore.saved();
@@ -156,17 +156,17 @@ export class DockerService implements WorkloadListener {
 
   /** Once everything else works: engines may have waited for the plugin. */
   async start(): Promise<void> {
-    const { workloads, checks } = this.#modules;
+    const { workloads, scheduler } = this.#modules;
     await this.#dropLost();
     const { managed } = this.#options.config;
     if (managed !== null || this.#engines.areExpected()) await this.#serveAll();
     workloads.subscribe(this);
     const stops = [
-      checks.every(CHECK_INTERVAL_MS, 'containers on Docker networks', async () => {
+      scheduler.every(CHECK_INTERVAL_MS, 'containers on Docker networks', async () => {
         if (this.#networks.hasLost()) await this.#prepareNetworks();
         await this.#joined.settleAll();
       }),
-      checks.every(RETRY_INTERVAL_MS, 'containers off their Docker network', () =>
+      scheduler.every(RETRY_INTERVAL_MS, 'containers off their Docker network', () =>
         this.#reconnections.retry(),
       ),
     ];

@@ -3,8 +3,8 @@
  * engine: it is made when an engine comes, and again after `docker system prune`.
  */
 import type { Clock } from '../core/clock.js';
-import type { Complaints } from '../core/complaints.js';
 import { errorCode, errorText } from '../core/errors.js';
+import type { Health } from '../core/health.js';
 import type { Logger } from '../core/log.js';
 import type { DockerEngines, DockerNetwork } from './docker-engines.js';
 import {
@@ -33,7 +33,7 @@ export interface EngineNetworksModules {
   /** `list()` has changed. */
   readonly onChange: () => void;
   readonly clock: Clock;
-  readonly complaints: Complaints;
+  readonly health: Health;
   readonly log: Logger;
 }
 
@@ -100,7 +100,7 @@ export class EngineNetworks implements NetworkOptions {
         faults.push(`the Docker network "weave" is not available: ${errorText(error)}`);
       }
     }
-    this.#modules.complaints.set('Docker network "weave"', faults);
+    this.#modules.health.set('Docker network "weave"', faults);
   }
 
   async #createDefault(socket: string): Promise<void> {

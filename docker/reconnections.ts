@@ -3,8 +3,9 @@
  * them. If the second fails, as when no address is free, it is repeated until it succeeds, also by
  * the next router. Nobody else would connect them again.
  */
-import type { Complaints } from '../core/complaints.js';
+
 import { errorText } from '../core/errors.js';
+import type { Health } from '../core/health.js';
 import type { DockerEngines } from './docker-engines.js';
 
 export interface Reconnection {
@@ -19,7 +20,7 @@ export interface Reconnection {
 export interface ReconnectionsModules {
   readonly engines: Pick<DockerEngines, 'present' | 'idOf' | 'network' | 'connect' | 'disconnect'> &
     Pick<DockerEngines, 'aliases'>;
-  readonly complaints: Complaints;
+  readonly health: Health;
   /** Resolves when `list()` is on disk. */
   readonly save: () => Promise<unknown>;
 }
@@ -92,7 +93,7 @@ export class Reconnections {
 
   #complain(): void {
     const failed = [...this.#waiting].filter(([, fault]) => fault !== null);
-    this.#modules.complaints.set(
+    this.#modules.health.set(
       'containers off their Docker network',
       failed.map(
         ([{ container }, fault]) =>

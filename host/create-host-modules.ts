@@ -29,14 +29,14 @@ const IPV6_SWITCH = 'net/ipv6/conf/all/disable_ipv6';
 
 export function createHostModules(
   options: HostModulesOptions,
-  { log, complaints }: Pick<HostModules, 'log' | 'complaints'>,
+  { log, health }: Pick<HostModules, 'log' | 'health'>,
 ): HostModules {
   const procPath = options.procPath ?? '/proc';
   const { hostNetnsPath, ipv6Range = null, bridge = DEFAULT_BRIDGE_NAME } = options;
   const netns = createNetnsTool(
     hostNetnsPath === undefined ? { procPath } : { procPath, hostNetnsPath },
   );
-  const sysctl = createSysctlTool(procPath, complaints);
+  const sysctl = createSysctlTool(procPath, health);
   const ip = createIpTool(netns.host);
   const ipv6Switch = sysctl.read(netns.host, IPV6_SWITCH);
   const mtu = options.mtu ?? ip.link(netns.host, bridge)?.mtu ?? DEFAULT_MTU;
@@ -55,6 +55,6 @@ export function createHostModules(
     twins: new Ipv6Twins(isPossible ? ipv6Range : null),
     engines: options.engines,
     log,
-    complaints,
+    health,
   };
 }

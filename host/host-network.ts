@@ -305,12 +305,12 @@ export class HostNetwork {
     if (await this.#exposures.repairRules(links)) counters.ruleRepairs += 1;
     this.routes.leadAnswers();
     this.filterBridge();
-    const { ip, netns, complaints } = this.#modules;
+    const { ip, netns, health } = this.#modules;
     ip.change(netns.host, this.#snooping.review(bridge, links, nowMs));
     ip.change(netns.host, this.#aliases.review(bridge.name, links));
     const guarded = guardedBridge(bridge, links);
     await this.portSecurity.review(namesOf(links), guarded);
-    complaints.set('full tables', this.#fullTables.check(netns.readTables(netns.host)));
+    health.set('full tables', this.#fullTables.check(netns.readTables(netns.host)));
     return repairsOf(counters) > before;
   }
 
@@ -345,7 +345,7 @@ export class HostNetwork {
     if (this.#netfilter?.check()) this.#counters.ruleRepairs += 1;
     const fault = this.policyFault;
     const what = 'network policies and services fail between pods of this host';
-    this.#modules.complaints.set('filter of the bridge', fault && `${what}: ${fault}`);
+    this.#modules.health.set('filter of the bridge', fault && `${what}: ${fault}`);
   }
 
   /**

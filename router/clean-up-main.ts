@@ -4,15 +4,15 @@
  */
 import { DEFAULT_BRIDGE_NAME } from '../api/host-resources.js';
 import { systemClock } from '../core/clock.js';
-import { Complaints } from '../core/complaints.js';
 import { errorText } from '../core/errors.js';
+import { Health } from '../core/health.js';
 import { silentLogger as log } from '../core/log.js';
 import { createHostModules } from '../host/create-host-modules.js';
 import { leftoversOn, listLeftovers, removeLeftovers } from '../host/leftovers.js';
 import { createContainerEngines } from '../workloads/registry/container-engines.js';
 
-const complaints = new Complaints({ clock: systemClock, log });
-const modules = createHostModules({ engines: createContainerEngines([]) }, { log, complaints });
+const health = new Health({ clock: systemClock, log });
+const modules = createHostModules({ engines: createContainerEngines([]) }, { log, health });
 const leftovers = leftoversOn(DEFAULT_BRIDGE_NAME, modules);
 const isRemoval = process.argv.includes('--remove');
 try {

@@ -17,6 +17,7 @@ import { resolve } from 'node:path';
 import { removeStoredFiles } from '../api/io/stored-files.js';
 import { CniService } from '../cni/cni-service.js';
 import { parseNetworkPassword } from '../core/crypto/network-password.js';
+import type { Env } from '../core/env.js';
 import { offer } from '../core/io/optional-listeners.js';
 import { type Cidr, FAMILIES, parseCidr } from '../core/ip.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
@@ -79,7 +80,7 @@ import { TakeOver } from './process/take-over.js';
 import type { FlowSampler } from './report/flow-sampler.js';
 import { HostFacts } from './report/host-facts.js';
 import { Reporter } from './reporter.js';
-import type { RouterModules, RunContext, Surroundings } from './run-context.js';
+import type { RouterModules, RunContext } from './run-context.js';
 import { makeFlowSampler, startDataPlane, startKernelForwarding } from './start-data-plane.js';
 import { importOriginal } from './state/legacy/import-database.js';
 import type { StateStore } from './state/state-store.js';
@@ -162,7 +163,7 @@ export class RouterRun {
   readonly #modules: RunModules;
   readonly #store: StateStore;
   readonly #members: MembersStore;
-  readonly #surroundings: Surroundings;
+  readonly #env: Env;
   readonly #shutdown: Shutdown;
   readonly #apiCounters = new ApiCounters();
   #isReady = false;
@@ -179,7 +180,7 @@ export class RouterRun {
     this.#modules = modules;
     this.#store = context.store;
     this.#members = context.members;
-    this.#surroundings = context.surroundings;
+    this.#env = context.env;
     this.#shutdown = context.shutdown;
   }
 
@@ -213,7 +214,7 @@ export class RouterRun {
 
   /** The bridge, the workloads and their addresses stay. */
   stop(): Promise<void> {
-    this.#surroundings.checks.stop();
+    this.#env.scheduler.stop();
     return this.#shutdown.run();
   }
 
@@ -231,8 +232,8 @@ export class RouterRun {
   async #openState(): Promise<TakeOver> {
     const { dbPrefix, name, ipam } = this.#config;
     const takeOver = new TakeOver(this.#config, {
-      clock: this.#surroundings.clock,
-      log: this.#surroundings.log,
+      clock: this.#env.clock,
+      log: this.#env.log,
       rehearse: () => this.#rehearse(),
       newPeers: () => {
         const { peers: given, resume } = this.#config;
@@ -240,8 +241,7 @@ export class RouterRun {
         const stored = { given: givenTargets, targets };
         return continuesLastRun({ given, resume, stored }) ? [] : given;
       },
-      call: (address) =>
-        callOnTrial(address, this.#trialOptions(), { random: this.#surroundings.random }),
+      call: (address) => callOnTrial(address, this.#trialOptions(), { random: this.#env.random }),
     });
     // Stopped last: whoever gets the lock next finds everything written.
     this.#shutdown.add('state lock', () => takeOver.release());
@@ -254,7 +254,7 @@ export class RouterRun {
     await takeOver.begin();
     await importOriginal(
       { dbPrefix, name, universe: ipam?.universe ?? null },
-      { store: this.#store, random: this.#surroundings.random, log: this.#surroundings.log },
+      { store: this.#store, random: this.#env.random, log: this.#env.log },
     );
     // With --take-over the other router may still change it, so it is read again after its end.
     this.#store.load();
@@ -271,14 +271,14 @@ export class RouterRun {
     const { rehearse } = await import('./process/rehearsal.js');
     const { dbPrefix, socketPath } = this.#config;
     const { words } = this.#context;
-    const { env } = this.#modules;
+    const { processEnv } = this.#modules;
     const { password } = this.#members;
     return await rehearse({
       dbPrefix,
       socketPath: socketPath ?? '',
       words,
       password,
-      env,
+      env: processEnv,
     });
   }
 
@@ -287,7 +287,7 @@ export class RouterRun {
     const range = this.#config.kubernetes === null ? this.#store.state.range : null;
     this.#formerRange = range && parseCidr(range.universe);
     const { ipam, fault } = withKeptRange(this.#config.ipam, range);
-    this.#surroundings.complaints.set('range of addresses', fault);
+    this.#env.health.set('range of addresses', fault);
     this.#config = { ...this.#config, ipam };
     this.#context = { ...this.#context, config: this.#config };
   }
@@ -347,7 +347,7 @@ export class RouterRun {
     const exemption = expectNpc || kubernetes !== null ? 'a node of Kubernetes' : withoutNames;
     const service = new RuleService(
       { bridge, dnsPort: dns?.listen.clientPort ?? null, exemption },
-      { ...this.#surroundings, host, hostModules, store: this.#store },
+      { ...this.#env, host, hostModules, store: this.#store },
     );
     this.#shutdown.add('rules', () => service.stop());
     return service;
@@ -374,7 +374,7 @@ export class RouterRun {
       onNameLost,
     });
     const { mesh, runner } = peering;
-    const { clock } = this.#surroundings;
+    const { clock } = this.#env;
     const multicast = new MulticastService(name, { mesh, dataPlane: overlay, clock });
     this.#shutdown.add('multicast groups', () => multicast.stop());
     const facts = new HostFacts(name, this.#modules.version, mesh.book, clock);
@@ -384,7 +384,7 @@ export class RouterRun {
     const knowsOthers = (): boolean => peering.hasHeardOthers();
     const lans = new RouteService(
       { bridge, dockerBridges, range: ipam?.universe ?? null },
-      { ...this.#surroundings, ...found, mesh, store: this.#store, knowsOthers },
+      { ...this.#env, ...found, mesh, store: this.#store, knowsOthers },
     );
     return { peering, members, multicast, facts, roundTrips, join, lans };
   }
@@ -393,14 +393,14 @@ export class RouterRun {
   async #startWorkloads(found: Host, { peering, members }: Peers): Promise<Workloads> {
     const { name: localPeer, host, hostModules } = found;
     const { dbPrefix, bridge } = this.#config;
-    const surroundings = this.#surroundings;
+    const env = this.#env;
     const workloadStore = new WorkloadStore({ dbPrefix, localPeer }, this.#modules);
     this.#shutdown.add('stored workloads', () => workloadStore.close());
     const workloads = this.#makeBook(found, workloadStore);
-    const probes = new AddressProbes(bridge, { ...surroundings, host });
+    const probes = new AddressProbes(bridge, { ...env, host });
     this.#shutdown.add('address probes', () => probes.close());
     const modules = {
-      ...surroundings,
+      ...env,
       mesh: peering.mesh,
       targetCount: () => peering.targetCount(),
       members,
@@ -428,7 +428,7 @@ export class RouterRun {
   #makeBook({ host, hostModules, weaveAttach }: Host, workloadStore: WorkloadStore): BookRunner {
     const namespaceExists = (target: string): boolean => targetExists(target, hostModules.netns);
     return new BookRunner(this.#config, {
-      ...this.#surroundings,
+      ...this.#env,
       workloadStore,
       host,
       weaveAttach,
@@ -486,9 +486,9 @@ export class RouterRun {
   #makeJoinService(name: PeerName, members: Members | null, runner: MeshRunner): JoinService {
     const { dbPrefix } = this.#config;
     const secrets = networkSecrets(this.#config, this.#members.password);
-    const hostKey = members?.hostKey ?? ownHostKey(dbPrefix, this.#surroundings);
+    const hostKey = members?.hostKey ?? ownHostKey(dbPrefix, this.#env);
     const identity = { name, hostKey };
-    const modules = { ...this.#surroundings, members };
+    const modules = { ...this.#env, members };
     const service = new JoinService({ dbPrefix, identity, secrets }, modules);
     runner.acceptGuests(service.protocol);
     runner.addCounters(() => service.counters);
@@ -506,11 +506,11 @@ export class RouterRun {
       mesh: runner,
       ipam,
       store: this.#store,
-      clock: this.#surroundings.clock,
+      clock: this.#env.clock,
       passwordFile: this.#members.passwordFile,
       nodeOf: (peer) => this.#modules.kubernetes?.nodeOf(peer) ?? null,
     });
-    this.#surroundings.checks.every(30_000, 'members of the network', () => service.check());
+    this.#env.scheduler.every(30_000, 'members of the network', () => service.check());
     return service;
   }
 
@@ -552,7 +552,7 @@ export class RouterRun {
     const { host, hostModules, connector } = found;
     const policies = await this.#startPolicies(found);
     const modules = {
-      ...this.#surroundings,
+      ...this.#env,
       host,
       hostModules,
       connector,
@@ -572,7 +572,7 @@ export class RouterRun {
   /** Before pods can be added. @returns null if no policies are to be enforced. */
   async #startPolicies({ host, hostModules }: Host): Promise<PolicyService | null> {
     const { expectNpc, bridge, nickname, allowMulticast } = this.#config;
-    const { env, version } = this.#modules;
+    const { processEnv, version } = this.#modules;
     const kinds = this.#modules.kubernetes?.kinds ?? [];
     if (!expectNpc) {
       await removePolicies(hostModules);
@@ -580,15 +580,15 @@ export class RouterRun {
       return null;
     }
     const { PolicyService } = await import('../policy/network-policy/policy-service.js');
-    const nodeName = env['HOSTNAME'] || nickname;
+    const nodeName = processEnv['HOSTNAME'] || nickname;
     const { twins } = hostModules;
     const isSecond = this.#config.kubernetes?.isSecond ?? false;
     const options = { version, nodeName, bridge, allowMulticast, isSecond, twins };
-    const service = new PolicyService(options, this.#surroundings);
+    const service = new PolicyService(options, this.#env);
     const source = await this.#followCluster([...kinds, ...service.kinds]);
     await service.start({ network: host, modules: hostModules }, source);
     this.#shutdown.add('network policies', () => service.stop());
-    this.#surroundings.checks.every(1000, 'network policies', () => service.check());
+    this.#env.scheduler.every(1000, 'network policies', () => service.check());
     return service;
   }
 
@@ -596,9 +596,9 @@ export class RouterRun {
   async #followCluster(kinds: readonly FollowedKind[]): Promise<PolicySource> {
     const { ApiFollower } = await import('../kubernetes/client/follower.js');
     const { ApiClient } = await import('../kubernetes/client/client.js');
-    const client = this.#modules.kubernetes?.client ?? new ApiClient(this.#modules.env);
-    const random = (): number => this.#surroundings.random.float();
-    const follower = new ApiFollower(client, kinds, { clock: this.#surroundings.clock, random });
+    const client = this.#modules.kubernetes?.client ?? new ApiClient(this.#modules.processEnv);
+    const random = (): number => this.#env.random.float();
+    const follower = new ApiFollower(client, kinds, { clock: this.#env.clock, random });
     follower.start();
     this.#shutdown.add('watch of the cluster', () => follower.stop());
     return { server: client.server, isSynced: () => follower.synced };
@@ -636,7 +636,7 @@ export class RouterRun {
     const { members, policies, cni, docker, flows } = services;
     const { version, onEnd, onHandOver, kubernetes } = this.#modules;
     const { port, bridge } = this.#config;
-    const shared = { ...this.#surroundings, store: this.#store, host, ipam };
+    const shared = { ...this.#env, store: this.#store, host, ipam };
     const attachments = new Attachments(this.#config, {
       ...shared,
       hostModules,
@@ -713,7 +713,7 @@ export class RouterRun {
   ): HostAddress | null {
     if (ipam === null || !this.#config.exposesItself) return null;
     return new HostAddress({
-      ...this.#surroundings,
+      ...this.#env,
       exposures: () => this.#store.state.exposures,
       ipam: () => ipam.runner.status(),
       mesh: () => {
@@ -760,7 +760,7 @@ export class RouterRun {
   async #startApi(control: Control, { cni }: Services): Promise<void> {
     const { ApiServer } = await import('./http/server.js');
     const { http, httpChanges, status, metrics, policyMetrics, socketPath } = this.#config;
-    const { log } = this.#surroundings;
+    const { log } = this.#env;
     await cni.start({
       expose: (addresses, options) => control.attachments.expose(addresses, options),
       ready: () => this.#isReady,
@@ -771,7 +771,7 @@ export class RouterRun {
       { control, counters: this.#apiCounters, callerOf: mayChange, log },
     );
     this.#server = server;
-    await server.start((option, open) => offer(option, open, this.#surroundings));
+    await server.start((option, open) => offer(option, open, this.#env));
     this.#shutdown.add('control API', () => server.close());
     log.info('control API is listening', { addresses: server.addresses.join(' ') });
   }
@@ -789,12 +789,12 @@ export class RouterRun {
   }
 
   #watchHost({ host }: Host, { peering, multicast }: Peers): void {
-    const { checks } = this.#surroundings;
-    checks.every(5000, 'the host network', async () => {
+    const { scheduler } = this.#env;
+    scheduler.every(5000, 'the host network', async () => {
       await host.reconcile();
       multicast.needEverything('workloads', host.groupsFault);
     });
-    checks.every(1000, 'the filter of the bridge', () => host.filterBridge());
+    scheduler.every(1000, 'the filter of the bridge', () => host.filterBridge());
     // Reading the hardware clock takes some milliseconds.
     peering.watchCopies();
     peering.watchName();
@@ -827,7 +827,7 @@ export class RouterRun {
     const dhcp = new DhcpService(
       { bridge, range: ipam.universe },
       {
-        ...this.#surroundings,
+        ...this.#env,
         host,
         hostModules,
         machines,
@@ -848,7 +848,7 @@ export class RouterRun {
     { workloads, ipam, names }: Workloads,
     { docker, cni }: Services,
   ): void {
-    const { clock, log } = this.#surroundings;
+    const { clock, log } = this.#env;
     void ipam?.renumberWith(
       new Renumbering({
         control: attachments,
@@ -869,15 +869,15 @@ export class RouterRun {
   #startKubernetes(control: Control, cni: CniService, name: PeerName): void {
     const node = this.#modules.kubernetes;
     if (node === null) return;
-    node.start(control, cni, formatPeerName(name), this.#surroundings.checks);
+    node.start(control, cni, formatPeerName(name), this.#env.scheduler);
     this.#shutdown.add('set-up of the node', () => node.stop());
   }
 
   #notifyServiceManager(name: PeerName, overlay: SleeveOverlay): ServiceManager {
-    const { env } = this.#modules;
+    const { processEnv } = this.#modules;
     const service = new ServiceManager(
-      { socketPath: env['NOTIFY_SOCKET'], watchdogMicros: env['WATCHDOG_USEC'] },
-      { log: this.#surroundings.log, loopAgeMs: () => overlay.loopAgeMs() },
+      { socketPath: processEnv['NOTIFY_SOCKET'], watchdogMicros: processEnv['WATCHDOG_USEC'] },
+      { log: this.#env.log, loopAgeMs: () => overlay.loopAgeMs() },
     );
     service.ready(`peer ${formatPeerName(name)}`);
     this.#shutdown.add('service manager', () => service.stopping());

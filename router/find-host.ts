@@ -24,7 +24,7 @@ export interface Host {
 
 /** Changes nothing on the host. @throws {WeaveError} if the range of addresses is in use there */
 export async function findHost(context: RunContext): Promise<Host> {
-  const { config, store, surroundings } = context;
+  const { config, store, env } = context;
   const { bridge, mtu, http, status, ipam, dns, procPath, engineSockets, port } = config;
   const { portSecurity: checksPods, expectNpc, allowsIpv6Routers, trustedSubnets } = config;
   const modules = createHostModules(
@@ -38,7 +38,7 @@ export async function findHost(context: RunContext): Promise<Host> {
       bridge,
       mtu,
     },
-    surroundings,
+    env,
   );
   const name = chooseName(context, modules);
   const network = new HostNetwork(
@@ -69,7 +69,7 @@ export async function findHost(context: RunContext): Promise<Host> {
   return { name, host: network, hostModules: modules, connector, weaveAttach };
 }
 
-function chooseName({ config, store, surroundings }: RunContext, modules: HostModules): PeerName {
+function chooseName({ config, store, env }: RunContext, modules: HostModules): PeerName {
   const { name: option, bridge, hostRoot, nickname } = config;
   const bridgeMac = readBridgeMac(bridge, modules);
   const { name, source } = choosePeerName(
@@ -79,9 +79,9 @@ function chooseName({ config, store, surroundings }: RunContext, modules: HostMo
       stored: store.state.peerName,
       systemIds: readSystemIds(hostRoot),
     },
-    surroundings.random,
+    env.random,
   );
-  surroundings.log.info('our peer name', { peer: formatPeerName(name), nickname, source });
+  env.log.info('our peer name', { peer: formatPeerName(name), nickname, source });
   return name;
 }
 

@@ -5,8 +5,8 @@ import { hostname } from 'node:os';
 import { dirname } from 'node:path';
 import { DEFAULT_DB_PREFIX } from '../api/defaults.js';
 import { systemClock } from '../core/clock.js';
-import { Complaints } from '../core/complaints.js';
 import { errorCode, errorText, WeaveError } from '../core/errors.js';
+import { Health } from '../core/health.js';
 import { editFile } from '../core/io/edit-file.js';
 import { createLogger } from '../core/io/log-lines.js';
 import { packageVersion } from '../core/io/package-file.js';
@@ -49,7 +49,7 @@ async function run(first: LoadedConfig): Promise<void> {
   process.umask(0o077);
   const logFile = LogFile.ofThisProcess();
   const log = new SwitchableLogger(createLog(first.config));
-  const complaints = new Complaints({ clock: systemClock, log });
+  const health = new Health({ clock: systemClock, log });
   // The signal ends a process that has no handler, and what follows takes a second or two.
   let hasHungUp = false;
   let hangUp = (): void => {
@@ -80,7 +80,7 @@ async function run(first: LoadedConfig): Promise<void> {
   try {
     expectFiles(first.config.dbPrefix, log);
     lastFault.starting();
-    node = await prepareKubernetes(first, complaints, log);
+    node = await prepareKubernetes(first, health, log);
     const read = node === null ? first : readWith(node.variables);
     const loaded = withPassword(read, systemRandom);
     for (const warning of loaded.warnings) log.warn(warning);
@@ -97,7 +97,7 @@ async function run(first: LoadedConfig): Promise<void> {
       log,
       random: systemRandom,
       version,
-      env: given.env,
+      processEnv: given.env,
       kubernetes: node,
       onEnd: (fault) => {
         if (fault === null) log.info('stopping: requested over the control API');
@@ -111,13 +111,13 @@ async function run(first: LoadedConfig): Promise<void> {
         node?.handOver();
         end(HANDED_OVER_EXIT_CODE);
       },
-      complaints,
+      health,
     });
     router = started;
     const reload = new Reload(loaded, {
       read: readConfig,
       log,
-      complaints,
+      health,
       replace: () => successor.start(),
       setLog: (changed) => {
         log.target = createLog(changed);
@@ -144,12 +144,12 @@ async function run(first: LoadedConfig): Promise<void> {
 /** Waits for what a router in a cluster needs to know. @returns null: it is in none. */
 async function prepareKubernetes(
   { config }: LoadedConfig,
-  complaints: Complaints,
+  health: Health,
   log: Logger,
 ): Promise<KubernetesNode | null> {
   if (config.kubernetes === null) return null;
   const { prepareNode } = await import('../kubernetes/node/kubernetes-node.js');
-  return await prepareNode(config, config.kubernetes, { env: given.env, complaints, log });
+  return await prepareNode(config, config.kubernetes, { env: given.env, health, log });
 }
 
 /** @throws {WeaveError} `config-invalid` */
@@ -169,9 +169,9 @@ const createLog = ({ logLevel, logFormat }: RouterConfig): Logger =>
 /** Changes nothing on the host. */
 async function printPeerName(loaded: LoadedConfig): Promise<void> {
   const { config } = loaded;
-  const complaints = new Complaints({ clock: systemClock, log: silentLogger });
+  const health = new Health({ clock: systemClock, log: silentLogger });
   const { StateStore } = await import('./state/state-store.js');
-  const { peerName } = new StateStore(config, { log: silentLogger, complaints }).peek();
+  const { peerName } = new StateStore(config, { log: silentLogger, health }).peek();
   const { name } = choosePeerName(
     {
       option: config.name,

@@ -81,7 +81,7 @@ export class Peering {
     this.mesh.rememberNeighbours(neighbours);
     this.runner = this.#makeRunner();
     this.unresolved = new UnresolvedTargets({
-      log: context.surroundings.log,
+      log: context.env.log,
       onResolved: (item) => this.runner.connect([item], false),
     });
     context.shutdown.add('lookup of targets', () => this.unresolved.stop());
@@ -95,7 +95,7 @@ export class Peering {
 
   /** Since the start, the pages of other hosts have had time to arrive, or none are expected. */
   hasHeardOthers(): boolean {
-    const nowMs = this.#context.surroundings.clock.nowMs();
+    const nowMs = this.#context.env.clock.nowMs();
     if (!this.#isConnecting) return false;
     const isAlone = this.mesh.topology.peers.size === 1;
     const isExpecting = this.targetCount() + this.#context.store.state.neighbours.length > 0;
@@ -105,7 +105,7 @@ export class Peering {
   }
 
   async start(): Promise<void> {
-    const { config, members, shutdown, surroundings } = this.#context;
+    const { config, members, shutdown, env } = this.#context;
     const { port, bridge, dockerBridges, lanDiscovery } = config;
     const { runner } = this;
     await runner.start();
@@ -115,10 +115,10 @@ export class Peering {
     const { name } = this.#modules.found;
     const discovery = new LanDiscovery(
       { name, port, bridge, dockerBridges, door: members.members?.door ?? null },
-      { mesh: runner, ...surroundings },
+      { mesh: runner, ...env },
     );
     runner.addCounters(() => discovery.counters);
-    await offer('discovery', () => discovery.start(), surroundings);
+    await offer('discovery', () => discovery.start(), env);
     shutdown.add('discovery on the local network', () => discovery.stop());
   }
 
@@ -149,7 +149,7 @@ export class Peering {
 
   /** Peers are called again as soon as this host's network has changed. */
   watchNetwork(): void {
-    const { shutdown, surroundings } = this.#context;
+    const { shutdown, env } = this.#context;
     const watch = new NetworkWatch({
       onChange: (lost) => {
         // Peers are called and tested on the way that is right afterwards.
@@ -160,16 +160,16 @@ export class Peering {
     });
     // Routes that are replaced later have to be known.
     this.#modules.found.host.routes.check();
-    surroundings.checks.every(1000, 'addresses and routes of this host', () => watch.look(), true);
+    env.scheduler.every(1000, 'addresses and routes of this host', () => watch.look(), true);
     shutdown.add('watch of the network', () => watch.close());
   }
 
   /** What others call this host is what it is called now. */
   watchName(): void {
-    const { config, surroundings } = this.#context;
+    const { config, env } = this.#context;
     if (!config.followsHostName) return;
     let last = config.nickname;
-    surroundings.checks.every(2000, 'name of this host', () => {
+    env.scheduler.every(2000, 'name of this host', () => {
       const now = currentHostName();
       if (now !== last) this.runner.rename(now);
       last = now;
@@ -178,25 +178,25 @@ export class Peering {
 
   /** Connections of a copied machine are those of the original. */
   watchCopies(): void {
-    const { shutdown, surroundings } = this.#context;
+    const { shutdown, env } = this.#context;
     const onCopied = (): void => this.runner.handleCopied();
-    const watch = new SnapshotWatch({ ...surroundings, onCopied });
+    const watch = new SnapshotWatch({ ...env, onCopied });
     watch.start();
-    surroundings.checks.every(500, 'clocks of this machine', () => watch.look());
+    env.scheduler.every(500, 'clocks of this machine', () => watch.look());
     shutdown.add('watch for copies of this machine', () => watch.stop());
   }
 
   /** Not without a password: strangers may call us then. */
   mapPorts(): void {
-    const { config, surroundings } = this.#context;
+    const { config, env } = this.#context;
     if (this.#modules.members === null || !config.mapsPorts) return;
-    const { clock, log, checks } = surroundings;
+    const { clock, log, scheduler } = env;
     const mapping = new PortMapping(config.port, {
       isTranslated: () => this.mesh.isTranslated(),
       nowMs: () => clock.nowMs(),
       log,
     });
-    checks.every(5000, 'port mapping', () => mapping.look());
+    scheduler.every(5000, 'port mapping', () => mapping.look());
   }
 
   #chooseTargets(): {
@@ -219,8 +219,8 @@ export class Peering {
   }
 
   #makeMesh(): Mesh {
-    const { config, surroundings } = this.#context;
-    const { random } = surroundings;
+    const { config, env } = this.#context;
+    const { random } = env;
     const { found, members, sleeve, lanes, fastdp } = this.#modules;
     const ipv6Range = found.hostModules.twins.range;
     const overlay = [config.ipam?.universe ?? null, ipv6Range].filter((one) => one !== null);
@@ -243,17 +243,17 @@ export class Peering {
         ciphers: config.ciphers,
         extraFeatures: sharedFeatures(config),
       },
-      { ...surroundings, overlays: [...(fastdp === null ? [] : [fastdp]), sleeve, ...lanes] },
+      { ...env, overlays: [...(fastdp === null ? [] : [fastdp]), sleeve, ...lanes] },
     );
   }
 
   #makeRunner(): MeshRunner {
-    const { config, members, store, surroundings } = this.#context;
+    const { config, members, store, env } = this.#context;
     const { found, onNameLost } = this.#modules;
     return new MeshRunner({
       mesh: this.mesh,
-      tcp: new Tcp({ addresses: config.host, port: config.port }, surroundings),
-      ...surroundings,
+      tcp: new Tcp({ addresses: config.host, port: config.port }, env),
+      ...env,
       onMembersChanged: () => members.update(),
       onNameLost,
       onTargetsChanged: (texts, neighbours) => {

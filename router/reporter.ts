@@ -3,8 +3,8 @@ import { METRICS_VALID_MS } from '../api/limits.js';
 import type { Report, ReportPodNetwork } from '../api/report.js';
 import type { CniService } from '../cni/cni-service.js';
 import type { Clock } from '../core/clock.js';
-import type { Complaints } from '../core/complaints.js';
-import type { Checks } from '../core/io/periodic-checks.js';
+import type { Health } from '../core/health.js';
+import type { Scheduler } from '../core/io/scheduler.js';
 import { singleFlight } from '../core/io/single-flight.js';
 import { formatCidr, ipOf, isIpv6, parseCidr } from '../core/ip.js';
 import type { Ipv6Twins } from '../core/ipv6-twins.js';
@@ -78,8 +78,8 @@ export interface ReporterModules {
   /** The router has started, and isn't being reset. */
   readonly isReady: () => boolean;
   readonly clock: Clock;
-  readonly complaints: Complaints;
-  readonly checks: Checks;
+  readonly health: Health;
+  readonly scheduler: Scheduler;
 }
 
 export class Reporter implements ReportControl {
@@ -100,7 +100,7 @@ export class Reporter implements ReportControl {
     this.#modules = modules;
     this.ready = modules.isReady;
     // So that the log has what nobody asks for.
-    modules.checks.every(30_000, 'the state of this router', () => this.#review());
+    modules.scheduler.every(30_000, 'the state of this router', () => this.#review());
     this.publicMetrics = reused(() => this.metrics(), METRICS_VALID_MS, modules.clock);
     const nameWorkloads = async () =>
       (await attachments.listWorkloads()).map(({ container, target, mac, portName }) => ({
@@ -121,7 +121,7 @@ export class Reporter implements ReportControl {
   }
 
   async #makeReport(): Promise<Report> {
-    const { overlay, kernel, host, cni, docker, unresolved, apiCounters, clock, complaints } =
+    const { overlay, kernel, host, cni, docker, unresolved, apiCounters, clock, health } =
       this.#modules;
     const { dataPlane, meshStatus, dns, ipam } = await this.#review();
     const kernelStatus = kernel.overlay?.status() ?? null;
@@ -158,7 +158,7 @@ export class Reporter implements ReportControl {
       rules: this.#modules.rules.report(),
       multicast: await this.#multicast(dataPlane),
       apiRejections: apiCounters.rejections(),
-      complaints: complaints.all,
+      health: health.all,
       docker: docker?.report() ?? null,
       dns,
       ipam,
@@ -169,7 +169,7 @@ export class Reporter implements ReportControl {
 
   /** Puts on the board what is wrong. @returns the states that show it. */
   async #review() {
-    const { mesh, overlay, store, clock, complaints: board } = this.#modules;
+    const { mesh, overlay, store, clock, health: board } = this.#modules;
     const dataPlane = await overlay.status().catch(() => null);
     const meshStatus = mesh.status();
     const dns = this.#modules.names?.report() ?? null;

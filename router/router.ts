@@ -4,7 +4,7 @@
  */
 import { systemClock } from '../core/clock.js';
 import { errorText } from '../core/errors.js';
-import { Checks } from '../core/io/periodic-checks.js';
+import { Scheduler } from '../core/io/scheduler.js';
 import { Shutdown } from '../core/shutdown.js';
 import type { NameHolder } from '../mesh/peer/duplicate-peer-name.js';
 import { RouterRun, type Running } from './compose.js';
@@ -29,7 +29,7 @@ export class Router {
   #running: Running | null = null;
 
   constructor({ config, words, password, passwordFile }: LoadedConfig, modules: RouterModules) {
-    const { log, random, complaints, version } = modules;
+    const { log, random, health, version } = modules;
     const { dbPrefix } = config;
     const store = new StateStore({ dbPrefix }, modules);
     this.#modules = modules;
@@ -38,7 +38,7 @@ export class Router {
       words,
       hasPassword: password !== null,
       version,
-      surroundings: { clock: systemClock, random, log, complaints, checks: new Checks(complaints) },
+      env: { clock: systemClock, random, log, health, scheduler: new Scheduler(health) },
       store,
       members: new MembersStore(
         { dbPrefix, password, passwordFile },
@@ -136,14 +136,14 @@ export class Router {
     const { name: former = null, host = null } = this.#run.host ?? {};
     for (const { cidr } of host?.exposures() ?? []) await host?.hide(cidr);
     this.#nameHolder = null;
-    const { config, store, surroundings } = this.#context;
+    const { config, store, env } = this.#context;
     const options = {
       dbPrefix: config.dbPrefix,
       isOption: config.name !== null,
       former,
       holder,
     };
-    await leaveName(options, { store, ...surroundings });
+    await leaveName(options, { store, ...env });
     this.#run = this.#makeRun();
   }
 }

@@ -1,7 +1,6 @@
 /** What the router gets from its process, and what the parts of one run share; see compose.ts. */
-import type { Clock } from '../core/clock.js';
-import type { Complaints } from '../core/complaints.js';
-import type { Checks } from '../core/io/periodic-checks.js';
+import type { Env } from '../core/env.js';
+import type { Health } from '../core/health.js';
 import type { Logger } from '../core/log.js';
 import type { Random } from '../core/random.js';
 import type { Shutdown } from '../core/shutdown.js';
@@ -16,23 +15,14 @@ export interface RouterModules {
   readonly log: Logger;
   readonly random: Random;
   readonly version: string;
-  readonly env: Readonly<Record<string, string | undefined>>;
+  readonly processEnv: Readonly<Record<string, string | undefined>>;
   /** What makes a node of a cluster out of this host; null: it is in none. */
   readonly kubernetes: KubernetesNode | null;
   /** The user asked for a stop (null), or a component that nothing works without has failed. */
   readonly onEnd: (fault: string | null) => void;
   /** Another router takes over this host. */
   readonly onHandOver: () => void;
-  readonly complaints: Complaints;
-}
-
-/** What every service takes from the system. */
-export interface Surroundings {
-  readonly clock: Clock;
-  readonly random: Random;
-  readonly log: Logger;
-  readonly complaints: Complaints;
-  readonly checks: Checks;
+  readonly health: Health;
 }
 
 export interface RunContext {
@@ -43,7 +33,7 @@ export interface RunContext {
   readonly hasPassword: boolean;
   /** Of this program. */
   readonly version: string;
-  readonly surroundings: Surroundings;
+  readonly env: Env;
   readonly store: StateStore;
   readonly members: MembersStore;
   readonly kernelTests: KernelTests;

@@ -23,9 +23,9 @@ export async function startDataPlane(
   { name }: Host,
   prepareHost: () => Promise<void>,
 ): Promise<{ readonly overlay: SleeveOverlay; readonly lanes: readonly Lane[] }> {
-  const { config, hasPassword, kernelTests, shutdown, surroundings } = context;
+  const { config, hasPassword, kernelTests, shutdown, env } = context;
   const { host, port, disabled } = config;
-  const { log, complaints } = surroundings;
+  const { log, health } = env;
   const wanted = hasPassword ? (config.lanes ?? usualLanes()) : 0;
   const count = Math.min(wanted, config.maxLanes);
   const steering = count === 0 ? null : openSteering(context);
@@ -43,7 +43,7 @@ export async function startDataPlane(
   const starting = SleeveOverlay.start(options, { log, openAfter: prepareHost });
   const onFault = (running: number, reason: string): void => {
     const text = `${running} of ${count} lanes run, which only limits speed: ${reason}`;
-    complaints.set('lanes', `${text}; restart the router when that is resolved, or see --lanes`);
+    health.set('lanes', `${text}; restart the router when that is resolved, or see --lanes`);
   };
   const lanes =
     steering && (await startLanes(count, options, { starting, steering, log, onFault }));
@@ -52,13 +52,13 @@ export async function startDataPlane(
   return { overlay, lanes: lanes ?? [] };
 }
 
-function openSteering({ shutdown, surroundings }: RunContext): Steering | null {
+function openSteering({ shutdown, env }: RunContext): Steering | null {
   try {
     const steering = new Steering();
     shutdown.add('steering of lanes', () => steering.close());
     return steering;
   } catch (error) {
-    surroundings.log.info('no lanes: one thread carries all frames', { reason: errorText(error) });
+    env.log.info('no lanes: one thread carries all frames', { reason: errorText(error) });
     return null;
   }
 }
@@ -68,12 +68,12 @@ function openSteering({ shutdown, surroundings }: RunContext): Steering | null {
  * @param onEnd the data plane has failed, without which nothing works
  */
 export async function startKernelForwarding(
-  { config, hasPassword, kernelTests, shutdown, surroundings }: RunContext,
+  { config, hasPassword, kernelTests, shutdown, env }: RunContext,
   { name, host: network }: Host,
   dataPlane: SleeveOverlay,
   onEnd: (fault: string) => void,
 ): Promise<KernelForwarding> {
-  const { log } = surroundings;
+  const { log } = env;
   const kernel = openKernelForwarding(
     {
       localPeer: name,
@@ -107,12 +107,12 @@ export async function startKernelForwarding(
 
 /** Where the kernel forwards, only what goes to the router passes the TAP device as well. */
 export function makeFlowSampler(
-  { config, shutdown, surroundings }: RunContext,
+  { config, shutdown, env }: RunContext,
   { overlay }: KernelForwarding,
 ): FlowSampler {
   const tap = { interfaceName: DEFAULT_TAP_NAME, sentOnly: overlay !== null };
   const port = { interfaceName: KERNEL_PORT_NAME, sentOnly: false };
-  const flows = new FlowSampler(overlay === null ? [tap] : [tap, port], surroundings);
+  const flows = new FlowSampler(overlay === null ? [tap] : [tap, port], env);
   if (config.sampleFlows) flows.start();
   shutdown.add('samples of flows', () => flows.stop());
   return flows;

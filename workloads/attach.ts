@@ -5,11 +5,11 @@
  */
 import { attachmentOf } from '../api/cni.js';
 import type { AddressesReply, AttachmentView, ExposureView } from '../api/workloads.js';
-import type { Complaints } from '../core/complaints.js';
 import { isContainerId } from '../core/containers.js';
 import { errorCode, RequestError } from '../core/errors.js';
+import type { Health } from '../core/health.js';
 import { type Resolver, setResolver, writableRoot } from '../core/io/netns-resolver.js';
-import type { Checks } from '../core/io/periodic-checks.js';
+import type { Scheduler } from '../core/io/scheduler.js';
 import { singleFlight } from '../core/io/single-flight.js';
 import { type Cidr, cidrContains, formatCidr, networkOf, parseCidr } from '../core/ip.js';
 import type { Logger } from '../core/log.js';
@@ -58,8 +58,8 @@ export interface AttachmentsModules {
   /** null: off. */
   readonly names: NameService | null;
   readonly log: Logger;
-  readonly complaints: Complaints;
-  readonly checks: Checks;
+  readonly health: Health;
+  readonly scheduler: Scheduler;
 }
 
 export class Attachments implements AttachControl {
@@ -71,7 +71,7 @@ export class Attachments implements AttachControl {
   readonly list = singleFlight(() => this.#list());
 
   constructor(config: RouterConfig, modules: AttachmentsModules) {
-    const { hostModules, names, checks } = modules;
+    const { hostModules, names, scheduler } = modules;
     const { twins } = hostModules;
     this.#config = config;
     this.#modules = modules;
@@ -83,7 +83,7 @@ export class Attachments implements AttachControl {
       resolverBeside: (gateway) => names?.resolverBeside(gateway) ?? null,
       setResolver: (name, resolver) => this.#setResolver(name, resolver),
     });
-    checks.every(5000, 'gateways of workloads', () => this.reconciler.check());
+    scheduler.every(5000, 'gateways of workloads', () => this.reconciler.check());
   }
 
   async attach(
@@ -251,7 +251,7 @@ export class Attachments implements AttachControl {
     await this.#modules.names?.exposureChanged(hidden);
     await this.reconciler.check();
     await this.#modules.store.flush();
-    const [fault] = this.#modules.complaints.of('gateway of workloads');
+    const [fault] = this.#modules.health.of('gateway of workloads');
     return { addresses: hidden, ...(fault === undefined ? {} : { fault }) };
   }
 

@@ -4,8 +4,8 @@
  * after a power failure.
  */
 
-import type { Complaints } from '../complaints.js';
 import { errorText } from '../errors.js';
+import type { Health } from '../health.js';
 
 /** Writing takes at most a tenth of the time: the slower the last write, the longer the delay. */
 const MIN_SAVE_DELAY_MS = 5;
@@ -18,7 +18,7 @@ const RETRY_MS = 10_000;
 export interface DelayedSaveModules {
   /** Called for each write, and not again before that is over; may reject. */
   readonly save: () => Promise<void>;
-  readonly complaints: Complaints;
+  readonly health: Health;
 }
 
 export class DelayedSave {
@@ -110,7 +110,7 @@ export class DelayedSave {
 
   #noteFault(fault: string | null): void {
     const text = `${this.#what} would be lost at a restart, they cannot be saved: ${fault}`;
-    this.#modules.complaints.set(this.#what, fault === null ? null : text);
+    this.#modules.health.set(this.#what, fault === null ? null : text);
     this.#fault = fault;
   }
 

@@ -3,9 +3,10 @@
  * so none prevents the start: it is tried again until it is free, and the board names it meanwhile.
  * Only the ports of the mesh are needed (--port), and the state must not belong to another router.
  */
-import type { Complaints } from '../complaints.js';
+
 import { errorText } from '../errors.js';
-import type { Checks } from './periodic-checks.js';
+import type { Health } from '../health.js';
+import type { Scheduler } from './scheduler.js';
 
 /** By the option that chooses another address. The name server has several: dns/io/listeners.ts. */
 export const OFFERS = {
@@ -28,7 +29,7 @@ const RETRY_MS = 5_000;
 export async function offer(
   option: Offer,
   open: () => Promise<unknown>,
-  { checks, complaints }: { readonly checks: Checks; readonly complaints: Complaints },
+  { scheduler, health }: { readonly scheduler: Scheduler; readonly health: Health },
 ): Promise<void> {
   const what = OFFERS[option];
   let end = (): void => {};
@@ -36,12 +37,12 @@ export async function offer(
     try {
       await open();
       end();
-      complaints.set(what, null);
+      health.set(what, null);
     } catch (error) {
       const remedy = `stop what is in the way, or see --${option}`;
-      complaints.set(what, `no ${what}: ${errorText(error)}; ${remedy}`);
+      health.set(what, `no ${what}: ${errorText(error)}; ${remedy}`);
     }
   };
-  end = checks.every(RETRY_MS, what, attempt);
+  end = scheduler.every(RETRY_MS, what, attempt);
   await attempt();
 }

@@ -3,7 +3,7 @@
  * for ever if need be, until they have an interface `ethwe` with a route for multicast: they are
  * attached at each start, like those of `weave attach`. Its router must not start any more.
  */
-import type { Complaints } from '../../core/complaints.js';
+import type { Health } from '../../core/health.js';
 import type { BookRunner } from '../../workloads/registry/book-runner.js';
 import { NO_WISH } from '../../workloads/registry/workload-book.js';
 import type { DockerEngines } from '../docker-engines.js';
@@ -19,7 +19,7 @@ export interface OriginalContainersModules {
   readonly workloads: Pick<BookRunner, 'containerState' | 'restarted' | 'wish'> & {
     readonly book: Pick<BookRunner['book'], 'wishOf' | 'isDetached'>;
   };
-  readonly complaints: Complaints;
+  readonly health: Health;
 }
 
 export class OriginalContainers {
@@ -34,18 +34,18 @@ export class OriginalContainers {
 
   /** Its router may still start, until its container is removed. */
   get hasRouter(): boolean {
-    return this.#modules.complaints.of(KEY).length > 0;
+    return this.#modules.health.of(KEY).length > 0;
   }
 
   /** To be called when an engine's list of containers was read. @throws {WeaveError} */
   async follow(): Promise<void> {
-    const { engines, workloads, complaints } = this.#modules;
+    const { engines, workloads, health } = this.#modules;
     const found = await engines.startedBy([WAITING_PROGRAM, ROUTER]);
     const router = found.find(({ program, restarts }) => program === ROUTER && restarts);
     const text =
       `Docker starts the container "${router?.name}" with the router of Weave Net 2 again and again, ` +
       `at the latest when the host boots; remove it with "docker rm -f ${router?.name}"`;
-    complaints.set(KEY, router === undefined ? null : text);
+    health.set(KEY, router === undefined ? null : text);
     for (const { id, program, env, mode } of found) {
       const isKnown = workloads.book.wishOf(id) !== null || workloads.book.isDetached(id);
       if (program !== WAITING_PROGRAM || isKnown) continue;

@@ -211,6 +211,6 @@ export class Bridge {
     const text =
       `Hairpin mode enabled on "${port}": frames from other hosts are sent back to them and loop; ` +
       `run "bridge link set dev ${port} hairpin off"`;
-    this.#modules.complaints.set('hairpin mode', hairpin ? text : null);
+    this.#modules.health.set('hairpin mode', hairpin ? text : null);
   }
 }

@@ -118,7 +118,7 @@ export class ForeignChains {
     this.#wasInputClosed = this.#wasInputClosed === true || isInputClosed;
     const legacy = this.#legacy === null ? [] : this.#faultsOf(this.#legacy);
     // firewalld has several chains, and one remedy.
-    this.#modules.complaints.set('other firewalls', [...new Set([...legacy, ...refused])]);
+    this.#modules.health.set('other firewalls', [...new Set([...legacy, ...refused])]);
     return repaired;
   }
 

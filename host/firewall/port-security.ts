@@ -43,7 +43,7 @@ type DropReason = ReportPorts['Dropped'][number]['Reason'];
 
 export class PortSecurity {
   readonly #options: PortSecurityOptions;
-  readonly #modules: Pick<HostModules, 'nft' | 'netns' | 'log' | 'complaints'>;
+  readonly #modules: Pick<HostModules, 'nft' | 'netns' | 'log' | 'health'>;
   readonly #rules: KeptRules<PortRules>;
   /** By the port's name. BOUNDED by the pods of this host. */
   readonly #ports = new Map<string, PodPort>();
@@ -62,7 +62,7 @@ export class PortSecurity {
 
   constructor(
     options: PortSecurityOptions,
-    modules: Pick<HostModules, 'nft' | 'netns' | 'log' | 'complaints'>,
+    modules: Pick<HostModules, 'nft' | 'netns' | 'log' | 'health'>,
     filter: FilterWriter,
     onRepaired: () => void,
   ) {
@@ -299,11 +299,11 @@ export class PortSecurity {
   }
 
   #complain(): void {
-    const { complaints } = this.#modules;
+    const { health } = this.#modules;
     if (this.#state === 'failed') {
       const why = errorText(this.#rules.fault);
       const text = `pods can send with any address: the kernel refuses the rules for their ports: ${why}`;
-      complaints.set('ports of pods', text);
+      health.set('ports of pods', text);
       return;
     }
     const count = [...this.#closedFor.values()].filter((repairs) => repairs >= LONG_CLOSED).length;
@@ -311,7 +311,7 @@ export class PortSecurity {
     const text =
       `${pods} had no network for more than a minute, as network policies are not laid for them yet: ` +
       '"weave status npc" says why';
-    complaints.set('ports of pods', count === 0 ? null : text);
+    health.set('ports of pods', count === 0 ? null : text);
   }
 }
 

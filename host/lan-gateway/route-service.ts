@@ -7,11 +7,11 @@ import { z } from 'zod';
 import { faultOf } from '../../api/faults.js';
 import type { RouteRequest, RouteView } from '../../api/rules.js';
 import { fromUtf8, utf8 } from '../../core/bytes.js';
-import type { Complaints } from '../../core/complaints.js';
 import { isDockerBridge } from '../../core/docker-bridges.js';
 import { DecodeError, RequestError } from '../../core/errors.js';
+import type { Health } from '../../core/health.js';
 import { reservedPart } from '../../core/host-cidr.js';
-import type { Checks } from '../../core/io/periodic-checks.js';
+import type { Scheduler } from '../../core/io/scheduler.js';
 import {
   type Cidr,
   cidrContains,
@@ -68,8 +68,8 @@ export interface RouteServiceModules {
   readonly host: HostNetwork;
   readonly hostModules: HostModules;
   readonly store: StateStore;
-  readonly complaints: Complaints;
-  readonly checks: Checks;
+  readonly health: Health;
+  readonly scheduler: Scheduler;
   /** Their pages have arrived, or none are expected. Until then the routes of the last run stay. */
   readonly knowsOthers: () => boolean;
 }
@@ -92,7 +92,7 @@ export class RouteService {
       decode: decodePage,
       onPages: (host, [page]) => (page ? this.#pages.set(host, page) : this.#pages.delete(host)),
     });
-    this.#endChecks = modules.checks.every(500, 'routes to other networks', () => this.#check());
+    this.#endChecks = modules.scheduler.every(500, 'routes to other networks', () => this.#check());
   }
 
   /** The routes stay. */
@@ -197,13 +197,13 @@ export class RouteService {
 
   /** Those of the stored ones to which this host can lead now. */
   #offers(): string[] {
-    const { store, complaints } = this.#modules;
+    const { store, health } = this.#modules;
     const stored = store.state.routes.filter(canParse(parseNetwork));
     const faults = stored.map((text) => this.#offerFault(parseNetwork(text)));
     const told = faults.flatMap((fault, at) =>
       fault ? `${stored[at]} is not offered: ${fault}` : [],
     );
-    complaints.set('offered networks', told);
+    health.set('offered networks', told);
     return stored.filter((_, at) => faults[at] === null);
   }
 

@@ -3,8 +3,9 @@
  * sysctls and container engines. io/ implements them with real processes and files, tests with
  * plain values. Every failure is a `WeaveError` with a stable code.
  */
-import type { Complaints } from '../../core/complaints.js';
+
 import type { ContainerEngines } from '../../core/containers.js';
+import type { Health } from '../../core/health.js';
 import type { Cidr, Family, Ip } from '../../core/ip.js';
 import type { Ipv6Twins } from '../../core/ipv6-twins.js';
 import type { Logger } from '../../core/log.js';
@@ -291,5 +292,5 @@ export interface HostModules {
   readonly twins: Ipv6Twins;
   readonly engines: ContainerEngines;
   readonly log: Logger;
-  readonly complaints: Complaints;
+  readonly health: Health;
 }

@@ -3,15 +3,15 @@
  * /proc they are opened through. Source: proc(5).
  */
 import { readFileSync, writeFileSync } from 'node:fs';
-import type { Complaints } from '../../core/complaints.js';
 import { errorCode } from '../../core/errors.js';
+import type { Health } from '../../core/health.js';
 import type { SysctlTool } from './host-modules.js';
 import { insideNetns } from './inside-netns.js';
 
 /** Keys end in the name of a setting; what comes before it names an interface. */
 const settingOf = (key: string): string => key.slice(key.lastIndexOf('/') + 1);
 
-export function createSysctlTool(procPath: string, complaints: Complaints): SysctlTool {
+export function createSysctlTool(procPath: string, health: Health): SysctlTool {
   const pathOf = (key: string): string => `${procPath}/sys/${key}`;
   /** Setting → why it could not be changed. BOUNDED by the settings of this program. */
   const refusals = new Map<string, string>();
@@ -27,7 +27,7 @@ export function createSysctlTool(procPath: string, complaints: Complaints): Sysc
       if (code === 'ENOENT') return;
       refusals.set(settingOf(key), code);
       const codes = [...new Set(refusals.values())].join(', ');
-      complaints.set(
+      health.set(
         'host settings',
         `host settings could not be changed (${codes}): ${[...refusals.keys()].join(', ')}`,
       );

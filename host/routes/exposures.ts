@@ -318,15 +318,15 @@ export class Exposures {
   }
 
   #complain(): void {
-    const { complaints } = this.#modules;
+    const { health } = this.#modules;
     const withheld = [...this.#withheld.values()].map(
       (why) => `this host can't have an address that was exposed: ${why}`,
     );
-    complaints.set('exposed addresses', withheld);
+    health.set('exposed addresses', withheld);
     const names =
       `workloads can't ask for names: the packet filter refuses to redirect port 53 ` +
       `(${this.#nameServerFault}). Set dns-listen-address to an address and port 53`;
-    complaints.set('redirect of port 53', this.#nameServerFault === null ? null : names);
+    health.set('redirect of port 53', this.#nameServerFault === null ? null : names);
   }
 
   /** None is left on this host. */

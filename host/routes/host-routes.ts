@@ -28,7 +28,7 @@ const MAX_ROUTES = 20_000;
 const MAX_PEER_PORTS = 16;
 
 export interface HostRoutesModules
-  extends Pick<HostModules, 'ip' | 'netns' | 'twins' | 'complaints' | 'log'> {
+  extends Pick<HostModules, 'ip' | 'netns' | 'twins' | 'health' | 'log'> {
   /** Of this host on the overlay. */
   readonly exposures: () => readonly ExposureRecord[];
   /** Other hosts of the mesh. */
@@ -62,7 +62,7 @@ export class HostRoutes {
   /** To be called when addresses or routes of this host have changed. */
   check(): void {
     if (this.#areMany) return;
-    const { ip, netns, complaints } = this.#modules;
+    const { ip, netns, health } = this.#modules;
     const all = this.#routes();
     const foreign = this.#foreign(all);
     this.#areMany = foreign.length > MAX_ROUTES;
@@ -71,7 +71,7 @@ export class HostRoutes {
     const parts = divertedParts(exposed, foreign);
     const deviceTo = (address: Ip): string => ip.deviceTo(netns.host, address);
     const diverted = parts.length > 0 ? parts : ruledAway(exposed, this.#bridge, deviceTo);
-    complaints.set('routes into the overlay', diverted);
+    health.set('routes into the overlay', diverted);
     this.#keepUnderlay(exposed);
     this.leadAnswers(true);
   }
@@ -98,7 +98,7 @@ export class HostRoutes {
 
   /** A default route over the overlay would cut this host off from all others. */
   #keepUnderlay(exposed: readonly Cidr[]): void {
-    const { ip, netns, complaints } = this.#modules;
+    const { ip, netns, health } = this.#modules;
     const ports = { meshPort: this.#meshPort, peerPorts: this.#peerPorts };
     const plan = { bridge: this.#bridge, overlay: exposed, ...ports };
     let fault: string | null = null;
@@ -109,7 +109,7 @@ export class HostRoutes {
         'routes over the overlay may cut this host off from all others: ' +
         `rules for routing can't be set (${errorText(error)})`;
     }
-    complaints.set('routes of the underlay', fault);
+    health.set('routes of the underlay', fault);
   }
 
   /**
@@ -117,7 +117,7 @@ export class HostRoutes {
    * workloads reach the world through it, whose addresses look the same.
    */
   leadAnswers(hasOtherRoutes = false): void {
-    const { ip, netns, complaints, exposures } = this.#modules;
+    const { ip, netns, health, exposures } = this.#modules;
     const all = exposures();
     const isWanted = !this.#areMany && all.every(({ automatic }) => automatic);
     // Machines outside have none of our IPv6 addresses.
@@ -131,7 +131,7 @@ export class HostRoutes {
         `rules for routing can't be set (${errorText(error)}); 'weave hide' lets them`;
     }
     // Where there are none, nothing has to be removed either.
-    complaints.set('answers over the default route', own === undefined ? null : fault);
+    health.set('answers over the default route', own === undefined ? null : fault);
   }
 
   /** @returns the exposed network in which this host looks for the address; null: elsewhere. */

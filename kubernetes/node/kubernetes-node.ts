@@ -14,9 +14,9 @@ import type { ReportPodNetwork } from '../../api/report.js';
 import { RouterClient } from '../../api/router-client.js';
 import { EXPOSED_TARGET } from '../../api/workloads.js';
 import { systemClock } from '../../core/clock.js';
-import type { Complaints } from '../../core/complaints.js';
 import { errorText, WeaveError } from '../../core/errors.js';
-import type { Checks } from '../../core/io/periodic-checks.js';
+import type { Health } from '../../core/health.js';
+import type { Scheduler } from '../../core/io/scheduler.js';
 import { FAMILIES, type Family, familyOf, toIp } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import type { Control } from '../../router/http/control-interface.js';
@@ -61,7 +61,7 @@ const MAX_NAMED_NODES = 20;
 
 export interface NodeModules {
   readonly env: Environment;
-  readonly complaints: Complaints;
+  readonly health: Health;
   readonly log: Logger;
 }
 
@@ -90,7 +90,7 @@ interface Parts extends NodeModules {
 export async function prepareNode(
   config: RouterConfig,
   kubernetes: KubernetesConfig,
-  { env, complaints, log }: NodeModules,
+  { env, health, log }: NodeModules,
 ): Promise<KubernetesNode> {
   const { nodeName, followsNodes, passwordSecret } = kubernetes;
   // The router of another pod, if there is one.
@@ -162,7 +162,7 @@ export async function prepareNode(
   const second = kubernetes.isSecond
     ? new SecondNetwork(
         { nodeName, procPath: config.procPath },
-        { client, clock: systemClock, log, complaints },
+        { client, clock: systemClock, log, health },
       )
     : null;
   second?.listen();
@@ -172,7 +172,7 @@ export async function prepareNode(
     variables['IPALLOC_INIT'] = env['IPALLOC_INIT'] || `consensus=${member.routerCount()}`;
   }
   const made = { client, host, api, member, readyFile, passwords, second, password, variables };
-  return new KubernetesNode({ config, kubernetes, env, complaints, log, ...made });
+  return new KubernetesNode({ config, kubernetes, env, health, log, ...made });
 }
 
 /** Without them, no pod could get an interface. */
@@ -260,7 +260,7 @@ interface SetUpParts {
   readonly router: Control;
   readonly notReady: () => Promise<string | null>;
   readonly pause: (ms: number) => Promise<void>;
-  readonly checks: Checks;
+  readonly scheduler: Scheduler;
   readonly signal: AbortSignal;
 }
 
@@ -321,15 +321,17 @@ export class KubernetesNode {
     return { Role: 'second', Pods: connected, Waiting: second.waiting, Runtime: second.runtime };
   }
 
-  /** The router has started. @param name of its peer, MAC form. @param checks end with it. */
-  start(router: Control, pods: PodConnections, name: string, checks: Checks): void {
+  /** The router has started. @param name of its peer, MAC form. @param scheduler end with it. */
+  start(router: Control, pods: PodConnections, name: string, scheduler: Scheduler): void {
     this.#router = router;
     this.#end = new AbortController();
     const { signal } = this.#end;
     this.#parts.member.join(name, router.peers, this.#parts.password !== '');
-    checks.every(READY_INTERVAL_MS, 'readiness', () => this.#tellReadiness());
-    checks.every(MEMBERS_INTERVAL_MS, 'members of the network', () => this.#reviewMembers(router));
-    this.#setUp(router, pods, checks, signal).catch((error: unknown) => {
+    scheduler.every(READY_INTERVAL_MS, 'readiness', () => this.#tellReadiness());
+    scheduler.every(MEMBERS_INTERVAL_MS, 'members of the network', () =>
+      this.#reviewMembers(router),
+    );
+    this.#setUp(router, pods, scheduler, signal).catch((error: unknown) => {
       if (!signal.aborted) throw error;
     });
   }
@@ -392,23 +394,23 @@ export class KubernetesNode {
   async #setUp(
     router: Control,
     pods: PodConnections,
-    checks: Checks,
+    scheduler: Scheduler,
     signal: AbortSignal,
   ): Promise<void> {
-    const { second, member, passwords, complaints, log } = this.#parts;
+    const { second, member, passwords, health, log } = this.#parts;
     const pause = (ms: number): Promise<void> => sleep(ms, undefined, { signal });
     const notReady = async (): Promise<string | null> => {
       const { ok, text } = await router.reporter.health.ready();
       return ok ? null : text;
     };
-    if (second === null) await this.#setUpPrimary({ router, notReady, pause, checks, signal });
+    if (second === null) await this.#setUpPrimary({ router, notReady, pause, scheduler, signal });
     else {
       await setUpSecondNetwork({ router: { notReady }, cluster: member, log, sleep: pause });
       const host = await this.#parts.host;
       const install = async (): Promise<void> =>
-        complaints.set('Multus', await host.installForMultus());
-      checks.every(UPKEEP_INTERVAL_MS, 'CNI plugin for Multus', install, true);
-      second.begin(pods, router.names, checks);
+        health.set('Multus', await host.installForMultus());
+      scheduler.every(UPKEEP_INTERVAL_MS, 'CNI plugin for Multus', install, true);
+      second.begin(pods, router.names, scheduler);
     }
     this.#isSetUp = true;
     await this.#tellReadiness();
@@ -417,8 +419,8 @@ export class KubernetesNode {
   }
 
   /** Ours is the cluster's network. */
-  async #setUpPrimary({ router, notReady, pause, checks, signal }: SetUpParts): Promise<void> {
-    const { kubernetes, api, member, complaints, log } = this.#parts;
+  async #setUpPrimary({ router, notReady, pause, scheduler, signal }: SetUpParts): Promise<void> {
+    const { kubernetes, api, member, health, log } = this.#parts;
     const { nodeName } = kubernetes;
     const host = await this.#parts.host;
     const networkAvailable = (address: string) => api.networkAvailable(nodeName, address);
@@ -459,11 +461,11 @@ export class KubernetesNode {
       },
       cluster: { node: () => member.ownNode(), networkAvailable },
       exposed,
-      complaints,
+      health,
       log,
     });
     for (const [name, check] of Object.entries(upkeep.checks)) {
-      checks.every(UPKEEP_INTERVAL_MS, name, check);
+      scheduler.every(UPKEEP_INTERVAL_MS, name, check);
       // At once, as the next set-up has to know what this one has given to the bridge.
       await check().catch(() => {});
     }

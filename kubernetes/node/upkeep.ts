@@ -13,8 +13,9 @@
  *   pods. It has to go with the last of them: as long as it is there, this node looks for the whole
  *   former network on the overlay, and somebody else may have those addresses.
  */
-import type { Complaints } from '../../core/complaints.js';
+
 import { errorText } from '../../core/errors.js';
+import type { Health } from '../../core/health.js';
 import { formatCidr, networkOf, parseCidr } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import type { NodeState } from './node-list.js';
@@ -48,7 +49,7 @@ export interface UpkeepModules {
   };
   /** `a.b.c.d/n` that the set-up has just given to the bridge. */
   readonly exposed: readonly string[];
-  readonly complaints: Complaints;
+  readonly health: Health;
   readonly log: Logger;
 }
 
@@ -71,7 +72,7 @@ export class Upkeep {
   };
 
   async #checkFiles(): Promise<void> {
-    const { host, complaints, log } = this.#modules;
+    const { host, health, log } = this.#modules;
     let fault: string | null;
     try {
       const missing = (await host.missing()).join(', ');
@@ -85,17 +86,17 @@ export class Upkeep {
     } catch (error) {
       fault = `what they need is not in place and cannot be restored: ${errorText(error)}`;
     }
-    complaints.set('network of new pods', fault && `new pods do not get this network: ${fault}`);
+    health.set('network of new pods', fault && `new pods do not get this network: ${fault}`);
   }
 
   async #checkRuntime(): Promise<void> {
-    const { cluster, host, complaints } = this.#modules;
+    const { cluster, host, health } = this.#modules;
     const reason = cluster.node()?.runtimeFault ?? null;
     // The runtime may just have started, and the kubelet tells the API within ten seconds.
     const isLasting = reason !== null && this.#wasIdle;
     this.#wasIdle = reason !== null;
     if (!isLasting) {
-      complaints.set('container runtime', null);
+      health.set('container runtime', null);
       return;
     }
     const invalid = await host.invalidConfig();
@@ -105,7 +106,7 @@ export class Upkeep {
         : `remove the invalid ${invalid} from the folder of 10-weave.conflist`;
     const what =
       'no pods start, because the container runtime does not use the network of this node';
-    complaints.set('container runtime', `${what} (${reason}); ${remedy}`);
+    health.set('container runtime', `${what} (${reason}); ${remedy}`);
   }
 
   async #checkObject(): Promise<void> {

@@ -14,9 +14,9 @@ import { join } from 'node:path';
 import { CNI_TIMEOUT_MS } from '../../api/limits.js';
 import type { ConnectedPod } from '../../cni/pod-network.js';
 import type { Clock } from '../../core/clock.js';
-import type { Complaints } from '../../core/complaints.js';
 import { errorText } from '../../core/errors.js';
-import type { Checks } from '../../core/io/periodic-checks.js';
+import type { Health } from '../../core/health.js';
+import type { Scheduler } from '../../core/io/scheduler.js';
 import type { Logger } from '../../core/log.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { NamesControl } from '../../router/http/control-interface.js';
@@ -56,7 +56,7 @@ export interface SecondNetworkModules {
   readonly client: ApiClient;
   readonly clock: Clock;
   readonly log: Logger;
-  readonly complaints: Complaints;
+  readonly health: Health;
 }
 
 export class SecondNetwork implements NriListener {
@@ -97,7 +97,7 @@ export class SecondNetwork implements NriListener {
       changed: () => this.#lookSoon(),
       failing: (reason) => {
         const text = `the list of this node's pods may be out of date: ${reason}`;
-        modules.complaints.set('pods of this node', reason && text);
+        modules.health.set('pods of this node', reason && text);
       },
     });
     this.#slices = new SliceWriter(modules.client, nodeName);
@@ -105,7 +105,7 @@ export class SecondNetwork implements NriListener {
       () => this.#lookSoon(),
       (reason) => {
         const text = `names of pods in the cluster may be out of date: ${reason}`;
-        modules.complaints.set('services', reason && text);
+        modules.health.set('services', reason && text);
       },
     );
     const fieldSelector = `spec.nodeName=${nodeName}`;
@@ -121,14 +121,14 @@ export class SecondNetwork implements NriListener {
   }
 
   /** The router gives addresses. */
-  begin(cni: PodConnections, names: NamesControl | null, checks: Checks): void {
+  begin(cni: PodConnections, names: NamesControl | null, scheduler: Scheduler): void {
     this.#cni = cni;
     this.#names = names === null ? null : new PodNames(names);
     this.#connector = new PodConnector(cni);
     for (const go of this.#waiting.splice(0)) go();
     this.#lookSoon();
-    checks.every(REVIEW_INTERVAL_MS, 'interfaces of pods', () => this.#look());
-    checks.every(SWEEP_INTERVAL_MS, 'addresses of former pods', () => this.#sweep());
+    scheduler.every(REVIEW_INTERVAL_MS, 'interfaces of pods', () => this.#look());
+    scheduler.every(SWEEP_INTERVAL_MS, 'addresses of former pods', () => this.#sweep());
   }
 
   /** The router stops, and may start again. */
@@ -185,7 +185,7 @@ export class SecondNetwork implements NriListener {
   }
 
   async #look(): Promise<void> {
-    const { clock, complaints } = this.#modules;
+    const { clock, health } = this.#modules;
     const nowMs = clock.nowMs();
     if (nowMs < this.#lookAtMs || this.#cni === null || !this.pods.isComplete) return;
     const filed = await this.#filed(this.#cni.connectedPods());
@@ -200,7 +200,7 @@ export class SecondNetwork implements NriListener {
     ]);
     const faults = results.flatMap((one) => (one.status === 'rejected' ? [one.reason] : []));
     const text = 'pods on the second network, or their names, are not up to date';
-    complaints.set(
+    health.set(
       'second network',
       faults.map((fault) => `${text}: ${errorText(fault)}`),
     );
@@ -263,7 +263,7 @@ export class SecondNetwork implements NriListener {
   #findRuntime(): CriClient {
     const runtime = findRuntime(this.#options.procPath);
     const fault = 'pods get no interface: the container runtime of this node was not found';
-    this.#modules.complaints.set('container runtime of pods', runtime === null ? fault : null);
+    this.#modules.health.set('container runtime of pods', runtime === null ? fault : null);
     if (runtime === null) throw new Error(fault);
     return new CriClient(runtime.socketPath);
   }

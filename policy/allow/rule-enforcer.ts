@@ -5,8 +5,8 @@
  *   rules, names, ports ──> rule-tables.ts ──> kernel ──> log of refused packets
  */
 import type { Clock } from '../../core/clock.js';
-import type { Complaints } from '../../core/complaints.js';
 import { errorText } from '../../core/errors.js';
+import type { Health } from '../../core/health.js';
 import { type Ip, parseCidr } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import { parseMac } from '../../core/mac.js';
@@ -48,7 +48,7 @@ export interface EnforcerModules {
   readonly hostModules: HostModules;
   readonly clock: Clock;
   readonly log: Logger;
-  readonly complaints: Complaints;
+  readonly health: Health;
 }
 
 /** Who is who on this host. */
@@ -76,7 +76,7 @@ export class RuleEnforcer {
   #idleChecks = 0;
 
   constructor(options: EnforcerOptions, modules: EnforcerModules, rules: readonly AllowRule[]) {
-    const { host, hostModules, complaints, clock, log } = modules;
+    const { host, hostModules, health, clock, log } = modules;
     this.#options = options;
     this.#modules = modules;
     this.#rules = rules;
@@ -85,7 +85,7 @@ export class RuleEnforcer {
     this.#netfilter = new BridgeNetfilter(options.bridge, hostModules);
     this.#netfilter.check();
     this.#drops = new DropWatch(LOG_GROUP, PACKET_COPY_BYTES, {
-      complaints,
+      health,
       onPacket: ({ payload, prefix }) =>
         this.refusals.handlePacket(payload, prefix, this.#groups(), clock.nowMs()),
       onLost: () => {},

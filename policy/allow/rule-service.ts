@@ -9,7 +9,7 @@ import type { ReportRules, RuleReply, RuleRequest } from '../../api/rules.js';
 import { HOST_IDENT } from '../../api/workloads.js';
 import { fromUtf8, utf8 } from '../../core/bytes.js';
 import { RequestError } from '../../core/errors.js';
-import type { Checks } from '../../core/io/periodic-checks.js';
+import type { Scheduler } from '../../core/io/scheduler.js';
 import { type Ip, parseCidr, toIp } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { clip, printable } from '../../core/text.js';
@@ -40,7 +40,7 @@ export interface RuleServiceOptions extends EnforcerOptions {
 
 export interface RuleServiceModules extends EnforcerModules {
   readonly store: StateStore;
-  readonly checks: Checks;
+  readonly scheduler: Scheduler;
 }
 
 interface Network {
@@ -85,7 +85,7 @@ export class RuleService {
 
   /** Before the mesh starts. */
   connect(mesh: Mesh, residents: Residents | null, knowsOthers: () => boolean): void {
-    const { store, clock, checks } = this.#modules;
+    const { store, clock, scheduler } = this.#modules;
     const { book, topology } = mesh;
     const self = topology.self.name;
     const shared = new SharedRules(store.state.rules, {
@@ -105,7 +105,7 @@ export class RuleService {
     const update = (): void => this.#enforcer?.update(this.#rules, residents);
     if (residents !== null) residents.names.table.onChange = update;
     update();
-    checks.every(500, 'rules', () => this.#check());
+    scheduler.every(500, 'rules', () => this.#check());
   }
 
   /** The tables stay. */
@@ -145,7 +145,7 @@ export class RuleService {
     if (knowsOthers()) this.#enforcer?.enforce();
     this.#enforcer?.check();
     const own = this.#enforcer?.fault ?? shared.fault;
-    this.#modules.complaints.set('rules', own && `rules don't hold in full on this host: ${own}`);
+    this.#modules.health.set('rules', own && `rules don't hold in full on this host: ${own}`);
     const fault = this.#hasRules ? (this.#options.exemption ?? own ?? '') : '';
     if (fault === this.#toldFault) return;
     this.#toldFault = fault;

@@ -2,15 +2,16 @@
  * Reads which packets our rules have dropped. The kernel keeps them until they are read, and throws
  * away what does not fit.
  */
-import type { Complaints } from '../../core/complaints.js';
+
 import { errorText } from '../../core/errors.js';
+import type { Health } from '../../core/health.js';
 import { type LoggedPacket, PacketLog } from '../../sys/netlink/packet-log.js';
 
 /** Of some fifteen packets each: a pod that floods others must not keep a processor busy here. */
 const MAX_DATAGRAMS = 500;
 
 export interface DropWatchModules {
-  readonly complaints: Complaints;
+  readonly health: Health;
   readonly onPacket: (packet: LoggedPacket) => void;
   readonly onLost: (what: 'packets' | 'malformed') => void;
 }
@@ -57,7 +58,7 @@ export class DropWatch {
     } catch (error) {
       fault = `connections that network policies drop are not logged: ${errorText(error)}`;
     }
-    this.#modules.complaints.set('log of dropped connections', fault);
+    this.#modules.health.set('log of dropped connections', fault);
     return packets;
   }
 }

@@ -3,20 +3,20 @@
  * inherit those that the kernel still tracks, so they are deleted before its port is opened.
  */
 
-import type { Complaints } from '../../core/complaints.js';
 import { errorText } from '../../core/errors.js';
+import type { Health } from '../../core/health.js';
 import type { Ip } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import { Conntrack } from '../../sys/netlink/conntrack.js';
 
 export class InheritedConnections {
   readonly #log: Logger;
-  readonly #complaints: Complaints;
+  readonly #health: Health;
   #conntrack: Conntrack | null = null;
 
-  constructor({ log, complaints }: { readonly log: Logger; readonly complaints: Complaints }) {
+  constructor({ log, health }: { readonly log: Logger; readonly health: Health }) {
     this.#log = log;
-    this.#complaints = complaints;
+    this.#health = health;
   }
 
   /** @param addresses of pods that had no connection yet. */
@@ -31,7 +31,7 @@ export class InheritedConnections {
     } catch (error) {
       fault = `new pods may inherit connections of their address: ${errorText(error)}`;
     }
-    this.#complaints.set('connections of earlier pods', fault);
+    this.#health.set('connections of earlier pods', fault);
   }
 
   close(): void {

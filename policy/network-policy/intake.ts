@@ -2,7 +2,7 @@
  * Objects of the API on their way into the cluster: each is checked, one that can't be used is left
  * out (and its earlier form with it) and named once in the log, and the rest is enforced.
  */
-import type { Complaints } from '../../core/complaints.js';
+import type { Health } from '../../core/health.js';
 import type { Ipv6Twins } from '../../core/ipv6-twins.js';
 import type { Logger } from '../../core/log.js';
 import { clip } from '../../core/text.js';
@@ -20,7 +20,7 @@ export interface IntakeModules {
   readonly twins: Ipv6Twins;
   readonly counters: NpcCounters;
   readonly log: Logger;
-  readonly complaints: Complaints;
+  readonly health: Health;
   /** Something changed, or may have. */
   readonly onChange: () => void;
 }
@@ -149,7 +149,7 @@ export class Intake {
       (one) =>
         `network policies stay as they are: no ${one.kind} from the API server: ${one.reason}`,
     );
-    this.#modules.complaints.set('API server', faults);
+    this.#modules.health.set('API server', faults);
   }
 }
 

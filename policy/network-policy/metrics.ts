@@ -3,11 +3,18 @@
  * ours. Source: docs/reference/metrics.md 3.
  */
 
-import { counter, each, type Family, gauge, histogram, metricsText } from '../../core/metrics.js';
+import {
+  counter,
+  each,
+  gauge,
+  histogram,
+  type MetricFamily,
+  metricsText,
+} from '../../core/metrics.js';
 import { DELAY_BUCKETS_S } from './counters.js';
 import type { NpcReport } from './report.js';
 
-const FAMILIES: readonly Family<NpcReport>[] = [
+const FAMILIES: readonly MetricFamily<NpcReport>[] = [
   counter(
     'weavenpc_blocked_connections_total',
     'Connection attempts blocked by policy controller.',

@@ -11,7 +11,7 @@
  */
 import { METRICS_VALID_MS } from '../../api/limits.js';
 import type { Clock } from '../../core/clock.js';
-import type { Complaints } from '../../core/complaints.js';
+import type { Health } from '../../core/health.js';
 
 import { type Ip, ipFromBytes } from '../../core/ip.js';
 import type { Ipv6Twins } from '../../core/ipv6-twins.js';
@@ -79,7 +79,7 @@ export class PolicyService {
   readonly metrics: () => Promise<string>;
   readonly #options: PolicyOptions;
   readonly #log: Logger;
-  readonly #complaints: Complaints;
+  readonly #health: Health;
   readonly #cluster = new Cluster();
   readonly #counters = new NpcCounters();
   readonly #intake: Intake;
@@ -99,12 +99,12 @@ export class PolicyService {
 
   constructor(
     options: PolicyOptions,
-    modules: { readonly log: Logger; readonly clock: Clock; readonly complaints: Complaints },
+    modules: { readonly log: Logger; readonly clock: Clock; readonly health: Health },
   ) {
-    const { log, clock, complaints } = modules;
+    const { log, clock, health } = modules;
     this.#options = options;
     this.#log = log;
-    this.#complaints = complaints;
+    this.#health = health;
     const sources = options.isSecond ? SECOND_NETWORK : CLUSTER_NETWORK;
     this.#intake = new Intake({
       sources,
@@ -112,7 +112,7 @@ export class PolicyService {
       twins: options.twins,
       counters: this.#counters,
       log,
-      complaints,
+      health,
       onChange: () => this.#noteChange(),
     });
     this.kinds = (Object.keys(sources) as Kind[]).map((kind) => {
@@ -122,7 +122,7 @@ export class PolicyService {
     const explain = dropReasons.bind(null, this.#cluster);
     this.#drops = new DropLog({ log, explain }, clock.nowMs());
     this.#dropWatch = new DropWatch(LOG_GROUP, PACKET_COPY_BYTES, {
-      complaints,
+      health,
       onPacket: ({ payload, prefix }) => this.#drops.handlePacket(payload, prefix, clock.nowMs()),
       onLost: (what) => this.#counters.addLost(what),
     });
@@ -267,7 +267,7 @@ export class PolicyService {
   #noteFault(error: string | null): void {
     this.#lastError = error;
     const text = `network policies are not up to date, as their rules are refused: ${error}`;
-    this.#complaints.set('rules of network policies', error === null ? null : text);
+    this.#health.set('rules of network policies', error === null ? null : text);
   }
 
   #state(): Pick<NpcReport, 'phase' | 'settled' | 'fault'> {

@@ -23,7 +23,7 @@ import type { NameFilter } from '../../dns/names.js';
 import type { RecordData } from '../../dns/record-data.js';
 import type { RemovalOptions } from '../../ipam/interfaces.js';
 import type { IpamRunner } from '../../ipam/io/runner.js';
-import type { Health } from '../report/readiness.js';
+import type { ProbeResult } from '../report/readiness.js';
 
 export interface AttachOptions {
   readonly multicastRoute: boolean;
@@ -88,7 +88,7 @@ export interface ReportControl {
   /** False while the router is starting: status pages then have status 503. */
   ready(): boolean;
   /** Results of `/readyz` and `/livez`. */
-  readonly health: { ready(): Promise<Health>; serves(): Health; live(): Health };
+  readonly health: { ready(): Promise<ProbeResult>; serves(): ProbeResult; live(): ProbeResult };
   report(): Promise<Report>;
   /** Prometheus text format 0.0.4. */
   metrics(): Promise<string>;

@@ -29,7 +29,7 @@ import { ruleRoutes } from '../../policy/allow/routes.js';
 import { policyRoutes } from '../../policy/network-policy/routes.js';
 import { ipamRoutes } from '../../workloads/addresses/routes.js';
 import { nameRoutes } from '../../workloads/names/routes.js';
-import type { Health } from '../report/readiness.js';
+import type { ProbeResult } from '../report/readiness.js';
 import { statusPage, statusPages } from '../report/status-pages.js';
 import { runTemplate } from '../report/template.js';
 import type { AttachControl, Control, PeerControl, ReportControl } from './control-interface.js';
@@ -72,7 +72,7 @@ export const metricsRoutes = (control: Control): Route[] => [
 
 /** For health probes of orchestrators. The body contains the reason. */
 function healthRoutes({ health }: ReportControl): Route[] {
-  const answer = (reply: HttpResponse, { ok, text }: Health) =>
+  const answer = (reply: HttpResponse, { ok, text }: ProbeResult) =>
     sendText(reply, ok ? 200 : 503, `${text}\n`);
   return [
     {

@@ -7,9 +7,9 @@ import { z } from 'zod';
 import { StateFile } from '../../api/host-resources.js';
 import { fromUtf8, utf8 } from '../../core/bytes.js';
 import type { Clock } from '../../core/clock.js';
-import type { Complaints } from '../../core/complaints.js';
 import { parseNetworkPassword } from '../../core/crypto/network-password.js';
 import { DecodeError, errorText } from '../../core/errors.js';
+import type { Health } from '../../core/health.js';
 import { DelayedSave } from '../../core/io/delayed-save.js';
 import { DurableFile } from '../../core/io/durable-file.js';
 import { replaceFileSync } from '../../core/io/replace-file.js';
@@ -44,7 +44,7 @@ export interface MembersStoreModules {
   readonly clock: Pick<Clock, 'wallMs'>;
   readonly random: Random;
   readonly log: Logger;
-  readonly complaints: Complaints;
+  readonly health: Health;
 }
 
 export class MembersStore {
@@ -70,7 +70,7 @@ export class MembersStore {
       save: async () => {
         if (this.members !== null) await this.#file.replace(this.members.state());
       },
-      complaints: modules.complaints,
+      health: modules.health,
     });
   }
 
@@ -108,7 +108,7 @@ export class MembersStore {
     this.#save.touch();
     this.#followPassword();
     const count = this.members?.list().length ?? 0;
-    this.#modules.complaints.set('members', count > MANY_MEMBERS ? CROWDED : null);
+    this.#modules.health.set('members', count > MANY_MEMBERS ? CROWDED : null);
   }
 
   /** Writes pending changes now. */
@@ -122,14 +122,14 @@ export class MembersStore {
     if (newest === null || fromUtf8(this.#password ?? new Uint8Array(0)) === newest) return;
     this.#password = utf8(newest);
     if (this.passwordFile === null) return;
-    const { log, complaints } = this.#modules;
+    const { log, health } = this.#modules;
     try {
       // A link leads to where the user keeps it.
       replaceFileSync(realpathSync(this.passwordFile), `${newest}\n`);
       log.info('the network has a new password', { file: this.passwordFile });
-      complaints.set('password file', null);
+      health.set('password file', null);
     } catch (error) {
-      complaints.set(
+      health.set(
         'password file',
         `${this.passwordFile} has a former password of the network, and the new one can't be written ` +
           `(${errorText(error)}): make it writable, then restart the router`,

@@ -5,8 +5,8 @@
  * them.
  */
 import { isDeepStrictEqual } from 'node:util';
-import type { Complaints } from '../../core/complaints.js';
 import { errorText } from '../../core/errors.js';
+import type { Health } from '../../core/health.js';
 import type { Logger } from '../../core/log.js';
 import type { LoadedConfig, StartRequest } from '../options/router-config.js';
 
@@ -20,7 +20,7 @@ export interface ReloadModules {
   /** Reads all sources again. */
   readonly read: () => StartRequest;
   readonly log: Logger;
-  readonly complaints: Complaints;
+  readonly health: Health;
   /** Starts a process that takes over. @returns false if that is not possible. */
   readonly replace: () => boolean;
   readonly setLog: (config: LoadedConfig['config']) => void;
@@ -73,11 +73,11 @@ export class Reload {
   }
 
   async #run(): Promise<void> {
-    const { read, log, complaints, replace, setLog, router } = this.#modules;
+    const { read, log, health, replace, setLog, router } = this.#modules;
     const request = read();
     if (request.kind !== 'run') {
       const faults = request.kind === 'exit' ? request.stderr.trimEnd().split('\n') : [];
-      complaints.set(
+      health.set(
         'reload',
         faults.map((fault) => `configuration not reloaded: ${fault}`),
       );
@@ -90,7 +90,7 @@ export class Reload {
     router.sampleFlows(loaded.config.sampleFlows);
     for (const warning of loaded.warnings) log.warn(warning);
     const waiting = this.#waitingForRestart(loaded);
-    complaints.set(
+    health.set(
       'reload',
       waiting.map((option) => `${option} was changed; restart the router to apply it`),
     );
@@ -103,7 +103,7 @@ export class Reload {
   }
 
   #complain({ withoutEffect }: LoadedConfig): void {
-    this.#modules.complaints.set('configuration', withoutEffect);
+    this.#modules.health.set('configuration', withoutEffect);
   }
 
   /** @returns names of options. */

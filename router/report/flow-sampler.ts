@@ -3,8 +3,8 @@
  * while there are few, and one of thousands at full speed.
  */
 import type { Clock } from '../../core/clock.js';
-import type { Complaints } from '../../core/complaints.js';
 import { errorText } from '../../core/errors.js';
+import type { Health } from '../../core/health.js';
 import { FrameSamples, type FrameSamplesOptions } from '../../sys/frame-samples.js';
 import { type Flow, FlowTable } from './flow-table.js';
 
@@ -28,7 +28,7 @@ interface Source {
 
 export interface FlowSamplerModules {
   readonly clock: Clock;
-  readonly complaints: Complaints;
+  readonly health: Health;
 }
 
 export class FlowSampler {
@@ -67,7 +67,7 @@ export class FlowSampler {
     clearInterval(this.#running?.timer);
     this.#running = null;
     for (const source of this.#sources) this.#close(source);
-    this.#modules.complaints.set('flows', null);
+    this.#modules.health.set('flows', null);
   }
 
   #read(table: FlowTable): void {
@@ -100,7 +100,7 @@ export class FlowSampler {
       const { interfaceName } = source.options;
       source.fault = `who talks to whom over ${interfaceName} is not seen: ${errorText(error)}`;
     }
-    this.#modules.complaints.set(
+    this.#modules.health.set(
       'flows',
       this.#sources.flatMap(({ fault }) => fault ?? []),
     );

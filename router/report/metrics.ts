@@ -9,9 +9,9 @@ import type { Report, ReportConnection, ReportExtras, ReportMulticast } from '..
 import {
   counter,
   each,
-  type Family,
   gauge,
   histogram,
+  type MetricFamily,
   metricsText,
   type Sample,
 } from '../../core/metrics.js';
@@ -41,7 +41,7 @@ const HANDSHAKE = /^handshakes?-(.+)$/;
 const HELD_REASONS = ['starting', 'checking', 'isolated', 'cloned'];
 const STATES = ['established', 'pending', 'retrying', 'failed', 'connecting'];
 
-const PROCESS: readonly Family<Scrape>[] = [
+const PROCESS: readonly MetricFamily<Scrape>[] = [
   counter(
     'process_cpu_user_seconds_total',
     'CPU time in user mode.',
@@ -77,7 +77,7 @@ const PROCESS: readonly Family<Scrape>[] = [
   ),
 ];
 
-const MESH: readonly Family<Scrape>[] = [
+const MESH: readonly MetricFamily<Scrape>[] = [
   gauge(
     'weave_connections',
     'Connections and targets of this peer, by state, overlay and encryption.',
@@ -151,7 +151,7 @@ const MESH: readonly Family<Scrape>[] = [
   ),
 ];
 
-const TRAFFIC: readonly Family<Scrape>[] = [
+const TRAFFIC: readonly MetricFamily<Scrape>[] = [
   counter(
     'weave_frames_total',
     'Ethernet frames exchanged with a neighbour, including relayed ones.',
@@ -258,7 +258,7 @@ const TRAFFIC: readonly Family<Scrape>[] = [
   ),
 ];
 
-const ADDRESSES: readonly Family<Scrape>[] = [
+const ADDRESSES: readonly MetricFamily<Scrape>[] = [
   gauge('weave_ips', 'Addresses in use on this peer.', ({ report: { IPAM: ipam } }) =>
     ipam == null ? [] : each('state', { 'local-used': ipam.ActiveIPs }),
   ),
@@ -331,7 +331,7 @@ const ADDRESSES: readonly Family<Scrape>[] = [
   ),
 ];
 
-const NAMES: readonly Family<Scrape>[] = [
+const NAMES: readonly MetricFamily<Scrape>[] = [
   gauge(
     'weave_dns_entries',
     'Live names that originate here.',

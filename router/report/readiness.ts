@@ -8,7 +8,7 @@ import { codeOf, type FaultCode, faultOf } from '../../api/faults.js';
 import type { MeshStatus } from '../../mesh/status.js';
 import { refusalOf } from './status-warnings.js';
 
-export interface Health {
+export interface ProbeResult {
   readonly ok: boolean;
   /** One sentence. */
   readonly text: string;
@@ -47,7 +47,7 @@ export class Readiness {
     this.#modules = modules;
   }
 
-  live(): Health {
+  live(): ProbeResult {
     const ageMs = this.#modules.loopAgeMs();
     if (ageMs < MAX_LOOP_AGE_MS) return { ok: true, text: 'ok' };
     const seconds = Math.round(ageMs / 1000);
@@ -56,7 +56,7 @@ export class Readiness {
   }
 
   /** Whether it serves its own host. What other routers do changes nothing about that. */
-  serves(): Health {
+  serves(): ProbeResult {
     const live = this.live();
     if (!live.ok) return live;
     if (!this.#modules.started()) return { ok: false, text: 'the router is starting' };
@@ -67,7 +67,7 @@ export class Readiness {
     return { ok: true, text: 'ok' };
   }
 
-  async ready(): Promise<Health> {
+  async ready(): Promise<ProbeResult> {
     const own = this.serves();
     if (!own.ok) return own;
     const conflict = this.#modules.addressFault();

@@ -65,7 +65,7 @@ export interface ReportInput {
   /** Diagnostics of each overlay by its name. */
   readonly overlays: Readonly<Record<string, unknown>>;
   readonly apiRejections: Readonly<Record<string, number>>;
-  readonly complaints: readonly string[];
+  readonly health: readonly string[];
   /** null: the network has no password. */
   readonly members?: MembersReportInput | null;
   /** What each router says of itself. */
@@ -308,7 +308,7 @@ function buildExtras(input: ReportInput): ReportExtras {
   const { mesh, dataPlane } = input;
   const names = nicknames(mesh);
   return {
-    Warnings: input.complaints.map(printable),
+    Warnings: input.health.map(printable),
     Connections: mesh.connections.map((connection) => ({
       Address: connection.address,
       Overlay: connection.overlay,

@@ -4,9 +4,9 @@
  */
 import { explainRefusal } from '../../api/faults.js';
 import { aboutAddresses, inOneLine } from '../../api/findings.js';
-import type { Complaints } from '../../core/complaints.js';
 import { canonical, isWithin } from '../../core/domain-name.js';
 import { RequestError } from '../../core/errors.js';
+import type { Health } from '../../core/health.js';
 import { type Cidr, formatCidr as formatRange } from '../../core/ip.js';
 import { formatMac } from '../../core/mac.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
@@ -26,7 +26,7 @@ const MAX_NAMED = 3;
 
 /** @param own where workloads of this host have their IPv6 addresses; null: nowhere. */
 export function reviewIpv6(
-  board: Complaints,
+  board: Health,
   own: Cidr | null,
   { connections }: Pick<MeshStatus, 'connections'>,
 ): void {
@@ -46,7 +46,7 @@ export function reviewIpv6(
 
 /** Only a host with such a port complains: the remedy names one of its own. */
 export function reviewLoops(
-  board: Complaints,
+  board: Health,
   facts: ReadonlyMap<PeerName, Facts>,
   { name: self, peers }: Pick<MeshStatus, 'name' | 'peers'>,
 ): void {
@@ -81,7 +81,7 @@ export function expectNotLeftOut(status: Pick<MeshStatus, 'connections'>): void 
 
 /** @param dataPlane null: it does not respond. */
 export function reviewDataPlane(
-  board: Complaints,
+  board: Health,
   dataPlane:
     | (Pick<DataPlaneStatus, 'contestedMacs'> & { readonly offloads: readonly OffloadState[] })
     | null,
@@ -111,7 +111,7 @@ export function reviewDataPlane(
 }
 
 export function reviewNames(
-  board: Complaints,
+  board: Health,
   { server, clockSkewS, domain, entries }: DnsReportInput,
 ): void {
   const { failures, loops, silent, addresses, emptyResolvConf } = server;
@@ -159,7 +159,7 @@ export function reviewNames(
 }
 
 export function reviewAddresses(
-  board: Complaints,
+  board: Health,
   { status, store, findings, renumbered }: IpamReportInput,
 ): void {
   board.set('addresses on disk', store.fault && storeSentence(store.fault));

@@ -6,8 +6,8 @@
 import { z } from 'zod';
 import { LEVELS } from '../../api/host-health.js';
 import { StateFile } from '../../api/host-resources.js';
-import type { Complaints } from '../../core/complaints.js';
 import { DecodeError, errorText } from '../../core/errors.js';
+import type { Health } from '../../core/health.js';
 import { DelayedSave } from '../../core/io/delayed-save.js';
 import { DurableFile } from '../../core/io/durable-file.js';
 import { parseCidr, parseEndpoint } from '../../core/ip.js';
@@ -99,7 +99,7 @@ export class StateStore {
   /** @param dbPrefix `--db-prefix`; the file is this plus `state.json`. */
   constructor(
     options: { dbPrefix: string },
-    modules: { readonly log: Logger; readonly complaints: Complaints },
+    modules: { readonly log: Logger; readonly health: Health },
   ) {
     this.#log = modules.log;
     this.#file = new DurableFile(
@@ -108,7 +108,7 @@ export class StateStore {
     );
     this.#save = new DelayedSave('peers and settings', {
       save: () => this.#file.replace(this.#state),
-      complaints: modules.complaints,
+      health: modules.health,
     });
   }
 

@@ -34,7 +34,7 @@ const FORMS: Readonly<Record<string, Form>> = {
 };
 
 const problemsOf = (node: SimNode): string[] =>
-  problemsIn(buildReport(input({ mesh: node.status(), complaints: node.status().warnings })));
+  problemsIn(buildReport(input({ mesh: node.status(), health: node.status().warnings })));
 
 for (const [name, { count, isClosed = () => false, optionsOf = () => ({}) }] of Object.entries(
   FORMS,

@@ -159,7 +159,7 @@ test('a host that can read no rule reports the gap, and gives no verdict', () =>
     const older = network.addNode({ name: 1 as PeerName, channels: [] });
     const newer = network.addNode({ name: 2 as PeerName, channels: [] });
     // Without a rule that it can read, the service doesn't touch the host.
-    const modules = { store: { state: { rules: [] } }, checks: { every: () => {} } };
+    const modules = { store: { state: { rules: [] } }, scheduler: { every: () => {} } };
     const clock = { wallMs: () => network.nowMs };
     const service = new RuleService({} as never, { ...modules, clock } as never);
     service.connect(older.mesh, { names: { table: {} } } as never, () => true);

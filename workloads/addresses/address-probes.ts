@@ -7,8 +7,8 @@
  */
 import { setTimeout as delay, setImmediate as nextRound } from 'node:timers/promises';
 import type { Clock } from '../../core/clock.js';
-import type { Complaints } from '../../core/complaints.js';
 import { errorText, RequestError } from '../../core/errors.js';
+import type { Health } from '../../core/health.js';
 import { type Cidr, formatCidr, type Ip } from '../../core/ip.js';
 import { formatMac, type Mac } from '../../core/mac.js';
 import type { HostRoutes } from '../../host/routes/host-routes.js';
@@ -43,7 +43,7 @@ export interface ProbeSocket {
 export interface AddressProbesModules {
   readonly host: { readonly routes: Pick<HostRoutes, 'machineWith'> };
   readonly clock: Clock;
-  readonly complaints: Complaints;
+  readonly health: Health;
   /** For tests. */
   readonly open?: () => ProbeSocket;
   readonly sleep?: (ms: number) => Promise<void>;
@@ -217,18 +217,18 @@ export class AddressProbes {
 
   /** The bridge may have been replaced. @returns null if it does not work at all */
   #withSocket<T>(use: (socket: ProbeSocket) => T): T | null {
-    const { complaints } = this.#modules;
+    const { health } = this.#modules;
     for (let attempt = 1; ; attempt++) {
       try {
         this.#socket ??= this.#open();
         const result = use(this.#socket);
-        complaints.set(COMPLAINT, null);
+        health.set(COMPLAINT, null);
         return result;
       } catch (error) {
         this.close();
         if (attempt === 1) continue;
         const text = 'addresses are handed out without asking the network who uses them';
-        complaints.set(COMPLAINT, `${text}: ${errorText(error)}`);
+        health.set(COMPLAINT, `${text}: ${errorText(error)}`);
         return null;
       }
     }

@@ -9,7 +9,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { Clock } from '../../core/clock.js';
 import { errorCode, RequestError } from '../../core/errors.js';
-import type { Checks } from '../../core/io/periodic-checks.js';
+import type { Scheduler } from '../../core/io/scheduler.js';
 import { type Cidr, formatCidr } from '../../core/ip.js';
 import { formatIpv4, type Ipv4, toCidr, toIpv4Cidr } from '../../core/ipv4.js';
 import type { Logger } from '../../core/log.js';
@@ -62,7 +62,7 @@ export interface AddressServiceModules {
   readonly clock: Clock;
   readonly random: Random;
   readonly log: Logger;
-  readonly checks: Checks;
+  readonly scheduler: Scheduler;
 }
 
 export class AddressService implements IpamControl {
@@ -143,7 +143,7 @@ export class AddressService implements IpamControl {
 
   /** Before the mesh starts, with the bridge in place. @throws {WeaveError} e.g. `state-newer` */
   async start(): Promise<void> {
-    const { mesh, host, hostModules, workloads, checks } = this.#modules;
+    const { mesh, host, hostModules, workloads, scheduler } = this.#modules;
     const snapshot = this.#store.load();
     const leased = this.#modules.workloadStore.loaded.leases.map(({ cidr }) => cidr);
     const filed = filedHolders(snapshot, leased);
@@ -154,7 +154,7 @@ export class AddressService implements IpamControl {
     await workloads.begin(new Map(watched.map(({ ident }) => [ident, ports.get(ident) ?? null])));
     // Deferred, since the mesh calls this while it is changing its own state.
     mesh.onPeersChanged(() => setImmediate(() => this.runner.handlePeersChanged()));
-    this.#endChecks = checks.every(5000, 'addresses in use', () => this.#check());
+    this.#endChecks = scheduler.every(5000, 'addresses in use', () => this.#check());
   }
 
   /** If a container seems dead, its engine is asked: news of its start may come a moment late. */

@@ -4,9 +4,9 @@
  * address may have to wait for other hosts.
  */
 
-import type { Complaints } from '../../core/complaints.js';
 import { errorCode, errorText } from '../../core/errors.js';
-import type { Checks } from '../../core/io/periodic-checks.js';
+import type { Health } from '../../core/health.js';
+import type { Scheduler } from '../../core/io/scheduler.js';
 import { cidrContains, formatCidr, type Ip } from '../../core/ip.js';
 import { toCidr } from '../../core/ipv4.js';
 import type { ExposureRecord } from '../../host/routes/exposures.js';
@@ -58,8 +58,8 @@ export interface HostAddressModules {
   readonly correspondents: () => readonly Ip[];
   /** Decides for good that this host gets none by itself. */
   readonly renounce: () => void;
-  readonly complaints: Complaints;
-  readonly checks: Checks;
+  readonly health: Health;
+  readonly scheduler: Scheduler;
 }
 
 export class HostAddress {
@@ -70,12 +70,12 @@ export class HostAddress {
 
   constructor(modules: HostAddressModules) {
     this.#modules = modules;
-    modules.complaints.set(COMPLAINT, null);
+    modules.health.set(COMPLAINT, null);
   }
 
   /** Why this host got no address in this run, in a sentence. */
   get fault(): string | null {
-    return this.#modules.complaints.of(COMPLAINT)[0] ?? null;
+    return this.#modules.health.of(COMPLAINT)[0] ?? null;
   }
 
   /** This host will have an address in a moment, or as soon as others can be reached. */
@@ -84,7 +84,7 @@ export class HostAddress {
   }
 
   start(): void {
-    this.#modules.checks.every(500, 'the address of this host', () => this.check());
+    this.#modules.scheduler.every(500, 'the address of this host', () => this.check());
   }
 
   stop(): void {
@@ -126,8 +126,8 @@ export class HostAddress {
   }
 
   #renounce(why: string): void {
-    const { renounce, complaints } = this.#modules;
-    complaints.set(COMPLAINT, `this host gets no address on the overlay by itself: ${why}`);
+    const { renounce, health } = this.#modules;
+    health.set(COMPLAINT, `this host gets no address on the overlay by itself: ${why}`);
     renounce();
     this.#step = { kind: 'rest' };
   }

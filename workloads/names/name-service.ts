@@ -8,13 +8,13 @@
 
 import { HOST_IDENT } from '../../api/workloads.js';
 import type { Clock } from '../../core/clock.js';
-import type { Complaints } from '../../core/complaints.js';
 import { isContainerId } from '../../core/containers.js';
 import { errorCode, errorText, RequestError } from '../../core/errors.js';
 import { hostLine } from '../../core/etc-hosts-of-host.js';
+import type { Health } from '../../core/health.js';
 import { hasCidr } from '../../core/host-cidr.js';
 import type { Resolver } from '../../core/io/netns-resolver.js';
-import type { Checks } from '../../core/io/periodic-checks.js';
+import type { Scheduler } from '../../core/io/scheduler.js';
 import {
   type Cidr,
   cidrContains,
@@ -83,8 +83,8 @@ export interface NameServiceModules {
   readonly clock: Clock;
   readonly random: Random;
   readonly log: Logger;
-  readonly complaints: Complaints;
-  readonly checks: Checks;
+  readonly health: Health;
+  readonly scheduler: Scheduler;
 }
 
 export class NameService implements NamesControl {
@@ -145,7 +145,7 @@ export class NameService implements NamesControl {
     });
     const { namesHost, hostsRoot } = options;
     this.#startedMs = clock.nowMs();
-    this.#hostsFile = hostsRoot === null ? null : new HostsFile(hostsRoot, modules.complaints);
+    this.#hostsFile = hostsRoot === null ? null : new HostsFile(hostsRoot, modules.health);
     const others = {
       nickname: () => mesh.topology.self.nickname,
       addresses: () => this.#ownAddresses(),
@@ -188,7 +188,7 @@ export class NameService implements NamesControl {
 
   /** With the bridge in place and before the mesh starts. @throws {WeaveError} */
   async start(): Promise<void> {
-    const { mesh, workloads, workloadStore, clock, checks } = this.#modules;
+    const { mesh, workloads, workloadStore, clock, scheduler } = this.#modules;
     const names = this.#names;
     await this.#learnNetworks();
     this.#restore();
@@ -197,14 +197,14 @@ export class NameService implements NamesControl {
     workloads.use({ names });
     registerNames(mesh, { names, clock });
     mesh.onPeerGone((name) => names.handlePeerGone(name, clock.nowMs()));
-    this.#endTable = checks.every(500, 'the table of names', () => {
+    this.#endTable = scheduler.every(500, 'the table of names', () => {
       const nowMs = clock.nowMs();
       if (names.nextTimeout().atMs <= nowMs) names.handleTimeout(nowMs);
     });
     // It may have lines of a run without `--no-expose`.
     if (this.#hosts === null) this.forgetHosts();
     else {
-      this.#endHosts = checks.every(500, 'names of hosts', () => this.#checkHosts());
+      this.#endHosts = scheduler.every(500, 'names of hosts', () => this.#checkHosts());
     }
     workloads.subscribe({
       handlePortsChanged: () => this.#learnNetworks(),

@@ -5,9 +5,9 @@
  */
 import { statSync } from 'node:fs';
 import { hostname } from 'node:os';
-import type { Complaints } from '../../core/complaints.js';
 import { errorText } from '../../core/errors.js';
 import { HOSTS_FILE, withMeshHosts } from '../../core/etc-hosts-of-host.js';
+import type { Health } from '../../core/health.js';
 import { editFile } from '../../core/io/edit-file.js';
 import { hostFile, hostRootOf } from '../../core/io/netns-resolver.js';
 
@@ -27,13 +27,13 @@ function versionOf(path: string): string {
 
 export class HostsFile {
   readonly #root: string;
-  readonly #complaints: Complaints;
+  readonly #health: Health;
   /** The lines, and the version of the file that has them. */
   #written = '';
 
-  constructor(root: string, complaints: Complaints) {
+  constructor(root: string, health: Health) {
     this.#root = root;
-    this.#complaints = complaints;
+    this.#health = health;
   }
 
   /** @param lines see `withMeshHosts`. Others may have written the file anew. */
@@ -48,13 +48,13 @@ export class HostsFile {
         });
         this.#written = state();
       }
-      this.#complaints.set(HOSTS_FILE, null);
+      this.#health.set(HOSTS_FILE, null);
     } catch (error) {
       const isGone = lines.length === 0 && (error as NodeJS.ErrnoException).code === 'ENOENT';
       const fault =
         'names of hosts on the overlay are not found on this host: ' +
         `${HOSTS_FILE} cannot be written: ${errorText(error)}`;
-      this.#complaints.set(HOSTS_FILE, isGone ? null : fault);
+      this.#health.set(HOSTS_FILE, isGone ? null : fault);
     }
   }
 }

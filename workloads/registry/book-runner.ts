@@ -9,10 +9,10 @@
 
 import { ATTACHMENT_PREFIX } from '../../api/cni.js';
 import type { Clock } from '../../core/clock.js';
-import type { Complaints } from '../../core/complaints.js';
 import type { ContainerState } from '../../core/containers.js';
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
-import type { Checks } from '../../core/io/periodic-checks.js';
+import type { Health } from '../../core/health.js';
+import type { Scheduler } from '../../core/io/scheduler.js';
 import type { Logger } from '../../core/log.js';
 import type { Names } from '../../dns/names.js';
 import type { HostNetwork } from '../../host/host-network.js';
@@ -69,8 +69,8 @@ export interface BookRunnerModules {
   readonly namespaceExists: (target: string) => boolean;
   readonly clock: Clock;
   readonly log: Logger;
-  readonly complaints: Complaints;
-  readonly checks: Checks;
+  readonly health: Health;
+  readonly scheduler: Scheduler;
   /** Names of the bridge's ports, sorted; null: there is no bridge. Default: the kernel's list. */
   readonly ports?: (bridge: string) => readonly string[] | null;
 }
@@ -136,8 +136,8 @@ export class BookRunner {
 
   /** Once all others are subscribed and ready. */
   start(): void {
-    const { checks } = this.#modules;
-    this.#endChecks = checks.every(1000, 'workloads on the bridge', () => this.check());
+    const { scheduler } = this.#modules;
+    this.#endChecks = scheduler.every(1000, 'workloads on the bridge', () => this.check());
     this.#containers.start();
   }
 
@@ -245,7 +245,7 @@ export class BookRunner {
     for (let action = this.#book.pollAction(); action !== null; action = this.#book.pollAction()) {
       this.#perform(action);
     }
-    this.#modules.complaints.set('restarted containers', this.#book.faults());
+    this.#modules.health.set('restarted containers', this.#book.faults());
   }
 
   #perform(action: WorkloadBookAction): void {

@@ -6,9 +6,9 @@
  *   attach, expose, hide, each 5 s ──> what differs ──> routes, /etc/netns/NAME/resolv.conf
  */
 import { ATTACHMENT_PREFIX } from '../../api/cni.js';
-import type { Complaints } from '../../core/complaints.js';
 import { isContainerId } from '../../core/containers.js';
 import { errorText } from '../../core/errors.js';
+import type { Health } from '../../core/health.js';
 import type { Resolver } from '../../core/io/netns-resolver.js';
 import { type Cidr, cidrContains, formatCidr, networkOf, parseCidr } from '../../core/ip.js';
 import type { Ipv6Twins } from '../../core/ipv6-twins.js';
@@ -40,7 +40,7 @@ export interface ReconcilerModules {
   readonly resolverBeside: HostState['resolverBeside'];
   /** Of a named namespace. @returns a fault, or null. */
   readonly setResolver: (name: string, resolver: Resolver | null) => string | null;
-  readonly complaints: Complaints;
+  readonly health: Health;
 }
 
 interface Due {
@@ -84,7 +84,7 @@ export class Reconciler {
   }
 
   async #check(): Promise<void> {
-    const { workloads, host, complaints } = this.#modules;
+    const { workloads, host, health } = this.#modules;
     const state = this.#state();
     const all = workloads.book.attached().map((line) => this.#due(line, state));
     const due = all.filter(({ line, key }) => this.#done.get(line.id) !== key);
@@ -111,8 +111,8 @@ export class Reconciler {
     // A single one may come of what ends just then.
     const lasting = [...faults].filter(([id]) => this.#failed.has(id)).map(([, text]) => text);
     this.#failed = new Set(faults.keys());
-    complaints.set('configuration of workloads', lasting);
-    complaints.set('gateway of workloads', this.#missingText(all));
+    health.set('configuration of workloads', lasting);
+    health.set('gateway of workloads', this.#missingText(all));
   }
 
   #due(line: StoredWorkload, state: HostState): Due {

@@ -5,7 +5,7 @@
  */
 import { z } from 'zod';
 import { StateFile } from '../../api/host-resources.js';
-import type { Complaints } from '../../core/complaints.js';
+import type { Health } from '../../core/health.js';
 import { DelayedSave } from '../../core/io/delayed-save.js';
 import { DurableFile } from '../../core/io/durable-file.js';
 import { copyAside } from '../../core/io/move-aside.js';
@@ -104,13 +104,13 @@ export class WorkloadStore {
    */
   constructor(
     { dbPrefix, localPeer }: { readonly dbPrefix: string; readonly localPeer: PeerName },
-    { log, complaints }: { readonly log: Logger; readonly complaints: Complaints },
+    { log, health }: { readonly log: Logger; readonly health: Health },
   ) {
     const path = `${dbPrefix}${StateFile.workloads}`;
     this.#file = new DurableFile({ path, content }, { log });
     this.#save = new DelayedSave('names and attachments of workloads', {
       save: () => this.#file.replace(this.#content(localPeer)),
-      complaints,
+      health,
     });
     const { peer, ...stored } = this.#file.load() ?? EMPTY;
     this.loaded = stored;

@@ -7,7 +7,7 @@
  */
 import { ByteWriter } from '../../core/bytes.js';
 import type { Clock } from '../../core/clock.js';
-import type { Checks } from '../../core/io/periodic-checks.js';
+import type { Scheduler } from '../../core/io/scheduler.js';
 import { parseMac } from '../../core/mac.js';
 import { LOOP_PROBE } from '../../host/firewall/anti-spoofing-rules.js';
 import type { HostNetwork } from '../../host/host-network.js';
@@ -18,7 +18,7 @@ export interface LoopWatchModules {
   readonly host: Pick<HostNetwork, 'portSecurity'>;
   readonly facts: Pick<HostFacts, 'review'>;
   readonly clock: Clock;
-  readonly checks: Checks;
+  readonly scheduler: Scheduler;
 }
 
 const TICK_MS = 1000;
@@ -28,10 +28,13 @@ const MACHINES_MS = 60_000;
 const ETHER_TYPE = 0x88b6;
 const MIN_PAYLOAD_BYTES = 46;
 
-export function watchLoops(name: string, { host, facts, clock, checks }: LoopWatchModules): void {
+export function watchLoops(
+  name: string,
+  { host, facts, clock, scheduler }: LoopWatchModules,
+): void {
   let known = '';
   let nextMs = 0;
-  checks.every(TICK_MS, 'loops', () => {
+  scheduler.every(TICK_MS, 'loops', () => {
     const { otherPorts, hasNetworks, mac } = host.portSecurity.bridge;
     const looped = otherPorts.length === 0 ? [] : host.portSecurity.loopedPorts();
     facts.review(looped);

@@ -3,9 +3,9 @@
  * the frames, the allocator, and the search for other servers, which go first.
  */
 import type { Clock } from '../../core/clock.js';
-import type { Complaints } from '../../core/complaints.js';
 import { errorText } from '../../core/errors.js';
-import type { Checks } from '../../core/io/periodic-checks.js';
+import type { Health } from '../../core/health.js';
+import type { Scheduler } from '../../core/io/scheduler.js';
 import { type Cidr, cidrContains, type Ip, parseCidr } from '../../core/ip.js';
 import { formatIpv4, type Ipv4 } from '../../core/ipv4.js';
 import type { Logger } from '../../core/log.js';
@@ -50,8 +50,8 @@ export interface DhcpServiceModules {
   readonly clock: Clock;
   readonly random: Random;
   readonly log: Logger;
-  readonly complaints: Complaints;
-  readonly checks: Checks;
+  readonly health: Health;
+  readonly scheduler: Scheduler;
 }
 
 const READ_MS = 200;
@@ -92,7 +92,7 @@ export class DhcpService {
       held: (card) => this.#held(machineId(card)).map(({ address }) => address),
       isLost: (address) => this.#isLost(address),
     });
-    modules.checks.every(READ_MS, 'questions of virtual machines', () => this.#take());
+    modules.scheduler.every(READ_MS, 'questions of virtual machines', () => this.#take());
   }
 
   /** For the status; null: no machine of this host needs it. */

@@ -6,9 +6,9 @@
  */
 import type { AttachmentView } from '../../api/workloads.js';
 import type { Clock } from '../../core/clock.js';
-import type { Complaints } from '../../core/complaints.js';
 import { RequestError } from '../../core/errors.js';
-import type { Checks } from '../../core/io/periodic-checks.js';
+import type { Health } from '../../core/health.js';
+import type { Scheduler } from '../../core/io/scheduler.js';
 import { type Cidr, cidrContains, formatCidr, type Ip } from '../../core/ip.js';
 import { formatIpv4 } from '../../core/ipv4.js';
 import { formatMac, type Mac, parseMac } from '../../core/mac.js';
@@ -47,8 +47,8 @@ export interface MachineServiceModules {
   readonly names: MachineNames | null;
   readonly workloadStore: Pick<WorkloadStore, 'loaded' | 'keep' | 'touch' | 'flush'>;
   readonly clock: Clock;
-  readonly complaints: Complaints;
-  readonly checks: Checks;
+  readonly health: Health;
+  readonly scheduler: Scheduler;
 }
 
 /** A machine that has just gone may be at another host, where it answers. */
@@ -74,7 +74,7 @@ export class MachineService {
   constructor(options: MachineServiceOptions, modules: MachineServiceModules) {
     this.#options = options;
     this.#modules = modules;
-    const { runner, workloadStore, clock, checks } = modules;
+    const { runner, workloadStore, clock, scheduler } = modules;
     this.#machines = new Machines(
       options.range,
       workloadStore.loaded.machines,
@@ -83,8 +83,8 @@ export class MachineService {
       clock.wallMs(),
     );
     workloadStore.keep('machines', () => [...this.#machines.list()]);
-    checks.every(1000, 'virtual machines on the bridge', () => this.#look());
-    checks.every(REVIEW_MS, 'addresses of virtual machines', () => this.#review());
+    scheduler.every(1000, 'virtual machines on the bridge', () => this.#look());
+    scheduler.every(REVIEW_MS, 'addresses of virtual machines', () => this.#review());
   }
 
   /** All that hold addresses here, also while they are off. */
@@ -179,7 +179,7 @@ export class MachineService {
       `${MAX_ADDRESSES_OF_PORT} addresses for a port or ${MAX_MACHINES} cards for a host: further ` +
       "addresses aren't reserved, and DHCP gives it none. Use addresses outside --ipalloc-range, " +
       "or detach old cards, which 'weave ps' lists";
-    this.#modules.complaints.set('addresses of a machine', refused.length === 0 ? null : text);
+    this.#modules.health.set('addresses of a machine', refused.length === 0 ? null : text);
   }
 
   #ports(): ReadonlyMap<string, ForeignPort> {
@@ -245,7 +245,7 @@ export class MachineService {
 
   /** What other hosts hold, too. */
   async #review(): Promise<void> {
-    const { runner, probes, complaints } = this.#modules;
+    const { runner, probes, health } = this.#modules;
     const { moved, duplicates } = runner.status();
     const left = moved.filter(({ ident }) => !this.#machines.isOn(ident));
     for (const { ident, cidr } of left) await runner.free(ident, formatIpv4(cidr.address));
@@ -253,7 +253,7 @@ export class MachineService {
     // For a moment, that is a move.
     const lasting = twins.filter((mac) => this.#twins.includes(mac));
     this.#twins = twins;
-    complaints.set(
+    health.set(
       'copied machines',
       lasting.map(
         (mac) =>

@@ -94,7 +94,7 @@ e2e('three running hosts, one of which dies', [], async (lab, t) => {
   assert.match(await browser.evaluate(`${uptimes}[1].textContent`), /^\d+ (s|min)$/);
   await h2.weaveOk('password', 'rotate');
   await browser.waitFor('password', `/host1 has the .* new password/.test(${textOf('events')})`);
-  assert.deepEqual(browser.complaints, [], 'no error, and nothing that the policy refuses');
+  assert.deepEqual(browser.health, [], 'no error, and nothing that the policy refuses');
 });
 
 /** Serves made-up networks. */
@@ -189,7 +189,7 @@ test('readable with 1, 3, 30 and 300 hosts, on a phone and a desk, by day and ni
     assert.match(await browser.evaluate(invitation), /weave join-token/);
     assert.equal(await browser.evaluate(summary), 'Ready for a second host');
   }
-  assert.deepEqual(browser.complaints, []);
+  assert.deepEqual(browser.health, []);
 });
 
 test('faults among 300 hosts stand out, search and keyboard lead to a host', async (t) => {
@@ -231,7 +231,7 @@ test('faults among 300 hosts stand out, search and keyboard lead to a host', asy
   }); document.querySelector('#pair button').focus()`);
   await browser.press('Enter');
   await browser.waitFor('a copy', '/^weave trace \\S+ \\S+\\s*$/.test(window.copied)');
-  assert.deepEqual(browser.complaints, []);
+  assert.deepEqual(browser.health, []);
 });
 
 /** @returns texts of these elements, as far as they are on the first screen. */

@@ -16,7 +16,7 @@ import { Tap } from '../../../sys/ethernet/tap.js';
 import { Memory } from '../../../sys/memory.js';
 import { withNetns } from '../../../sys/netns.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
-import { newBoard } from '../../support/board.js';
+import { newHealth } from '../../support/env.js';
 import { requireNetns, requireTool, requireTun } from '../../support/requirements.js';
 import { waitFor } from '../../support/wait.js';
 import { HostRig, hasCode, memoryStore, PEER_MAC, run } from './rig.js';
@@ -45,7 +45,7 @@ test('a new bridge has the documented shape', async (t) => {
   const rig = await HostRig.create(t);
   const modules = createHostModules(
     { hostNetnsPath: `/run/netns/${rig.host}`, engines: createContainerEngines([]) },
-    { log: silentLogger, complaints: newBoard() },
+    { log: silentLogger, health: newHealth() },
   );
   t.after(() => modules.netns.host.close());
   assert.equal(await readBridgeMac('weave', modules), null);

@@ -514,9 +514,9 @@ test('a firewalld that owns its table is told about until it trusts the overlay'
   await network.setUp();
   await network.expose(EXPOSED, { masquerade: true });
   await network.expose('fd00:5::1/64', { masquerade: false });
-  const complaints = () => rig.complaints.all.join();
+  const health = () => rig.health.all.join();
   const command = 'firewall-cmd --permanent --zone=trusted --change-interface=weave';
-  assert.equal(complaints().split(command).length, 2, complaints());
+  assert.equal(health().split(command).length, 2, health());
   // As that command has it.
   await nft('add chain inet firewalld filter_FWD_trusted { accept; }');
   for (const hook of ['FORWARD', 'INPUT']) {
@@ -525,7 +525,7 @@ test('a firewalld that owns its table is told about until it trusts the overlay'
     );
   }
   await network.reconcile();
-  assert.equal(complaints(), '');
+  assert.equal(health(), '');
   await network.tearDown();
 });
 
@@ -544,19 +544,19 @@ test('rules of iptables-legacy are left alone and warned about', async (t) => {
   assert.match(rig.logged.join('\n'), /warn iptables-legacy drops what is forwarded/);
   assert.equal(await legacy('-S'), before);
   // Until the user has done what the warning says, or nothing is dropped any more.
-  const [warning = ''] = rig.complaints.all;
+  const [warning = ''] = rig.health.all;
   for (const [, command = ''] of warning.matchAll(/"iptables-legacy (.*?)"/g)) {
     await legacy(...command.split(' '));
   }
   assert.notEqual(await legacy('-S'), before);
   assert.equal(await network.reconcile(), false);
-  assert.deepEqual(rig.complaints.all, []);
+  assert.deepEqual(rig.health.all, []);
   await legacy('-F', 'FORWARD');
   await network.reconcile();
-  assert.deepEqual(rig.complaints.all, [warning]);
+  assert.deepEqual(rig.health.all, [warning]);
   await legacy('-P', 'FORWARD', 'ACCEPT');
   await network.reconcile();
-  assert.deepEqual(rig.complaints.all, []);
+  assert.deepEqual(rig.health.all, []);
 });
 
 test('where iptables-legacy drops questions for names, the status says what to do', async (t) => {
@@ -582,14 +582,14 @@ test('where iptables-legacy drops questions for names, the status says what to d
     return verdict?.refusal === null;
   };
   assert.equal(await passes(), false);
-  const warning = rig.complaints.all.find((text) => text.includes('iptables-legacy')) ?? '';
+  const warning = rig.health.all.find((text) => text.includes('iptables-legacy')) ?? '';
   assert.match(warning, /questions of workloads for names/);
   for (const [, command = ''] of warning.matchAll(/"iptables-legacy (.*?)"/g)) {
     await legacy(...command.split(' '));
   }
   assert.equal(await passes(), true);
   await network.reconcile();
-  assert.doesNotMatch(rig.complaints.all.join(), /iptables-legacy/);
+  assert.doesNotMatch(rig.health.all.join(), /iptables-legacy/);
 });
 
 test('a closed host lets in questions for names from networks of Docker made later', async (t) => {
@@ -656,12 +656,12 @@ test('of such rules in iptables-legacy the status says what to do', async (t) =>
     return;
   }
   const network = await rig.up();
-  const [warning = '', ...more] = rig.complaints.all;
+  const [warning = '', ...more] = rig.health.all;
   assert.match(warning, /Weave Net 2 has left in iptables-legacy/);
   assert.deepEqual(more, []);
   for (const [, command = ''] of warning.matchAll(/"iptables-legacy (.*?)"/g)) {
     await legacy(...command.split(' '));
   }
   await network.reconcile();
-  assert.deepEqual(rig.complaints.all, []);
+  assert.deepEqual(rig.health.all, []);
 });

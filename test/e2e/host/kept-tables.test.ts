@@ -10,7 +10,7 @@ import { createHostModules } from '../../../host/create-host-modules.js';
 import type { RulesObserver } from '../../../host/firewall/enforcer.js';
 import { FilterWriter, type KeptRules } from '../../../host/firewall/filter-writer.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
-import { newBoard } from '../../support/board.js';
+import { newHealth } from '../../support/env.js';
 import { Lab } from '../../support/lab/lab.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
 import { FINE_INTERVAL_MS, waitFor } from '../../support/wait.js';
@@ -30,7 +30,7 @@ interface Kept {
 function keep(t: { after(end: () => Promise<void>): void }, netns: string): Kept {
   const modules = createHostModules(
     { hostNetnsPath: `/run/netns/${netns}`, engines: createContainerEngines([]) },
-    { log: silentLogger, complaints: newBoard() },
+    { log: silentLogger, health: newHealth() },
   );
   let aheadMs = 0;
   const clock = { ...systemClock, nowMs: () => systemClock.nowMs() + aheadMs };

@@ -18,7 +18,7 @@ import type { ExposureRecord, ExposureStore } from '../../../host/routes/exposur
 import { Connector } from '../../../workloads/registry/connect.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
 import { WeaveAttach } from '../../../workloads/registry/weave-attach.js';
-import { newBoard } from '../../support/board.js';
+import { newHealth } from '../../support/env.js';
 import { patient } from '../../support/wait.js';
 
 const execute = promisify(execFile);
@@ -60,7 +60,7 @@ export class HostRig {
     debug: this.#logAt('debug'),
   };
   /** What `weave status` would show. */
-  readonly complaints = newBoard(this.#log);
+  readonly health = newHealth(this.#log);
 
   private constructor(prefix: string) {
     this.#prefix = prefix;
@@ -96,7 +96,7 @@ export class HostRig {
         engines: createContainerEngines(engineSockets),
         ipv6Range: this.ipv6Range,
       },
-      { log: this.#log, complaints: this.complaints },
+      { log: this.#log, health: this.health },
     );
     this.#modules.push(modules);
     const defaults: HostNetworkOptions = {

@@ -145,7 +145,7 @@ for (const [name, form] of Object.entries(FORMS)) {
       }
       return true;
     };
-    await waitFor('no complaints', DEADLINE_MS, isCalm, INTERVAL_MS);
+    await waitFor('no warnings', DEADLINE_MS, isCalm, INTERVAL_MS);
     await new Promise((resolve) => setTimeout(resolve, CALM_MS));
     assert.ok(await isCalm());
   });

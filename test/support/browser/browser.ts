@@ -40,7 +40,7 @@ export interface View {
 
 export class Browser {
   /** What the page has written to its console, and what its policy has refused. */
-  readonly complaints: string[] = [];
+  readonly health: string[] = [];
   readonly #process: ChildProcess;
   readonly #waiting = new Map<number, (reply: Reply) => void>();
   readonly #profile: string;
@@ -137,7 +137,7 @@ export class Browser {
   #handle({ id, method, params, ...reply }: Reply): void {
     if (id !== undefined) this.#waiting.get(id)?.(reply);
     const isComplaint = method === 'Runtime.exceptionThrown' || method === 'Log.entryAdded';
-    if (isComplaint) this.complaints.push(JSON.stringify(params));
+    if (isComplaint) this.health.push(JSON.stringify(params));
   }
 
   #call(

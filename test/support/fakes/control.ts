@@ -21,7 +21,7 @@ import type {
   PolicyControl,
   RemovedPeer,
 } from '../../../router/http/control-interface.js';
-import type { Health } from '../../../router/report/readiness.js';
+import type { ProbeResult } from '../../../router/report/readiness.js';
 import { parseAddressArguments } from '../../../workloads/addresses/address-arguments.js';
 import type { FakeIpam } from './ipam.js';
 
@@ -138,11 +138,11 @@ export class FakeControl implements Control {
     events: [],
     history: { hosts: {}, roundTrips: {} },
   };
-  healthy: Health = { ok: true, text: 'ok' };
+  healthy: ProbeResult = { ok: true, text: 'ok' };
   readonly health = {
-    ready: async (): Promise<Health> => this.healthy,
-    serves: (): Health => this.healthy,
-    live: (): Health => this.healthy,
+    ready: async (): Promise<ProbeResult> => this.healthy,
+    serves: (): ProbeResult => this.healthy,
+    live: (): ProbeResult => this.healthy,
   };
 
   readonly cni: CniControl = {

@@ -9,15 +9,15 @@ import { CniService, type CniServiceModules } from '../../../cni/cni-service.js'
 import { silentLogger } from '../../../core/log.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { WorkloadStore } from '../../../workloads/registry/workload-store.js';
-import { newBoard } from '../../support/board.js';
+import { newHealth } from '../../support/env.js';
 
 test('addresses of pods are released once after a boot, whenever the router is killed', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-cni-'));
   t.after(() => rmSync(folder, { recursive: true, force: true }));
   const dbPrefix = join(folder, 'db-');
-  const complaints = newBoard();
+  const health = newHealth();
   const open = (): WorkloadStore =>
-    new WorkloadStore({ dbPrefix, localPeer: 7 as PeerName }, { log: silentLogger, complaints });
+    new WorkloadStore({ dbPrefix, localPeer: 7 as PeerName }, { log: silentLogger, health });
   const earlier = open();
   earlier.keep('boot', () => 'an earlier one');
   earlier.touch();
@@ -35,8 +35,8 @@ test('addresses of pods are released once after a boot, whenever the router is k
       ipam: { runner },
       workloadStore: open(),
       log: silentLogger,
-      complaints,
-      checks: { every: () => () => {} },
+      health,
+      scheduler: { every: () => () => {} },
     } as unknown as CniServiceModules);
     await service.start({ ready: () => true, expose: async () => [] });
   };

@@ -12,7 +12,7 @@ import { Ipv6Twins } from '../../../core/ipv6-twins.js';
 import { silentLogger } from '../../../core/log.js';
 import { DockerService, type DockerServiceModules } from '../../../docker/docker-service.js';
 import type { StoredLease } from '../../../workloads/registry/workload-store.js';
-import { newBoard } from '../../support/board.js';
+import { newHealth } from '../../support/env.js';
 import { waitFor } from '../../support/wait.js';
 
 const ADDRESS = '10.36.0.5';
@@ -49,7 +49,7 @@ function makeService({
       hostModules: { twins: new Ipv6Twins(null) },
       ipam: { runner, defaultSubnet: parseCidr('10.36.0.0/16') },
       clock: systemClock,
-      complaints: newBoard(),
+      health: newHealth(),
       log: silentLogger,
       names: null,
     } as unknown as DockerServiceModules,

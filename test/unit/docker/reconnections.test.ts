@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Reconnection, Reconnections } from '../../../docker/reconnections.js';
-import { newBoard } from '../../support/board.js';
+import { newHealth } from '../../support/env.js';
 
 const SOCKET = '/run/docker.sock';
 const WEB: Reconnection = {
@@ -22,12 +22,12 @@ function rig(stored: readonly Reconnection[] = []) {
     saved: [] as number[],
     calls: [] as string[],
   };
-  const complaints = newBoard();
+  const health = newHealth();
   const fail = (): void => {
     if (state.fault !== null) throw state.fault;
   };
   const reconnections = new Reconnections(stored, {
-    complaints,
+    health,
     save: async () => state.saved.push(reconnections.list().length),
     engines: {
       present: async () => state.sockets,
@@ -45,11 +45,11 @@ function rig(stored: readonly Reconnection[] = []) {
       },
     },
   });
-  return { state, complaints, reconnections };
+  return { state, health, reconnections };
 }
 
 test('a container that could not be connected again is, and the status says so until then', async () => {
-  const { state, complaints, reconnections } = rig();
+  const { state, health, reconnections } = rig();
   state.fault = new Error('no address is free');
   const between = async (): Promise<void> => {
     // It would get its former address again.
@@ -59,12 +59,12 @@ test('a container that could not be connected again is, and the status says so u
   await assert.rejects(reconnections.start(WEB, between), /no address is free/);
   assert.deepEqual(state.calls, ['disconnect', 'released', 'connect as www']);
   assert.deepEqual(state.saved, [1], 'before it was taken off');
-  assert.match(complaints.all.join(), /^the container web is off its .*: no address is free$/);
+  assert.match(health.all.join(), /^the container web is off its .*: no address is free$/);
   await reconnections.retry();
-  assert.equal(complaints.all.length, 1);
+  assert.equal(health.all.length, 1);
   state.fault = null;
   await reconnections.retry();
-  assert.deepEqual([state.isConnected, complaints.all, state.saved], [true, [], [1, 0]]);
+  assert.deepEqual([state.isConnected, health.all, state.saved], [true, [], [1, 0]]);
   await reconnections.retry();
   assert.equal(state.calls.length, 5);
 });

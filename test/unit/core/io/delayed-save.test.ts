@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { DelayedSave } from '../../../../core/io/delayed-save.js';
-import { newBoard } from '../../../support/board.js';
+import { newHealth } from '../../../support/env.js';
 import { waitFor } from '../../../support/wait.js';
 
 /** A disk that takes as long as the test wants. */
@@ -17,7 +17,7 @@ function rig() {
       );
       disk.content = written;
     },
-    complaints: newBoard(),
+    health: newHealth(),
   });
   const change = (): void => {
     disk.present++;

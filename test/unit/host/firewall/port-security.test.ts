@@ -13,7 +13,7 @@ import { nftTool } from '../../../../host/firewall/nft-tool.js';
 import { PortSecurity } from '../../../../host/firewall/port-security.js';
 import type { NftTool } from '../../../../host/linux/host-modules.js';
 import { createContainerEngines } from '../../../../workloads/registry/container-engines.js';
-import { newBoard } from '../../../support/board.js';
+import { newHealth } from '../../../support/env.js';
 import { Lab } from '../../../support/lab/lab.js';
 import { requireNetns, requireRealRoot } from '../../../support/requirements.js';
 
@@ -31,7 +31,7 @@ class Stage {
   readonly #lab: Lab;
   readonly #netns: string;
   #writer: FilterWriter | null = null;
-  readonly complaints = newBoard();
+  readonly health = newHealth();
   repairs = 0;
 
   constructor(t: TestContext) {
@@ -46,7 +46,7 @@ class Stage {
     await this.#writer?.stop();
     const modules = createHostModules(
       { hostNetnsPath: `/run/netns/${this.#netns}`, engines: createContainerEngines([]) },
-      { log: silentLogger, complaints: this.complaints },
+      { log: silentLogger, health: this.health },
     );
     this.#t.after(() => modules.netns.host.close());
     const adapted = { ...modules, nft: { ...modules.nft, ...faults } };
@@ -110,15 +110,15 @@ test('pods that stay closed are named in the status, with who tells why', async 
   await security.add(FIRST);
   await security.add(SECOND);
   for (let i = 0; i < 11; i++) await security.review(BOTH);
-  assert.deepEqual(stage.complaints.all, [], 'policies may take a moment');
+  assert.deepEqual(stage.health.all, [], 'policies may take a moment');
   await security.review(BOTH);
-  assert.match(stage.complaints.all.join(), /^2 pods .* no network .*"weave status npc" says why/);
+  assert.match(stage.health.all.join(), /^2 pods .* no network .*"weave status npc" says why/);
   security.open((security.ports() ?? []).slice(0, 1));
   await security.review(BOTH);
-  assert.match(stage.complaints.all.join(), /^a pod of this node has had no network/);
+  assert.match(stage.health.all.join(), /^a pod of this node has had no network/);
   security.open(security.ports() ?? []);
   await security.review(BOTH);
-  assert.deepEqual(stage.complaints.all, []);
+  assert.deepEqual(stage.health.all, []);
 });
 
 test('without file descriptors the rules of pods stay as they are', async (t) => {
@@ -149,7 +149,7 @@ for (const [version, error] of [
     if (stage === null) return;
     const security = await stage.start(new Set(), refusing(/typeof|@th|vlan id/, error));
     assert.equal(security.report().State, 'on');
-    assert.deepEqual(stage.complaints.all, []);
+    assert.deepEqual(stage.health.all, []);
   });
 }
 
@@ -181,6 +181,6 @@ test('any other refusal is reported, and does not weaken the rules', async (t) =
   if (stage === null) return;
   const security = await stage.start(new Set(), refusing(/./, error));
   assert.equal(security.report().State, 'failed');
-  assert.equal(stage.complaints.all.length, 1);
+  assert.equal(stage.health.all.length, 1);
   assert.equal(security.ports(), null);
 });

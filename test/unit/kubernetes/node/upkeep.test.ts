@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
 import type { NodeState } from '../../../../kubernetes/node/node-list.js';
 import { Upkeep, type UpkeepModules } from '../../../../kubernetes/node/upkeep.js';
-import { newBoard } from '../../../support/board.js';
+import { newHealth } from '../../../support/env.js';
 
 const FORMER = '10.40.0.0/12';
 const NOW = '10.50.0.1/16';
@@ -30,7 +30,7 @@ class FakeNode {
   readonly hidden: string[] = [];
   object: NodeState | undefined = WELL;
   readonly told: string[] = [];
-  readonly board = newBoard();
+  readonly board = newHealth();
   readonly upkeep: Upkeep;
 
   constructor() {
@@ -63,7 +63,7 @@ class FakeNode {
         },
       },
       exposed: [NOW],
-      complaints: this.board,
+      health: this.board,
       log: silentLogger,
     };
     this.upkeep = new Upkeep(modules);

@@ -7,12 +7,12 @@ import { type TestContext, test } from 'node:test';
 import type { CniReply, CniRequest } from '../../../../api/cni.js';
 import type { ConnectedPod } from '../../../../cni/pod-network.js';
 import { systemClock } from '../../../../core/clock.js';
-import { Checks } from '../../../../core/io/periodic-checks.js';
+import { Scheduler } from '../../../../core/io/scheduler.js';
 import { silentLogger } from '../../../../core/log.js';
 import { ApiClient } from '../../../../kubernetes/client/client.js';
 import type { PodConnections } from '../../../../kubernetes/second-network/connect-pods.js';
 import { SecondNetwork } from '../../../../kubernetes/second-network/second-network.js';
-import { newBoard } from '../../../support/board.js';
+import { newHealth } from '../../../support/env.js';
 import { ContainerRuntime } from '../../../support/fakes/container-runtime.js';
 import { KubernetesApi } from '../../../support/fakes/kubernetes-api.js';
 import { holdFor, waitFor } from '../../../support/wait.js';
@@ -49,14 +49,14 @@ async function start(t: TestContext, names: readonly string[]) {
   const api = KubernetesApi.start();
   t.after(() => api.down());
   api.put('nodes', { metadata: { name: NODE } });
-  const complaints = newBoard();
+  const health = newHealth();
   const network = new SecondNetwork(
     { nodeName: NODE, procPath: folder },
     {
       client: new ApiClient({ KUBE_API: api.url }),
       clock: systemClock,
       log: silentLogger,
-      complaints,
+      health,
     },
   );
   for (const name of names) {
@@ -75,10 +75,10 @@ async function start(t: TestContext, names: readonly string[]) {
       status: { phase: 'Running' },
     })),
   );
-  const checks = new Checks(complaints);
-  t.after(() => checks.stop());
+  const scheduler = new Scheduler(health);
+  t.after(() => scheduler.stop());
   const cni = new Cni();
-  network.begin(cni, null, checks);
+  network.begin(cni, null, scheduler);
   return { api, cni, network };
 }
 

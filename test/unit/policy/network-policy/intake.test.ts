@@ -16,7 +16,7 @@ import {
 } from '../../../../policy/network-policy/cluster-sources.js';
 import { NpcCounters } from '../../../../policy/network-policy/counters.js';
 import { Intake } from '../../../../policy/network-policy/intake.js';
-import { newBoard } from '../../../support/board.js';
+import { newHealth } from '../../../support/env.js';
 
 test('a list of pods is kept without what policies do not need', () => {
   const cluster = new Cluster();
@@ -26,7 +26,7 @@ test('a list of pods is kept without what policies do not need', () => {
     twins: new Ipv6Twins(null),
     counters: new NpcCounters(),
     log: silentLogger,
-    complaints: newBoard(),
+    health: newHealth(),
   };
   const intake = new Intake({ ...modules, onChange: () => {} });
   const sink = intake.sink('pods');
@@ -66,7 +66,7 @@ test('on the second network pods have the addresses of their status, and policie
   const intake = new Intake({
     ...modules,
     sources: SECOND_NETWORK,
-    complaints: newBoard(),
+    health: newHealth(),
     onChange: () => {},
   });
   const interfaces = [{ interface: 'net1', mac: '02:00:00:00:00:07', ips: ['198.18.0.7'] }];

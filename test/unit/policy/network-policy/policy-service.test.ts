@@ -8,7 +8,7 @@ import {
   type PolicyHost,
   PolicyService,
 } from '../../../../policy/network-policy/policy-service.js';
-import { newBoard } from '../../../support/board.js';
+import { newHealth } from '../../../support/env.js';
 
 test('rules for ports go when ports are not filed any more', async () => {
   for (const ports of [null, []]) {
@@ -34,7 +34,7 @@ test('rules for ports go when ports are not filed any more', async () => {
         isSecond: false,
         twins: new Ipv6Twins(null),
       },
-      { log: silentLogger, clock: { nowMs: () => 0, wallMs: () => 0 }, complaints: newBoard() },
+      { log: silentLogger, clock: { nowMs: () => 0, wallMs: () => 0 }, health: newHealth() },
     );
     await service.start(host as unknown as PolicyHost, { server: '', isSynced: () => false });
     assert.deepEqual(done, ports === null ? [DELETE_FRAME_TABLE, 'start'] : ['start']);

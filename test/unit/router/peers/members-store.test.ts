@@ -22,7 +22,7 @@ import type { PeerName } from '../../../../core/peer-name.js';
 import { makeCard, markOf } from '../../../../mesh/members/card.js';
 import { MembersStore } from '../../../../router/peers/members-store.js';
 import { systemRandom } from '../../../../sys/random.js';
-import { newBoard } from '../../../support/board.js';
+import { newHealth } from '../../../support/env.js';
 
 const NAME = 1 as PeerName;
 
@@ -30,16 +30,16 @@ function hostWith(t: TestContext, password: string) {
   const folder = mkdtempSync(join(tmpdir(), 'members-'));
   t.after(() => rmSync(folder, { recursive: true, force: true }));
   const passwordFile = join(folder, 'password');
-  const complaints = newBoard();
+  const health = newHealth();
   writeFileSync(passwordFile, `${password}\n`);
   const start = (dbPrefix = join(folder, 'db')): MembersStore => {
     const text = readFileSync(passwordFile, 'utf8').trim();
     return new MembersStore(
       { dbPrefix, password: utf8(text), passwordFile },
-      { clock: systemClock, random: systemRandom, log: silentLogger, complaints },
+      { clock: systemClock, random: systemRandom, log: silentLogger, health },
     );
   };
-  return { folder, passwordFile, start, complaints };
+  return { folder, passwordFile, start, health };
 }
 
 test('a host has one key for all its starts, and another one after a reset', async (t) => {
@@ -82,21 +82,21 @@ test('the password file and the next start follow the newest roster', async (t) 
 });
 
 test('the status says if the password file keeps a former password', async (t) => {
-  const { passwordFile, start, complaints } = hostWith(t, 'sesame');
+  const { passwordFile, start, health } = hostWith(t, 'sesame');
   const store = start();
   store.open(NAME)?.rotate();
   mkdirSync(`${passwordFile}.new`);
   store.update();
-  assert.match(complaints.all.join(), /^\/.*password has a former password.* restart the router$/);
+  assert.match(health.all.join(), /^\/.*password has a former password.* restart the router$/);
   await store.flush();
   rmSync(`${passwordFile}.new`, { recursive: true });
   start().open(NAME);
-  assert.deepEqual(complaints.all, []);
+  assert.deepEqual(health.all, []);
 });
 
 test('a network that is nearly full says so, and how to make room', (t) => {
   const password = `weave3-${'A'.repeat(64)}`;
-  const { start, complaints } = hostWith(t, password);
+  const { start, health } = hostWith(t, password);
   const store = start();
   const members = store.open(NAME);
   const { secret } = parseNetworkPassword(utf8(password));
@@ -110,7 +110,7 @@ test('a network that is nearly full says so, and how to make room', (t) => {
     store.update();
   };
   join(2, 8_999);
-  assert.deepEqual(complaints.all, []);
+  assert.deepEqual(health.all, []);
   join(9_001, 1);
-  assert.match(complaints.all.join(), /has over 9000 members and room for 10000; remove/);
+  assert.match(health.all.join(), /has over 9000 members and room for 10000; remove/);
 });

@@ -8,7 +8,7 @@ import type { Member } from '../../../../mesh/members/members.js';
 import { buildReport } from '../../../../router/report/report.js';
 import { statusPage, statusPages } from '../../../../router/report/status-pages.js';
 import { reviewIpv6 } from '../../../../router/report/status-warnings.js';
-import { newBoard } from '../../../support/board.js';
+import { newHealth } from '../../../support/env.js';
 import { connection, input, mesh } from '../report/report-rig.js';
 
 const own = mesh().name;
@@ -65,7 +65,7 @@ test('a removed host says so with the remedy, as long as nobody accepts it', () 
 });
 
 test('hosts whose workloads have other IPv6 addresses are named', () => {
-  const board = newBoard();
+  const board = newHealth();
   const range = parseCidr('fd00:1::/96');
   const connections = ['fd00:1::/96', null, 'fd00:2::/96'].map((ipv6Range) =>
     connection({ ipv6Range }),

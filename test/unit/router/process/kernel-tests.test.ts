@@ -7,7 +7,7 @@ import { test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
 import { KernelTests } from '../../../../router/process/kernel-tests.js';
 import { StateStore } from '../../../../router/state/state-store.js';
-import { newBoard } from '../../../support/board.js';
+import { newHealth } from '../../../support/env.js';
 
 test('what was passed counts for this boot, kernel and version only', async () => {
   const directory = mkdtempSync(join(tmpdir(), 'kernel-tests-'));
@@ -15,7 +15,7 @@ test('what was passed counts for this boot, kernel and version only', async () =
   process.once('exit', () => rmSync(directory, { recursive: true }));
   const store = new StateStore(
     { dbPrefix: `${directory}/` },
-    { log: silentLogger, complaints: newBoard() },
+    { log: silentLogger, health: newHealth() },
   );
   const tests = new KernelTests(store, '3.0.0');
   assert.equal(tests.isPassed('offloads'), false);

@@ -5,7 +5,7 @@ import { utf8 } from '../../../../core/bytes.js';
 import { silentLogger } from '../../../../core/log.js';
 import type { LoadedConfig, StartRequest } from '../../../../router/options/router-config.js';
 import { Reload } from '../../../../router/process/reload.js';
-import { newBoard } from '../../../support/board.js';
+import { newHealth } from '../../../support/env.js';
 
 const STARTED: LoadedConfig = {
   config: { peers: [] } as unknown as LoadedConfig['config'],
@@ -20,12 +20,12 @@ const STARTED: LoadedConfig = {
 
 test('for what a running process keeps, a new one takes over where that is possible', async () => {
   let next = STARTED;
-  const board = newBoard();
+  const board = newHealth();
   let replaced = 0;
   const reload = new Reload(STARTED, {
     read: () => ({ kind: 'run', loaded: next }) as StartRequest,
     log: silentLogger,
-    complaints: board,
+    health: board,
     replace: () => ++replaced > 0,
     setLog: () => undefined,
     router: {

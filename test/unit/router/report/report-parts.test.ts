@@ -9,7 +9,7 @@ import type { IpamStatus } from '../../../../ipam/interfaces.js';
 import { buildReport } from '../../../../router/report/report.js';
 import { reviewAddresses, reviewNames } from '../../../../router/report/status-warnings.js';
 import type { DnsReportInput } from '../../../../workloads/names/report.js';
-import { newBoard } from '../../../support/board.js';
+import { newHealth } from '../../../support/env.js';
 import { loadVectors } from '../../../support/vectors.js';
 import { input, metrics, one } from './report-rig.js';
 
@@ -159,7 +159,7 @@ test('the allocator in report, warnings and metrics', async () => {
   });
   assert.equal(WeaveNet?.Ipam?.Owners[0]?.UnreachableSeconds, 90);
   assert.equal(WeaveNet?.Ipam?.Conflicts[0]?.Size, 32);
-  const board = newBoard();
+  const board = newHealth();
   reviewAddresses(board, ipam);
   assert.match(
     board.all.join('\n'),
@@ -184,7 +184,7 @@ test('the allocator in report, warnings and metrics', async () => {
 
 test('names that are missing here, and resolvers that do not answer, are no secret', () => {
   const dns = dnsInput({ Domain: 'weave.local.', Upstream: [], Address: '', TTL: 1, Entries: [] });
-  const board = newBoard();
+  const board = newHealth();
   const warningsOf = (names: DnsReportInput): readonly string[] => {
     reviewNames(board, names);
     return board.all;

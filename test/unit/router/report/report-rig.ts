@@ -116,7 +116,7 @@ export function input(changed: Partial<ReportInput> = {}): ReportInput {
     dataPlane,
     overlays: { sleeve: null },
     apiRejections: { 'foreign-origin': 1 },
-    complaints: [],
+    health: [],
     dns: null,
     ...changed,
   };

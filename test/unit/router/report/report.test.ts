@@ -10,7 +10,7 @@ import { measureProcess } from '../../../../router/report/process-figures.js';
 import { buildReport } from '../../../../router/report/report.js';
 import { statusPage, statusPages } from '../../../../router/report/status-pages.js';
 import { reviewDataPlane } from '../../../../router/report/status-warnings.js';
-import { newBoard } from '../../../support/board.js';
+import { newHealth } from '../../../support/env.js';
 import { loadVectors } from '../../../support/vectors.js';
 import { connection, dataPlane, input, mesh, metrics, one, two } from './report-rig.js';
 
@@ -58,7 +58,7 @@ test('connections in every state', () => {
 
 test('a hardware address that two hosts have is a warning that names both', () => {
   const contestedMacs = [{ mac: parseMac('02:00:00:00:00:07'), peers: [one, two] as const }];
-  const board = newBoard();
+  const board = newHealth();
   reviewDataPlane(board, { contestedMacs, offloads: [] }, mesh());
   assert.match(
     board.all.join(),
@@ -222,7 +222,7 @@ test('nicknames of peers cannot contain control characters', () => {
     warnings: [evil],
     targets: [evil],
   });
-  const report = buildReport(input({ mesh: status, complaints: [evil] }));
+  const report = buildReport(input({ mesh: status, health: [evil] }));
   const pages = [...statusPages.values()].map((render) => render(report) ?? '');
   const texts = [statusPage(report), ...pages, reportJson(report, 4)].join('');
   assert.ok(texts.includes('\\u001b[2J'));

@@ -19,7 +19,7 @@ import { StateStore } from '../../../../router/state/state-store.js';
 import { systemRandom as random } from '../../../../sys/random.js';
 import { IpamFileStore } from '../../../../workloads/addresses/ipam-store.js';
 import { WorkloadStore } from '../../../../workloads/registry/workload-store.js';
-import { newBoard } from '../../../support/board.js';
+import { newHealth } from '../../../support/env.js';
 
 type FileKind = keyof typeof StateFile;
 /** Without a version, and why they need none. */
@@ -41,7 +41,7 @@ const ADDRESSES: IpamSnapshot = {
 
 /** All that routers write, on hosts and on nodes of Kubernetes. */
 async function writeAll(dbPrefix: string): Promise<void> {
-  const modules = { log, random, clock: systemClock, complaints: newBoard() };
+  const modules = { log, random, clock: systemClock, health: newHealth() };
   const state = new StateStore({ dbPrefix }, modules);
   state.update({});
   const workloads = new WorkloadStore({ dbPrefix, localPeer: NAME }, modules);

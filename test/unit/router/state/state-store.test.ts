@@ -6,22 +6,22 @@ import { dirname, join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { type Logger, silentLogger } from '../../../../core/log.js';
 import { StateStore } from '../../../../router/state/state-store.js';
-import { newBoard } from '../../../support/board.js';
+import { newHealth } from '../../../support/env.js';
 
 function makeStore(
   t: TestContext,
   log: Logger = silentLogger,
-  complaints = newBoard(log),
+  health = newHealth(log),
 ): StateStore {
   const directory = mkdtempSync(join(tmpdir(), 'weave-state-'));
   t.after(() => rmSync(directory, { recursive: true }));
-  return new StateStore({ dbPrefix: join(directory, 'deep/weave-') }, { log, complaints });
+  return new StateStore({ dbPrefix: join(directory, 'deep/weave-') }, { log, health });
 }
 
 function reopen(store: StateStore, log: Logger = silentLogger): StateStore {
   return new StateStore(
     { dbPrefix: store.path.replace(/state\.json$/, '') },
-    { log, complaints: newBoard(log) },
+    { log, health: newHealth(log) },
   );
 }
 
@@ -90,7 +90,7 @@ test('damaged files are reported and kept under another name', async (t) => {
 });
 
 test('what a full disk refuses is written later, and the status tells until then', async (t) => {
-  const board = newBoard();
+  const board = newHealth();
   const store = makeStore(t, silentLogger, board);
   const folder = dirname(store.path);
   writeFileSync(folder, 'in the place of the folder');

@@ -4,12 +4,12 @@ import { test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
 import { BookRunner, type BookRunnerModules } from '../../../../workloads/registry/book-runner.js';
 import { NO_WISH } from '../../../../workloads/registry/workload-book.js';
-import { newBoard } from '../../../support/board.js';
+import { newHealth } from '../../../support/env.js';
 
 const ID = 'ab'.repeat(32);
 
 function rig(first: readonly string[] | null) {
-  const complaints = newBoard();
+  const health = newHealth();
   const state = { ports: first, interfaces: ['a'], nowMs: 0, saves: 0 };
   const modules = {
     workloadStore: { loaded: { workloads: [] }, keep: () => {}, touch: () => void state.saves++ },
@@ -17,12 +17,12 @@ function rig(first: readonly string[] | null) {
     namespaceExists: () => false,
     clock: { nowMs: () => state.nowMs, wallMs: () => 0 },
     log: silentLogger,
-    complaints,
+    health,
     ports: () => state.ports,
   } as unknown as BookRunnerModules;
   return {
     state,
-    complaints,
+    health,
     workloads: new BookRunner({ bridge: 'weave', engineSockets: [] }, modules),
   };
 }
@@ -88,11 +88,11 @@ test('a workload whose port has gone loses names, requests and addresses', async
 });
 
 test('whoever starts a container can wait until it is attached again', async () => {
-  const { workloads, complaints } = rig([]);
+  const { workloads, health } = rig([]);
   const calls: string[] = [];
   workloads.wish(ID, { ...NO_WISH, cidrs: ['10.36.0.1/16'] });
   await workloads.restarted(ID);
-  assert.deepEqual(complaints.all, [], 'the router is still starting');
+  assert.deepEqual(health.all, [], 'the router is still starting');
   workloads.use({
     attach: async (_id, addresses) => {
       calls.push(addresses.join(' '));

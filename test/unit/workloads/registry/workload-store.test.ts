@@ -8,7 +8,7 @@ import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { NO_WISH } from '../../../../workloads/registry/workload-book.js';
 import { WorkloadStore } from '../../../../workloads/registry/workload-store.js';
-import { newBoard } from '../../../support/board.js';
+import { newHealth } from '../../../support/env.js';
 import { waitFor } from '../../../support/wait.js';
 
 const WEB = {
@@ -36,7 +36,7 @@ function rig(t: TestContext) {
   const open = (localPeer = 7): WorkloadStore =>
     new WorkloadStore(
       { dbPrefix: join(folder, 'db-'), localPeer: localPeer as PeerName },
-      { log, complaints: newBoard(log) },
+      { log, health: newHealth(log) },
     );
   const write = async (store = open()): Promise<void> => {
     store.keep('names', () => [WEB]);

@@ -13,7 +13,7 @@ import { importOriginal } from '../../../../../router/state/legacy/import-databa
 import { StateStore } from '../../../../../router/state/state-store.js';
 import { IpamFileStore } from '../../../../../workloads/addresses/ipam-store.js';
 import { SeededRandom } from '../../../../sim/world/seeded-random.js';
-import { newBoard } from '../../../../support/board.js';
+import { newHealth } from '../../../../support/env.js';
 import { originalDatabase } from '../../../../support/original-database.js';
 
 const RANGE = parseCidr('10.36.0.0/16');
@@ -35,8 +35,8 @@ class Rig {
   }
 
   store(): StateStore {
-    const complaints = newBoard(this.#log);
-    return new StateStore({ dbPrefix: this.prefix }, { log: this.#log, complaints });
+    const health = newHealth(this.#log);
+    return new StateStore({ dbPrefix: this.prefix }, { log: this.#log, health });
   }
 
   addresses(): IpamFileStore {

@@ -1,15 +1,15 @@
-/** The board of complaints, and the checks that write on it. */
+/** Tests of the warning tracker, and of the periodic checks that raise warnings. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as turn } from 'node:timers/promises';
-import { Checks } from '../../../core/io/periodic-checks.js';
+import { Scheduler } from '../../../core/io/scheduler.js';
 import { silentLogger } from '../../../core/log.js';
-import { newBoard } from '../../support/board.js';
+import { newHealth } from '../../support/env.js';
 
 function boardWithLog() {
   const lines: string[] = [];
   const note = (text: string): void => void lines.push(text);
-  return { lines, board: newBoard({ ...silentLogger, warn: note, info: note }) };
+  return { lines, board: newHealth({ ...silentLogger, warn: note, info: note }) };
 }
 
 test('a complaint is logged when it appears and when it ends, however often it is repeated', () => {
@@ -38,11 +38,11 @@ test('who complains of something new each time cannot fill the log', () => {
 test('a check that fails twice is on the board until it succeeds; none overtakes itself', async (t) => {
   t.mock.timers.enable({ apis: ['setInterval'] });
   const { board } = boardWithLog();
-  const checks = new Checks(board);
+  const scheduler = new Scheduler(board);
   const runs: ((fault?: Error) => void)[] = [];
   const run = (): Promise<void> =>
     new Promise((resolve, reject) => runs.push((fault) => (fault ? reject(fault) : resolve())));
-  const end = checks.every(1000, 'the bridge', run);
+  const end = scheduler.every(1000, 'the bridge', run);
   const failWith = async (fault?: Error): Promise<readonly string[]> => {
     t.mock.timers.tick(1000);
     runs.at(-1)?.(fault);
@@ -59,6 +59,6 @@ test('a check that fails twice is on the board until it succeeds; none overtakes
   end();
   t.mock.timers.tick(5000);
   assert.equal(runs.length, 4);
-  checks.every(1000, 'changes, from now on', run, true);
+  scheduler.every(1000, 'changes, from now on', run, true);
   assert.equal(runs.length, 5);
 });

@@ -1,0 +1,45 @@
+/**
+ * Tracks the current warnings, which `weave status`, the metrics and `weave doctor` report. A warning
+ * is logged only when it first appears, so a periodic check can set it again on every run.
+ */
+import type { Clock } from './clock.js';
+import type { Logger } from './log.js';
+import { RateLimitedLog } from './rate-limited-log.js';
+
+export class Health {
+  readonly #clock: Clock;
+  readonly #log: RateLimitedLog;
+  /** BOUNDED by the keys, which are constants of this program. */
+  readonly #warnings = new Map<string, readonly string[]>();
+
+  constructor({ clock, log }: { readonly clock: Clock; readonly log: Logger }) {
+    this.#clock = clock;
+    this.#log = new RateLimitedLog({ log });
+  }
+
+  /**
+   * Replaces the warnings that are stored under a key.
+   * @param key A constant string that names the subject, for example `state file`.
+   * @param warnings One or more sentences without a full stop, each giving the cause and the fix.
+   *   Null or undefined clears the key.
+   */
+  set(key: string, warnings: string | readonly string[] | null | undefined): void {
+    const before = this.of(key);
+    const now = typeof warnings === 'string' ? [warnings] : (warnings ?? []);
+    const nowMs = this.#clock.nowMs();
+    for (const text of now) if (!before.includes(text)) this.#log.warn(key, text, {}, nowMs);
+    if (now.length > 0) this.#warnings.set(key, now);
+    else if (this.#warnings.delete(key)) {
+      this.#log.info(key, 'no longer a problem', { was: before.join('; ') }, nowMs);
+    }
+  }
+
+  of(key: string): readonly string[] {
+    return this.#warnings.get(key) ?? [];
+  }
+
+  /** All current warnings, in the order in which their keys were first set. */
+  get all(): readonly string[] {
+    return [...this.#warnings.values()].flat();
+  }
+}

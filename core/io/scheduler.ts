@@ -1,0 +1,54 @@
+/** Runs the periodic checks of the daemon. All of them share one timer. */
+
+import { errorText } from '../errors.js';
+import type { Health } from '../health.js';
+import { Repetition } from './shared-ticks.js';
+
+export class Scheduler {
+  readonly #health: Health;
+  readonly #repetitions = new Set<Repetition>();
+
+  constructor(health: Health) {
+    this.#health = health;
+  }
+
+  /**
+   * Runs a check periodically. A run is skipped while the previous one is still in progress.
+   * @param intervalMs See `Repetition` for the allowed values.
+   * @param name The subject of the check, for example `the bridge`. It appears in the warning that
+   *   is raised when the check fails twice in a row.
+   * @param runNow Whether to start the first run immediately.
+   * @returns A function that cancels the check.
+   */
+  every(intervalMs: number, name: string, run: () => unknown, runNow = false): () => void {
+    let isRunning = false;
+    let failures = 0;
+    const check = async (): Promise<void> => {
+      if (isRunning) return;
+      isRunning = true;
+      let fault: string | null = null;
+      try {
+        await run();
+        failures = 0;
+      } catch (error) {
+        failures += 1;
+        // A single failure can be a race with a component that is shutting down.
+        if (failures > 1) fault = `the check of ${name} fails: ${errorText(error)}`;
+      }
+      isRunning = false;
+      if (this.#repetitions.has(repetition)) this.#health.set(`check of ${name}`, fault);
+    };
+    const repetition = new Repetition(intervalMs, () => void check());
+    this.#repetitions.add(repetition);
+    if (runNow) void check();
+    return () => {
+      repetition.stop();
+      this.#repetitions.delete(repetition);
+    };
+  }
+
+  stop(): void {
+    for (const repetition of this.#repetitions) repetition.stop();
+    this.#repetitions.clear();
+  }
+}
