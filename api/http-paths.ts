@@ -34,11 +34,6 @@ export const ApiPath = {
   policyReport: '/npc/report',
   policyExplanation: '/npc/explain',
 
-  /** `weave allow`, `weave route`. */
-  rules: '/rules',
-  ruleExplanation: '/rules/explain',
-  routes: '/routes',
-
   attach: '/attach',
   detach: '/detach',
   attachments: '/attachments',

@@ -3,6 +3,7 @@
  * methods throw `Unreachable` and `RequestRefused`.
  */
 
+import type { JsonEndpoint } from '../core/json-endpoint.js';
 import type { Endpoint } from './find-endpoint.js';
 import type { Finding } from './findings.js';
 import { ApiPath, fillPath } from './http-paths.js';
@@ -19,7 +20,6 @@ import type {
 import type { PingReply, PingTarget } from './ping.js';
 import type { ExplainReply } from './policies.js';
 import type { Report } from './report.js';
-import type { RouteRequest, RouteView, RuleReply, RuleRequest } from './rules.js';
 import {
   type ApiRequest,
   type Pairs,
@@ -72,6 +72,25 @@ export class RouterClient {
 
   constructor(transport: Transport) {
     this.#transport = transport;
+  }
+
+  /**
+   * Calls a JSON endpoint that is declared in this directory.
+   * @param request The query parameters of a GET endpoint, or the body of a POST endpoint.
+   * @param wait Overrides the timeout of the endpoint.
+   */
+  async call<Request, Reply>(
+    endpoint: JsonEndpoint<Request, Reply>,
+    request: NoInfer<Request>,
+    wait?: WaitOptions,
+  ): Promise<Reply> {
+    const { method, path, timeoutMs, disabledMessage } = endpoint;
+    const payload =
+      method === 'GET'
+        ? { query: Object.entries(request as object).filter(([, value]) => value !== undefined) }
+        : { json: request, timeoutMs: CHANGE_TIMEOUT_MS };
+    const timeout = wait ?? (timeoutMs === undefined ? {} : { timeoutMs });
+    return parseReply(await this.#call({ method, path, ...payload, ...timeout }, disabledMessage));
   }
 
   /** @returns whether a Weave router runs here, this version's or the original. */
@@ -180,24 +199,6 @@ export class RouterClient {
     const query = Object.entries({ from, to, port });
     const request: ApiRequest = { method: 'GET', path: ApiPath.policyExplanation, query };
     return parseReply(await this.#call(request, POLICIES_OFF)) as ExplainReply;
-  }
-
-  async changeRule(json: RuleRequest): Promise<RuleReply> {
-    return parseReply(await this.#change({ method: 'POST', path: ApiPath.rules, json }));
-  }
-
-  /** @param from an address or a peer name, like `to`. @returns null: there are no rules. */
-  async explainRules(from: string, to: string, port: string): Promise<ExplainReply | null> {
-    const query = Object.entries({ from, to, port });
-    return parseReply(await this.#call({ method: 'GET', path: ApiPath.ruleExplanation, query }));
-  }
-
-  async changeRoute(json: RouteRequest): Promise<void> {
-    await this.#change({ method: 'POST', path: ApiPath.routes, json });
-  }
-
-  async routes(): Promise<readonly RouteView[]> {
-    return parseReply(await this.#get(ApiPath.routes));
   }
 
   /** @param name of a host, pod or other workload, or an address. */

@@ -1,4 +1,22 @@
-/** Requests and replies of `weave allow` and `weave route`. */
+/** The endpoints of `weave allow` and `weave route`, with their request and reply types. */
+import { getEndpoint, postEndpoint } from '../core/json-endpoint.js';
+import type { ExplainReply } from './policies.js';
+
+export const RuleEndpoints = {
+  change: postEndpoint<RuleRequest, RuleReply>('/rules'),
+  /**
+   * Explains whether the rules allow a connection. `from` and `to` are addresses or peer names.
+   * The reply is null if there are no rules.
+   */
+  explain: getEndpoint<ExplainReply | null, 'from' | 'to' | 'port'>('/rules/explain', {
+    query: ['from', 'to', 'port'],
+  }),
+};
+
+export const LanRouteEndpoints = {
+  list: getEndpoint<readonly RouteView[]>('/routes'),
+  change: postEndpoint<RouteRequest, readonly RouteView[]>('/routes'),
+};
 
 /** Body of `POST /rules`. */
 export interface RuleRequest {

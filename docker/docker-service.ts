@@ -5,14 +5,11 @@
  *   engine ── plugin socket ──> network driver, IPAM driver ──> bridge, allocator
  *   book of workloads ── container started, renamed, removed ──> joined containers, leases
  */
-import type { Clock } from '../core/clock.js';
+import type { Env } from '../core/env.js';
 import { errorCode, errorText, WeaveError } from '../core/errors.js';
-import type { Health } from '../core/health.js';
 import { editFile } from '../core/io/edit-file.js';
 import { offer } from '../core/io/optional-listeners.js';
-import type { Scheduler } from '../core/io/scheduler.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../core/ip.js';
-import type { Logger } from '../core/log.js';
 import { SerialQueue } from '../core/serial-queue.js';
 import type { HostNetwork } from '../host/host-network.js';
 import type { HostModules } from '../host/linux/host-modules.js';
@@ -37,7 +34,7 @@ import type { PluginCounters } from './plugin-app.js';
 import { PluginSocket } from './plugin-server.js';
 import { ProxyService } from './proxy-service.js';
 import { Reconnections } from './reconnections.js';
-import type { DockerReportInput } from './report.js';
+import type { DockerStatus } from './report.js';
 
 export interface DockerServiceOptions {
   readonly config: DockerConfig;
@@ -47,7 +44,7 @@ export interface DockerServiceOptions {
   readonly naming: ContainerNaming | null;
 }
 
-export interface DockerServiceModules {
+export interface DockerServiceDeps {
   readonly host: HostNetwork;
   readonly hostModules: HostModules;
   readonly connector: Connector;
@@ -59,10 +56,7 @@ export interface DockerServiceModules {
   readonly ipam: AddressService | null;
   /** null: off. */
   readonly names: NameService | null;
-  readonly clock: Clock;
-  readonly health: Health;
-  readonly scheduler: Scheduler;
-  readonly log: Logger;
+  readonly env: Env;
 }
 
 const CHECK_INTERVAL_MS = 1000;
@@ -70,7 +64,7 @@ const RETRY_INTERVAL_MS = 15_000;
 
 export class DockerService implements WorkloadListener {
   readonly #options: DockerServiceOptions;
-  readonly #modules: DockerServiceModules;
+  readonly #deps: DockerServiceDeps;
   readonly #engines: DockerEngines;
   readonly #links: KernelEndpointLinks;
   readonly #leases: Leases;
@@ -92,12 +86,12 @@ export class DockerService implements WorkloadListener {
   };
 
   /** @throws {SysError} */
-  constructor(options: DockerServiceOptions, modules: DockerServiceModules) {
+  constructor(options: DockerServiceOptions, deps: DockerServiceDeps) {
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
     const { config, bridge, engineSockets } = options;
-    const { host, hostModules, connector, workloads, workloadStore, ipam, names } = modules;
-    const { clock, health, log } = modules;
+    const { host, hostModules, connector, workloads, workloadStore, ipam, names } = deps;
+    const { clock, health, log } = deps.env;
     const onChange = (): void => workloadStore.touch();
     this.#leases = new Leases(heldLeases(workloadStore.loaded.leases, ipam), clock, onChange);
     workloadStore.keep('leases', () => this.#leases.list().map(storedLease));
@@ -156,7 +150,8 @@ export class DockerService implements WorkloadListener {
 
   /** Once everything else works: engines may have waited for the plugin. */
   async start(): Promise<void> {
-    const { workloads, scheduler } = this.#modules;
+    const { workloads } = this.#deps;
+    const { scheduler } = this.#deps.env;
     await this.#dropLost();
     const { managed } = this.#options.config;
     if (managed !== null || this.#engines.areExpected()) await this.#serveAll();
@@ -218,7 +213,7 @@ export class DockerService implements WorkloadListener {
     return null;
   }
 
-  report(): DockerReportInput {
+  status(): DockerStatus {
     const { config } = this.#options;
     const used = this.#leases.list().filter(({ isReleased }) => !isReleased);
     return {
@@ -236,7 +231,7 @@ export class DockerService implements WorkloadListener {
     if (kind === 'started') {
       void this.#joined.settleAll().catch((error) => this.#logFailure(error));
       // Weave Net 2 attached its containers at each start, and they wait for it.
-      if (this.#modules.workloads.book.isDetached(id)) listAgain();
+      if (this.#deps.workloads.book.isDetached(id)) listAgain();
     } else if (kind === 'destroyed') {
       void this.#ipam.forget(id).catch((error) => this.#logFailure(error));
       if (this.#former.hasRouter) listAgain();
@@ -280,15 +275,15 @@ export class DockerService implements WorkloadListener {
     this.#isOffered = true;
     const serve = (path: string, scope: 'local' | 'global') => () => this.#serve(path, scope);
     if (meshSocket !== null) {
-      await offer('plugin-mesh-socket', serve(meshSocket, 'local'), this.#modules);
+      await offer('plugin-mesh-socket', serve(meshSocket, 'local'), this.#deps.env);
     }
     if (globalSocket !== null) {
-      await offer('plugin-socket', serve(globalSocket, 'global'), this.#modules);
+      await offer('plugin-socket', serve(globalSocket, 'global'), this.#deps.env);
     }
-    const { ipam } = this.#modules;
+    const { ipam } = this.#deps;
     if (proxy === null || meshSocket === null || ipam === null) return;
     if (this.#options.engineSockets.length === 0) return;
-    await offer('proxy', () => this.#startProxy(proxy, ipam.defaultSubnet), this.#modules);
+    await offer('proxy', () => this.#startProxy(proxy, ipam.defaultSubnet), this.#deps.env);
   }
 
   async #startProxy(proxy: ProxyConfig, defaultSubnet: Cidr): Promise<void> {
@@ -297,14 +292,14 @@ export class DockerService implements WorkloadListener {
     if (!this.#isServing)
       throw new WeaveError('plugin-missing', 'the Docker network plugin is off');
     const { engineSockets, naming } = this.#options;
-    const { names, workloads, log } = this.#modules;
+    const { names, workloads, env } = this.#deps;
     const [present] = await this.#engines.present();
     const service = new ProxyService(proxy, present ?? (engineSockets[0] as string), {
       engines: this.#engines,
       workloads,
       names,
       naming,
-      log,
+      log: env.log,
       defaultSubnet,
       driver: LOCAL_DRIVER,
     });
@@ -320,9 +315,9 @@ export class DockerService implements WorkloadListener {
 
   async #serve(path: string, scope: 'local' | 'global'): Promise<void> {
     if (this.#isEnding) return;
-    const { log } = this.#modules;
+    const { log } = this.#deps.env;
     const ipam = scope === 'local' ? this.#ipam : null;
-    const opened = scope === 'global' ? this.#modules.opened : null;
+    const opened = scope === 'global' ? this.#deps.opened : null;
     const socket = opened ?? (await PluginSocket.listen(path));
     this.#listening.push(socket);
     socket.serve({ scope }, { network: this.#network, ipam, counters: this.counters, log });
@@ -337,7 +332,7 @@ export class DockerService implements WorkloadListener {
 
   /** Containers may have stopped or gone without the engine reaching this plugin. */
   async #releaseMissed(): Promise<void> {
-    const { host, workloads } = this.#modules;
+    const { host, workloads } = this.#deps;
     const known = this.#leases.list().filter(({ container }) => container !== null);
     if (known.length === 0) return;
     const attachments = await host.attachments();
@@ -355,17 +350,17 @@ export class DockerService implements WorkloadListener {
 
   #removeNames({ container, cidr }: Lease): void {
     if (container === null) return;
-    this.#modules.names?.workloadDetached(container.id, [formatCidr(cidr)]);
+    this.#deps.names?.workloadDetached(container.id, [formatCidr(cidr)]);
   }
 
   async #isPresent(address: Ip): Promise<boolean> {
     const start = `${address}/`;
-    const attachments = await this.#modules.host.attachments();
+    const attachments = await this.#deps.host.attachments();
     return attachments.some(({ cidrs }) => cidrs.some((cidr) => cidr.startsWith(start)));
   }
 
   #logFailure(error: unknown): void {
-    this.#modules.log.warn('a container on a Docker network could not be set up completely', {
+    this.#deps.env.log.warn('a container on a Docker network could not be set up completely', {
       code: errorCode(error),
       error: errorText(error),
     });

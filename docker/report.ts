@@ -1,23 +1,33 @@
-/** The parts of the report about container engines. Source: docs/reference/http-api.md 8. */
+/** Builds the Docker section of the report. Source: docs/reference/http-api.md 8. */
 import { basename } from 'node:path/posix';
-import type { Report, ReportDocker } from '../api/report.js';
+import type { ReportSection } from '../api/feature.js';
+import type { Report } from '../api/report.js';
 import type { DockerConfig } from './options.js';
 
-export interface DockerReportInput {
-  /** null: it does not run. */
+export interface DockerStatus {
+  /** The configuration of the network plugin, or null if the plugin is not running. */
   readonly plugin: DockerConfig | null;
-  /** Where the API proxy listens; null: it does not run. */
+  /** The listen addresses of the API proxy, or null if the proxy is not running. */
   readonly proxy: readonly string[] | null;
-  /** Names of the running containers on networks of the plugin. */
+  /** The names of the running containers on the plugin's networks. */
   readonly containers: readonly string[];
-  /** Kept for stopped containers. */
+  /** The number of addresses that are reserved for stopped containers. */
   readonly reservedAddresses: number;
 }
 
-export function reportPlugin({ plugin }: DockerReportInput): Report['Plugin'] {
-  if (plugin === null) return undefined;
-  const { globalSocket, meshSocket, managed } = plugin;
-  // Engines call drivers like their sockets.
+export function dockerReport(status: DockerStatus): ReportSection {
+  const { plugin, proxy, containers, reservedAddresses } = status;
+  return {
+    legacy: {
+      Proxy: proxy === null ? undefined : { Addresses: proxy },
+      Plugin: plugin === null ? undefined : pluginReport(plugin),
+    },
+    extras: { Docker: { Containers: containers, Reserved: reservedAddresses } },
+  };
+}
+
+function pluginReport({ globalSocket, meshSocket, managed }: DockerConfig): Report['Plugin'] {
+  // Docker names a driver after its socket file.
   const driver = (path: string | null): string => basename(path ?? '', '.sock');
   return {
     Config: {
@@ -30,11 +40,3 @@ export function reportPlugin({ plugin }: DockerReportInput): Report['Plugin'] {
     MeshDriverName: driver(meshSocket),
   };
 }
-
-export const reportProxy = ({ proxy }: DockerReportInput): Report['Proxy'] =>
-  proxy === null ? undefined : { Addresses: proxy };
-
-export const reportContainers = (input: DockerReportInput): ReportDocker => ({
-  Containers: input.containers,
-  Reserved: input.reservedAddresses,
-});

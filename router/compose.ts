@@ -14,6 +14,7 @@
  */
 
 import { resolve } from 'node:path';
+import type { Feature } from '../api/feature.js';
 import { removeStoredFiles } from '../api/io/stored-files.js';
 import { CniService } from '../cni/cni-service.js';
 import { parseNetworkPassword } from '../core/crypto/network-password.js';
@@ -24,8 +25,13 @@ import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import type { Shutdown } from '../core/shutdown.js';
 import { HistoryRecorder } from '../dashboard/history-recorder.js';
 import { RoundTrips } from '../dashboard/round-trips.js';
-import type { DockerService, DockerServiceModules } from '../docker/docker-service.js';
-import type { PluginSocket } from '../docker/plugin-server.js';
+import {
+  createDocker,
+  type Docker,
+  type ManagedPluginSocket,
+  openManagedPluginSocket,
+  preloadDocker,
+} from '../docker/index.js';
 import type { SleeveOverlay } from '../fastdp/io/sleeve-overlay.js';
 import type { Lane } from '../fastdp/lanes/io/lane.js';
 import { readBridgeMac } from '../host/bridge/bridge.js';
@@ -37,7 +43,7 @@ import { callOnTrial, type TrialOptions } from '../mesh/io/trial-call.js';
 import type { Members } from '../mesh/members/members.js';
 import type { NameHolder } from '../mesh/peer/duplicate-peer-name.js';
 import { MulticastService } from '../multicast/multicast-service.js';
-import { RuleService } from '../policy/allow/rule-service.js';
+import { type AllowRules, createAllowRules } from '../policy/allow/index.js';
 import type { PolicyService, PolicySource } from '../policy/network-policy/policy-service.js';
 import { removePolicies } from '../policy/network-policy/remove-policies.js';
 import { AddressProbes } from '../workloads/addresses/address-probes.js';
@@ -107,7 +113,7 @@ interface Frames {
   /** Rules of the last run hold until the first connections exist. */
   readonly hasRules: boolean;
   /** Those of `weave allow`. */
-  readonly rules: RuleService;
+  readonly rules: AllowRules;
 }
 
 /** What knows the other hosts. */
@@ -143,7 +149,7 @@ interface Services {
   readonly members: MemberService | null;
   readonly policies: PolicyService | null;
   readonly cni: CniService;
-  readonly docker: DockerService | null;
+  readonly docker: Docker | null;
   readonly flows: FlowSampler;
 }
 
@@ -165,12 +171,14 @@ export class RouterRun {
   readonly #members: MembersStore;
   readonly #env: Env;
   readonly #shutdown: Shutdown;
+  /** The features that were created so far, in start order. */
+  readonly #features: Feature[] = [];
   readonly #apiCounters = new ApiCounters();
   #isReady = false;
   #isReset = false;
   #server: ApiServer | null = null;
   #dhcp: DhcpService | null = null;
-  #pluginSocket: PluginSocket | null = null;
+  #pluginSocket: ManagedPluginSocket | null = null;
   /** Of addresses, in the last run; null: there was none. */
   #formerRange: Cidr | null = null;
 
@@ -186,7 +194,10 @@ export class RouterRun {
 
   /** @throws {WeaveError} with a sentence for the user; `stop` must follow. */
   async start(): Promise<Running> {
-    await this.#openPluginSocket();
+    this.#pluginSocket = this.#use(
+      'Docker plugin socket',
+      await openManagedPluginSocket(this.#config.docker),
+    );
     const takeOver = await this.#openState();
     const found = await this.#findHost();
     const frames = await this.#startFrames(found, takeOver);
@@ -195,7 +206,7 @@ export class RouterRun {
     const members = this.#followMembers(peers, workloads);
     this.#shareRules(frames, peers, workloads);
     await this.#connect(found, frames, peers, workloads);
-    const services = await this.#startServices(found, frames, peers, workloads, members);
+    const services = await this.#startServices(found, frames, workloads, members);
     const control = this.#makeControl(found, frames, peers, workloads, services);
     await this.#startApi(control, services);
     this.#storeRun(found, frames, peers);
@@ -218,14 +229,12 @@ export class RouterRun {
     return this.#shutdown.run();
   }
 
-  /** An engine that manages this router as a plugin waits only some seconds for its socket. */
-  async #openPluginSocket(): Promise<void> {
-    const { managed, globalSocket } = this.#config.docker;
-    if (managed === null || globalSocket === null) return;
-    const { PluginSocket } = await import('../docker/plugin-server.js');
-    const socket = await PluginSocket.listen(globalSocket);
-    this.#shutdown.add('socket of the Docker plugin', () => socket.close());
-    this.#pluginSocket = socket;
+  /** Registers a feature, unless it is disabled (null), and returns it. */
+  #use<F extends Feature | null>(name: string, feature: F): F {
+    if (feature === null) return feature;
+    this.#features.push(feature);
+    this.#shutdown.add(name, () => feature.stop?.());
+    return feature;
   }
 
   /** Locks and reads what earlier runs stored; at the first start, what the original stored. */
@@ -341,23 +350,24 @@ export class RouterRun {
     return { overlay, lanes, kernel, hasRules, rules };
   }
 
-  #makeRules({ host, hostModules }: Host): RuleService {
+  #makeRules({ host, hostModules }: Host): AllowRules {
     const { bridge, dns, expectNpc, kubernetes } = this.#config;
-    const withoutNames = dns === null ? 'its name service is off' : null;
-    const exemption = expectNpc || kubernetes !== null ? 'a node of Kubernetes' : withoutNames;
-    const service = new RuleService(
-      { bridge, dnsPort: dns?.listen.clientPort ?? null, exemption },
-      { ...this.#env, host, hostModules, store: this.#store },
+    const rules = createAllowRules(
+      {
+        bridge,
+        dnsPort: dns?.listen.clientPort ?? null,
+        isKubernetesNode: expectNpc || kubernetes !== null,
+      },
+      { env: this.#env, host, hostModules, store: this.#store },
     );
-    this.#shutdown.add('rules', () => service.stop());
-    return service;
+    return this.#use('allow rules', rules);
   }
 
   /** What is loaded only when it is needed, so that nobody waits for it after the take-over. */
   async #preload(): Promise<void> {
-    const { dns, engineSockets } = this.#config;
+    const { dns } = this.#config;
     if (dns !== null) await import('../workloads/names/name-service.js');
-    if (engineSockets.length > 0) await import('../docker/docker-service.js');
+    await preloadDocker(this.#config);
   }
 
   /** Nothing is sent yet. */
@@ -523,7 +533,6 @@ export class RouterRun {
     const nickname = (): string => mesh.topology.self.nickname;
     const residents = names && { names, workloads: workloads.book, machines, nickname };
     rules.connect(mesh, residents, () => peering.hasHeardOthers());
-    if (names !== null) names.onNamed = (id) => rules.admit(id);
   }
 
   /** Workloads wait for the other hosts, so what takes long follows afterwards. */
@@ -545,7 +554,6 @@ export class RouterRun {
   async #startServices(
     found: Host,
     { kernel }: Frames,
-    { peering }: Peers,
     { workloads, workloadStore, ipam, names }: Workloads,
     members: MemberService | null,
   ): Promise<Services> {
@@ -564,8 +572,14 @@ export class RouterRun {
     const families = () => this.#modules.kubernetes?.podFamilies ?? FAMILIES;
     const cni = new CniService(this.#config, { ...modules, families });
     this.#shutdown.add('CNI service', () => cni.stop());
-    const opened = this.#pluginSocket;
-    const docker = await this.#makeDocker({ ...modules, opened }, peering.runner);
+    const { docker: config, bridge, engineSockets, dns } = this.#config;
+    const docker = this.#use(
+      'Docker',
+      await createDocker(
+        { config, bridge, engineSockets, naming: dns?.naming ?? null },
+        { ...modules, env: this.#env, opened: this.#pluginSocket?.socket ?? null },
+      ),
+    );
     return { members, policies, cni, docker, flows: makeFlowSampler(this.#context, kernel) };
   }
 
@@ -604,22 +618,6 @@ export class RouterRun {
     return { server: client.server, isSynced: () => follower.synced };
   }
 
-  /** @returns null if no container engine is to be followed. */
-  async #makeDocker(
-    modules: DockerServiceModules,
-    runner: MeshRunner,
-  ): Promise<DockerService | null> {
-    const { docker: config, bridge, engineSockets, dns } = this.#config;
-    if (engineSockets.length === 0 && config.managed === null) return null;
-    const { DockerService } = await import('../docker/docker-service.js');
-    const naming = dns?.naming ?? null;
-    const options = { config, bridge, engineSockets, naming };
-    const service = new DockerService(options, modules);
-    runner.addCounters(() => service.counters);
-    this.#shutdown.add('Docker plugin', () => service.stop());
-    return service;
-  }
-
   /** What the commands of `weave` call. */
   #makeControl(
     found: Host,
@@ -629,11 +627,11 @@ export class RouterRun {
     services: Services,
   ): Commands {
     const { host, hostModules, connector, weaveAttach } = found;
-    const { overlay, kernel, rules } = frames;
+    const { overlay, kernel } = frames;
     const { peering, multicast, facts, roundTrips, join, lans } = peers;
     const { runner: mesh, unresolved } = peering;
     const { workloadStore, probes, ipam, machines, names } = workloads;
-    const { members, policies, cni, docker, flows } = services;
+    const { members, policies, cni, flows } = services;
     const { version, onEnd, onHandOver, kubernetes } = this.#modules;
     const { port, bridge } = this.#config;
     const shared = { ...this.#env, store: this.#store, host, ipam };
@@ -669,9 +667,8 @@ export class RouterRun {
         dhcp: () => this.#dhcp,
         cni,
         podNetwork: () => kubernetes?.podNetwork(cni) ?? null,
-        docker,
         policies,
-        rules,
+        features: this.#features,
         apiCounters: this.#apiCounters,
         socketFault: () => this.#server?.fault ?? null,
         isReady: () => this.#isReady,
@@ -689,7 +686,6 @@ export class RouterRun {
       names,
       ipam,
       policies,
-      rules,
       lans,
       cni,
       askPacketFilter: (packets) => host.askPacketFilter(packets),
@@ -765,10 +761,15 @@ export class RouterRun {
       expose: (addresses, options) => control.attachments.expose(addresses, options),
       ready: () => this.#isReady,
     });
+    const { controlRoutes } = await import('./http/routes.js');
+    const routes = [
+      ...controlRoutes(control),
+      ...this.#features.flatMap(({ routes = [] }) => routes),
+    ];
     const mayChange = httpChanges === 'root' ? callerOf : null;
     const server = new ApiServer(
       { http, status, metrics, policyMetrics, socketPath },
-      { control, counters: this.#apiCounters, callerOf: mayChange, log },
+      { routes, counters: this.#apiCounters, callerOf: mayChange, log },
     );
     this.#server = server;
     await server.start((option, open) => offer(option, open, this.#env));

@@ -1,4 +1,5 @@
 /** Asks each part of the router how it is, for the report, the metrics and the health probes. */
+import type { Feature } from '../api/feature.js';
 import { METRICS_VALID_MS } from '../api/limits.js';
 import type { Report, ReportPodNetwork } from '../api/report.js';
 import type { CniService } from '../cni/cni-service.js';
@@ -9,14 +10,12 @@ import { singleFlight } from '../core/io/single-flight.js';
 import { formatCidr, ipOf, isIpv6, parseCidr } from '../core/ip.js';
 import type { Ipv6Twins } from '../core/ipv6-twins.js';
 import { reused } from '../core/reuse-result.js';
-import type { DockerService } from '../docker/docker-service.js';
 import type { SleeveOverlay } from '../fastdp/io/sleeve-overlay.js';
 import type { DataPlaneStatus } from '../fastdp/status.js';
 import type { HostNetwork } from '../host/host-network.js';
 import type { MeshRunner } from '../mesh/io/runner.js';
 import type { MeshStatus } from '../mesh/status.js';
 import type { MulticastService } from '../multicast/multicast-service.js';
-import type { RuleService } from '../policy/allow/rule-service.js';
 import type { PolicyService } from '../policy/network-policy/policy-service.js';
 import type { AddressService } from '../workloads/addresses/address-service.js';
 import type { HostAddress } from '../workloads/addresses/host-address.js';
@@ -68,9 +67,8 @@ export interface ReporterModules {
   readonly dhcp: () => DhcpService | null;
   readonly cni: CniService;
   readonly podNetwork: () => ReportPodNetwork | null;
-  readonly docker: DockerService | null;
   readonly policies: PolicyService | null;
-  readonly rules: RuleService;
+  readonly features: readonly Feature[];
   readonly store: StateStore;
   readonly apiCounters: ApiCounters;
   /** See `Readiness`. */
@@ -121,11 +119,12 @@ export class Reporter implements ReportControl {
   }
 
   async #makeReport(): Promise<Report> {
-    const { overlay, kernel, host, cni, docker, unresolved, apiCounters, clock, health } =
-      this.#modules;
+    const { overlay, kernel, host, cni, unresolved, apiCounters, clock, health } = this.#modules;
     const { dataPlane, meshStatus, dns, ipam } = await this.#review();
     const kernelStatus = kernel.overlay?.status() ?? null;
+    const sections = await Promise.all(this.#modules.features.map((one) => one.report?.() ?? {}));
     return buildReport({
+      sections,
       ready: this.ready(),
       version: this.#options.version,
       port: this.#options.port,
@@ -147,6 +146,7 @@ export class Reporter implements ReportControl {
           Io: dataPlane?.io ?? null,
           Host: host.counters(),
           Cni: cni.counters(),
+          ...Object.assign({}, ...sections.map(({ diagnostics }) => diagnostics)),
         },
       },
       members: this.#modules.members?.report() ?? null,
@@ -155,11 +155,9 @@ export class Reporter implements ReportControl {
       ports: host.portSecurity.report(),
       podNetwork: this.#modules.podNetwork(),
       dhcp: this.#modules.dhcp()?.state ?? null,
-      rules: this.#modules.rules.report(),
       multicast: await this.#multicast(dataPlane),
       apiRejections: apiCounters.rejections(),
       health: health.all,
-      docker: docker?.report() ?? null,
       dns,
       ipam,
       hosts: this.#modules.names?.hosts ?? [],
@@ -223,6 +221,7 @@ export class Reporter implements ReportControl {
 
   async #makeMetrics(): Promise<string> {
     const [report, { ok }] = await Promise.all([this.report(), this.health.ready()]);
-    return routerMetrics({ ...report, Ready: ok }, this.#measureProcess());
+    const families = this.#modules.features.flatMap(({ metrics = [] }) => metrics);
+    return routerMetrics({ ...report, Ready: ok }, this.#measureProcess(), families);
   }
 }

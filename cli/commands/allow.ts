@@ -1,7 +1,8 @@
 /** `weave allow`: who may reach what. */
+
 import { judgeHosts } from '../../api/host-health.js';
 import type { Report } from '../../api/report.js';
-import { type RuleReply, refusedLine } from '../../api/rules.js';
+import { RuleEndpoints, type RuleReply, refusedLine } from '../../api/rules.js';
 import { type Command, type CommandContext, linesOf, printResult } from '../command-interface.js';
 import { CommandFailure, EXIT, UsageFailure } from '../exit.js';
 import { parseWords } from '../parse-words.js';
@@ -35,9 +36,12 @@ export const allow: Command = {
     const isNew = !switches.has('remove');
     const request = { from, to, action: isNew ? 'add' : 'remove' } as const;
     if (!switches.has('yes')) {
-      await askFirst(await router.changeRule({ ...request, isDryRun: true }), context);
+      await askFirst(
+        await router.call(RuleEndpoints.change, { ...request, isDryRun: true }),
+        context,
+      );
     }
-    const reply = await router.changeRule(request);
+    const reply = await router.call(RuleEndpoints.change, request);
     const { target, rules, unknown, cutOff } = reply;
     const report = await laterReport(context);
     const lines = [

@@ -1,5 +1,7 @@
 /** `weave route`: networks behind hosts. */
+
 import type { RouteView } from '../../api/rules.js';
+import { LanRouteEndpoints } from '../../api/rules.js';
 import { type Command, linesOf, printResult } from '../command-interface.js';
 import { EXIT, UsageFailure } from '../exit.js';
 import { parseWords } from '../parse-words.js';
@@ -17,10 +19,10 @@ export const route: Command = {
       if ((action !== 'add' && action !== 'remove') || network === undefined || others.length > 0) {
         throw new UsageFailure("expected 'add NETWORK' or 'remove NETWORK'");
       }
-      await router.changeRoute({ network, action });
+      await router.call(LanRouteEndpoints.change, { network, action });
       await laterReport(context);
     }
-    const routes = await router.routes();
+    const routes = await router.call(LanRouteEndpoints.list, {});
     const lines = routes.length === 0 ? ['No host offers a network.'] : routes.flatMap(routeLines);
     printResult(context, linesOf(lines), { routes });
     return EXIT.ok;

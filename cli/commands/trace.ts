@@ -1,9 +1,11 @@
 /** `weave trace SRC DST`: the path of a packet through the mesh, and whether policies allow it. */
+
 import { type Endpoint, hostLabel } from '../../api/find-endpoint.js';
 import { type Finding, unknown } from '../../api/findings.js';
 import { type PortText, parsePort } from '../../api/policies.js';
 import type { Report } from '../../api/report.js';
 import { isAbsent } from '../../api/router-client.js';
+import { RuleEndpoints } from '../../api/rules.js';
 import { RequestRefused, Unreachable } from '../../api/transport.js';
 import type { AttachmentView } from '../../api/workloads.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
@@ -137,7 +139,12 @@ async function explainPolicies(
   const [from, to] = [source, destination].map(({ address, peer }) => address ?? peer ?? '');
   try {
     const byRules =
-      hasRules && (await router.explainRules(from ?? '', to ?? '', port || `${USUAL_PORT}`));
+      hasRules &&
+      (await router.call(RuleEndpoints.explain, {
+        from: from ?? '',
+        to: to ?? '',
+        port: port || `${USUAL_PORT}`,
+      }));
     if (byRules) return byRules;
     if (source.address === null || destination.address === null) {
       return { allowed: null, lines: ['apply between workloads only'] };

@@ -1,16 +1,80 @@
-/** Helpers of the route handlers: parameters and bodies of requests, responses. */
+/** Helpers for writing HTTP routes: declaring them, reading requests and sending responses. */
+
 import type { z } from 'zod';
 import { RequestError } from '../errors.js';
+import type { GetEndpoint, PostEndpoint } from '../json-endpoint.js';
 import { type HttpRequest, type HttpResponse, type HttpRoute, send } from './http-routes.js';
 
 /** As in the original, only this exact value counts. */
 export const isOn = (request: HttpRequest, name: string): boolean =>
   parameters(request, name)[0] === 'true';
 
-export interface Route extends HttpRoute {
-  /** Names of all parameters in form and query; others are refused. Absent: not checked. */
+/** The kinds of listener that the daemon has. Each serves its own subset of the routes. */
+export type ListenerKind = 'control' | 'status' | 'metrics' | 'policy-metrics';
+
+export interface RouteOptions {
+  /** The listeners that serve the route. The default is the control API only. */
+  readonly listeners?: readonly ListenerKind[];
+  /**
+   * Marks a route whose requests can wait for a long time, for example for a free address. The
+   * server limits how many of them are in progress, so that other requests still get through.
+   */
+  readonly mayBlock?: boolean;
+}
+
+export interface Route extends HttpRoute, RouteOptions {
+  /** The allowed form and query parameters. If omitted, unknown parameters are ignored. */
   readonly parameters?: readonly string[];
 }
+
+/** The options of a read-only route that the status listener serves too. */
+export const ON_STATUS_LISTENER: RouteOptions = { listeners: ['control', 'status'] };
+
+/** Handles a call of a JSON endpoint. The signal is aborted if the client disconnects first. */
+type JsonHandler<Request, Reply> = (
+  request: Request,
+  signal: AbortSignal,
+) => Reply | Promise<Reply>;
+
+/** Creates the route that serves a GET endpoint. */
+export function getRoute<Query, Reply>(
+  { method, path, query }: GetEndpoint<Query, Reply>,
+  handle: JsonHandler<Query, NoInfer<Reply>>,
+  options: RouteOptions = {},
+): Route {
+  return {
+    method,
+    path,
+    ...options,
+    ...(query.length > 0 && { parameters: query }),
+    handle: async (request, reply) => {
+      const values = Object.fromEntries(query.map((name) => [name, parameters(request, name)[0]]));
+      return sendJson(reply, await handle(values as Query, clientSignal(reply)));
+    },
+  };
+}
+
+/**
+ * Creates the route that serves a POST endpoint.
+ * @param schema Validates the body and fills in defaults. An invalid body gets status 400.
+ */
+export function postRoute<Body, Reply, Schema extends z.ZodType>(
+  { method, path }: PostEndpoint<Body, Reply>,
+  schema: Schema & AcceptsBody<Schema, Body>,
+  handle: JsonHandler<z.output<Schema>, NoInfer<Reply>>,
+  options: RouteOptions = {},
+): Route {
+  return {
+    method,
+    path,
+    ...options,
+    handle: async (request, reply) =>
+      sendJson(reply, await handle(jsonBody<Schema>(schema, request), clientSignal(reply))),
+  };
+}
+
+/** Makes it a compile error to serve an endpoint with a schema that describes a different body. */
+type AcceptsBody<Schema extends z.ZodType, Body> = z.input<Schema> extends Body ? unknown : never;
 
 const TEXT = 'text/plain; charset=utf-8';
 /** As in the original, an empty response has no content type. */

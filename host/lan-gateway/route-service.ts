@@ -118,7 +118,7 @@ export class RouteService {
     await Promise.all([store.flush(), this.#check()]);
   }
 
-  list(): RouteView[] {
+  list(): readonly RouteView[] {
     const { book, topology } = this.#modules.mesh;
     return [...this.#gateways()].map(([network, gateways]) => ({
       network,

@@ -4,11 +4,10 @@
  *
  *   rules, names, ports ──> rule-tables.ts ──> kernel ──> log of refused packets
  */
-import type { Clock } from '../../core/clock.js';
+
+import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
-import type { Health } from '../../core/health.js';
 import { type Ip, parseCidr } from '../../core/ip.js';
-import type { Logger } from '../../core/log.js';
 import { parseMac } from '../../core/mac.js';
 import { NameTable } from '../../dns/name-table.js';
 import { BridgeNetfilter } from '../../host/bridge/bridge-netfilter.js';
@@ -18,6 +17,7 @@ import type { HostNetwork } from '../../host/host-network.js';
 import type { HostModules } from '../../host/linux/host-modules.js';
 import type { LinkState } from '../../host/linux/link-state.js';
 import { hostLabel } from '../../workloads/names/host-names.js';
+import type { NameService } from '../../workloads/names/name-service.js';
 import type { BookRunner } from '../../workloads/registry/book-runner.js';
 import { bridgePorts } from '../../workloads/registry/bridge-ports.js';
 import type { MachineService } from '../../workloads/vms/machine-service.js';
@@ -43,17 +43,15 @@ export interface EnforcerOptions {
   readonly dnsPort: number | null;
 }
 
-export interface EnforcerModules {
+export interface EnforcerDeps {
   readonly host: HostNetwork;
   readonly hostModules: HostModules;
-  readonly clock: Clock;
-  readonly log: Logger;
-  readonly health: Health;
+  readonly env: Env;
 }
 
 /** Who is who on this host. */
 export interface Residents {
-  readonly names: KnownNames & { readonly table: NameTable };
+  readonly names: KnownNames & Pick<NameService, 'table' | 'onNamed'>;
   readonly workloads: BookRunner['book'];
   readonly machines: Pick<MachineService, 'list' | 'portOf'> | null;
   readonly nickname: () => string;
@@ -62,7 +60,7 @@ export interface Residents {
 export class RuleEnforcer {
   readonly refusals = new Refusals();
   readonly #options: EnforcerOptions;
-  readonly #modules: EnforcerModules;
+  readonly #deps: EnforcerDeps;
   readonly #kept: KeptRules<readonly Table[]>;
   readonly #netfilter: BridgeNetfilter;
   readonly #ports: BridgePorts;
@@ -75,13 +73,14 @@ export class RuleEnforcer {
   #lastLook = '';
   #idleChecks = 0;
 
-  constructor(options: EnforcerOptions, modules: EnforcerModules, rules: readonly AllowRule[]) {
-    const { host, hostModules, health, clock, log } = modules;
+  constructor(options: EnforcerOptions, deps: EnforcerDeps, rules: readonly AllowRule[]) {
+    const { host, hostModules, env } = deps;
+    const { health, clock, log } = env;
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
     this.#rules = rules;
     this.#ports = new BridgePorts(this.#links());
-    this.#inherited = new InheritedConnections(modules);
+    this.#inherited = new InheritedConnections(env);
     this.#netfilter = new BridgeNetfilter(options.bridge, hostModules);
     this.#netfilter.check();
     this.#drops = new DropWatch(LOG_GROUP, PACKET_COPY_BYTES, {
@@ -164,21 +163,21 @@ export class RuleEnforcer {
   }
 
   self(): Holder | null {
-    return this.#residents && selfOf(this.#modules, this.#residents);
+    return this.#residents && selfOf(this.#deps, this.#residents);
   }
 
   #groups(): Groups {
     const names = this.#residents?.names ?? { table: new NameTable(), domain: '.' };
-    return new Groups(this.#rules, names, this.#modules.hostModules.twins);
+    return new Groups(this.#rules, names, this.#deps.hostModules.twins);
   }
 
   #links(): LinkState[] {
-    const { ip, netns } = this.#modules.hostModules;
+    const { ip, netns } = this.#deps.hostModules;
     return ip.links(netns.host).filter(({ master }) => master === this.#options.bridge);
   }
 
   #compile(): readonly Table[] {
-    const { host, hostModules, clock } = this.#modules;
+    const { host, hostModules, env } = this.#deps;
     const [groups, residents] = [this.#groups(), this.#residents];
     const entriesOf = (id: string) => [...(residents?.names.table.entriesOfContainer(id) ?? [])];
     const pods = new Map(host.portSecurity.ports()?.map((port) => [port.name, port.addresses]));
@@ -206,7 +205,7 @@ export class RuleEnforcer {
         isLocal: (origin) => origin === residents?.names.table.localPeer,
       },
       groups,
-      clock.nowMs(),
+      env.clock.nowMs(),
     );
     // The next workload with such an address must not inherit its connections.
     const present = new Set(found.ports.map(({ index }) => index));
@@ -219,7 +218,7 @@ export class RuleEnforcer {
 }
 
 /** It is a target by its nickname also before it has registered that name. */
-export function selfOf({ host, hostModules }: EnforcerModules, { nickname }: Residents): Holder {
+export function selfOf({ host, hostModules }: EnforcerDeps, { nickname }: Residents): Holder {
   const exposed = host.exposures().map(({ cidr }) => parseCidr(cidr));
   const addresses = hostModules.twins.complete(exposed).map(({ address }) => address);
   return { addresses, labels: [hostLabel(nickname()) ?? ''] };

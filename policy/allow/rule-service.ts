@@ -3,25 +3,25 @@
  * and tells what they mean. A host that can't enforce them says why on a page of the network's
  * book.
  */
+
 import type { ExplainReply } from '../../api/policies.js';
 import { parsePort } from '../../api/policies.js';
 import type { ReportRules, RuleReply, RuleRequest } from '../../api/rules.js';
 import { HOST_IDENT } from '../../api/workloads.js';
 import { fromUtf8, utf8 } from '../../core/bytes.js';
 import { RequestError } from '../../core/errors.js';
-import type { Scheduler } from '../../core/io/scheduler.js';
 import { type Ip, parseCidr, toIp } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import type { StoredState } from '../../core/stored-state.js';
 import { clip, printable } from '../../core/text.js';
 import { isLive, type NameEntry } from '../../dns/name-entry.js';
 import { deleteTables } from '../../host/firewall/table-change.js';
 import { SUBJECT } from '../../mesh/book/page.js';
 import type { Mesh } from '../../mesh/mesh.js';
-import type { StateStore } from '../../router/state/state-store.js';
 import { Groups, type Holder } from './name-groups.js';
 import { type AllowRule, isName, parseRule, showRule } from './rule.js';
 import {
-  type EnforcerModules,
+  type EnforcerDeps,
   type EnforcerOptions,
   type Residents,
   RuleEnforcer,
@@ -29,6 +29,7 @@ import {
 } from './rule-enforcer.js';
 import { RULE_TABLES } from './rule-tables.js';
 import { type RuleRecord, rulesIn, SharedRules } from './shared-rules.js';
+import type { AllowRulesState } from './state.js';
 import { incomingConnections } from './tcp-connections.js';
 
 const MAX_TEXT_CHARS = 300;
@@ -38,9 +39,8 @@ export interface RuleServiceOptions extends EnforcerOptions {
   readonly exemption: string | null;
 }
 
-export interface RuleServiceModules extends EnforcerModules {
-  readonly store: StateStore;
-  readonly scheduler: Scheduler;
+export interface RuleServiceDeps extends EnforcerDeps {
+  readonly store: StoredState<AllowRulesState>;
 }
 
 interface Network {
@@ -52,7 +52,7 @@ interface Network {
 
 export class RuleService {
   readonly #options: RuleServiceOptions;
-  readonly #modules: RuleServiceModules;
+  readonly #deps: RuleServiceDeps;
   /** Of other hosts. BOUNDED by the hosts in the topology. */
   readonly #faults = new Map<PeerName, string>();
   #toldFault = '';
@@ -66,14 +66,14 @@ export class RuleService {
   #hasTables = false;
   #isStopped = false;
 
-  constructor(options: RuleServiceOptions, modules: RuleServiceModules) {
+  constructor(options: RuleServiceOptions, deps: RuleServiceDeps) {
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /** With the bridge in place, before any frame passes: after a reboot all is closed at first. */
   async start(): Promise<void> {
-    const { store, hostModules } = this.#modules;
+    const { store, hostModules } = this.#deps;
     const { nft, netns } = hostModules;
     const isOurs = ({ table }: { table: string }): boolean => table === RULE_TABLES[0].name;
     this.#hasTables = nft.listChains(netns.host).some(isOurs);
@@ -85,7 +85,8 @@ export class RuleService {
 
   /** Before the mesh starts. */
   connect(mesh: Mesh, residents: Residents | null, knowsOthers: () => boolean): void {
-    const { store, clock, scheduler } = this.#modules;
+    const { store } = this.#deps;
+    const { clock, scheduler } = this.#deps.env;
     const { book, topology } = mesh;
     const self = topology.self.name;
     const shared = new SharedRules(store.state.rules, {
@@ -103,7 +104,10 @@ export class RuleService {
     this.#network = { mesh, shared, knowsOthers };
     this.#residents = residents;
     const update = (): void => this.#enforcer?.update(this.#rules, residents);
-    if (residents !== null) residents.names.table.onChange = update;
+    if (residents !== null) {
+      residents.names.table.onChange = update;
+      residents.names.onNamed = (id) => this.admit(id);
+    }
     update();
     scheduler.every(500, 'rules', () => this.#check());
   }
@@ -122,7 +126,8 @@ export class RuleService {
   }
 
   #take(records: readonly RuleRecord[]): void {
-    const { store, log } = this.#modules;
+    const { store } = this.#deps;
+    const { log } = this.#deps.env;
     store.update({ rules: [...records] });
     const before = new Set(this.#rules.map(showRule));
     this.#rules = rulesIn(records);
@@ -140,12 +145,12 @@ export class RuleService {
 
   async #check(): Promise<void> {
     const { mesh, shared, knowsOthers } = this.#network as Network;
-    shared.check(this.#modules.clock.nowMs());
+    shared.check(this.#deps.env.clock.nowMs());
     if (this.#enforcer === null) await this.#switch();
     if (knowsOthers()) this.#enforcer?.enforce();
     this.#enforcer?.check();
     const own = this.#enforcer?.fault ?? shared.fault;
-    this.#modules.health.set('rules', own && `rules don't hold in full on this host: ${own}`);
+    this.#deps.env.health.set('rules', own && `rules don't hold in full on this host: ${own}`);
     const fault = this.#hasRules ? (this.#options.exemption ?? own ?? '') : '';
     if (fault === this.#toldFault) return;
     this.#toldFault = fault;
@@ -153,12 +158,12 @@ export class RuleService {
   }
 
   #switch(): Promise<void> {
-    const { host, hostModules } = this.#modules;
+    const { host, hostModules } = this.#deps;
     const { exemption, bridge } = this.#options;
     const work = async (): Promise<void> => {
       if (this.#isStopped) return;
       if (this.#rules.length > 0 && exemption === null) {
-        this.#enforcer ??= new RuleEnforcer(this.#options, this.#modules, this.#rules);
+        this.#enforcer ??= new RuleEnforcer(this.#options, this.#deps, this.#rules);
         this.#enforcer.update(this.#rules, this.#residents);
         if (!this.#hasTables) this.#enforcer.enforce();
         this.#hasTables = true;
@@ -178,7 +183,7 @@ export class RuleService {
 
   /** @throws {RequestError} */
   async change({ from, to, action, isDryRun = false }: RuleRequest): Promise<RuleReply> {
-    const { store } = this.#modules;
+    const { store } = this.#deps;
     const residents = this.#residents;
     if (residents === null) {
       throw new RequestError('names-off', 'rules need the name service, which is off here', 409);
@@ -204,7 +209,7 @@ export class RuleService {
         throw new RequestError('rules-unsaved', text, 503);
       }
     }
-    const isOwn = selfOf(this.#modules, residents).labels.includes(rule.to);
+    const isOwn = selfOf(this.#deps, residents).labels.includes(rule.to);
     const unknown = [
       ...(before.given(rule.from).size > 0 ? [] : [rule.from]),
       ...(isOwn || before.entriesOf(rule.to).length > 0 ? [] : [rule.to]),
@@ -219,9 +224,9 @@ export class RuleService {
 
   /** Of a change on hosts, and on the connections that end on this one. */
   async #effect(isNarrowed: (holder: Holder) => boolean, after: Groups, residents: Residents) {
-    const { host, hostModules } = this.#modules;
+    const { host, hostModules } = this.#deps;
     const { table } = residents.names;
-    const self = selfOf(this.#modules, residents);
+    const self = selfOf(this.#deps, residents);
     const cutIn = (path: string | null, holder: Holder): string[] =>
       (isNarrowed(holder) ? incomingConnections(path, hostModules.netns) : [])
         .filter(({ from, to }) => from !== to)
@@ -295,12 +300,12 @@ export class RuleService {
     return {
       Rules: this.#rules.map(showRule),
       Unenforced: unenforced.sort(),
-      Refused: this.#enforcer?.refusals.list(this.#modules.clock.nowMs()) ?? [],
+      Refused: this.#enforcer?.refusals.list(this.#deps.env.clock.nowMs()) ?? [],
     };
   }
 
   #groups({ names }: Residents, rules = this.#rules): Groups {
-    return new Groups(rules, names, this.#modules.hostModules.twins);
+    return new Groups(rules, names, this.#deps.hostModules.twins);
   }
 }
 

@@ -3,6 +3,7 @@
  * TCP changes by other users than root; all refused requests are counted.
  * Source: docs/reference/http-api.md 1, 9.
  */
+
 import { SOCKET_HEADER } from '../../api/http-paths.js';
 import { MAX_BODY_BYTES } from '../../api/limits.js';
 import { errorCode, errorText, RequestError, WeaveError } from '../../core/errors.js';
@@ -14,24 +15,23 @@ import {
   type RequestListener,
 } from '../../core/io/http-routes.js';
 import {
+  type ListenerKind,
   type Route,
   refuseUnknownParameters,
   sendJson,
   sendText,
 } from '../../core/io/route-helpers.js';
 import type { Logger } from '../../core/log.js';
-import { pageRoutes } from '../../dashboard/routes.js';
-import { policyMetricsRoutes } from '../../policy/network-policy/routes.js';
-import type { Control } from './control-interface.js';
 import type { ApiCounters } from './counters.js';
 import { refuse } from './cross-site-guard.js';
+import { PendingRequests } from './pending-requests.js';
 import { mayRequest, ONLY_ROOT } from './root-only.js';
-import { controlRoutes, metricsRoutes, statusRoutes } from './routes.js';
 
 const OWN_USER = process.getuid?.() ?? 0;
 
 export interface ApiServerModules {
-  readonly control: Control;
+  /** The routes of all features, for all listeners. */
+  readonly routes: readonly Route[];
   readonly counters: ApiCounters;
   /**
    * @returns the user at the other end of a TCP connection; null: unknown, or on another host.
@@ -41,20 +41,9 @@ export interface ApiServerModules {
   readonly log: Logger;
 }
 
-const ROUTES = {
-  control: controlRoutes,
-  status: (control) => [...statusRoutes(control), ...pageRoutes()],
-  metrics: metricsRoutes,
-  'policy-metrics': policyMetricsRoutes,
-} satisfies Record<string, (control: ApiServerModules['control']) => Route[]>;
-
-export type Purpose = keyof typeof ROUTES;
-
-export const answerRequests = (
-  purpose: Purpose,
-  checks: RequestChecks,
-  modules: ApiServerModules,
-): RequestListener => answerApi(ROUTES[purpose](modules.control), checks, modules);
+/** Returns the routes that one kind of listener serves. */
+export const routesOn = (kind: ListenerKind, routes: readonly Route[]): Route[] =>
+  routes.filter(({ listeners = ['control'] }) => listeners.includes(kind));
 
 export interface RequestChecks {
   /** The header must name this host by an address. */
@@ -65,15 +54,19 @@ export interface RequestChecks {
   readonly socketPath?: string | null;
 }
 
-/** Exported for tests. */
+/**
+ * Creates the request handler of one listener.
+ * @param routes The routes that this listener serves.
+ */
 export function answerApi(
   routes: readonly Route[],
   checks: RequestChecks,
   modules: Pick<ApiServerModules, 'counters' | 'log'>,
 ): RequestListener {
   const { counters } = modules;
+  const pending = new PendingRequests();
   return answerRoutes({
-    routes: routes.map(checkParameters),
+    routes: routes.map((route) => withChecks(route, pending)),
     maxBodyBytes: MAX_BODY_BYTES,
     parseBody,
     admit: admission(checks, counters),
@@ -90,14 +83,16 @@ export function answerApi(
   });
 }
 
-function checkParameters(route: Route): HttpRoute {
-  const { parameters, handle } = route;
-  if (parameters === undefined) return route;
+/** Wraps a route's handler in the checks that the route asks for. */
+function withChecks(route: Route, pending: PendingRequests): HttpRoute {
+  const { parameters, mayBlock = false, handle } = route;
   return {
     ...route,
     handle: (request, reply) => {
-      refuseUnknownParameters(request, parameters);
-      return handle(request, reply);
+      if (parameters !== undefined) refuseUnknownParameters(request, parameters);
+      return mayBlock
+        ? pending.run(async () => await handle(request, reply))
+        : handle(request, reply);
     },
   };
 }

@@ -10,7 +10,7 @@ import type { PacketQuestion, PacketVerdict } from '../../api/packet-filter.js';
 import type { PingReply, PingTarget } from '../../api/ping.js';
 import type { ExplainReply } from '../../api/policies.js';
 import type { Report } from '../../api/report.js';
-import type { RouteRequest, RouteView, RuleReply, RuleRequest } from '../../api/rules.js';
+import type { RouteRequest, RouteView } from '../../api/rules.js';
 import type {
   AddressesReply,
   AttachmentView,
@@ -70,7 +70,6 @@ export interface Control {
   readonly names: NamesControl | null;
   readonly ipam: IpamControl | null;
   readonly policies: PolicyControl | null;
-  readonly rules: RuleControl;
   readonly lans: LanControl;
   readonly cni: CniControl;
 
@@ -226,13 +225,6 @@ export interface PolicyControl {
   podAddresses(pod: string): readonly string[];
   /** See `RouterClient.explainPolicies`. */
   explain(from: string, to: string, port: string): ExplainReply;
-}
-
-/** `weave allow` */
-export interface RuleControl {
-  change(request: RuleRequest): Promise<RuleReply>;
-  /** See `RouterClient.explainRules`. */
-  explain(from: string, to: string, port: string): ExplainReply | null;
 }
 
 /** `weave route` */

@@ -12,7 +12,6 @@ import {
   sendText,
   switchParameter,
 } from '../../core/io/route-helpers.js';
-import type { PendingRequests } from '../../core/pending-requests.js';
 import type { Control, MembersControl, PeerControl } from './control-interface.js';
 import { changeMembersRequest, joinTokenRequest } from './request-schemas.js';
 
@@ -55,12 +54,13 @@ export function peerRoutes(control: Control): Route[] {
   ];
 }
 
-export const membersRoute = (members: MembersControl, pending: PendingRequests): Route => ({
+export const membersRoute = (members: MembersControl): Route => ({
   method: 'POST',
   path: ApiPath.members,
+  mayBlock: true,
   handle: async (request, reply) => {
     const change = jsonBody(changeMembersRequest, request);
-    return sendJson(reply, await pending.run(() => members.change(change)));
+    return sendJson(reply, await members.change(change));
   },
 });
 

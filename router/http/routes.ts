@@ -3,6 +3,7 @@
  * status codes are the same. Services that are off have no routes.
  * Source: docs/reference/http-api.md 2, 3, 6, 7, 8; test/vectors/data/http-api-calls.json.
  */
+
 import { type Endpoint, findEndpoint } from '../../api/find-endpoint.js';
 import { ApiPath, fillPath } from '../../api/http-paths.js';
 import { MAX_PING_BYTES, MIN_PING_BYTES, type PingTarget } from '../../api/ping.js';
@@ -15,6 +16,7 @@ import { type HttpRequest, type HttpResponse, send } from '../../core/io/http-ro
 import {
   clientSignal,
   jsonBody,
+  ON_STATUS_LISTENER,
   parameters,
   type Route,
   sendJson,
@@ -23,10 +25,9 @@ import {
   switchParameter,
 } from '../../core/io/route-helpers.js';
 import { formatCidr, parseCidr } from '../../core/ip.js';
-import { PendingRequests } from '../../core/pending-requests.js';
-import { overviewRoutes } from '../../dashboard/routes.js';
-import { ruleRoutes } from '../../policy/allow/routes.js';
-import { policyRoutes } from '../../policy/network-policy/routes.js';
+import { overviewRoutes, pageRoutes } from '../../dashboard/routes.js';
+import { lanGatewayRoutes } from '../../host/lan-gateway/routes.js';
+import { policyMetricsRoutes, policyRoutes } from '../../policy/network-policy/routes.js';
 import { ipamRoutes } from '../../workloads/addresses/routes.js';
 import { nameRoutes } from '../../workloads/names/routes.js';
 import type { ProbeResult } from '../report/readiness.js';
@@ -66,7 +67,7 @@ const metricsRoute = (metrics: () => Promise<string>): Route => ({
     send(reply, 200, 'text/plain; version=0.0.4; charset=utf-8', await metrics()),
 });
 
-export const metricsRoutes = (control: Control): Route[] => [
+const metricsRoutes = (control: Control): Route[] => [
   metricsRoute(() => control.reporter.publicMetrics()),
 ];
 
@@ -89,7 +90,7 @@ function healthRoutes({ health }: ReportControl): Route[] {
 }
 
 /** Read-only. */
-export function statusRoutes(control: Control): Route[] {
+function statusRoutes(control: Control): Route[] {
   const statusCode = (): number => (control.reporter.ready() ? 200 : 503);
   return [
     metricsRoute(() => control.reporter.metrics()),
@@ -148,24 +149,28 @@ async function report(reporter: ReportControl, request: HttpRequest, reply: Http
 
 /** All routes, including those that change the network. */
 export function controlRoutes(control: Control): Route[] {
-  const pending = new PendingRequests();
   return [
-    ...statusRoutes(control),
+    ...statusRoutes(control).map((route) => ({ ...route, ...ON_STATUS_LISTENER })),
+    ...pageRoutes().map((route): Route => ({ ...route, listeners: ['status'] })),
+    ...metricsRoutes(control).map((route): Route => ({ ...route, listeners: ['metrics'] })),
+    ...policyMetricsRoutes(control).map(
+      (route): Route => ({ ...route, listeners: ['policy-metrics'] }),
+    ),
     ...peerRoutes(control),
-    pingRoute(control.peers, pending),
-    packetFilterRoute(control, pending),
+    pingRoute(control.peers),
+    packetFilterRoute(control),
     ...peerRemovalRoutes(control.peers),
-    ...(control.members === null ? [] : [membersRoute(control.members, pending)]),
+    ...(control.members === null ? [] : [membersRoute(control.members)]),
     endpointRoute(control),
     ...(control.policies === null
       ? []
       : policyRoutes(control.policies, (name) => endpointCalled(name, control))),
-    ...(control.ipam === null ? [] : ipamRoutes(control.ipam, pending)),
+    ...(control.ipam === null ? [] : ipamRoutes(control.ipam)),
     ...(control.names === null ? [] : nameRoutes(control.names)),
-    ...ruleRoutes(control.rules, control.lans),
-    ...exposeRoutes(control.attachments, pending),
-    ...workloadRoutes(control, pending),
-    ...cniRoutes(control.cni, pending),
+    ...lanGatewayRoutes(control.lans),
+    ...exposeRoutes(control.attachments),
+    ...workloadRoutes(control),
+    ...cniRoutes(control.cni),
     {
       method: 'POST',
       path: ApiPath.reset,
@@ -209,26 +214,28 @@ const endpointRoute = (control: Control): Route => ({
     sendJson(reply, await endpointCalled(parameters(request, 'name')[0] ?? '', control)),
 });
 
-function pingRoute(peers: PeerControl, pending: PendingRequests): Route {
+function pingRoute(peers: PeerControl): Route {
   return {
     method: 'GET',
     path: ApiPath.ping,
+    mayBlock: true,
     parameters: ['peer', 'address', 'bytes'],
     handle: async (request, reply) => {
       const target = pingTarget(request);
-      return sendJson(reply, await pending.run(() => peers.ping(target)));
+      return sendJson(reply, await peers.ping(target));
     },
   };
 }
 
 /** Packets are sent for it, so only those who may change something can ask. */
-const packetFilterRoute = (control: Control, pending: PendingRequests): Route => ({
+const packetFilterRoute = (control: Control): Route => ({
   method: 'POST',
   path: ApiPath.packetFilter,
+  mayBlock: true,
   handle: async (request, reply) => {
     const { packets } = jsonBody(packetFilterRequest, request);
     return sendJson(reply, {
-      verdicts: await pending.run(() => control.askPacketFilter(packets)),
+      verdicts: await control.askPacketFilter(packets),
     });
   },
 });
@@ -251,7 +258,7 @@ function pingTarget(request: HttpRequest): PingTarget {
   );
 }
 
-function exposeRoutes(attachments: AttachControl, pending: PendingRequests): Route[] {
+function exposeRoutes(attachments: AttachControl): Route[] {
   return [
     {
       method: 'POST',
@@ -280,12 +287,11 @@ function exposeRoutes(attachments: AttachControl, pending: PendingRequests): Rou
     {
       method: 'POST',
       path: ApiPath.expose,
+      mayBlock: true,
       handle: async (request, reply) => {
         const { addresses, ...options } = jsonBody(exposeRequest, request);
         const signal = clientSignal(reply);
-        const exposed = await pending.run(() =>
-          attachments.expose(addresses, { ...options, signal }),
-        );
+        const exposed = await attachments.expose(addresses, { ...options, signal });
         return sendJson(reply, { addresses: exposed });
       },
     },
@@ -306,18 +312,21 @@ function exposeRoutes(attachments: AttachControl, pending: PendingRequests): Rou
   ];
 }
 
-function workloadRoutes(control: Control, pending: PendingRequests): Route[] {
+function workloadRoutes(control: Control): Route[] {
   return [
     {
       method: 'POST',
       path: ApiPath.attach,
+      mayBlock: true,
       handle: async (request, reply) => {
         const { target, addresses, options } = jsonBody(attachRequest, request);
         const names = options.names?.map(hostName) ?? null;
         const signal = clientSignal(reply);
-        const attached = await pending.run(() =>
-          control.attachments.attach(target, addresses, { ...options, names, signal }),
-        );
+        const attached = await control.attachments.attach(target, addresses, {
+          ...options,
+          names,
+          signal,
+        });
         const fault = options.gateway
           ? await control.attachments.leadOut(target, { signal })
           : null;
@@ -330,16 +339,6 @@ function workloadRoutes(control: Control, pending: PendingRequests): Route[] {
       handle: async (request, reply) => {
         const { target, addresses } = jsonBody(detachRequest, request);
         return sendJson(reply, { addresses: await control.attachments.detach(target, addresses) });
-      },
-    },
-    {
-      method: 'GET',
-      path: ApiPath.proxyAddresses,
-      handle: async (_request, reply) => {
-        const { Proxy: proxy } = await control.reporter.report();
-        if (proxy === undefined) return sendText(reply, 404, '404 page not found\n');
-        const lines = (proxy.Addresses ?? []).map((address) => `${address}\n`);
-        return sendText(reply, 200, lines.join(''));
       },
     },
     {

@@ -7,12 +7,13 @@
 
 import { type Listening, listen } from '../../core/io/listen.js';
 import type { Offer } from '../../core/io/optional-listeners.js';
+import type { ListenerKind } from '../../core/io/route-helpers.js';
 import { isLoopback, type ListenAddress } from '../../core/listen-address.js';
 import {
   type ApiServerModules,
-  answerRequests,
-  type Purpose,
+  answerApi,
   type RequestChecks,
+  routesOn,
 } from './answer-requests.js';
 
 export interface ApiServerOptions {
@@ -65,8 +66,8 @@ export class ApiServer {
       ['npc-metrics-addr', policyMetrics, 'policy-metrics', {}],
     ] as const;
     try {
-      for (const [option, address, purpose, checks] of listeners) {
-        if (address !== null) await offer(option, () => this.#listen(address, purpose, checks));
+      for (const [option, address, kind, checks] of listeners) {
+        if (address !== null) await offer(option, () => this.#listen(address, kind, checks));
       }
     } catch (error) {
       await this.close();
@@ -81,9 +82,13 @@ export class ApiServer {
     await Promise.all(listening.map((one) => one.close()));
   }
 
-  async #listen(address: ListenAddress, purpose: Purpose, checks: RequestChecks): Promise<void> {
+  async #listen(address: ListenAddress, kind: ListenerKind, checks: RequestChecks): Promise<void> {
     const host = checks.host === true && address.kind === 'tcp';
-    const answer = answerRequests(purpose, { ...checks, host }, this.#modules);
+    const answer = answerApi(
+      routesOn(kind, this.#modules.routes),
+      { ...checks, host },
+      this.#modules,
+    );
     const onMalformed = (code: string): void => {
       const slow = code === 'ERR_HTTP_REQUEST_TIMEOUT';
       this.#modules.counters.reject(slow ? 'timeout' : 'malformed');

@@ -372,10 +372,21 @@ const NAMES: readonly MetricFamily<Scrape>[] = [
 
 const FAMILIES = [...PROCESS, ...MESH, ...TRAFFIC, ...ADDRESSES, ...NAMES];
 
-/** @returns Prometheus' text format, version 0.0.4 */
-export function routerMetrics(report: Report, process: ProcessFigures): Promise<string> {
+/**
+ * Renders all metrics in the Prometheus text format, version 0.0.4.
+ * @param ofFeatures The metrics of the started features.
+ */
+export function routerMetrics(
+  report: Report,
+  process: ProcessFigures,
+  ofFeatures: readonly MetricFamily<Report>[] = [],
+): Promise<string> {
   const own: Partial<ReportExtras> = report.WeaveNet ?? {};
-  return metricsText(FAMILIES, { report, own, plane: own.DataPlane ?? null, process });
+  const families = ofFeatures.map(
+    ([kind, name, help, read]): MetricFamily<Scrape> => [kind, name, help, () => read(report)],
+  );
+  const scrape = { report, own, plane: own.DataPlane ?? null, process };
+  return metricsText([...FAMILIES, ...families], scrape);
 }
 
 /** Both encryptions have a series, since alerts compare them. */

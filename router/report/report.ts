@@ -4,6 +4,7 @@
  * `printable`, since the report is shown on terminals.
  * Source: docs/reference/http-api.md 7 (connection states), 8.
  */
+import type { ReportSection } from '../../api/feature.js';
 import type {
   Report,
   ReportConnection,
@@ -15,17 +16,10 @@ import type {
   ReportRoundTrip,
   ReportRouter,
 } from '../../api/report.js';
-import type { ReportRules } from '../../api/rules.js';
 import { mapOf, presentLists } from '../../core/exact-json.js';
 import { formatMac } from '../../core/mac.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
 import { printable } from '../../core/text.js';
-import {
-  type DockerReportInput,
-  reportContainers,
-  reportPlugin,
-  reportProxy,
-} from '../../docker/report.js';
 import type { OffloadState } from '../../fastdp/io/offloads.js';
 import type { DataPlaneStatus } from '../../fastdp/status.js';
 import type { DirectFault } from '../../mesh/pair/direct-links-through-nat.js';
@@ -48,6 +42,8 @@ import type { Facts } from './host-facts.js';
 import { fastdpFault, type KernelReportInput, reportKernel } from './report-kernel.js';
 
 export interface ReportInput {
+  /** The contributions of the started features. */
+  readonly sections?: readonly ReportSection[];
   readonly ready: boolean;
   readonly version: string;
   readonly port: number;
@@ -77,14 +73,11 @@ export interface ReportInput {
   readonly podNetwork?: ReportPodNetwork | null;
   /** See `ReportExtras.Dhcp`. */
   readonly dhcp?: string | null;
-  readonly rules?: ReportRules | null;
   readonly multicast?: MulticastReportInput;
   /** null: the name service is off. */
   readonly dns: DnsReportInput | null;
   /** null: the allocator is off. */
   readonly ipam?: IpamReportInput | null;
-  /** null: no container engine is followed. */
-  readonly docker?: DockerReportInput | null;
   /** Hosts with a name on the overlay. */
   readonly hosts?: readonly NamedHost[];
   /** See `ReportExtras.OwnAddress`. */
@@ -106,10 +99,19 @@ export function buildReport(input: ReportInput): Report {
     Router: buildRouter(input),
     IPAM: input.ipam == null ? undefined : buildIpamReport(input.ipam.status),
     DNS: input.dns === null ? undefined : buildDnsReport(input.dns),
-    Proxy: input.docker == null ? undefined : reportProxy(input.docker),
-    Plugin: input.docker == null ? undefined : reportPlugin(input.docker),
-    WeaveNet: presentLists(buildExtras(input)),
+    Proxy: undefined,
+    Plugin: undefined,
+    ...merged(input, 'legacy'),
+    WeaveNet: presentLists({ ...buildExtras(input), ...merged(input, 'extras') }),
   };
+}
+
+/** Combines one part of all sections into a single object. */
+function merged<Part extends keyof ReportSection>(
+  { sections = [] }: ReportInput,
+  part: Part,
+): NonNullable<ReportSection[Part]> {
+  return Object.assign({}, ...sections.map((section) => section[part]));
 }
 
 /** Routes are computed on access: large meshes have many, and most pages do not show them. */
@@ -330,7 +332,7 @@ function buildExtras(input: ReportInput): ReportExtras {
       Version: version,
       UptimeSeconds: Math.max(0, Math.floor(input.wallMs / 1000) - startedSeconds),
     })),
-    Counters: mapOf(mesh.counters),
+    Counters: mapOf({ ...mesh.counters, ...merged(input, 'counters') }),
     Flows:
       input.flows == null
         ? null
@@ -343,7 +345,6 @@ function buildExtras(input: ReportInput): ReportExtras {
     Ports: input.ports ?? null,
     PodNetwork: input.podNetwork ?? null,
     Dhcp: input.dhcp ?? null,
-    ...(input.rules && { Rules: input.rules }),
     ...(input.multicast === undefined
       ? {}
       : {
@@ -388,7 +389,7 @@ function buildExtras(input: ReportInput): ReportExtras {
     Fastdp: input.kernel == null ? null : reportKernel(input.kernel),
     Dns: input.dns === null ? null : buildDnsExtras(input.dns),
     Ipam: input.ipam == null ? null : buildIpamExtras(input.ipam),
-    Docker: input.docker == null ? null : reportContainers(input.docker),
+    Docker: null,
     Hosts: (input.hosts ?? []).map(({ peer, hostname, address }) => ({
       Peer: formatPeerName(peer),
       Hostname: printable(hostname),

@@ -13,8 +13,10 @@ import { DurableFile } from '../../core/io/durable-file.js';
 import { parseCidr, parseEndpoint } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import { parsePeerName } from '../../core/peer-name.js';
+import type { StoredState } from '../../core/stored-state.js';
 import { excerpt } from '../../core/text.js';
 import type { ExposureRecord } from '../../host/routes/exposures.js';
+import { allowRulesState } from '../../policy/allow/state.js';
 
 const stateSchema = z.object({
   /** Peer name in text form. */
@@ -30,19 +32,7 @@ const stateSchema = z.object({
     .array(z.object({ cidr: z.string(), masquerade: z.boolean(), automatic: z.boolean() }))
     .nullable()
     .default(null),
-  /** Of the whole network; see policy/allow/shared-rules.ts. */
-  rules: z
-    .array(
-      z.object({
-        text: z.string(),
-        edition: z
-          .int()
-          .min(0)
-          .max(2 ** 48 - 2),
-        isOn: z.boolean(),
-      }),
-    )
-    .default([]),
+  ...allowRulesState.shape,
   /** Networks that this host offers; see lan-gateway/route-service.ts. */
   routes: z.array(z.string()).default([]),
   /** See addresses/kept-range.ts. */
@@ -90,7 +80,7 @@ export type RouterState = Readonly<z.infer<typeof stateSchema>>;
 
 const EMPTY: RouterState = stateSchema.parse({});
 
-export class StateStore {
+export class StateStore implements StoredState<RouterState> {
   readonly #file: DurableFile<RouterState>;
   readonly #log: Logger;
   readonly #save: DelayedSave;

@@ -159,9 +159,8 @@ test('a host that can read no rule reports the gap, and gives no verdict', () =>
     const older = network.addNode({ name: 1 as PeerName, channels: [] });
     const newer = network.addNode({ name: 2 as PeerName, channels: [] });
     // Without a rule that it can read, the service doesn't touch the host.
-    const modules = { store: { state: { rules: [] } }, scheduler: { every: () => {} } };
-    const clock = { wallMs: () => network.nowMs };
-    const service = new RuleService({} as never, { ...modules, clock } as never);
+    const env = { clock: { wallMs: () => network.nowMs }, scheduler: { every: () => {} } };
+    const service = new RuleService({} as never, { env, store: { state: { rules: [] } } } as never);
     service.connect(older.mesh, { names: { table: {} } } as never, () => true);
     const explain = () => service.explain('10.32.0.1', '10.32.0.2', '80');
     newer.connect([older]);

@@ -11,7 +11,6 @@ import type { HttpRequest, HttpResponse } from '../../core/io/http-routes.js';
 import { clientSignal, isOn, type Route, sendJson, sendText } from '../../core/io/route-helpers.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../core/ip.js';
 import { formatIpv4, parseIpv4 } from '../../core/ipv4.js';
-import type { PendingRequests } from '../../core/pending-requests.js';
 import { ANONYMOUS_IDENT } from '../../ipam/interfaces.js';
 import type { IpamControl } from '../../router/http/control-interface.js';
 import { parseNetwork } from './address-arguments.js';
@@ -19,17 +18,18 @@ import { parseNetwork } from './address-arguments.js';
 /** Container ids have 64. */
 const MAX_IDENT_CHARS = 256;
 
-export function ipamRoutes(ipam: IpamControl, pending: PendingRequests): Route[] {
+export function ipamRoutes(ipam: IpamControl): Route[] {
   return [
-    ...allocationRoutes(ipam, pending),
+    ...allocationRoutes(ipam).map((route) => ({ ...route, mayBlock: true })),
     ...lookupRoutes(ipam),
     ...releaseRoutes(ipam),
     {
       method: 'GET',
       path: ApiPath.ring,
+      mayBlock: true,
       handle: async (_request, reply) => {
         const signal = clientSignal(reply);
-        await pending.run(() => ipam.runner.prime({ signal }));
+        await ipam.runner.prime({ signal });
         return sendText(reply, 200, '');
       },
     },
@@ -53,16 +53,15 @@ export function ipamRoutes(ipam: IpamControl, pending: PendingRequests): Route[]
   ];
 }
 
-function allocationRoutes(ipam: IpamControl, pending: PendingRequests): Route[] {
+function allocationRoutes(ipam: IpamControl): Route[] {
   const holderOf = (request: HttpRequest) => {
     return { ident: identOf(request), watched: isOn(request, 'check-alive') };
   };
   /** @throws {RequestError} if the workload for which the address is has ended */
-  const run = <T>({ ident, watched }: ReturnType<typeof holderOf>, ask: () => Promise<T>) =>
-    pending.run(async () => {
-      if (watched && ident !== ANONYMOUS_IDENT) await ipam.expectRunning(ident);
-      return await ask();
-    });
+  const run = async <T>({ ident, watched }: ReturnType<typeof holderOf>, ask: () => Promise<T>) => {
+    if (watched && ident !== ANONYMOUS_IDENT) await ipam.expectRunning(ident);
+    return await ask();
+  };
   const allocate = async (request: HttpRequest, reply: HttpResponse, subnet: Cidr | null) => {
     const [holder, signal] = [holderOf(request), clientSignal(reply)];
     return await answerWhenDone(reply, async () => {

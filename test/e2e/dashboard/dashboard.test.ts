@@ -109,7 +109,7 @@ async function openMadeUp(t: TestContext, program: string, count: number, faults
       socketPath: null,
       status: { kind: 'tcp', host: '127.0.0.1', port: 0 },
     },
-    { control, counters: new ApiCounters(), callerOf: null, log: silentLogger },
+    { routes: control.routes(), counters: new ApiCounters(), callerOf: null, log: silentLogger },
   );
   await server.start();
   t.after(() => server.close());

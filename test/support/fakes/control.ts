@@ -7,9 +7,11 @@ import type { PingReply, PingTarget } from '../../../api/ping.js';
 import type { Report } from '../../../api/report.js';
 import type { AttachmentView, ExposureView } from '../../../api/workloads.js';
 import { errorText } from '../../../core/errors.js';
+import type { Route } from '../../../core/io/route-helpers.js';
 import { formatCidr } from '../../../core/ip.js';
 import { parseTargetAddress } from '../../../core/target-address.js';
 import type { RemovalOptions } from '../../../ipam/interfaces.js';
+import { allowRoutes } from '../../../policy/allow/routes.js';
 import { parseRule, showRule } from '../../../policy/allow/rule.js';
 import type {
   AttachOptions,
@@ -21,6 +23,7 @@ import type {
   PolicyControl,
   RemovedPeer,
 } from '../../../router/http/control-interface.js';
+import { controlRoutes } from '../../../router/http/routes.js';
 import type { ProbeResult } from '../../../router/report/readiness.js';
 import { parseAddressArguments } from '../../../workloads/addresses/address-arguments.js';
 import type { FakeIpam } from './ipam.js';
@@ -125,7 +128,7 @@ export class FakeControl implements Control {
 
   names: NamesControl | null = null;
   policies: PolicyControl | null = null;
-  readonly rules: Control['rules'] = {
+  readonly rules: Parameters<typeof allowRoutes>[0] = {
     change: async ({ from, to, action }) => {
       this.calls.push(`${action} ${showRule(parseRule(from, to))}`);
       return { target: to, rules: [], unknown: [], cutOff: [], closedHosts: [] };
@@ -151,6 +154,11 @@ export class FakeControl implements Control {
       return { result: null };
     },
   };
+
+  /** The real routes of all listeners, backed by this fake. */
+  routes(): Route[] {
+    return [...controlRoutes(this), ...allowRoutes(this.rules)];
+  }
 
   async removePeer(peer: string, options: RemovalOptions): Promise<RemovedPeer> {
     const addresses = (await this.ipam?.runner.takeOver(peer, options)) ?? 0;

@@ -242,13 +242,13 @@ export async function fixture(t: TestContext, running = true): Promise<Fixture> 
   const control = new FakeControl();
   const host = new FakeHost();
   const options = { http: null, status: null, metrics: null, socketPath: path };
-  const modules = { control, counters: new ApiCounters(), callerOf: null, log: silentLogger };
+  const modules = { counters: new ApiCounters(), callerOf: null, log: silentLogger };
   let server: ApiServer | null = null;
   const made: Fixture = {
     control,
     host,
     startRouter: async () => {
-      server = new ApiServer(options, modules);
+      server = new ApiServer(options, { ...modules, routes: control.routes() });
       await server.start();
     },
     stopRouter: async () => {

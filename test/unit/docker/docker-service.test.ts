@@ -6,13 +6,11 @@ import { createServer } from 'node:http';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { systemClock } from '../../../core/clock.js';
 import { type Ip, parseCidr, parseIp } from '../../../core/ip.js';
 import { Ipv6Twins } from '../../../core/ipv6-twins.js';
-import { silentLogger } from '../../../core/log.js';
-import { DockerService, type DockerServiceModules } from '../../../docker/docker-service.js';
+import { DockerService, type DockerServiceDeps } from '../../../docker/docker-service.js';
 import type { StoredLease } from '../../../workloads/registry/workload-store.js';
-import { newHealth } from '../../support/env.js';
+import { testEnv } from '../../support/env.js';
 import { waitFor } from '../../support/wait.js';
 
 const ADDRESS = '10.36.0.5';
@@ -48,11 +46,9 @@ function makeService({
       },
       hostModules: { twins: new Ipv6Twins(null) },
       ipam: { runner, defaultSubnet: parseCidr('10.36.0.0/16') },
-      clock: systemClock,
-      health: newHealth(),
-      log: silentLogger,
+      env: testEnv(),
       names: null,
-    } as unknown as DockerServiceModules,
+    } as unknown as DockerServiceDeps,
   );
   return { service, leases: () => kept.get('leases')?.() };
 }

@@ -16,7 +16,7 @@ const NOBODY = ['setpriv', '--reuid=65534', '--regid=65534', '--clear-groups'];
 
 async function listen(t: TestContext, host: string, caller: ApiServerModules['callerOf']) {
   const [control, counters] = [new FakeControl(), new ApiCounters()];
-  const modules = { control, counters, callerOf: caller, log: silentLogger };
+  const modules = { routes: control.routes(), counters, callerOf: caller, log: silentLogger };
   const server = new ApiServer({ ...off, http: { kind: 'tcp', host, port: 0 } }, modules);
   await server.start();
   t.after(() => server.close());

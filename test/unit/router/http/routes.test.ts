@@ -8,9 +8,8 @@ import { test } from 'node:test';
 import { httpTransport } from '../../../../api/io/http-transport.js';
 import { RequestError } from '../../../../core/errors.js';
 import { silentLogger } from '../../../../core/log.js';
-import { answerApi } from '../../../../router/http/answer-requests.js';
+import { answerApi, routesOn } from '../../../../router/http/answer-requests.js';
 import { ApiCounters } from '../../../../router/http/counters.js';
-import { controlRoutes, metricsRoutes, statusRoutes } from '../../../../router/http/routes.js';
 import { ApiServer } from '../../../../router/http/server.js';
 import { FakeControl } from '../../../support/fakes/control.js';
 import { type Injected, inject } from '../../../support/inject.js';
@@ -29,7 +28,11 @@ interface Call {
 function control() {
   const fake = new FakeControl();
   const counters = new ApiCounters();
-  const app = answerApi(controlRoutes(fake), { host: true }, { counters, log: silentLogger });
+  const app = answerApi(
+    routesOn('control', fake.routes()),
+    { host: true },
+    { counters, log: silentLogger },
+  );
   const send = (options: Injected) => inject(app, options);
   const json = (path: string, payload: unknown) =>
     send({
@@ -253,8 +256,8 @@ test('a parameter that a route would ignore is refused by name', async () => {
 test('status and metrics listeners have only their own routes', async () => {
   const fake = new FakeControl();
   const modules = { counters: new ApiCounters(), log: silentLogger };
-  const status = answerApi(statusRoutes(fake), {}, modules);
-  const metrics = answerApi(metricsRoutes(fake), {}, modules);
+  const status = answerApi(routesOn('status', fake.routes()), {}, modules);
+  const metrics = answerApi(routesOn('metrics', fake.routes()), {}, modules);
   const code = async (app: typeof status, method: 'GET' | 'POST', url: string) =>
     (await inject(app, { method, url })).status;
   assert.equal(await code(status, 'GET', '/status/peers'), 200);
@@ -276,7 +279,7 @@ test('the socket is private; a stale one is replaced, one in use is not', async 
   const server = (options: Partial<ConstructorParameters<typeof ApiServer>[0]>) => {
     const control = new FakeControl();
     const counters = new ApiCounters();
-    const modules = { control, counters, callerOf: null, log: silentLogger };
+    const modules = { routes: control.routes(), counters, callerOf: null, log: silentLogger };
     return {
       api: new ApiServer({ ...off, socketPath: path, ...options }, modules),
       counters,

@@ -6,9 +6,8 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { RequestError } from '../../../../core/errors.js';
 import { silentLogger } from '../../../../core/log.js';
-import { answerApi } from '../../../../router/http/answer-requests.js';
+import { answerApi, routesOn } from '../../../../router/http/answer-requests.js';
 import { ApiCounters } from '../../../../router/http/counters.js';
-import { controlRoutes } from '../../../../router/http/routes.js';
 import { ApiServer } from '../../../../router/http/server.js';
 import { FakeControl } from '../../../support/fakes/control.js';
 import { FakeIpam } from '../../../support/fakes/ipam.js';
@@ -20,7 +19,11 @@ function api() {
   const ipam = new FakeIpam();
   control.ipam = ipam;
   const counters = new ApiCounters();
-  const app = answerApi(controlRoutes(control), { host: true }, { counters, log: silentLogger });
+  const app = answerApi(
+    routesOn('control', control.routes()),
+    { host: true },
+    { counters, log: silentLogger },
+  );
   const ask = async (method: string, url: string, more: Partial<Injected> = {}) => {
     const { status, body } = await inject(app, { method, url, ...more });
     return [status, body] as const;
@@ -94,7 +97,7 @@ test('transferring and taking over ranges', async () => {
   assert.deepEqual(await ask('DELETE', '/peer/host9'), [409, 'host9 is alive\n']);
   control.ipam = null;
   const off = answerApi(
-    controlRoutes(control),
+    routesOn('control', control.routes()),
     {},
     {
       counters: new ApiCounters(),
@@ -149,7 +152,7 @@ test('a disconnected client cancels its request; waiting requests leave connecti
   const socketPath = join(tmpdir(), `weave-ipam-api-${process.pid}.sock`);
   const server = new ApiServer(
     { http: null, status: null, metrics: null, socketPath },
-    { control, counters: new ApiCounters(), callerOf: null, log: silentLogger },
+    { routes: control.routes(), counters: new ApiCounters(), callerOf: null, log: silentLogger },
   );
   await server.start();
   t.after(() => server.close());

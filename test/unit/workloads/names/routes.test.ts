@@ -2,9 +2,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
-import { answerApi } from '../../../../router/http/answer-requests.js';
+import { answerApi, routesOn } from '../../../../router/http/answer-requests.js';
 import { ApiCounters } from '../../../../router/http/counters.js';
-import { controlRoutes } from '../../../../router/http/routes.js';
 import { FakeControl } from '../../../support/fakes/control.js';
 import { FakeNames } from '../../../support/fakes/names.js';
 import { inject } from '../../../support/inject.js';
@@ -25,7 +24,7 @@ function start() {
   const names = new FakeNames();
   control.names = names;
   const app = answerApi(
-    controlRoutes(control),
+    routesOn('control', control.routes()),
     {},
     {
       counters: new ApiCounters(),

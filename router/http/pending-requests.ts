@@ -2,8 +2,8 @@
  * Limits the number of requests that wait for addresses, so that some connections of the API remain
  * free for others, e.g. for finding out why these are waiting.
  */
-import { MAX_WAITING_REQUESTS } from '../api/limits.js';
-import { RequestError } from './errors.js';
+import { MAX_WAITING_REQUESTS } from '../../api/limits.js';
+import { RequestError } from '../../core/errors.js';
 
 export class PendingRequests {
   #count = 0;

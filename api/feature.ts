@@ -1,0 +1,36 @@
+/**
+ * The interface between the daemon and a feature such as Docker support or `weave allow`.
+ *
+ * Each feature directory has an `index.ts` whose functions create the feature. router/compose.ts
+ * calls them in start order. The HTTP server, the report and `/metrics` then loop over the results,
+ * so they know nothing about any particular feature.
+ */
+import type { Route } from '../core/io/route-helpers.js';
+import type { MetricFamily } from '../core/metrics.js';
+import type { Report, ReportExtras } from './report.js';
+
+export interface Feature {
+  /** The HTTP routes of the feature. They are read once, when the API server starts. */
+  readonly routes?: readonly Route[];
+  /** Returns the feature's part of `GET /report`. */
+  report?(): ReportSection | Promise<ReportSection>;
+  /** The Prometheus metrics of the feature. Each scrape passes them one complete report. */
+  readonly metrics?: readonly MetricFamily<Report>[];
+  /**
+   * Stops the feature. Features stop in the reverse order of their creation. This is also called
+   * after a failed start, so it must cope with a feature that has not started completely.
+   */
+  stop?(): Promise<void> | void;
+}
+
+/** The part of the report that one feature contributes. No two features may set the same key. */
+export interface ReportSection {
+  /** Top-level keys of the report, which Weave Net 2 defined. */
+  readonly legacy?: Partial<Pick<Report, 'IPAM' | 'DNS' | 'Proxy' | 'Plugin'>>;
+  /** Keys below `WeaveNet`. */
+  readonly extras?: Partial<ReportExtras>;
+  /** Event counts by stable name. They are merged into `WeaveNet.Counters`. */
+  readonly counters?: Readonly<Record<string, number>>;
+  /** Debugging data by name. It is merged into `Router.OverlayDiagnostics.sleeve`. */
+  readonly diagnostics?: Readonly<Record<string, unknown>>;
+}

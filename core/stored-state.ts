@@ -1,0 +1,10 @@
+/** A feature's view of `state.json`. The feature declares the schema of its keys in `state.ts`. */
+export interface StoredState<State> {
+  readonly state: Readonly<State>;
+  /** Changes some keys. The file is written shortly afterwards, and retried if that fails. */
+  update(change: Partial<State>): void;
+  /** Writes pending changes now. */
+  flush(): Promise<void>;
+  /** The reason why the last write failed, or null if it succeeded. */
+  readonly fault: string | null;
+}

@@ -1,0 +1,16 @@
+/** The HTTP routes of Docker support. The plugin's own protocol is served by plugin-app.ts. */
+import { ApiPath } from '../api/http-paths.js';
+import { type Route, sendText } from '../core/io/route-helpers.js';
+import type { DockerService } from './docker-service.js';
+
+export const dockerRoutes = (docker: Pick<DockerService, 'status'>): Route[] => [
+  {
+    method: 'GET',
+    path: ApiPath.proxyAddresses,
+    handle: (_request, reply) => {
+      const { proxy } = docker.status();
+      if (proxy === null) return sendText(reply, 404, '404 page not found\n');
+      return sendText(reply, 200, proxy.map((address) => `${address}\n`).join(''));
+    },
+  },
+];
