@@ -17,17 +17,12 @@ import { formatMac } from '../core/mac.js';
 import type { HostNetwork } from '../host/host-network.js';
 import type { HostModules } from '../host/linux/host-modules.js';
 import { EXPOSE_IDENT } from '../ipam/interfaces.js';
-import type {
-  AttachControl,
-  AttachOptions,
-  CallOptions,
-  ExposeOptions,
-} from '../router/http/control-interface.js';
 import type { RouterConfig } from '../router/options/router-config.js';
 import type { StateStore } from '../router/state/state-store.js';
 import type { AddressProbes } from './addresses/address-probes.js';
 import type { AddressService } from './addresses/address-service.js';
 import { Addressing } from './addresses/assign-addresses.js';
+import type { AttachControl, AttachOptions, CallOptions, ExposeOptions } from './attach-control.js';
 import type { NameService } from './names/name-service.js';
 import type { BookRunner } from './registry/book-runner.js';
 import type { Connector } from './registry/connect.js';

@@ -3,7 +3,7 @@
  * `POD.NAMESPACE.weave.local`.
  */
 import { parseAddress } from '../../dns/record-data.js';
-import type { NamesControl } from '../../router/http/control-interface.js';
+import type { NamesControl } from '../../workloads/names/names-control.js';
 import type { ConnectedNodePod } from './pod-tasks.js';
 
 /** Of identifiers in the table of names, where others have ids of containers. */

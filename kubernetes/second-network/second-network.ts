@@ -19,7 +19,7 @@ import type { Health } from '../../core/health.js';
 import type { Scheduler } from '../../core/io/scheduler.js';
 import type { Logger } from '../../core/log.js';
 import { SerialQueue } from '../../core/serial-queue.js';
-import type { NamesControl } from '../../router/http/control-interface.js';
+import type { NamesControl } from '../../workloads/names/names-control.js';
 import type { ApiClient } from '../client/client.js';
 import type { FollowedKind } from '../client/follower.js';
 import { POD_NETWORK, type PodInterface } from '../client/second-network-annotation.js';

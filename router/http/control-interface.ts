@@ -11,45 +11,11 @@ import type { PingReply, PingTarget } from '../../api/ping.js';
 import type { ExplainReply } from '../../api/policies.js';
 import type { Report } from '../../api/report.js';
 import type { RouteRequest, RouteView } from '../../api/rules.js';
-import type {
-  AddressesReply,
-  AttachmentView,
-  ExposureView,
-  HostsWishes,
-} from '../../api/workloads.js';
-import type { Cidr } from '../../core/ip.js';
-import type { NameEntry } from '../../dns/name-entry.js';
-import type { NameFilter } from '../../dns/names.js';
-import type { RecordData } from '../../dns/record-data.js';
 import type { RemovalOptions } from '../../ipam/interfaces.js';
-import type { IpamRunner } from '../../ipam/io/runner.js';
+import type { IpamControl } from '../../workloads/addresses/ipam-control.js';
+import type { AttachControl } from '../../workloads/attach-control.js';
+import type { NamesControl } from '../../workloads/names/names-control.js';
 import type { ProbeResult } from '../report/readiness.js';
-
-export interface AttachOptions {
-  readonly multicastRoute: boolean;
-  /** Exact addresses may be in use elsewhere. */
-  readonly anycast?: boolean;
-  /**
-   * Valid and fully qualified. Names outside our domain are ignored. null: not even a container's
-   * own name.
-   */
-  readonly names?: readonly string[] | null;
-  /** Remembered for when the container starts anew; see `AttachRequest`. */
-  readonly hosts?: HostsWishes | null;
-}
-
-export interface ExposeOptions {
-  readonly masquerade: boolean;
-  /** As in `AttachOptions`. */
-  readonly anycast?: boolean;
-  /** See `ExposureRecord`. */
-  readonly automatic?: boolean;
-}
-
-/** Cancels a pending call when the client disconnects. */
-export interface CallOptions {
-  readonly signal?: AbortSignal;
-}
 
 /**
  * The services that the routes call; null: that one is off, and has no routes.
@@ -121,33 +87,6 @@ export interface PeerControl {
   ping(target: PingTarget): Promise<PingReply>;
 }
 
-export interface AttachControl {
-  /**
-   * May wait until the allocator has free addresses.
-   * @param addresses as in `AttachRequest`.
-   * @returns `a.b.c.d/n` each, now present on the workload.
-   */
-  attach(
-    target: string,
-    addresses: readonly string[],
-    options: AttachOptions & CallOptions,
-  ): Promise<readonly string[]>;
-  /** See `gateway` of `AttachRequest`. @returns why the workload reaches nobody; null: it does. */
-  leadOut(target: string, options: CallOptions): Promise<string | null>;
-  /** @returns the addresses that were removed. */
-  detach(target: string, addresses: readonly string[]): Promise<readonly string[]>;
-  list(): Promise<readonly AttachmentView[]>;
-
-  /** Idempotent. @param addresses as in `ExposeRequest`. @returns `a.b.c.d/n` each. */
-  expose(
-    addresses: readonly string[],
-    options: ExposeOptions & CallOptions,
-  ): Promise<readonly string[]>;
-  /** Idempotent. @returns the addresses that are no longer exposed. */
-  hide(addresses: readonly string[]): Promise<AddressesReply>;
-  exposures(): Promise<readonly ExposureView[]>;
-}
-
 export interface MembersControl {
   /** May take some seconds. */
   change(request: ChangeMembersRequest): Promise<ChangeMembersReply>;
@@ -166,52 +105,6 @@ export interface RemovedPeer {
   readonly addresses: number;
   /** It was among the hosts that this one calls. */
   readonly wasCalled: boolean;
-}
-
-export interface AddNameOptions {
-  /**
-   * The identifier is that of a container: use its full id, and add nothing if it is not running.
-   */
-  readonly checkAlive: boolean;
-}
-
-/** Errors as in `Control`. */
-export interface NamesControl {
-  /** With trailing dot. */
-  readonly domain: string;
-  /** Address of the DNS server for workloads. */
-  address(): string;
-  addressAndPort(): string;
-  /**
-   * @param name fully qualified; ignored if it is outside our domain. null: the name derived from
-   *   the container.
-   */
-  add(
-    containerId: string,
-    record: RecordData,
-    name: string | null,
-    options: AddNameOptions,
-  ): Promise<void>;
-  /** Idempotent. */
-  remove(filter: NameFilter): Promise<void>;
-  /** @returns entries of all peers, including tombstones. */
-  list(): readonly NameEntry[];
-}
-
-/** Errors as in `Control`. */
-export interface IpamControl {
-  readonly defaultSubnet: Cidr;
-  /** Traffic from outside to workloads of this host keeps its source address. */
-  readonly keepsSources: boolean;
-  readonly runner: Pick<
-    IpamRunner,
-    'allocate' | 'claim' | 'explain' | 'free' | 'freeAll' | 'list' | 'lookup' | 'prime'
-  >;
-  /**
-   * The identifier is that of a workload, whose addresses are released when it has ended.
-   * @throws {RequestError} `ipam-cancelled` if it does not run
-   */
-  expectRunning(ident: string): Promise<void>;
 }
 
 export interface PolicyControl {

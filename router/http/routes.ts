@@ -29,11 +29,12 @@ import { overviewRoutes, pageRoutes } from '../../dashboard/routes.js';
 import { lanGatewayRoutes } from '../../host/lan-gateway/routes.js';
 import { policyMetricsRoutes, policyRoutes } from '../../policy/network-policy/routes.js';
 import { ipamRoutes } from '../../workloads/addresses/routes.js';
+import type { AttachControl } from '../../workloads/attach-control.js';
 import { nameRoutes } from '../../workloads/names/routes.js';
 import type { ProbeResult } from '../report/readiness.js';
 import { statusPage, statusPages } from '../report/status-pages.js';
 import { runTemplate } from '../report/template.js';
-import type { AttachControl, Control, PeerControl, ReportControl } from './control-interface.js';
+import type { Control, PeerControl, ReportControl } from './control-interface.js';
 import { membersRoute, peerRemovalRoutes, peerRoutes } from './peer-routes.js';
 import {
   attachRequest,

@@ -19,7 +19,7 @@ import type { HostNetwork } from '../../host/host-network.js';
 import { EXPOSE_IDENT } from '../../ipam/interfaces.js';
 import type { RequestOptions } from '../../ipam/io/runner.js';
 import { contains, hostRangeOf } from '../../ipam/space/range.js';
-import type { AttachOptions, ExposeOptions } from '../../router/http/control-interface.js';
+import type { AttachOptions, ExposeOptions } from '../attach-control.js';
 import type { BookRunner } from '../registry/book-runner.js';
 import type { WeaveAttach } from '../registry/weave-attach.js';
 import { type AddressArgument, parseAddressArguments, parseNetwork } from './address-arguments.js';

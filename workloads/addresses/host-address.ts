@@ -12,7 +12,7 @@ import { toCidr } from '../../core/ipv4.js';
 import type { ExposureRecord } from '../../host/routes/exposures.js';
 import type { IpamStatus } from '../../ipam/interfaces.js';
 import { cidrSize } from '../../ipam/space/range.js';
-import type { ExposeOptions } from '../../router/http/control-interface.js';
+import type { ExposeOptions } from '../attach-control.js';
 
 /** Hosts take at most this part of the range by themselves; the rest is for workloads. */
 const SHARE_OF_HOSTS = 1 / 16;

@@ -19,7 +19,7 @@ import type { Logger } from '../../core/log.js';
 import type { Attachment } from '../../host/linux/link-state.js';
 import type { ExposureRecord } from '../../host/routes/exposures.js';
 import { EXPOSE_IDENT, type StrandedStatus } from '../../ipam/interfaces.js';
-import type { AttachControl } from '../../router/http/control-interface.js';
+import type { AttachControl } from '../attach-control.js';
 import type { WorkloadBook } from '../registry/workload-book.js';
 
 /** Without an address by then, a workload loses its old one all the same. */

@@ -12,8 +12,8 @@ import { clientSignal, isOn, type Route, sendJson, sendText } from '../../core/i
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../core/ip.js';
 import { formatIpv4, parseIpv4 } from '../../core/ipv4.js';
 import { ANONYMOUS_IDENT } from '../../ipam/interfaces.js';
-import type { IpamControl } from '../../router/http/control-interface.js';
 import { parseNetwork } from './address-arguments.js';
+import type { IpamControl } from './ipam-control.js';
 
 /** Container ids have 64. */
 const MAX_IDENT_CHARS = 256;

@@ -13,7 +13,7 @@ import { MAX_CONTAINER_ID_CHARS } from '../../dns/legacy/gossip-codec.js';
 import { type NameEntry, orderInLists } from '../../dns/name-entry.js';
 import type { NameFilter } from '../../dns/names.js';
 import { parseAddress, parseRecord, type RecordData } from '../../dns/record-data.js';
-import type { NamesControl } from '../../router/http/control-interface.js';
+import type { NamesControl } from './names-control.js';
 
 interface Path {
   readonly container?: string;

@@ -14,18 +14,17 @@ import type { RemovalOptions } from '../../../ipam/interfaces.js';
 import { allowRoutes } from '../../../policy/allow/routes.js';
 import { parseRule, showRule } from '../../../policy/allow/rule.js';
 import type {
-  AttachOptions,
-  CallOptions,
   CniControl,
   Control,
   MembersControl,
-  NamesControl,
   PolicyControl,
   RemovedPeer,
 } from '../../../router/http/control-interface.js';
 import { controlRoutes } from '../../../router/http/routes.js';
 import type { ProbeResult } from '../../../router/report/readiness.js';
 import { parseAddressArguments } from '../../../workloads/addresses/address-arguments.js';
+import type { AttachOptions, CallOptions } from '../../../workloads/attach-control.js';
+import type { NamesControl } from '../../../workloads/names/names-control.js';
 import type { FakeIpam } from './ipam.js';
 
 export function emptyReport(): Report {

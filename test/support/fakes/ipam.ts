@@ -12,7 +12,7 @@ import type {
   RequestOptions,
 } from '../../../ipam/io/runner.js';
 import { contains, hostRangeOf } from '../../../ipam/space/range.js';
-import type { IpamControl } from '../../../router/http/control-interface.js';
+import type { IpamControl } from '../../../workloads/addresses/ipam-control.js';
 
 export class FakeIpam implements IpamControl {
   readonly defaultSubnet = parseCidr('10.32.0.0/12');

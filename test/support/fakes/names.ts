@@ -4,7 +4,7 @@ import type { ReportDns } from '../../../api/report.js';
 import { parsePeerName } from '../../../core/peer-name.js';
 import { type NameFilter, Names } from '../../../dns/names.js';
 import type { RecordData } from '../../../dns/record-data.js';
-import type { AddNameOptions, NamesControl } from '../../../router/http/control-interface.js';
+import type { AddNameOptions, NamesControl } from '../../../workloads/names/names-control.js';
 import { buildDnsReport } from '../../../workloads/names/report.js';
 
 const NOW_S = 1_795_380_805;
