@@ -1,6 +1,7 @@
 /** Creates the modules with which HostNetwork works on a real host. */
 import { DEFAULT_BRIDGE_NAME } from '../api/host-resources.js';
 import type { ContainerEngines } from '../core/containers.js';
+import type { Env } from '../core/env.js';
 import type { Cidr } from '../core/ip.js';
 import { Ipv6Twins } from '../core/ipv6-twins.js';
 import { DEFAULT_MTU, IPV6_MIN_MTU } from '../core/limits.js';
@@ -27,23 +28,20 @@ export interface HostModulesOptions {
 /** Absent in a kernel without IPv6, 1 where the administrator has turned it off. */
 const IPV6_SWITCH = 'net/ipv6/conf/all/disable_ipv6';
 
-export function createHostModules(
-  options: HostModulesOptions,
-  { log, health }: Pick<HostModules, 'log' | 'health'>,
-): HostModules {
+export function createHostModules(options: HostModulesOptions, env: Env): HostModules {
   const procPath = options.procPath ?? '/proc';
   const { hostNetnsPath, ipv6Range = null, bridge = DEFAULT_BRIDGE_NAME } = options;
   const netns = createNetnsTool(
     hostNetnsPath === undefined ? { procPath } : { procPath, hostNetnsPath },
   );
-  const sysctl = createSysctlTool(procPath, health);
+  const sysctl = createSysctlTool(procPath, env.health);
   const ip = createIpTool(netns.host);
   const ipv6Switch = sysctl.read(netns.host, IPV6_SWITCH);
   const mtu = options.mtu ?? ip.link(netns.host, bridge)?.mtu ?? DEFAULT_MTU;
   const isPossible = ipv6Switch === '0' && mtu >= IPV6_MIN_MTU;
   if (ipv6Range !== null && !isPossible) {
     const why = ipv6Switch === '0' ? `the MTU is below ${IPV6_MIN_MTU}` : 'this host has no IPv6';
-    log.info(`workloads get no IPv6 addresses here: ${why}`);
+    env.log.info(`workloads get no IPv6 addresses here: ${why}`);
   }
   return {
     ip,
@@ -54,7 +52,6 @@ export function createHostModules(
     hasIpv6: ipv6Switch !== null,
     twins: new Ipv6Twins(isPossible ? ipv6Range : null),
     engines: options.engines,
-    log,
-    health,
+    env,
   };
 }

@@ -6,7 +6,6 @@
  * Source: docs/reference/host-network.md.
  */
 import type { PacketQuestion, PacketVerdict } from '../api/packet-filter.js';
-import { systemClock } from '../core/clock.js';
 import { ConfigError, RequestError, WeaveError } from '../core/errors.js';
 import { parseHostCidr } from '../core/host-cidr.js';
 import { type Cidr, formatCidr, type Ip } from '../core/ip.js';
@@ -271,7 +270,7 @@ export class HostNetwork {
    * Repairs whatever differs from the desired state; called every few seconds.
    * @returns whether anything had to be repaired.
    */
-  reconcile(nowMs = systemClock.nowMs()): Promise<boolean> {
+  reconcile(nowMs = this.#modules.env.clock.nowMs()): Promise<boolean> {
     return this.#queue.run(() => this.#reconcile(nowMs));
   }
 
@@ -283,7 +282,7 @@ export class HostNetwork {
     let links = this.#bridge.links();
     const wanted = (link: LinkState): boolean => link.name === this.#options.bridge;
     if (!links.some(wanted)) {
-      this.#modules.log.warn('the bridge has disappeared; recreating it', {
+      this.#modules.env.log.warn('the bridge has disappeared; recreating it', {
         bridge: this.#options.bridge,
       });
       await this.#bridge.setUp();
@@ -305,7 +304,8 @@ export class HostNetwork {
     if (await this.#exposures.repairRules(links)) counters.ruleRepairs += 1;
     this.routes.leadAnswers();
     this.filterBridge();
-    const { ip, netns, health } = this.#modules;
+    const { ip, netns } = this.#modules;
+    const { health } = this.#modules.env;
     ip.change(netns.host, this.#snooping.review(bridge, links, nowMs));
     ip.change(netns.host, this.#aliases.review(bridge.name, links));
     const guarded = guardedBridge(bridge, links);
@@ -345,7 +345,7 @@ export class HostNetwork {
     if (this.#netfilter?.check()) this.#counters.ruleRepairs += 1;
     const fault = this.policyFault;
     const what = 'network policies and services fail between pods of this host';
-    this.#modules.health.set('filter of the bridge', fault && `${what}: ${fault}`);
+    this.#modules.env.health.set('filter of the bridge', fault && `${what}: ${fault}`);
   }
 
   /**

@@ -6,13 +6,17 @@ import { DEFAULT_BRIDGE_NAME } from '../api/host-resources.js';
 import { systemClock } from '../core/clock.js';
 import { errorText } from '../core/errors.js';
 import { Health } from '../core/health.js';
+import { Scheduler } from '../core/io/scheduler.js';
 import { silentLogger as log } from '../core/log.js';
 import { createHostModules } from '../host/create-host-modules.js';
 import { leftoversOn, listLeftovers, removeLeftovers } from '../host/leftovers.js';
+import { systemRandom } from '../sys/random.js';
 import { createContainerEngines } from '../workloads/registry/container-engines.js';
 
 const health = new Health({ clock: systemClock, log });
-const modules = createHostModules({ engines: createContainerEngines([]) }, { log, health });
+const scheduler = new Scheduler(health);
+const env = { clock: systemClock, random: systemRandom, log, health, scheduler };
+const modules = createHostModules({ engines: createContainerEngines([]) }, env);
 const leftovers = leftoversOn(DEFAULT_BRIDGE_NAME, modules);
 const isRemoval = process.argv.includes('--remove');
 try {

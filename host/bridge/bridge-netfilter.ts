@@ -13,13 +13,13 @@ const SYSCTL = 'net/bridge/bridge-nf-call-iptables';
 
 export class BridgeNetfilter {
   readonly #bridge: string;
-  readonly #modules: Pick<HostModules, 'ip' | 'netns' | 'sysctl' | 'log'>;
+  readonly #modules: Pick<HostModules, 'ip' | 'netns' | 'sysctl' | 'env'>;
   #hasTriedModule = false;
   #isOn = false;
   /** Why packets bypass the packet filter, and the remedy; null: they don't. */
   fault: string | null = null;
 
-  constructor(bridge: string, modules: Pick<HostModules, 'ip' | 'netns' | 'sysctl' | 'log'>) {
+  constructor(bridge: string, modules: Pick<HostModules, 'ip' | 'netns' | 'sysctl' | 'env'>) {
     this.#bridge = bridge;
     this.#modules = modules;
   }
@@ -29,7 +29,8 @@ export class BridgeNetfilter {
    * @returns whether another program had switched it off.
    */
   check(): boolean {
-    const { ip, netns, log } = this.#modules;
+    const { ip, netns } = this.#modules;
+    const { log } = this.#modules.env;
     try {
       this.fault = this.#loadModule();
       const bridge = ip.link(netns.host, this.#bridge);

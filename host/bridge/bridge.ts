@@ -70,7 +70,8 @@ export class Bridge {
    * @throws {WeaveError} see planBridge
    */
   async setUp(): Promise<boolean> {
-    const { ip, netns, sysctl, log } = this.#modules;
+    const { ip, netns, sysctl } = this.#modules;
+    const { log } = this.#modules.env;
     const { bridge } = this.#options;
     const links = this.links();
     const plan = planBridge(this.#options, {
@@ -151,7 +152,10 @@ export class Bridge {
     const port = links.find((link) => link.name === (this.#kernelPort ?? tapName));
     if (port === undefined) {
       const fields = { device: this.#kernelPort };
-      this.#modules.log.error('the VXLAN device is gone; all frames go through the router', fields);
+      this.#modules.env.log.error(
+        'the VXLAN device is gone; all frames go through the router',
+        fields,
+      );
       this.#kernelPort = null;
       this.onKernelPortLost();
     } else {
@@ -169,7 +173,8 @@ export class Bridge {
    *   other.
    */
   async repairState(links: readonly LinkState[]): Promise<boolean> {
-    const { ip, netns, log } = this.#modules;
+    const { ip, netns } = this.#modules;
+    const { log } = this.#modules.env;
     const found = links.find(({ name }) => name === this.#options.bridge);
     if (found === undefined) return false;
     const { name: bridge, up } = found;
@@ -189,7 +194,8 @@ export class Bridge {
 
   /** @returns whether interfaces of workloads had left the bridge and had to be put back. */
   async repairPorts(links: readonly LinkState[]): Promise<boolean> {
-    const { ip, netns, log } = this.#modules;
+    const { ip, netns } = this.#modules;
+    const { log } = this.#modules.env;
     const { bridge } = this.#options;
     const lost = links.filter(isOrphan);
     if (lost.length === 0) return false;
@@ -211,6 +217,6 @@ export class Bridge {
     const text =
       `Hairpin mode enabled on "${port}": frames from other hosts are sent back to them and loop; ` +
       `run "bridge link set dev ${port} hairpin off"`;
-    this.#modules.health.set('hairpin mode', hairpin ? text : null);
+    this.#modules.env.health.set('hairpin mode', hairpin ? text : null);
   }
 }

@@ -56,7 +56,8 @@ export class Attachments {
    * @param former that of the bridge; null: it is as before.
    */
   async followMtu(former: number | null): Promise<void> {
-    const { ip, netns, log } = this.#modules;
+    const { ip, netns } = this.#modules;
+    const { log } = this.#modules.env;
     const { bridge, links } = this.#bridge.require();
     const isDue = ({ mtu }: LinkState): boolean => mtu === former || mtu > MAX_BRIDGE_MTU;
     if (!links.some((link) => link.master === bridge.name && isDue(link))) return;
@@ -132,7 +133,8 @@ export class Attachments {
    * @returns false if the namespace is no longer to be found there.
    */
   async #inside(known: KnownNetns, work: (handle: NetnsHandle) => Promise<void>): Promise<boolean> {
-    const { netns, log } = this.#modules;
+    const { netns } = this.#modules;
+    const { log } = this.#modules.env;
     let handle: NetnsHandle | null = null;
     try {
       handle = netns.open(known.path);

@@ -3,7 +3,7 @@
  * state to rules; enforcer.ts says when they are laid, and here it happens. They stay when the
  * process ends.
  */
-import { type Clock, systemClock } from '../../core/clock.js';
+import type { Clock } from '../../core/clock.js';
 import { WeaveError } from '../../core/errors.js';
 import type { HostModules, TableName } from '../linux/host-modules.js';
 import { Enforcer, type EnforcerAction, type Rules, type RulesObserver } from './enforcer.js';
@@ -16,21 +16,19 @@ export interface KeptTables<State> {
   readonly gatherMs?: number;
 }
 
-type Modules = Pick<HostModules, 'nft' | 'netns' | 'log'>;
+type Modules = Pick<HostModules, 'nft' | 'netns' | 'env'>;
 
 export class FilterWriter {
   readonly #modules: Modules;
-  readonly #clock: Clock;
   readonly #kept = new Set<{ stop(): Promise<void> }>();
 
-  constructor(modules: Modules, clock = systemClock) {
+  constructor(modules: Modules) {
     this.#modules = modules;
-    this.#clock = clock;
   }
 
   /** Nothing happens before its `start`. */
   keep<State>(tables: KeptTables<State>): KeptRules<State> {
-    const kept = new KeptRules(tables, this.#modules, this.#clock);
+    const kept = new KeptRules(tables, this.#modules);
     this.#kept.add(kept);
     return kept;
   }
@@ -66,14 +64,10 @@ export class KeptRules<State> {
   /** Ends with the script that is being applied. */
   #answered: Promise<void> = Promise.resolve();
 
-  constructor(
-    { tables, rules, observer = {}, gatherMs = 3 }: KeptTables<State>,
-    modules: Modules,
-    clock: Clock,
-  ) {
+  constructor({ tables, rules, observer = {}, gatherMs = 3 }: KeptTables<State>, modules: Modules) {
     this.#tables = tables;
     this.#modules = modules;
-    this.#clock = clock;
+    this.#clock = modules.env.clock;
     this.#enforcer = new Enforcer(rules, observer, gatherMs);
   }
 

@@ -118,7 +118,7 @@ export class ForeignChains {
     this.#wasInputClosed = this.#wasInputClosed === true || isInputClosed;
     const legacy = this.#legacy === null ? [] : this.#faultsOf(this.#legacy);
     // firewalld has several chains, and one remedy.
-    this.#modules.health.set('other firewalls', [...new Set([...legacy, ...refused])]);
+    this.#modules.env.health.set('other firewalls', [...new Set([...legacy, ...refused])]);
     return repaired;
   }
 
@@ -216,7 +216,8 @@ export class ForeignChains {
 
   /** @returns whether there was something of the original's network policies. */
   async #removeOriginal(chain: ForeignChain, rules: readonly ListedRule[]): Promise<boolean> {
-    const { nft, netns, log } = this.#modules;
+    const { nft, netns } = this.#modules;
+    const { log } = this.#modules.env;
     const former = originalPolicyRules(rules, this.#bridge);
     if (former.length === 0) return false;
     await nft.apply(netns.host, deletionScript(chain, former));
@@ -231,7 +232,8 @@ export class ForeignChains {
     rules: readonly ListedRule[],
     wanted: Allowance,
   ): Promise<boolean> {
-    const { nft, netns, log } = this.#modules;
+    const { nft, netns } = this.#modules;
+    const { log } = this.#modules.env;
     const own = ownChain(this.#bridge, chain);
     const read = (): string => fingerprint(nft.readRules(netns.host, own));
     const text = JSON.stringify(wanted);

@@ -43,7 +43,7 @@ type DropReason = ReportPorts['Dropped'][number]['Reason'];
 
 export class PortSecurity {
   readonly #options: PortSecurityOptions;
-  readonly #modules: Pick<HostModules, 'nft' | 'netns' | 'log' | 'health'>;
+  readonly #modules: Pick<HostModules, 'nft' | 'netns' | 'env'>;
   readonly #rules: KeptRules<PortRules>;
   /** By the port's name. BOUNDED by the pods of this host. */
   readonly #ports = new Map<string, PodPort>();
@@ -62,7 +62,7 @@ export class PortSecurity {
 
   constructor(
     options: PortSecurityOptions,
-    modules: Pick<HostModules, 'nft' | 'netns' | 'log' | 'health'>,
+    modules: Pick<HostModules, 'nft' | 'netns' | 'env'>,
     filter: FilterWriter,
     onRepaired: () => void,
   ) {
@@ -88,7 +88,7 @@ export class PortSecurity {
         repaired: ({ sinceMs }) => {
           onRepaired();
           const text = 'rules for ports of pods were changed by other software; laid them again';
-          modules.log.warn(text, { sinceMs });
+          modules.env.log.warn(text, { sinceMs });
         },
       },
     });
@@ -192,7 +192,8 @@ export class PortSecurity {
   }
 
   #punish(names: readonly string[]): void {
-    const { nft, netns, log } = this.#modules;
+    const { nft, netns } = this.#modules;
+    const { log } = this.#modules.env;
     try {
       const added = names.map((name) => penalty(name, PENALTY_MS));
       nft.changeElements(netns.host, { removed: [], added });
@@ -222,7 +223,7 @@ export class PortSecurity {
     if (this.#isOldNft || !/variable sized data types|syntax error/.test(text)) return false;
     this.#isOldNft = true;
     const told = 'nft is older than 1.0.3: pods can send neither ICMP errors nor IPv6';
-    this.#modules.log.info(told, { error: text });
+    this.#modules.env.log.info(told, { error: text });
     return true;
   }
 
@@ -299,7 +300,7 @@ export class PortSecurity {
   }
 
   #complain(): void {
-    const { health } = this.#modules;
+    const { health } = this.#modules.env;
     if (this.#state === 'failed') {
       const why = errorText(this.#rules.fault);
       const text = `pods can send with any address: the kernel refuses the rules for their ports: ${why}`;

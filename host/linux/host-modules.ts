@@ -5,10 +5,9 @@
  */
 
 import type { ContainerEngines } from '../../core/containers.js';
-import type { Health } from '../../core/health.js';
+import type { Env } from '../../core/env.js';
 import type { Cidr, Family, Ip } from '../../core/ip.js';
 import type { Ipv6Twins } from '../../core/ipv6-twins.js';
-import type { Logger } from '../../core/log.js';
 import type { Mac } from '../../core/mac.js';
 import type {
   ChainHook,
@@ -291,6 +290,5 @@ export interface HostModules {
   /** Which IPv6 addresses interfaces on the overlay have here. */
   readonly twins: Ipv6Twins;
   readonly engines: ContainerEngines;
-  readonly log: Logger;
-  readonly health: Health;
+  readonly env: Env;
 }

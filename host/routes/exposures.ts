@@ -122,7 +122,7 @@ export class Exposures {
         repaired: ({ sinceMs }) => {
           onRepaired();
           const text = 'packet-filter rules were changed by other software; applied them again';
-          modules.log.warn(text, { table: NFT_TABLE, sinceMs });
+          modules.env.log.warn(text, { table: NFT_TABLE, sinceMs });
         },
       },
     });
@@ -143,7 +143,7 @@ export class Exposures {
    * @param isOriginal Weave Net 2 had the bridge last, and has perhaps exposed others.
    */
   adopt(isOriginal: boolean, check: AddressCheck): void {
-    const { log } = this.#modules;
+    const { log } = this.#modules.env;
     const { bridge } = this.#bridge.require();
     const stored = isOriginal ? null : this.#options.store.read();
     const found = this.#modules.twins
@@ -174,7 +174,8 @@ export class Exposures {
   }
 
   async expose(text: string, options: Omit<ExposureRecord, 'cidr'>): Promise<void> {
-    const { ip, netns, log } = this.#modules;
+    const { ip, netns } = this.#modules;
+    const { log } = this.#modules.env;
     const cidr = parseHostCidr(text);
     const key = formatCidr(cidr);
     const { bridge } = this.#bridge.require();
@@ -249,7 +250,7 @@ export class Exposures {
     const placed = this.#place(bridge, check);
     const text =
       'exposed address was removed from the bridge; adding it again (to remove it, use weave hide)';
-    for (const cidr of placed) this.#modules.log.warn(text, { cidr, bridge: bridge.name });
+    for (const cidr of placed) this.#modules.env.log.warn(text, { cidr, bridge: bridge.name });
     return placed.length;
   }
 
@@ -318,7 +319,7 @@ export class Exposures {
   }
 
   #complain(): void {
-    const { health } = this.#modules;
+    const { health } = this.#modules.env;
     const withheld = [...this.#withheld.values()].map(
       (why) => `this host can't have an address that was exposed: ${why}`,
     );

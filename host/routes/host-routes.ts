@@ -27,8 +27,7 @@ const MAX_ROUTES = 20_000;
 /** Each is a rule that this host's packets pass. */
 const MAX_PEER_PORTS = 16;
 
-export interface HostRoutesModules
-  extends Pick<HostModules, 'ip' | 'netns' | 'twins' | 'health' | 'log'> {
+export interface HostRoutesModules extends Pick<HostModules, 'ip' | 'netns' | 'twins' | 'env'> {
   /** Of this host on the overlay. */
   readonly exposures: () => readonly ExposureRecord[];
   /** Other hosts of the mesh. */
@@ -62,7 +61,8 @@ export class HostRoutes {
   /** To be called when addresses or routes of this host have changed. */
   check(): void {
     if (this.#areMany) return;
-    const { ip, netns, health } = this.#modules;
+    const { ip, netns } = this.#modules;
+    const { health } = this.#modules.env;
     const all = this.#routes();
     const foreign = this.#foreign(all);
     this.#areMany = foreign.length > MAX_ROUTES;
@@ -78,7 +78,8 @@ export class HostRoutes {
 
   /** Network managers flush routes that they don't know. The kernel makes ours with the address. */
   #restore(exposed: readonly Cidr[], routes: readonly RouteState[]): void {
-    const { ip, netns, log } = this.#modules;
+    const { ip, netns } = this.#modules;
+    const { log } = this.#modules.env;
     const dev = this.#bridge;
     const destinations = routes.map(({ destination }) => destination);
     const bare = exposed.filter(
@@ -98,7 +99,8 @@ export class HostRoutes {
 
   /** A default route over the overlay would cut this host off from all others. */
   #keepUnderlay(exposed: readonly Cidr[]): void {
-    const { ip, netns, health } = this.#modules;
+    const { ip, netns } = this.#modules;
+    const { health } = this.#modules.env;
     const ports = { meshPort: this.#meshPort, peerPorts: this.#peerPorts };
     const plan = { bridge: this.#bridge, overlay: exposed, ...ports };
     let fault: string | null = null;
@@ -117,7 +119,8 @@ export class HostRoutes {
    * workloads reach the world through it, whose addresses look the same.
    */
   leadAnswers(hasOtherRoutes = false): void {
-    const { ip, netns, health, exposures } = this.#modules;
+    const { ip, netns, exposures } = this.#modules;
+    const { health } = this.#modules.env;
     const all = exposures();
     const isWanted = !this.#areMany && all.every(({ automatic }) => automatic);
     // Machines outside have none of our IPv6 addresses.

@@ -80,7 +80,7 @@ type Place = Pick<ConnectPlan, 'netns' | 'interfaceName' | 'guardsMulticast'> & 
 
 export type ConnectorModules = Pick<
   HostModules,
-  'ip' | 'nft' | 'netns' | 'sysctl' | 'twins' | 'log'
+  'ip' | 'nft' | 'netns' | 'sysctl' | 'twins' | 'env'
 > & {
   readonly portSecurity: Pick<PortSecurity, 'add' | 'delete' | 'ports'>;
 };
@@ -108,7 +108,7 @@ export class Connector {
     // After a boot dozens come at once, and each takes the kernel milliseconds. In between, the
     // event loop goes on with others.
     await this.#turns.run('', () => new Promise(setImmediate));
-    const { log } = this.#modules;
+    const { log } = this.#modules.env;
     const { netns, interfaceName, alias, routes } = plan;
     const before = this.find(netns, interfaceName, alias);
     const present = before?.link.addresses ?? [];
@@ -332,7 +332,8 @@ export class Connector {
     addresses: readonly Cidr[],
     missing: readonly Cidr[],
   ): Promise<void> {
-    const { ip, nft, sysctl, netns: namespaces, log } = this.#modules;
+    const { ip, nft, sysctl, netns: namespaces } = this.#modules;
+    const { log } = this.#modules.env;
     sysctl.writeAll(netns, neighbourSettings(dev, missing));
     if (guardsMulticast) nft.guardMulticast(netns, multicastGuard(dev, addresses));
     const added = missing.map((cidr) => ({ addAddress: cidr, dev }));

@@ -82,7 +82,7 @@ export class WeaveAttach {
       });
       if (routedElsewhere.length > 0) {
         const text = 'workload already has a multicast route over another interface; keeping it';
-        this.#modules.log.warn(text, { target });
+        this.#modules.env.log.warn(text, { target });
       }
       const now = link.addresses;
       return addresses.map((cidr) => {

@@ -8,7 +8,6 @@ import { type ChildProcess, spawn } from 'node:child_process';
 import { type TestContext, test } from 'node:test';
 import { PORT_TABLE } from '../../../api/host-resources.js';
 import { parseIp } from '../../../core/ip.js';
-import { silentLogger } from '../../../core/log.js';
 import { parseMac } from '../../../core/mac.js';
 import { readBridgeMac } from '../../../host/bridge/bridge.js';
 import { createHostModules } from '../../../host/create-host-modules.js';
@@ -16,7 +15,7 @@ import { Tap } from '../../../sys/ethernet/tap.js';
 import { Memory } from '../../../sys/memory.js';
 import { withNetns } from '../../../sys/netns.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
-import { newHealth } from '../../support/env.js';
+import { testEnv } from '../../support/env.js';
 import { requireNetns, requireTool, requireTun } from '../../support/requirements.js';
 import { waitFor } from '../../support/wait.js';
 import { HostRig, hasCode, memoryStore, PEER_MAC, run } from './rig.js';
@@ -45,7 +44,7 @@ test('a new bridge has the documented shape', async (t) => {
   const rig = await HostRig.create(t);
   const modules = createHostModules(
     { hostNetnsPath: `/run/netns/${rig.host}`, engines: createContainerEngines([]) },
-    { log: silentLogger, health: newHealth() },
+    testEnv(),
   );
   t.after(() => modules.netns.host.close());
   assert.equal(await readBridgeMac('weave', modules), null);

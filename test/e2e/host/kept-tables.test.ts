@@ -5,12 +5,11 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { systemClock } from '../../../core/clock.js';
-import { silentLogger } from '../../../core/log.js';
 import { createHostModules } from '../../../host/create-host-modules.js';
 import type { RulesObserver } from '../../../host/firewall/enforcer.js';
 import { FilterWriter, type KeptRules } from '../../../host/firewall/filter-writer.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
-import { newHealth } from '../../support/env.js';
+import { testEnv } from '../../support/env.js';
 import { Lab } from '../../support/lab/lab.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
 import { FINE_INTERVAL_MS, waitFor } from '../../support/wait.js';
@@ -28,13 +27,13 @@ interface Kept {
 
 /** Keeps `inet kept`, whose set has the addresses that are wanted. */
 function keep(t: { after(end: () => Promise<void>): void }, netns: string): Kept {
-  const modules = createHostModules(
-    { hostNetnsPath: `/run/netns/${netns}`, engines: createContainerEngines([]) },
-    { log: silentLogger, health: newHealth() },
-  );
   let aheadMs = 0;
   const clock = { ...systemClock, nowMs: () => systemClock.nowMs() + aheadMs };
-  const writer = new FilterWriter(modules, clock);
+  const modules = createHostModules(
+    { hostNetnsPath: `/run/netns/${netns}`, engines: createContainerEngines([]) },
+    testEnv({ clock }),
+  );
+  const writer = new FilterWriter(modules);
   const observer: RulesObserver<readonly string[]> = {
     repaired: () => {
       kept.repairs += 1;

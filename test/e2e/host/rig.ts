@@ -18,7 +18,7 @@ import type { ExposureRecord, ExposureStore } from '../../../host/routes/exposur
 import { Connector } from '../../../workloads/registry/connect.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
 import { WeaveAttach } from '../../../workloads/registry/weave-attach.js';
-import { newHealth } from '../../support/env.js';
+import { newHealth, testEnv } from '../../support/env.js';
 import { patient } from '../../support/wait.js';
 
 const execute = promisify(execFile);
@@ -96,7 +96,7 @@ export class HostRig {
         engines: createContainerEngines(engineSockets),
         ipv6Range: this.ipv6Range,
       },
-      { log: this.#log, health: this.health },
+      testEnv({ log: this.#log, health: this.health }),
     );
     this.#modules.push(modules);
     const defaults: HostNetworkOptions = {

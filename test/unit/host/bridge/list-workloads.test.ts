@@ -2,11 +2,11 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { RequestError, SysError } from '../../../../core/errors.js';
-import { silentLogger } from '../../../../core/log.js';
 import type { Bridge } from '../../../../host/bridge/bridge.js';
 import { Attachments } from '../../../../host/bridge/list-workloads.js';
 import type { HostModules, KnownNetns, NetnsHandle } from '../../../../host/linux/host-modules.js';
 import { targetExists } from '../../../../workloads/registry/workload-target.js';
+import { testEnv } from '../../../support/env.js';
 import { link } from '../linux/links.js';
 
 const EMFILE = new SysError('open', 24, 'EMFILE');
@@ -42,7 +42,7 @@ function rig(open: (pid: string) => boolean) {
     findProcess: () => null,
   };
   const ip = { links: () => [link({ index: 2, name: 'ethwe' })] };
-  const modules = { netns, ip, log: silentLogger } as unknown as HostModules;
+  const modules = { netns, ip, env: testEnv() } as unknown as HostModules;
   const required = { require: () => ({ bridge, links: [bridge, port] }) } as unknown as Bridge;
   return { attachments: new Attachments(required, modules), modules };
 }
@@ -93,7 +93,7 @@ test('each of many namespaces is asked once, and others get their turn meanwhile
     nameOf: () => assert.fail('looked through all names for one'),
   };
   const ip = { links: () => [link({ index: 2, name: 'ethwe' })] };
-  const modules = { netns, ip, log: silentLogger } as unknown as HostModules;
+  const modules = { netns, ip, env: testEnv() } as unknown as HostModules;
   const bridge = { require: () => ({ bridge: link({ name: 'weave' }), links: ports }) };
   let turns = 0;
   const others = async (): Promise<void> => {

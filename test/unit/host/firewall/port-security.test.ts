@@ -4,7 +4,6 @@ import { type TestContext, test } from 'node:test';
 import { PORT_TABLE } from '../../../../api/host-resources.js';
 import { SysError, WeaveError } from '../../../../core/errors.js';
 import { parseIp } from '../../../../core/ip.js';
-import { silentLogger } from '../../../../core/log.js';
 import { parseMac } from '../../../../core/mac.js';
 import { createHostModules } from '../../../../host/create-host-modules.js';
 import { EMPTY_BRIDGE } from '../../../../host/firewall/anti-spoofing-rules.js';
@@ -13,7 +12,7 @@ import { nftTool } from '../../../../host/firewall/nft-tool.js';
 import { PortSecurity } from '../../../../host/firewall/port-security.js';
 import type { NftTool } from '../../../../host/linux/host-modules.js';
 import { createContainerEngines } from '../../../../workloads/registry/container-engines.js';
-import { newHealth } from '../../../support/env.js';
+import { newHealth, testEnv } from '../../../support/env.js';
 import { Lab } from '../../../support/lab/lab.js';
 import { requireNetns, requireRealRoot } from '../../../support/requirements.js';
 
@@ -46,7 +45,7 @@ class Stage {
     await this.#writer?.stop();
     const modules = createHostModules(
       { hostNetnsPath: `/run/netns/${this.#netns}`, engines: createContainerEngines([]) },
-      { log: silentLogger, health: this.health },
+      testEnv({ health: this.health }),
     );
     this.#t.after(() => modules.netns.host.close());
     const adapted = { ...modules, nft: { ...modules.nft, ...faults } };
