@@ -3,6 +3,13 @@
  * Free of libraries, since the runtime starts the plugin for every call.
  * Source: CNI specification 1.1.0.
  */
+import { postEndpoint } from '../core/json-endpoint.js';
+
+export const CniEndpoints = {
+  /** Runs any CNI verb. The verb is in the request, and a CNI error is in the reply. */
+  run: postEndpoint<CniRequest, CniReply>('/cni'),
+};
+
 export const SUPPORTED_VERSIONS = [
   ...['0.1.0', '0.2.0', '0.3.0', '0.3.1', '0.4.0', '1.0.0', '1.1.0'],
 ] as const;

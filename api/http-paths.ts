@@ -8,9 +8,6 @@ export const ApiPath = {
   statusPage: '/status/:page',
   report: '/report',
   metrics: '/metrics',
-  overview: '/overview',
-  /** `NetworkPast`. */
-  history: '/history',
   ready: '/readyz',
   live: '/livez',
 
@@ -41,7 +38,6 @@ export const ApiPath = {
   exposeCidr: '/expose/:ip/:length',
   hide: '/hide',
   exposures: '/exposures',
-  cni: '/cni',
   proxyAddresses: '/proxyaddrs',
 
   addresses: '/ip',

@@ -2,7 +2,14 @@
  * `GET /overview`: the network as one router sees it, short enough to be asked for every few
  * seconds. The status page and `weave top` show it. Hosts are numbered by their place in `hosts`.
  */
+import { getEndpoint } from '../core/json-endpoint.js';
 import type { HostState, Level } from './host-health.js';
+
+/** These endpoints are read-only, and the status listener serves them too. */
+export const OverviewEndpoints = {
+  overview: getEndpoint<Overview>('/overview'),
+  history: getEndpoint<NetworkPast>('/history'),
+};
 
 export interface Overview {
   readonly version: string;

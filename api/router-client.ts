@@ -10,7 +10,6 @@ import { ApiPath, fillPath } from './http-paths.js';
 import type { JoinTokenReply, JoinTokenRequest } from './join-token-request.js';
 import { CHANGE_TIMEOUT_MS } from './limits.js';
 import type { ChangeMembersReply, ChangeMembersRequest } from './members.js';
-import type { Overview } from './overview.js';
 import type {
   PacketFilterReply,
   PacketFilterRequest,
@@ -130,10 +129,6 @@ export class RouterClient {
   /** Integers above 2^53, such as `UID`, are rounded; `reportText` has them exact. */
   async report(): Promise<Report> {
     return parseReply(await this.reportText()) as Report;
-  }
-
-  async overview(): Promise<Overview> {
-    return parseReply(await this.#get(ApiPath.overview)) as Overview;
   }
 
   async reportText(): Promise<string> {

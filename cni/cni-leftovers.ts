@@ -1,30 +1,28 @@
 /** Performs the requests that CNI plugins left on disk while no router was running. */
+
 import { z } from 'zod';
 import type { CniRequest } from '../api/cni.js';
 import { listSpooled, makeSpool, readSpooled, removeSpooled } from '../api/io/cni-spool.js';
+import type { Env } from '../core/env.js';
 import { errorCode, errorText } from '../core/errors.js';
-import type { Health } from '../core/health.js';
-import type { Scheduler } from '../core/io/scheduler.js';
-import type { Logger } from '../core/log.js';
+import { SerialQueue } from '../core/serial-queue.js';
 import { cniRequest } from './request-schema.js';
 
-export interface CniLeftoversModules {
-  readonly log: Logger;
-  readonly health: Health;
-  readonly scheduler: Scheduler;
+export interface CniLeftoversDeps {
+  readonly env: Env;
   /** @returns whether it succeeded, so that the file can be removed. */
   readonly perform: (request: CniRequest) => Promise<boolean>;
 }
 
 export class CniLeftovers {
   readonly #folder: string;
-  readonly #modules: CniLeftoversModules;
+  readonly #deps: CniLeftoversDeps;
   #endChecks: () => void = () => {};
-  #running: Promise<void> = Promise.resolve();
+  readonly #queue = new SerialQueue();
 
-  constructor(folder: string, modules: CniLeftoversModules) {
+  constructor(folder: string, deps: CniLeftoversDeps) {
     this.#folder = folder;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /** To be called before a pod is attached: its end may come while no router runs. */
@@ -33,31 +31,32 @@ export class CniLeftovers {
       makeSpool(this.#folder);
     } catch (error) {
       const fields = { code: errorCode(error), error: errorText(error) };
-      this.#modules.log.warn('pods that end without this router may keep their addresses', fields);
+      this.#deps.env.log.warn('pods that end without this router may keep their addresses', fields);
     }
   }
 
   /** Resolves after the first check. */
   async start(): Promise<void> {
     await this.drain();
-    const { scheduler } = this.#modules;
+    const { scheduler } = this.#deps.env;
     // A plugin may have tried just before the socket was opened.
     this.#endChecks = scheduler.every(5000, 'requests of CNI plugins', () => this.drain());
   }
 
   async stop(): Promise<void> {
     this.#endChecks();
-    await this.#running;
+    // Wait for the requests that are in progress.
+    await this.#queue.run(this.#folder, async () => {});
   }
 
   /** Resolves when every request that was on disk at the time of the call has been tried. */
   drain(): Promise<void> {
-    this.#running = this.#running.then(() => this.#drainNow());
-    return this.#running;
+    return this.#queue.run(this.#folder, () => this.#drainNow());
   }
 
   async #drainNow(): Promise<void> {
-    const { log, health, perform } = this.#modules;
+    const { perform } = this.#deps;
+    const { log, health } = this.#deps.env;
     const key = 'requests of CNI plugins';
     try {
       for (const path of listSpooled(this.#folder)) {

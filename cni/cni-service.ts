@@ -1,14 +1,12 @@
 /** Connects the CNI verbs with the host network and the allocator of this router. */
+
 import { dirname, join } from 'node:path';
 import { attachmentIdent, type CniReply, type CniRequest } from '../api/cni.js';
+import type { Env } from '../core/env.js';
 import { errorCode, errorText } from '../core/errors.js';
-import type { Health } from '../core/health.js';
-import type { Scheduler } from '../core/io/scheduler.js';
+import { bootId } from '../core/io/boot-id.js';
 import { type Cidr, type Family, formatCidr } from '../core/ip.js';
-import type { Logger } from '../core/log.js';
 import type { HostModules } from '../host/linux/host-modules.js';
-import type { ReportControl } from '../router/http/control-interface.js';
-import { bootId } from '../router/options/local-files.js';
 import type { AddressService } from '../workloads/addresses/address-service.js';
 import type { AttachControl } from '../workloads/attach-control.js';
 import type { BookRunner } from '../workloads/registry/book-runner.js';
@@ -28,7 +26,7 @@ export interface CniServiceOptions {
   readonly dbPrefix: string;
 }
 
-export interface CniServiceModules {
+export interface CniServiceDeps {
   readonly hostModules: HostModules;
   readonly connector: Connector;
   /** null: off. */
@@ -37,12 +35,14 @@ export interface CniServiceModules {
   readonly families: () => readonly Family[];
   readonly workloads: Pick<BookRunner, 'expect' | 'wish' | 'lead'>;
   readonly workloadStore: WorkloadStore;
-  readonly log: Logger;
-  readonly health: Health;
-  readonly scheduler: Scheduler;
+  readonly env: Env;
 }
 
-type CniRouter = Pick<AttachControl, 'expose'> & Pick<ReportControl, 'ready'>;
+/** The parts of the router that are created after the CNI service. */
+export interface CniRouter extends Pick<AttachControl, 'expose'> {
+  /** Returns false while the router is starting or being reset. */
+  ready(): boolean;
+}
 
 export class CniService {
   readonly #network: PodNetwork;
@@ -51,16 +51,16 @@ export class CniService {
   readonly #workloadStore: WorkloadStore;
   /** Also new if a container is the host. */
   readonly #boot: string;
-  readonly #log: Logger;
+  readonly #env: Env;
   /** Names of fields. BOUNDED by MAX_TOLD. */
   readonly #told = new Set<string>();
   #control: CniRouter | null = null;
 
   /** @throws {SysError} */
-  constructor(options: CniServiceOptions, modules: CniServiceModules) {
-    const { hostModules, connector, ipam, families, workloads, workloadStore } = modules;
-    const { log, health, scheduler } = modules;
-    this.#log = log;
+  constructor(options: CniServiceOptions, deps: CniServiceDeps) {
+    const { hostModules, connector, ipam, families, workloads, workloadStore } = deps;
+    const { env } = deps;
+    this.#env = env;
     this.#network = new PodNetwork(options, { ...hostModules, connector });
     this.#verbs = new CniVerbs({
       network: this.#network,
@@ -84,9 +84,7 @@ export class CniService {
     this.#workloadStore = workloadStore;
     this.#boot = `${bootId()} ${hostModules.netns.host.inode}`;
     this.#leftovers = new CniLeftovers(folder, {
-      log,
-      health,
-      scheduler,
+      env,
       perform: async (request) =>
         'result' in (await this.#verbs.run(request, new AbortController().signal)),
     });
@@ -110,7 +108,7 @@ export class CniService {
       if (boot !== '') await this.#verbs.forgetLost();
     } catch (error) {
       const fields = { code: errorCode(error), error: errorText(error) };
-      this.#log.warn('addresses of pods from before a boot could not be released', fields);
+      this.#env.log.warn('addresses of pods from before a boot could not be released', fields);
       return;
     }
     this.#workloadStore.keep('boot', () => this.#boot);
@@ -160,7 +158,7 @@ export class CniService {
   #tellIgnored(field: string): void {
     if (this.#told.has(field) || this.#told.size >= MAX_TOLD) return;
     this.#told.add(field);
-    this.#log.warn('a field of the CNI configuration is unknown and has no effect', { field });
+    this.#env.log.warn('a field of the CNI configuration is unknown and has no effect', { field });
   }
 
   async #expose(subnet: Cidr | null, signal: AbortSignal): Promise<void> {

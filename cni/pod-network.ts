@@ -6,9 +6,7 @@ import { formatMac } from '../core/mac.js';
 import type { HostModules, NetnsHandle } from '../host/linux/host-modules.js';
 import { podPortName } from '../host/linux/interface-names.js';
 import type { LinkState } from '../host/linux/link-state.js';
-import type { PodInterface } from '../kubernetes/client/second-network-annotation.js';
 import type { Connector, ConnectPlan } from '../workloads/registry/connect.js';
-import { netnsPaths } from './netns-paths.js';
 import type { ResultInterface } from './result.js';
 
 export type PodPlan = Pick<ConnectPlan, 'pod' | 'routes' | 'mac' | 'mtu' | 'hairpin'> & {
@@ -31,7 +29,12 @@ export interface AttachedPod {
  * An interface on the bridge, whoever has asked for it. Without rules for its port, as where the
  * kernel refuses them, only its name is known.
  */
-export interface ConnectedPod extends PodInterface {
+export interface ConnectedPod {
+  /** The name of the interface inside the pod. */
+  readonly interface: string;
+  readonly mac: string;
+  /** The addresses of the interface, without prefix lengths. */
+  readonly ips: readonly string[];
   /** Name in the CNI configuration. */
   readonly network: string;
   /** By which the container runtime knows the pod. */
@@ -45,7 +48,7 @@ export interface PodNetworkOptions {
   readonly procPath: string;
 }
 
-export type PodNetworkModules = Pick<HostModules, 'ip' | 'netns'> & {
+export type PodNetworkDeps = Pick<HostModules, 'ip' | 'netns'> & {
   readonly connector: Connector;
 };
 
@@ -53,17 +56,17 @@ export type PodNetworkModules = Pick<HostModules, 'ip' | 'netns'> & {
 export class PodNetwork {
   readonly bridge: string;
   readonly #procPath: string;
-  readonly #modules: PodNetworkModules;
+  readonly #deps: PodNetworkDeps;
 
-  constructor({ bridge, procPath }: PodNetworkOptions, modules: PodNetworkModules) {
+  constructor({ bridge, procPath }: PodNetworkOptions, deps: PodNetworkDeps) {
     this.bridge = bridge;
     this.#procPath = procPath;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /** Addresses of the bridge. @throws {CniError} when there is no bridge. */
   bridgeAddresses(): readonly Cidr[] {
-    const { ip, netns } = this.#modules;
+    const { ip, netns } = this.#deps;
     const link = ip.link(netns.host, this.bridge);
     if (link !== null) return link.addresses;
     const text = `the bridge ${this.bridge} does not exist`;
@@ -77,7 +80,7 @@ export class PodNetwork {
   async attach({ ident, netns: path, ifName, ...wishes }: PodPlan): Promise<AttachedPod> {
     const netns = this.#open(path);
     try {
-      const { port, link, routedElsewhere } = await this.#modules.connector.attach({
+      const { port, link, routedElsewhere } = await this.#deps.connector.attach({
         ...wishes,
         netns,
         interfaceName: ifName,
@@ -95,7 +98,7 @@ export class PodNetwork {
   addresses(ident: string, path: string, ifName: string): readonly string[] | null {
     const netns = this.#open(path);
     try {
-      const found = this.#modules.connector.find(netns, ifName, ident);
+      const found = this.#deps.connector.find(netns, ifName, ident);
       if (found === null || found.port.master !== this.bridge) return null;
       if (!found.port.up || !found.link.up) return null;
       return found.link.addresses.map(formatCidr);
@@ -105,7 +108,7 @@ export class PodNetwork {
   }
 
   connectedPods(): readonly ConnectedPod[] {
-    const ports = new Map(this.#modules.connector.podPorts().map((port) => [port.name, port]));
+    const ports = new Map(this.#deps.connector.podPorts().map((port) => [port.name, port]));
     return this.#ports(ATTACHMENT_PREFIX).flatMap(({ alias, name }) => {
       const attachment = attachmentOf(alias);
       if (attachment === null) return [];
@@ -121,7 +124,7 @@ export class PodNetwork {
   interfaceNames(path: string): readonly string[] {
     const netns = this.#open(path);
     try {
-      return this.#modules.ip.links(netns).map(({ name }) => name);
+      return this.#deps.ip.links(netns).map(({ name }) => name);
     } finally {
       netns.close();
     }
@@ -134,25 +137,25 @@ export class PodNetwork {
 
   /** @returns those of the attachments that have no interface. */
   missing(idents: readonly string[]): readonly string[] {
-    const { ip, netns } = this.#modules;
+    const { ip, netns } = this.#deps;
     const present = new Set(ip.links(netns.host).map(({ name }) => name));
     return idents.filter((ident) => !present.has(podPortName(ident)));
   }
 
   /** Removes the interface by its end on the host. Idempotent; gone when it resolves. */
   async remove(ident: string): Promise<void> {
-    const { ip, netns, connector } = this.#modules;
+    const { ip, netns, connector } = this.#deps;
     const port = ip.link(netns.host, podPortName(ident));
     if (port !== null) await connector.detach(port);
   }
 
   #ports(prefix: string): LinkState[] {
-    const { ip, netns } = this.#modules;
+    const { ip, netns } = this.#deps;
     return ip.links(netns.host).filter(({ alias }) => alias.startsWith(prefix));
   }
 
   #open(path: string): NetnsHandle {
-    const { netns } = this.#modules;
+    const { netns } = this.#deps;
     let handle: NetnsHandle;
     try {
       handle = netns.open(netnsPaths(path, this.#procPath).find(existsSync) ?? path);
@@ -165,4 +168,19 @@ export class PodNetwork {
     const text = `CNI_NETNS: "${path}" is the network namespace of the host, not that of a pod`;
     throw new CniError(CniCode.invalidEnvironment, text);
   }
+}
+
+/**
+ * Where the network namespace of a pod is, as the container runtime of the host names it. Seen from
+ * inside a container, the host's files are below the root of its first process, and its process ids
+ * count only in its own /proc.
+ * @param procPath `--proc-path`.
+ * @returns paths for this process; the first that exists counts.
+ */
+export function netnsPaths(path: string, procPath: string): readonly string[] {
+  const process = /^\/proc\/(?=\d)/.exec(path);
+  if (process !== null) return [`${procPath}/${path.slice(process[0].length)}`];
+  // An absolute link such as /var/run -> /run would lead back into our own files.
+  const direct = path.replace(/^\/var\/run\//, '/run/');
+  return [path, `${procPath}/1/root${direct}`, `${procPath}/1/root${path}`];
 }

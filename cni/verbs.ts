@@ -63,7 +63,7 @@ export interface ConnectedPod {
   readonly routes: readonly PlannedRoute[];
 }
 
-export interface VerbsModules {
+export interface VerbsDeps {
   readonly network: VerbsNetwork;
   /** null: the allocator is off. */
   readonly addresses: PodAddresses | null;
@@ -86,7 +86,7 @@ interface Attachment {
 }
 
 export class CniVerbs {
-  readonly #modules: VerbsModules;
+  readonly #deps: VerbsDeps;
   /**
    * Serialises the verbs of one attachment, and those that expose the bridge. BOUNDED by the
    * connections of the API.
@@ -94,14 +94,14 @@ export class CniVerbs {
   readonly #queue = new SerialQueue();
   readonly counters = { adds: 0, deletes: 0, checks: 0, collected: 0, failures: 0 };
 
-  constructor(modules: VerbsModules) {
-    this.#modules = modules;
+  constructor(deps: VerbsDeps) {
+    this.#deps = deps;
   }
 
   /** Never rejects: the reply contains the error. */
   async run(request: CniRequest, signal: AbortSignal): Promise<CniReply> {
     try {
-      const { network, onIgnored } = this.#modules;
+      const { network, onIgnored } = this.#deps;
       const config = parseConfig(request.config, request, network.bridge, onIgnored);
       const { containerId, ifName, command } = request;
       const ident = attachmentIdent(config.name, containerId, ifName);
@@ -177,7 +177,7 @@ export class CniVerbs {
 
   /** @returns the same with their prefixes, and what the allocator calls them. */
   #locate(wanted: readonly WantedAddress[], subnet: Cidr | null) {
-    const { twins } = this.#modules;
+    const { twins } = this.#deps;
     const { defaultSubnet, universe } = this.#builtIn();
     const network = twins.expectIpv4Of(subnet ?? defaultSubnet);
     const range = subnet === null ? universe : network;
@@ -204,7 +204,7 @@ export class CniVerbs {
   }
 
   async #add({ request, config, ident }: Attachment, signal: AbortSignal) {
-    const { network, addresses: allocator, onConnected } = this.#modules;
+    const { network, addresses: allocator, onConnected } = this.#deps;
     if (request.netns === '') {
       throw new CniError(CniCode.invalidEnvironment, 'CNI_NETNS: ADD needs a network namespace');
     }
@@ -249,7 +249,7 @@ export class CniVerbs {
   }
 
   #offer(config: CniConfig, granted: readonly Cidr[]): AttachmentResult {
-    const { twins, families } = this.#modules;
+    const { twins, families } = this.#deps;
     return offerOf(config, granted, twins, families());
   }
 
@@ -258,7 +258,7 @@ export class CniVerbs {
    *   bridge without one gets it.
    */
   async #gateway(address: Cidr, config: CniConfig, signal: AbortSignal): Promise<Ip> {
-    const { network } = this.#modules;
+    const { network } = this.#deps;
     const isForeign = isForeignIpam(config.ipam.type);
     const find = (): Cidr | undefined => {
       const all = network.bridgeAddresses().filter(isOfFamily(address.address));
@@ -266,11 +266,11 @@ export class CniVerbs {
       return own.find((one) => cidrContains(networkOf(address), one.address)) ?? own[0];
     };
     let found = find();
-    if (found === undefined && (!isForeign || this.#modules.addresses !== null)) {
+    if (found === undefined && (!isForeign || this.#deps.addresses !== null)) {
       // The first pods of a host often come together: one of them exposes the bridge for all.
       found = await this.#queue.run(EXPOSE_KEY, async () => {
         const subnet = isForeign ? null : subnetOf(config);
-        if (find() === undefined) await this.#modules.expose(subnet, signal);
+        if (find() === undefined) await this.#deps.expose(subnet, signal);
         return find();
       });
     }
@@ -281,7 +281,7 @@ export class CniVerbs {
 
   /** Succeeds also if there is nothing to delete. */
   async #delete({ request, config, ident }: Attachment): Promise<void> {
-    const { network, addresses } = this.#modules;
+    const { network, addresses } = this.#deps;
     // First the interface: once released, the address may be given to another pod at once.
     if (request.plugin === 'weave-net') await network.remove(ident);
     if (addresses === null || isForeignIpam(config.ipam.type)) return;
@@ -291,7 +291,7 @@ export class CniVerbs {
   }
 
   #check({ request, config, ident }: Attachment): void {
-    const { network, addresses } = this.#modules;
+    const { network, addresses } = this.#deps;
     const isForeign = isForeignIpam(config.ipam.type);
     if (!isForeign && (addresses?.runner.lookup(ident, subnetOf(config)) ?? []).length === 0) {
       throw checkFailed('the address is not allocated on this host');
@@ -332,7 +332,7 @@ export class CniVerbs {
     prefix: string,
     keepsConnected: boolean,
   ): Promise<void> {
-    const { network, addresses } = this.#modules;
+    const { network, addresses } = this.#deps;
     const held = (addresses?.runner.list() ?? []).map(({ ident }) => ident);
     const present = [...network.idents(prefix), ...held.filter((one) => one.startsWith(prefix))];
     const dead = new Set(present.filter((ident) => !living.has(ident)));
@@ -348,14 +348,14 @@ export class CniVerbs {
 
   /** As the allocator knows them; none from another one. */
   addressesOf(ident: string): readonly Ip[] {
-    const { addresses, twins, families } = this.#modules;
+    const { addresses, twins, families } = this.#deps;
     const all = twins.complete(addresses?.runner.lookup(ident, null) ?? []);
     return all.map(({ address }) => address).filter((ip) => families().includes(familyOf(ip)));
   }
 
   /** Attachments that have an address, but no interface on the bridge. */
   lost(): readonly string[] {
-    const { network, addresses } = this.#modules;
+    const { network, addresses } = this.#deps;
     const held = (addresses?.runner.list() ?? []).map(({ ident }) => ident);
     return network.missing(held.filter((ident) => ident.startsWith(ATTACHMENT_PREFIX)));
   }
@@ -366,22 +366,22 @@ export class CniVerbs {
   }
 
   async #forget(ident: string): Promise<void> {
-    await this.#modules.network.remove(ident);
-    await this.#modules.addresses?.runner.release(ident);
+    await this.#deps.network.remove(ident);
+    await this.#deps.addresses?.runner.release(ident);
     this.counters.collected += 1;
   }
 
   #status(): null {
-    if (!this.#modules.ready()) {
+    if (!this.#deps.ready()) {
       throw new CniError(CniCode.notAvailable, 'the router is starting', 'try again in a moment');
     }
     // Throws if there is no bridge, without which no pod can be attached.
-    this.#modules.network.bridgeAddresses();
+    this.#deps.network.bridgeAddresses();
     return null;
   }
 
   #builtIn(): PodAddresses {
-    const { addresses } = this.#modules;
+    const { addresses } = this.#deps;
     if (addresses !== null) return addresses;
     throw new CniError(
       CniCode.invalidConfig,

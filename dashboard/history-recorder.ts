@@ -1,38 +1,40 @@
 /** Looks at the network every ten seconds, so that the status page can show what was. */
+
 import { isDeepStrictEqual } from 'node:util';
 import type { NetworkEvent, NetworkPast } from '../api/overview.js';
 import { eventText } from '../api/overview-texts.js';
 import type { Report } from '../api/report.js';
-import type { Clock } from '../core/clock.js';
-import type { Scheduler } from '../core/io/scheduler.js';
-import type { Logger } from '../core/log.js';
+import type { Env } from '../core/env.js';
 import { formatPeerName } from '../core/peer-name.js';
+import type { StoredState } from '../core/stored-state.js';
 import type { Mesh } from '../mesh/mesh.js';
-import type { StateStore } from '../router/state/state-store.js';
 import { glimpseOf } from './build-overview.js';
 import { Events } from './events.js';
 import { LinkHistory } from './link-history.js';
 import type { RoundTrips } from './round-trips.js';
+import type { DashboardState } from './state.js';
 
 const INTERVAL_MS = 10_000;
 
-export interface HistoryRecorderModules {
-  readonly store: StateStore;
-  readonly scheduler: Scheduler;
-  readonly clock: Clock;
-  readonly log: Logger;
+export interface HistoryRecorderDeps {
+  readonly store: StoredState<DashboardState>;
+  readonly env: Env;
   readonly mesh: Pick<Mesh, 'onPeerGone'>;
   readonly roundTrips: RoundTrips;
+  readonly report: () => Promise<Report>;
+  /** See `Glimpse`. The ID is not part of the report, because every user may read that. */
+  readonly passwordId: () => string;
 }
 
 export class HistoryRecorder {
-  readonly #modules: HistoryRecorderModules;
+  readonly #deps: HistoryRecorderDeps;
   readonly #events: Events;
   readonly #history = new LinkHistory();
 
-  constructor(modules: HistoryRecorderModules) {
-    const { store, clock, mesh } = modules;
-    this.#modules = modules;
+  constructor(deps: HistoryRecorderDeps) {
+    const { store, mesh } = deps;
+    const { clock } = deps.env;
+    this.#deps = deps;
     this.#events = new Events(store.state.record, clock.nowMs());
     mesh.onPeerGone((name) => this.#events.noteDeparture(formatPeerName(name)));
   }
@@ -43,12 +45,12 @@ export class HistoryRecorder {
   }
 
   get history(): NetworkPast {
-    return { hosts: this.#history.hosts, roundTrips: this.#modules.roundTrips.report() };
+    return { hosts: this.#history.hosts, roundTrips: this.#deps.roundTrips.report() };
   }
 
-  /** @param passwordId see `Glimpse`; it stays out of the report, which every user may read. */
-  start(report: () => Promise<Report>, passwordId: () => string): void {
-    const { scheduler, store, clock, log, roundTrips } = this.#modules;
+  start(): void {
+    const { store, roundTrips, report, passwordId } = this.#deps;
+    const { scheduler, clock, log } = this.#deps.env;
     scheduler.every(INTERVAL_MS, 'the network', async () => {
       const glimpse = glimpseOf(await report(), passwordId());
       this.#history.look(glimpse, clock.nowMs());

@@ -1,9 +1,12 @@
 /** The status page and the data that it shows. Everything is loaded when it is first asked for. */
 import { ApiPath } from '../api/http-paths.js';
+import { OverviewEndpoints } from '../api/overview.js';
+import type { Report } from '../api/report.js';
+import type { AttachmentView } from '../api/workloads.js';
 import { send } from '../core/io/http-routes.js';
-import { type Route, sendJson } from '../core/io/route-helpers.js';
+import { getRoute, ON_STATUS_LISTENER, type Route } from '../core/io/route-helpers.js';
 import { singleFlight } from '../core/io/single-flight.js';
-import type { Control } from '../router/http/control-interface.js';
+import type { HistoryRecorder } from './history-recorder.js';
 import type { PageFile } from './static-files.js';
 
 /** Nothing but the page's own files, and nobody may put it into a frame. */
@@ -25,10 +28,25 @@ const FILES: readonly (readonly [path: string, file: PageFile, type: string])[] 
   [ApiPath.pageStyle, 'style.css', 'text/css; charset=utf-8'],
 ];
 
-export function pageRoutes(): Route[] {
+/** The sources from which the overview is built. */
+export interface OverviewSources {
+  readonly report: () => Promise<Report>;
+  /** Returns the result of the readiness probe. If it fails, `text` is the reason. */
+  readonly readiness: () => Promise<{ readonly ok: boolean; readonly text: string }>;
+  readonly attachments: () => Promise<readonly AttachmentView[]>;
+}
+
+export type RecordedHistory = Pick<HistoryRecorder, 'events' | 'history'>;
+
+export function dashboardRoutes(sources: OverviewSources, recorder: RecordedHistory): Route[] {
+  return [...overviewRoutes(sources, recorder), ...pageRoutes()];
+}
+
+function pageRoutes(): Route[] {
   return FILES.map(([path, file, type]) => ({
     method: 'GET',
     path,
+    listeners: ['status'],
     handle: async (_request, reply) => {
       const { readPageFile } = await import('./static-files.js');
       const text = await readPageFile(file);
@@ -42,27 +60,19 @@ export function pageRoutes(): Route[] {
 }
 
 /** For the page, `weave top` and `weave events`. */
-export function overviewRoutes(control: Control): Route[] {
+function overviewRoutes(sources: OverviewSources, recorder: RecordedHistory): Route[] {
   const overview = singleFlight(async () => {
     const { buildOverview } = await import('./build-overview.js');
     const [report, attachments, { ok, text }] = await Promise.all([
-      control.reporter.report(),
-      control.attachments.list(),
-      control.reporter.health.ready(),
+      sources.report(),
+      sources.attachments(),
+      sources.readiness(),
     ]);
-    return buildOverview(report, attachments, ok ? null : text, control.recorder.events);
+    return buildOverview(report, attachments, ok ? null : text, recorder.events);
   });
-  const history = singleFlight(async () => control.recorder.history);
+  const history = singleFlight(async () => recorder.history);
   return [
-    {
-      method: 'GET',
-      path: ApiPath.overview,
-      handle: async (_request, reply) => sendJson(reply, await overview()),
-    },
-    {
-      method: 'GET',
-      path: ApiPath.history,
-      handle: async (_request, reply) => sendJson(reply, await history()),
-    },
+    getRoute(OverviewEndpoints.overview, () => overview(), ON_STATUS_LISTENER),
+    getRoute(OverviewEndpoints.history, () => history(), ON_STATUS_LISTENER),
   ];
 }

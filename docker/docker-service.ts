@@ -91,9 +91,9 @@ export class DockerService implements WorkloadListener {
     this.#deps = deps;
     const { config, bridge, engineSockets } = options;
     const { host, hostModules, connector, workloads, workloadStore, ipam, names } = deps;
-    const { clock, health, log } = deps.env;
+    const { env } = deps;
     const onChange = (): void => workloadStore.touch();
-    this.#leases = new Leases(heldLeases(workloadStore.loaded.leases, ipam), clock, onChange);
+    this.#leases = new Leases(heldLeases(workloadStore.loaded.leases, ipam), env.clock, onChange);
     workloadStore.keep('leases', () => this.#leases.list().map(storedLease));
     const engines = new DockerEngines(engineSockets);
     this.#engines = engines;
@@ -105,13 +105,13 @@ export class DockerService implements WorkloadListener {
       isPresent: (address) => this.#isPresent(address),
       after: (ms) => AbortSignal.timeout(ms),
       onReleased: (lease) => this.#removeNames(lease),
-      log,
+      env,
     });
     const defaultSubnet = config.meshSocket === null ? null : (ipam?.defaultSubnet ?? null);
     this.#networks = new EngineNetworks(
       { managed: config.managed, defaultSubnet: defaultSubnet && formatCidr(defaultSubnet) },
       workloadStore.loaded.networks,
-      { engines, onChange, clock, health, log },
+      { engines, onChange, env },
     );
     workloadStore.keep('networks', () => this.#networks.list());
     this.#joined = new JoinedContainers({
@@ -126,11 +126,11 @@ export class DockerService implements WorkloadListener {
     this.#former = new OriginalContainers(config.proxy?.isDefault ?? true, {
       engines,
       workloads,
-      health,
+      env,
     });
     this.#reconnections = new Reconnections(workloadStore.loaded.reconnections, {
       engines,
-      health,
+      env,
       save: async () => {
         workloadStore.touch();
         await workloadStore.saved();
@@ -144,7 +144,7 @@ export class DockerService implements WorkloadListener {
       editFile: (path, edit) => editFile(path, edit),
       networks: this.#networks,
       twins: hostModules.twins,
-      log,
+      env,
     });
   }
 
@@ -299,7 +299,7 @@ export class DockerService implements WorkloadListener {
       workloads,
       names,
       naming,
-      log: env.log,
+      env,
       defaultSubnet,
       driver: LOCAL_DRIVER,
     });

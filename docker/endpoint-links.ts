@@ -15,21 +15,21 @@ const ID_CHARS = 8;
 const [PORT_PREFIX, ORIGINAL_PORT_PREFIX] = ENDPOINT_PORT_PREFIXES;
 const ORIGINAL_ID_CHARS = 9;
 
-type EndpointLinksModules = Pick<HostModules, 'ip' | 'netns' | 'sysctl'> & {
+type EndpointLinksDeps = Pick<HostModules, 'ip' | 'netns' | 'sysctl'> & {
   readonly connector: Connector;
 };
 
 export class KernelEndpointLinks implements EndpointLinks {
   readonly #bridge: string;
-  readonly #modules: EndpointLinksModules;
+  readonly #deps: EndpointLinksDeps;
 
-  constructor(bridge: string, modules: EndpointLinksModules) {
+  constructor(bridge: string, deps: EndpointLinksDeps) {
     this.#bridge = bridge;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   async create(endpoint: string, mac: string | null, mtu: number | null): Promise<string> {
-    const { ip, netns, connector } = this.#modules;
+    const { ip, netns, connector } = this.#deps;
     // More would not pass the bridge.
     const isLess = mtu !== null && mtu < (ip.link(netns.host, this.#bridge)?.mtu ?? 0);
     const { link } = await connector.attach({
@@ -53,7 +53,7 @@ export class KernelEndpointLinks implements EndpointLinks {
   }
 
   async remove(endpoint: string): Promise<void> {
-    const { ip, netns, connector } = this.#modules;
+    const { ip, netns, connector } = this.#deps;
     const original = ORIGINAL_PORT_PREFIX + endpoint.slice(0, ORIGINAL_ID_CHARS);
     for (const name of [portName(endpoint), original]) {
       const port = ip.link(netns.host, name);
@@ -62,7 +62,7 @@ export class KernelEndpointLinks implements EndpointLinks {
   }
 
   exists(endpoint: string): boolean {
-    const { ip, netns } = this.#modules;
+    const { ip, netns } = this.#deps;
     return ip.link(netns.host, portName(endpoint)) !== null;
   }
 
@@ -71,7 +71,7 @@ export class KernelEndpointLinks implements EndpointLinks {
     { portName, netnsPath, interfaceName, cidrs }: Attachment,
     alias: string,
   ): Promise<void> {
-    const { ip, netns, sysctl } = this.#modules;
+    const { ip, netns, sysctl } = this.#deps;
     ip.change(netns.host, [{ setLink: portName, alias }]);
     const inside = netns.open(netnsPath);
     try {

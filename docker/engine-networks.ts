@@ -2,10 +2,8 @@
  * The networks that container engines have of this plugin. One of them, `weave`, exists on every
  * engine: it is made when an engine comes, and again after `docker system prune`.
  */
-import type { Clock } from '../core/clock.js';
+import type { Env } from '../core/env.js';
 import { errorCode, errorText } from '../core/errors.js';
-import type { Health } from '../core/health.js';
-import type { Logger } from '../core/log.js';
 import type { DockerEngines, DockerNetwork } from './docker-engines.js';
 import {
   MULTICAST_OPTION,
@@ -28,18 +26,16 @@ export interface EngineNetworksOptions {
   readonly defaultSubnet: string | null;
 }
 
-export interface EngineNetworksModules {
+export interface EngineNetworksDeps {
   readonly engines: DockerEngines;
   /** `list()` has changed. */
   readonly onChange: () => void;
-  readonly clock: Clock;
-  readonly health: Health;
-  readonly log: Logger;
+  readonly env: Env;
 }
 
 export class EngineNetworks implements NetworkOptions {
   readonly #options: EngineNetworksOptions;
-  readonly #modules: EngineNetworksModules;
+  readonly #deps: EngineNetworksDeps;
   /** By id. BOUNDED by the engines' networks. */
   readonly #networks: Map<string, NetworkSettings>;
   /** When an engine last removed one. */
@@ -48,11 +44,11 @@ export class EngineNetworks implements NetworkOptions {
   constructor(
     options: EngineNetworksOptions,
     stored: readonly (readonly [string, NetworkSettings])[],
-    modules: EngineNetworksModules,
+    deps: EngineNetworksDeps,
   ) {
     this.#options = options;
     this.#networks = new Map(stored);
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   list(): [string, NetworkSettings][] {
@@ -71,17 +67,17 @@ export class EngineNetworks implements NetworkOptions {
 
   set(id: string, settings: NetworkSettings): void {
     this.#networks.set(id, settings);
-    this.#modules.onChange();
+    this.#deps.onChange();
   }
 
   delete(id: string): void {
-    this.#removedAtMs = this.#modules.clock.nowMs();
-    if (this.#networks.delete(id)) this.#modules.onChange();
+    this.#removedAtMs = this.#deps.env.clock.nowMs();
+    if (this.#networks.delete(id)) this.#deps.onChange();
   }
 
   /** @returns whether an engine has removed a network since the last call. */
   hasLost(): boolean {
-    const { clock } = this.#modules;
+    const { clock } = this.#deps.env;
     if (this.#removedAtMs === null || clock.nowMs() - this.#removedAtMs < REMOVAL_MS) return false;
     this.#removedAtMs = null;
     return true;
@@ -100,11 +96,12 @@ export class EngineNetworks implements NetworkOptions {
         faults.push(`the Docker network "weave" is not available: ${errorText(error)}`);
       }
     }
-    this.#modules.health.set('Docker network "weave"', faults);
+    this.#deps.env.health.set('Docker network "weave"', faults);
   }
 
   async #createDefault(socket: string): Promise<void> {
-    const { engines, log } = this.#modules;
+    const { engines } = this.#deps;
+    const { log } = this.#deps.env;
     const { defaultSubnet: subnet } = this.#options;
     if (subnet === null) return;
     const present = await engines.network(socket, DEFAULT_NETWORK);
@@ -126,7 +123,8 @@ export class EngineNetworks implements NetworkOptions {
 
   /** For `weave reset`. */
   async removeAll(sockets: readonly string[]): Promise<void> {
-    const { engines, log } = this.#modules;
+    const { engines } = this.#deps;
+    const { log } = this.#deps.env;
     for (const socket of sockets) {
       for (const { Id, Name } of await this.#on(socket)) {
         try {
@@ -143,6 +141,6 @@ export class EngineNetworks implements NetworkOptions {
   }
 
   async #on(socket: string): Promise<readonly DockerNetwork[]> {
-    return await this.#modules.engines.networks(socket, [LOCAL_DRIVER, GLOBAL_DRIVER]);
+    return await this.#deps.engines.networks(socket, [LOCAL_DRIVER, GLOBAL_DRIVER]);
   }
 }

@@ -3,11 +3,21 @@
  * is imported on demand, so a host without a container engine doesn't spend memory on it.
  */
 import type { Feature } from '../api/feature.js';
-import type { DockerService, DockerServiceDeps, DockerServiceOptions } from './docker-service.js';
+import type { ContainerNaming } from '../workloads/names/options.js';
+import type { DockerService, DockerServiceDeps } from './docker-service.js';
 import type { DockerConfig } from './options.js';
 import type { PluginSocket } from './plugin-server.js';
 import { dockerReport } from './report.js';
 import { dockerRoutes } from './routes.js';
+
+/** The part of the router's configuration that Docker support reads. */
+export interface DockerFeatureConfig {
+  readonly docker: DockerConfig;
+  readonly bridge: string;
+  readonly engineSockets: readonly string[];
+  /** The configuration of the name service, or null if it is disabled. */
+  readonly dns: { readonly naming: ContainerNaming } | null;
+}
 
 /** `start` is a second phase, because an engine calls the plugin as soon as its socket exists. */
 export interface Docker extends Feature, Pick<DockerService, 'start' | 'discard' | 'renumber'> {}
@@ -20,10 +30,10 @@ export interface ManagedPluginSocket extends Feature {
  * Opens the plugin's socket ahead of everything else, because an engine that runs the router as a
  * managed plugin waits only a few seconds for it. Returns null if the router is not a managed plugin.
  */
-export async function openManagedPluginSocket({
-  managed,
-  globalSocket,
-}: DockerConfig): Promise<ManagedPluginSocket | null> {
+export async function openManagedPluginSocket(
+  config: DockerFeatureConfig,
+): Promise<ManagedPluginSocket | null> {
+  const { managed, globalSocket } = config.docker;
   if (managed === null || globalSocket === null) return null;
   const { PluginSocket } = await import('./plugin-server.js');
   const socket = await PluginSocket.listen(globalSocket);
@@ -31,20 +41,19 @@ export async function openManagedPluginSocket({
 }
 
 /** Imports the implementation early, so that doing so doesn't lengthen the pause of an upgrade. */
-export async function preloadDocker({
-  engineSockets,
-}: Pick<DockerServiceOptions, 'engineSockets'>): Promise<void> {
+export async function preloadDocker({ engineSockets }: DockerFeatureConfig): Promise<void> {
   if (engineSockets.length > 0) await import('./docker-service.js');
 }
 
 /** Creates the feature. Returns null if no container engine is configured. */
 export async function createDocker(
-  options: DockerServiceOptions,
+  { docker: config, bridge, engineSockets, dns }: DockerFeatureConfig,
   deps: DockerServiceDeps,
 ): Promise<Docker | null> {
-  if (options.engineSockets.length === 0 && options.config.managed === null) return null;
+  if (engineSockets.length === 0 && config.managed === null) return null;
   const { DockerService } = await import('./docker-service.js');
-  const service = new DockerService(options, deps);
+  const naming = dns?.naming ?? null;
+  const service = new DockerService({ config, bridge, engineSockets, naming }, deps);
   return {
     routes: dockerRoutes(service),
     report: () => ({ ...dockerReport(service.status()), counters: service.counters }),

@@ -7,9 +7,9 @@
  *
  * Source: docs/reference/docker.md 1 "Routes"; libnetwork, docs/ipam.md.
  */
+import type { Env } from '../core/env.js';
 import { errorCode, RequestError } from '../core/errors.js';
 import { type Cidr, cidrContains, formatCidr, type Ip, isIpv6, parseIp } from '../core/ip.js';
-import type { Logger } from '../core/log.js';
 import { SerialQueue } from '../core/serial-queue.js';
 import { ANONYMOUS_IDENT, EXPOSE_IDENT } from '../ipam/interfaces.js';
 import type { IpamRunner } from '../ipam/io/runner.js';
@@ -24,7 +24,7 @@ export interface EngineAddresses {
 
 const HOLDER = { ident: ANONYMOUS_IDENT, watched: false };
 
-export interface IpamDriverModules {
+export interface IpamDriverDeps {
   /** null: the allocator is off. */
   readonly addresses: EngineAddresses | null;
   readonly leases: Leases;
@@ -39,7 +39,7 @@ export interface IpamDriverModules {
   readonly after: (ms: number) => AbortSignal;
   /** A container does not have this address any more. */
   readonly onReleased: (lease: Lease) => void;
-  readonly log: Logger;
+  readonly env: Env;
 }
 
 export interface PoolRequest {
@@ -63,12 +63,12 @@ const SEARCH_TIMEOUT_MS = 2_000;
 const MAX_ASKED = 64;
 
 export class IpamDriver {
-  readonly #modules: IpamDriverModules;
+  readonly #deps: IpamDriverDeps;
   /** Serialises requests for the same address. BOUNDED by the connections of the plugin. */
   readonly #queue = new SerialQueue();
 
-  constructor(modules: IpamDriverModules) {
-    this.#modules = modules;
+  constructor(deps: IpamDriverDeps) {
+    this.#deps = deps;
   }
 
   requestPool({ Pool, SubPool, V6 }: PoolRequest) {
@@ -87,7 +87,7 @@ export class IpamDriver {
   /** @returns `a.b.c.d/n`. @throws {RequestError} */
   async requestAddress({ PoolID, Address, Options }: AddressRequest): Promise<string> {
     const pool = parsePoolId(PoolID, this.#addresses.defaultSubnet);
-    const signal = this.#modules.after(REQUEST_TIMEOUT_MS);
+    const signal = this.#deps.after(REQUEST_TIMEOUT_MS);
     if (Address === '') return formatCidr(await this.#useAny(pool, signal));
     const cidr = { address: parseIp(Address), prefixLength: pool.subnet.prefixLength };
     if (!cidrContains(pool.subnet, cidr.address)) {
@@ -111,7 +111,7 @@ export class IpamDriver {
   }
 
   async release(address: Ip): Promise<void> {
-    const { leases, onReleased } = this.#modules;
+    const { leases, onReleased } = this.#deps;
     const lease = leases.at(address);
     if (lease === null) {
       // Weave Net 2 allocated it, or what was stored of the leases is lost.
@@ -126,13 +126,13 @@ export class IpamDriver {
 
   /** The container is gone for good, or another one needs the address. */
   async drop(address: Ip): Promise<void> {
-    this.#modules.leases.drop(address);
+    this.#deps.leases.drop(address);
     await this.#free(address);
   }
 
   /** Its engine has removed a container: nothing is reserved for it any more. */
   async forget(container: string): Promise<void> {
-    const reserved = this.#modules.leases
+    const reserved = this.#deps.leases
       .list()
       .filter((lease) => lease.isReleased && lease.container?.id === container);
     // At once: while the first is being stored, an engine may give the next to another container.
@@ -140,7 +140,7 @@ export class IpamDriver {
   }
 
   async #free(address: Ip): Promise<void> {
-    const runner = this.#modules.addresses?.runner;
+    const runner = this.#deps.addresses?.runner;
     const holder = runner?.holderOf(address) ?? null;
     if (holder !== null) await runner?.free(holder, address);
   }
@@ -150,7 +150,7 @@ export class IpamDriver {
    * @throws {RequestError} if it is in use.
    */
   async useForeign(cidr: Cidr): Promise<void> {
-    const { addresses, leases, after } = this.#modules;
+    const { addresses, leases, after } = this.#deps;
     const text = cidr.address;
     await this.#queue.run(text, async () => {
       if (addresses !== null) {
@@ -163,7 +163,7 @@ export class IpamDriver {
   }
 
   get #addresses(): EngineAddresses {
-    const { addresses } = this.#modules;
+    const { addresses } = this.#deps;
     if (addresses !== null) return addresses;
     throw new RequestError(
       'ipam-off',
@@ -172,7 +172,7 @@ export class IpamDriver {
   }
 
   async #useExact(cidr: Cidr, isGateway: boolean, signal: AbortSignal): Promise<void> {
-    const { leases, isPresent } = this.#modules;
+    const { leases, isPresent } = this.#deps;
     const { address } = cidr;
     const holder = this.#addresses.runner.holderOf(address);
     if (isGateway && holder === EXPOSE_IDENT) return;
@@ -198,7 +198,7 @@ export class IpamDriver {
   }
 
   async #useAny(pool: AddressPool, signal: AbortSignal): Promise<Cidr> {
-    const { leases } = this.#modules;
+    const { leases } = this.#deps;
     const previous = await this.#findPrevious(pool.range);
     const { address } = previous?.cidr ?? (await this.#allocate(pool.range, signal));
     const cidr = { address, prefixLength: pool.subnet.prefixLength };
@@ -211,7 +211,7 @@ export class IpamDriver {
    * several start at once, they may get each other's addresses.
    */
   async #findPrevious(range: Cidr): Promise<Lease | null> {
-    const { leases, findStarting } = this.#modules;
+    const { leases, findStarting } = this.#deps;
     const stopped = leases.released(range).slice(-MAX_ASKED);
     const ids = stopped.flatMap(({ container }) => container?.id ?? []);
     if (ids.length === 0) return null;
@@ -223,7 +223,8 @@ export class IpamDriver {
   }
 
   async #allocate(range: Cidr, signal: AbortSignal): Promise<Cidr> {
-    const { leases, after, log } = this.#modules;
+    const { leases, after } = this.#deps;
+    const { log } = this.#deps.env;
     const allocate = async (signal: AbortSignal): Promise<Cidr> => {
       const request = { ...HOLDER, subnet: range };
       return (await this.#addresses.runner.allocate(request, { signal })).cidr;

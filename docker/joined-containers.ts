@@ -15,7 +15,7 @@ import type { DockerEngines } from './docker-engines.js';
 import { type KernelEndpointLinks, portName } from './endpoint-links.js';
 import type { Lease, LeasedContainer, Leases } from './leases.js';
 
-export interface JoinedContainersModules {
+export interface JoinedContainersDeps {
   readonly engines: Pick<DockerEngines, 'present' | 'network' | 'aliases'>;
   readonly leases: Leases;
   readonly links: Pick<KernelEndpointLinks, 'complete'>;
@@ -29,14 +29,14 @@ export interface JoinedContainersModules {
 }
 
 export class JoinedContainers {
-  readonly #modules: JoinedContainersModules;
+  readonly #deps: JoinedContainersDeps;
   /** Endpoints whose container is known and set up. BOUNDED by the endpoints. */
   #settled = new Set<string>();
   /** In the order of the events, as each call asks an engine for the present name. */
   readonly #queue = new SerialQueue();
 
-  constructor(modules: JoinedContainersModules) {
-    this.#modules = modules;
+  constructor(deps: JoinedContainersDeps) {
+    this.#deps = deps;
   }
 
   /**
@@ -45,7 +45,7 @@ export class JoinedContainers {
    */
   async settleAll(renamed: string | null = null): Promise<void> {
     await this.#queue.run('', async () => {
-      const { engines, host } = this.#modules;
+      const { engines, host } = this.#deps;
       const fresh = this.#fresh(renamed);
       const networks = new Set(fresh.flatMap(({ endpoint }) => endpoint?.network ?? []));
       for (const socket of networks.size > 0 ? await engines.present() : []) {
@@ -65,7 +65,7 @@ export class JoinedContainers {
 
   /** @returns those whose container has joined and is not set up. */
   #fresh(renamed: string | null): Lease[] {
-    const used = this.#modules.leases.list().filter(({ endpoint }) => endpoint !== null);
+    const used = this.#deps.leases.list().filter(({ endpoint }) => endpoint !== null);
     const before = this.#settled;
     this.#settled = new Set(
       used.flatMap(({ container, endpoint }) => {
@@ -83,7 +83,7 @@ export class JoinedContainers {
     container: LeasedContainer,
     attachments: readonly Attachment[],
   ): Promise<void> {
-    const { engines, leases, links, names } = this.#modules;
+    const { engines, leases, links, names } = this.#deps;
     const { cidr, endpoint, container: before } = lease;
     if (endpoint === null) return;
     const port = portName(endpoint.id);
@@ -108,12 +108,12 @@ export class JoinedContainers {
 
   /** One that came before its host had IPv6 lacks those addresses. */
   #presentOn({ cidrs }: Attachment, given: readonly string[]): readonly string[] {
-    return this.#modules.twins.completeTexts(given).filter((cidr) => cidrs.includes(cidr));
+    return this.#deps.twins.completeTexts(given).filter((cidr) => cidrs.includes(cidr));
   }
 
   /** At each start of a container its port is another one. That of `weave attach` counts as well. */
   #tellPort(id: string, port: string, attachments: readonly Attachment[]): void {
-    const { workloads } = this.#modules;
+    const { workloads } = this.#deps;
     const holders = workloads.book.ports();
     const hasPort = attachments.some(({ portName }) => holders.get(portName) === id);
     if (!hasPort || !workloads.book.isAttached(id)) workloads.expect(id, port);
@@ -121,7 +121,7 @@ export class JoinedContainers {
 
   /** A container that `weave attach` attached has another name. */
   async rename(id: string, formerName: string): Promise<void> {
-    const { names, workloads, host } = this.#modules;
+    const { names, workloads, host } = this.#deps;
     await this.#queue.run('', async () => {
       const wish = workloads.book.wishOf(id);
       if (wish === null || workloads.containerState(id) !== 'running') return;

@@ -7,17 +7,17 @@
  *
  * Source: docs/reference/docker.md 1 "Routes"; libnetwork, docs/remote.md.
  */
+import type { Env } from '../core/env.js';
 import { errorText, RequestError } from '../core/errors.js';
 import { type Cidr, formatCidr, parseCidr } from '../core/ip.js';
 import type { Ipv6Twins } from '../core/ipv6-twins.js';
 import { IPV6_MIN_MTU } from '../core/limits.js';
-import type { Logger } from '../core/log.js';
 import { MIN_BRIDGE_MTU } from '../host/bridge/bridge-plan.js';
 import { HOSTS_OPTION, parseHostsOption, withoutOthers } from './container-etc-hosts.js';
 import type { IpamDriver } from './ipam-driver.js';
 import type { Endpoint, Leases } from './leases.js';
 
-export interface NetworkDriverModules {
+export interface NetworkDriverDeps {
   readonly leases: Leases;
   readonly ipam: Pick<IpamDriver, 'useForeign' | 'release'>;
   readonly links: EndpointLinks;
@@ -25,7 +25,7 @@ export interface NetworkDriverModules {
   readonly twins: Ipv6Twins;
   /** Changes a file of this host in place. @throws {Error} of the file system */
   readonly editFile: (path: string, edit: (text: string) => string) => void;
-  readonly log: Logger;
+  readonly env: Env;
 }
 
 /** Veth pairs between the bridge and containers. */
@@ -85,10 +85,10 @@ const TRUE = /^(|1|t|true)$/i;
 const FALSE = /^(0|f|false)$/i;
 
 export class NetworkDriver {
-  readonly #modules: NetworkDriverModules;
+  readonly #deps: NetworkDriverDeps;
 
-  constructor(modules: NetworkDriverModules) {
-    this.#modules = modules;
+  constructor(deps: NetworkDriverDeps) {
+    this.#deps = deps;
   }
 
   /** @throws {RequestError} `option-invalid` */
@@ -97,13 +97,13 @@ export class NetworkDriver {
     const settings = parseNetworkOptions(given);
     for (const option of Object.keys(given)) {
       if (option === MULTICAST_OPTION || option === MTU_OPTION) continue;
-      this.#modules.log.warn('unknown option of a Docker network has no effect', { option });
+      this.#deps.env.log.warn('unknown option of a Docker network has no effect', { option });
     }
-    this.#modules.networks.set(NetworkID, settings);
+    this.#deps.networks.set(NetworkID, settings);
   }
 
   deleteNetwork(id: string): void {
-    this.#modules.networks.delete(id);
+    this.#deps.networks.delete(id);
   }
 
   /**
@@ -116,7 +116,7 @@ export class NetworkDriver {
     wanted: InterfaceRequest | null,
     options: Readonly<Record<string, unknown>> = {},
   ): Promise<{ readonly MacAddress?: string; readonly AddressIPv6?: string }> {
-    const { leases, ipam, links, networks, twins } = this.#modules;
+    const { leases, ipam, links, networks, twins } = this.#deps;
     if (wanted === null) {
       const text = 'Interface is missing: the network needs an IPAM driver, such as weavemesh';
       throw new RequestError('interface-missing', text);
@@ -150,7 +150,7 @@ export class NetworkDriver {
 
   /** Idempotent. */
   async deleteEndpoint(id: string): Promise<void> {
-    const { leases, ipam, links } = this.#modules;
+    const { leases, ipam, links } = this.#deps;
     await links.remove(id);
     const lease = leases.ofEndpoint(id);
     if (lease === null) return;
@@ -159,7 +159,7 @@ export class NetworkDriver {
   }
 
   join({ NetworkID, EndpointID }: EndpointRequest, sandbox: string) {
-    const { leases, links, networks } = this.#modules;
+    const { leases, links, networks } = this.#deps;
     const others = leases.list().flatMap(({ endpoint }) => endpoint ?? []);
     // A container has only one such route: the engine would fail to add a second one.
     const isTaken = others.some((one) => one.sandbox === sandbox && one.hasMulticastRoute);
@@ -187,7 +187,8 @@ export class NetworkDriver {
   #takeOwnName(option: unknown): void {
     const own = parseHostsOption(option);
     if (own === null) return;
-    const { leases, editFile, twins, log } = this.#modules;
+    const { leases, editFile, twins } = this.#deps;
+    const { log } = this.#deps.env;
     const leased = twins.complete(leases.list().map(({ cidr }) => cidr));
     const ours = new Set<string>(leased.map(({ address }) => address));
     try {
@@ -201,7 +202,7 @@ export class NetworkDriver {
   }
 
   #updateEndpoint(id: string, change: Partial<Endpoint>): void {
-    const { leases } = this.#modules;
+    const { leases } = this.#deps;
     const lease = leases.ofEndpoint(id);
     if (lease?.endpoint == null) return;
     leases.update(lease.cidr.address, { endpoint: { ...lease.endpoint, ...change } });

@@ -17,7 +17,7 @@ export interface PluginServerOptions {
   readonly scope: 'local' | 'global';
 }
 
-export interface PluginServerModules {
+export interface PluginServerDeps {
   readonly network: NetworkDriver;
   /** null: the engine allocates addresses itself. */
   readonly ipam: IpamDriver | null;
@@ -159,7 +159,7 @@ function parseBody(text: string): unknown {
 /** Answers the requests of an engine. */
 export function answerEngine(
   { scope }: PluginServerOptions,
-  { network, ipam, counters, log }: PluginServerModules,
+  { network, ipam, counters, log }: PluginServerDeps,
 ): RequestListener {
   const implemented = ipam === null ? ['NetworkDriver'] : ['NetworkDriver', 'IpamDriver'];
   const handlers: Record<string, Handler> = {

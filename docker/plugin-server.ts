@@ -5,7 +5,7 @@ import { type Listening, listen } from '../core/io/listen.js';
 import {
   answerEngine,
   type PluginCounters,
-  type PluginServerModules,
+  type PluginServerDeps,
   type PluginServerOptions,
 } from './plugin-app.js';
 
@@ -32,9 +32,9 @@ export class PluginSocket {
     return socket;
   }
 
-  serve(options: PluginServerOptions, modules: PluginServerModules): void {
-    this.#counters = modules.counters;
-    this.#handle = answerEngine(options, modules);
+  serve(options: PluginServerOptions, deps: PluginServerDeps): void {
+    this.#counters = deps.counters;
+    this.#handle = answerEngine(options, deps);
     this.#requests.emit('ready');
   }
 

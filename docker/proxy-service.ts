@@ -3,11 +3,12 @@
  * WEAVE_CIDR asks for. The engine itself sets them up at every start, so neither proxy nor program
  * in the container has to wait.
  */
+
 import { chmodSync, chownSync, existsSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
+import type { Env } from '../core/env.js';
 import { errorText } from '../core/errors.js';
 import { type Cidr, formatCidr } from '../core/ip.js';
-import type { Logger } from '../core/log.js';
 import type { NameService } from '../workloads/names/name-service.js';
 import type { ContainerNaming } from '../workloads/names/options.js';
 import type { BookRunner } from '../workloads/registry/book-runner.js';
@@ -25,7 +26,7 @@ import {
   planCreate,
 } from './proxy-rules.js';
 
-export interface ProxyServiceModules {
+export interface ProxyServiceDeps {
   readonly engines: DockerEngines;
   readonly workloads: BookRunner;
   readonly defaultSubnet: Cidr;
@@ -34,25 +35,25 @@ export interface ProxyServiceModules {
   readonly naming: ContainerNaming | null;
   /** Driver of networks made for WEAVE_CIDR. */
   readonly driver: string;
-  readonly log: Logger;
+  readonly env: Env;
 }
 
 export class ProxyService {
   readonly #config: ProxyConfig;
   readonly #engineSocket: string;
-  readonly #modules: ProxyServiceModules;
+  readonly #deps: ProxyServiceDeps;
   readonly #proxy: ApiProxy;
 
-  constructor(config: ProxyConfig, engineSocket: string, modules: ProxyServiceModules) {
+  constructor(config: ProxyConfig, engineSocket: string, deps: ProxyServiceDeps) {
     this.#config = config;
     this.#engineSocket = engineSocket;
-    this.#modules = modules;
+    this.#deps = deps;
     const beforeCreate = async (body: Json, name: string) => {
       const plan = planCreate(body, name, this.#rules());
       if (plan === null) return { body, afterCreate: async () => {} };
       return { body: plan.body, afterCreate: (id: string) => this.#connect(id, plan) };
     };
-    this.#proxy = new ApiProxy(engineSocket, beforeCreate, modules.log);
+    this.#proxy = new ApiProxy(engineSocket, beforeCreate, deps.env.log);
   }
 
   /** As clients write it. */
@@ -64,7 +65,7 @@ export class ProxyService {
   async start(): Promise<void> {
     await this.#proxy.listen(this.#config.socketPath);
     this.openToUsersOfEngine();
-    this.#modules.log.info('serving the Docker API proxy', { address: this.address });
+    this.#deps.env.log.info('serving the Docker API proxy', { address: this.address });
   }
 
   async stop(): Promise<void> {
@@ -86,12 +87,12 @@ export class ProxyService {
       if (path === DEFAULT_PROXY_SOCKET) chmodSync(dirname(path), 0o711);
     } catch (error) {
       const fields = { socket: path, error: errorText(error) };
-      this.#modules.log.warn('only root can use the Docker API proxy', fields);
+      this.#deps.env.log.warn('only root can use the Docker API proxy', fields);
     }
   }
 
   #rules(): ProxyRules {
-    const { names, naming, defaultSubnet } = this.#modules;
+    const { names, naming, defaultSubnet } = this.#deps;
     // If the name server cannot be reached, containers are better off with that of the engine.
     const address = names?.servedAddress() ?? null;
     const dns =
@@ -102,7 +103,7 @@ export class ProxyService {
   }
 
   async #connect(id: string, { body, connections, later }: CreatePlan): Promise<void> {
-    const { engines, workloads, driver, defaultSubnet } = this.#modules;
+    const { engines, workloads, driver, defaultSubnet } = this.#deps;
     const options = connections.length === 0 ? {} : await this.#endpointOptions(body, id);
     for (const { network, subnet, address } of connections) {
       if ((await engines.network(this.#engineSocket, network)) === null) {
@@ -122,7 +123,7 @@ export class ProxyService {
   async #endpointOptions(body: Json, id: string): Promise<Record<string, string>> {
     const name = ownNameOf(body, id);
     if (name === null) return {};
-    const folder = await this.#modules.engines.dataFolder(this.#engineSocket);
+    const folder = await this.#deps.engines.dataFolder(this.#engineSocket);
     const path = join(folder, 'containers', id, 'hosts');
     return { [HOSTS_OPTION]: formatHostsOption({ name, path }) };
   }

@@ -4,8 +4,8 @@
  * the next router. Nobody else would connect them again.
  */
 
+import type { Env } from '../core/env.js';
 import { errorText } from '../core/errors.js';
-import type { Health } from '../core/health.js';
 import type { DockerEngines } from './docker-engines.js';
 
 export interface Reconnection {
@@ -17,10 +17,10 @@ export interface Reconnection {
   readonly aliases: readonly string[];
 }
 
-export interface ReconnectionsModules {
+export interface ReconnectionsDeps {
   readonly engines: Pick<DockerEngines, 'present' | 'idOf' | 'network' | 'connect' | 'disconnect'> &
     Pick<DockerEngines, 'aliases'>;
-  readonly health: Health;
+  readonly env: Env;
   /** Resolves when `list()` is on disk. */
   readonly save: () => Promise<unknown>;
 }
@@ -30,11 +30,11 @@ export class Reconnections {
   readonly #waiting = new Map<Reconnection, string | null>();
   /** Being disconnected or connected by `start`. BOUNDED likewise. */
   readonly #underWay = new Set<Reconnection>();
-  readonly #modules: ReconnectionsModules;
+  readonly #deps: ReconnectionsDeps;
 
-  constructor(stored: readonly Reconnection[], modules: ReconnectionsModules) {
+  constructor(stored: readonly Reconnection[], deps: ReconnectionsDeps) {
     for (const one of stored) this.#waiting.set(one, null);
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   list(): readonly Reconnection[] {
@@ -43,7 +43,7 @@ export class Reconnections {
 
   /** @param between while it is off the network. @throws {WeaveError} if it stays off. */
   async start(one: Reconnection, between: () => Promise<void>): Promise<void> {
-    const { engines, save } = this.#modules;
+    const { engines, save } = this.#deps;
     this.#waiting.set(one, null);
     this.#underWay.add(one);
     await save();
@@ -57,7 +57,7 @@ export class Reconnections {
 
   /** To be called every few seconds. */
   async retry(): Promise<void> {
-    const { engines } = this.#modules;
+    const { engines } = this.#deps;
     if (this.#waiting.size === 0) return;
     const present = await engines.present();
     for (const one of this.list()) {
@@ -69,7 +69,7 @@ export class Reconnections {
   }
 
   async #connect(one: Reconnection): Promise<void> {
-    const { engines } = this.#modules;
+    const { engines } = this.#deps;
     const { engine, container, network, aliases } = one;
     try {
       // Users may have connected it, or removed the network.
@@ -88,12 +88,12 @@ export class Reconnections {
   async #settle(one: Reconnection): Promise<void> {
     this.#waiting.delete(one);
     this.#complain();
-    await this.#modules.save();
+    await this.#deps.save();
   }
 
   #complain(): void {
     const failed = [...this.#waiting].filter(([, fault]) => fault !== null);
-    this.#modules.health.set(
+    this.#deps.env.health.set(
       'containers off their Docker network',
       failed.map(
         ([{ container }, fault]) =>

@@ -16,15 +16,19 @@
 import { resolve } from 'node:path';
 import type { Feature } from '../api/feature.js';
 import { removeStoredFiles } from '../api/io/stored-files.js';
-import { CniService } from '../cni/cni-service.js';
+import { type Cni, createCni } from '../cni/index.js';
 import { parseNetworkPassword } from '../core/crypto/network-password.js';
 import type { Env } from '../core/env.js';
 import { offer } from '../core/io/optional-listeners.js';
 import { type Cidr, FAMILIES, parseCidr } from '../core/ip.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import type { Shutdown } from '../core/shutdown.js';
-import { HistoryRecorder } from '../dashboard/history-recorder.js';
-import { RoundTrips } from '../dashboard/round-trips.js';
+import {
+  createDashboard,
+  type Dashboard,
+  type RoundTrips,
+  subscribeToRoundTrips,
+} from '../dashboard/index.js';
 import {
   createDocker,
   type Docker,
@@ -148,7 +152,7 @@ interface Services {
   /** null: the network has no password. */
   readonly members: MemberService | null;
   readonly policies: PolicyService | null;
-  readonly cni: CniService;
+  readonly cni: Cni;
   readonly docker: Docker | null;
   readonly flows: FlowSampler;
 }
@@ -156,7 +160,7 @@ interface Services {
 /** What the control API gets, with the parts that the start goes on with. */
 interface Commands extends Control {
   readonly reporter: Reporter;
-  readonly recorder: HistoryRecorder;
+  readonly dashboard: Dashboard;
   readonly attachments: Attachments;
   readonly hostAddress: HostAddress | null;
 }
@@ -196,7 +200,7 @@ export class RouterRun {
   async start(): Promise<Running> {
     this.#pluginSocket = this.#use(
       'Docker plugin socket',
-      await openManagedPluginSocket(this.#config.docker),
+      await openManagedPluginSocket(this.#config),
     );
     const takeOver = await this.#openState();
     const found = await this.#findHost();
@@ -212,7 +216,7 @@ export class RouterRun {
     this.#storeRun(found, frames, peers);
     this.#watchHost(found, peers);
     this.#isReady = true;
-    control.recorder.start(control.reporter.report, () => peers.members?.passwordId ?? '');
+    control.dashboard.start();
     await this.#serveWorkloads(control, workloads, services);
     this.#startDhcp(control, found, frames, peers, workloads);
     this.#startRenumbering(control, found, workloads, services);
@@ -388,7 +392,7 @@ export class RouterRun {
     const multicast = new MulticastService(name, { mesh, dataPlane: overlay, clock });
     this.#shutdown.add('multicast groups', () => multicast.stop());
     const facts = new HostFacts(name, this.#modules.version, mesh.book, clock);
-    const roundTrips = new RoundTrips(mesh.book, clock.nowMs());
+    const roundTrips = subscribeToRoundTrips(mesh, this.#env);
     const join = this.#makeJoinService(name, members, runner);
     const { bridge, dockerBridges, ipam } = this.#config;
     const knowsOthers = (): boolean => peering.hasHeardOthers();
@@ -570,15 +574,12 @@ export class RouterRun {
       names,
     };
     const families = () => this.#modules.kubernetes?.podFamilies ?? FAMILIES;
-    const cni = new CniService(this.#config, { ...modules, families });
-    this.#shutdown.add('CNI service', () => cni.stop());
-    const { docker: config, bridge, engineSockets, dns } = this.#config;
+    const env = this.#env;
+    const cni = this.#use('CNI service', createCni(this.#config, { ...modules, env, families }));
+    const opened = this.#pluginSocket?.socket ?? null;
     const docker = this.#use(
       'Docker',
-      await createDocker(
-        { config, bridge, engineSockets, naming: dns?.naming ?? null },
-        { ...modules, env: this.#env, opened: this.#pluginSocket?.socket ?? null },
-      ),
+      await createDocker(this.#config, { ...modules, env, opened }),
     );
     return { members, policies, cni, docker, flows: makeFlowSampler(this.#context, kernel) };
   }
@@ -665,7 +666,6 @@ export class RouterRun {
         attachments,
         names,
         dhcp: () => this.#dhcp,
-        cni,
         podNetwork: () => kubernetes?.podNetwork(cni) ?? null,
         policies,
         features: this.#features,
@@ -674,11 +674,21 @@ export class RouterRun {
         isReady: () => this.#isReady,
       },
     );
+    const dashboard = createDashboard({
+      env: this.#env,
+      store: this.#store,
+      mesh: peering.mesh,
+      roundTrips,
+      report: reporter.report,
+      readiness: () => reporter.health.ready(),
+      attachments: () => attachments.list(),
+      passwordId: () => peers.members?.passwordId ?? '',
+    });
     const localMacs = async () => (await attachments.list()).map(({ mac }) => mac);
     const ofPeers = { ...shared, mesh, unresolved, join, overlay, probes, localMacs };
     return {
       reporter,
-      recorder: new HistoryRecorder({ ...shared, mesh: peering.mesh, roundTrips }),
+      dashboard: this.#use('dashboard', dashboard),
       peers: new PeerCommands(port, ofPeers),
       members,
       attachments,
@@ -687,7 +697,6 @@ export class RouterRun {
       ipam,
       policies,
       lans,
-      cni,
       askPacketFilter: (packets) => host.askPacketFilter(packets),
       reset: () => {
         hostAddress?.stop();
@@ -867,7 +876,7 @@ export class RouterRun {
     );
   }
 
-  #startKubernetes(control: Control, cni: CniService, name: PeerName): void {
+  #startKubernetes(control: Control, cni: Cni, name: PeerName): void {
     const node = this.#modules.kubernetes;
     if (node === null) return;
     node.start(control, cni, formatPeerName(name), this.#env.scheduler);

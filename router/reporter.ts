@@ -2,7 +2,6 @@
 import type { Feature } from '../api/feature.js';
 import { METRICS_VALID_MS } from '../api/limits.js';
 import type { Report, ReportPodNetwork } from '../api/report.js';
-import type { CniService } from '../cni/cni-service.js';
 import type { Clock } from '../core/clock.js';
 import type { Health } from '../core/health.js';
 import type { Scheduler } from '../core/io/scheduler.js';
@@ -65,7 +64,6 @@ export interface ReporterModules {
   readonly ipam: AddressService | null;
   readonly names: NameService | null;
   readonly dhcp: () => DhcpService | null;
-  readonly cni: CniService;
   readonly podNetwork: () => ReportPodNetwork | null;
   readonly policies: PolicyService | null;
   readonly features: readonly Feature[];
@@ -119,7 +117,7 @@ export class Reporter implements ReportControl {
   }
 
   async #makeReport(): Promise<Report> {
-    const { overlay, kernel, host, cni, unresolved, apiCounters, clock, health } = this.#modules;
+    const { overlay, kernel, host, unresolved, apiCounters, clock, health } = this.#modules;
     const { dataPlane, meshStatus, dns, ipam } = await this.#review();
     const kernelStatus = kernel.overlay?.status() ?? null;
     const sections = await Promise.all(this.#modules.features.map((one) => one.report?.() ?? {}));
@@ -145,7 +143,6 @@ export class Reporter implements ReportControl {
           Offloads: dataPlane?.offloads ?? null,
           Io: dataPlane?.io ?? null,
           Host: host.counters(),
-          Cni: cni.counters(),
           ...Object.assign({}, ...sections.map(({ diagnostics }) => diagnostics)),
         },
       },

@@ -1,4 +1,5 @@
 /** `weave events`: what has happened in the network lately. */
+import { OverviewEndpoints } from '../../api/overview.js';
 import { eventText } from '../../api/overview-texts.js';
 import { type Command, printResult } from '../command-interface.js';
 import { EXIT } from '../exit.js';
@@ -15,7 +16,7 @@ export const events: Command = {
   usage: ['events'],
   async run(words, context) {
     expectNoWords(words);
-    const list = (await context.router.overview()).events.toReversed();
+    const list = (await context.router.call(OverviewEndpoints.overview, {})).events.toReversed();
     const text = list.map(
       (event) => `${timeOf(event.atSeconds)}  ${event.host}${eventText(event)}\n`,
     );

@@ -1,4 +1,5 @@
 /** `weave status [PAGE]`. Source: docs/reference/cli.md 5. */
+import { OverviewEndpoints } from '../../api/overview.js';
 import type { RouterClient } from '../../api/router-client.js';
 import { closestWord } from '../../core/did-you-mean.js';
 import { printable } from '../../core/text.js';
@@ -76,7 +77,10 @@ export const status: Command = {
 async function fetchSummary(context: CommandContext): Promise<string | null> {
   const { router, note } = context;
   try {
-    const [overview, report] = await Promise.all([router.overview(), router.report()]);
+    const [overview, report] = await Promise.all([
+      router.call(OverviewEndpoints.overview, {}),
+      router.report(),
+    ]);
     return statusSummary(overview, report, await diagnoseServices(sourcesOf(context), report));
   } catch (error) {
     const failure = commandFailure(error);

@@ -1,6 +1,11 @@
 /** `weave top`: the hosts with latency, loss and throughput, and what is dropped, live. */
 import { LEVELS } from '../../api/host-health.js';
-import type { Overview, OverviewFlow, OverviewHost } from '../../api/overview.js';
+import {
+  type Overview,
+  OverviewEndpoints,
+  type OverviewFlow,
+  type OverviewHost,
+} from '../../api/overview.js';
 import {
   type Rates,
   ratesBetween,
@@ -43,12 +48,12 @@ export const top: Command = {
     const rows = host.terminalRows();
     const isLive = rows !== null && !json;
     const count = read('count', isLive ? Number.POSITIVE_INFINITY : 1, 1);
-    let before = await router.overview();
+    let before = await router.call(OverviewEndpoints.overview, {});
     let beforeMs = host.nowMs();
     // Rates need two looks.
     for (let look = 0; look < count; look++) {
       await host.sleep(1000 * seconds);
-      const now = await router.overview();
+      const now = await router.call(OverviewEndpoints.overview, {});
       const nowMs = host.nowMs();
       const view = compare(before, now, (nowMs - beforeMs) / 1000);
       if (json) stdout(`${JSON.stringify(view)}\n`);

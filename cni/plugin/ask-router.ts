@@ -2,8 +2,7 @@
  * Passes a request on to the router, and turns what may go wrong into errors for the runtime. It
  * uses the transport directly, because the client of all routes would double the plugin's code.
  */
-import { CniCode, CniError, type CniReply, type CniRequest } from '../../api/cni.js';
-import { ApiPath } from '../../api/http-paths.js';
+import { CniCode, CniEndpoints, CniError, type CniReply, type CniRequest } from '../../api/cni.js';
 import { CNI_TIMEOUT_MS } from '../../api/limits.js';
 import { type ApiAnswer, type Transport, Unreachable } from '../../api/transport.js';
 
@@ -12,10 +11,11 @@ export async function askRouter(
   transport: Transport,
   request: CniRequest,
 ): Promise<CniReply | null> {
+  const { method, path } = CniEndpoints.run;
   const timeoutMs = CNI_TIMEOUT_MS;
   let answer: ApiAnswer;
   try {
-    answer = await transport.send({ method: 'POST', path: ApiPath.cni, json: request, timeoutMs });
+    answer = await transport.send({ method, path, json: request, timeoutMs });
   } catch (error) {
     if (!(error instanceof Unreachable)) throw error;
     if (error.reason === 'refused') return null;

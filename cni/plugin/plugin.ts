@@ -23,7 +23,7 @@ import {
 
 const COMMANDS: ReadonlySet<string> = new Set(['ADD', 'DEL', 'CHECK', 'STATUS', 'GC']);
 
-export interface PluginModules {
+export interface PluginDeps {
   readonly env: Readonly<Record<string, string | undefined>>;
   readonly stdin: () => Promise<string>;
   /** @returns null if no router answers. @throws {CniError} */
@@ -43,16 +43,16 @@ export interface PluginOutput {
 export const pluginNamed = (path: string): CniPlugin =>
   path.endsWith('weave-ipam') ? 'weave-ipam' : 'weave-net';
 
-export async function runPlugin(plugin: CniPlugin, modules: PluginModules): Promise<PluginOutput> {
+export async function runPlugin(plugin: CniPlugin, deps: PluginDeps): Promise<PluginOutput> {
   let version = DEFAULT_VERSION;
   try {
-    const command = modules.env['CNI_COMMAND'] ?? '';
-    const stdin = await modules.stdin();
+    const command = deps.env['CNI_COMMAND'] ?? '';
+    const stdin = await deps.stdin();
     const config = parseInput(stdin, command);
     if (typeof config['cniVersion'] === 'string') version = config['cniVersion'];
     if (command === 'VERSION') return print(versions(version));
-    const request = makeRequest(plugin, command, config, modules.env);
-    return print(await perform(request, stdin, modules));
+    const request = makeRequest(plugin, command, config, deps.env);
+    return print(await perform(request, stdin, deps));
   } catch (error) {
     const isOurs = error instanceof CniError;
     const code = isOurs ? error.code : CniCode.failed;
@@ -93,7 +93,7 @@ function makeRequest(
   plugin: CniPlugin,
   command: string,
   config: Record<string, unknown>,
-  env: PluginModules['env'],
+  env: PluginDeps['env'],
 ): CniRequest {
   if (!COMMANDS.has(command)) {
     const text = `CNI_COMMAND: "${command}" is unknown`;
@@ -136,7 +136,7 @@ function makeRequest(
 async function perform(
   request: CniRequest,
   stdin: string,
-  { ask, spool, delegate }: PluginModules,
+  { ask, spool, delegate }: PluginDeps,
 ): Promise<object | null> {
   const { command, config, containerId, ifName, plugin } = request;
   const type = (config['ipam'] as { readonly type?: unknown } | undefined)?.type;

@@ -1,8 +1,14 @@
 /** Asks the router for its overview every few seconds, and shows it. */
 import { LEVELS } from '../../api/host-health.js';
-import type { NetworkPast, Overview, OverviewHost } from '../../api/overview.js';
+import {
+  type NetworkPast,
+  type Overview,
+  OverviewEndpoints,
+  type OverviewHost,
+} from '../../api/overview.js';
 import { namesOf, type Rates, ratesBetween, rateText, timeText } from '../../api/overview-texts.js';
 import { formatDuration } from '../../core/duration.js';
+import type { GetEndpoint } from '../../core/json-endpoint.js';
 import { Distances } from './distances.js';
 import { byId, copyable, html, show, svg } from './elements.js';
 import { hourCharts } from './hour.js';
@@ -238,7 +244,7 @@ function showDetails(index: number): void {
   ]);
 }
 
-async function ask(path: string): Promise<unknown> {
+async function ask<Reply>({ path }: GetEndpoint<object, Reply>): Promise<Reply> {
   const response = await fetch(path, { signal: AbortSignal.timeout(10_000) });
   if (!response.ok) throw new Error(await response.text());
   return await response.json();
@@ -249,13 +255,13 @@ async function refresh(): Promise<void> {
   const isResting = document.hidden && performance.now() - lastMs < HIDDEN_INTERVAL_MS;
   if (isResting && overview !== null) return void setTimeout(refresh, INTERVAL_MS);
   try {
-    const next = (await ask('/overview')) as Overview;
+    const next = await ask(OverviewEndpoints.overview);
     const nowMs = performance.now();
     const [, ...others] = next.hosts;
     const isNew = others.some(({ name }) => name !== null && !(name in history.hosts));
     // In a large network it is long.
     if (overview === null || nowMs - historyMs > HISTORY_INTERVAL_MS / (isNew ? 6 : 1)) {
-      history = (await ask('/history')) as NetworkPast;
+      history = await ask(OverviewEndpoints.history);
       historyMs = nowMs;
     }
     if (overview !== null) rates = ratesBetween(overview, next, (nowMs - lastMs) / 1000);

@@ -6,7 +6,6 @@ import { LinkState, type Overview } from '../../api/overview.js';
 import { STATE_TEXTS, timeText } from '../../api/overview-texts.js';
 import type { Distances } from './distances.js';
 import { shorten } from './map.js';
-import { orderBySite } from './order-by-site.js';
 
 /** Of more hosts, only those that stand out are named. */
 const MAX_NAMED = 50;
@@ -233,4 +232,29 @@ function poorLinks({ hosts, links }: Overview): ReadonlySet<number> {
     if (level === 'warning') states.add(keyOf(0, index, hosts.length));
   }
   return states;
+}
+
+/**
+ * Puts hosts that are near each other side by side, so that sites show as light blocks.
+ * Each host is followed by the nearest one that is left; of equal ones by the next in the list.
+ * @param distance null: not known
+ * @returns indexes, the host that was asked first
+ */
+function orderBySite(
+  count: number,
+  distance: (a: number, b: number) => number | null,
+): readonly number[] {
+  const left = new Set(Array.from({ length: count }, (_, index) => index));
+  const order: number[] = [];
+  for (let at = 0; left.size > 0; ) {
+    left.delete(at);
+    order.push(at);
+    let [next, nearest] = [[...left][0] ?? 0, Infinity];
+    for (const other of left) {
+      const far = distance(at, other) ?? Infinity;
+      if (far < nearest) [next, nearest] = [other, far];
+    }
+    at = next;
+  }
+  return order;
 }

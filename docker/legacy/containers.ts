@@ -3,7 +3,7 @@
  * for ever if need be, until they have an interface `ethwe` with a route for multicast: they are
  * attached at each start, like those of `weave attach`. Its router must not start any more.
  */
-import type { Health } from '../../core/health.js';
+import type { Env } from '../../core/env.js';
 import type { BookRunner } from '../../workloads/registry/book-runner.js';
 import { NO_WISH } from '../../workloads/registry/workload-book.js';
 import type { DockerEngines } from '../docker-engines.js';
@@ -14,32 +14,33 @@ const WAITING_PROGRAM = '/w/w';
 const ROUTER = '/home/weave/weaver';
 const KEY = 'router of Weave Net 2';
 
-export interface OriginalContainersModules {
+export interface OriginalContainersDeps {
   readonly engines: Pick<DockerEngines, 'startedBy'>;
   readonly workloads: Pick<BookRunner, 'containerState' | 'restarted' | 'wish'> & {
     readonly book: Pick<BookRunner['book'], 'wishOf' | 'isDetached'>;
   };
-  readonly health: Health;
+  readonly env: Env;
 }
 
 export class OriginalContainers {
   /** Containers are attached unless they say otherwise; see `--no-default-ipalloc`. */
   readonly #isDefault: boolean;
-  readonly #modules: OriginalContainersModules;
+  readonly #deps: OriginalContainersDeps;
 
-  constructor(isDefault: boolean, modules: OriginalContainersModules) {
+  constructor(isDefault: boolean, deps: OriginalContainersDeps) {
     this.#isDefault = isDefault;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /** Its router may still start, until its container is removed. */
   get hasRouter(): boolean {
-    return this.#modules.health.of(KEY).length > 0;
+    return this.#deps.env.health.of(KEY).length > 0;
   }
 
   /** To be called when an engine's list of containers was read. @throws {WeaveError} */
   async follow(): Promise<void> {
-    const { engines, workloads, health } = this.#modules;
+    const { engines, workloads } = this.#deps;
+    const { health } = this.#deps.env;
     const found = await engines.startedBy([WAITING_PROGRAM, ROUTER]);
     const router = found.find(({ program, restarts }) => program === ROUTER && restarts);
     const text =

@@ -2,10 +2,8 @@
  * What the routes need from the router's services, each of which implements its part. Tests of the
  * API, the command line and the page use plain values instead.
  */
-import type { CniReply, CniRequest } from '../../api/cni.js';
 import type { JoinTokenReply, JoinTokenRequest } from '../../api/join-token-request.js';
 import type { ChangeMembersReply, ChangeMembersRequest } from '../../api/members.js';
-import type { NetworkEvent, NetworkPast } from '../../api/overview.js';
 import type { PacketQuestion, PacketVerdict } from '../../api/packet-filter.js';
 import type { PingReply, PingTarget } from '../../api/ping.js';
 import type { ExplainReply } from '../../api/policies.js';
@@ -25,11 +23,6 @@ import type { ProbeResult } from '../report/readiness.js';
  */
 export interface Control {
   readonly reporter: ReportControl;
-  /** What the network was like. */
-  readonly recorder: {
-    readonly events: readonly NetworkEvent[];
-    readonly history: NetworkPast;
-  };
   readonly peers: PeerControl;
   readonly members: MembersControl | null;
   readonly attachments: AttachControl;
@@ -37,7 +30,6 @@ export interface Control {
   readonly ipam: IpamControl | null;
   readonly policies: PolicyControl | null;
   readonly lans: LanControl;
-  readonly cni: CniControl;
 
   /** Tries out what the packet filter of this host does with such packets. */
   askPacketFilter(packets: readonly PacketQuestion[]): Promise<readonly PacketVerdict[]>;
@@ -124,9 +116,4 @@ export interface PolicyControl {
 export interface LanControl {
   change(request: RouteRequest): Promise<void>;
   list(): readonly RouteView[];
-}
-
-export interface CniControl {
-  /** Never rejects: the reply contains the error. */
-  run(request: CniRequest, signal: AbortSignal): Promise<CniReply>;
 }

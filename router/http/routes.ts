@@ -8,7 +8,6 @@ import { type Endpoint, findEndpoint } from '../../api/find-endpoint.js';
 import { ApiPath, fillPath } from '../../api/http-paths.js';
 import { MAX_PING_BYTES, MIN_PING_BYTES, type PingTarget } from '../../api/ping.js';
 import type { Report } from '../../api/report.js';
-import { cniRoutes } from '../../cni/routes.js';
 import { parseHostName } from '../../core/domain-name.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import { reportJson } from '../../core/exact-json.js';
@@ -25,7 +24,6 @@ import {
   switchParameter,
 } from '../../core/io/route-helpers.js';
 import { formatCidr, parseCidr } from '../../core/ip.js';
-import { overviewRoutes, pageRoutes } from '../../dashboard/routes.js';
 import { lanGatewayRoutes } from '../../host/lan-gateway/routes.js';
 import { policyMetricsRoutes, policyRoutes } from '../../policy/network-policy/routes.js';
 import { ipamRoutes } from '../../workloads/addresses/routes.js';
@@ -96,7 +94,6 @@ function statusRoutes(control: Control): Route[] {
   return [
     metricsRoute(() => control.reporter.metrics()),
     ...healthRoutes(control.reporter),
-    ...overviewRoutes(control),
     {
       method: 'GET',
       path: ApiPath.status,
@@ -152,7 +149,6 @@ async function report(reporter: ReportControl, request: HttpRequest, reply: Http
 export function controlRoutes(control: Control): Route[] {
   return [
     ...statusRoutes(control).map((route) => ({ ...route, ...ON_STATUS_LISTENER })),
-    ...pageRoutes().map((route): Route => ({ ...route, listeners: ['status'] })),
     ...metricsRoutes(control).map((route): Route => ({ ...route, listeners: ['metrics'] })),
     ...policyMetricsRoutes(control).map(
       (route): Route => ({ ...route, listeners: ['policy-metrics'] }),
@@ -171,7 +167,6 @@ export function controlRoutes(control: Control): Route[] {
     ...lanGatewayRoutes(control.lans),
     ...exposeRoutes(control.attachments),
     ...workloadRoutes(control),
-    ...cniRoutes(control.cni),
     {
       method: 'POST',
       path: ApiPath.reset,

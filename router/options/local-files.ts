@@ -34,9 +34,3 @@ export function readLocalFile(path: string): FileReading {
     if (fd !== null) closeSync(fd);
   }
 }
-
-/** Identifies the time since the kernel has started; `unknown` if it can't be read. */
-export function bootId(): string {
-  const reading = readLocalFile('/proc/sys/kernel/random/boot_id');
-  return reading.ok ? reading.text.trim() : 'unknown';
-}

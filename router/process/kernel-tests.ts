@@ -4,7 +4,7 @@
  * again.
  */
 import { release } from 'node:os';
-import { bootId } from '../options/local-files.js';
+import { bootId } from '../../core/io/boot-id.js';
 import type { StateStore } from '../state/state-store.js';
 
 const KERNEL_TESTS = ['offloads', 'forwarding'] as const;

@@ -4,7 +4,6 @@
  */
 
 import { z } from 'zod';
-import { LEVELS } from '../../api/host-health.js';
 import { StateFile } from '../../api/host-resources.js';
 import { DecodeError, errorText } from '../../core/errors.js';
 import type { Health } from '../../core/health.js';
@@ -15,6 +14,7 @@ import type { Logger } from '../../core/log.js';
 import { parsePeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
 import { excerpt } from '../../core/text.js';
+import { dashboardState } from '../../dashboard/state.js';
 import type { ExposureRecord } from '../../host/routes/exposures.js';
 import { allowRulesState } from '../../policy/allow/state.js';
 
@@ -44,24 +44,7 @@ const stateSchema = z.object({
   passedTests: z.array(z.string()).default([]),
   /** Of members and removed hosts, by peer name. The mesh forgets those that are off. */
   memberNicknames: z.record(z.string(), z.string()).default({}),
-  /** See dashboard/events.ts. */
-  record: z
-    .object({
-      events: z
-        .array(
-          z.object({
-            atSeconds: z.number(),
-            level: z.enum(LEVELS),
-            host: z.string(),
-            text: z.string(),
-          }),
-        )
-        .readonly(),
-      hosts: z.record(z.string(), z.string()),
-      version: z.string(),
-      passwordId: z.string().default(''),
-    })
-    .default({ events: [], hosts: {}, version: '', passwordId: '' }),
+  ...dashboardState.shape,
   /** The last peer name that this host has left to another one, which had it before. */
   lostName: z
     .object({

@@ -4,7 +4,7 @@ import { type HostHistory, type NetworkPast, ROUND_TRIP } from '../../../api/ove
 import type { Report } from '../../../api/report.js';
 import { ByteWriter } from '../../../core/bytes.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
-import type { Control } from '../../../router/http/control-interface.js';
+import type { RecordedHistory } from '../../../dashboard/routes.js';
 import { emptyReport } from '../fakes/control.js';
 
 /** What is wrong, by the place of the hosts. */
@@ -22,7 +22,7 @@ export interface Faults {
 }
 
 /** What the router remembers of it: one host was away for a minute half an hour ago. */
-export function madeUpPast(count: number, faults: Faults, nowSeconds: number): Control['recorder'] {
+export function madeUpPast(count: number, faults: Faults, nowSeconds: number): RecordedHistory {
   const minutes = Array.from({ length: 60 }, (_, at) => at);
   const away = count - 1 - (count >> 2);
   const hours = Array.from({ length: count - 1 }, (_, index): [string, HostHistory] => {

@@ -6,15 +6,16 @@ import type { PacketQuestion, PacketRefusal, PacketVerdict } from '../../../api/
 import type { PingReply, PingTarget } from '../../../api/ping.js';
 import type { Report } from '../../../api/report.js';
 import type { AttachmentView, ExposureView } from '../../../api/workloads.js';
+import { cniRoutes } from '../../../cni/routes.js';
 import { errorText } from '../../../core/errors.js';
 import type { Route } from '../../../core/io/route-helpers.js';
 import { formatCidr } from '../../../core/ip.js';
 import { parseTargetAddress } from '../../../core/target-address.js';
+import { dashboardRoutes, type RecordedHistory } from '../../../dashboard/routes.js';
 import type { RemovalOptions } from '../../../ipam/interfaces.js';
 import { allowRoutes } from '../../../policy/allow/routes.js';
 import { parseRule, showRule } from '../../../policy/allow/rule.js';
 import type {
-  CniControl,
   Control,
   MembersControl,
   PolicyControl,
@@ -136,7 +137,7 @@ export class FakeControl implements Control {
   };
   readonly lans: Control['lans'] = { change: async () => {}, list: () => [] };
 
-  readonly recorder: Control['recorder'] = {
+  readonly recorder: RecordedHistory = {
     events: [],
     history: { hosts: {}, roundTrips: {} },
   };
@@ -147,7 +148,7 @@ export class FakeControl implements Control {
     live: (): ProbeResult => this.healthy,
   };
 
-  readonly cni: CniControl = {
+  readonly cni: Parameters<typeof cniRoutes>[0] = {
     run: async (request) => {
       this.calls.push(`cni ${request.command} ${request.containerId}`);
       return { result: null };
@@ -156,7 +157,19 @@ export class FakeControl implements Control {
 
   /** The real routes of all listeners, backed by this fake. */
   routes(): Route[] {
-    return [...controlRoutes(this), ...allowRoutes(this.rules)];
+    return [
+      ...controlRoutes(this),
+      ...allowRoutes(this.rules),
+      ...cniRoutes(this.cni),
+      ...dashboardRoutes(
+        {
+          report: () => this.reporter.report(),
+          readiness: () => this.reporter.health.ready(),
+          attachments: () => this.attachments.list(),
+        },
+        this.recorder,
+      ),
+    ];
   }
 
   async removePeer(peer: string, options: RemovalOptions): Promise<RemovedPeer> {

@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { ApiPath } from '../../../api/http-paths.js';
+import { OverviewEndpoints } from '../../../api/overview.js';
 import type { Report } from '../../../api/report.js';
 import { type ApiAnswer, Unreachable } from '../../../api/transport.js';
 import { run } from '../../../cli/run.js';
@@ -27,7 +28,7 @@ const json = (value: unknown): ApiAnswer => ({
 const answersFor = (report: Report): Answers => ({
   [ApiPath.status]: { status: 200, body: 'Version: 2.8.1\n' },
   [ApiPath.report]: json({ ...report, IPAM: { Range: '10.32.0.0/12' } }),
-  [ApiPath.overview]: json(buildOverview(report, [], null)),
+  [OverviewEndpoints.overview.path]: json(buildOverview(report, [], null)),
   [ApiPath.ipamCheck]: json({ findings: [] }),
 });
 
@@ -120,7 +121,10 @@ test('stays short with 1,000 hosts, and lists those with problems first', async 
     const problems = Array.from({ length: Math.min(broken, 20) }, (_, index) => {
       return { level: 'fault', hosts: [999 - index], text: `error ${index}`, fix: 'repair it' };
     });
-    return { ...answersFor(small), [ApiPath.overview]: json({ ...overview, hosts, problems }) };
+    return {
+      ...answersFor(small),
+      [OverviewEndpoints.overview.path]: json({ ...overview, hosts, problems }),
+    };
   };
   const lines = (await screenOf(network(1))).split('\n');
   assert.ok(lines.length <= 25, lines.join('\n'));
@@ -146,7 +150,10 @@ test('escapes control characters from peers, and shortens long nicknames', async
     })),
     problems: problems.map((problem) => ({ ...problem, text: hostile, fix: hostile })),
   };
-  const screen = await screenOf({ ...answersFor(report), [ApiPath.overview]: json(overview) });
+  const screen = await screenOf({
+    ...answersFor(report),
+    [OverviewEndpoints.overview.path]: json(overview),
+  });
   assert.doesNotMatch(screen, /[^ -~\n…]|^OK/m);
   assert.match(screen, /^\\u001b\[2J.*x… {2}/m);
   const legacy = { '/status/peers': { status: 200, body: 'a(\u001b[2J)\nb\n' } };
@@ -154,7 +161,7 @@ test('escapes control characters from peers, and shortens long nicknames', async
 });
 
 test('prints UNKNOWN and the full status if any input of the verdict is unavailable', async () => {
-  for (const path of [ApiPath.overview, ApiPath.report, ApiPath.ipamCheck]) {
+  for (const path of [OverviewEndpoints.overview.path, ApiPath.report, ApiPath.ipamCheck]) {
     for (const failure of [
       // This is how a Weave Net 2 router answers a request for the overview.
       { status: 404, body: '404 page not found\n' },

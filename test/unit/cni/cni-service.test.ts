@@ -5,11 +5,11 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { attachmentIdent } from '../../../api/cni.js';
-import { CniService, type CniServiceModules } from '../../../cni/cni-service.js';
+import { CniService, type CniServiceDeps } from '../../../cni/cni-service.js';
 import { silentLogger } from '../../../core/log.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { WorkloadStore } from '../../../workloads/registry/workload-store.js';
-import { newHealth } from '../../support/env.js';
+import { newHealth, testEnv } from '../../support/env.js';
 
 test('addresses of pods are released once after a boot, whenever the router is killed', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-cni-'));
@@ -34,10 +34,8 @@ test('addresses of pods are released once after a boot, whenever the router is k
       hostModules: { ip: { links: () => [], link: () => null }, netns: { host: { inode: 1 } } },
       ipam: { runner },
       workloadStore: open(),
-      log: silentLogger,
-      health,
-      scheduler: { every: () => () => {} },
-    } as unknown as CniServiceModules);
+      env: { ...testEnv({ health }), scheduler: { every: () => () => {} } },
+    } as unknown as CniServiceDeps);
     await service.start({ ready: () => true, expose: async () => [] });
   };
   await start();

@@ -1,4 +1,4 @@
-/** The CNI verbs with fake modules: results, gateways, rollback, serialisation. */
+/** The CNI verbs with fake dependencies: results, gateways, rollback, serialisation. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { CniReply, CniRequest } from '../../../api/cni.js';

@@ -22,14 +22,19 @@ interface Rules {
   }[];
 }
 
-/** All names of metrics in the sources of router and policy controller. */
+/** Top-level directories that contain no source code of the router. */
+const OTHER_DIRECTORIES = /^(\..*|bench|deploy|dist|docs|node_modules|test)$/;
+
+/** Returns the metric names in every source file that has "metrics" in its name. */
 function knownMetrics(): ReadonlySet<string> {
-  const folders = ['router/report', 'policy/network-policy'];
-  const texts = folders.flatMap((folder) =>
-    readdirSync(join(projectRoot, folder))
-      .filter((name) => name.includes('metrics'))
-      .map((name) => readFileSync(join(projectRoot, folder, name), 'utf8')),
-  );
+  const texts = readdirSync(projectRoot, { withFileTypes: true })
+    .filter((entry) => entry.isDirectory() && !OTHER_DIRECTORIES.test(entry.name))
+    .map(({ name }) => join(projectRoot, name))
+    .flatMap((directory) =>
+      readdirSync(directory, { recursive: true, encoding: 'utf8' })
+        .filter((path) => /metrics[^/]*\.ts$/.test(path))
+        .map((path) => readFileSync(join(directory, path), 'utf8')),
+    );
   return new Set(texts.join('\n').match(/\bweave(?:npc)?_[a-z_]+/g));
 }
 

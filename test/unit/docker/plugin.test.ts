@@ -12,6 +12,7 @@ import { Leases } from '../../../docker/leases.js';
 import { NetworkDriver, type NetworkSettings } from '../../../docker/network-driver.js';
 import { answerEngine } from '../../../docker/plugin-app.js';
 import { hostRangeOf } from '../../../ipam/space/range.js';
+import { testEnv } from '../../support/env.js';
 import { inject } from '../../support/inject.js';
 
 const NETWORK = 'b'.repeat(64);
@@ -78,7 +79,7 @@ class PluginRig {
         return controller.signal;
       },
       onReleased: () => {},
-      log: silentLogger,
+      env: testEnv(),
     });
     const { ipam } = this;
     const networks = new Map<string, NetworkSettings>();
@@ -105,10 +106,10 @@ class PluginRig {
         set: (id, settings) => networks.set(id, settings),
         delete: (id) => networks.delete(id),
       },
-      log: silentLogger,
+      env: testEnv(),
     });
-    const modules = { network, ipam, counters: this.counters, log: silentLogger };
-    this.#app = answerEngine({ scope: 'local' }, modules);
+    const deps = { network, ipam, counters: this.counters, log: silentLogger };
+    this.#app = answerEngine({ scope: 'local' }, deps);
   }
 
   async send(method: string, body: string | Buffer): Promise<{ status: number; text: string }> {

@@ -4,8 +4,8 @@ import { chmodSync, mkdtempSync, rmSync, statSync, writeFileSync } from 'node:fs
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { silentLogger } from '../../../core/log.js';
 import { ProxyService } from '../../../docker/proxy-service.js';
+import { testEnv } from '../../support/env.js';
 
 test('users of an engine that starts after the router may use the proxy, too', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'proxy-'));
@@ -13,8 +13,8 @@ test('users of an engine that starts after the router may use the proxy, too', a
   const [engine, path] = [join(folder, 'engine'), join(folder, 'proxy')];
   const config = { socketPath: path, isDefault: true };
   // Only requests need the rest.
-  const modules = { log: silentLogger } as ConstructorParameters<typeof ProxyService>[2];
-  const service = new ProxyService(config, engine, modules);
+  const deps = { env: testEnv() } as ConstructorParameters<typeof ProxyService>[2];
+  const service = new ProxyService(config, engine, deps);
   await service.start();
   t.after(() => service.stop());
   const mode = (): number => statSync(path).mode & 0o777;

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Reconnection, Reconnections } from '../../../docker/reconnections.js';
-import { newHealth } from '../../support/env.js';
+import { testEnv } from '../../support/env.js';
 
 const SOCKET = '/run/docker.sock';
 const WEB: Reconnection = {
@@ -22,12 +22,12 @@ function rig(stored: readonly Reconnection[] = []) {
     saved: [] as number[],
     calls: [] as string[],
   };
-  const health = newHealth();
+  const env = testEnv();
   const fail = (): void => {
     if (state.fault !== null) throw state.fault;
   };
   const reconnections = new Reconnections(stored, {
-    health,
+    env,
     save: async () => state.saved.push(reconnections.list().length),
     engines: {
       present: async () => state.sockets,
@@ -45,7 +45,7 @@ function rig(stored: readonly Reconnection[] = []) {
       },
     },
   });
-  return { state, health, reconnections };
+  return { state, health: env.health, reconnections };
 }
 
 test('a container that could not be connected again is, and the status says so until then', async () => {

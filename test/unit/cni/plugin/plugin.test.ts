@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { CniError, type CniReply, type CniRequest } from '../../../../api/cni.js';
-import { type PluginModules, runPlugin } from '../../../../cni/plugin/plugin.js';
+import { type PluginDeps, runPlugin } from '../../../../cni/plugin/plugin.js';
 
 const ENV = {
   CNI_COMMAND: 'ADD',
@@ -24,7 +24,7 @@ async function call({ env = {}, config = { name: 'net' }, stdin, reply = null }:
   const asked: CniRequest[] = [];
   const left: string[] = [];
   const delegated: string[] = [];
-  const modules: PluginModules = {
+  const deps: PluginDeps = {
     env: { ...ENV, ...env },
     stdin: async () => stdin ?? JSON.stringify(config),
     ask: async (request) => {
@@ -37,7 +37,7 @@ async function call({ env = {}, config = { name: 'net' }, stdin, reply = null }:
       return command === 'ADD' ? '{"ips":[{"address":"10.1.1.1/24"}]}' : '';
     },
   };
-  const { stdout, exitCode } = await runPlugin('weave-net', modules);
+  const { stdout, exitCode } = await runPlugin('weave-net', deps);
   const output = stdout === '' ? null : (JSON.parse(stdout) as Record<string, unknown>);
   return { asked, left, delegated, output, exitCode };
 }

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { OriginalContainers } from '../../../../docker/legacy/containers.js';
 import type { Wish } from '../../../../workloads/registry/workload-book.js';
-import { newHealth } from '../../../support/env.js';
+import { testEnv } from '../../../support/env.js';
 
 test('one that waits for an address holds up neither the others nor the engine', async () => {
   const wishes = new Map<string, Wish>();
@@ -25,7 +25,7 @@ test('one that waits for an address holds up neither the others nor the engine',
       },
       book: { wishOf: (id) => wishes.get(id) ?? null, isDetached: () => false },
     },
-    health: newHealth(),
+    env: testEnv(),
   });
   await Promise.race([former.follow(), new Promise(setImmediate)]);
   assert.deepEqual(attached, ['a', 'b']);

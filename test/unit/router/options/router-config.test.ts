@@ -46,7 +46,9 @@ function refused(argv: readonly string[], given: Given = {}): string {
 
 test('defaults', () => {
   const { config, password, warnings, given } = loaded([]);
-  assert.deepEqual(config, {
+  // test/unit/docker/options.test.ts checks the defaults of Docker support.
+  const { docker: _, ...rest } = config;
+  assert.deepEqual(rest, {
     host: [],
     port: 6783,
     minProtocolVersion: 1,
@@ -106,15 +108,6 @@ test('defaults', () => {
       allowOverlap: false,
     },
     engineSockets: ['/var/run/docker.sock', '/run/podman/podman.sock'],
-    docker: {
-      meshSocket: '/run/docker/plugins/weavemesh.sock',
-      globalSocket: '/run/docker/plugins/weave.sock',
-      proxy: {
-        socketPath: '/run/weave/docker.sock',
-        isDefault: true,
-      },
-      managed: null,
-    },
     logLevel: 'info',
     logFormat: 'text',
     kubernetes: null,
@@ -297,14 +290,9 @@ test('unsupported options cause a warning or an error, and are never ignored sil
   assert.match(loaded(['--trusted-subnets=10.0.0.0/8']).warnings.join(), /no effect without/);
 });
 
-test('options of the Docker API proxy', () => {
-  const proxy = (...argv: string[]) => loaded(argv, { files: { '/c': '' } }).config.docker.proxy;
-  assert.equal(proxy('--proxy=false'), null);
-  assert.equal(proxy('-H', 'unix:///x')?.socketPath, '/x');
-  assert.equal(proxy('--no-default-ipalloc')?.isDefault, false);
-  assert.match(refused(['-H', 'tcp://:12375']), /^-H: expected a Unix socket .*TCP/);
-  const { warnings } = loaded(['--password=', '--tlsverify', '--tlscert=/c', '--rewrite-inspect']);
-  assert.equal(warnings.length, 3);
+test('warns about options of the legacy Docker API proxy that have no effect', () => {
+  const argv = ['--password=', '--tlsverify', '--tlscert=/c', '--rewrite-inspect'];
+  assert.equal(loaded(argv).warnings.length, 3);
 });
 
 test('options of the allocator', () => {
@@ -337,8 +325,6 @@ test('options of the allocator', () => {
     loaded(['--name=::9', '--ipalloc-init=seed=::1']).warnings.join(),
     /00:00:00:00:00:09 \(this peer\) is not in the seed list/,
   );
-  assert.deepEqual(loaded(['--docker-api=']).config.engineSockets, []);
-  assert.deepEqual(loaded(['--docker-api=unix:///a,/b']).config.engineSockets, ['/a', '/b']);
 });
 
 test('errors for invalid options of the allocator', () => {
@@ -358,7 +344,6 @@ test('errors for invalid options of the allocator', () => {
     '--ipalloc-init=seed=::1,x': /bad seed parameter: .*invalid peer name format: "x"/,
     '--ipalloc-init=observer=1': /observer mode takes no parameter/,
     '--ipalloc-reclaim-after=10s': /expected a time from 5m to 365d/,
-    '--docker-api=tcp://127.0.0.1:2375': /^--docker-api: expected Unix sockets like unix:/,
   };
   for (const [option, message] of Object.entries(cases)) assert.match(refused([option]), message);
   const off = ['--ipalloc-range=', '--ipalloc-default-subnet=10.2.0.0/16'];

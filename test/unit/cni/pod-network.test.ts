@@ -1,7 +1,7 @@
 /** Network namespaces as runtimes name them, for routers on the host and in a container. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { netnsPaths } from '../../../cni/netns-paths.js';
+import { netnsPaths } from '../../../cni/pod-network.js';
 
 test('a process of the host is looked up in the /proc of the host', () => {
   // As Docker names it. In the container's own /proc that number is nobody, or somebody else.

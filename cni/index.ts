@@ -1,0 +1,30 @@
+/**
+ * The entry point of CNI support in the router. The binary that container runtimes execute is in
+ * plugin/. It forwards each call to the route of this feature, and must not import this file.
+ */
+import type { Feature } from '../api/feature.js';
+import { CniService, type CniServiceDeps, type CniServiceOptions } from './cni-service.js';
+import { cniRoutes } from './routes.js';
+
+/**
+ * `start` is a second phase, which must complete before the API server starts. It replays the
+ * requests that plugins spooled while no router was running.
+ */
+export interface Cni
+  extends Feature,
+    Pick<CniService, 'start' | 'run' | 'connectedPods' | 'interfaceNames' | 'lost' | 'discard'> {}
+
+export function createCni(config: CniServiceOptions, deps: CniServiceDeps): Cni {
+  const service = new CniService(config, deps);
+  return {
+    routes: cniRoutes(service),
+    report: () => ({ diagnostics: { Cni: service.counters() } }),
+    start: (router) => service.start(router),
+    run: (request, signal) => service.run(request, signal),
+    connectedPods: () => service.connectedPods(),
+    interfaceNames: (netns) => service.interfaceNames(netns),
+    lost: () => service.lost(),
+    discard: (ident) => service.discard(ident),
+    stop: () => service.stop(),
+  };
+}

@@ -1,0 +1,32 @@
+/**
+ * The entry point of the dashboard: the web page, the overview that `weave top` and `weave events`
+ * show too, and the recorded history of the network.
+ */
+import type { Feature } from '../api/feature.js';
+import type { Env } from '../core/env.js';
+import type { Mesh } from '../mesh/mesh.js';
+import { HistoryRecorder, type HistoryRecorderDeps } from './history-recorder.js';
+import { RoundTrips } from './round-trips.js';
+import { dashboardRoutes, type OverviewSources } from './routes.js';
+
+export type { RoundTrips };
+
+export interface DashboardDeps extends HistoryRecorderDeps, OverviewSources {}
+
+export interface Dashboard extends Feature {
+  /** Starts recording the history. Call it once the router is ready. */
+  start(): void;
+}
+
+/**
+ * Subscribes to the RTTs that other peers publish. Call it before the mesh connects, so that no
+ * record is missed, and pass the result to `createDashboard`.
+ */
+export function subscribeToRoundTrips(mesh: Pick<Mesh, 'book'>, { clock }: Env): RoundTrips {
+  return new RoundTrips(mesh.book, clock.nowMs());
+}
+
+export function createDashboard(deps: DashboardDeps): Dashboard {
+  const recorder = new HistoryRecorder(deps);
+  return { routes: dashboardRoutes(deps, recorder), start: () => recorder.start() };
+}

@@ -1,0 +1,24 @@
+/** The key of `state.json` that belongs to the dashboard. */
+import { z } from 'zod';
+import { LEVELS } from '../api/host-health.js';
+
+const networkEvent = z.object({
+  atSeconds: z.number(),
+  level: z.enum(LEVELS),
+  host: z.string(),
+  text: z.string(),
+});
+
+export const dashboardState = z.object({
+  /** The event log, and what is needed to continue it after a restart. See events.ts. */
+  record: z
+    .object({
+      events: z.array(networkEvent).readonly(),
+      hosts: z.record(z.string(), z.string()),
+      version: z.string(),
+      passwordId: z.string().default(''),
+    })
+    .default({ events: [], hosts: {}, version: '', passwordId: '' }),
+});
+
+export type DashboardState = z.infer<typeof dashboardState>;

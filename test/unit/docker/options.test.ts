@@ -1,0 +1,51 @@
+/** The options of Docker support, parsed from the router's command line. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { interpretStart } from '../../../router/options/router-config.js';
+
+const start = (argv: readonly string[]) =>
+  interpretStart({
+    argv,
+    env: {},
+    readFile: (path) => ({ ok: false, missing: true, text: `${path} does not exist` }),
+    hostName: 'host1',
+    version: '3.0.0',
+  });
+
+function configOf(...argv: string[]) {
+  const request = start(argv);
+  assert.ok(request.kind === 'run', JSON.stringify(request));
+  return request.loaded.config;
+}
+
+function errorOf(...argv: string[]): string {
+  const request = start(argv);
+  assert.ok(request.kind === 'exit' && request.code === 2, JSON.stringify(request));
+  return request.stderr;
+}
+
+test('enables both network drivers and the API proxy by default', () => {
+  assert.deepEqual(configOf().docker, {
+    meshSocket: '/run/docker/plugins/weavemesh.sock',
+    globalSocket: '/run/docker/plugins/weave.sock',
+    proxy: { socketPath: '/run/weave/docker.sock', isDefault: true },
+    managed: null,
+  });
+});
+
+test('applies the options of the API proxy', () => {
+  assert.equal(configOf('--proxy=false').docker.proxy, null);
+  assert.equal(configOf('-H', 'unix:///x').docker.proxy?.socketPath, '/x');
+  assert.equal(configOf('--no-default-ipalloc').docker.proxy?.isDefault, false);
+});
+
+test('parses --docker-api as a list of Unix sockets, which may be empty', () => {
+  assert.deepEqual(configOf('--docker-api=').engineSockets, []);
+  assert.deepEqual(configOf('--docker-api=unix:///a,/b').engineSockets, ['/a', '/b']);
+});
+
+test('rejects TCP addresses for the proxy and for engines', () => {
+  assert.match(errorOf('-H', 'tcp://:12375'), /^-H: expected a Unix socket .*TCP/);
+  const error = errorOf('--docker-api=tcp://127.0.0.1:2375');
+  assert.match(error, /^--docker-api: expected Unix sockets like unix:/);
+});
