@@ -24,7 +24,6 @@ export const ApiPath = {
   members: '/members',
   endpoint: '/endpoint',
   ping: '/ping',
-  packetFilter: '/packet-filter',
 
   /** Network policies of Kubernetes: the page of `weave status npc`, and the same as JSON. */
   policies: '/npc',

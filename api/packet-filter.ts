@@ -1,4 +1,11 @@
 /** `POST /packet-filter`: what the packet filter of this host does with packets, as tried out. */
+import { postEndpoint } from '../core/json-endpoint.js';
+
+export const PacketFilterEndpoints = {
+  /** This is a POST, and so restricted to root, because the router sends real probe packets. */
+  probe: postEndpoint<PacketFilterRequest, PacketFilterReply>('/packet-filter'),
+};
+
 export interface PacketQuestion {
   /** IP address; null: this host. */
   readonly from: string | null;

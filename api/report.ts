@@ -356,7 +356,7 @@ export interface ReportExtras {
   readonly Dhcp?: string | null;
   /** Those of `weave allow`; absent: there are none. */
   readonly Rules?: ReportRules;
-  readonly Multicast?: ReportMulticast;
+  readonly Multicast?: ReportMulticast | undefined;
   /** Refused API requests by stable reason. */
   readonly ApiRejections: Readonly<Record<string, number>>;
   /** null: the data plane does not answer. */

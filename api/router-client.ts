@@ -10,12 +10,6 @@ import { ApiPath, fillPath } from './http-paths.js';
 import type { JoinTokenReply, JoinTokenRequest } from './join-token-request.js';
 import { CHANGE_TIMEOUT_MS } from './limits.js';
 import type { ChangeMembersReply, ChangeMembersRequest } from './members.js';
-import type {
-  PacketFilterReply,
-  PacketFilterRequest,
-  PacketQuestion,
-  PacketVerdict,
-} from './packet-filter.js';
 import type { PingReply, PingTarget } from './ping.js';
 import type { ExplainReply } from './policies.js';
 import type { Report } from './report.js';
@@ -167,13 +161,6 @@ export class RouterClient {
   async changeMembers(json: ChangeMembersRequest): Promise<ChangeMembersReply> {
     const request: ApiRequest = { method: 'POST', path: ApiPath.members, json };
     return parseReply(await this.#change(request, NO_PASSWORD));
-  }
-
-  /** @returns in their order, what the packet filter of the router's host does with packets. */
-  async askPacketFilter(packets: readonly PacketQuestion[]): Promise<readonly PacketVerdict[]> {
-    const json: PacketFilterRequest = { packets };
-    const reply = await this.#change({ method: 'POST', path: ApiPath.packetFilter, json });
-    return (parseReply(reply) as PacketFilterReply).verdicts;
   }
 
   /** @returns the text for the terminal. */

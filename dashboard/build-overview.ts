@@ -14,7 +14,7 @@ import {
 import type { Report, ReportPeer } from '../api/report.js';
 import { type AttachmentView, EXPOSED_TARGET, HOST_IDENT } from '../api/workloads.js';
 import { HOST_PORT_PREFIX } from '../host/linux/interface-names.js';
-import { multicastRows } from '../multicast/report.js';
+import { multicastRows } from '../multicast/index.js';
 import { DROP_TEXTS, PORT_DROP_TEXTS } from './drop-texts.js';
 import { findProblems, summarize } from './find-problems.js';
 

@@ -4,27 +4,28 @@
  *   data plane ── what workloads say ──> table <── book ──> mesh
  *        <─── questions, what hosts need ──┘
  */
-import type { Clock } from '../core/clock.js';
+import type { Env } from '../core/env.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { SleeveOverlay } from '../fastdp/io/sleeve-overlay.js';
 import type { Mesh } from '../mesh/mesh.js';
 import { type MulticastAction, type MulticastStatus, MulticastTable } from './multicast-table.js';
 
-export interface MulticastServiceModules {
+export interface MulticastServiceDeps {
   readonly mesh: Mesh;
   readonly dataPlane: SleeveOverlay;
-  readonly clock: Clock;
+  readonly env: Env;
 }
 
 export class MulticastService {
-  readonly #modules: MulticastServiceModules;
+  readonly #modules: MulticastServiceDeps;
   readonly #table: MulticastTable;
   #timer: NodeJS.Timeout | null = null;
   #isStopped = false;
 
   /** Before the mesh starts. */
-  constructor(localPeer: PeerName, modules: MulticastServiceModules) {
-    const { mesh, dataPlane, clock } = modules;
+  constructor(localPeer: PeerName, modules: MulticastServiceDeps) {
+    const { mesh, dataPlane } = modules;
+    const { clock } = modules.env;
     this.#modules = modules;
     const { peers } = mesh.topology;
     this.#table = new MulticastTable(
@@ -52,7 +53,7 @@ export class MulticastService {
    * @param reason the end of a sentence: `it has workloads that Weave Net 2 attached`
    */
   needEverything(part: string, reason: string | null): void {
-    this.#run(() => this.#table.needEverything(part, reason, this.#modules.clock.nowMs()));
+    this.#run(() => this.#table.needEverything(part, reason, this.#modules.env.clock.nowMs()));
   }
 
   stop(): void {
@@ -82,7 +83,7 @@ export class MulticastService {
   #setTimer(): void {
     if (this.#timer !== null) clearTimeout(this.#timer);
     if (this.#isStopped) return;
-    const { clock } = this.#modules;
+    const { clock } = this.#modules.env;
     const sleepMs = Math.max(0, this.#table.nextTimeout().atMs - clock.nowMs());
     const handleTimeout = (): void => this.#run(() => this.#table.handleTimeout(clock.nowMs()));
     // After a pause of this process, what workloads have said meanwhile is read first.

@@ -24,13 +24,13 @@ export function reportMulticast(
   { status, workloads }: MulticastReportInput,
   streams: readonly GroupStream[],
   ports: ReportPorts | null,
-  nicknames: ReadonlyMap<PeerName, string>,
+  nicknameOf: (peer: PeerName) => string,
 ): ReportMulticast {
   const known = new Map(workloads.map((one) => [one.mac, one]));
   const nameOf = (mac: Mac): string => printable(known.get(formatMac(mac))?.name ?? formatMac(mac));
   const host = (peer: PeerName) => ({
     Peer: formatPeerName(peer),
-    NickName: nicknames.get(peer) ?? '',
+    NickName: nicknameOf(peer),
   });
   const dropped = new Map(
     ports?.Dropped.flatMap(({ Port, Reason, Frames }) =>

@@ -20,6 +20,7 @@ import { type Cni, createCni } from '../cni/index.js';
 import { parseNetworkPassword } from '../core/crypto/network-password.js';
 import type { Env } from '../core/env.js';
 import { offer } from '../core/io/optional-listeners.js';
+import { singleFlight } from '../core/io/single-flight.js';
 import { type Cidr, FAMILIES, parseCidr } from '../core/ip.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import type { Shutdown } from '../core/shutdown.js';
@@ -38,15 +39,14 @@ import {
 } from '../docker/index.js';
 import type { SleeveOverlay } from '../fastdp/io/sleeve-overlay.js';
 import type { Lane } from '../fastdp/lanes/io/lane.js';
-import { readBridgeMac } from '../host/bridge/bridge.js';
-import { RouteService } from '../host/lan-gateway/route-service.js';
-import { KERNEL_PORT_NAME } from '../host/linux/interface-names.js';
+import { KERNEL_PORT_NAME } from '../host/index.js';
+import { createLanGateway, type LanGateway } from '../host/lan-gateway/index.js';
 import type { FollowedKind } from '../kubernetes/client/follower.js';
 import type { MeshRunner } from '../mesh/io/runner.js';
 import { callOnTrial, type TrialOptions } from '../mesh/io/trial-call.js';
 import type { Members } from '../mesh/members/members.js';
 import type { NameHolder } from '../mesh/peer/duplicate-peer-name.js';
-import { MulticastService } from '../multicast/multicast-service.js';
+import { createMulticast, type Multicast } from '../multicast/index.js';
 import { type AllowRules, createAllowRules } from '../policy/allow/index.js';
 import type { PolicyService, PolicySource } from '../policy/network-policy/policy-service.js';
 import { removePolicies } from '../policy/network-policy/remove-policies.js';
@@ -89,7 +89,7 @@ import { ServiceManager } from './process/service-manager.js';
 import { TakeOver } from './process/take-over.js';
 import type { FlowSampler } from './report/flow-sampler.js';
 import { HostFacts } from './report/host-facts.js';
-import { Reporter } from './reporter.js';
+import { Reporter, type ReporterModules } from './reporter.js';
 import type { RouterModules, RunContext } from './run-context.js';
 import { makeFlowSampler, startDataPlane, startKernelForwarding } from './start-data-plane.js';
 import { importOriginal } from './state/legacy/import-database.js';
@@ -112,6 +112,7 @@ export interface Running {
 /** What carries frames between this host and others. */
 interface Frames {
   readonly overlay: SleeveOverlay;
+  readonly dataPlaneStatus: ReporterModules['dataPlaneStatus'];
   readonly lanes: readonly Lane[];
   readonly kernel: KernelForwarding;
   /** Rules of the last run hold until the first connections exist. */
@@ -125,11 +126,11 @@ interface Peers {
   readonly peering: Peering;
   /** null: the network has no password. */
   readonly members: Members | null;
-  readonly multicast: MulticastService;
+  readonly multicast: Multicast;
   readonly facts: HostFacts;
   readonly roundTrips: RoundTrips;
   readonly join: JoinService;
-  readonly lans: RouteService;
+  readonly lans: LanGateway;
 }
 
 /** The book of workloads, with their addresses and names. */
@@ -181,6 +182,7 @@ export class RouterRun {
   #isReady = false;
   #isReset = false;
   #server: ApiServer | null = null;
+  #attachments: Attachments | null = null;
   #dhcp: DhcpService | null = null;
   #pluginSocket: ManagedPluginSocket | null = null;
   /** Of addresses, in the last run; null: there was none. */
@@ -278,7 +280,7 @@ export class RouterRun {
 
   async #rehearse(): Promise<string | null> {
     const { bridge } = this.#config;
-    if (this.host === null || readBridgeMac(bridge, this.host.hostModules) === null) {
+    if (this.host === null || !this.host.hasBridge()) {
       return `its bridge ${bridge} is not on the network of this process, which has to be the host's`;
     }
     const { rehearse } = await import('./process/rehearsal.js');
@@ -326,10 +328,8 @@ export class RouterRun {
   }
 
   async #findHost(): Promise<Host> {
-    const found = await findHost(this.#context);
-    this.host = found;
-    this.#shutdown.add('packet filter', () => found.host.filter.stop());
-    return found;
+    this.host = this.#use('packet filter', await findHost(this.#context));
+    return this.host;
   }
 
   async #startFrames(found: Host, takeOver: TakeOver): Promise<Frames> {
@@ -351,7 +351,8 @@ export class RouterRun {
     });
     const kernel = await startKernelForwarding(this.#context, found, overlay, this.#modules.onEnd);
     await host.attachTap(kernel.overlay === null ? null : KERNEL_PORT_NAME);
-    return { overlay, lanes, kernel, hasRules, rules };
+    const dataPlaneStatus = singleFlight(() => overlay.status().catch(() => null));
+    return { overlay, dataPlaneStatus, lanes, kernel, hasRules, rules };
   }
 
   #makeRules({ host, hostModules }: Host): AllowRules {
@@ -375,7 +376,7 @@ export class RouterRun {
   }
 
   /** Nothing is sent yet. */
-  #makePeers(found: Host, { overlay, lanes, kernel }: Frames): Peers {
+  #makePeers(found: Host, { overlay, dataPlaneStatus, lanes, kernel }: Frames): Peers {
     const { name } = found;
     const { onNameLost } = this.#modules;
     const members = this.#members.open(name);
@@ -389,16 +390,30 @@ export class RouterRun {
     });
     const { mesh, runner } = peering;
     const { clock } = this.#env;
-    const multicast = new MulticastService(name, { mesh, dataPlane: overlay, clock });
-    this.#shutdown.add('multicast groups', () => multicast.stop());
+    const multicast = this.#use(
+      'multicast groups',
+      createMulticast(name, {
+        env: this.#env,
+        mesh,
+        dataPlane: overlay,
+        dataPlaneStatus,
+        listWorkloads: async () => (await this.#attachments?.listWorkloads()) ?? [],
+        ports: () => found.host.portSecurity.report(),
+      }),
+    );
     const facts = new HostFacts(name, this.#modules.version, mesh.book, clock);
     const roundTrips = subscribeToRoundTrips(mesh, this.#env);
     const join = this.#makeJoinService(name, members, runner);
-    const { bridge, dockerBridges, ipam } = this.#config;
     const knowsOthers = (): boolean => peering.hasHeardOthers();
-    const lans = new RouteService(
-      { bridge, dockerBridges, range: ipam?.universe ?? null },
-      { ...this.#env, ...found, mesh, store: this.#store, knowsOthers },
+    const lans = this.#use(
+      'LAN gateway',
+      createLanGateway(this.#config, {
+        ...found,
+        env: this.#env,
+        mesh,
+        store: this.#store,
+        knowsOthers,
+      }),
     );
     return { peering, members, multicast, facts, roundTrips, join, lans };
   }
@@ -629,7 +644,7 @@ export class RouterRun {
   ): Commands {
     const { host, hostModules, connector, weaveAttach } = found;
     const { overlay, kernel } = frames;
-    const { peering, multicast, facts, roundTrips, join, lans } = peers;
+    const { peering, facts, roundTrips, join } = peers;
     const { runner: mesh, unresolved } = peering;
     const { workloadStore, probes, ipam, machines, names } = workloads;
     const { members, policies, cni, flows } = services;
@@ -647,6 +662,7 @@ export class RouterRun {
       machines,
       names,
     });
+    this.#attachments = attachments;
     const hostAddress = this.#makeHostAddress(ipam, peering, attachments);
     watchLoops(bridge, { ...shared, facts });
     const reporter = new Reporter(
@@ -660,10 +676,9 @@ export class RouterRun {
         overlay,
         kernel,
         flows,
-        multicast,
+        dataPlaneStatus: frames.dataPlaneStatus,
         hostAddress,
         twins: hostModules.twins,
-        attachments,
         names,
         dhcp: () => this.#dhcp,
         podNetwork: () => kubernetes?.podNetwork(cni) ?? null,
@@ -696,8 +711,6 @@ export class RouterRun {
       names,
       ipam,
       policies,
-      lans,
-      askPacketFilter: (packets) => host.askPacketFilter(packets),
       reset: () => {
         hostAddress?.stop();
         return this.#reset(found, frames, peers, workloads, services);
@@ -755,7 +768,7 @@ export class RouterRun {
     await overlay.close();
     await policies?.stop();
     await rules.stop();
-    await lans.stop();
+    await lans.stopChecks();
     await host.tearDown();
     await ipam?.stop();
     this.#isReset = true;
@@ -798,13 +811,8 @@ export class RouterRun {
     });
   }
 
-  #watchHost({ host }: Host, { peering, multicast }: Peers): void {
-    const { scheduler } = this.#env;
-    scheduler.every(5000, 'the host network', async () => {
-      await host.reconcile();
-      multicast.needEverything('workloads', host.groupsFault);
-    });
-    scheduler.every(1000, 'the filter of the bridge', () => host.filterBridge());
+  #watchHost(found: Host, { peering, multicast }: Peers): void {
+    found.watch((groupsFault) => multicast.needEverything('workloads', groupsFault));
     // Reading the hardware clock takes some milliseconds.
     peering.watchCopies();
     peering.watchName();

@@ -10,15 +10,12 @@ import { formatCidr, ipOf, isIpv6, parseCidr } from '../core/ip.js';
 import type { Ipv6Twins } from '../core/ipv6-twins.js';
 import { reused } from '../core/reuse-result.js';
 import type { SleeveOverlay } from '../fastdp/io/sleeve-overlay.js';
-import type { DataPlaneStatus } from '../fastdp/status.js';
-import type { HostNetwork } from '../host/host-network.js';
+import type { HostNetwork } from '../host/index.js';
 import type { MeshRunner } from '../mesh/io/runner.js';
 import type { MeshStatus } from '../mesh/status.js';
-import type { MulticastService } from '../multicast/multicast-service.js';
 import type { PolicyService } from '../policy/network-policy/policy-service.js';
 import type { AddressService } from '../workloads/addresses/address-service.js';
 import type { HostAddress } from '../workloads/addresses/host-address.js';
-import type { Attachments } from '../workloads/attach.js';
 import type { NameService } from '../workloads/names/name-service.js';
 import type { DhcpService } from '../workloads/vms/dhcp-service.js';
 import type { ReportControl } from './http/control-interface.js';
@@ -44,9 +41,6 @@ import {
 } from './report/status-warnings.js';
 import type { StateStore } from './state/state-store.js';
 
-/** Names of workloads in the report. To list them takes a while. */
-const NAMES_VALID_MS = 10_000;
-
 /** The parts that the report tells of; null: that part is off. */
 export interface ReporterModules {
   readonly mesh: MeshRunner;
@@ -54,13 +48,13 @@ export interface ReporterModules {
   readonly members: MemberService | null;
   readonly facts: HostFacts;
   readonly overlay: SleeveOverlay;
+  /** Calls made in the same tick share one request to the worker thread. */
+  readonly dataPlaneStatus: () => Promise<Awaited<ReturnType<SleeveOverlay['status']>> | null>;
   readonly kernel: KernelForwarding;
   readonly flows: FlowSampler;
-  readonly multicast: MulticastService;
   readonly host: HostNetwork;
   readonly hostAddress: HostAddress | null;
   readonly twins: Ipv6Twins;
-  readonly attachments: Attachments;
   readonly ipam: AddressService | null;
   readonly names: NameService | null;
   readonly dhcp: () => DhcpService | null;
@@ -82,7 +76,6 @@ export class Reporter implements ReportControl {
   readonly #options: { readonly version: string; readonly port: number };
   readonly #modules: ReporterModules;
   readonly #measureProcess = measureProcess();
-  readonly #workloadNames: () => Promise<NonNullable<ReportInput['multicast']>['workloads']>;
   /** Any user of this host may ask as often as they like. */
   readonly report = singleFlight(() => this.#makeReport());
   readonly metrics = singleFlight(() => this.#makeMetrics());
@@ -91,20 +84,13 @@ export class Reporter implements ReportControl {
   readonly ready: () => boolean;
 
   constructor(options: { version: string; port: number }, modules: ReporterModules) {
-    const { mesh, overlay, attachments } = modules;
+    const { mesh, overlay } = modules;
     this.#options = options;
     this.#modules = modules;
     this.ready = modules.isReady;
     // So that the log has what nobody asks for.
     modules.scheduler.every(30_000, 'the state of this router', () => this.#review());
     this.publicMetrics = reused(() => this.metrics(), METRICS_VALID_MS, modules.clock);
-    const nameWorkloads = async () =>
-      (await attachments.listWorkloads()).map(({ container, target, mac, portName }) => ({
-        name: container?.name ?? target,
-        mac,
-        portName,
-      }));
-    this.#workloadNames = reused(nameWorkloads, NAMES_VALID_MS, modules.clock);
     this.health = new Readiness({
       started: modules.isReady,
       mesh: () => mesh.status(),
@@ -117,10 +103,13 @@ export class Reporter implements ReportControl {
   }
 
   async #makeReport(): Promise<Report> {
-    const { overlay, kernel, host, unresolved, apiCounters, clock, health } = this.#modules;
-    const { dataPlane, meshStatus, dns, ipam } = await this.#review();
+    const { overlay, kernel, unresolved, apiCounters, clock, health } = this.#modules;
+    // Both start in the same tick, so that they share one call of `dataPlaneStatus`.
+    const [{ dataPlane, meshStatus, dns, ipam }, sections] = await Promise.all([
+      this.#review(),
+      Promise.all(this.#modules.features.map(async (one) => one.report?.() ?? {})),
+    ]);
     const kernelStatus = kernel.overlay?.status() ?? null;
-    const sections = await Promise.all(this.#modules.features.map((one) => one.report?.() ?? {}));
     return buildReport({
       sections,
       ready: this.ready(),
@@ -142,17 +131,14 @@ export class Reporter implements ReportControl {
           CryptoLibrary: overlay.cryptoLibrary,
           Offloads: dataPlane?.offloads ?? null,
           Io: dataPlane?.io ?? null,
-          Host: host.counters(),
           ...Object.assign({}, ...sections.map(({ diagnostics }) => diagnostics)),
         },
       },
       members: this.#modules.members?.report() ?? null,
       facts: this.#modules.facts.all,
       flows: this.#modules.flows.flows,
-      ports: host.portSecurity.report(),
       podNetwork: this.#modules.podNetwork(),
       dhcp: this.#modules.dhcp()?.state ?? null,
-      multicast: await this.#multicast(dataPlane),
       apiRejections: apiCounters.rejections(),
       health: health.all,
       dns,
@@ -164,8 +150,8 @@ export class Reporter implements ReportControl {
 
   /** Puts on the board what is wrong. @returns the states that show it. */
   async #review() {
-    const { mesh, overlay, store, clock, health: board } = this.#modules;
-    const dataPlane = await overlay.status().catch(() => null);
+    const { mesh, store, clock, health: board } = this.#modules;
+    const dataPlane = await this.#modules.dataPlaneStatus();
     const meshStatus = mesh.status();
     const dns = this.#modules.names?.report() ?? null;
     const ipam = this.#modules.ipam?.report() ?? null;
@@ -178,16 +164,6 @@ export class Reporter implements ReportControl {
     if (dns !== null) reviewNames(board, dns);
     if (ipam !== null) reviewAddresses(board, ipam);
     return { dataPlane, meshStatus, dns, ipam };
-  }
-
-  async #multicast(
-    dataPlane: DataPlaneStatus | null,
-  ): Promise<NonNullable<ReportInput['multicast']>> {
-    const status = this.#modules.multicast.status();
-    const isUsed =
-      (dataPlane?.streams.length ?? 0) > 0 ||
-      status.groups.some(({ listeners }) => listeners.some((one) => one.workloads.length > 0));
-    return { status, workloads: isUsed ? await this.#workloadNames() : [] };
   }
 
   #ownAddress(): NonNullable<ReportInput['ownAddress']> {

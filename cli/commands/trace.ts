@@ -2,6 +2,7 @@
 
 import { type Endpoint, hostLabel } from '../../api/find-endpoint.js';
 import { type Finding, unknown } from '../../api/findings.js';
+import { PacketFilterEndpoints } from '../../api/packet-filter.js';
 import { type PortText, parsePort } from '../../api/policies.js';
 import type { Report } from '../../api/report.js';
 import { isAbsent } from '../../api/router-client.js';
@@ -112,7 +113,9 @@ async function askPacketFilter(
   const trial = trialBetween(packet, report.Router.Name, attachments);
   if (trial === null) return [];
   try {
-    const verdicts = await router.askPacketFilter([trial.packet]);
+    const { verdicts } = await router.call(PacketFilterEndpoints.probe, {
+      packets: [trial.packet],
+    });
     return aboutPackets([trial], verdicts, host.examine);
   } catch (error) {
     // Only root may ask, and not every kernel tells.

@@ -2,7 +2,7 @@
  * Everything that `weave doctor` looks at. A source that can't look throws: the checks that ask it
  * then say so, instead of finding nothing.
  */
-import type { PacketQuestion } from '../../api/packet-filter.js';
+import { PacketFilterEndpoints, type PacketQuestion } from '../../api/packet-filter.js';
 import type { CommandContext } from '../command-interface.js';
 
 function once<T>(look: () => Promise<T>): () => Promise<T> {
@@ -22,7 +22,8 @@ export function sourcesOf({ host, router }: CommandContext) {
     notReady: once(() => router.notReady()),
     allocator: () => router.allocatorFindings(),
     attachments: () => router.attachments(),
-    askPacketFilter: (packets: readonly PacketQuestion[]) => router.askPacketFilter(packets),
+    askPacketFilter: async (packets: readonly PacketQuestion[]) =>
+      (await router.call(PacketFilterEndpoints.probe, { packets })).verdicts,
     /** @throws {CommandFailure} if the name server does not answer. */
     askName: async (name: string) => host.lookUp(name, await router.dnsAddressAndPort()),
     /** null: the name has no IPv4 address. */

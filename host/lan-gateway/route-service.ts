@@ -8,10 +8,9 @@ import { faultOf } from '../../api/faults.js';
 import type { RouteRequest, RouteView } from '../../api/rules.js';
 import { fromUtf8, utf8 } from '../../core/bytes.js';
 import { isDockerBridge } from '../../core/docker-bridges.js';
+import type { Env } from '../../core/env.js';
 import { DecodeError, RequestError } from '../../core/errors.js';
-import type { Health } from '../../core/health.js';
 import { reservedPart } from '../../core/host-cidr.js';
-import type { Scheduler } from '../../core/io/scheduler.js';
 import {
   type Cidr,
   cidrContains,
@@ -25,13 +24,14 @@ import {
 } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { SerialQueue } from '../../core/serial-queue.js';
+import type { StoredState } from '../../core/stored-state.js';
 import { canParse, excerpt } from '../../core/text.js';
 import { SUBJECT } from '../../mesh/book/page.js';
 import type { Mesh } from '../../mesh/mesh.js';
-import type { StateStore } from '../../router/state/state-store.js';
 import type { HostNetwork } from '../host-network.js';
 import type { HostModules } from '../linux/host-modules.js';
 import { isDefaultRoute, type RouteState } from '../linux/link-state.js';
+import type { LanGatewayState } from './state.js';
 
 /** Of one gateway, and those that a host takes of all gateways. */
 const MAX_OFFERS = 32;
@@ -63,20 +63,19 @@ export interface RouteServiceOptions {
   readonly range: Cidr | null;
 }
 
-export interface RouteServiceModules {
+export interface RouteServiceDeps {
   readonly mesh: Mesh;
   readonly host: HostNetwork;
   readonly hostModules: HostModules;
-  readonly store: StateStore;
-  readonly health: Health;
-  readonly scheduler: Scheduler;
+  readonly store: StoredState<LanGatewayState>;
+  readonly env: Env;
   /** Their pages have arrived, or none are expected. Until then the routes of the last run stay. */
   readonly knowsOthers: () => boolean;
 }
 
 export class RouteService {
   readonly #options: RouteServiceOptions;
-  readonly #modules: RouteServiceModules;
+  readonly #modules: RouteServiceDeps;
   /** With our own. BOUNDED by the hosts in the topology. */
   readonly #pages = new Map<PeerName, RoutePage>();
   readonly #queue = new SerialQueue();
@@ -85,14 +84,16 @@ export class RouteService {
   readonly #endChecks: () => void;
 
   /** Before the mesh starts. */
-  constructor(options: RouteServiceOptions, modules: RouteServiceModules) {
+  constructor(options: RouteServiceOptions, modules: RouteServiceDeps) {
     this.#options = options;
     this.#modules = modules;
     modules.mesh.book.follow(SUBJECT.routes, {
       decode: decodePage,
       onPages: (host, [page]) => (page ? this.#pages.set(host, page) : this.#pages.delete(host)),
     });
-    this.#endChecks = modules.scheduler.every(500, 'routes to other networks', () => this.#check());
+    this.#endChecks = modules.env.scheduler.every(500, 'routes to other networks', () =>
+      this.#check(),
+    );
   }
 
   /** The routes stay. */
@@ -197,13 +198,13 @@ export class RouteService {
 
   /** Those of the stored ones to which this host can lead now. */
   #offers(): string[] {
-    const { store, health } = this.#modules;
+    const { store, env } = this.#modules;
     const stored = store.state.routes.filter(canParse(parseNetwork));
     const faults = stored.map((text) => this.#offerFault(parseNetwork(text)));
     const told = faults.flatMap((fault, at) =>
       fault ? `${stored[at]} is not offered: ${fault}` : [],
     );
-    health.set('offered networks', told);
+    env.health.set('offered networks', told);
     return stored.filter((_, at) => faults[at] === null);
   }
 

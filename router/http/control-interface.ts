@@ -4,11 +4,9 @@
  */
 import type { JoinTokenReply, JoinTokenRequest } from '../../api/join-token-request.js';
 import type { ChangeMembersReply, ChangeMembersRequest } from '../../api/members.js';
-import type { PacketQuestion, PacketVerdict } from '../../api/packet-filter.js';
 import type { PingReply, PingTarget } from '../../api/ping.js';
 import type { ExplainReply } from '../../api/policies.js';
 import type { Report } from '../../api/report.js';
-import type { RouteRequest, RouteView } from '../../api/rules.js';
 import type { RemovalOptions } from '../../ipam/interfaces.js';
 import type { IpamControl } from '../../workloads/addresses/ipam-control.js';
 import type { AttachControl } from '../../workloads/attach-control.js';
@@ -29,10 +27,7 @@ export interface Control {
   readonly names: NamesControl | null;
   readonly ipam: IpamControl | null;
   readonly policies: PolicyControl | null;
-  readonly lans: LanControl;
 
-  /** Tries out what the packet filter of this host does with such packets. */
-  askPacketFilter(packets: readonly PacketQuestion[]): Promise<readonly PacketVerdict[]>;
   /** Removes bridge, interfaces, rules and stored state. The caller must then stop the process. */
   reset(): Promise<string>;
   /** Starts a clean shutdown. To be called after the response has been sent. */
@@ -110,10 +105,4 @@ export interface PolicyControl {
   podAddresses(pod: string): readonly string[];
   /** See `RouterClient.explainPolicies`. */
   explain(from: string, to: string, port: string): ExplainReply;
-}
-
-/** `weave route` */
-export interface LanControl {
-  change(request: RouteRequest): Promise<void>;
-  list(): readonly RouteView[];
 }

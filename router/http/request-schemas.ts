@@ -7,7 +7,6 @@ import {
   MAX_PEERS_PER_REQUEST,
   MAX_TARGET_CHARS,
 } from '../../api/limits.js';
-import { MAX_PACKETS } from '../../api/packet-filter.js';
 import { ADDRESS_FORM } from '../../api/workloads.js';
 
 const EXPECTED = 'expected an address with prefix, 10.2.1.5/24, or net:default or net:10.2.1.0/24';
@@ -78,26 +77,6 @@ const peerNames = z
 export const changeMembersRequest = z.strictObject({
   remove: peerNames,
   back: peerNames.default([]),
-});
-
-const ipText = z.union([z.ipv4(), z.ipv6()], 'expected an IP address');
-const portNumber = z
-  .int('expected a port')
-  .min(1, 'expected a port')
-  .max(65_535, 'expected a port');
-
-export const packetFilterRequest = z.strictObject({
-  packets: z
-    .array(
-      z.strictObject({
-        from: ipText.nullable(),
-        fromPort: portNumber,
-        to: ipText.nullable(),
-        toPort: portNumber,
-        protocol: z.enum(['tcp', 'udp'], 'expected tcp or udp'),
-      }),
-    )
-    .max(MAX_PACKETS, `expected at most ${MAX_PACKETS} packets`),
 });
 
 export const hideRequest = z.strictObject({ addresses: addressList });

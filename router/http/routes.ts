@@ -24,7 +24,6 @@ import {
   switchParameter,
 } from '../../core/io/route-helpers.js';
 import { formatCidr, parseCidr } from '../../core/ip.js';
-import { lanGatewayRoutes } from '../../host/lan-gateway/routes.js';
 import { policyMetricsRoutes, policyRoutes } from '../../policy/network-policy/routes.js';
 import { ipamRoutes } from '../../workloads/addresses/routes.js';
 import type { AttachControl } from '../../workloads/attach-control.js';
@@ -34,13 +33,7 @@ import { statusPage, statusPages } from '../report/status-pages.js';
 import { runTemplate } from '../report/template.js';
 import type { Control, PeerControl, ReportControl } from './control-interface.js';
 import { membersRoute, peerRemovalRoutes, peerRoutes } from './peer-routes.js';
-import {
-  attachRequest,
-  detachRequest,
-  exposeRequest,
-  hideRequest,
-  packetFilterRequest,
-} from './request-schemas.js';
+import { attachRequest, detachRequest, exposeRequest, hideRequest } from './request-schemas.js';
 
 function hostName(text: string): string {
   try {
@@ -155,7 +148,6 @@ export function controlRoutes(control: Control): Route[] {
     ),
     ...peerRoutes(control),
     pingRoute(control.peers),
-    packetFilterRoute(control),
     ...peerRemovalRoutes(control.peers),
     ...(control.members === null ? [] : [membersRoute(control.members)]),
     endpointRoute(control),
@@ -164,7 +156,6 @@ export function controlRoutes(control: Control): Route[] {
       : policyRoutes(control.policies, (name) => endpointCalled(name, control))),
     ...(control.ipam === null ? [] : ipamRoutes(control.ipam)),
     ...(control.names === null ? [] : nameRoutes(control.names)),
-    ...lanGatewayRoutes(control.lans),
     ...exposeRoutes(control.attachments),
     ...workloadRoutes(control),
     {
@@ -222,19 +213,6 @@ function pingRoute(peers: PeerControl): Route {
     },
   };
 }
-
-/** Packets are sent for it, so only those who may change something can ask. */
-const packetFilterRoute = (control: Control): Route => ({
-  method: 'POST',
-  path: ApiPath.packetFilter,
-  mayBlock: true,
-  handle: async (request, reply) => {
-    const { packets } = jsonBody(packetFilterRequest, request);
-    return sendJson(reply, {
-      verdicts: await control.askPacketFilter(packets),
-    });
-  },
-});
 
 function pingTarget(request: HttpRequest): PingTarget {
   const [peer, address, bytes] = ['peer', 'address', 'bytes'].map(

@@ -12,10 +12,9 @@ import {
   DEFAULT_SOCKET_PATH,
   DEFAULT_STATUS_ADDRESS,
 } from '../../api/defaults.js';
-import { DEFAULT_BRIDGE_NAME } from '../../api/host-resources.js';
 import { toMachineIp } from '../../core/host-cidr.js';
 import { familyOf, isIpv6, isLinkLocal } from '../../core/ip.js';
-import { DEFAULT_CONNECTION_LIMIT, DEFAULT_EAGER, DEFAULT_MTU } from '../../core/limits.js';
+import { DEFAULT_CONNECTION_LIMIT, DEFAULT_EAGER } from '../../core/limits.js';
 import { isGroupMac, type Mac } from '../../core/mac.js';
 import {
   absolutePath,
@@ -37,6 +36,12 @@ import { type PeerName, parsePeerName } from '../../core/peer-name.js';
 import { BASE_PORT } from '../../core/ports.js';
 import { dockerOptions } from '../../docker/options.js';
 import { DATA_PATH_PARTS } from '../../fastdp/io/offloads.js';
+import {
+  bridgeOptions,
+  ipv6RouterOptions,
+  portSecurityOptions,
+  procPathOptions,
+} from '../../host/options.js';
 import { CIPHERS } from '../../mesh/peer/negotiate-cipher.js';
 import { ipamOptions } from '../../workloads/addresses/options.js';
 import { dnsOptions } from '../../workloads/names/options.js';
@@ -78,15 +83,6 @@ const peerName = text<PeerName | null>('six hex groups like 82:00:00:00:00:01', 
 
 const nickname = text('a printable text of at most 255 bytes', (value) =>
   Buffer.byteLength(value) <= 255 && !/[\p{Cc}\u2028\u2029]/u.test(value) ? value : undefined,
-);
-
-/**
- * The original's script passes it, always with this name. Network managers, firewalls and remedies
- * know the bridge by it, and so do commands while no router runs.
- */
-const bridgeName = text(
-  `"${DEFAULT_BRIDGE_NAME}", as the bridge can't have another name`,
-  (value) => (value === DEFAULT_BRIDGE_NAME ? value : undefined),
 );
 
 const protocolVersion = text(
@@ -165,12 +161,7 @@ const security = {
   ),
   cipher: value(ciphers, 'ciphers to accept for data', CIPHERS.join(','), 'WEAVE_CIPHER'),
   'trusted-subnets': value(trustedSubnets, 'underlay networks in which data is sent unencrypted'),
-  'port-security': value(
-    oneOf(['pods', 'off']),
-    'pods: Kubernetes pods can send from their own addresses only; off: from any address',
-    'pods',
-    'WEAVE_PORT_SECURITY',
-  ),
+  ...portSecurityOptions,
 };
 
 const kubernetes = {
@@ -185,26 +176,13 @@ const kubernetes = {
 };
 
 const workloads = {
-  'weave-bridge': value(
-    bridgeName,
-    'for scripts of Weave Net 2; the bridge has no other name',
-    DEFAULT_BRIDGE_NAME,
-  ),
-  mtu: value(
-    integer(576, 65535, true),
-    `MTU of the bridge; 0 keeps that of an existing one (new bridge: ${DEFAULT_MTU})`,
-    '0',
-    'WEAVE_MTU',
-  ),
+  ...bridgeOptions,
   'no-expose': flag(
     'do not give this host an address and a name on the overlay',
     'WEAVE_NO_EXPOSE',
   ),
   'no-dhcp': flag('give virtual machines on the bridge no addresses', 'WEAVE_NO_DHCP'),
-  'allow-ipv6-routers': flag(
-    'let workloads send router advertisements and DHCPv6 answers; give it on all hosts',
-    'WEAVE_ALLOW_IPV6_ROUTERS',
-  ),
+  ...ipv6RouterOptions,
   'no-masq-local': flag('keep the source address of outside traffic to workloads of this host'),
 };
 
@@ -248,7 +226,7 @@ const operation = {
   'log-format': value(oneOf(['text', 'json']), 'format of log lines: text or json', 'text'),
   'db-prefix': value(path, 'path and file name prefix of the stored state', DEFAULT_DB_PREFIX),
   'host-root': value(absolutePath, "where the host's root file system is mounted, in a container"),
-  'proc-path': value(path, "where the host's proc file system is mounted", '/proc'),
+  ...procPathOptions,
 };
 
 const dataPath = {

@@ -11,6 +11,7 @@ import { isLoopback } from '../../core/listen-address.js';
 import { type OptionSpec, optionHelp } from '../../core/option-spec.js';
 import { parseTargetAddress } from '../../core/target-address.js';
 import { buildDockerConfig } from '../../docker/options.js';
+import { buildHostConfig } from '../../host/options.js';
 import {
   buildKubernetesConfig,
   type KubernetesConfig,
@@ -89,10 +90,6 @@ function buildConfig(
     /** IP multicast reaches pods that a policy isolates. */
     allowMulticast: values['allow-mcast'],
     policyMetrics: values['expect-npc'] ? values['npc-metrics-addr'] : null,
-    /** Pods of Kubernetes send with their own addresses only. */
-    portSecurity: values['port-security'] === 'pods',
-    /** Workloads may set up the IPv6 of others, by router advertisements and DHCPv6. */
-    allowsIpv6Routers: values['allow-ipv6-routers'],
     discovery: !values['no-discovery'],
     /** Strangers may then call this host, who must prove that they know the password. */
     mapsPorts: !values['no-port-mapping'] && !values['no-discovery'],
@@ -114,14 +111,11 @@ function buildConfig(
     metrics: values['metrics-addr'],
     /** Root-only control socket; null is off. */
     socketPath: values.socket === '' ? null : values.socket,
-    bridge: values['weave-bridge'],
+    ...buildHostConfig(values),
     /** Names of Docker's bridges, apart from the usual ones. */
     dockerBridges: Object.freeze(values['docker-bridge']),
-    /** Bytes; null: keep the MTU of an existing bridge, 1376 for a new one. */
-    mtu: values.mtu === 0 ? null : values.mtu,
     dbPrefix: values['db-prefix'],
     hostRoot: values['host-root'],
-    procPath: values['proc-path'],
     /** null: the name service is off. */
     dns: buildDnsConfig(values),
     /** null: the allocator is off. */

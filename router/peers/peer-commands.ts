@@ -5,7 +5,7 @@ import { errorText, RequestError } from '../../core/errors.js';
 import { formatCidr, ipOf } from '../../core/ip.js';
 import { targetKey } from '../../core/target-address.js';
 import type { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
-import type { HostNetwork } from '../../host/host-network.js';
+import type { HostNetwork } from '../../host/index.js';
 import type { RemovalOptions } from '../../ipam/interfaces.js';
 import { resolveTarget } from '../../mesh/io/resolve-target.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';

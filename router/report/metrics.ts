@@ -5,7 +5,7 @@
  * Source: docs/reference/metrics.md 2, 4.
  */
 import { HOST_STATES, judgeHosts } from '../../api/host-health.js';
-import type { Report, ReportConnection, ReportExtras, ReportMulticast } from '../../api/report.js';
+import type { Report, ReportConnection, ReportExtras } from '../../api/report.js';
 import {
   counter,
   each,
@@ -216,46 +216,6 @@ const TRAFFIC: readonly MetricFamily<Scrape>[] = [
     'Frames that came over VXLAN and were dropped, by reason.',
     ({ own }) => each('reason', own.Fastdp?.Refused),
   ),
-  counter(
-    'weave_port_frames_dropped_total',
-    'Frames of workloads dropped where they enter the bridge, by port and reason.',
-    ({ own }) =>
-      (own.Ports?.Dropped ?? []).map(({ Port: port, Reason: reason, Frames }) => [
-        { port, reason },
-        Frames,
-      ]),
-  ),
-  gauge(
-    'weave_pods_closed',
-    'Pods that nothing reaches until their network policies are laid.',
-    ({ own }) => own.Ports?.Closed ?? 0,
-  ),
-  gauge(
-    'weave_multicast_groups',
-    'Multicast groups with listeners.',
-    ({ own }) =>
-      (own.Multicast?.Groups ?? []).filter(({ Listeners }) => Listeners.length > 0).length,
-  ),
-  gauge(
-    'weave_multicast_flooded_hosts',
-    'Hosts that get every group.',
-    ({ own }) => own.Multicast?.Everything.length ?? 0,
-  ),
-  counter(
-    'weave_multicast_frames_total',
-    'Frames of a workload here to a multicast group.',
-    perStream(({ Frames }) => Frames),
-  ),
-  counter(
-    'weave_multicast_copies_total',
-    'Copies of these frames for other hosts.',
-    perStream(({ Copies }) => Copies),
-  ),
-  counter(
-    'weave_multicast_copies_dropped_total',
-    'Copies for hosts that get every group, dropped as there were too many.',
-    perStream(({ DroppedCopies }) => DroppedCopies),
-  ),
 ];
 
 const ADDRESSES: readonly MetricFamily<Scrape>[] = [
@@ -417,15 +377,6 @@ function perPeer(read: (traffic: Traffic) => readonly [sent: number, received: n
         [{ peer, direction: 'received' }, received],
       ];
     });
-}
-
-type Sender = ReportMulticast['Groups'][number]['Senders'][number];
-
-function perStream(read: (sender: Sender) => number) {
-  return ({ own }: Scrape): Sample[] =>
-    (own.Multicast?.Groups ?? []).flatMap(({ Group: group, Senders }) =>
-      Senders.map((sender) => [{ workload: sender.Workload, group }, read(sender)]),
-    );
 }
 
 /** Peers that cannot be reached and own ranges. */

@@ -12,7 +12,6 @@ import type {
   ReportMac,
   ReportPeer,
   ReportPodNetwork,
-  ReportPorts,
   ReportRoundTrip,
   ReportRouter,
 } from '../../api/report.js';
@@ -24,7 +23,6 @@ import type { OffloadState } from '../../fastdp/io/offloads.js';
 import type { DataPlaneStatus } from '../../fastdp/status.js';
 import type { DirectFault } from '../../mesh/pair/direct-links-through-nat.js';
 import type { ConnectionStatus, MeshStatus, PeerStatus } from '../../mesh/status.js';
-import { type MulticastReportInput, reportMulticast } from '../../multicast/report.js';
 import {
   buildIpamExtras,
   buildIpamReport,
@@ -68,12 +66,10 @@ export interface ReportInput {
   readonly facts?: ReadonlyMap<PeerName, Facts>;
   /** null: not sampled. */
   readonly flows?: readonly Flow[] | null;
-  readonly ports?: ReportPorts;
   /** null: this host is no node of a cluster. */
   readonly podNetwork?: ReportPodNetwork | null;
   /** See `ReportExtras.Dhcp`. */
   readonly dhcp?: string | null;
-  readonly multicast?: MulticastReportInput;
   /** null: the name service is off. */
   readonly dns: DnsReportInput | null;
   /** null: the allocator is off. */
@@ -342,19 +338,10 @@ function buildExtras(input: ReportInput): ReportExtras {
             Service: flow.service,
             BytesPerSecond: flow.bytesPerSecond,
           })),
-    Ports: input.ports ?? null,
+    Ports: null,
     PodNetwork: input.podNetwork ?? null,
     Dhcp: input.dhcp ?? null,
-    ...(input.multicast === undefined
-      ? {}
-      : {
-          Multicast: reportMulticast(
-            input.multicast,
-            dataPlane?.streams ?? [],
-            input.ports ?? null,
-            names,
-          ),
-        }),
+    Multicast: undefined,
     ApiRejections: mapOf(input.apiRejections),
     DataPlane:
       dataPlane === null

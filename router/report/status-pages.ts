@@ -15,7 +15,7 @@ import type {
   ReportPodNetwork,
   ReportRoundTrip,
 } from '../../api/report.js';
-import { multicastRows } from '../../multicast/report.js';
+import { multicastRows } from '../../multicast/index.js';
 
 /** Renderers by page name, the last segment of the path. They return null if the service is off. */
 export const statusPages: ReadonlyMap<string, (report: Report) => string | null> = new Map([

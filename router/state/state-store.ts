@@ -15,7 +15,8 @@ import { parsePeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
 import { excerpt } from '../../core/text.js';
 import { dashboardState } from '../../dashboard/state.js';
-import type { ExposureRecord } from '../../host/routes/exposures.js';
+import { lanGatewayState } from '../../host/lan-gateway/state.js';
+import { hostState, validHostState } from '../../host/state.js';
 import { allowRulesState } from '../../policy/allow/state.js';
 
 const stateSchema = z.object({
@@ -27,14 +28,9 @@ const stateSchema = z.object({
   givenTargets: z.array(z.string()).default([]),
   /** Peers that were connected, with the addresses at which they can be called. */
   neighbours: z.array(z.object({ name: z.string(), address: z.string() })).default([]),
-  /** See host/routes/exposures.ts. */
-  exposures: z
-    .array(z.object({ cidr: z.string(), masquerade: z.boolean(), automatic: z.boolean() }))
-    .nullable()
-    .default(null),
+  ...hostState.shape,
   ...allowRulesState.shape,
-  /** Networks that this host offers; see lan-gateway/route-service.ts. */
-  routes: z.array(z.string()).default([]),
+  ...lanGatewayState.shape,
   /** See addresses/kept-range.ts. */
   range: z
     .object({ universe: z.string(), defaultSubnet: z.string(), isUsed: z.boolean() })
@@ -105,8 +101,7 @@ export class StateStore implements StoredState<RouterState> {
       ...stored,
       peerName: this.#isReadable(() => parsePeerName(peerName ?? '::0')) ? peerName : null,
       neighbours: stored.neighbours.filter((one) => this.#isReadable(() => checkNeighbour(one))),
-      exposures:
-        stored.exposures?.filter((one) => this.#isReadable(() => checkExposure(one))) ?? null,
+      ...validHostState(stored, (check) => this.#isReadable(check)),
       range: this.#isReadable(() => checkRange(stored.range)) ? stored.range : null,
     };
     return this.#state;
@@ -143,11 +138,6 @@ export class StateStore implements StoredState<RouterState> {
   get fault(): string | null {
     return this.#save.fault;
   }
-}
-
-/** @throws {DecodeError} */
-function checkExposure({ cidr }: ExposureRecord): void {
-  parseCidr(cidr);
 }
 
 /** @throws {DecodeError} */

@@ -12,6 +12,8 @@ import type { Route } from '../../../core/io/route-helpers.js';
 import { formatCidr } from '../../../core/ip.js';
 import { parseTargetAddress } from '../../../core/target-address.js';
 import { dashboardRoutes, type RecordedHistory } from '../../../dashboard/routes.js';
+import { hostRoutes } from '../../../host/http-routes.js';
+import { lanGatewayRoutes } from '../../../host/lan-gateway/routes.js';
 import type { RemovalOptions } from '../../../ipam/interfaces.js';
 import { allowRoutes } from '../../../policy/allow/routes.js';
 import { parseRule, showRule } from '../../../policy/allow/rule.js';
@@ -135,7 +137,10 @@ export class FakeControl implements Control {
     },
     explain: () => null,
   };
-  readonly lans: Control['lans'] = { change: async () => {}, list: () => [] };
+  readonly lans: Parameters<typeof lanGatewayRoutes>[0] = {
+    change: async () => {},
+    list: () => [],
+  };
 
   readonly recorder: RecordedHistory = {
     events: [],
@@ -160,6 +165,8 @@ export class FakeControl implements Control {
     return [
       ...controlRoutes(this),
       ...allowRoutes(this.rules),
+      ...hostRoutes(this),
+      ...lanGatewayRoutes(this.lans),
       ...cniRoutes(this.cni),
       ...dashboardRoutes(
         {
@@ -184,7 +191,7 @@ export class FakeControl implements Control {
   /** Of packets whose port is a key; others pass. */
   readonly refused = new Map<number, PacketRefusal>();
 
-  async askPacketFilter(packets: readonly PacketQuestion[]): Promise<readonly PacketVerdict[]> {
+  async askPacketFilter(packets: readonly PacketQuestion[]): Promise<PacketVerdict[]> {
     return packets.map(({ toPort }) => ({
       refusal: this.refused.get(toPort) ?? null,
       source: null,

@@ -5,11 +5,15 @@ import { aboutMulticast } from '../../../api/findings.js';
 import type { Report, ReportPorts } from '../../../api/report.js';
 import { reportJson } from '../../../core/exact-json.js';
 import { parseMac } from '../../../core/mac.js';
+import { metricsText } from '../../../core/metrics.js';
+import type { PeerName } from '../../../core/peer-name.js';
 import { buildOverview } from '../../../dashboard/build-overview.js';
 import type { GroupStream } from '../../../fastdp/status.js';
+import { multicastMetrics } from '../../../multicast/metrics.js';
+import { reportMulticast } from '../../../multicast/report.js';
 import { buildReport } from '../../../router/report/report.js';
 import { statusPages } from '../../../router/report/status-pages.js';
-import { dataPlane, input, metrics, one, two } from '../router/report/report-rig.js';
+import { input, one, two } from '../router/report/report-rig.js';
 
 const [camera, viewer] = ['02:00:00:00:00:01', '02:00:00:00:00:02'].map(parseMac) as [
   ReturnType<typeof parseMac>,
@@ -30,26 +34,29 @@ const stream = (changed: Partial<GroupStream> = {}): GroupStream => ({
   ...changed,
 });
 
-function reportInput(streams: readonly GroupStream[], dropped: ReportPorts['Dropped'] = []) {
-  return {
-    dataPlane: { ...dataPlane, streams },
-    ports: { State: 'on', Pods: 0, Closed: 0, Dropped: dropped },
-    multicast: {
-      status: {
-        groups: [
-          {
-            group: GROUP,
-            listeners: [
-              { host: one, workloads: [viewer] },
-              { host: two, workloads: [] },
-            ],
-          },
-        ],
-        everything: [{ host: two, reason: 'it runs Weave Net 2' }],
-      },
-      workloads: WORKLOADS,
+const STATUS = {
+  groups: [
+    {
+      group: GROUP,
+      listeners: [
+        { host: one, workloads: [viewer] },
+        { host: two, workloads: [] },
+      ],
     },
-  };
+  ],
+  everything: [{ host: two, reason: 'it runs Weave Net 2' }],
+};
+
+function reportInput(streams: readonly GroupStream[], dropped: ReportPorts['Dropped'] = []) {
+  const ports: ReportPorts = { State: 'on', Pods: 0, Closed: 0, Dropped: dropped };
+  const nicknameOf = (peer: PeerName) => (peer === one ? 'host1' : 'host2');
+  const section = reportMulticast(
+    { status: STATUS, workloads: WORKLOADS },
+    streams,
+    ports,
+    nicknameOf,
+  );
+  return { sections: [{ extras: { Ports: ports, Multicast: section } }] };
 }
 
 test('a group without senders reaches the command line with an empty list', () => {
@@ -74,7 +81,7 @@ test('groups are listed with senders, listeners, and why others get them', async
     from: ['camera, 25000 frames/s'],
     to: ['host1 (02:00:00:00:00:02)', 'host2'],
   });
-  const text = await metrics(parts);
+  const text = await metricsText(multicastMetrics, report);
   assert.match(text, /^weave_multicast_groups 1$/m);
   assert.match(text, /^weave_multicast_flooded_hosts 1$/m);
   const copies = `weave_multicast_copies_total{workload="camera",group="${GROUP}"} 200`;

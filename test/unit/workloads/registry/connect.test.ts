@@ -1,11 +1,11 @@
 /** Whose interface it is, from the links of both namespaces; and turns of the event loop. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { silentLogger } from '../../../../core/log.js';
 import type { NetnsHandle } from '../../../../host/linux/host-modules.js';
 import { podPortName, workloadPortName } from '../../../../host/linux/interface-names.js';
 import type { LinkState } from '../../../../host/linux/link-state.js';
 import { Connector, type ConnectorModules } from '../../../../workloads/registry/connect.js';
+import { testEnv } from '../../../support/env.js';
 import { link } from '../../host/linux/links.js';
 
 const handle = (inode: number): NetnsHandle => ({ path: null, inode, close: () => {} });
@@ -20,7 +20,7 @@ function connector(inside: LinkState | null, port: LinkState | null): Connector 
       },
     },
     netns: { host: HOST, idOf: () => 1 },
-    log: silentLogger,
+    env: testEnv(),
   };
   return new Connector('weave', modules as unknown as ConnectorModules);
 }

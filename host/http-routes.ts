@@ -1,0 +1,34 @@
+/** The HTTP route that tests packets against the firewall, for `weave doctor` and `weave trace`. */
+import { z } from 'zod';
+import { MAX_PACKETS, PacketFilterEndpoints } from '../api/packet-filter.js';
+import { postRoute, type Route } from '../core/io/route-helpers.js';
+import type { HostNetwork } from './host-network.js';
+
+const ipText = z.union([z.ipv4(), z.ipv6()], 'expected an IP address');
+const portNumber = z
+  .int('expected a port')
+  .min(1, 'expected a port')
+  .max(65_535, 'expected a port');
+
+const packetFilterRequest = z.strictObject({
+  packets: z
+    .array(
+      z.strictObject({
+        from: ipText.nullable(),
+        fromPort: portNumber,
+        to: ipText.nullable(),
+        toPort: portNumber,
+        protocol: z.enum(['tcp', 'udp'], 'expected tcp or udp'),
+      }),
+    )
+    .max(MAX_PACKETS, `expected at most ${MAX_PACKETS} packets`),
+});
+
+export const hostRoutes = (host: Pick<HostNetwork, 'askPacketFilter'>): Route[] => [
+  postRoute(
+    PacketFilterEndpoints.probe,
+    packetFilterRequest,
+    async ({ packets }) => ({ verdicts: await host.askPacketFilter(packets) }),
+    { mayBlock: true },
+  ),
+];

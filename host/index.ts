@@ -1,0 +1,120 @@
+/** The entry point of the host network: the bridge, the firewall and the host's overlay addresses. */
+import type { Feature } from '../api/feature.js';
+import type { ContainerEngines } from '../core/containers.js';
+import type { Env } from '../core/env.js';
+import type { Cidr } from '../core/ip.js';
+import type { ListenAddress } from '../core/listen-address.js';
+import type { Mac } from '../core/mac.js';
+import type { PeerName } from '../core/peer-name.js';
+import type { StoredState } from '../core/stored-state.js';
+import { readBridgeMac } from './bridge/bridge.js';
+import { createHostModules } from './create-host-modules.js';
+import { HostNetwork, type HostNetworkOptions } from './host-network.js';
+import { hostRoutes } from './http-routes.js';
+import type { HostModules } from './linux/host-modules.js';
+import { DEFAULT_TAP_NAME } from './linux/interface-names.js';
+import { hostMetrics } from './metrics.js';
+import type { HostOwnConfig } from './options.js';
+import type { HostState } from './state.js';
+
+export { handleDeviceEvent } from './bridge/device-events.js';
+export type { HostNetwork } from './host-network.js';
+export { DEFAULT_TAP_NAME, KERNEL_PORT_NAME } from './linux/interface-names.js';
+
+/** The host's own options, and the settings of other features that affect the firewall. */
+export interface HostConfig extends HostOwnConfig {
+  /** The mesh port. */
+  readonly port: number;
+  readonly http: ListenAddress | null;
+  readonly status: ListenAddress | null;
+  readonly dockerBridges: readonly string[];
+  readonly trustedSubnets: readonly Cidr[];
+  readonly expectNpc: boolean;
+  readonly ipam: { readonly ipv6Range: Cidr | null } | null;
+  readonly dns: { readonly listen: { readonly port: number } } | null;
+  readonly kubernetes: { readonly isSecond: boolean } | null;
+}
+
+export interface HostDeps {
+  readonly env: Env;
+  readonly store: StoredState<HostState>;
+  readonly engines: ContainerEngines;
+  /** Chooses the peer name, given the MAC address of the bridge, or null if there is no bridge. */
+  readonly chooseName: (bridgeMac: Mac | null) => PeerName;
+}
+
+export interface Host extends Feature {
+  /** The peer name, which is also the MAC address of a newly created bridge. */
+  readonly name: PeerName;
+  readonly host: HostNetwork;
+  readonly hostModules: HostModules;
+  /** Returns whether the bridge exists in the network namespace of this process. */
+  hasBridge(): boolean;
+  /**
+   * Starts the periodic checks that repair the bridge and the firewall.
+   * @param onChecked Called after each check with the reason why multicast snooping cannot be
+   *   relied on, or null if it can.
+   */
+  watch(onChecked: (groupsFault: string | null) => void): void;
+}
+
+/** Creates the feature. Nothing on the host changes until `host.setUpBridge` is called. */
+export function createHost(config: HostConfig, deps: HostDeps): Host {
+  const { bridge, mtu, procPath } = config;
+  const { env, engines } = deps;
+  const ipv6Range = config.ipam?.ipv6Range ?? null;
+  const hostModules = createHostModules({ procPath, engines, ipv6Range, bridge, mtu }, env);
+  const name = deps.chooseName(readBridgeMac(bridge, hostModules));
+  const host = new HostNetwork(networkOptions(config, name, deps.store), hostModules);
+  return {
+    name,
+    host,
+    hostModules,
+    routes: hostRoutes(host),
+    report: () => ({
+      extras: { Ports: host.portSecurity.report() },
+      diagnostics: { Host: host.counters() },
+    }),
+    metrics: hostMetrics,
+    hasBridge: () => readBridgeMac(bridge, hostModules) !== null,
+    watch: (onChecked) => {
+      env.scheduler.every(5000, 'the host network', async () => {
+        await host.reconcile();
+        onChecked(host.groupsFault);
+      });
+      env.scheduler.every(1000, 'the filter of the bridge', () => host.filterBridge());
+    },
+    stop: () => host.filter.stop(),
+  };
+}
+
+function networkOptions(
+  config: HostConfig,
+  name: PeerName,
+  store: StoredState<HostState>,
+): HostNetworkOptions {
+  const { http, status, expectNpc } = config;
+  return {
+    bridge: config.bridge,
+    dockerBridges: config.dockerBridges,
+    tapName: DEFAULT_TAP_NAME,
+    mtu: config.mtu,
+    peerMac: name as number as Mac,
+    apiPorts: [http, status].flatMap((one) => (one?.kind === 'tcp' ? [one.port] : [])),
+    meshPort: config.port,
+    dnsPort: config.dns?.listen.port ?? null,
+    portSecurity: {
+      checksPods: config.portSecurity,
+      expectNpc,
+      allowsRouters: config.allowsIpv6Routers,
+    },
+    // kube-proxy must see the replies between pods on the same node.
+    filtersBridge: expectNpc || config.kubernetes?.isSecond === false,
+    trustedSubnets: config.trustedSubnets,
+    exposureStore: {
+      // Read on demand, because the previous router may change them until it has handed over.
+      read: () => store.state.exposures,
+      write: (exposures) => store.update({ exposures: [...exposures] }),
+    },
+  };
+}

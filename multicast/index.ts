@@ -1,0 +1,64 @@
+/** The entry point of multicast: sends each group only to the hosts that have listeners for it. */
+import type { Feature } from '../api/feature.js';
+import type { ReportPorts } from '../api/report.js';
+import type { PeerName } from '../core/peer-name.js';
+import { reused } from '../core/reuse-result.js';
+import { printable } from '../core/text.js';
+import type { DataPlaneStatus } from '../fastdp/status.js';
+import { multicastMetrics } from './metrics.js';
+import { MulticastService, type MulticastServiceDeps } from './multicast-service.js';
+import { reportMulticast } from './report.js';
+
+export { multicastRows } from './report.js';
+
+/** How long the report caches the names of workloads, which are slow to list. */
+const NAMES_VALID_MS = 10_000;
+
+export interface LocalWorkload {
+  readonly container: { readonly name: string | null } | null;
+  readonly target: string;
+  readonly mac: string;
+  readonly portName: string;
+}
+
+/** The functions are called only for a report, so they may refer to features that start later. */
+export interface MulticastDeps extends MulticastServiceDeps {
+  /** Returns the status of the data plane, or null if it does not respond. */
+  readonly dataPlaneStatus: () => Promise<Pick<DataPlaneStatus, 'streams'> | null>;
+  readonly listWorkloads: () => Promise<readonly LocalWorkload[]>;
+  /** Returns the drop counters of the bridge ports. */
+  readonly ports: () => ReportPorts;
+}
+
+export interface Multicast extends Feature, Pick<MulticastService, 'needEverything'> {}
+
+/** Creates the feature. Call this before the mesh starts, so that no record is missed. */
+export function createMulticast(localPeer: PeerName, deps: MulticastDeps): Multicast {
+  const service = new MulticastService(localPeer, deps);
+  const nameWorkloads = async () =>
+    (await deps.listWorkloads()).map(({ container, target, mac, portName }) => ({
+      name: container?.name ?? target,
+      mac,
+      portName,
+    }));
+  const workloadNames = reused(nameWorkloads, NAMES_VALID_MS, deps.env.clock);
+  const nicknameOf = (peer: PeerName): string =>
+    printable(deps.mesh.topology.peers.get(peer)?.nickname ?? '');
+  return {
+    report: async () => {
+      const streams = (await deps.dataPlaneStatus())?.streams ?? [];
+      const status = service.status();
+      const hasSenders = streams.length > 0;
+      const hasListeners = status.groups.some(({ listeners }) =>
+        listeners.some((one) => one.workloads.length > 0),
+      );
+      const workloads = hasSenders || hasListeners ? await workloadNames() : [];
+      const ports = hasSenders ? deps.ports() : null;
+      const section = reportMulticast({ status, workloads }, streams, ports, nicknameOf);
+      return { extras: { Multicast: section } };
+    },
+    metrics: multicastMetrics,
+    needEverything: (part, reason) => service.needEverything(part, reason),
+    stop: () => service.stop(),
+  };
+}
