@@ -2,7 +2,7 @@
 import type { ReportRules } from '../../api/rules.js';
 import { toMachineIp } from '../../core/host-cidr.js';
 import { isProbe } from '../../host/firewall/probe-packet.js';
-import { parseFlow } from '../network-policy/parse-flow.js';
+import { parseFlow } from '../parse-flow.js';
 import type { Groups } from './name-groups.js';
 import { FORGED } from './rule-tables.js';
 

@@ -6,7 +6,7 @@
 import { formatEndpoint, type Ip } from '../../core/ip.js';
 import type { LogFields, Logger } from '../../core/log.js';
 import { TokenBucket } from '../../core/rate-limit.js';
-import { type PacketFlow, parseFlow } from './parse-flow.js';
+import { type PacketFlow, parseFlow } from '../parse-flow.js';
 
 /** Who is at the ends of a dropped flow, and why it was dropped. */
 export interface DropReasons {

@@ -34,14 +34,14 @@ import {
   TABLES,
 } from '../compiler/render.js';
 import { type OwnPackets, type Ruleset, startRuleset } from '../compiler/ruleset.js';
+import { DropWatch } from '../drop-watch.js';
+import { InheritedConnections } from '../flush-conntrack.js';
+import { PACKET_COPY_BYTES } from '../parse-flow.js';
 import { CLUSTER_NETWORK, SECOND_NETWORK } from './cluster-sources.js';
 import { NpcCounters } from './counters.js';
 import { DropLog } from './drop-log.js';
-import { DropWatch } from './drop-watch.js';
-import { InheritedConnections } from './flush-conntrack.js';
 import { Intake } from './intake.js';
 import { policyMetrics } from './metrics.js';
-import { PACKET_COPY_BYTES } from './parse-flow.js';
 import { faultOf, formatNpcReport, type NpcReport } from './report.js';
 import { dropReasons, explainByNames } from './verdicts.js';
 

@@ -15,8 +15,8 @@ import {
   type Protocol,
   selects,
 } from '../compiler/objects.js';
+import type { PacketFlow } from '../parse-flow.js';
 import type { DropReasons } from './drop-log.js';
-import type { PacketFlow } from './parse-flow.js';
 
 /**
  * @param from `namespace/pod`, or an address. @param to likewise.

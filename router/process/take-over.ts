@@ -14,8 +14,8 @@ import { errorText, WeaveError } from '../../core/errors.js';
 import { formatEndpoint, parseEndpoint } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import { parseTargetAddress } from '../../core/target-address.js';
+import { StateLock } from '../../host/state-lock.js';
 import type { TrialAnswer } from '../../mesh/io/trial-call.js';
-import { StateLock } from '../state/state-lock.js';
 
 /** A router that is just shutting down may still hold the lock. */
 const ORDINARY_WAIT_MS = 2_000;

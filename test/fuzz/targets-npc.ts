@@ -5,7 +5,7 @@ import { compile } from '../../policy/compiler/compiler.js';
 import { parseNamespace, parsePod, parsePolicy } from '../../policy/compiler/parse.js';
 import { renderAll, renderChange } from '../../policy/compiler/render.js';
 import { startRuleset } from '../../policy/compiler/ruleset.js';
-import { parseFlow } from '../../policy/network-policy/parse-flow.js';
+import { parseFlow } from '../../policy/parse-flow.js';
 import { NetlinkWriter } from '../../sys/netlink/netlink-message.js';
 import { parseLoggedPackets } from '../../sys/netlink/packet-log.js';
 import type { FuzzTarget } from './target.js';

@@ -5,7 +5,7 @@ import fc from 'fast-check';
 import type { LogFields } from '../../../../core/log.js';
 import { silentLogger } from '../../../../core/log.js';
 import { DropLog } from '../../../../policy/network-policy/drop-log.js';
-import { parseFlow } from '../../../../policy/network-policy/parse-flow.js';
+import { parseFlow } from '../../../../policy/parse-flow.js';
 
 const hex = (text: string): Uint8Array => Buffer.from(text.replaceAll(/\s/g, ''), 'hex');
 

@@ -7,9 +7,9 @@ import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { systemClock } from '../../../../core/clock.js';
 import { silentLogger } from '../../../../core/log.js';
+import { StateLock } from '../../../../host/state-lock.js';
 import type { TrialAnswer } from '../../../../mesh/io/trial-call.js';
 import { TakeOver } from '../../../../router/process/take-over.js';
-import { StateLock } from '../../../../router/state/state-lock.js';
 
 const modules = {
   clock: systemClock,

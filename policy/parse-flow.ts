@@ -2,7 +2,7 @@
  * The flow of a dropped packet from its first bytes: IPv4 or IPv6 and the ports of TCP, UDP and
  * SCTP. Source: RFC 791, RFC 8200 section 4, RFC 9293, RFC 768, RFC 9260.
  */
-import { type Ip, ipFromBytes } from '../../core/ip.js';
+import { type Ip, ipFromBytes } from '../core/ip.js';
 
 /** Enough for the longest headers that are read: IPv4 with options, or IPv6 with a few more. */
 export const PACKET_COPY_BYTES = 160;

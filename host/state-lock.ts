@@ -7,10 +7,10 @@
 import { closeSync, existsSync, mkdirSync, openSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { StateFile } from '../../api/host-resources.js';
-import type { Clock } from '../../core/clock.js';
-import { errorCode, errorText, WeaveError } from '../../core/errors.js';
-import { tryLock } from '../../sys/file-lock.js';
+import { StateFile } from '../api/host-resources.js';
+import type { Clock } from '../core/clock.js';
+import { errorCode, errorText, WeaveError } from '../core/errors.js';
+import { tryLock } from '../sys/file-lock.js';
 
 /** On average, half of it is added to the pause of an upgrade. */
 const POLL_MS = 10;

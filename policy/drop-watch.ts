@@ -3,9 +3,9 @@
  * away what does not fit.
  */
 
-import { errorText } from '../../core/errors.js';
-import type { Health } from '../../core/health.js';
-import { type LoggedPacket, PacketLog } from '../../sys/netlink/packet-log.js';
+import { errorText } from '../core/errors.js';
+import type { Health } from '../core/health.js';
+import { type LoggedPacket, PacketLog } from '../sys/netlink/packet-log.js';
 
 /** Of some fifteen packets each: a pod that floods others must not keep a processor busy here. */
 const MAX_DATAGRAMS = 500;

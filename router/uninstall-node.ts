@@ -2,11 +2,11 @@
  * Removes from a node what its set-up has put there: CNI plugin and configuration, rules of other
  * plugins for our pods, and all state. The rest goes by `weave reset --force`.
  */
-import { systemClock } from '../../core/clock.js';
-import { createLogger } from '../../core/io/log-lines.js';
-import { writeToStandardError } from '../../core/io/standard-error.js';
-import { interpretStart } from '../../router/options/router-config.js';
-import { findHostFiles } from './host-files.js';
+import { systemClock } from '../core/clock.js';
+import { createLogger } from '../core/io/log-lines.js';
+import { writeToStandardError } from '../core/io/standard-error.js';
+import { findHostFiles } from '../kubernetes/node/host-files.js';
+import { interpretStart } from './options/router-config.js';
 
 const log = createLogger(
   { level: 'info', format: 'text' },

@@ -3,11 +3,11 @@
  * inherit those that the kernel still tracks, so they are deleted before its port is opened.
  */
 
-import { errorText } from '../../core/errors.js';
-import type { Health } from '../../core/health.js';
-import type { Ip } from '../../core/ip.js';
-import type { Logger } from '../../core/log.js';
-import { Conntrack } from '../../sys/netlink/conntrack.js';
+import { errorText } from '../core/errors.js';
+import type { Health } from '../core/health.js';
+import type { Ip } from '../core/ip.js';
+import type { Logger } from '../core/log.js';
+import { Conntrack } from '../sys/netlink/conntrack.js';
 
 export class InheritedConnections {
   readonly #log: Logger;
