@@ -25,10 +25,8 @@ export const ApiPath = {
   endpoint: '/endpoint',
   ping: '/ping',
 
-  /** Network policies of Kubernetes: the page of `weave status npc`, and the same as JSON. */
+  /** Network policies of Kubernetes: the page of `weave status npc`. */
   policies: '/npc',
-  policyReport: '/npc/report',
-  policyExplanation: '/npc/explain',
 
   attach: '/attach',
   detach: '/detach',

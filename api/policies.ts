@@ -1,5 +1,21 @@
-/** `GET /npc/explain`: its reply, and the port as people write it. */
+/** The endpoints of Kubernetes network policies, and the syntax of a port in their requests. */
 import { RequestError } from '../core/errors.js';
+import { getEndpoint } from '../core/json-endpoint.js';
+
+export const POLICIES_OFF = 'this router enforces no network policies of Kubernetes (--expect-npc)';
+
+export const PolicyEndpoints = {
+  /** The data behind `weave status npc`. Clients print it without interpreting it. */
+  report: getEndpoint<unknown>('/npc/report', { disabledMessage: POLICIES_OFF }),
+  /**
+   * Explains whether the policies allow a connection. `from` and `to` are pods (`namespace/name`),
+   * other workloads or addresses. `port` has the form `80/tcp`, and may be empty.
+   */
+  explain: getEndpoint<ExplainReply, 'from' | 'to' | 'port'>('/npc/explain', {
+    query: ['from', 'to', 'port'],
+    disabledMessage: POLICIES_OFF,
+  }),
+};
 
 /** Reply of `/npc/explain`. */
 export interface ExplainReply {

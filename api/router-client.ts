@@ -11,7 +11,7 @@ import type { JoinTokenReply, JoinTokenRequest } from './join-token-request.js';
 import { CHANGE_TIMEOUT_MS } from './limits.js';
 import type { ChangeMembersReply, ChangeMembersRequest } from './members.js';
 import type { PingReply, PingTarget } from './ping.js';
-import type { ExplainReply } from './policies.js';
+import { POLICIES_OFF } from './policies.js';
 import type { Report } from './report.js';
 import {
   type ApiRequest,
@@ -33,7 +33,6 @@ import type {
 const ALLOCATOR_OFF = 'the allocator of this router is off (--ipalloc-range is empty)';
 const NAMES_OFF = 'the name service of this router is off (--no-dns)';
 const NO_PASSWORD = 'this network has no password, so no host can be kept out';
-const POLICIES_OFF = 'this router enforces no network policies of Kubernetes (--expect-npc)';
 
 /** A DNS record of a container, or of an identifier like `weave:extern`. */
 export interface NameRecord {
@@ -166,21 +165,6 @@ export class RouterClient {
   /** @returns the text for the terminal. */
   async policyStatus(): Promise<string> {
     return await this.#get(ApiPath.policies, POLICIES_OFF);
-  }
-
-  /** @returns the same as JSON. */
-  async policyReport(): Promise<string> {
-    return await this.#get(ApiPath.policyReport, POLICIES_OFF);
-  }
-
-  /**
-   * Whether network policies allow a connection, and which decide it.
-   * @param from a pod (`namespace/name`) or an address, like `to`. @param port `80/tcp`, or empty.
-   */
-  async explainPolicies(from: string, to: string, port: string): Promise<ExplainReply> {
-    const query = Object.entries({ from, to, port });
-    const request: ApiRequest = { method: 'GET', path: ApiPath.policyExplanation, query };
-    return parseReply(await this.#call(request, POLICIES_OFF)) as ExplainReply;
   }
 
   /** @param name of a host, pod or other workload, or an address. */

@@ -1,5 +1,7 @@
 /** How an option is described, and the parsers that several have in common. */
+
 import { z } from 'zod';
+import type { ConfigError } from './errors.js';
 import { errorText } from './errors.js';
 import { hasMachines } from './host-cidr.js';
 import { type Cidr, networkOf, parseCidr } from './ip.js';
@@ -126,4 +128,22 @@ export const socketPath = text(
 export function parseSourceNetwork(text: string): Cidr | undefined {
   const cidr = parseCidr(text);
   return hasMachines(cidr) ? networkOf(cidr) : undefined;
+}
+
+/** The value of an option, and where it was set. */
+export interface Setting {
+  readonly option: string;
+  readonly value: string;
+  /** For error messages: `--port`, `WEAVE_PORT`, `port in /etc/weave/weave.yaml`. */
+  readonly field: string;
+}
+
+export interface Settings {
+  readonly settings: readonly Setting[];
+  readonly peers: readonly string[];
+  /** Where `peers` was set, for error messages; absent on the command line. */
+  readonly peersField?: string;
+  readonly errors: readonly ConfigError[];
+  /** First unknown option on the command line, as typed. */
+  readonly unknownFlag: string | null;
 }

@@ -6,14 +6,13 @@
 import { ConfigError } from '../core/errors.js';
 import { parseHostCidr } from '../core/host-cidr.js';
 import { type Cidr, formatCidr, networkOf } from '../core/ip.js';
+import { flag, type Setting, type Settings } from '../core/option-spec.js';
 import { canParse } from '../core/text.js';
-import {
-  type Setting,
-  type Settings,
-  settingsFromArguments,
-} from '../router/options/option-sources.js';
-import type { OptionName } from '../router/options/option-table.js';
 import type { IpamConfig } from '../workloads/addresses/options.js';
+
+export const kubernetesOptions = {
+  kubernetes: flag('set up this node of a Kubernetes cluster, as its environment variables say'),
+};
 
 export type Environment = Readonly<Record<string, string | undefined>>;
 
@@ -49,7 +48,7 @@ export const VARIABLES = {
   'status-addr': ['WEAVE_STATUS_ADDR', ''],
   'expect-npc': ['EXPECT_NPC', '1'],
   'no-masq-local': ['NO_MASQ_LOCAL', '1'],
-} as const satisfies Partial<Record<OptionName, readonly [string, string]>>;
+} as const;
 
 /** Unlike the usual range, it meets that of hardly any cluster. Source: RFC 2544. */
 const SECOND_RANGE = '198.18.0.0/16';
@@ -61,23 +60,28 @@ const FIXED = {
   'no-dns': 'true',
   'no-expose': 'true',
   'docker-api': '',
-} as const satisfies Partial<Record<OptionName, string>>;
+} as const;
 
 /** Hosts outside look up pods. Nobody asks this node, so that no rules lead to its name server. */
 const SECOND = {
   'no-dns': 'false',
   'dns-listen-address': '127.0.0.1:6787',
-} as const satisfies Partial<Record<OptionName, string>>;
+} as const;
 
 const words = (text = ''): string[] => text.split(/\s+/).filter((word) => word !== '');
 
 /**
  * @param given on the command line, which takes precedence.
+ * @param parseArguments The router's command-line parser, which is applied to EXTRA_ARGS.
  * @returns the same with what the variables say. Without KUBE_PEERS, the router calls the peers of
  *   its last run; if it is set but empty, this is the first node of a mesh.
  */
-export function withManifest(given: Settings, env: Environment): Settings {
-  const extra = settingsFromArguments(words(env['EXTRA_ARGS']));
+export function withManifest(
+  given: Settings,
+  env: Environment,
+  parseArguments: (argv: readonly string[]) => Settings,
+): Settings {
+  const extra = parseArguments(words(env['EXTRA_ARGS']));
   const variables = Object.entries(VARIABLES).map(([option, [field, usual]]): Setting => {
     const fallback = option === 'ipalloc-range' && isSecond(env) ? SECOND_RANGE : usual;
     return { option, value: env[field] || fallback, field };

@@ -3,15 +3,15 @@
  * away what does not fit.
  */
 
+import type { Env } from '../core/env.js';
 import { errorText } from '../core/errors.js';
-import type { Health } from '../core/health.js';
 import { type LoggedPacket, PacketLog } from '../sys/netlink/packet-log.js';
 
 /** Of some fifteen packets each: a pod that floods others must not keep a processor busy here. */
 const MAX_DATAGRAMS = 500;
 
-export interface DropWatchModules {
-  readonly health: Health;
+export interface DropWatchDeps {
+  readonly env: Env;
   readonly onPacket: (packet: LoggedPacket) => void;
   readonly onLost: (what: 'packets' | 'malformed') => void;
 }
@@ -19,14 +19,14 @@ export interface DropWatchModules {
 export class DropWatch {
   readonly #group: number;
   readonly #copyBytes: number;
-  readonly #modules: DropWatchModules;
+  readonly #deps: DropWatchDeps;
   #packets: PacketLog | null = null;
 
   /** @param copyBytes of each packet. */
-  constructor(group: number, copyBytes: number, modules: DropWatchModules) {
+  constructor(group: number, copyBytes: number, deps: DropWatchDeps) {
     this.#group = group;
     this.#copyBytes = copyBytes;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /** To be called every second, in the network namespace of the rules. */
@@ -36,10 +36,10 @@ export class DropWatch {
       try {
         const packets = this.#packets?.take() ?? null;
         if (packets === null) return;
-        if (packets === 'lost') this.#modules.onLost('packets');
-        else for (const packet of packets) this.#modules.onPacket(packet);
+        if (packets === 'lost') this.#deps.onLost('packets');
+        else for (const packet of packets) this.#deps.onPacket(packet);
       } catch {
-        this.#modules.onLost('malformed');
+        this.#deps.onLost('malformed');
       }
     }
   }
@@ -58,7 +58,7 @@ export class DropWatch {
     } catch (error) {
       fault = `connections that network policies drop are not logged: ${errorText(error)}`;
     }
-    this.#modules.health.set('log of dropped connections', fault);
+    this.#deps.env.health.set('log of dropped connections', fault);
     return packets;
   }
 }

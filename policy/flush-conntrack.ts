@@ -3,20 +3,17 @@
  * inherit those that the kernel still tracks, so they are deleted before its port is opened.
  */
 
+import type { Env } from '../core/env.js';
 import { errorText } from '../core/errors.js';
-import type { Health } from '../core/health.js';
 import type { Ip } from '../core/ip.js';
-import type { Logger } from '../core/log.js';
 import { Conntrack } from '../sys/netlink/conntrack.js';
 
 export class InheritedConnections {
-  readonly #log: Logger;
-  readonly #health: Health;
+  readonly #env: Env;
   #conntrack: Conntrack | null = null;
 
-  constructor({ log, health }: { readonly log: Logger; readonly health: Health }) {
-    this.#log = log;
-    this.#health = health;
+  constructor(env: Env) {
+    this.#env = env;
   }
 
   /** @param addresses of pods that had no connection yet. */
@@ -26,12 +23,12 @@ export class InheritedConnections {
       this.#conntrack ??= new Conntrack();
       const count = this.#conntrack.forget(addresses);
       if (count > 0) {
-        this.#log.info('connections of earlier pods ended with their addresses', { count });
+        this.#env.log.info('connections of earlier pods ended with their addresses', { count });
       }
     } catch (error) {
       fault = `new pods may inherit connections of their address: ${errorText(error)}`;
     }
-    this.#health.set('connections of earlier pods', fault);
+    this.#env.health.set('connections of earlier pods', fault);
   }
 
   close(): void {

@@ -41,15 +41,18 @@ import type { SleeveOverlay } from '../fastdp/io/sleeve-overlay.js';
 import type { Lane } from '../fastdp/lanes/io/lane.js';
 import { KERNEL_PORT_NAME } from '../host/index.js';
 import { createLanGateway, type LanGateway } from '../host/lan-gateway/index.js';
-import type { FollowedKind } from '../kubernetes/client/follower.js';
+import { watchCluster } from '../kubernetes/index.js';
 import type { MeshRunner } from '../mesh/io/runner.js';
 import { callOnTrial, type TrialOptions } from '../mesh/io/trial-call.js';
 import type { Members } from '../mesh/members/members.js';
 import type { NameHolder } from '../mesh/peer/duplicate-peer-name.js';
 import { createMulticast, type Multicast } from '../multicast/index.js';
 import { type AllowRules, createAllowRules } from '../policy/allow/index.js';
-import type { PolicyService, PolicySource } from '../policy/network-policy/policy-service.js';
-import { removePolicies } from '../policy/network-policy/remove-policies.js';
+import {
+  createNetworkPolicies,
+  type FindEndpoint,
+  type NetworkPolicies,
+} from '../policy/network-policy/index.js';
 import { AddressProbes } from '../workloads/addresses/address-probes.js';
 import {
   AddressService,
@@ -152,7 +155,7 @@ interface Workloads {
 interface Services {
   /** null: the network has no password. */
   readonly members: MemberService | null;
-  readonly policies: PolicyService | null;
+  readonly policies: NetworkPolicies | null;
   readonly cni: Cni;
   readonly docker: Docker | null;
   readonly flows: FlowSampler;
@@ -179,6 +182,8 @@ export class RouterRun {
   /** The features that were created so far, in start order. */
   readonly #features: Feature[] = [];
   readonly #apiCounters = new ApiCounters();
+  /** Looks up a host or workload by name. It is set before the API serves its first request. */
+  #findEndpoint: FindEndpoint = () => Promise.reject(new Error('the router is starting'));
   #isReady = false;
   #isReset = false;
   #server: ApiServer | null = null;
@@ -225,7 +230,8 @@ export class RouterRun {
     const service = this.#notifyServiceManager(found.name, frames.overlay);
     await peers.peering.connected;
     this.#modules.expectName();
-    this.#startKubernetes(control, services.cni, found.name);
+    const nodeDeps = { cni: services.cni, name: found.name, env: this.#env };
+    this.#use('set-up of the node', this.#modules.kubernetes?.start(control, nodeDeps) ?? null);
     return { service, peering: peers.peering, flows: services.flows };
   }
 
@@ -596,42 +602,21 @@ export class RouterRun {
       'Docker',
       await createDocker(this.#config, { ...modules, env, opened }),
     );
+    this.#use('pod network report', this.#modules.kubernetes?.podNetwork(cni) ?? null);
     return { members, policies, cni, docker, flows: makeFlowSampler(this.#context, kernel) };
   }
 
-  /** Before pods can be added. @returns null if no policies are to be enforced. */
-  async #startPolicies({ host, hostModules }: Host): Promise<PolicyService | null> {
-    const { expectNpc, bridge, nickname, allowMulticast } = this.#config;
-    const { processEnv, version } = this.#modules;
-    const kinds = this.#modules.kubernetes?.kinds ?? [];
-    if (!expectNpc) {
-      await removePolicies(hostModules);
-      if (kinds.length > 0) await this.#followCluster(kinds);
-      return null;
-    }
-    const { PolicyService } = await import('../policy/network-policy/policy-service.js');
-    const nodeName = processEnv['HOSTNAME'] || nickname;
-    const { twins } = hostModules;
-    const isSecond = this.#config.kubernetes?.isSecond ?? false;
-    const options = { version, nodeName, bridge, allowMulticast, isSecond, twins };
-    const service = new PolicyService(options, this.#env);
-    const source = await this.#followCluster([...kinds, ...service.kinds]);
-    await service.start({ network: host, modules: hostModules }, source);
-    this.#shutdown.add('network policies', () => service.stop());
-    this.#env.scheduler.every(1000, 'network policies', () => service.check());
-    return service;
-  }
-
-  /** One watch of the API server for all that need its objects. */
-  async #followCluster(kinds: readonly FollowedKind[]): Promise<PolicySource> {
-    const { ApiFollower } = await import('../kubernetes/client/follower.js');
-    const { ApiClient } = await import('../kubernetes/client/client.js');
-    const client = this.#modules.kubernetes?.client ?? new ApiClient(this.#modules.processEnv);
-    const random = (): number => this.#env.random.float();
-    const follower = new ApiFollower(client, kinds, { clock: this.#env.clock, random });
-    follower.start();
-    this.#shutdown.add('watch of the cluster', () => follower.stop());
-    return { server: client.server, isSynced: () => follower.synced };
+  /** Starts the watch of the cluster and the network policies, before any pod can be added. */
+  async #startPolicies(found: Host): Promise<NetworkPolicies | null> {
+    const findEndpoint = (name: string) => this.#findEndpoint(name);
+    const deps = { ...this.#modules, ...found, env: this.#env, findEndpoint };
+    const policies = await createNetworkPolicies(this.#config, deps);
+    const watch = this.#use(
+      'watch of the cluster',
+      await watchCluster(policies?.kinds ?? [], deps),
+    );
+    if (watch !== null) await this.#use('network policies', policies)?.start(watch);
+    return policies;
   }
 
   /** What the commands of `weave` call. */
@@ -647,8 +632,8 @@ export class RouterRun {
     const { peering, facts, roundTrips, join } = peers;
     const { runner: mesh, unresolved } = peering;
     const { workloadStore, probes, ipam, machines, names } = workloads;
-    const { members, policies, cni, flows } = services;
-    const { version, onEnd, onHandOver, kubernetes } = this.#modules;
+    const { members, policies, flows } = services;
+    const { version, onEnd, onHandOver } = this.#modules;
     const { port, bridge } = this.#config;
     const shared = { ...this.#env, store: this.#store, host, ipam };
     const attachments = new Attachments(this.#config, {
@@ -681,7 +666,6 @@ export class RouterRun {
         twins: hostModules.twins,
         names,
         dhcp: () => this.#dhcp,
-        podNetwork: () => kubernetes?.podNetwork(cni) ?? null,
         policies,
         features: this.#features,
         apiCounters: this.#apiCounters,
@@ -783,7 +767,8 @@ export class RouterRun {
       expose: (addresses, options) => control.attachments.expose(addresses, options),
       ready: () => this.#isReady,
     });
-    const { controlRoutes } = await import('./http/routes.js');
+    const { controlRoutes, endpointCalled } = await import('./http/routes.js');
+    this.#findEndpoint = (name) => endpointCalled(name, control);
     const routes = [
       ...controlRoutes(control),
       ...this.#features.flatMap(({ routes = [] }) => routes),
@@ -882,13 +867,6 @@ export class RouterRun {
         nowMs: () => clock.nowMs(),
       }),
     );
-  }
-
-  #startKubernetes(control: Control, cni: Cni, name: PeerName): void {
-    const node = this.#modules.kubernetes;
-    if (node === null) return;
-    node.start(control, cni, formatPeerName(name), this.#env.scheduler);
-    this.#shutdown.add('set-up of the node', () => node.stop());
   }
 
   #notifyServiceManager(name: PeerName, overlay: SleeveOverlay): ServiceManager {

@@ -2,6 +2,7 @@
 import { formatMac, type Mac } from '../core/mac.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { createHost, type Host as HostFeature } from '../host/index.js';
+import { podNames } from '../kubernetes/index.js';
 import { checkOverlap } from '../workloads/addresses/range-overlap.js';
 import { Connector } from '../workloads/registry/connect.js';
 import { createContainerEngines } from '../workloads/registry/container-engines.js';
@@ -49,13 +50,4 @@ function chooseName({ config, store, env }: RunContext, bridgeMac: Mac | null): 
   );
   env.log.info('our peer name', { peer: formatPeerName(name), nickname, source });
   return name;
-}
-
-/** Loaded on nodes of a cluster only. @returns `namespace/name` by the id of the pod's sandbox. */
-async function podNames(procPath: string): Promise<ReadonlyMap<string, string>> {
-  const { findRuntime } = await import('../kubernetes/runtime/find-runtime.js');
-  const { CriClient } = await import('../kubernetes/runtime/cri-client.js');
-  const runtime = findRuntime(procPath);
-  const sandboxes = runtime === null ? [] : await new CriClient(runtime.socketPath).sandboxes();
-  return new Map(sandboxes.map(({ id, namespace, name }) => [id, `${namespace}/${name}`]));
 }

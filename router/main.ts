@@ -14,7 +14,7 @@ import { unmetRouterRequirement } from '../core/io/router-requirements.js';
 import { writeToStandardError } from '../core/io/standard-error.js';
 import { type Logger, SwitchableLogger, silentLogger } from '../core/log.js';
 import { formatPeerName } from '../core/peer-name.js';
-import type { KubernetesNode } from '../kubernetes/node/kubernetes-node.js';
+import { type KubernetesNode, prepareKubernetes } from '../kubernetes/index.js';
 import { LogFile } from '../sys/log-file.js';
 import { limitArenas } from '../sys/malloc.js';
 import { systemRandom } from '../sys/random.js';
@@ -80,7 +80,8 @@ async function run(first: LoadedConfig): Promise<void> {
   try {
     expectFiles(first.config.dbPrefix, log);
     lastFault.starting();
-    node = await prepareKubernetes(first, health, log);
+    const env = { clock: systemClock, random: systemRandom, log, health };
+    node = await prepareKubernetes(first.config, { env, processEnv: given.env });
     const read = node === null ? first : readWith(node.variables);
     const loaded = withPassword(read, systemRandom);
     for (const warning of loaded.warnings) log.warn(warning);
@@ -139,17 +140,6 @@ async function run(first: LoadedConfig): Promise<void> {
     lastFault.ended(text);
     process.exit(1);
   }
-}
-
-/** Waits for what a router in a cluster needs to know. @returns null: it is in none. */
-async function prepareKubernetes(
-  { config }: LoadedConfig,
-  health: Health,
-  log: Logger,
-): Promise<KubernetesNode | null> {
-  if (config.kubernetes === null) return null;
-  const { prepareNode } = await import('../kubernetes/node/kubernetes-node.js');
-  return await prepareNode(config, config.kubernetes, { env: given.env, health, log });
 }
 
 /** @throws {WeaveError} `config-invalid` */

@@ -1,7 +1,7 @@
 /** Asks each part of the router how it is, for the report, the metrics and the health probes. */
 import type { Feature } from '../api/feature.js';
 import { METRICS_VALID_MS } from '../api/limits.js';
-import type { Report, ReportPodNetwork } from '../api/report.js';
+import type { Report } from '../api/report.js';
 import type { Clock } from '../core/clock.js';
 import type { Health } from '../core/health.js';
 import type { Scheduler } from '../core/io/scheduler.js';
@@ -13,7 +13,7 @@ import type { SleeveOverlay } from '../fastdp/io/sleeve-overlay.js';
 import type { HostNetwork } from '../host/index.js';
 import type { MeshRunner } from '../mesh/io/runner.js';
 import type { MeshStatus } from '../mesh/status.js';
-import type { PolicyService } from '../policy/network-policy/policy-service.js';
+import type { NetworkPolicies } from '../policy/network-policy/index.js';
 import type { AddressService } from '../workloads/addresses/address-service.js';
 import type { HostAddress } from '../workloads/addresses/host-address.js';
 import type { NameService } from '../workloads/names/name-service.js';
@@ -58,8 +58,7 @@ export interface ReporterModules {
   readonly ipam: AddressService | null;
   readonly names: NameService | null;
   readonly dhcp: () => DhcpService | null;
-  readonly podNetwork: () => ReportPodNetwork | null;
-  readonly policies: PolicyService | null;
+  readonly policies: Pick<NetworkPolicies, 'fault'> | null;
   readonly features: readonly Feature[];
   readonly store: StateStore;
   readonly apiCounters: ApiCounters;
@@ -137,7 +136,6 @@ export class Reporter implements ReportControl {
       members: this.#modules.members?.report() ?? null,
       facts: this.#modules.facts.all,
       flows: this.#modules.flows.flows,
-      podNetwork: this.#modules.podNetwork(),
       dhcp: this.#modules.dhcp()?.state ?? null,
       apiRejections: apiCounters.rejections(),
       health: health.all,

@@ -4,7 +4,7 @@ import type { Health } from '../core/health.js';
 import type { Logger } from '../core/log.js';
 import type { Random } from '../core/random.js';
 import type { Shutdown } from '../core/shutdown.js';
-import type { KubernetesNode } from '../kubernetes/node/kubernetes-node.js';
+import type { KubernetesNode } from '../kubernetes/index.js';
 import type { RouterConfig } from './options/router-config.js';
 import type { MembersStore } from './peers/members-store.js';
 import type { KernelTests } from './process/kernel-tests.js';

@@ -5,7 +5,7 @@
 import { systemClock } from '../core/clock.js';
 import { createLogger } from '../core/io/log-lines.js';
 import { writeToStandardError } from '../core/io/standard-error.js';
-import { findHostFiles } from '../kubernetes/node/host-files.js';
+import { uninstallNode } from '../kubernetes/index.js';
 import { interpretStart } from './options/router-config.js';
 
 const log = createLogger(
@@ -22,9 +22,7 @@ const request = interpretStart({
   version: '',
 });
 if (request.kind === 'run') {
-  const host = await findHostFiles(request.loaded.config, env, log);
-  for (const fault of await host.remove())
-    log.warn('could not remove the packet-filter rules of a pod', { fault });
+  await uninstallNode(request.loaded.config, env, log);
 } else {
   process.stderr.write(request.kind === 'exit' ? request.stderr : '');
   process.exitCode = 2;

@@ -1,5 +1,5 @@
 /** A router that enforces policies on the first of the bridges, with an API server of the tests. */
-import { ApiPath } from '../../api/http-paths.js';
+import { PolicyEndpoints } from '../../api/policies.js';
 import type { NpcReport } from '../../policy/network-policy/report.js';
 import { KubernetesApi } from '../../test/support/fakes/kubernetes-api.js';
 import { Host } from '../../test/support/lab/host.js';
@@ -35,7 +35,7 @@ export class RunningController {
   }
 
   async report(): Promise<NpcReport> {
-    return JSON.parse((await this.#host.api('GET', ApiPath.policyReport)).body) as NpcReport;
+    return JSON.parse((await this.#host.api('GET', PolicyEndpoints.report.path)).body) as NpcReport;
   }
 
   residentMb(): number {

@@ -1,4 +1,5 @@
 /** `weave npc explain` and `weave status npc`: network policies on this host. */
+import { PolicyEndpoints } from '../../api/policies.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { EXIT, UsageFailure } from '../exit.js';
 import { parseWords } from '../parse-words.js';
@@ -13,7 +14,7 @@ export const npc: Command = {
     if (verb !== 'explain' || from === undefined || to === undefined || others.length > 0) {
       throw new UsageFailure("expected 'npc explain FROM TO [PORT]'");
     }
-    const reply = await context.router.explainPolicies(from, to, port);
+    const reply = await context.router.call(PolicyEndpoints.explain, { from, to, port });
     printResult(context, reply.lines.map((line) => `${line}\n`).join(''), reply);
     return EXIT.ok;
   },
@@ -21,6 +22,7 @@ export const npc: Command = {
 
 /** The page, or with `--output json` the report that it shows. */
 export async function npcStatus({ router, json, stdout }: CommandContext): Promise<number> {
-  stdout(json ? await router.policyReport() : await router.policyStatus());
+  if (json) stdout(`${JSON.stringify(await router.call(PolicyEndpoints.report, {}))}\n`);
+  else stdout(await router.policyStatus());
   return EXIT.ok;
 }

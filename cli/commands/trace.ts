@@ -3,7 +3,7 @@
 import { type Endpoint, hostLabel } from '../../api/find-endpoint.js';
 import { type Finding, unknown } from '../../api/findings.js';
 import { PacketFilterEndpoints } from '../../api/packet-filter.js';
-import { type PortText, parsePort } from '../../api/policies.js';
+import { PolicyEndpoints, type PortText, parsePort } from '../../api/policies.js';
 import type { Report } from '../../api/report.js';
 import { isAbsent } from '../../api/router-client.js';
 import { RuleEndpoints } from '../../api/rules.js';
@@ -152,7 +152,11 @@ async function explainPolicies(
     if (source.address === null || destination.address === null) {
       return { allowed: null, lines: ['apply between workloads only'] };
     }
-    return await router.explainPolicies(source.address, destination.address, port);
+    return await router.call(PolicyEndpoints.explain, {
+      from: source.address,
+      to: destination.address,
+      port,
+    });
   } catch (error) {
     if (isAbsent(error)) return { allowed: null, lines: ['none on this host'] };
     if (error instanceof Unreachable || error instanceof RequestRefused) {

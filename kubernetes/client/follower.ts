@@ -2,10 +2,12 @@
  * Runs reflectors: sends one request at a time for each kind of objects, reads lists in pages and
  * watches as streams of lines. Source: Kubernetes API concepts.
  */
+
 import type { IncomingMessage } from 'node:http';
 import { createInterface } from 'node:readline';
 import { z } from 'zod';
 import type { Clock } from '../../core/clock.js';
+import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
 import { type ApiClient, ApiFailure, MAX_BODY_BYTES } from './client.js';
 import { Reflector, type ReflectorAction, type ReflectorSink, WATCH_SECONDS } from './reflector.js';
@@ -46,16 +48,17 @@ export class ApiFollower {
   constructor(
     client: ApiClient,
     kinds: readonly FollowedKind[],
-    modules: { readonly clock: Clock; readonly random: () => number },
+    env: Pick<Env, 'clock' | 'random'>,
   ) {
     this.#client = client;
-    this.#clock = modules.clock;
+    this.#clock = env.clock;
+    const random = (): number => env.random.float();
     const keyOf = ({ path, fieldSelector = '' }: FollowedKind): string =>
       `${path} ${fieldSelector}`;
     const byKey = new Map(kinds.map((kind) => [keyOf(kind), kind]));
     this.#loops = [...byKey].map(([key, kind]) => {
       const sink = allOf(kinds.filter((one) => keyOf(one) === key).map((one) => one.sink));
-      const reflector = new Reflector({ sink, random: modules.random }, modules.clock.nowMs());
+      const reflector = new Reflector({ sink, random }, env.clock.nowMs());
       return { kind, reflector };
     });
   }

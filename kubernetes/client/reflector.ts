@@ -76,11 +76,11 @@ export class Reflector {
   #synced = false;
 
   constructor(
-    modules: { readonly sink: ReflectorSink; readonly random: () => number },
+    deps: { readonly sink: ReflectorSink; readonly random: () => number },
     nowMs: number,
   ) {
-    this.#sink = modules.sink;
-    this.#random = modules.random;
+    this.#sink = deps.sink;
+    this.#random = deps.random;
     this.#state = { kind: 'waiting', atMs: nowMs, next: { kind: 'list', continueToken: '' } };
   }
 

@@ -54,7 +54,7 @@ export type AddressReclaimAction =
   /** The same for what the peer got after that, usually nothing. Answered by `handleCleared`. */
   | { readonly kind: 'clear'; readonly peer: string };
 
-export interface AddressReclaimModules {
+export interface AddressReclaimDeps {
   /** 0 ≤ value < 1. */
   readonly random: () => number;
   /** Whether the kubelet of a node is well. Default true. */
@@ -101,11 +101,11 @@ export class AddressReclaim {
   #problem: string | null = null;
   #clash: string | null = null;
 
-  constructor(self: ClusterPeer, modules: AddressReclaimModules, nowMs: number) {
+  constructor(self: ClusterPeer, deps: AddressReclaimDeps, nowMs: number) {
     this.self = self;
-    this.#random = modules.random;
-    this.#isReady = modules.isReady ?? (() => true);
-    this.#isEncrypted = modules.isEncrypted ?? false;
+    this.#random = deps.random;
+    this.#isReady = deps.isReady ?? (() => true);
+    this.#isEncrypted = deps.isEncrypted ?? false;
     this.#state = { kind: 'resting', atMs: nowMs + this.#random() * FIRST_RETRY_MS };
   }
 

@@ -7,15 +7,14 @@
  * deleted node, one of the others sends four more requests, and another one some minutes later.
  * Failed requests are retried with a backoff from one second to one minute.
  */
-import type { Clock } from '../../core/clock.js';
+import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
-import type { Logger } from '../../core/log.js';
-import type { MembersControl, PeerControl } from '../../router/http/control-interface.js';
 import type { FollowedKind } from '../client/follower.js';
 import { AddressReclaim, type AddressReclaimAction } from './address-reclaim.js';
 import { type ClusterApi, NODES_PATH } from './cluster-api.js';
 import { NodeList, type NodeState } from './node-list.js';
 import { DeletedNodes } from './remove-deleted-nodes.js';
+import type { RouterMembers, RouterPeers } from './router-interface.js';
 
 export interface ClusterMemberOptions {
   readonly nodeName: string;
@@ -25,17 +24,12 @@ export interface ClusterMemberOptions {
   readonly otherPeers: readonly string[];
 }
 
-export interface ClusterMemberModules {
+export interface ClusterMemberDeps {
   readonly api: ClusterApi;
   /** The cluster has recorded the node under this peer name. @param record its unique id. */
   readonly onListed: (peer: string, record: string) => void;
-  readonly clock: Clock;
-  /** 0 ≤ value < 1. */
-  readonly random: () => number;
-  readonly log: Logger;
+  readonly env: Pick<Env, 'clock' | 'random' | 'log'>;
 }
-
-type MemberRouter = Pick<PeerControl, 'connect' | 'removePeer'>;
 
 /** Collects the changes while a cluster starts, when nodes appear one by one. */
 const TARGETS_DELAY_MS = 1_000;
@@ -44,12 +38,12 @@ const TARGETS_RETRY_MS = 10_000;
 
 export class ClusterMember {
   readonly #options: ClusterMemberOptions;
-  readonly #modules: ClusterMemberModules;
+  readonly #deps: ClusterMemberDeps;
   readonly #nodes: NodeList;
   /** To be followed from before the first call of `peers` on. */
   readonly kinds: readonly FollowedKind[];
   /** null: no router runs. */
-  #router: MemberRouter | null = null;
+  #router: RouterPeers | null = null;
   #reclaim: AddressReclaim | null = null;
   #deleted: DeletedNodes | null = null;
   #timer: NodeJS.Timeout | undefined;
@@ -59,10 +53,10 @@ export class ClusterMember {
   #lastProblem: string | null = null;
   #listedIn: string | null = null;
 
-  constructor(options: ClusterMemberOptions, modules: ClusterMemberModules) {
+  constructor(options: ClusterMemberOptions, deps: ClusterMemberDeps) {
     this.#options = options;
-    this.#modules = modules;
-    const { log } = modules;
+    this.#deps = deps;
+    const { log } = deps.env;
     this.#nodes = new NodeList({
       changed: () => this.#nodesChanged(),
       failing: (reason) => {
@@ -130,8 +124,9 @@ export class ClusterMember {
    * @param peer its name, MAC form.
    * @param isEncrypted it has a password, which the record remembers.
    */
-  join(peer: string, router: MemberRouter, isEncrypted: boolean): void {
-    const { clock, random } = this.#modules;
+  join(peer: string, router: RouterPeers, isEncrypted: boolean): void {
+    const { clock } = this.#deps.env;
+    const random = (): number => this.#deps.env.random.float();
     const self = { peer, node: this.#options.nodeName };
     const isReady = (node: string): boolean => this.#nodes.stateOf(node)?.isReady ?? false;
     this.#router = router;
@@ -157,8 +152,9 @@ export class ClusterMember {
   }
 
   /** Removes the hosts of deleted nodes from the network, if that is up to this node. */
-  async removeGone(members: MembersControl): Promise<void> {
-    const { clock, api, log } = this.#modules;
+  async removeGone(members: RouterMembers): Promise<void> {
+    const { api } = this.#deps;
+    const { clock, log } = this.#deps.env;
     const [gone, reclaim] = [this.#deleted, this.#reclaim];
     if (gone === null || reclaim === null || !this.#nodes.isComplete) return;
     const view = {
@@ -182,9 +178,9 @@ export class ClusterMember {
     if (!this.#nodes.isComplete) return;
     for (const resolve of this.#onComplete.splice(0)) resolve();
     if (this.#reclaim === null) return;
-    this.#reclaim.handleNodes(this.#nodes.names, this.#modules.clock.nowMs());
+    this.#reclaim.handleNodes(this.#nodes.names, this.#deps.env.clock.nowMs());
     this.#arm();
-    this.#targetsLater(TARGETS_DELAY_MS + this.#modules.random() * TARGETS_SPREAD_MS);
+    this.#targetsLater(TARGETS_DELAY_MS + this.#deps.env.random.float() * TARGETS_SPREAD_MS);
   }
 
   #targetsLater(delayMs: number): void {
@@ -196,7 +192,7 @@ export class ClusterMember {
   }
 
   async #updateTargets(): Promise<void> {
-    const { log } = this.#modules;
+    const { log } = this.#deps.env;
     const peers = this.#nodes.peers(this.#options.nodeName);
     const targets = peers.join();
     if (targets === this.#targets || this.#router === null) return;
@@ -214,14 +210,14 @@ export class ClusterMember {
     clearTimeout(this.#timer);
     const due = this.#reclaim?.nextTimeout() ?? null;
     if (due === null) return;
-    const waitMs = Math.max(0, due.atMs - this.#modules.clock.nowMs());
+    const waitMs = Math.max(0, due.atMs - this.#deps.env.clock.nowMs());
     this.#timer = setTimeout(() => void this.#drive(), waitMs);
   }
 
   async #drive(): Promise<void> {
     const reclaim = this.#reclaim;
     if (reclaim === null) return;
-    const { clock } = this.#modules;
+    const { clock } = this.#deps.env;
     reclaim.handleTimeout(clock.nowMs());
     for (;;) {
       const action = reclaim.pollAction();
@@ -231,7 +227,7 @@ export class ClusterMember {
       try {
         await this.#perform(reclaim, action, router);
       } catch (error) {
-        this.#modules.log.debug('membership step failed', {
+        this.#deps.env.log.debug('membership step failed', {
           step: action.kind,
           code: errorCode(error),
         });
@@ -245,9 +241,10 @@ export class ClusterMember {
   async #perform(
     reclaim: AddressReclaim,
     action: AddressReclaimAction,
-    router: MemberRouter,
+    router: RouterPeers,
   ): Promise<void> {
-    const { clock, api, log } = this.#modules;
+    const { api } = this.#deps;
+    const { clock, log } = this.#deps.env;
     switch (action.kind) {
       case 'read':
         reclaim.handleRecord(await api.readRecord(), clock.nowMs());
@@ -277,7 +274,8 @@ export class ClusterMember {
   }
 
   #report(reclaim: AddressReclaim): void {
-    const { log, onListed } = this.#modules;
+    const { onListed } = this.#deps;
+    const { log } = this.#deps.env;
     const { problem } = reclaim;
     if (problem !== this.#lastProblem && problem !== null) {
       log.warn('problem with the record of peers', { reason: problem });

@@ -24,7 +24,6 @@ import { replaceFile } from '../../core/io/replace-file.js';
 import { type Cidr, isIpv6, isLinkLocal } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import { cniConfiguration } from '../../host/leftovers.js';
-import type { RouterConfig } from '../../router/options/router-config.js';
 import { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import type { Environment } from '../options.js';
 import {
@@ -37,6 +36,7 @@ import {
 } from './cni-precedence.js';
 import { HostCommands } from './host-commands.js';
 import { PluginFolder } from './plugin-folder.js';
+import type { NodeConfig } from './router-interface.js';
 import { detachAll } from './runtime-attachments.js';
 import { findRuntimeFolders, type RuntimeFolders } from './runtime-folders.js';
 
@@ -94,7 +94,7 @@ function hasInterfaces(prefix = INTERFACE_PREFIX): boolean {
 
 /** With the folders of the container runtime. */
 export async function findHostFiles(
-  { hostRoot: mounted, procPath, dbPrefix, socketPath, kubernetes }: RouterConfig,
+  { hostRoot: mounted, procPath, dbPrefix, socketPath, kubernetes }: NodeConfig,
   env: Environment,
   log: Logger,
 ): Promise<HostFiles> {

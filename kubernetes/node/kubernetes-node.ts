@@ -8,22 +8,20 @@
 import { readlinkSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
+import type { Feature } from '../../api/feature.js';
 import { httpTransport } from '../../api/io/http-transport.js';
 import { CHANGE_TIMEOUT_MS } from '../../api/limits.js';
 import type { ReportPodNetwork } from '../../api/report.js';
 import { RouterClient } from '../../api/router-client.js';
 import { EXPOSED_TARGET } from '../../api/workloads.js';
-import { systemClock } from '../../core/clock.js';
+import type { Env } from '../../core/env.js';
 import { errorText, WeaveError } from '../../core/errors.js';
-import type { Health } from '../../core/health.js';
 import type { Scheduler } from '../../core/io/scheduler.js';
 import { FAMILIES, type Family, familyOf, toIp } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
+import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { StateLock } from '../../host/state-lock.js';
-import type { Control } from '../../router/http/control-interface.js';
-import type { RouterConfig } from '../../router/options/router-config.js';
 import { ownAddresses } from '../../sys/netlink/rtnetlink.js';
-import { systemRandom } from '../../sys/random.js';
 import { ApiClient } from '../client/client.js';
 import { ApiFollower, type FollowedKind } from '../client/follower.js';
 import type { Environment, KubernetesConfig } from '../options.js';
@@ -41,6 +39,7 @@ import {
 } from './provide-password.js';
 import { raiseCpuShare } from './raise-cpu-share.js';
 import { ReadyFile } from './ready-file.js';
+import type { NodeConfig, NodeRouter } from './router-interface.js';
 import { serviceFault } from './service-range-overlap.js';
 import { missingRouters, setUpNode, setUpSecondNetwork, until } from './set-up.js';
 import { StoredOrigin } from './stale-state-check.js';
@@ -59,15 +58,15 @@ export const SUCCESSOR_LIMIT_MS = 20_000;
 /** In one line of the log. */
 const MAX_NAMED_NODES = 20;
 
-export interface NodeModules {
-  readonly env: Environment;
-  readonly health: Health;
-  readonly log: Logger;
+export interface NodeDeps {
+  readonly processEnv: Environment;
+  /** A node is prepared before the router exists, so it gets the scheduler only in `start`. */
+  readonly env: Omit<Env, 'scheduler'>;
 }
 
 /** What `prepareNode` has found and made. */
-interface Parts extends NodeModules {
-  readonly config: RouterConfig;
+interface Parts extends NodeDeps {
+  readonly config: NodeConfig;
   readonly kubernetes: KubernetesConfig;
   readonly client: ApiClient;
   readonly host: Promise<HostFiles>;
@@ -88,10 +87,11 @@ interface Parts extends NodeModules {
 
 /** Resolves when a router may start. @throws {WeaveError} `api-access` */
 export async function prepareNode(
-  config: RouterConfig,
+  config: NodeConfig,
   kubernetes: KubernetesConfig,
-  { env, health, log }: NodeModules,
+  { processEnv, env }: NodeDeps,
 ): Promise<KubernetesNode> {
+  const { log } = env;
   const { nodeName, followsNodes, passwordSecret } = kubernetes;
   // The router of another pod, if there is one.
   const socket = { kind: 'unix', path: config.socketPath ?? DEFAULT_SOCKET_PATH } as const;
@@ -100,30 +100,27 @@ export async function prepareNode(
   const wasReady = readyFile.isReady;
   // The router of this pod has just failed, so every moment counts.
   const isRestart = wasReady && !readyFile.isStandby;
-  if (readyFile.isStandby) await standBy(running, { config, readyFile, log });
+  if (readyFile.isStandby) await standBy(running, { config, readyFile, env });
   readyFile.write(STARTING);
   await raiseCpuShare(config.procPath, log);
   // A router that starts again doesn't wait for the container runtime, which may hang.
-  const host = findHostFiles(config, env, log);
+  const host = findHostFiles(config, processEnv, log);
   // Either shows it, if a volume is another one than before.
-  const lock = new StateLock(config, { clock: systemClock });
+  const lock = new StateLock(config, env);
   const isServed = async (): Promise<boolean> => !lock.isFree() || (await running.isRunning());
   const isFirst = !isRestart && !(await isServed());
   if (kubernetes.isSecond) (await host).expectOtherNetwork();
   else if (isFirst && (await (await host).suspendConflist())) {
     log.info('this host has booted; new pods wait until its router is ready');
   }
-  const client = new ApiClient(env);
+  const client = new ApiClient(processEnv);
   const api = new ClusterApi(client);
   const origin = new StoredOrigin(nodeName, { host, api, log });
-  const random = (): number => systemRandom.float();
   const member = new ClusterMember(
     { nodeName, followsNodes, otherPeers: config.peers },
     {
       api,
-      log,
-      clock: systemClock,
-      random,
+      env,
       onListed: (peer, record) => {
         origin.note(peer, record).catch((error: unknown) => {
           log.warn('could not store the peer name of this node', { error: errorText(error) });
@@ -132,17 +129,17 @@ export async function prepareNode(
     },
   );
   // The router will do that itself.
-  const follower = new ApiFollower(client, member.kinds, { clock: systemClock, random });
+  const follower = new ApiFollower(client, member.kinds, env);
   follower.start();
   const nodes = () => member.peers(PEERS_TIMEOUT_MS);
   const passwords = { secret: passwordSecret, api, nodes, running, log };
-  const password = env['WEAVE_PASSWORD'] ?? (await providePassword(passwords, wasReady));
+  const password = processEnv['WEAVE_PASSWORD'] ?? (await providePassword(passwords, wasReady));
   if (!isRestart && !(await isServed())) await origin.check();
   if (!isRestart) {
     const isBeside = await isServed();
     await until('this node can have a router', { log, sleep }, async () => {
       const isKnown = (await nodes()) !== null;
-      const fault = startFault({ isBeside, isKnown, config, env, nodeName, member });
+      const fault = startFault({ isBeside, isKnown, config, processEnv, nodeName, member });
       if (fault !== null) readyFile.write(fault);
       return fault;
     });
@@ -156,23 +153,20 @@ export async function prepareNode(
   await follower.stop();
   if (kubernetes.isSecond && !isRestart && config.ipam !== null) {
     const told = await api.serviceRanges().catch(() => []);
-    const services = [...told, env['KUBERNETES_SERVICE_HOST'] ?? ''];
+    const services = [...told, processEnv['KUBERNETES_SERVICE_HOST'] ?? ''];
     checkRange(config.ipam.universe, { ...member.ranges(), services });
   }
   const second = kubernetes.isSecond
-    ? new SecondNetwork(
-        { nodeName, procPath: config.procPath },
-        { client, clock: systemClock, log, health },
-      )
+    ? new SecondNetwork({ nodeName, procPath: config.procPath }, { client, env })
     : null;
   second?.listen();
   const variables: Record<string, string> = { WEAVE_PASSWORD: password };
   if (peers !== null) {
     variables['KUBE_PEERS'] = peers.join(' ');
-    variables['IPALLOC_INIT'] = env['IPALLOC_INIT'] || `consensus=${member.routerCount()}`;
+    variables['IPALLOC_INIT'] = processEnv['IPALLOC_INIT'] || `consensus=${member.routerCount()}`;
   }
   const made = { client, host, api, member, readyFile, passwords, second, password, variables };
-  return new KubernetesNode({ config, kubernetes, env, health, log, ...made });
+  return new KubernetesNode({ config, kubernetes, processEnv, env, ...made });
 }
 
 /** Without them, no pod could get an interface. */
@@ -190,10 +184,10 @@ function startFault({
   isBeside,
   isKnown,
   config,
-  env,
+  processEnv,
   nodeName,
   member,
-}: Pick<Parts, 'config' | 'env' | 'member'> & {
+}: Pick<Parts, 'config' | 'processEnv' | 'member'> & {
   /** The router of another pod serves this node. */
   readonly isBeside: boolean;
   /** The API server has told which nodes there are. */
@@ -216,7 +210,7 @@ function startFault({
   }
   return config.kubernetes?.isSecond
     ? null
-    : serviceFault(env['KUBERNETES_SERVICE_HOST'], config.ipam, own);
+    : serviceFault(processEnv['KUBERNETES_SERVICE_HOST'], config.ipam, own);
 }
 
 /**
@@ -225,19 +219,20 @@ function startFault({
  */
 async function standBy(
   running: RouterClient,
-  { config, readyFile, log }: Pick<Parts, 'config' | 'readyFile' | 'log'>,
+  { config, readyFile, env }: Pick<Parts, 'config' | 'readyFile' | 'env'>,
 ): Promise<void> {
+  const { clock, log } = env;
   log.info('another router has taken over; waiting as its standby');
-  const lock = new StateLock(config, { clock: systemClock });
+  const lock = new StateLock(config, env);
   const state = async (): Promise<SuccessorState> => {
     // Its kernel releases it, however it ended.
     if (lock.isFree()) return 'ended';
     if (!(await running.isRunning())) return 'silent';
     return (await running.notReady().catch(errorText)) === null ? 'ready' : 'not-ready';
   };
-  const standby = new Standby(readyFile.isReady, systemClock.nowMs());
+  const standby = new Standby(readyFile.isReady, clock.nowMs());
   let reason: string | null = null;
-  for (; reason === null; reason = standby.handleAnswer(await state(), systemClock.nowMs())) {
+  for (; reason === null; reason = standby.handleAnswer(await state(), clock.nowMs())) {
     readyFile.standBy();
     await sleep(STANDBY_POLL_MS);
   }
@@ -256,8 +251,15 @@ function tellUnreachable(member: ClusterMember, log: Logger): void {
   });
 }
 
+interface NodeStartDeps {
+  readonly cni: PodConnections;
+  /** The peer name of the router. */
+  readonly name: PeerName;
+  readonly env: Env;
+}
+
 interface SetUpParts {
-  readonly router: Control;
+  readonly router: NodeRouter;
   readonly notReady: () => Promise<string | null>;
   readonly pause: (ms: number) => Promise<void>;
   readonly scheduler: Scheduler;
@@ -267,7 +269,7 @@ interface SetUpParts {
 export class KubernetesNode {
   readonly #parts: Parts;
   /** null: the router is starting. */
-  #router: Control | null = null;
+  #router: NodeRouter | null = null;
   #isSetUp = false;
   #isLeaving = false;
   /** Of all that belongs to the router that runs now. */
@@ -297,10 +299,10 @@ export class KubernetesNode {
    * the node is known, and on a second network, which has little to do with those.
    */
   get podFamilies(): readonly Family[] {
-    const { member, env, second } = this.#parts;
+    const { member, processEnv, second } = this.#parts;
     if (second !== null) return FAMILIES;
     const ofNode = member.ownNode()?.families ?? [];
-    const service = toIp(env['KUBERNETES_SERVICE_HOST'] ?? '');
+    const service = toIp(processEnv['KUBERNETES_SERVICE_HOST'] ?? '');
     return FAMILIES.filter(
       (family) =>
         ofNode.length === 0 ||
@@ -314,19 +316,28 @@ export class KubernetesNode {
     return this.#parts.member.nodeOf(peer);
   }
 
-  podNetwork(pods: PodConnections): ReportPodNetwork {
+  /** Returns the feature that reports `PodNetwork`, which is available before `start`. */
+  podNetwork(pods: PodConnections): Feature {
+    return { report: () => ({ extras: { PodNetwork: this.#reportPods(pods) } }) };
+  }
+
+  #reportPods(pods: PodConnections): ReportPodNetwork {
     const { second } = this.#parts;
     const connected = new Set(pods.connectedPods().map(({ containerId }) => containerId)).size;
     if (second === null) return { Role: 'only', Pods: connected, Waiting: 0, Runtime: '' };
     return { Role: 'second', Pods: connected, Waiting: second.waiting, Runtime: second.runtime };
   }
 
-  /** The router has started. @param name of its peer, MAC form. @param scheduler end with it. */
-  start(router: Control, pods: PodConnections, name: string, scheduler: Scheduler): void {
+  /**
+   * Joins the cluster and sets up the node, once the router has started. It is called again if the
+   * router restarts under another peer name.
+   * @returns The feature that ends this work when the router stops.
+   */
+  start(router: NodeRouter, { cni: pods, name, env: { scheduler } }: NodeStartDeps): Feature {
     this.#router = router;
     this.#end = new AbortController();
     const { signal } = this.#end;
-    this.#parts.member.join(name, router.peers, this.#parts.password !== '');
+    this.#parts.member.join(formatPeerName(name), router.peers, this.#parts.password !== '');
     scheduler.every(READY_INTERVAL_MS, 'readiness', () => this.#tellReadiness());
     scheduler.every(MEMBERS_INTERVAL_MS, 'members of the network', () =>
       this.#reviewMembers(router),
@@ -334,9 +345,10 @@ export class KubernetesNode {
     this.#setUp(router, pods, scheduler, signal).catch((error: unknown) => {
       if (!signal.aborted) throw error;
     });
+    return { stop: () => this.#stop() };
   }
 
-  stop(): void {
+  #stop(): void {
     this.#end.abort();
     this.#parts.second?.end();
     this.#parts.member.leave();
@@ -356,7 +368,8 @@ export class KubernetesNode {
    * router goes on until that one takes over, or for SUCCESSOR_LIMIT_MS.
    */
   async untilReplaced(): Promise<void> {
-    const { api, kubernetes, log } = this.#parts;
+    const { api, kubernetes, env } = this.#parts;
+    const { log } = env;
     if (this.#isLeaving) return;
     this.#isLeaving = true;
     // Without an answer it ends, as when its pod is deleted for good.
@@ -366,8 +379,9 @@ export class KubernetesNode {
   }
 
   /** Those whose nodes are gone leave, and this one comes back if it was left out. */
-  async #reviewMembers(router: Control): Promise<void> {
-    const { member, passwords, log } = this.#parts;
+  async #reviewMembers(router: NodeRouter): Promise<void> {
+    const { member, passwords, env } = this.#parts;
+    const { log } = env;
     const { members } = router;
     if (members === null) return;
     await member.removeGone(members);
@@ -392,12 +406,13 @@ export class KubernetesNode {
   }
 
   async #setUp(
-    router: Control,
+    router: NodeRouter,
     pods: PodConnections,
     scheduler: Scheduler,
     signal: AbortSignal,
   ): Promise<void> {
-    const { second, member, passwords, health, log } = this.#parts;
+    const { second, member, passwords, env } = this.#parts;
+    const { health, log } = env;
     const pause = (ms: number): Promise<void> => sleep(ms, undefined, { signal });
     const notReady = async (): Promise<string | null> => {
       const { ok, text } = await router.reporter.health.ready();
@@ -420,7 +435,8 @@ export class KubernetesNode {
 
   /** Ours is the cluster's network. */
   async #setUpPrimary({ router, notReady, pause, scheduler, signal }: SetUpParts): Promise<void> {
-    const { kubernetes, api, member, health, log } = this.#parts;
+    const { kubernetes, api, member, env } = this.#parts;
+    const { log } = env;
     const { nodeName } = kubernetes;
     const host = await this.#parts.host;
     const networkAvailable = (address: string) => api.networkAvailable(nodeName, address);
@@ -461,8 +477,7 @@ export class KubernetesNode {
       },
       cluster: { node: () => member.ownNode(), networkAvailable },
       exposed,
-      health,
-      log,
+      env,
     });
     for (const [name, check] of Object.entries(upkeep.checks)) {
       scheduler.every(UPKEEP_INTERVAL_MS, name, check);

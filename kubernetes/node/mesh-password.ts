@@ -21,7 +21,7 @@ export interface StoredPassword {
   readonly password: string | null;
 }
 
-export interface PasswordModules {
+export interface PasswordDeps {
   /** @returns null if the secret does not exist. */
   readonly read: () => Promise<StoredPassword | null>;
   /** @returns false if somebody else has written since it was read. */
@@ -42,10 +42,10 @@ export type PasswordSource = 'stored' | 'generated' | 'none';
  *   `password-secret-emptied`, or what the API server says: try again.
  */
 export async function findPassword(
-  modules: PasswordModules,
+  deps: PasswordDeps,
 ): Promise<{ readonly password: string; readonly source: PasswordSource }> {
   for (;;) {
-    const stored = await modules.read();
+    const stored = await deps.read();
     if (stored === null) {
       throw new WeaveError(
         'password-secret-missing',
@@ -57,16 +57,16 @@ export async function findPassword(
       checkText(stored.password);
       return { password: stored.password, source: 'stored' };
     }
-    if (await modules.runsWithout()) return { password: '', source: 'none' };
-    if (await modules.runsWith()) {
+    if (await deps.runsWithout()) return { password: '', source: 'none' };
+    if (await deps.runsWith()) {
       throw new WeaveError(
         'password-secret-emptied',
         'the secret that holds the password of the mesh was emptied, while other routers ' +
           'have one: they will store it again',
       );
     }
-    const password = modules.generate();
-    if (await modules.write(password)) return { password, source: 'generated' };
+    const password = deps.generate();
+    if (await deps.write(password)) return { password, source: 'generated' };
   }
 }
 
@@ -87,7 +87,7 @@ function checkText(password: string): void {
 /** `old`: it has a password that a newer one has replaced. */
 export type SecretState = 'current' | 'old' | 'empty';
 
-export interface PasswordKeeperModules {
+export interface PasswordKeeperDeps {
   /** @returns null if there is no secret. */
   readonly look: () => Promise<SecretState | null>;
   /** @returns false if somebody else has written since. */
@@ -104,8 +104,8 @@ export interface PasswordKeeperModules {
 const LOOK_MS = 10_000;
 
 /** Keeps the newest password in the secret. Goes on until the program ends. */
-export async function keepPassword(modules: PasswordKeeperModules): Promise<never> {
-  const { look, store, nodes, random, log, sleep } = modules;
+export async function keepPassword(deps: PasswordKeeperDeps): Promise<never> {
+  const { look, store, nodes, random, log, sleep } = deps;
   // Each looks once soon after its start, as nobody stores what he has not seen there.
   for (let [wasStored, looking] = [false, 1]; ; looking = Math.max(1, nodes())) {
     // Nodes that have started together do not pause together.

@@ -8,12 +8,12 @@ import { errorCode, errorText } from '../../core/errors.js';
 import { replaceFile } from '../../core/io/replace-file.js';
 import type { Logger } from '../../core/log.js';
 import { BASE_PORT } from '../../core/ports.js';
-import type { MembersControl } from '../../router/http/control-interface.js';
 import { systemRandom } from '../../sys/random.js';
 import type { PasswordSecret } from '../options.js';
 import type { ClusterApi } from './cluster-api.js';
 import { readRecord } from './cluster-record.js';
 import { findPassword, keepPassword } from './mesh-password.js';
+import type { RouterMembers } from './router-interface.js';
 
 /**
  * In the memory of the pod, as the kubelet keeps secrets. The pods that found a cluster have no
@@ -84,7 +84,7 @@ export async function providePassword(
 
 /** Goes on until `sleep` rejects. @param count how many nodes look. */
 export async function watchPassword(
-  members: MembersControl | null,
+  members: RouterMembers | null,
   { secret, api, log }: PasswordContext,
   count: () => number,
   sleep: (ms: number) => Promise<void>,
@@ -106,7 +106,7 @@ export async function watchPassword(
  * was removed by mistake, or was off for long.
  */
 export async function mayReturn(
-  members: MembersControl,
+  members: RouterMembers,
   { secret, api }: Pick<PasswordContext, 'secret' | 'api'>,
 ): Promise<boolean> {
   if (secret === null || !members.isLeftOut()) return false;

@@ -16,7 +16,7 @@ export interface SetUpOptions {
   readonly exposeCidr: string | null;
 }
 
-export interface SetUpModules {
+export interface SetUpDeps {
   readonly router: {
     /** @returns null if it is ready and enforces network policies, else the reason why not. */
     notReady(): Promise<string | null>;
@@ -53,20 +53,20 @@ const PATIENT_ATTEMPTS = 60;
 /** @returns the addresses of the bridge, with prefix. */
 export async function setUpNode(
   options: SetUpOptions,
-  modules: SetUpModules,
+  deps: SetUpDeps,
 ): Promise<readonly string[]> {
-  const { router, host, cluster, log } = modules;
-  await untilMember(modules);
-  const exposed = await retried('give the bridge an address', modules, () =>
+  const { router, host, cluster, log } = deps;
+  await untilMember(deps);
+  const exposed = await retried('give the bridge an address', deps, () =>
     router.expose(options.exposeCidr),
   );
   log.info('bridge has an address', { addresses: exposed.join(' ') });
   const [bridgeAddress = ''] = exposed[0]?.split('/') ?? [];
-  await retried('install the CNI plugin', modules, () => host.installPlugin());
-  const isNew = await retried('write the CNI configuration', modules, () => host.writeConflist());
+  await retried('install the CNI plugin', deps, () => host.installPlugin());
+  const isNew = await retried('write the CNI configuration', deps, () => host.writeConflist());
   log.info('CNI plugin installed', { configuration: isNew ? 'written' : 'kept' });
-  await until('new pods get this network', modules, () => host.overruled());
-  await retried('clear the condition NetworkUnavailable', modules, () =>
+  await until('new pods get this network', deps, () => host.overruled());
+  await retried('clear the condition NetworkUnavailable', deps, () =>
     cluster.networkAvailable(bridgeAddress),
   );
   log.info('node has a network', { node: options.nodeName });
@@ -75,13 +75,13 @@ export async function setUpNode(
 
 /** A second network changes nothing of the node. Resolves when its pods may get addresses. */
 export async function setUpSecondNetwork(
-  modules: Pick<SetUpModules, 'log' | 'sleep'> & {
-    readonly router: Pick<SetUpModules['router'], 'notReady'>;
-    readonly cluster: Pick<SetUpModules['cluster'], 'notListed' | 'clash'>;
+  deps: Pick<SetUpDeps, 'log' | 'sleep'> & {
+    readonly router: Pick<SetUpDeps['router'], 'notReady'>;
+    readonly cluster: Pick<SetUpDeps['cluster'], 'notListed' | 'clash'>;
   },
 ): Promise<void> {
-  await untilMember(modules);
-  modules.log.info('pods can get an interface on the second network');
+  await untilMember(deps);
+  deps.log.info('pods can get an interface on the second network');
 }
 
 /**
@@ -100,21 +100,21 @@ export function missingRouters(ipam: ReportIpam | null): string | null {
 }
 
 /** Before that the router must give no addresses to pods. */
-async function untilMember(modules: Parameters<typeof setUpSecondNetwork>[0]): Promise<void> {
-  const { router, cluster } = modules;
-  await until('the router is ready', modules, () => router.notReady());
+async function untilMember(deps: Parameters<typeof setUpSecondNetwork>[0]): Promise<void> {
+  const { router, cluster } = deps;
+  await until('the router is ready', deps, () => router.notReady());
   // Addresses of an unrecorded node could not be recovered after its deletion.
-  await until('the cluster has recorded this node', modules, async () => cluster.notListed(), {
+  await until('the cluster has recorded this node', deps, async () => cluster.notListed(), {
     attempts: PATIENT_ATTEMPTS,
   });
   // Both would give the same addresses to their pods.
-  await until('this node has a peer name of its own', modules, async () => cluster.clash());
+  await until('this node has a peer name of its own', deps, async () => cluster.clash());
 }
 
 /** Logs each new reason once. @param probe resolves to null once the condition is met. */
 export async function until(
   what: string,
-  { log, sleep }: Pick<SetUpModules, 'log' | 'sleep'>,
+  { log, sleep }: Pick<SetUpDeps, 'log' | 'sleep'>,
   probe: () => Promise<string | null>,
   { attempts }: { readonly attempts: number } = { attempts: Number.POSITIVE_INFINITY },
 ): Promise<void> {
@@ -130,7 +130,7 @@ export async function until(
 
 async function retried<T>(
   what: string,
-  { log, sleep }: SetUpModules,
+  { log, sleep }: SetUpDeps,
   step: () => Promise<T>,
 ): Promise<T> {
   let last = '';

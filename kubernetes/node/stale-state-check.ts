@@ -15,7 +15,7 @@ const ANSWER_LIMIT_MS = 120_000;
 const ANSWER_RETRY_MS = 1_000;
 const FORBIDDEN = 403;
 
-export interface StoredOriginModules {
+export interface StoredOriginDeps {
   readonly host: Promise<HostFiles>;
   readonly api: ClusterApi;
   readonly log: Logger;
@@ -23,19 +23,19 @@ export interface StoredOriginModules {
 
 export class StoredOrigin {
   readonly #nodeName: string;
-  readonly #modules: StoredOriginModules;
+  readonly #deps: StoredOriginDeps;
   /** Where the state is from, if the API server didn't tell in time whether from here. */
   #doubtfulCluster: string | null = null;
 
-  constructor(nodeName: string, modules: StoredOriginModules) {
+  constructor(nodeName: string, deps: StoredOriginDeps) {
     this.#nodeName = nodeName;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /** Deletes what is from elsewhere. To be called while no router runs on this host. */
   async check(): Promise<void> {
-    const { log } = this.#modules;
-    const host = await this.#modules.host;
+    const { log } = this.#deps;
+    const host = await this.#deps.host;
     const limitMs = host.hasPods() ? 0 : ANSWER_LIMIT_MS;
     const untilMs = performance.now() + limitMs;
     try {
@@ -64,8 +64,8 @@ export class StoredOrigin {
 
   /** The cluster has recorded this node. @param record its unique id. */
   async note(peer: string, record: string): Promise<void> {
-    const { api } = this.#modules;
-    const host = await this.#modules.host;
+    const { api } = this.#deps;
+    const host = await this.#deps.host;
     // At once, since after the deletion of this node its state must not be used again.
     await host.noteListed({ peer, record, cluster: this.#doubtfulCluster });
     if (this.#doubtfulCluster !== null) return;
@@ -75,8 +75,8 @@ export class StoredOrigin {
 
   /** As by `kubeadm reset` and a join of another cluster. */
   async #hasMoved(): Promise<boolean> {
-    const { api } = this.#modules;
-    const host = await this.#modules.host;
+    const { api } = this.#deps;
+    const host = await this.#deps.host;
     const listed = await host.listed();
     if (listed !== null) {
       const cluster = listed.cluster === null ? null : await api.clusterId();
@@ -90,8 +90,8 @@ export class StoredOrigin {
 
   /** Others have taken over its addresses, so it must start like a new one. */
   async #isRemoved(): Promise<boolean> {
-    const { api } = this.#modules;
-    const host = await this.#modules.host;
+    const { api } = this.#deps;
+    const host = await this.#deps.host;
     const listed = await host.listed();
     if (listed === null) return false;
     const stored = await api.readRecord();
@@ -112,8 +112,7 @@ export class StoredOrigin {
       } catch (error) {
         const isForbidden = error instanceof ApiFailure && error.status === FORBIDDEN;
         if (isForbidden || performance.now() >= untilMs) throw error;
-        if (!isTold)
-          this.#modules.log.info('waiting for the API server', { error: errorText(error) });
+        if (!isTold) this.#deps.log.info('waiting for the API server', { error: errorText(error) });
         isTold = true;
       }
     }

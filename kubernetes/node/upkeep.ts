@@ -14,13 +14,12 @@
  *   former network on the overlay, and somebody else may have those addresses.
  */
 
+import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
-import type { Health } from '../../core/health.js';
 import { formatCidr, networkOf, parseCidr } from '../../core/ip.js';
-import type { Logger } from '../../core/log.js';
 import type { NodeState } from './node-list.js';
 
-export interface UpkeepModules {
+export interface UpkeepDeps {
   readonly host: {
     /** @returns what has been deleted since the set-up. */
     missing(): Promise<readonly string[]>;
@@ -49,18 +48,17 @@ export interface UpkeepModules {
   };
   /** `a.b.c.d/n` that the set-up has just given to the bridge. */
   readonly exposed: readonly string[];
-  readonly health: Health;
-  readonly log: Logger;
+  readonly env: Pick<Env, 'health' | 'log'>;
 }
 
 export class Upkeep {
-  readonly #modules: UpkeepModules;
+  readonly #deps: UpkeepDeps;
   #missingBefore = '';
   #denialBefore: string | null = null;
   #wasIdle = false;
 
-  constructor(modules: UpkeepModules) {
-    this.#modules = modules;
+  constructor(deps: UpkeepDeps) {
+    this.#deps = deps;
   }
 
   /** By name; each may reject. */
@@ -72,31 +70,33 @@ export class Upkeep {
   };
 
   async #checkFiles(): Promise<void> {
-    const { host, health, log } = this.#modules;
+    const { host, env } = this.#deps;
     let fault: string | null;
     try {
       const missing = (await host.missing()).join(', ');
       // An administrator who removes Weave Net from the node deletes one after the other.
       if (missing !== '' && missing === this.#missingBefore) {
         await host.restore();
-        log.warn('restored files that new pods need; other software had deleted them', { missing });
+        env.log.warn('restored files that new pods need; other software had deleted them', {
+          missing,
+        });
       }
       this.#missingBefore = missing;
       fault = await host.overruled();
     } catch (error) {
       fault = `what they need is not in place and cannot be restored: ${errorText(error)}`;
     }
-    health.set('network of new pods', fault && `new pods do not get this network: ${fault}`);
+    env.health.set('network of new pods', fault && `new pods do not get this network: ${fault}`);
   }
 
   async #checkRuntime(): Promise<void> {
-    const { cluster, host, health } = this.#modules;
+    const { cluster, host, env } = this.#deps;
     const reason = cluster.node()?.runtimeFault ?? null;
     // The runtime may just have started, and the kubelet tells the API within ten seconds.
     const isLasting = reason !== null && this.#wasIdle;
     this.#wasIdle = reason !== null;
     if (!isLasting) {
-      health.set('container runtime', null);
+      env.health.set('container runtime', null);
       return;
     }
     const invalid = await host.invalidConfig();
@@ -106,11 +106,11 @@ export class Upkeep {
         : `remove the invalid ${invalid} from the folder of 10-weave.conflist`;
     const what =
       'no pods start, because the container runtime does not use the network of this node';
-    health.set('container runtime', `${what} (${reason}); ${remedy}`);
+    env.health.set('container runtime', `${what} (${reason}); ${remedy}`);
   }
 
   async #checkObject(): Promise<void> {
-    const { cluster, router, exposed, log } = this.#modules;
+    const { cluster, router, exposed, env } = this.#deps;
     const node = cluster.node();
     if (node === undefined) return;
     const [address = ''] = exposed[0]?.split('/') ?? [];
@@ -121,18 +121,20 @@ export class Upkeep {
     if (reason === this.#denialBefore) return;
     this.#denialBefore = reason;
     const remedy = 'if this goes on, give the cloud controller --configure-cloud-routes=false';
-    log.warn('the node was marked as without a network; cleared', { reason, remedy });
+    env.log.warn('the node was marked as without a network; cleared', { reason, remedy });
   }
 
   async #checkAddresses(): Promise<void> {
-    const { host, router, exposed, log } = this.#modules;
+    const { host, router, exposed, env } = this.#deps;
     const noted = await host.bridgeAddresses();
     const former = noted.filter((one) => !exposed.includes(one));
     const inUse = former.length === 0 ? [] : (await router.workloadAddresses()).map(networkText);
     const left = former.filter((one) => inUse.includes(networkText(one)));
     for (const address of former.filter((one) => !left.includes(one))) {
       await router.hide(address);
-      log.info('no pod is left in a former network; the bridge gave up its address', { address });
+      env.log.info('no pod is left in a former network; the bridge gave up its address', {
+        address,
+      });
     }
     const now = [...exposed, ...left];
     if (now.join() !== noted.join()) await host.noteBridgeAddresses(now);

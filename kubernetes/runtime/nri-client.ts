@@ -2,10 +2,10 @@
  * Stays connected with the Node Resource Interface of the container runtime, where there is one.
  * Its socket is made anew at each start of the runtime.
  */
+
 import { connect, type Socket } from 'node:net';
-import type { Clock } from '../../core/clock.js';
+import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
-import type { Logger } from '../../core/log.js';
 import { type NriAction, NriSession } from './nri-session.js';
 import type { Sandbox } from './sandbox.js';
 
@@ -31,7 +31,7 @@ export interface NriClientOptions {
 
 export class NriClient {
   readonly #options: NriClientOptions;
-  readonly #modules: { readonly clock: Clock; readonly log: Logger };
+  readonly #env: Pick<Env, 'clock' | 'log'>;
   readonly #listener: NriListener;
   #socket: Socket | null = null;
   #timer: NodeJS.Timeout | undefined;
@@ -42,18 +42,14 @@ export class NriClient {
   /** Why none does, for people. */
   fault = 'not tried yet';
 
-  constructor(
-    options: NriClientOptions,
-    modules: { readonly clock: Clock; readonly log: Logger },
-    listener: NriListener,
-  ) {
+  constructor(options: NriClientOptions, env: Pick<Env, 'clock' | 'log'>, listener: NriListener) {
     this.#options = options;
-    this.#modules = modules;
+    this.#env = env;
     this.#listener = listener;
   }
 
   start(): void {
-    const { clock } = this.#modules;
+    const { clock } = this.#env;
     const socket = connect(this.#options.socketPath);
     this.#socket = socket;
     let session: NriSession | null = null;
@@ -100,7 +96,7 @@ export class NriClient {
         socket.write(action.bytes);
         return;
       case 'pods':
-        this.#modules.log.info('the container runtime tells when pods start', {
+        this.#env.log.info('the container runtime tells when pods start', {
           runtime: action.runtime,
         });
         this.runtime = action.runtime;
@@ -129,7 +125,7 @@ export class NriClient {
     clearTimeout(this.#timer);
     if (this.#isStopped) return;
     if (this.runtime !== null) {
-      this.#modules.log.info('the container runtime has ended its connection', {
+      this.#env.log.info('the container runtime has ended its connection', {
         reason: this.fault,
       });
     }

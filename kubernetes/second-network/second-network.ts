@@ -10,14 +10,13 @@
  * The review alone would do; the runtime's call makes the interface come before the first
  * container.
  */
+
 import { join } from 'node:path';
 import { CNI_TIMEOUT_MS } from '../../api/limits.js';
 import type { ConnectedPod } from '../../cni/pod-network.js';
-import type { Clock } from '../../core/clock.js';
+import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
-import type { Health } from '../../core/health.js';
 import type { Scheduler } from '../../core/io/scheduler.js';
-import type { Logger } from '../../core/log.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { NamesControl } from '../../workloads/names/names-control.js';
 import type { ApiClient } from '../client/client.js';
@@ -52,16 +51,14 @@ export interface SecondNetworkOptions {
   readonly procPath: string;
 }
 
-export interface SecondNetworkModules {
+export interface SecondNetworkDeps {
   readonly client: ApiClient;
-  readonly clock: Clock;
-  readonly log: Logger;
-  readonly health: Health;
+  readonly env: Pick<Env, 'clock' | 'log' | 'health'>;
 }
 
 export class SecondNetwork implements NriListener {
   readonly #options: SecondNetworkOptions;
-  readonly #modules: SecondNetworkModules;
+  readonly #deps: SecondNetworkDeps;
   readonly #api: PodApi;
   readonly #nri: NriClient;
   readonly #review = new PodReview();
@@ -83,29 +80,29 @@ export class SecondNetwork implements NriListener {
   #lookAtMs = Number.NEGATIVE_INFINITY;
   #waitingPods = 0;
 
-  constructor(options: SecondNetworkOptions, modules: SecondNetworkModules) {
+  constructor(options: SecondNetworkOptions, deps: SecondNetworkDeps) {
     const { nodeName, procPath } = options;
     this.#options = options;
-    this.#modules = modules;
-    this.#api = new PodApi(modules.client, nodeName);
+    this.#deps = deps;
+    this.#api = new PodApi(deps.client, nodeName);
     this.#nri = new NriClient(
       { name: PLUGIN_NAME, socketPath: join(procPath, NRI_SOCKET) },
-      modules,
+      deps.env,
       this,
     );
     this.pods = new NodePods({
       changed: () => this.#lookSoon(),
       failing: (reason) => {
         const text = `the list of this node's pods may be out of date: ${reason}`;
-        modules.health.set('pods of this node', reason && text);
+        deps.env.health.set('pods of this node', reason && text);
       },
     });
-    this.#slices = new SliceWriter(modules.client, nodeName);
+    this.#slices = new SliceWriter(deps.client, nodeName);
     this.#services = new NamedServices(
       () => this.#lookSoon(),
       (reason) => {
         const text = `names of pods in the cluster may be out of date: ${reason}`;
-        modules.health.set('services', reason && text);
+        deps.env.health.set('services', reason && text);
       },
     );
     const fieldSelector = `spec.nodeName=${nodeName}`;
@@ -176,7 +173,7 @@ export class SecondNetwork implements NriListener {
     this.#connector?.disconnect(sandbox.id).catch((error: unknown) => {
       // It goes with the pod's network namespace, and its address by the sweep.
       const fields = { pod: `${sandbox.namespace}/${sandbox.name}`, error: errorText(error) };
-      this.#modules.log.warn('could not disconnect a pod that ends', fields);
+      this.#deps.env.log.warn('could not disconnect a pod that ends', fields);
     });
   }
 
@@ -185,7 +182,7 @@ export class SecondNetwork implements NriListener {
   }
 
   async #look(): Promise<void> {
-    const { clock, health } = this.#modules;
+    const { clock, health } = this.#deps.env;
     const nowMs = clock.nowMs();
     if (nowMs < this.#lookAtMs || this.#cni === null || !this.pods.isComplete) return;
     const filed = await this.#filed(this.#cni.connectedPods());
@@ -243,7 +240,7 @@ export class SecondNetwork implements NriListener {
     found: Omit<Sandbox, 'netns'>,
     runtime: CriClient,
   ): Promise<void> {
-    const { clock, log } = this.#modules;
+    const { clock, log } = this.#deps.env;
     const name = `${pod.namespace}/${pod.name}`;
     this.#connecting.add(pod.uid);
     try {
@@ -263,7 +260,7 @@ export class SecondNetwork implements NriListener {
   #findRuntime(): CriClient {
     const runtime = findRuntime(this.#options.procPath);
     const fault = 'pods get no interface: the container runtime of this node was not found';
-    this.#modules.health.set('container runtime of pods', runtime === null ? fault : null);
+    this.#deps.env.health.set('container runtime of pods', runtime === null ? fault : null);
     if (runtime === null) throw new Error(fault);
     return new CriClient(runtime.socketPath);
   }
@@ -273,7 +270,7 @@ export class SecondNetwork implements NriListener {
       await this.#api.setCondition(pod, condition);
       const { status, message } = condition;
       if (status === 'False') this.#tell(pod, 'Warning', 'NetworkFailed', message ?? '');
-      this.#review.handleTold(pod.uid, condition, this.#modules.clock.nowMs());
+      this.#review.handleTold(pod.uid, condition, this.#deps.env.clock.nowMs());
     });
   }
 
@@ -288,7 +285,7 @@ export class SecondNetwork implements NriListener {
     const add = (): Promise<void> => this.#api.addEvent(pod, type, reason, text);
     this.#events.run('', add).catch((error: unknown) => {
       const fields = { pod: `${pod.namespace}/${pod.name}`, error: errorText(error) };
-      this.#modules.log.warn('the API server did not take an event', fields);
+      this.#deps.env.log.warn('the API server did not take an event', fields);
     });
   }
 
@@ -298,9 +295,11 @@ export class SecondNetwork implements NriListener {
     const lost = cni?.lost() ?? [];
     if (cni === null || lost.length === 0) return;
     const running = (await this.#findRuntime().sandboxes()).map(({ id }) => id);
-    for (const ident of this.#lost.due(lost, new Set(running), this.#modules.clock.nowMs())) {
+    for (const ident of this.#lost.due(lost, new Set(running), this.#deps.env.clock.nowMs())) {
       await cni.discard(ident);
-      this.#modules.log.info('released the address of a pod that has ended', { attachment: ident });
+      this.#deps.env.log.info('released the address of a pod that has ended', {
+        attachment: ident,
+      });
     }
   }
 }

@@ -75,7 +75,7 @@ export class RuleEnforcer {
 
   constructor(options: EnforcerOptions, deps: EnforcerDeps, rules: readonly AllowRule[]) {
     const { host, hostModules, env } = deps;
-    const { health, clock, log } = env;
+    const { clock, log } = env;
     this.#options = options;
     this.#deps = deps;
     this.#rules = rules;
@@ -84,7 +84,7 @@ export class RuleEnforcer {
     this.#netfilter = new BridgeNetfilter(options.bridge, hostModules);
     this.#netfilter.check();
     this.#drops = new DropWatch(LOG_GROUP, PACKET_COPY_BYTES, {
-      health,
+      env,
       onPacket: ({ payload, prefix }) =>
         this.refusals.handlePacket(payload, prefix, this.#groups(), clock.nowMs()),
       onLost: () => {},

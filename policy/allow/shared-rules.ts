@@ -31,7 +31,7 @@ const MAX_AHEAD_MS = 100 * 365 * 24 * 3600_000;
 /** After each such time, twice as many hosts repeat what stands on no page. */
 const TURN_MS = 2000;
 
-export interface SharedRulesModules {
+export interface SharedRulesDeps {
   readonly self: PeerName;
   readonly book: Pick<PageBook, 'follow' | 'write'>;
   /** Number of present hosts that write pages and have a lower name. */
@@ -42,7 +42,7 @@ export interface SharedRulesModules {
 }
 
 export class SharedRules {
-  readonly #modules: SharedRulesModules;
+  readonly #deps: SharedRulesDeps;
   /** By text. BOUNDED by MAX_RECORDS. */
   #records = new Map<string, RuleRecord>();
   /** What other hosts have on their pages. BOUNDED by the book. */
@@ -56,10 +56,10 @@ export class SharedRules {
   #orphanedMs: number | null = null;
   #isDue = true;
 
-  constructor(stored: readonly RuleRecord[], modules: SharedRulesModules) {
-    this.#modules = modules;
+  constructor(stored: readonly RuleRecord[], deps: SharedRulesDeps) {
+    this.#deps = deps;
     this.#merge(stored.filter(({ text }) => ruleOf(text) !== null));
-    modules.book.follow(SUBJECT.rules, {
+    deps.book.follow(SUBJECT.rules, {
       decode: readPage,
       onPages: (host, pages) => {
         if (pages.length === 0) this.#told.delete(host);
@@ -88,9 +88,9 @@ export class SharedRules {
       const advice = 'give workloads a common name, and write one rule for it';
       throw new RequestError('too-many-rules', `at most ${MAX_RULES} rules: ${advice}`, 409);
     }
-    const edition = Math.max(Math.floor(this.#modules.wallMs()), (known?.edition ?? 0) + 1);
+    const edition = Math.max(Math.floor(this.#deps.wallMs()), (known?.edition ?? 0) + 1);
     this.#merge([{ text, edition, isOn }]);
-    this.#modules.onChange([...this.#records.values()]);
+    this.#deps.onChange([...this.#records.values()]);
     this.#own.add(text);
     this.#write();
   }
@@ -99,7 +99,7 @@ export class SharedRules {
   check(nowMs: number): void {
     if (!this.#isDue && this.#orphanedMs === null) return;
     this.#isDue = false;
-    const { self, rank } = this.#modules;
+    const { self, rank } = this.#deps;
     const elsewhere = new Set<string>();
     for (const [host, records] of this.#told) {
       // Some may have been too far ahead of our clock.
@@ -122,12 +122,12 @@ export class SharedRules {
   }
 
   #take(records: readonly RuleRecord[]): void {
-    const latest = this.#modules.wallMs() + MAX_AHEAD_MS;
+    const latest = this.#deps.wallMs() + MAX_AHEAD_MS;
     const timely = records.filter(({ edition }) => edition <= latest);
     if (timely.length < records.length) this.#isDue = true;
     const taken = this.#merge(timely);
     for (const { text } of taken) this.#own.delete(text);
-    if (taken.length > 0) this.#modules.onChange([...this.#records.values()]);
+    if (taken.length > 0) this.#deps.onChange([...this.#records.values()]);
   }
 
   /** @returns those that count now. */
@@ -155,7 +155,7 @@ export class SharedRules {
     );
     for (const [number, page] of this.#pages.entries()) {
       const isSame = number < before.length && equalBytes(page, before[number] as Uint8Array);
-      if (!isSame) this.#modules.book.write(SUBJECT.rules, number, page);
+      if (!isSame) this.#deps.book.write(SUBJECT.rules, number, page);
     }
   }
 }

@@ -19,7 +19,7 @@ export interface DropReasons {
   readonly policies: readonly string[];
 }
 
-export interface DropModules {
+export interface DropDeps {
   readonly log: Logger;
   readonly explain: (flow: PacketFlow, prefix: string) => DropReasons;
 }
@@ -49,7 +49,7 @@ const isOfKernel = ({ protocol, destination }: PacketFlow): boolean =>
   protocol === 'ICMPv6' && destination.startsWith('ff02:');
 
 export class DropLog {
-  readonly #modules: DropModules;
+  readonly #deps: DropDeps;
   readonly #bucket: TokenBucket;
   /** By flow, when it may be told again. BOUNDED by MAX_FLOWS, the oldest goes first. */
   readonly #told = new Map<string, { nextMs: number; suppressed: number }>();
@@ -58,8 +58,8 @@ export class DropLog {
   #suppressed = 0;
   #malformed = 0;
 
-  constructor(modules: DropModules, nowMs: number) {
-    this.#modules = modules;
+  constructor(deps: DropDeps, nowMs: number) {
+    this.#deps = deps;
     this.#bucket = new TokenBucket({ capacity: BURST, refillMs: ONE_PER_MS }, nowMs);
   }
 
@@ -122,7 +122,7 @@ export class DropLog {
   }
 
   #tell(flow: PacketFlow, prefix: string, suppressed: number): void {
-    const { from, to, direction, policies } = this.#modules.explain(flow, prefix);
+    const { from, to, direction, policies } = this.#deps.explain(flow, prefix);
     const place = (ip: Ip, port: number): string =>
       port === 0 ? ip : formatEndpoint({ ip, port });
     const more = policies.length - MAX_POLICIES;
@@ -137,6 +137,6 @@ export class DropLog {
     const ends =
       `from ${place(flow.source, flow.sourcePort)} ` +
       `to ${place(flow.destination, flow.destinationPort)}`;
-    this.#modules.log.warn(`${flow.protocol} connection ${ends} blocked by Weave NPC.`, fields);
+    this.#deps.log.warn(`${flow.protocol} connection ${ends} blocked by Weave NPC.`, fields);
   }
 }

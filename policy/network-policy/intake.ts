@@ -2,9 +2,8 @@
  * Objects of the API on their way into the cluster: each is checked, one that can't be used is left
  * out (and its earlier form with it) and named once in the log, and the rest is enforced.
  */
-import type { Health } from '../../core/health.js';
+import type { Env } from '../../core/env.js';
 import type { Ipv6Twins } from '../../core/ipv6-twins.js';
-import type { Logger } from '../../core/log.js';
 import { clip } from '../../core/text.js';
 import type { ReflectorSink } from '../../kubernetes/client/reflector.js';
 import type { Cluster, Kind, Objects } from '../compiler/cluster.js';
@@ -14,13 +13,12 @@ import type { ClusterSources } from './cluster-sources.js';
 import type { NpcCounters } from './counters.js';
 import type { ObjectProblem } from './report.js';
 
-export interface IntakeModules {
+export interface IntakeDeps {
   readonly sources: ClusterSources;
   readonly cluster: Cluster;
   readonly twins: Ipv6Twins;
   readonly counters: NpcCounters;
-  readonly log: Logger;
-  readonly health: Health;
+  readonly env: Env;
   /** Something changed, or may have. */
   readonly onChange: () => void;
 }
@@ -33,13 +31,13 @@ const MAX_PROBLEMS = 1000;
 const MAX_LINES = 50;
 
 export class Intake {
-  readonly #modules: IntakeModules;
+  readonly #deps: IntakeDeps;
   /** By kind and name. BOUNDED by MAX_PROBLEMS. */
   readonly #problems = new Map<string, ObjectProblem>();
   readonly #failing = new Map<Kind, string>();
 
-  constructor(modules: IntakeModules) {
-    this.#modules = modules;
+  constructor(deps: IntakeDeps) {
+    this.#deps = deps;
   }
 
   problems(): readonly ObjectProblem[] {
@@ -51,7 +49,7 @@ export class Intake {
   }
 
   sink<K extends Kind>(kind: K): ReflectorSink {
-    const { trim } = this.#modules.sources[kind];
+    const { trim } = this.#deps.sources[kind];
     return {
       ...(trim === undefined ? {} : { trim }),
       replaceAll: (objects) => this.#replaceAll(kind, objects),
@@ -62,7 +60,7 @@ export class Intake {
   }
 
   #replaceAll<K extends Kind>(kind: K, raws: readonly unknown[]): void {
-    const { cluster, twins, onChange, sources } = this.#modules;
+    const { cluster, twins, onChange, sources } = this.#deps;
     const { parse, concerns = () => true } = sources[kind];
     for (const [key, problem] of this.#problems) {
       if (problem.kind === kind) this.#problems.delete(key);
@@ -79,7 +77,7 @@ export class Intake {
   }
 
   #set<K extends Kind>(kind: K, raw: unknown): void {
-    const { cluster, twins, onChange, sources } = this.#modules;
+    const { cluster, twins, onChange, sources } = this.#deps;
     const { parse, concerns } = sources[kind];
     if (concerns?.(raw) === false) {
       this.#remove(kind, raw);
@@ -93,14 +91,14 @@ export class Intake {
 
   #remove(kind: Kind, raw: unknown): void {
     this.#problems.delete(problemKey(kind, nameOf(raw)));
-    if (this.#removeFrom(kind, raw)) this.#modules.onChange();
+    if (this.#removeFrom(kind, raw)) this.#deps.onChange();
   }
 
   /** By name and uid alone, so that an object which can't be read otherwise goes, too. */
   #removeFrom(kind: Kind, raw: unknown): boolean {
     const { name, namespace, uid, version } = metadataOf(raw);
     const isNamespaced = NAMESPACED.has(kind);
-    return this.#modules.cluster.delete(kind, {
+    return this.#deps.cluster.delete(kind, {
       name,
       uid,
       version,
@@ -127,7 +125,7 @@ export class Intake {
     // Every change of a pod's status repeats it.
     const isKnown = before !== undefined && before.reason === problem.reason;
     if (isKnown) return true;
-    this.#modules.counters.objectProblems += 1;
+    this.#deps.counters.objectProblems += 1;
     if (before !== undefined || this.#problems.size < MAX_PROBLEMS)
       this.#problems.set(key, problem);
     if (!told) return true;
@@ -135,21 +133,21 @@ export class Intake {
     const text = parsed.ok
       ? 'An object is used with a correction'
       : 'An object is not used, the rest is enforced';
-    this.#modules.log.warn(text, { kind, name, code, reason });
+    this.#deps.env.log.warn(text, { kind, name, code, reason });
     return true;
   }
 
   #tellFailing(kind: Kind, reason: string | null): void {
     if (reason === null) this.#failing.delete(kind);
     else {
-      this.#modules.counters.apiFailures += 1;
+      this.#deps.counters.apiFailures += 1;
       this.#failing.set(kind, reason);
     }
     const faults = this.failing().map(
       (one) =>
         `network policies stay as they are: no ${one.kind} from the API server: ${one.reason}`,
     );
-    this.#modules.health.set('API server', faults);
+    this.#deps.env.health.set('API server', faults);
   }
 }
 

@@ -9,13 +9,11 @@
  * order do no harm. Rules of an earlier run stay until the full state is known; those of this run
  * stay when the process ends.
  */
-import { METRICS_VALID_MS } from '../../api/limits.js';
-import type { Clock } from '../../core/clock.js';
-import type { Health } from '../../core/health.js';
 
+import { METRICS_VALID_MS } from '../../api/limits.js';
+import type { Env } from '../../core/env.js';
 import { type Ip, ipFromBytes } from '../../core/ip.js';
 import type { Ipv6Twins } from '../../core/ipv6-twins.js';
-import type { Logger } from '../../core/log.js';
 import { reused } from '../../core/reuse-result.js';
 import type { KeptRules } from '../../host/firewall/filter-writer.js';
 import { linkLocalAddress, type PodPort } from '../../host/firewall/port-elements.js';
@@ -62,7 +60,7 @@ export interface PolicyOptions {
 /** What enforces policies on this host. */
 export interface PolicyHost {
   readonly network: Pick<HostNetwork, 'filter' | 'portSecurity' | 'policyFault'>;
-  readonly modules: Pick<HostModules, 'sysctl' | 'netns'>;
+  readonly hostModules: Pick<HostModules, 'sysctl' | 'netns'>;
 }
 
 /** Where the objects come from. */
@@ -78,8 +76,7 @@ export class PolicyService {
   /** Prometheus text format 0.0.4, a second old at most. */
   readonly metrics: () => Promise<string>;
   readonly #options: PolicyOptions;
-  readonly #log: Logger;
-  readonly #health: Health;
+  readonly #env: Env;
   readonly #cluster = new Cluster();
   readonly #counters = new NpcCounters();
   readonly #intake: Intake;
@@ -97,22 +94,17 @@ export class PolicyService {
   #isEnforcing = false;
   #lastError: string | null = null;
 
-  constructor(
-    options: PolicyOptions,
-    modules: { readonly log: Logger; readonly clock: Clock; readonly health: Health },
-  ) {
-    const { log, clock, health } = modules;
+  constructor(options: PolicyOptions, { env }: { readonly env: Env }) {
+    const { log, clock } = env;
     this.#options = options;
-    this.#log = log;
-    this.#health = health;
+    this.#env = env;
     const sources = options.isSecond ? SECOND_NETWORK : CLUSTER_NETWORK;
     this.#intake = new Intake({
       sources,
       cluster: this.#cluster,
       twins: options.twins,
       counters: this.#counters,
-      log,
-      health,
+      env,
       onChange: () => this.#noteChange(),
     });
     this.kinds = (Object.keys(sources) as Kind[]).map((kind) => {
@@ -122,18 +114,18 @@ export class PolicyService {
     const explain = dropReasons.bind(null, this.#cluster);
     this.#drops = new DropLog({ log, explain }, clock.nowMs());
     this.#dropWatch = new DropWatch(LOG_GROUP, PACKET_COPY_BYTES, {
-      health,
+      env,
       onPacket: ({ payload, prefix }) => this.#drops.handlePacket(payload, prefix, clock.nowMs()),
       onLost: (what) => this.#counters.addLost(what),
     });
-    this.#inherited = new InheritedConnections(modules);
+    this.#inherited = new InheritedConnections(env);
     this.metrics = reused(async () => policyMetrics(this.report()), METRICS_VALID_MS, clock);
   }
 
   /** Once the host's network is set up, and before pods can be added. */
   async start(host: PolicyHost, source: PolicySource): Promise<void> {
     const { nodeName, bridge, allowMulticast } = this.#options;
-    const log = this.#log;
+    const { log } = this.#env;
     const compiler = new Compiler(this.#cluster, nodeName, { allowMulticast });
     this.#host = host;
     this.#source = source;
@@ -222,7 +214,7 @@ export class PolicyService {
     // Until the full state is known, only the start rules hold.
     if (closedBridge !== null) return;
     if (!this.#isEnforcing) {
-      this.#log.info('the full state of the cluster is known; network policies are enforced');
+      this.#env.log.info('the full state of the cluster is known; network policies are enforced');
     }
     this.#isEnforcing = true;
     this.#open(toOpen);
@@ -249,8 +241,8 @@ export class PolicyService {
    */
   async #checkIpvs(): Promise<boolean> {
     if (this.#host === null) return false;
-    const { network, modules } = this.#host;
-    const hasIpvs = modules.sysctl.read(modules.netns.host, IPVS_SYSCTL) !== null;
+    const { network, hostModules } = this.#host;
+    const hasIpvs = hostModules.sysctl.read(hostModules.netns.host, IPVS_SYSCTL) !== null;
     if (hasIpvs === (this.#ownPackets !== null)) return false;
     if (!hasIpvs) this.#ownPackets = null;
     else {
@@ -259,7 +251,9 @@ export class PolicyService {
         () => 'addresses',
         () => 'sockets',
       );
-      this.#log.info('this kernel has IPVS; policies also hold for services that it translates');
+      this.#env.log.info(
+        'this kernel has IPVS; policies also hold for services that it translates',
+      );
     }
     return true;
   }
@@ -267,7 +261,7 @@ export class PolicyService {
   #noteFault(error: string | null): void {
     this.#lastError = error;
     const text = `network policies are not up to date, as their rules are refused: ${error}`;
-    this.#health.set('rules of network policies', error === null ? null : text);
+    this.#env.health.set('rules of network policies', error === null ? null : text);
   }
 
   #state(): Pick<NpcReport, 'phase' | 'settled' | 'fault'> {

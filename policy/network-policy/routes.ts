@@ -1,53 +1,44 @@
-/** Routes of network policies; nothing in them changes anything. */
+/** The HTTP routes of network policies. All of them are read-only. */
 import type { Endpoint } from '../../api/find-endpoint.js';
 import { ApiPath } from '../../api/http-paths.js';
+import { type ExplainReply, PolicyEndpoints } from '../../api/policies.js';
 import { RequestError } from '../../core/errors.js';
 import { send } from '../../core/io/http-routes.js';
-import { parameters, type Route, sendJson, sendText } from '../../core/io/route-helpers.js';
+import { getRoute, type Route, sendText } from '../../core/io/route-helpers.js';
 import { toIp } from '../../core/ip.js';
-import type { Control, PolicyControl } from '../../router/http/control-interface.js';
 
-/** @param find tells the address of a workload that is no pod. */
-export const policyRoutes = (
-  policies: PolicyControl,
-  find: (name: string) => Promise<Endpoint>,
-): Route[] => [
-  {
-    method: 'GET',
-    path: ApiPath.policies,
-    handle: async (_request, reply) => sendText(reply, 200, policies.page()),
-  },
-  {
-    method: 'GET',
-    path: ApiPath.policyReport,
-    handle: async (_request, reply) => sendJson(reply, policies.report()),
-  },
-  {
-    method: 'GET',
-    path: ApiPath.policyExplanation,
-    parameters: ['from', 'to', 'port'],
-    handle: async (request, reply) => {
-      const [from = '', to = '', port = ''] = ['from', 'to', 'port'].map(
-        (name) => parameters(request, name)[0],
-      );
-      if (from === '' || to === '') {
-        throw new RequestError('ends-missing', 'expected from and to');
-      }
-      const textOf = async (end: string): Promise<string> =>
-        end.includes('/') || toIp(end) !== null ? end : ((await find(end)).address ?? end);
-      return sendJson(reply, policies.explain(await textOf(from), await textOf(to), port));
-    },
-  },
-];
+/** The part of `PolicyService` that the routes call. */
+export interface PolicyControl {
+  page(): string;
+  report(): unknown;
+  metrics(): Promise<string>;
+  explain(from: string, to: string, port: string): ExplainReply;
+}
 
-/** On an address of their own, as in Weave Net 2. */
-export const policyMetricsRoutes = ({ policies }: Control): Route[] => [
-  {
-    method: 'GET',
-    path: ApiPath.metrics,
-    handle: async (_request, reply) => {
-      const text = (await policies?.metrics()) ?? '';
-      return send(reply, 200, 'text/plain; version=0.0.4; charset=utf-8', text);
+/** Looks up a host or workload by name, as `GET /endpoint` does. */
+export type FindEndpoint = (name: string) => Promise<Endpoint>;
+
+export function policyRoutes(policies: PolicyControl, findEndpoint: FindEndpoint): Route[] {
+  const podOrAddress = async (end: string): Promise<string> =>
+    end.includes('/') || toIp(end) !== null ? end : ((await findEndpoint(end)).address ?? end);
+  return [
+    {
+      method: 'GET',
+      path: ApiPath.policies,
+      handle: async (_request, reply) => sendText(reply, 200, policies.page()),
     },
-  },
-];
+    getRoute(PolicyEndpoints.report, () => policies.report()),
+    getRoute(PolicyEndpoints.explain, async ({ from = '', to = '', port = '' }) => {
+      if (from === '' || to === '') throw new RequestError('ends-missing', 'expected from and to');
+      return policies.explain(await podOrAddress(from), await podOrAddress(to), port);
+    }),
+    // As in Weave Net 2, the metrics have a listener of their own.
+    {
+      method: 'GET',
+      path: ApiPath.metrics,
+      listeners: ['policy-metrics'],
+      handle: async (_request, reply) =>
+        send(reply, 200, 'text/plain; version=0.0.4; charset=utf-8', await policies.metrics()),
+    },
+  ];
+}

@@ -5,7 +5,6 @@
 import type { JoinTokenReply, JoinTokenRequest } from '../../api/join-token-request.js';
 import type { ChangeMembersReply, ChangeMembersRequest } from '../../api/members.js';
 import type { PingReply, PingTarget } from '../../api/ping.js';
-import type { ExplainReply } from '../../api/policies.js';
 import type { Report } from '../../api/report.js';
 import type { RemovalOptions } from '../../ipam/interfaces.js';
 import type { IpamControl } from '../../workloads/addresses/ipam-control.js';
@@ -26,7 +25,7 @@ export interface Control {
   readonly attachments: AttachControl;
   readonly names: NamesControl | null;
   readonly ipam: IpamControl | null;
-  readonly policies: PolicyControl | null;
+  readonly policies: { podAddresses(pod: string): readonly string[] } | null;
 
   /** Removes bridge, interfaces, rules and stored state. The caller must then stop the process. */
   reset(): Promise<string>;
@@ -92,17 +91,4 @@ export interface RemovedPeer {
   readonly addresses: number;
   /** It was among the hosts that this one calls. */
   readonly wasCalled: boolean;
-}
-
-export interface PolicyControl {
-  /** For the terminal. */
-  page(): string;
-  /** What the page shows, as JSON. */
-  report(): unknown;
-  /** Prometheus text format 0.0.4, a second old at most. */
-  metrics(): Promise<string>;
-  /** @param pod `namespace/name`. @returns none for one that isn't there, or has none yet. */
-  podAddresses(pod: string): readonly string[];
-  /** See `RouterClient.explainPolicies`. */
-  explain(from: string, to: string, port: string): ExplainReply;
 }

@@ -24,7 +24,6 @@ import {
   switchParameter,
 } from '../../core/io/route-helpers.js';
 import { formatCidr, parseCidr } from '../../core/ip.js';
-import { policyMetricsRoutes, policyRoutes } from '../../policy/network-policy/routes.js';
 import { ipamRoutes } from '../../workloads/addresses/routes.js';
 import type { AttachControl } from '../../workloads/attach-control.js';
 import { nameRoutes } from '../../workloads/names/routes.js';
@@ -143,17 +142,11 @@ export function controlRoutes(control: Control): Route[] {
   return [
     ...statusRoutes(control).map((route) => ({ ...route, ...ON_STATUS_LISTENER })),
     ...metricsRoutes(control).map((route): Route => ({ ...route, listeners: ['metrics'] })),
-    ...policyMetricsRoutes(control).map(
-      (route): Route => ({ ...route, listeners: ['policy-metrics'] }),
-    ),
     ...peerRoutes(control),
     pingRoute(control.peers),
     ...peerRemovalRoutes(control.peers),
     ...(control.members === null ? [] : [membersRoute(control.members)]),
     endpointRoute(control),
-    ...(control.policies === null
-      ? []
-      : policyRoutes(control.policies, (name) => endpointCalled(name, control))),
     ...(control.ipam === null ? [] : ipamRoutes(control.ipam)),
     ...(control.names === null ? [] : nameRoutes(control.names)),
     ...exposeRoutes(control.attachments),
@@ -184,7 +177,7 @@ export function controlRoutes(control: Control): Route[] {
   ];
 }
 
-async function endpointCalled(name: string, control: Control): Promise<Endpoint> {
+export async function endpointCalled(name: string, control: Control): Promise<Endpoint> {
   const [report, attachments] = await Promise.all([
     control.reporter.report(),
     control.attachments.list(),

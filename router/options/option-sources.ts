@@ -6,25 +6,8 @@
 import { createRequire } from 'node:module';
 import { closestWord } from '../../core/did-you-mean.js';
 import { ConfigError } from '../../core/errors.js';
+import type { Setting, Settings } from '../../core/option-spec.js';
 import { absentOptions, type OptionName, optionSpecs } from './option-table.js';
-
-/** The value of an option, and where it was set. */
-export interface Setting {
-  readonly option: string;
-  readonly value: string;
-  /** For error messages: `--port`, `WEAVE_PORT`, `port in /etc/weave/weave.yaml`. */
-  readonly field: string;
-}
-
-export interface Settings {
-  readonly settings: readonly Setting[];
-  readonly peers: readonly string[];
-  /** Where `peers` was set, for error messages; absent on the command line. */
-  readonly peersField?: string;
-  readonly errors: readonly ConfigError[];
-  /** First unknown option on the command line, as typed. */
-  readonly unknownFlag: string | null;
-}
 
 function isSwitch(option: string): boolean | undefined {
   const spec = Object.hasOwn(optionSpecs, option)

@@ -7,7 +7,6 @@ import {
   DEFAULT_CONFIG_PATH,
   DEFAULT_DB_PREFIX,
   DEFAULT_HTTP_ADDRESS,
-  DEFAULT_NPC_METRICS_ADDRESS,
   DEFAULT_PASSWORD_PATH,
   DEFAULT_SOCKET_PATH,
   DEFAULT_STATUS_ADDRESS,
@@ -42,7 +41,9 @@ import {
   portSecurityOptions,
   procPathOptions,
 } from '../../host/options.js';
+import { kubernetesOptions } from '../../kubernetes/options.js';
 import { CIPHERS } from '../../mesh/peer/negotiate-cipher.js';
+import { networkPolicyOptions } from '../../policy/network-policy/options.js';
 import { ipamOptions } from '../../workloads/addresses/options.js';
 import { dnsOptions } from '../../workloads/names/options.js';
 
@@ -164,16 +165,7 @@ const security = {
   ...portSecurityOptions,
 };
 
-const kubernetes = {
-  kubernetes: flag('set up this node of a Kubernetes cluster, as its environment variables say'),
-  'expect-npc': flag('enforce the network policies of Kubernetes on this node'),
-  'allow-mcast': flag('let IP multicast reach pods that a network policy isolates'),
-  'npc-metrics-addr': value(
-    listenAddress,
-    'address of the metrics of network policies, if they are enforced; empty = off',
-    DEFAULT_NPC_METRICS_ADDRESS,
-  ),
-};
+const kubernetes = { ...kubernetesOptions, ...networkPolicyOptions };
 
 const workloads = {
   ...bridgeOptions,

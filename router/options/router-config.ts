@@ -8,6 +8,7 @@ import { fromUtf8 } from '../../core/bytes.js';
 import { type ConfigError, ConfigError as ConfigFault, errorText } from '../../core/errors.js';
 import { helpTable } from '../../core/help-table.js';
 import { isLoopback } from '../../core/listen-address.js';
+import type { Setting, Settings } from '../../core/option-spec.js';
 import { type OptionSpec, optionHelp } from '../../core/option-spec.js';
 import { parseTargetAddress } from '../../core/target-address.js';
 import { buildDockerConfig } from '../../docker/options.js';
@@ -17,6 +18,7 @@ import {
   type KubernetesConfig,
   withManifest,
 } from '../../kubernetes/options.js';
+import { buildNetworkPolicyConfig } from '../../policy/network-policy/options.js';
 import {
   buildIpamConfig,
   type IpamConfig,
@@ -25,8 +27,6 @@ import {
 import { buildDnsConfig } from '../../workloads/names/options.js';
 import {
   optionHint,
-  type Setting,
-  type Settings,
   settingsFromArguments,
   settingsFromEnvironment,
   settingsFromFile,
@@ -85,11 +85,7 @@ function buildConfig(
     noMasqLocal: values['no-masq-local'],
     /** Show who talks to whom. */
     sampleFlows: values['sample-flows'],
-    /** Network policies of Kubernetes are enforced; new pods stay closed until theirs are laid. */
-    expectNpc: values['expect-npc'],
-    /** IP multicast reaches pods that a policy isolates. */
-    allowMulticast: values['allow-mcast'],
-    policyMetrics: values['expect-npc'] ? values['npc-metrics-addr'] : null,
+    ...buildNetworkPolicyConfig(values),
     discovery: !values['no-discovery'],
     /** Strangers may then call this host, who must prove that they know the password. */
     mapsPorts: !values['no-port-mapping'] && !values['no-discovery'],
@@ -178,7 +174,7 @@ export function interpretStart(input: ConfigInput): StartRequest {
   const typed = settingsFromArguments(input.argv);
   const asked = (option: OptionName): boolean =>
     typed.settings.findLast((s) => s.option === option)?.value === 'true';
-  const argv = asked('kubernetes') ? withManifest(typed, input.env) : typed;
+  const argv = asked('kubernetes') ? withManifest(typed, input.env, settingsFromArguments) : typed;
   if (asked('help')) return exit(0, helpText(), '');
   if (asked('version')) return exit(0, `weave ${input.version}\n`, '');
   if (argv.unknownFlag !== null && !asked('check-config')) {

@@ -3,7 +3,7 @@
  * keeps them for the next start. Comments and other settings stay.
  */
 import { createRequire } from 'node:module';
-import type { Setting } from './option-sources.js';
+import type { Setting } from '../../core/option-spec.js';
 
 /** By this `weave reset` finds the lines that it is to remove. */
 const MARK = ' set by weave launch';

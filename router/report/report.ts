@@ -11,7 +11,6 @@ import type {
   ReportExtras,
   ReportMac,
   ReportPeer,
-  ReportPodNetwork,
   ReportRoundTrip,
   ReportRouter,
 } from '../../api/report.js';
@@ -66,8 +65,6 @@ export interface ReportInput {
   readonly facts?: ReadonlyMap<PeerName, Facts>;
   /** null: not sampled. */
   readonly flows?: readonly Flow[] | null;
-  /** null: this host is no node of a cluster. */
-  readonly podNetwork?: ReportPodNetwork | null;
   /** See `ReportExtras.Dhcp`. */
   readonly dhcp?: string | null;
   /** null: the name service is off. */
@@ -339,7 +336,7 @@ function buildExtras(input: ReportInput): ReportExtras {
             BytesPerSecond: flow.bytesPerSecond,
           })),
     Ports: null,
-    PodNetwork: input.podNetwork ?? null,
+    PodNetwork: null,
     Dhcp: input.dhcp ?? null,
     Multicast: undefined,
     ApiRejections: mapOf(input.apiRejections),

@@ -6,7 +6,7 @@
 #   start-node.sh uninstall     removes everything from this host
 if [ "$1" = uninstall ]; then
   programs=$(dirname "$(readlink -f "$(command -v weaver)")")
-  node "$programs/router/uninstall-node.js" && exec weave reset --force
+  node "$programs/uninstall-node.js" && exec weave reset --force
   exit 1
 fi
 trap 'is_told=1; kill $!' TERM INT

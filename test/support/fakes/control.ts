@@ -17,13 +17,13 @@ import { lanGatewayRoutes } from '../../../host/lan-gateway/routes.js';
 import type { RemovalOptions } from '../../../ipam/interfaces.js';
 import { allowRoutes } from '../../../policy/allow/routes.js';
 import { parseRule, showRule } from '../../../policy/allow/rule.js';
+import { type PolicyControl, policyRoutes } from '../../../policy/network-policy/routes.js';
 import type {
   Control,
   MembersControl,
-  PolicyControl,
   RemovedPeer,
 } from '../../../router/http/control-interface.js';
-import { controlRoutes } from '../../../router/http/routes.js';
+import { controlRoutes, endpointCalled } from '../../../router/http/routes.js';
 import type { ProbeResult } from '../../../router/report/readiness.js';
 import { parseAddressArguments } from '../../../workloads/addresses/address-arguments.js';
 import type { AttachOptions, CallOptions } from '../../../workloads/attach-control.js';
@@ -129,7 +129,7 @@ export class FakeControl implements Control {
   };
 
   names: NamesControl | null = null;
-  policies: PolicyControl | null = null;
+  policies: (PolicyControl & NonNullable<Control['policies']>) | null = null;
   readonly rules: Parameters<typeof allowRoutes>[0] = {
     change: async ({ from, to, action }) => {
       this.calls.push(`${action} ${showRule(parseRule(from, to))}`);
@@ -167,6 +167,9 @@ export class FakeControl implements Control {
       ...allowRoutes(this.rules),
       ...hostRoutes(this),
       ...lanGatewayRoutes(this.lans),
+      ...(this.policies === null
+        ? []
+        : policyRoutes(this.policies, (name) => endpointCalled(name, this))),
       ...cniRoutes(this.cni),
       ...dashboardRoutes(
         {

@@ -2,6 +2,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatCidr } from '../../../core/ip.js';
+import { withManifest } from '../../../kubernetes/options.js';
+import { settingsFromArguments } from '../../../router/options/option-sources.js';
+import { optionSpecs } from '../../../router/options/option-table.js';
 import { interpretStart, type LoadedConfig } from '../../../router/options/router-config.js';
 
 const NODE = { HOSTNAME: 'node-a' };
@@ -20,6 +23,13 @@ function load(env: Readonly<Record<string, string>>, ...argv: string[]): LoadedC
   assert.equal(request.kind, 'run', request.kind === 'exit' ? request.stderr : '');
   return (request as { loaded: LoadedConfig }).loaded;
 }
+
+test('the manifest sets only options that the router has', () => {
+  const env = { SECOND_NETWORK: '1', WEAVE_PASSWORD: '' };
+  const { settings } = withManifest(settingsFromArguments([]), env, settingsFromArguments);
+  const unknown = settings.filter(({ option }) => !Object.hasOwn(optionSpecs, option));
+  assert.deepEqual(unknown, []);
+});
 
 test('defaults are those of the original', () => {
   const { config } = load(NODE);

@@ -5,7 +5,7 @@
  *   pods ── [h1] ──── overlay ──── [h2] ── pods
  */
 import assert from 'node:assert/strict';
-import { ApiPath } from '../../../../api/http-paths.js';
+import { PolicyEndpoints } from '../../../../api/policies.js';
 import type { NpcReport } from '../../../../policy/network-policy/report.js';
 import { waitFullMesh } from '../../e2e.js';
 import { type ApiKind, KubernetesApi, type StoredObject } from '../../fakes/kubernetes-api.js';
@@ -98,7 +98,7 @@ export class PolicyRouters {
   }
 
   async phase(node: number): Promise<string> {
-    const { status, body } = await this.host(node).api('GET', ApiPath.policyReport);
+    const { status, body } = await this.host(node).api('GET', PolicyEndpoints.report.path);
     const { phase, settled } = status === 200 ? (JSON.parse(body) as NpcReport) : START;
     return phase === 'enforcing' && !settled ? 'changing' : phase;
   }

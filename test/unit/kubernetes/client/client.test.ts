@@ -12,6 +12,7 @@ import { type TestContext, test } from 'node:test';
 import { systemClock } from '../../../../core/clock.js';
 import { ApiClient, ApiFailure } from '../../../../kubernetes/client/client.js';
 import { ApiFollower } from '../../../../kubernetes/client/follower.js';
+import { systemRandom } from '../../../../sys/random.js';
 import { KubernetesApi } from '../../../support/fakes/kubernetes-api.js';
 import { requireTool } from '../../../support/requirements.js';
 import { waitFor } from '../../../support/wait.js';
@@ -109,7 +110,10 @@ test('a follower survives absence, cut watches and versions that are too old', a
     failing: () => {},
   };
   const kinds = [sink, other].map((one) => ({ path: LIST_NODES.path, sink: one }));
-  const follower = new ApiFollower(client, kinds, { clock: systemClock, random: () => 0.5 });
+  const follower = new ApiFollower(client, kinds, {
+    clock: systemClock,
+    random: { ...systemRandom, float: () => 0.5 },
+  });
   follower.start();
   t.after(() => follower.stop());
   const node = (name: string) => ({ metadata: { name } });

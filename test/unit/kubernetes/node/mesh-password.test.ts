@@ -8,7 +8,7 @@ import { silentLogger } from '../../../../core/log.js';
 import {
   findPassword,
   keepPassword,
-  type PasswordModules,
+  type PasswordDeps,
 } from '../../../../kubernetes/node/mesh-password.js';
 
 class FakeSecret {
@@ -17,7 +17,7 @@ class FakeSecret {
   /** Another node writes between our reading and writing. */
   rival: string | null = null;
 
-  modules(runsWithout = false): PasswordModules {
+  deps(runsWithout = false): PasswordDeps {
     let readVersion = -1;
     return {
       read: async () => {
@@ -45,30 +45,30 @@ class FakeSecret {
 
 test('the first node fills the secret, the next ones take what is there', async () => {
   const secret = new FakeSecret();
-  const first = await findPassword(secret.modules());
+  const first = await findPassword(secret.deps());
   assert.deepEqual(first, { password: 'generated', source: 'generated' });
-  const second = await findPassword(secret.modules(true));
+  const second = await findPassword(secret.deps(true));
   assert.deepEqual(second, { password: 'generated', source: 'stored' });
 });
 
 test('of two nodes that start together one decides', async () => {
   const secret = new FakeSecret();
   secret.rival = 'of the other node';
-  const found = await findPassword(secret.modules());
+  const found = await findPassword(secret.deps());
   assert.deepEqual(found, { password: 'of the other node', source: 'stored' });
 });
 
 test('a cluster that runs without a password goes on without', async () => {
   const secret = new FakeSecret();
-  const found = await findPassword(secret.modules(true));
+  const found = await findPassword(secret.deps(true));
   assert.deepEqual(found, { password: '', source: 'none' });
   assert.equal(secret.password, null);
 });
 
 test('without the secret nothing starts unencrypted', async () => {
-  const modules = { ...new FakeSecret().modules(), read: async () => null };
+  const deps = { ...new FakeSecret().deps(), read: async () => null };
   await assert.rejects(
-    findPassword(modules),
+    findPassword(deps),
     (error: unknown) => error instanceof WeaveError && error.code === 'password-secret-missing',
   );
 });
@@ -81,14 +81,14 @@ test('random bytes are refused, as a part of them, or nothing, would be the pass
     [0x61, 0xe4],
   ]) {
     secret.password = Buffer.from(bytes).toString('utf8');
-    await assert.rejects(findPassword(secret.modules()), { code: 'password-secret-invalid' });
+    await assert.rejects(findPassword(secret.deps()), { code: 'password-secret-invalid' });
   }
 });
 
 test('an emptied secret gets the password back from a node that runs', async () => {
   const secret = new FakeSecret();
-  const modules = { ...secret.modules(), runsWith: async () => true };
-  await assert.rejects(findPassword(modules), { code: 'password-secret-emptied' });
+  const deps = { ...secret.deps(), runsWith: async () => true };
+  await assert.rejects(findPassword(deps), { code: 'password-secret-emptied' });
   assert.equal(secret.password, null, 'a new one would cut this node off');
 
   // Missing at first: this password came from elsewhere. Then set, removed with the secret, empty.

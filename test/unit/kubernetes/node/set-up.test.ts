@@ -5,11 +5,7 @@ import type { ReportIpam } from '../../../../api/report.js';
 import { WeaveError } from '../../../../core/errors.js';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
 import { serviceFault } from '../../../../kubernetes/node/service-range-overlap.js';
-import {
-  missingRouters,
-  type SetUpModules,
-  setUpNode,
-} from '../../../../kubernetes/node/set-up.js';
+import { missingRouters, type SetUpDeps, setUpNode } from '../../../../kubernetes/node/set-up.js';
 
 const OPTIONS = { nodeName: 'node-a', exposeCidr: null };
 
@@ -24,7 +20,7 @@ class FakeNode {
     this.failures = new Map(Object.entries(failures));
   }
 
-  get modules(): SetUpModules {
+  get deps(): SetUpDeps {
     const note = (text: string, fields = {}) => {
       this.logged.push(`${text} ${JSON.stringify(fields)}`);
     };
@@ -70,7 +66,7 @@ class FakeNode {
 
 test('each step comes after the one before, the condition last', async () => {
   const node = new FakeNode();
-  await setUpNode(OPTIONS, node.modules);
+  await setUpNode(OPTIONS, node.deps);
   const order = 'ready,listed,clash,expose,plugin,conflist,overruled,condition 10.32.0.1';
   assert.equal(node.calls.join(), order);
   assert.deepEqual(node.waits, []);
@@ -78,7 +74,7 @@ test('each step comes after the one before, the condition last', async () => {
 
 test('nothing is installed before the router is ready', async () => {
   const node = new FakeNode({ ready: 3 });
-  await setUpNode(OPTIONS, node.modules);
+  await setUpNode(OPTIONS, node.deps);
   const failed = ['ready failed', 'ready failed', 'ready failed'];
   const ready = [...failed, 'ready', 'listed', 'clash', 'expose'];
   assert.deepEqual(node.calls.slice(0, 8), [...ready, 'plugin']);
@@ -88,7 +84,7 @@ test('nothing is installed before the router is ready', async () => {
 
 test('a refusal of the API server is tried again, more and more slowly', async () => {
   const node = new FakeNode({ 'condition 10.32.0.1': 12 });
-  await setUpNode(OPTIONS, node.modules);
+  await setUpNode(OPTIONS, node.deps);
   assert.equal(node.calls.at(-1), 'condition 10.32.0.1');
   assert.deepEqual(node.waits.slice(0, 3), [250, 500, 1000]);
   assert.equal(Math.max(...node.waits), 30_000);
@@ -98,14 +94,14 @@ test('a refusal of the API server is tried again, more and more slowly', async (
 
 test('a copy of another node gives out no addresses', async () => {
   const node = new FakeNode({ clash: 1000 });
-  await setUpNode(OPTIONS, node.modules);
+  await setUpNode(OPTIONS, node.deps);
   assert.equal(node.calls.slice(0, node.calls.indexOf('expose')).length, 1003);
   assert.match(node.logged.join('\n'), /another node has this peer name/);
 });
 
 test('a record that can not be written holds nothing up for long', async () => {
   const node = new FakeNode({ listed: 1000 });
-  await setUpNode(OPTIONS, node.modules);
+  await setUpNode(OPTIONS, node.deps);
   assert.equal(node.calls.at(-1), 'condition 10.32.0.1');
   const waitedMs = node.waits.reduce((sum, ms) => sum + ms, 0);
   assert.ok(waitedMs > 20_000 && waitedMs < 40_000, `${waitedMs}`);

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
 import type { NodeState } from '../../../../kubernetes/node/node-list.js';
-import { Upkeep, type UpkeepModules } from '../../../../kubernetes/node/upkeep.js';
+import { Upkeep, type UpkeepDeps } from '../../../../kubernetes/node/upkeep.js';
 import { newHealth } from '../../../support/env.js';
 
 const FORMER = '10.40.0.0/12';
@@ -34,7 +34,7 @@ class FakeNode {
   readonly upkeep: Upkeep;
 
   constructor() {
-    const modules: UpkeepModules = {
+    const deps: UpkeepDeps = {
       host: {
         missing: async () => this.missing,
         restore: async () => {
@@ -63,10 +63,9 @@ class FakeNode {
         },
       },
       exposed: [NOW],
-      health: this.board,
-      log: silentLogger,
+      env: { health: this.board, log: silentLogger },
     };
-    this.upkeep = new Upkeep(modules);
+    this.upkeep = new Upkeep(deps);
   }
 
   /** As after another interval. @returns what the status says. */

@@ -54,9 +54,7 @@ async function start(t: TestContext, names: readonly string[]) {
     { nodeName: NODE, procPath: folder },
     {
       client: new ApiClient({ KUBE_API: api.url }),
-      clock: systemClock,
-      log: silentLogger,
-      health,
+      env: { clock: systemClock, log: silentLogger, health },
     },
   );
   for (const name of names) {

@@ -2,7 +2,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
-import { silentLogger } from '../../../../core/log.js';
 import { Reflector } from '../../../../kubernetes/client/reflector.js';
 import {
   connectedCondition,
@@ -16,19 +15,18 @@ import {
 } from '../../../../policy/network-policy/cluster-sources.js';
 import { NpcCounters } from '../../../../policy/network-policy/counters.js';
 import { Intake } from '../../../../policy/network-policy/intake.js';
-import { newHealth } from '../../../support/env.js';
+import { testEnv } from '../../../support/env.js';
 
 test('a list of pods is kept without what policies do not need', () => {
   const cluster = new Cluster();
-  const modules = {
+  const deps = {
     sources: CLUSTER_NETWORK,
     cluster,
     twins: new Ipv6Twins(null),
     counters: new NpcCounters(),
-    log: silentLogger,
-    health: newHealth(),
+    env: testEnv(),
   };
-  const intake = new Intake({ ...modules, onChange: () => {} });
+  const intake = new Intake({ ...deps, onChange: () => {} });
   const sink = intake.sink('pods');
   const kept: unknown[] = [];
   const replaceAll = (pods: readonly unknown[]): void => {
@@ -57,16 +55,15 @@ test('a list of pods is kept without what policies do not need', () => {
 
 test('on the second network pods have the addresses of their status, and policies name it', () => {
   const cluster = new Cluster();
-  const modules = {
+  const deps = {
     cluster,
     counters: new NpcCounters(),
-    log: silentLogger,
     twins: new Ipv6Twins(null),
   };
   const intake = new Intake({
-    ...modules,
+    ...deps,
     sources: SECOND_NETWORK,
-    health: newHealth(),
+    env: testEnv(),
     onChange: () => {},
   });
   const interfaces = [{ interface: 'net1', mac: '02:00:00:00:00:07', ips: ['198.18.0.7'] }];

@@ -2,13 +2,12 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
-import { silentLogger } from '../../../../core/log.js';
 import { DELETE_FRAME_TABLE } from '../../../../policy/compiler/frame-rules.js';
 import {
   type PolicyHost,
   PolicyService,
 } from '../../../../policy/network-policy/policy-service.js';
-import { newHealth } from '../../../support/env.js';
+import { testEnv } from '../../../support/env.js';
 
 test('rules for ports go when ports are not filed any more', async () => {
   for (const ports of [null, []]) {
@@ -23,7 +22,7 @@ test('rules for ports go when ports are not filed any more', async () => {
     };
     const host = {
       network: { filter, portSecurity: { ports: () => ports } },
-      modules: { sysctl: { read: () => null }, netns: {} },
+      hostModules: { sysctl: { read: () => null }, netns: {} },
     };
     const service = new PolicyService(
       {
@@ -34,7 +33,7 @@ test('rules for ports go when ports are not filed any more', async () => {
         isSecond: false,
         twins: new Ipv6Twins(null),
       },
-      { log: silentLogger, clock: { nowMs: () => 0, wallMs: () => 0 }, health: newHealth() },
+      { env: testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }) },
     );
     await service.start(host as unknown as PolicyHost, { server: '', isSynced: () => false });
     assert.deepEqual(done, ports === null ? [DELETE_FRAME_TABLE, 'start'] : ['start']);

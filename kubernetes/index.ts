@@ -1,0 +1,79 @@
+/**
+ * The entry point of Kubernetes support. The implementation is imported on demand, so a host outside
+ * a cluster doesn't spend memory on it.
+ */
+import type { Feature } from '../api/feature.js';
+import type { Env } from '../core/env.js';
+import type { Logger } from '../core/log.js';
+import type { FollowedKind } from './client/follower.js';
+import type { KubernetesNode, NodeDeps } from './node/kubernetes-node.js';
+import type { NodeConfig } from './node/router-interface.js';
+import type { Environment } from './options.js';
+
+export type { KubernetesNode };
+
+/**
+ * Waits until a router may start on this node, and fetches its password and peers from the cluster.
+ * The node outlives restarts of the router. Returns null if this host is not a Kubernetes node.
+ */
+export async function prepareKubernetes(
+  config: NodeConfig,
+  deps: NodeDeps,
+): Promise<KubernetesNode | null> {
+  if (config.kubernetes === null) return null;
+  const { prepareNode } = await import('./node/kubernetes-node.js');
+  return await prepareNode(config, config.kubernetes, deps);
+}
+
+export interface ClusterWatch extends Feature {
+  /** The address of the API server. */
+  readonly server: string;
+  /** Whether every kind of object has been listed once. */
+  readonly isSynced: () => boolean;
+}
+
+export interface ClusterWatchDeps {
+  readonly env: Env;
+  readonly processEnv: Environment;
+  readonly kubernetes: KubernetesNode | null;
+}
+
+/**
+ * Starts one watch of the API server, which serves both the node and the consumers of `otherKinds`.
+ * Returns null if there is nothing to watch.
+ */
+export async function watchCluster(
+  otherKinds: readonly FollowedKind[],
+  { env, processEnv, kubernetes }: ClusterWatchDeps,
+): Promise<ClusterWatch | null> {
+  const kinds = [...(kubernetes?.kinds ?? []), ...otherKinds];
+  if (kinds.length === 0) return null;
+  const { ApiFollower } = await import('./client/follower.js');
+  const { ApiClient } = await import('./client/client.js');
+  const client = kubernetes?.client ?? new ApiClient(processEnv);
+  const follower = new ApiFollower(client, kinds, env);
+  follower.start();
+  return { server: client.server, isSynced: () => follower.synced, stop: () => follower.stop() };
+}
+
+/** Asks the container runtime for its pods. Returns `namespace/name` by sandbox ID. */
+export async function podNames(procPath: string): Promise<ReadonlyMap<string, string>> {
+  const { findRuntime } = await import('./runtime/find-runtime.js');
+  const { CriClient } = await import('./runtime/cri-client.js');
+  const runtime = findRuntime(procPath);
+  const sandboxes = runtime === null ? [] : await new CriClient(runtime.socketPath).sandboxes();
+  return new Map(sandboxes.map(({ id, namespace, name }) => [id, `${namespace}/${name}`]));
+}
+
+/** Removes the CNI plugin, its configuration and the stored state from this node. */
+export async function uninstallNode(
+  config: NodeConfig,
+  processEnv: Environment,
+  log: Logger,
+): Promise<void> {
+  const { findHostFiles } = await import('./node/host-files.js');
+  const host = await findHostFiles(config, processEnv, log);
+  for (const fault of await host.remove()) {
+    log.warn('could not remove the packet-filter rules of a pod', { fault });
+  }
+}

@@ -1,0 +1,60 @@
+/** What a Kubernetes node needs from the router: some of its configuration and of its services. */
+import type { ChangeMembersReply, ChangeMembersRequest } from '../../api/members.js';
+import type { Report } from '../../api/report.js';
+import type { RemovalOptions } from '../../ipam/interfaces.js';
+import type { IpamConfig } from '../../workloads/addresses/options.js';
+import type { AttachControl } from '../../workloads/attach-control.js';
+import type { NamesControl } from '../../workloads/names/names-control.js';
+import type { KubernetesConfig } from '../options.js';
+
+export interface NodeConfig {
+  /** The settings of the node, or null if this host is not a Kubernetes node. */
+  readonly kubernetes: KubernetesConfig | null;
+  readonly ipam: IpamConfig | null;
+  readonly peers: readonly string[];
+  readonly dbPrefix: string;
+  readonly hostRoot: string;
+  readonly procPath: string;
+  readonly socketPath: string | null;
+}
+
+/** The services of a router that has started. */
+export interface NodeRouter {
+  readonly peers: RouterPeers;
+  /** The membership service, or null if the network has no password. */
+  readonly members: RouterMembers | null;
+  readonly attachments: Pick<AttachControl, 'expose' | 'hide' | 'list'>;
+  /** The name service, or null if it is disabled. */
+  readonly names: NamesControl | null;
+  readonly reporter: {
+    report(): Promise<Report>;
+    /** `ready` is the result of `/readyz`. `serves` ignores faults that other hosts can cause. */
+    readonly health: { ready(): Promise<ProbeResult>; serves(): ProbeResult };
+  };
+  /** Starts a clean shutdown of the process. */
+  stop(): void;
+}
+
+interface ProbeResult {
+  readonly ok: boolean;
+  readonly text: string;
+}
+
+export interface RouterPeers {
+  /** Adds or replaces the connection targets. Returns an error message for each invalid one. */
+  connect(peers: readonly string[], replace: boolean): Promise<readonly string[]>;
+  /** Takes over the address space of a peer that is gone permanently. */
+  removePeer(peer: string, options: RemovalOptions): Promise<{ readonly addresses: number }>;
+}
+
+export interface RouterMembers {
+  change(request: ChangeMembersRequest): Promise<ChangeMembersReply>;
+  /** @param peer A peer name in MAC form. */
+  isMember(peer: string): boolean;
+  /** Whether the other peers refuse this host, because it was removed or missed a new password. */
+  isLeftOut(): boolean;
+  /** Returns the current network password. */
+  password(): string;
+  /** Whether this is the current password or an earlier one. */
+  knows(password: string): boolean;
+}

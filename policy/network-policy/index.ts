@@ -1,0 +1,77 @@
+/**
+ * The entry point of Kubernetes network policies. The implementation is imported on demand, so a
+ * host that doesn't enforce policies doesn't spend memory on it.
+ */
+import type { Feature } from '../../api/feature.js';
+import { NPC_NFT_TABLE } from '../../api/host-resources.js';
+import type { Env } from '../../core/env.js';
+import type { HostModules } from '../../host/linux/host-modules.js';
+import { DELETE_TABLES } from '../compiler/render.js';
+import type { PolicyHost, PolicyService, PolicySource } from './policy-service.js';
+import { type FindEndpoint, policyRoutes } from './routes.js';
+
+export type { FindEndpoint };
+
+export interface NetworkPoliciesConfig {
+  readonly expectNpc: boolean;
+  readonly allowMulticast: boolean;
+  readonly bridge: string;
+  readonly nickname: string;
+  readonly kubernetes: { readonly isSecond: boolean } | null;
+}
+
+export interface NetworkPoliciesDeps {
+  readonly env: Env;
+  readonly version: string;
+  readonly processEnv: Readonly<Record<string, string | undefined>>;
+  readonly host: PolicyHost['network'];
+  readonly hostModules: HostModules;
+  readonly findEndpoint: FindEndpoint;
+}
+
+/** `fault` is the reason why the router is not ready while policies are not enforced. */
+export interface NetworkPolicies
+  extends Feature,
+    Pick<PolicyService, 'kinds' | 'fault' | 'podAddresses'> {
+  /** Starts enforcement. Call it once `source` watches `kinds`, and before pods can be added. */
+  start(source: PolicySource): Promise<void>;
+  stop(): Promise<void>;
+}
+
+/** Creates the feature. If policies are disabled, removes any leftover rules and returns null. */
+export async function createNetworkPolicies(
+  { expectNpc, bridge, nickname, allowMulticast, kubernetes }: NetworkPoliciesConfig,
+  { env, version, processEnv, host, hostModules, findEndpoint }: NetworkPoliciesDeps,
+): Promise<NetworkPolicies | null> {
+  if (!expectNpc) {
+    await removeLeftoverRules(hostModules);
+    return null;
+  }
+  const { PolicyService } = await import('./policy-service.js');
+  const nodeName = processEnv['HOSTNAME'] || nickname;
+  const isSecond = kubernetes?.isSecond ?? false;
+  const service = new PolicyService(
+    { version, nodeName, bridge, allowMulticast, isSecond, twins: hostModules.twins },
+    { env },
+  );
+  return {
+    routes: policyRoutes(service, findEndpoint),
+    kinds: service.kinds,
+    fault: () => service.fault(),
+    podAddresses: (pod) => service.podAddresses(pod),
+    start: async (source) => {
+      await service.start({ network: host, hostModules }, source);
+      env.scheduler.every(1000, 'network policies', () => service.check());
+    },
+    stop: () => service.stop(),
+  };
+}
+
+/**
+ * Deletes the rules of an earlier run. They would otherwise stay until the next boot, and apply to
+ * new pods that reuse the addresses of the pods for which they were written.
+ */
+async function removeLeftoverRules({ nft, netns }: HostModules): Promise<void> {
+  const exists = nft.listChains(netns.host).some(({ table }) => table === NPC_NFT_TABLE);
+  if (exists) await nft.apply(netns.host, DELETE_TABLES);
+}
