@@ -83,7 +83,7 @@ export class HostNetwork {
   /** What pods may send. */
   readonly portSecurity: PortSecurity;
   readonly #options: HostNetworkOptions;
-  readonly #modules: HostModules;
+  readonly #deps: HostModules;
   /** Repairs the device that is the port while the kernel forwards. @returns whether it had to. */
   repairKernelPort: () => boolean = () => false;
   readonly #fullTables = new FullTables();
@@ -97,29 +97,26 @@ export class HostNetwork {
   };
 
   /** @throws {ConfigError} for sizes that no interface can have. */
-  constructor(options: HostNetworkOptions, modules: HostModules) {
+  constructor(options: HostNetworkOptions, deps: HostModules) {
     checkMtu(options.mtu);
     const { bridge, tapName, mtu, apiPorts, meshPort, dnsPort } = options;
     this.#options = options;
-    this.#modules = modules;
-    this.filter = new FilterWriter(modules);
-    this.#bridge = new Bridge(
-      { bridge, tapName, mtu, peerMac: formatMac(options.peerMac) },
-      modules,
-    );
-    this.#netfilter = options.filtersBridge ? new BridgeNetfilter(bridge, modules) : null;
+    this.#deps = deps;
+    this.filter = new FilterWriter(deps);
+    this.#bridge = new Bridge({ bridge, tapName, mtu, peerMac: formatMac(options.peerMac) }, deps);
+    this.#netfilter = options.filtersBridge ? new BridgeNetfilter(bridge, deps) : null;
     const routes = { bridge, meshPort };
     this.routes = new HostRoutes(routes, {
-      ...modules,
+      ...deps,
       exposures: () => this.#exposures.list(),
       neighbours: () => this.#exposures.neighbours,
     });
-    this.ipv6Forwarding = new Ipv6Forwarding(modules);
-    this.#attachments = new Attachments(this.#bridge, modules);
+    this.ipv6Forwarding = new Ipv6Forwarding(deps);
+    this.#attachments = new Attachments(this.#bridge, deps);
     const onPortRepair = (): void => {
       this.#counters.portRepairs += 1;
     };
-    this.portSecurity = new PortSecurity(options.portSecurity, modules, this.filter, onPortRepair);
+    this.portSecurity = new PortSecurity(options.portSecurity, deps, this.filter, onPortRepair);
     this.#exposures = new Exposures(
       {
         bridge,
@@ -132,7 +129,7 @@ export class HostNetwork {
         expectNpc: options.portSecurity.expectNpc,
       },
       this.#bridge,
-      modules,
+      deps,
       this.filter,
       () => {
         this.#counters.ruleRepairs += 1;
@@ -270,7 +267,7 @@ export class HostNetwork {
    * Repairs whatever differs from the desired state; called every few seconds.
    * @returns whether anything had to be repaired.
    */
-  reconcile(nowMs = this.#modules.env.clock.nowMs()): Promise<boolean> {
+  reconcile(nowMs = this.#deps.env.clock.nowMs()): Promise<boolean> {
     return this.#queue.run(() => this.#reconcile(nowMs));
   }
 
@@ -282,7 +279,7 @@ export class HostNetwork {
     let links = this.#bridge.links();
     const wanted = (link: LinkState): boolean => link.name === this.#options.bridge;
     if (!links.some(wanted)) {
-      this.#modules.env.log.warn('the bridge has disappeared; recreating it', {
+      this.#deps.env.log.warn('the bridge has disappeared; recreating it', {
         bridge: this.#options.bridge,
       });
       await this.#bridge.setUp();
@@ -304,8 +301,8 @@ export class HostNetwork {
     if (await this.#exposures.repairRules(links)) counters.ruleRepairs += 1;
     this.routes.leadAnswers();
     this.filterBridge();
-    const { ip, netns } = this.#modules;
-    const { health } = this.#modules.env;
+    const { ip, netns } = this.#deps;
+    const { health } = this.#deps.env;
     ip.change(netns.host, this.#snooping.review(bridge, links, nowMs));
     ip.change(netns.host, this.#aliases.review(bridge.name, links));
     const guarded = guardedBridge(bridge, links);
@@ -330,7 +327,7 @@ export class HostNetwork {
       return askPacketFilter(
         questions,
         { bridge, links: this.#bridge.links(), workloads },
-        this.#modules,
+        this.#deps,
       );
     });
   }
@@ -345,7 +342,7 @@ export class HostNetwork {
     if (this.#netfilter?.check()) this.#counters.ruleRepairs += 1;
     const fault = this.policyFault;
     const what = 'network policies and services fail between pods of this host';
-    this.#modules.env.health.set('filter of the bridge', fault && `${what}: ${fault}`);
+    this.#deps.env.health.set('filter of the bridge', fault && `${what}: ${fault}`);
   }
 
   /**
@@ -357,7 +354,7 @@ export class HostNetwork {
       this.#isUp = false;
       await this.filter.stop();
       this.#exposures.forget();
-      const leftovers = leftoversOn(this.#options.bridge, this.#modules);
+      const leftovers = leftoversOn(this.#options.bridge, this.#deps);
       const problems = await removeLeftovers(leftovers);
       if (problems.length > 0) throw new WeaveError('reset-incomplete', problems.join('; '));
     });

@@ -18,7 +18,9 @@ import type { HostOwnConfig } from './options.js';
 import type { HostState } from './state.js';
 
 export { handleDeviceEvent } from './bridge/device-events.js';
+export { createHostModules } from './create-host-modules.js';
 export type { HostNetwork } from './host-network.js';
+export { leftoversOn, listLeftovers, removeLeftovers } from './leftovers.js';
 export { DEFAULT_TAP_NAME, KERNEL_PORT_NAME } from './linux/interface-names.js';
 
 /** The host's own options, and the settings of other features that affect the firewall. */

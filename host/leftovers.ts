@@ -61,11 +61,11 @@ export interface Leftover {
  * Weave Net 2 made with iptables are none.
  * @returns in the order in which they are to be removed.
  */
-export function leftoversOn(bridge: string, modules: HostModules): readonly Leftover[] {
-  const root = hostRootOf(modules.netns.host.inode);
+export function leftoversOn(bridge: string, deps: HostModules): readonly Leftover[] {
+  const root = hostRootOf(deps.netns.host.inode);
   return [
-    ...inPacketFilter(bridge, modules),
-    ...inKernel(bridge, modules),
+    ...inPacketFilter(bridge, deps),
+    ...inKernel(bridge, deps),
     ...(root === null ? [] : inFiles(root)),
   ];
 }
@@ -83,8 +83,8 @@ const TABLES: readonly TableName[] = [
   { family: 'bridge', name: RULE_TABLE },
 ];
 
-function inPacketFilter(bridge: string, modules: HostModules): readonly Leftover[] {
-  const { nft, netns } = modules;
+function inPacketFilter(bridge: string, deps: HostModules): readonly Leftover[] {
+  const { nft, netns } = deps;
   const { host } = netns;
   const chains = (): readonly ListedChain[] => nft.listChains(host);
   const isOurs = ({ name }: ListedChain): boolean => name.startsWith(ownPrefix(bridge));
@@ -100,7 +100,7 @@ function inPacketFilter(bridge: string, modules: HostModules): readonly Leftover
           .filter(isOurs)
           .flatMap((chain) => placeOf(chain)?.key ?? []),
       remove: async () => {
-        for (const own of chains().filter(isOurs)) await removeOwnChain(own, chains(), modules);
+        for (const own of chains().filter(isOurs)) await removeOwnChain(own, chains(), deps);
       },
     },
     {
@@ -117,8 +117,8 @@ function inPacketFilter(bridge: string, modules: HostModules): readonly Leftover
   ];
 }
 
-function inKernel(bridge: string, modules: HostModules): readonly Leftover[] {
-  const { ip, netns, sysctl } = modules;
+function inKernel(bridge: string, deps: HostModules): readonly Leftover[] {
+  const { ip, netns, sysctl } = deps;
   const { host } = netns;
   const isOurs = ({ name, group }: LinkState): boolean =>
     name === bridge ||
@@ -144,7 +144,7 @@ function inKernel(bridge: string, modules: HostModules): readonly Leftover[] {
         const found = all.find(({ name }) => name === bridge);
         // They lead to the workloads, where we have rules, too.
         const workloads = { require: () => ({ bridge: found as LinkState, links: all }) };
-        if (found !== undefined) await new Attachments(workloads, modules).removeRules();
+        if (found !== undefined) await new Attachments(workloads, deps).removeRules();
         const ends = await Promise.allSettled(links().map(({ index }) => ip.remove(index)));
         for (const end of ends) if (end.status === 'rejected') throw end.reason;
       },

@@ -27,7 +27,7 @@ export type Needs = ReadonlySet<Group> | string;
 const MAX_PAIRS = 65_536;
 const MAX_REASON_CHARS = 100;
 
-export interface HostNeedsModules {
+export interface HostNeedsDeps {
   readonly book: Pick<PageBook, 'follow' | 'write'>;
   /** Names the present run of a host; null: the topology doesn't know the host. */
   readonly uidOf: (host: PeerName) => bigint | null;
@@ -41,16 +41,16 @@ interface Said {
 export class HostNeeds {
   /** What another host needs has changed; null: everything, as nothing counts that it has said. */
   onNeeds: (host: PeerName, needs: Needs | null) => void = () => {};
-  readonly #modules: HostNeedsModules;
+  readonly #deps: HostNeedsDeps;
   /** BOUNDED by the authors of the book. */
   readonly #said = new Map<PeerName, Said>();
   /** Of these, what counts. */
   readonly #known = new Map<PeerName, Needs>();
   #pairs = 0;
 
-  constructor(modules: HostNeedsModules) {
-    this.#modules = modules;
-    modules.book.follow(SUBJECT.groups, {
+  constructor(deps: HostNeedsDeps) {
+    this.#deps = deps;
+    deps.book.follow(SUBJECT.groups, {
       decode: decodeNeeds,
       onPages: (host, [said]) => {
         if (said === undefined) this.#said.delete(host);
@@ -68,8 +68,8 @@ export class HostNeeds {
   /** This host needs something else from now on. */
   write(self: PeerName, needs: Needs): void {
     this.#known.set(self, needs);
-    const uid = this.#modules.uidOf(self) ?? 0n;
-    this.#modules.book.write(SUBJECT.groups, 0, encodeNeeds({ uid, needs }));
+    const uid = this.#deps.uidOf(self) ?? 0n;
+    this.#deps.book.write(SUBJECT.groups, 0, encodeNeeds({ uid, needs }));
   }
 
   /** Hosts have left or begun another run. */
@@ -79,7 +79,7 @@ export class HostNeeds {
 
   #review(host: PeerName): void {
     const said = this.#said.get(host);
-    const counts = said !== undefined && this.#modules.uidOf(host) === said.uid;
+    const counts = said !== undefined && this.#deps.uidOf(host) === said.uid;
     const before = this.of(host);
     if (before === (counts ? said.needs : null)) return;
     this.#pairs -= countOf(before);

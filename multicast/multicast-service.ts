@@ -17,16 +17,16 @@ export interface MulticastServiceDeps {
 }
 
 export class MulticastService {
-  readonly #modules: MulticastServiceDeps;
+  readonly #deps: MulticastServiceDeps;
   readonly #table: MulticastTable;
   #timer: NodeJS.Timeout | null = null;
   #isStopped = false;
 
   /** Before the mesh starts. */
-  constructor(localPeer: PeerName, modules: MulticastServiceDeps) {
-    const { mesh, dataPlane } = modules;
-    const { clock } = modules.env;
-    this.#modules = modules;
+  constructor(localPeer: PeerName, deps: MulticastServiceDeps) {
+    const { mesh, dataPlane } = deps;
+    const { clock } = deps.env;
+    this.#deps = deps;
     const { peers } = mesh.topology;
     this.#table = new MulticastTable(
       localPeer,
@@ -53,7 +53,7 @@ export class MulticastService {
    * @param reason the end of a sentence: `it has workloads that Weave Net 2 attached`
    */
   needEverything(part: string, reason: string | null): void {
-    this.#run(() => this.#table.needEverything(part, reason, this.#modules.env.clock.nowMs()));
+    this.#run(() => this.#table.needEverything(part, reason, this.#deps.env.clock.nowMs()));
   }
 
   stop(): void {
@@ -67,7 +67,7 @@ export class MulticastService {
   }
 
   #perform(action: MulticastAction): void {
-    const { dataPlane } = this.#modules;
+    const { dataPlane } = this.#deps;
     switch (action.type) {
       case 'ask':
         dataPlane.askGroups(action.question);
@@ -83,7 +83,7 @@ export class MulticastService {
   #setTimer(): void {
     if (this.#timer !== null) clearTimeout(this.#timer);
     if (this.#isStopped) return;
-    const { clock } = this.#modules.env;
+    const { clock } = this.#deps.env;
     const sleepMs = Math.max(0, this.#table.nextTimeout().atMs - clock.nowMs());
     const handleTimeout = (): void => this.#run(() => this.#table.handleTimeout(clock.nowMs()));
     // After a pause of this process, what workloads have said meanwhile is read first.

@@ -18,7 +18,7 @@ import {
 } from '../core/multicast-group.js';
 import type { PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/rate-limit.js';
-import { HostNeeds, type HostNeedsModules, type Needs } from './host-needs.js';
+import { HostNeeds, type HostNeedsDeps, type Needs } from './host-needs.js';
 import { LocalListeners } from './local-listeners.js';
 
 /** A program that starts joins several groups: they are told together. */
@@ -52,7 +52,7 @@ export interface GroupStatus {
   }[];
 }
 
-export interface MulticastTableModules extends HostNeedsModules {
+export interface MulticastTableDeps extends HostNeedsDeps {
   /** All in the topology, this host included. */
   readonly hosts: () => Iterable<PeerName>;
 }
@@ -61,7 +61,7 @@ export class MulticastTable {
   /** Set by the owner before the first call. Actions come while a call is being processed. */
   onAction: (action: MulticastAction) => void = () => {};
   readonly #localPeer: PeerName;
-  readonly #modules: MulticastTableModules;
+  readonly #deps: MulticastTableDeps;
   readonly #local: LocalListeners;
   readonly #needs: HostNeeds;
   /** Why this host needs everything. BOUNDED by the parts of the router that know reasons. */
@@ -73,12 +73,12 @@ export class MulticastTable {
   /** As the data plane begins. */
   #hearsReports = true;
 
-  constructor(localPeer: PeerName, modules: MulticastTableModules, nowMs: number) {
+  constructor(localPeer: PeerName, deps: MulticastTableDeps, nowMs: number) {
     this.#localPeer = localPeer;
-    this.#modules = modules;
+    this.#deps = deps;
     this.#local = new LocalListeners(nowMs);
     this.#budget = new TokenBucket(TELL_STOCK, nowMs);
-    this.#needs = new HostNeeds(modules);
+    this.#needs = new HostNeeds(deps);
     this.#needs.onNeeds = (host, needs) => {
       const macs = needs === null || typeof needs === 'string' ? null : [...needs].map(groupMac);
       this.onAction({ type: 'needs', host, macs });
@@ -119,7 +119,7 @@ export class MulticastTable {
   status(): MulticastStatus {
     const groups = new Map<Group, { host: PeerName; workloads: readonly Mac[] }[]>();
     const everything: { host: PeerName; reason: string }[] = [];
-    for (const host of this.#modules.hosts()) {
+    for (const host of this.#deps.hosts()) {
       const isHere = host === this.#localPeer;
       const needs = isHere ? this.#ownNeeds : this.#needs.of(host);
       if (needs === null) everything.push({ host, reason: SILENT });

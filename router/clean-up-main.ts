@@ -8,8 +8,7 @@ import { errorText } from '../core/errors.js';
 import { Health } from '../core/health.js';
 import { Scheduler } from '../core/io/scheduler.js';
 import { silentLogger as log } from '../core/log.js';
-import { createHostModules } from '../host/create-host-modules.js';
-import { leftoversOn, listLeftovers, removeLeftovers } from '../host/leftovers.js';
+import { createHostModules, leftoversOn, listLeftovers, removeLeftovers } from '../host/index.js';
 import { systemRandom } from '../sys/random.js';
 import { createContainerEngines } from '../workloads/registry/container-engines.js';
 

@@ -9,6 +9,7 @@ import { singleFlight } from '../core/io/single-flight.js';
 import { formatCidr, ipOf, isIpv6, parseCidr } from '../core/ip.js';
 import type { Ipv6Twins } from '../core/ipv6-twins.js';
 import { reused } from '../core/reuse-result.js';
+import type { SleeveStatus } from '../fastdp/io/messages.js';
 import type { SleeveOverlay } from '../fastdp/io/sleeve-overlay.js';
 import type { HostNetwork } from '../host/index.js';
 import type { MeshRunner } from '../mesh/io/runner.js';
@@ -49,7 +50,7 @@ export interface ReporterModules {
   readonly facts: HostFacts;
   readonly overlay: SleeveOverlay;
   /** Calls made in the same tick share one request to the worker thread. */
-  readonly dataPlaneStatus: () => Promise<Awaited<ReturnType<SleeveOverlay['status']>> | null>;
+  readonly dataPlaneStatus: () => Promise<SleeveStatus | null>;
   readonly kernel: KernelForwarding;
   readonly flows: FlowSampler;
   readonly host: HostNetwork;

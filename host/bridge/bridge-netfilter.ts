@@ -13,15 +13,15 @@ const SYSCTL = 'net/bridge/bridge-nf-call-iptables';
 
 export class BridgeNetfilter {
   readonly #bridge: string;
-  readonly #modules: Pick<HostModules, 'ip' | 'netns' | 'sysctl' | 'env'>;
+  readonly #deps: Pick<HostModules, 'ip' | 'netns' | 'sysctl' | 'env'>;
   #hasTriedModule = false;
   #isOn = false;
   /** Why packets bypass the packet filter, and the remedy; null: they don't. */
   fault: string | null = null;
 
-  constructor(bridge: string, modules: Pick<HostModules, 'ip' | 'netns' | 'sysctl' | 'env'>) {
+  constructor(bridge: string, deps: Pick<HostModules, 'ip' | 'netns' | 'sysctl' | 'env'>) {
     this.#bridge = bridge;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /**
@@ -29,8 +29,8 @@ export class BridgeNetfilter {
    * @returns whether another program had switched it off.
    */
   check(): boolean {
-    const { ip, netns } = this.#modules;
-    const { log } = this.#modules.env;
+    const { ip, netns } = this.#deps;
+    const { log } = this.#deps.env;
     try {
       this.fault = this.#loadModule();
       const bridge = ip.link(netns.host, this.#bridge);
@@ -50,7 +50,7 @@ export class BridgeNetfilter {
   }
 
   #loadModule(): string | null {
-    const { netns, sysctl } = this.#modules;
+    const { netns, sysctl } = this.#deps;
     const isThere = (): boolean => sysctl.read(netns.host, SYSCTL) !== null;
     if (isThere()) return null;
     if (!this.#hasTriedModule) netns.loadModule(MODULE);

@@ -35,7 +35,7 @@ export function readBridgeMac(
 
 export class Bridge {
   readonly #options: BridgeOptions;
-  readonly #modules: HostModules;
+  readonly #deps: HostModules;
   #ownsTap = false;
   /** The port to the overlay, if it is not the TAP device. */
   #kernelPort: string | null = null;
@@ -45,13 +45,13 @@ export class Bridge {
   /** The TAP device is the port again. */
   onKernelPortLost: () => void = () => {};
 
-  constructor(options: BridgeOptions, modules: HostModules) {
+  constructor(options: BridgeOptions, deps: HostModules) {
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   links(): LinkState[] {
-    const { ip, netns } = this.#modules;
+    const { ip, netns } = this.#deps;
     return ip.links(netns.host);
   }
 
@@ -70,8 +70,8 @@ export class Bridge {
    * @throws {WeaveError} see planBridge
    */
   async setUp(): Promise<boolean> {
-    const { ip, netns, sysctl } = this.#modules;
-    const { log } = this.#modules.env;
+    const { ip, netns, sysctl } = this.#deps;
+    const { log } = this.#deps.env;
     const { bridge } = this.#options;
     const links = this.links();
     const plan = planBridge(this.#options, {
@@ -111,7 +111,7 @@ export class Bridge {
    * @throws {WeaveError} `tap-missing`
    */
   async attachTap(kernelPort = this.#kernelPort): Promise<void> {
-    const { ip, netns, sysctl } = this.#modules;
+    const { ip, netns, sysctl } = this.#deps;
     const { bridge, tapName } = this.#options;
     const { links } = this.require();
     const tap = links.find((link) => link.name === tapName);
@@ -152,7 +152,7 @@ export class Bridge {
     const port = links.find((link) => link.name === (this.#kernelPort ?? tapName));
     if (port === undefined) {
       const fields = { device: this.#kernelPort };
-      this.#modules.env.log.error(
+      this.#deps.env.log.error(
         'the VXLAN device is gone; all frames go through the router',
         fields,
       );
@@ -173,8 +173,8 @@ export class Bridge {
    *   other.
    */
   async repairState(links: readonly LinkState[]): Promise<boolean> {
-    const { ip, netns } = this.#modules;
-    const { log } = this.#modules.env;
+    const { ip, netns } = this.#deps;
+    const { log } = this.#deps.env;
     const found = links.find(({ name }) => name === this.#options.bridge);
     if (found === undefined) return false;
     const { name: bridge, up } = found;
@@ -194,8 +194,8 @@ export class Bridge {
 
   /** @returns whether interfaces of workloads had left the bridge and had to be put back. */
   async repairPorts(links: readonly LinkState[]): Promise<boolean> {
-    const { ip, netns } = this.#modules;
-    const { log } = this.#modules.env;
+    const { ip, netns } = this.#deps;
+    const { log } = this.#deps.env;
     const { bridge } = this.#options;
     const lost = links.filter(isOrphan);
     if (lost.length === 0) return false;
@@ -217,6 +217,6 @@ export class Bridge {
     const text =
       `Hairpin mode enabled on "${port}": frames from other hosts are sent back to them and loop; ` +
       `run "bridge link set dev ${port} hairpin off"`;
-    this.#modules.env.health.set('hairpin mode', hairpin ? text : null);
+    this.#deps.env.health.set('hairpin mode', hairpin ? text : null);
   }
 }

@@ -3,7 +3,7 @@ import { errorCode, errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 import type { DeviceEvent } from '../../fastdp/io/messages.js';
 
-export interface DeviceEventModules {
+export interface DeviceEventDeps {
   /** Makes a new device a port of the bridge. */
   readonly attachTap: () => Promise<void>;
   /** Stops the router, which is useless without the data plane. */
@@ -11,8 +11,8 @@ export interface DeviceEventModules {
   readonly log: Logger;
 }
 
-export function handleDeviceEvent(event: DeviceEvent, modules: DeviceEventModules): void {
-  const { attachTap, onEnd, log } = modules;
+export function handleDeviceEvent(event: DeviceEvent, deps: DeviceEventDeps): void {
+  const { attachTap, onEnd, log } = deps;
   switch (event.type) {
     case 'tap-opened':
       attachTap().catch((error: unknown) => {

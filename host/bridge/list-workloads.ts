@@ -24,11 +24,11 @@ interface Match {
 
 export class Attachments {
   readonly #bridge: Pick<Bridge, 'require'>;
-  readonly #modules: HostModules;
+  readonly #deps: HostModules;
 
-  constructor(bridge: Pick<Bridge, 'require'>, modules: HostModules) {
+  constructor(bridge: Pick<Bridge, 'require'>, deps: HostModules) {
     this.#bridge = bridge;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /**
@@ -36,7 +36,7 @@ export class Attachments {
    * @throws {Error} if this host lacks file descriptors or memory.
    */
   async list(): Promise<Attachment[]> {
-    const { netns } = this.#modules;
+    const { netns } = this.#deps;
     return (await this.#matches()).map(({ known, port, link }) => ({
       target: port.alias === '' ? known.target : port.alias,
       ident: known.name ?? netns.containerOf(Number(known.target)) ?? (port.alias || known.target),
@@ -56,8 +56,8 @@ export class Attachments {
    * @param former that of the bridge; null: it is as before.
    */
   async followMtu(former: number | null): Promise<void> {
-    const { ip, netns } = this.#modules;
-    const { log } = this.#modules.env;
+    const { ip, netns } = this.#deps;
+    const { log } = this.#deps.env;
     const { bridge, links } = this.#bridge.require();
     const isDue = ({ mtu }: LinkState): boolean => mtu === former || mtu > MAX_BRIDGE_MTU;
     if (!links.some((link) => link.master === bridge.name && isDue(link))) return;
@@ -76,7 +76,7 @@ export class Attachments {
    * Removes our packet-filter rules from all workloads. To be called before interfaces are removed.
    */
   async removeRules(): Promise<void> {
-    const { nft } = this.#modules;
+    const { nft } = this.#deps;
     for (const { known } of await this.#matches()) {
       await this.#inside(known, async (handle) => nft.removeChain(handle, NFT_TABLE, null));
     }
@@ -101,7 +101,7 @@ export class Attachments {
    *   be left in it.
    */
   async #matchAll(unknown: Set<LinkState>, found: Match[]): Promise<boolean> {
-    const { ip, netns } = this.#modules;
+    const { ip, netns } = this.#deps;
     // So that each namespace is asked for its id once: a host has hundreds of both.
     const byNetns = new Map<number | null, LinkState[]>();
     for (const port of unknown) {
@@ -133,8 +133,8 @@ export class Attachments {
    * @returns false if the namespace is no longer to be found there.
    */
   async #inside(known: KnownNetns, work: (handle: NetnsHandle) => Promise<void>): Promise<boolean> {
-    const { netns } = this.#modules;
-    const { log } = this.#modules.env;
+    const { netns } = this.#deps;
+    const { log } = this.#deps.env;
     let handle: NetnsHandle | null = null;
     try {
       handle = netns.open(known.path);

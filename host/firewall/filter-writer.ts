@@ -16,26 +16,26 @@ export interface KeptTables<State> {
   readonly gatherMs?: number;
 }
 
-type Modules = Pick<HostModules, 'nft' | 'netns' | 'env'>;
+type FilterDeps = Pick<HostModules, 'nft' | 'netns' | 'env'>;
 
 export class FilterWriter {
-  readonly #modules: Modules;
+  readonly #deps: FilterDeps;
   readonly #kept = new Set<{ stop(): Promise<void> }>();
 
-  constructor(modules: Modules) {
-    this.#modules = modules;
+  constructor(deps: FilterDeps) {
+    this.#deps = deps;
   }
 
   /** Nothing happens before its `start`. */
   keep<State>(tables: KeptTables<State>): KeptRules<State> {
-    const kept = new KeptRules(tables, this.#modules);
+    const kept = new KeptRules(tables, this.#deps);
     this.#kept.add(kept);
     return kept;
   }
 
   /** A script of its own, as one transaction. @throws {WeaveError} `nft-failed` */
   apply(script: string): Promise<void> {
-    return this.#modules.nft.apply(this.#modules.netns.host, script);
+    return this.#deps.nft.apply(this.#deps.netns.host, script);
   }
 
   /** The rules stay. */
@@ -54,7 +54,7 @@ interface Waiter {
 /** Tables of one owner. */
 export class KeptRules<State> {
   readonly #tables: readonly TableName[];
-  readonly #modules: Modules;
+  readonly #deps: FilterDeps;
   readonly #clock: Clock;
   readonly #enforcer: Enforcer<State>;
   #timer: NodeJS.Timeout | undefined;
@@ -64,10 +64,10 @@ export class KeptRules<State> {
   /** Ends with the script that is being applied. */
   #answered: Promise<void> = Promise.resolve();
 
-  constructor({ tables, rules, observer = {}, gatherMs = 3 }: KeptTables<State>, modules: Modules) {
+  constructor({ tables, rules, observer = {}, gatherMs = 3 }: KeptTables<State>, deps: FilterDeps) {
     this.#tables = tables;
-    this.#modules = modules;
-    this.#clock = modules.env.clock;
+    this.#deps = deps;
+    this.#clock = deps.env.clock;
     this.#enforcer = new Enforcer(rules, observer, gatherMs);
   }
 
@@ -93,7 +93,7 @@ export class KeptRules<State> {
   start(): void {
     if (this.#isRunning) return;
     this.#isRunning = true;
-    const { nft, netns } = this.#modules;
+    const { nft, netns } = this.#deps;
     this.#endWatch = nft.watch(netns.host, this.#tables, () => {
       this.#enforcer.handleTouched(this.#clock.nowMs());
       this.#drive();
@@ -146,7 +146,7 @@ export class KeptRules<State> {
   }
 
   #read(): string {
-    const { nft, netns } = this.#modules;
+    const { nft, netns } = this.#deps;
     return nft.fingerprint(netns.host, this.#tables);
   }
 
@@ -175,7 +175,7 @@ export class KeptRules<State> {
 
   /** A script takes a while, all else happens at once. */
   #perform(action: EnforcerAction): void {
-    const { nft, netns } = this.#modules;
+    const { nft, netns } = this.#deps;
     if (action.kind === 'read') {
       try {
         this.#enforcer.handleRead(this.#read(), this.#clock.nowMs());

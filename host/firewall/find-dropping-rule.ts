@@ -61,14 +61,14 @@ export interface Surroundings {
 export async function askPacketFilter(
   questions: readonly PacketQuestion[],
   surroundings: Surroundings,
-  modules: HostModules,
+  deps: HostModules,
 ): Promise<PacketVerdict[]> {
-  const { nft, netns } = modules;
+  const { nft, netns } = deps;
   const verdicts: PacketVerdict[] = [];
   const families = [...new Set(questions.map(familyOfQuestion))];
   try {
     await nft.apply(netns.host, families.map(probeRules).join(''));
-    for (const question of questions) verdicts.push(await ask(question, surroundings, modules));
+    for (const question of questions) verdicts.push(await ask(question, surroundings, deps));
   } catch (error) {
     const text = `this kernel does not tell what its packet filter does: ${errorText(error)}`;
     throw new RequestError('packet-filter-unknown', text, 503);
@@ -84,10 +84,10 @@ const familyOfQuestion = ({ from, to }: PacketQuestion): Family =>
 async function ask(
   question: PacketQuestion,
   surroundings: Surroundings,
-  modules: HostModules,
+  deps: HostModules,
 ): Promise<PacketVerdict> {
   const { protocol } = question;
-  const host = new Host(surroundings, modules);
+  const host = new Host(surroundings, deps);
   const from = host.addressFor(question.from, question.to);
   const to = host.addressFor(question.to, question.from);
   const flow: Flow = { ...question, from, to };
@@ -98,27 +98,27 @@ async function ask(
   const outer = entry.isSwitched || host.has(to) ? undefined : host.linkTo(to);
   // A datagram without a connection would only puzzle the router that gets it.
   if (outer === undefined || (entry.device === null && protocol === 'udp')) {
-    const passage = await follow(entry, probePacket(flow, ProbeId.stops), modules);
-    return verdictOf(passage, false, modules);
+    const passage = await follow(entry, probePacket(flow, ProbeId.stops), deps);
+    return verdictOf(passage, false, deps);
   }
   // The kernel knows the answer only if the first packet of the connection has left.
   const first = probePacket(flow, ProbeId.leaves);
   // The other end ignores it, as its answer would come before ours.
   if (entry.device === null) spoilChecksum(first);
-  const request = await follow(entry, first, modules);
-  if (request.end === null) return verdictOf(request, false, modules);
+  const request = await follow(entry, first, deps);
+  if (request.end === null) return verdictOf(request, false, deps);
   const answer = probePacket(answerTo(request.end, protocol), ProbeId.stops, true);
-  const back = await follow({ device: outer.name, destination: outer.mac }, answer, modules);
-  return back.end === null ? verdictOf(back, true, modules) : verdictOf(request, false, modules);
+  const back = await follow({ device: outer.name, destination: outer.mac }, answer, deps);
+  return back.end === null ? verdictOf(back, true, deps) : verdictOf(request, false, deps);
 }
 
 class Host {
   readonly #surroundings: Surroundings;
-  readonly #modules: HostModules;
+  readonly #deps: HostModules;
 
-  constructor(surroundings: Surroundings, modules: HostModules) {
+  constructor(surroundings: Surroundings, deps: HostModules) {
     this.#surroundings = surroundings;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /** @param other end of the connection. @returns this host's own address for it if `text` is null. */
@@ -133,7 +133,7 @@ class Host {
 
   /** The interface that leads there. */
   linkTo(address: Ip): LinkState | undefined {
-    const { ip, netns } = this.#modules;
+    const { ip, netns } = this.#deps;
     const name = ip.deviceTo(netns.host, address);
     return this.#surroundings.links.find((link) => link.name === name);
   }
@@ -155,7 +155,7 @@ class Host {
       const link = this.linkTo(from);
       return link === undefined ? null : { device: link.name, destination: link.mac };
     }
-    const { sysctl, netns } = this.#modules;
+    const { sysctl, netns } = this.#deps;
     const isFiltered =
       links.find(({ name }) => name === bridge)?.filtersPackets === true ||
       sysctl.read(netns.host, BRIDGE_FILTERS[familyOf(to)]) === '1';

@@ -41,7 +41,7 @@ export class ForeignChains {
   readonly #dockerBridges: readonly string[];
   readonly #dnsPort: number | null;
   readonly #expectNpc: boolean;
-  readonly #modules: HostModules;
+  readonly #deps: HostModules;
   /** What each chain was to have, and the fingerprint of our rules then. BOUNDED by MAX_CHAINS. */
   readonly #applied = new Map<string, { readonly text: string; readonly fingerprint: string }>();
   #hasNat = false;
@@ -61,13 +61,13 @@ export class ForeignChains {
       readonly dnsPort: number | null;
       readonly expectNpc: boolean;
     },
-    modules: HostModules,
+    deps: HostModules,
   ) {
     this.#bridge = bridge;
     this.#dockerBridges = dockerBridges;
     this.#dnsPort = dnsPort;
     this.#expectNpc = expectNpc;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /**
@@ -85,7 +85,7 @@ export class ForeignChains {
       bridgeMac: links.find(({ name }) => name === this.#bridge)?.mac ?? '',
       askers: askersAmong(links, this.#bridge, this.#dockerBridges),
     };
-    const { nft, netns } = this.#modules;
+    const { nft, netns } = this.#deps;
     const listed = nft.listChains(netns.host);
     this.#hasNat = listed.some(replacesSources);
     const chains = chosen(listed);
@@ -118,7 +118,7 @@ export class ForeignChains {
     this.#wasInputClosed = this.#wasInputClosed === true || isInputClosed;
     const legacy = this.#legacy === null ? [] : this.#faultsOf(this.#legacy);
     // firewalld has several chains, and one remedy.
-    this.#modules.env.health.set('other firewalls', [...new Set([...legacy, ...refused])]);
+    this.#deps.env.health.set('other firewalls', [...new Set([...legacy, ...refused])]);
     return repaired;
   }
 
@@ -141,7 +141,7 @@ export class ForeignChains {
     if (table !== 'firewalld') return false;
     // `IPv6_rpfilter` drops packets from where no route leads.
     if (hook === 'prerouting') return networks.some((network) => network.includes(':'));
-    const { nft, netns } = this.#modules;
+    const { nft, netns } = this.#deps;
     const zones = nft.readRules(netns.host, { family, table, name: `${name}_ZONES` });
     return zones.some(
       ({ steps }) => steps.includes(`== ${this.#bridge}`) && /_trusted$/.test(steps.at(-1) ?? ''),
@@ -168,7 +168,7 @@ export class ForeignChains {
    * them drop what is forwarded where `iptables` is the legacy one, as on Ubuntu 20.04.
    */
   #readLegacy(faults: string[]): LegacyFilter | null {
-    const { netns } = this.#modules;
+    const { netns } = this.#deps;
     try {
       return netns.legacyFilter(netns.host);
     } catch (error) {
@@ -216,8 +216,8 @@ export class ForeignChains {
 
   /** @returns whether there was something of the original's network policies. */
   async #removeOriginal(chain: ForeignChain, rules: readonly ListedRule[]): Promise<boolean> {
-    const { nft, netns } = this.#modules;
-    const { log } = this.#modules.env;
+    const { nft, netns } = this.#deps;
+    const { log } = this.#deps.env;
     const former = originalPolicyRules(rules, this.#bridge);
     if (former.length === 0) return false;
     await nft.apply(netns.host, deletionScript(chain, former));
@@ -232,8 +232,8 @@ export class ForeignChains {
     rules: readonly ListedRule[],
     wanted: Allowance,
   ): Promise<boolean> {
-    const { nft, netns } = this.#modules;
-    const { log } = this.#modules.env;
+    const { nft, netns } = this.#deps;
+    const { log } = this.#deps.env;
     const own = ownChain(this.#bridge, chain);
     const read = (): string => fingerprint(nft.readRules(netns.host, own));
     const text = JSON.stringify(wanted);
@@ -256,7 +256,7 @@ export class ForeignChains {
     this.#applied.delete(chain.key);
     const own = listed.find((one) => placeOf(one)?.key === key);
     if (own === undefined) return false;
-    await removeOwnChain(own, listed, this.#modules);
+    await removeOwnChain(own, listed, this.#deps);
     return true;
   }
 }

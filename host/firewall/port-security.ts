@@ -43,7 +43,7 @@ type DropReason = ReportPorts['Dropped'][number]['Reason'];
 
 export class PortSecurity {
   readonly #options: PortSecurityOptions;
-  readonly #modules: Pick<HostModules, 'nft' | 'netns' | 'env'>;
+  readonly #deps: Pick<HostModules, 'nft' | 'netns' | 'env'>;
   readonly #rules: KeptRules<PortRules>;
   /** By the port's name. BOUNDED by the pods of this host. */
   readonly #ports = new Map<string, PodPort>();
@@ -62,12 +62,12 @@ export class PortSecurity {
 
   constructor(
     options: PortSecurityOptions,
-    modules: Pick<HostModules, 'nft' | 'netns' | 'env'>,
+    deps: Pick<HostModules, 'nft' | 'netns' | 'env'>,
     filter: FilterWriter,
     onRepaired: () => void,
   ) {
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
     const compile = (): PortRules => this.#compile();
     this.#rules = filter.keep({
       tables: [{ family: 'bridge', name: PORT_TABLE }],
@@ -88,7 +88,7 @@ export class PortSecurity {
         repaired: ({ sinceMs }) => {
           onRepaired();
           const text = 'rules for ports of pods were changed by other software; laid them again';
-          modules.env.log.warn(text, { sinceMs });
+          deps.env.log.warn(text, { sinceMs });
         },
       },
     });
@@ -180,7 +180,7 @@ export class PortSecurity {
 
   /** Closes ports that send too much. What waits for its policies must not get an end. */
   #findFlooding(present: ReadonlySet<string>): string[] {
-    const { netns } = this.#modules;
+    const { netns } = this.#deps;
     const traffic = netns.traffic(netns.host);
     this.#trafficMs = traffic.atMs;
     const flooding = this.#traffic
@@ -192,8 +192,8 @@ export class PortSecurity {
   }
 
   #punish(names: readonly string[]): void {
-    const { nft, netns } = this.#modules;
-    const { log } = this.#modules.env;
+    const { nft, netns } = this.#deps;
+    const { log } = this.#deps.env;
     try {
       const added = names.map((name) => penalty(name, PENALTY_MS));
       nft.changeElements(netns.host, { removed: [], added });
@@ -223,7 +223,7 @@ export class PortSecurity {
     if (this.#isOldNft || !/variable sized data types|syntax error/.test(text)) return false;
     this.#isOldNft = true;
     const told = 'nft is older than 1.0.3: pods can send neither ICMP errors nor IPv6';
-    this.#modules.env.log.info(told, { error: text });
+    this.#deps.env.log.info(told, { error: text });
     return true;
   }
 
@@ -268,7 +268,7 @@ export class PortSecurity {
 
   /** @returns null if there is no such table. */
   #list<T>(read: (list: (set: string) => readonly ListedElement[]) => T): T | null {
-    const { nft, netns } = this.#modules;
+    const { nft, netns } = this.#deps;
     try {
       return read((set) => nft.listElements(netns.host, PORT_TABLE, set));
     } catch (error) {
@@ -300,7 +300,7 @@ export class PortSecurity {
   }
 
   #complain(): void {
-    const { health } = this.#modules.env;
+    const { health } = this.#deps.env;
     if (this.#state === 'failed') {
       const why = errorText(this.#rules.fault);
       const text = `pods can send with any address: the kernel refuses the rules for their ports: ${why}`;

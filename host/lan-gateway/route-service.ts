@@ -75,7 +75,7 @@ export interface RouteServiceDeps {
 
 export class RouteService {
   readonly #options: RouteServiceOptions;
-  readonly #modules: RouteServiceDeps;
+  readonly #deps: RouteServiceDeps;
   /** With our own. BOUNDED by the hosts in the topology. */
   readonly #pages = new Map<PeerName, RoutePage>();
   readonly #queue = new SerialQueue();
@@ -84,14 +84,14 @@ export class RouteService {
   readonly #endChecks: () => void;
 
   /** Before the mesh starts. */
-  constructor(options: RouteServiceOptions, modules: RouteServiceDeps) {
+  constructor(options: RouteServiceOptions, deps: RouteServiceDeps) {
     this.#options = options;
-    this.#modules = modules;
-    modules.mesh.book.follow(SUBJECT.routes, {
+    this.#deps = deps;
+    deps.mesh.book.follow(SUBJECT.routes, {
       decode: decodePage,
       onPages: (host, [page]) => (page ? this.#pages.set(host, page) : this.#pages.delete(host)),
     });
-    this.#endChecks = modules.env.scheduler.every(500, 'routes to other networks', () =>
+    this.#endChecks = deps.env.scheduler.every(500, 'routes to other networks', () =>
       this.#check(),
     );
   }
@@ -104,7 +104,7 @@ export class RouteService {
 
   /** @throws {RequestError} */
   async change({ network: text, action }: RouteRequest): Promise<void> {
-    const { store } = this.#modules;
+    const { store } = this.#deps;
     const network = parseNetwork(text);
     const name = formatCidr(network);
     const others = store.state.routes.filter((one) => one !== name);
@@ -120,7 +120,7 @@ export class RouteService {
   }
 
   list(): readonly RouteView[] {
-    const { book, topology } = this.#modules.mesh;
+    const { book, topology } = this.#deps.mesh;
     return [...this.#gateways()].map(([network, gateways]) => ({
       network,
       gateways: gateways.map((name) => topology.peers.get(name)?.nickname ?? ''),
@@ -139,7 +139,7 @@ export class RouteService {
   #gateways(): Map<string, PeerName[]> {
     const all = new Map<string, PeerName[]>();
     for (const [name, { offers }] of [...this.#pages].sort(([a], [b]) => a - b)) {
-      if (offers.length === 0 || !this.#modules.mesh.canReach(name)) continue;
+      if (offers.length === 0 || !this.#deps.mesh.canReach(name)) continue;
       for (const network of offers.filter((one) => all.has(one) || all.size < MAX_ROUTES)) {
         all.set(network, [...(all.get(network) ?? []), name]);
       }
@@ -148,7 +148,7 @@ export class RouteService {
   }
 
   async #check(): Promise<void> {
-    const { store, knowsOthers } = this.#modules;
+    const { store, knowsOthers } = this.#deps;
     const isIdle = this.#pages.size + store.state.routes.length === 0;
     const look = JSON.stringify([[...this.#gateways()], store.state.routes, knowsOthers()]);
     if (look === this.#lastLook && (isIdle || ++this.#idleChecks < MAX_IDLE_CHECKS)) return;
@@ -158,7 +158,7 @@ export class RouteService {
   }
 
   async #apply(): Promise<void> {
-    const { host, hostModules, knowsOthers } = this.#modules;
+    const { host, hostModules, knowsOthers } = this.#deps;
     const { ip, netns } = hostModules;
     const [own, links, exposed] = [this.#ownRoutes(), ip.links(netns.host), this.#exposed()];
     const offers = this.#offers();
@@ -198,7 +198,7 @@ export class RouteService {
 
   /** Those of the stored ones to which this host can lead now. */
   #offers(): string[] {
-    const { store, env } = this.#modules;
+    const { store, env } = this.#deps;
     const stored = store.state.routes.filter(canParse(parseNetwork));
     const faults = stored.map((text) => this.#offerFault(parseNetwork(text)));
     const told = faults.flatMap((fault, at) =>
@@ -209,7 +209,7 @@ export class RouteService {
   }
 
   #say(page: RoutePage): void {
-    const { book, topology } = this.#modules.mesh;
+    const { book, topology } = this.#deps.mesh;
     const [self, text] = [topology.self.name, JSON.stringify(page)];
     if (text === JSON.stringify(this.#pages.get(self) ?? BLANK)) return;
     const isBlank = text === JSON.stringify(BLANK);
@@ -220,7 +220,7 @@ export class RouteService {
 
   /** @returns why this host can't be its gateway now; null: it can. */
   #offerFault(network: Cidr): string | null {
-    const { ip, sysctl, netns } = this.#modules.hostModules;
+    const { ip, sysctl, netns } = this.#deps.hostModules;
     const name = formatCidr(network);
     if (this.#isOfOverlay(network)) return `${name} overlaps with the overlay`;
     if (this.#exposed().length === 0) return "this host isn't on the overlay: run 'weave expose'";
@@ -244,12 +244,12 @@ export class RouteService {
   }
 
   #exposed(): Cidr[] {
-    const all = this.#modules.host.exposures().map(({ cidr }) => parseCidr(cidr));
+    const all = this.#deps.host.exposures().map(({ cidr }) => parseCidr(cidr));
     return all.filter(({ address }) => !isIpv6(address));
   }
 
   #ownRoutes(): RouteState[] {
-    const { ip, netns } = this.#modules.hostModules;
+    const { ip, netns } = this.#deps.hostModules;
     return ip.routes(netns.host).filter((route) => !isDefaultRoute(route));
   }
 }

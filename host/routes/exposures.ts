@@ -77,7 +77,7 @@ export interface ExposureOptions {
 export class Exposures {
   readonly #options: ExposureOptions;
   readonly #bridge: Bridge;
-  readonly #modules: HostModules;
+  readonly #deps: HostModules;
   /** By CIDR text. BOUNDED by MAX_EXPOSURES. */
   readonly #exposures = new Map<string, Exposure & { readonly automatic: boolean }>();
   /** Exposed addresses that the host can't have now, with the reason. BOUNDED likewise. */
@@ -96,14 +96,14 @@ export class Exposures {
   constructor(
     options: ExposureOptions,
     bridge: Bridge,
-    modules: HostModules,
+    deps: HostModules,
     filter: FilterWriter,
     onRepaired: () => void,
   ) {
     this.#options = options;
     this.#bridge = bridge;
-    this.#modules = modules;
-    this.#foreign = new ForeignChains(options, modules);
+    this.#deps = deps;
+    this.#foreign = new ForeignChains(options, deps);
     const compile = (): string => this.#scriptFor(bridge.require().links);
     this.#rules = filter.keep({
       tables: [
@@ -122,7 +122,7 @@ export class Exposures {
         repaired: ({ sinceMs }) => {
           onRepaired();
           const text = 'packet-filter rules were changed by other software; applied them again';
-          modules.env.log.warn(text, { table: NFT_TABLE, sinceMs });
+          deps.env.log.warn(text, { table: NFT_TABLE, sinceMs });
         },
       },
     });
@@ -143,10 +143,10 @@ export class Exposures {
    * @param isOriginal Weave Net 2 had the bridge last, and has perhaps exposed others.
    */
   adopt(isOriginal: boolean, check: AddressCheck): void {
-    const { log } = this.#modules.env;
+    const { log } = this.#deps.env;
     const { bridge } = this.#bridge.require();
     const stored = isOriginal ? null : this.#options.store.read();
-    const found = this.#modules.twins
+    const found = this.#deps.twins
       .reduce(bridge.addresses)
       .filter((cidr) => !isLinkLocal(cidr))
       .map((cidr) => ({ cidr: formatCidr(cidr), masquerade: true, automatic: false }));
@@ -155,7 +155,7 @@ export class Exposures {
       log.info('Re-exposing', { cidr, bridge: bridge.name, masquerade: rest.masquerade });
     }
     if (isOriginal || (stored === null && found.length > 0)) this.#options.store.write(this.list());
-    const { ip, netns, twins } = this.#modules;
+    const { ip, netns, twins } = this.#deps;
     const { stale } = twins.review(
       bridge.addresses,
       this.list().map(({ cidr }) => parseCidr(cidr)),
@@ -174,8 +174,8 @@ export class Exposures {
   }
 
   async expose(text: string, options: Omit<ExposureRecord, 'cidr'>): Promise<void> {
-    const { ip, netns } = this.#modules;
-    const { log } = this.#modules.env;
+    const { ip, netns } = this.#deps;
+    const { log } = this.#deps.env;
     const cidr = parseHostCidr(text);
     const key = formatCidr(cidr);
     const { bridge } = this.#bridge.require();
@@ -207,7 +207,7 @@ export class Exposures {
 
   /** Succeeds also if the address is not exposed. */
   async hide(text: string): Promise<void> {
-    const { ip, netns, sysctl, twins } = this.#modules;
+    const { ip, netns, sysctl, twins } = this.#deps;
     const cidr = parseHostCidr(text);
     const { bridge } = this.#bridge.require();
     const others = this.list().filter((one) => one.cidr !== formatCidr(cidr));
@@ -250,7 +250,7 @@ export class Exposures {
     const placed = this.#place(bridge, check);
     const text =
       'exposed address was removed from the bridge; adding it again (to remove it, use weave hide)';
-    for (const cidr of placed) this.#modules.env.log.warn(text, { cidr, bridge: bridge.name });
+    for (const cidr of placed) this.#deps.env.log.warn(text, { cidr, bridge: bridge.name });
     return placed.length;
   }
 
@@ -275,13 +275,13 @@ export class Exposures {
    *   whatever its prefix.
    */
   #missing({ addresses }: LinkState, exposed: Cidr): readonly Cidr[] {
-    return this.#modules.twins
+    return this.#deps.twins
       .complete([exposed])
       .filter((cidr) => !(isIpv6(cidr.address) ? hasAddress : hasCidr)(addresses, cidr));
   }
 
   #add({ name }: LinkState, addresses: readonly Cidr[]): void {
-    const { ip, netns, sysctl } = this.#modules;
+    const { ip, netns, sysctl } = this.#deps;
     sysctl.writeAll(netns.host, neighbourSettings(name, addresses));
     ip.change(
       netns.host,
@@ -319,7 +319,7 @@ export class Exposures {
   }
 
   #complain(): void {
-    const { health } = this.#modules.env;
+    const { health } = this.#deps.env;
     const withheld = [...this.#withheld.values()].map(
       (why) => `this host can't have an address that was exposed: ${why}`,
     );
@@ -373,7 +373,7 @@ export class Exposures {
       keepSourcesTo: this.#keepSourcesTo,
       hasPolicies: expectNpc,
       neighbours: this.#neighbours,
-      hasIpv6: this.#modules.hasIpv6,
+      hasIpv6: this.#deps.hasIpv6,
       nameServer: this.#leadsToNames ? this.#nameServer : null,
       hasForeignNat: this.#foreign.hasNat,
       hasFreeVxlan: this.#foreign.isInputOpen && hasKernelPort,
@@ -383,7 +383,7 @@ export class Exposures {
 
   /** The interface that leads to other hosts, which are rarely behind several. */
   #underlayAmong(links: readonly LinkState[]): LinkState | null {
-    const { ip, netns } = this.#modules;
+    const { ip, netns } = this.#deps;
     const [neighbour] = this.#neighbours;
     const device = neighbour === undefined ? null : ip.deviceTo(netns.host, neighbour);
     // Neighbours are known after half a minute. Most hosts have one such interface.
@@ -394,7 +394,7 @@ export class Exposures {
 
   /** With their twins. Those that others have a route to need no masquerading. */
   #completed(): readonly Exposure[] {
-    const { twins } = this.#modules;
+    const { twins } = this.#deps;
     return [...this.#exposures.values()].flatMap(({ cidr, masquerade }) =>
       twins.complete([cidr]).map((one) => {
         return { cidr: one, masquerade: masquerade && !cidrContains(GLOBAL_IPV6, one.address) };

@@ -27,7 +27,7 @@ const MAX_ROUTES = 20_000;
 /** Each is a rule that this host's packets pass. */
 const MAX_PEER_PORTS = 16;
 
-export interface HostRoutesModules extends Pick<HostModules, 'ip' | 'netns' | 'twins' | 'env'> {
+export interface HostRoutesDeps extends Pick<HostModules, 'ip' | 'netns' | 'twins' | 'env'> {
   /** Of this host on the overlay. */
   readonly exposures: () => readonly ExposureRecord[];
   /** Other hosts of the mesh. */
@@ -37,18 +37,18 @@ export interface HostRoutesModules extends Pick<HostModules, 'ip' | 'netns' | 't
 export class HostRoutes {
   readonly #bridge: string;
   readonly #meshPort: number;
-  readonly #modules: HostRoutesModules;
+  readonly #deps: HostRoutesDeps;
   #areMany = false;
   /** BOUNDED by MAX_PEER_PORTS. */
   #peerPorts: readonly number[] = [];
 
   constructor(
     { bridge, meshPort }: { readonly bridge: string; readonly meshPort: number },
-    modules: HostRoutesModules,
+    deps: HostRoutesDeps,
   ) {
     this.#bridge = bridge;
     this.#meshPort = meshPort;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /** @param ports at which other hosts are called. */
@@ -61,8 +61,8 @@ export class HostRoutes {
   /** To be called when addresses or routes of this host have changed. */
   check(): void {
     if (this.#areMany) return;
-    const { ip, netns } = this.#modules;
-    const { health } = this.#modules.env;
+    const { ip, netns } = this.#deps;
+    const { health } = this.#deps.env;
     const all = this.#routes();
     const foreign = this.#foreign(all);
     this.#areMany = foreign.length > MAX_ROUTES;
@@ -78,8 +78,8 @@ export class HostRoutes {
 
   /** Network managers flush routes that they don't know. The kernel makes ours with the address. */
   #restore(exposed: readonly Cidr[], routes: readonly RouteState[]): void {
-    const { ip, netns } = this.#modules;
-    const { log } = this.#modules.env;
+    const { ip, netns } = this.#deps;
+    const { log } = this.#deps.env;
     const dev = this.#bridge;
     const destinations = routes.map(({ destination }) => destination);
     const bare = exposed.filter(
@@ -99,8 +99,8 @@ export class HostRoutes {
 
   /** A default route over the overlay would cut this host off from all others. */
   #keepUnderlay(exposed: readonly Cidr[]): void {
-    const { ip, netns } = this.#modules;
-    const { health } = this.#modules.env;
+    const { ip, netns } = this.#deps;
+    const { health } = this.#deps.env;
     const ports = { meshPort: this.#meshPort, peerPorts: this.#peerPorts };
     const plan = { bridge: this.#bridge, overlay: exposed, ...ports };
     let fault: string | null = null;
@@ -119,8 +119,8 @@ export class HostRoutes {
    * workloads reach the world through it, whose addresses look the same.
    */
   leadAnswers(hasOtherRoutes = false): void {
-    const { ip, netns, exposures } = this.#modules;
-    const { health } = this.#modules.env;
+    const { ip, netns, exposures } = this.#deps;
+    const { health } = this.#deps.env;
     const all = exposures();
     const isWanted = !this.#areMany && all.every(({ automatic }) => automatic);
     // Machines outside have none of our IPv6 addresses.
@@ -139,7 +139,7 @@ export class HostRoutes {
 
   /** @returns the exposed network in which this host looks for the address; null: elsewhere. */
   overlayNetworkOf(address: Ip): Cidr | null {
-    const { ip, netns } = this.#modules;
+    const { ip, netns } = this.#deps;
     const network = this.#exposed()
       .map(networkOf)
       .find((cidr) => cidrContains(cidr, address));
@@ -149,7 +149,7 @@ export class HostRoutes {
 
   /** @returns who has an address outside of the overlay, in words; null: nobody we know. */
   machineWith(address: Ip): string | null {
-    const { ip, netns, neighbours } = this.#modules;
+    const { ip, netns, neighbours } = this.#deps;
     const own = ip
       .links(netns.host)
       .find(
@@ -162,7 +162,7 @@ export class HostRoutes {
 
   /** For several addresses at the present state of this host. */
   addressCheck(): AddressCheck {
-    const { ip, netns, neighbours } = this.#modules;
+    const { ip, netns, neighbours } = this.#deps;
     const others = ip.links(netns.host).filter(({ name }) => name !== this.#bridge);
     const own = others.flatMap(({ addresses }) => addresses);
     const foreign = this.#foreign();
@@ -186,12 +186,12 @@ export class HostRoutes {
   }
 
   #exposed(): readonly Cidr[] {
-    const { twins, exposures } = this.#modules;
+    const { twins, exposures } = this.#deps;
     return twins.complete(exposures().map(({ cidr }) => parseCidr(cidr)));
   }
 
   #routes(): readonly RouteState[] {
-    const { ip, netns } = this.#modules;
+    const { ip, netns } = this.#deps;
     return [...ip.routes(netns.host, 4), ...ip.routes(netns.host, 6)];
   }
 

@@ -8,10 +8,10 @@ import { isDefaultRoute } from '../linux/link-state.js';
 const ALL_IPV6 = 'net/ipv6/conf/all/forwarding';
 
 export class Ipv6Forwarding {
-  readonly #modules: Pick<HostModules, 'ip' | 'netns' | 'sysctl'>;
+  readonly #deps: Pick<HostModules, 'ip' | 'netns' | 'sysctl'>;
 
-  constructor(modules: Pick<HostModules, 'ip' | 'netns' | 'sysctl'>) {
-    this.#modules = modules;
+  constructor(deps: Pick<HostModules, 'ip' | 'netns' | 'sysctl'>) {
+    this.#deps = deps;
   }
 
   get isOn(): boolean {
@@ -24,7 +24,7 @@ export class Ipv6Forwarding {
    * @returns a sentence; null: it is on, or there is nowhere to forward to.
    */
   get fault(): string | null {
-    const { ip, netns } = this.#modules;
+    const { ip, netns } = this.#deps;
     const routes = ip.routes(netns.host, 6).filter(isDefaultRoute);
     const devices = [...new Set(routes.flatMap(({ device }) => device || []))];
     if (devices.length === 0 || this.#read(ALL_IPV6) !== '0') return null;
@@ -39,7 +39,7 @@ export class Ipv6Forwarding {
   }
 
   #read(key: string): string | null {
-    const { sysctl, netns } = this.#modules;
+    const { sysctl, netns } = this.#deps;
     return sysctl.read(netns.host, key);
   }
 }
