@@ -77,7 +77,7 @@ test('no two workloads are attached in the same turn of the event loop', async (
       throw new Error('it has ended');
     },
   };
-  const one = new Connector('weave', { ip } as unknown as ConnectorModules);
+  const one = new Connector('weave', { ip, env: testEnv() } as unknown as ConnectorModules);
   const plan = {
     netns: WORKLOAD,
     interfaceName: 'eth0',
