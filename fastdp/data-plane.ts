@@ -25,7 +25,7 @@ import { Inbound } from './inbound.js';
 import type { KernelAddresses } from './kernel/kernel-macs.js';
 import { vniDestination, vniSource } from './kernel/map-layout.js';
 import { Opened } from './keys/aead-keys.js';
-import type { HeardMac } from './lanes/lane-macs.js';
+import type { HeardMac } from './lane-macs.js';
 import { ControlTag, WATCH_MS } from './link/contact-interface.js';
 import { Link } from './link/link.js';
 import type { LinkAction } from './link/link-lifecycle.js';

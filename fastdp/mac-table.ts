@@ -56,7 +56,7 @@ export interface MacObserver {
   takeSeen?(mac: number): boolean;
 }
 
-/** What the stages need of the table. A lane has a stand-in: lanes/lane-macs.ts. */
+/** What the stages need of the table. A lane has a stand-in: lane-macs.ts. */
 export type MacLookup = Pick<MacTable, 'changes' | 'lookup' | 'learnLocal' | 'learnRemote'> &
   Partial<Pick<MacTable, 'moveHere' | 'takeSeen'>>;
 

@@ -8,7 +8,7 @@ import { formatMac } from '../core/mac.js';
 import { formatPeerName } from '../core/peer-name.js';
 import { printable } from '../core/text.js';
 import type { IpamFaultCode, IpamFinding, IpamStatus } from './interfaces.js';
-import { doubtAboutAdvice } from './ring/rmpeer-check.js';
+import { doubtAboutAdvice } from './peers/rmpeer-check.js';
 import { hostRangeOf, overlaps, rangeOf, sizeOf } from './space/range.js';
 import { formatOtherUser, type StatusParts } from './status.js';
 

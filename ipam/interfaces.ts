@@ -89,7 +89,7 @@ export interface IpamModules {
   readonly isSigned?: SignatureCheck | undefined;
 }
 
-/** How sure it is that a peer is dead; see ring/rmpeer-check.ts. */
+/** How sure it is that a peer is dead; see peers/rmpeer-check.ts. */
 export interface RemovalOptions {
   /** The user knows more than this host can see: nobody needs to be asked. */
   readonly force: boolean;

@@ -2,8 +2,8 @@
 import { DecodeError, ProtocolError } from '../core/errors.js';
 import type { Ipv4 } from '../core/ipv4.js';
 import { type PeerName, peerNameFromNumber } from '../core/peer-name.js';
+import type { Holdings } from './allocation/holdings.js';
 import type { IpamChange, IpamSnapshot, RestoreOutcome, StoredHolder } from './interfaces.js';
-import type { Holdings } from './space/holdings.js';
 import type { AddressRange } from './space/range.js';
 
 export interface SnapshotParts {

@@ -3,6 +3,8 @@ import { type Cidr, formatIpv4, type Ipv4 } from '../core/ipv4.js';
 import { formatMac } from '../core/mac.js';
 import { type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
 import { printable } from '../core/text.js';
+import type { Holdings } from './allocation/holdings.js';
+import type { Requests } from './allocation/requests.js';
 import {
   type DuplicateStatus,
   type IpamGauges,
@@ -14,12 +16,10 @@ import {
   type StrangerStatus,
 } from './interfaces.js';
 import type { Hold } from './may-allocate.js';
+import type { Election } from './peers/election.js';
 import type { Peers } from './peers/peers.js';
 import type { RangeHandshakes } from './peers/range-handshake.js';
-import type { Election } from './ring/election.js';
-import type { Holdings } from './space/holdings.js';
 import { cidrSize, sizeOf } from './space/range.js';
-import type { Requests } from './space/requests.js';
 import type { Strangers } from './space/stranger-addresses.js';
 
 export interface StatusParts {

@@ -12,7 +12,7 @@ import type { Dialer, TargetStatus } from './peer/dial.js';
 import { versionRange } from './peer/handshake.js';
 import type { Refusal } from './peer/recent-refusals.js';
 import type { AdmittedSession } from './peer/session-table.js';
-import type { Sessions } from './peer/sessions.js';
+import type { Sessions } from './sessions.js';
 import type {
   ConnectionStatus,
   MeshStatus,

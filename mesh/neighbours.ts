@@ -13,7 +13,7 @@ import { Dialer } from './peer/dial.js';
 import type { ConnectItem } from './peer/direct-peers.js';
 import { type LeaveReason, leaveLater } from './peer/leave-reasons.js';
 import { type AdmittedSession, isAdmitted, type Session } from './peer/session-table.js';
-import type { Sessions } from './peer/sessions.js';
+import type { Sessions } from './sessions.js';
 import type { ChosenLinks } from './topology/chosen-links.js';
 import type { PeerTable } from './topology/peer-table.js';
 

@@ -16,7 +16,7 @@ import type { AnyChannel, GossipSender } from './gossip-channel.js';
 import type { MeshCounters } from './mesh-counters.js';
 import { leaveForError } from './peer/leave-reasons.js';
 import type { Session } from './peer/session-table.js';
-import type { Sessions } from './peer/sessions.js';
+import type { Sessions } from './sessions.js';
 import { TOPOLOGY_CHANNEL } from './topology/topology-channel.js';
 
 /** Every router understands these, and writes what it sends on them itself. */

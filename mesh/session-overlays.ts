@@ -14,7 +14,7 @@ import { besides } from './pair/candidates.js';
 import { leaveLater } from './peer/leave-reasons.js';
 import { announceCiphers } from './peer/negotiate-cipher.js';
 import { type AdmittedSession, isAdmitted } from './peer/session-table.js';
-import type { Sessions } from './peer/sessions.js';
+import type { Sessions } from './sessions.js';
 import type { Topology } from './topology/topology.js';
 
 export interface SessionOverlaysModules {

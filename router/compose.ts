@@ -37,8 +37,8 @@ import {
   openManagedPluginSocket,
   preloadDocker,
 } from '../docker/index.js';
+import type { Lane } from '../fastdp/io/lanes/lane.js';
 import type { SleeveOverlay } from '../fastdp/io/sleeve-overlay.js';
-import type { Lane } from '../fastdp/lanes/io/lane.js';
 import { KERNEL_PORT_NAME } from '../host/index.js';
 import { createLanGateway, type LanGateway } from '../host/lan-gateway/index.js';
 import { watchCluster } from '../kubernetes/index.js';

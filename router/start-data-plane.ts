@@ -3,10 +3,10 @@
  * and the kernel for the connections that it can serve.
  */
 import { errorText } from '../core/errors.js';
+import type { Lane } from '../fastdp/io/lanes/lane.js';
+import { startLanes, usualLanes } from '../fastdp/io/lanes/start-lanes.js';
 import { SleeveOverlay } from '../fastdp/io/sleeve-overlay.js';
-import type { Lane } from '../fastdp/lanes/io/lane.js';
-import { startLanes, usualLanes } from '../fastdp/lanes/io/start-lanes.js';
-import { Steering } from '../fastdp/lanes/io/steering.js';
+import { Steering } from '../fastdp/io/steering.js';
 import { DEFAULT_TAP_NAME, handleDeviceEvent, KERNEL_PORT_NAME } from '../host/index.js';
 import type { Host } from './find-host.js';
 import { type KernelForwarding, openKernelForwarding } from './process/kernel-forwarding.js';

@@ -22,12 +22,12 @@ import { DataPlane } from '../data-plane.js';
 import { DropReason } from '../drop-reason.js';
 import { KernelAddressTable } from '../kernel/io/mac-map.js';
 import { KernelAddresses } from '../kernel/kernel-macs.js';
-import { SharedMacs } from '../lanes/io/steering.js';
-import { type HeardMac, LaneMacs } from '../lanes/lane-macs.js';
+import { type HeardMac, LaneMacs } from '../lane-macs.js';
 import type { LargeFrame } from '../packet/large-frame.js';
 import { BusyWait } from './busy-wait.js';
 import type { Command, DeviceEvent, Report, SleeveOptions, SleeveStatus } from './messages.js';
 import type { Offloads } from './offloads.js';
+import { SharedMacs } from './steering.js';
 import { TapDevice } from './tap-device.js';
 import { RECEIVE_SLOTS, UdpPort } from './udp-port.js';
 

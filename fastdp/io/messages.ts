@@ -14,10 +14,10 @@ import type {
   OverlayPeering,
   PairKey,
 } from '../../mesh/overlay.js';
-import type { SteeringHandles } from '../lanes/io/steering.js';
-import type { HeardMac } from '../lanes/lane-macs.js';
+import type { HeardMac } from '../lane-macs.js';
 import type { DataPlaneStatus } from '../status.js';
 import type { DataPathPart, OffloadState } from './offloads.js';
+import type { SteeringHandles } from './steering.js';
 
 export interface SleeveOptions {
   readonly localPeer: PeerName;

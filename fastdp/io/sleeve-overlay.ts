@@ -15,7 +15,7 @@ import type {
   PairKey,
 } from '../../mesh/overlay.js';
 import { EventFd } from '../../sys/eventfd.js';
-import type { HeardMac } from '../lanes/lane-macs.js';
+import type { HeardMac } from '../lane-macs.js';
 import { LATE_MS } from '../link/round-trip-meter.js';
 import { DataPlaneThread } from './data-plane-thread.js';
 import type { Command, DeviceEvent, Report, SleeveOptions, SleeveStatus } from './messages.js';

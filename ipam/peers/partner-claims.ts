@@ -5,11 +5,11 @@
 import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { chooseRing } from '../ring/choose-ring.js';
-import { MIN_ABSENCE_MS } from '../ring/rmpeer-check.js';
 import { type AddressRange, isSameRange } from '../space/range.js';
 import { RangeSet } from '../space/range-set.js';
 import { subtract } from '../space/space.js';
 import type { Handshake, NamedAddress, Word } from './codec.js';
+import { MIN_ABSENCE_MS } from './rmpeer-check.js';
 
 /** Until a peer has said anything: it may have no allocator, or be an original without a ring. */
 export const STRANGER_PATIENCE_MS = 5_000;

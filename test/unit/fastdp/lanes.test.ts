@@ -5,7 +5,7 @@ import { toHex } from '../../../core/bytes.js';
 import type { AeadFactory } from '../../../core/crypto/datagram-ciphers.js';
 import { MAX_LANES } from '../../../core/limits.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { type HeardMac, LaneMacs } from '../../../fastdp/lanes/lane-macs.js';
+import { type HeardMac, LaneMacs } from '../../../fastdp/lane-macs.js';
 import { MacTable } from '../../../fastdp/mac-table.js';
 import { aead, Network, setRoutes } from '../../sim/world/data-planes.js';
 import { MAC_A, MAC_B, MAC_C } from '../../sim/world/frames.js';

@@ -20,8 +20,6 @@ import type { Outbox } from '../outbox.js';
 import { encodeUnicast } from '../peers/codec.js';
 import type { Peers } from '../peers/peers.js';
 import type { RangeHandshakes } from '../peers/range-handshake.js';
-import { TICK_MS } from '../tuning.js';
-import type { Holdings } from './holdings.js';
 import {
   type AddressRange,
   formatRangeAsCidr,
@@ -29,7 +27,9 @@ import {
   overlaps,
   rangeOf,
   sizeOf,
-} from './range.js';
+} from '../space/range.js';
+import { TICK_MS } from '../tuning.js';
+import type { Holdings } from './holdings.js';
 import { Searches } from './space-searches.js';
 
 const MAX_REQUESTS = 20_000;

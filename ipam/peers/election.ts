@@ -8,8 +8,8 @@
  */
 import type { PeerName } from '../../core/peer-name.js';
 import type { IpamInit } from '../interfaces.js';
-import { decodeState, encodeVotes } from '../peers/codec.js';
-import { Consensus, MAX_VOTERS, type NodeEntry } from './paxos.js';
+import { Consensus, MAX_VOTERS, type NodeEntry } from '../ring/paxos.js';
+import { decodeState, encodeVotes } from './codec.js';
 
 export interface ElectionOptions {
   readonly localPeer: PeerName;

@@ -4,7 +4,7 @@
  * were printed, and on other hosts. The advice in explain-problems.ts follows the same rule.
  */
 import type { PeerName } from '../../core/peer-name.js';
-import { MIN_RECLAIM_MS, type Peers } from '../peers/peers.js';
+import { MIN_RECLAIM_MS, type Peers } from './peers.js';
 
 /** A host that restarts, or whose cable is changed, is back by then. */
 export const MIN_ABSENCE_MS = MIN_RECLAIM_MS;

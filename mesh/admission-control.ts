@@ -6,36 +6,36 @@
  *   meet ─> holder of the name ─> members ─> decision ─> onAdmit
  *                   └────────────────┴───────────┴─────> refused
  */
-import { equalBytes } from '../../core/bytes.js';
-import { earliest, type Timeout } from '../../core/clock.js';
-import { formatFingerprint, hostIdOf } from '../../core/crypto/host-key.js';
-import { DecodeError } from '../../core/errors.js';
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { excerpt } from '../../core/text.js';
-import { TAG } from '../control-message.js';
-import type { Members } from '../members/members.js';
-import { MEMBERS_FEATURE, MembersExchange, type Rejection } from '../members/members-exchange.js';
-import type { MeshCounters } from '../mesh-counters.js';
-import type { MeshOptions } from '../mesh-types.js';
+import { equalBytes } from '../core/bytes.js';
+import { earliest, type Timeout } from '../core/clock.js';
+import { formatFingerprint, hostIdOf } from '../core/crypto/host-key.js';
+import { DecodeError } from '../core/errors.js';
+import { formatPeerName, type PeerName } from '../core/peer-name.js';
+import { excerpt } from '../core/text.js';
+import { TAG } from './control-message.js';
+import type { Members } from './members/members.js';
+import { MEMBERS_FEATURE, MembersExchange, type Rejection } from './members/members-exchange.js';
+import type { MeshCounters } from './mesh-counters.js';
+import type { MeshOptions } from './mesh-types.js';
 import {
   type Admission,
   type AdmissionView,
   decideAdmission,
   duplicateOf,
   nameTaken,
-} from './admission.js';
-import type { Introduction } from './connection.js';
-import { decodeNameMessage, encodeRefusal, type NameClaims } from './duplicate-peer-name.js';
-import { prepareHandshakes } from './key-exchange-ours.js';
-import { type LeaveReason, leaveForError, leaveLater } from './leave-reasons.js';
-import { isLostByCaller } from './open-connections.js';
+} from './peer/admission.js';
+import type { Introduction } from './peer/connection.js';
+import { decodeNameMessage, encodeRefusal, type NameClaims } from './peer/duplicate-peer-name.js';
+import { prepareHandshakes } from './peer/key-exchange-ours.js';
+import { type LeaveReason, leaveForError, leaveLater } from './peer/leave-reasons.js';
+import { isLostByCaller } from './peer/open-connections.js';
 import {
   type AdmittedSession,
   isAdmitted,
   type Session,
   type SessionTable,
-} from './session-table.js';
-import { isInTheClear } from './trusted-subnets.js';
+} from './peer/session-table.js';
+import { isInTheClear } from './peer/trusted-subnets.js';
 
 /** The state outside of the sessions that admission depends on. */
 export interface SessionsView {

@@ -5,8 +5,8 @@
  * so on, up to TICK_MS.
  */
 import type { PeerName } from '../../core/peer-name.js';
+import { type AddressRange, formatRangeAsCidr } from '../space/range.js';
 import { TICK_MS } from '../tuning.js';
-import { type AddressRange, formatRangeAsCidr } from './range.js';
 
 const FIRST_REPEAT_MS = 500;
 

@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict';
 import { describe, it } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
+import { Searches } from '../../../../ipam/allocation/space-searches.js';
 import type { AddressRange } from '../../../../ipam/space/range.js';
-import { Searches } from '../../../../ipam/space/space-searches.js';
 
 const RANGE: AddressRange = { start: 0x0a200000, end: 0x0a300000 };
 const [ONE, TWO] = [1, 2] as unknown as [PeerName, PeerName];

@@ -6,13 +6,13 @@
  *
  * Source: TUNSETSTEERINGEBPF in linux/if_tun.h, Linux 4.16.
  */
-import type { PeerName } from '../../../core/peer-name.js';
-import { BpfMap, BpfProgram } from '../../../sys/bpf/bpf.js';
-import { BpfAssembler } from '../../../sys/bpf/bpf-assembler.js';
-import type { MacObserver } from '../../mac-table.js';
-import { readU48, writeU48 } from '../../packet/datagram-layout.js';
-import { TCP, UDP } from '../../packet/transport.js';
+import type { PeerName } from '../../core/peer-name.js';
+import { BpfMap, BpfProgram } from '../../sys/bpf/bpf.js';
+import { BpfAssembler } from '../../sys/bpf/bpf-assembler.js';
 import type { MacCopy } from '../lane-macs.js';
+import type { MacObserver } from '../mac-table.js';
+import { readU48, writeU48 } from '../packet/datagram-layout.js';
+import { TCP, UDP } from '../packet/transport.js';
 
 /** As many as the data plane remembers addresses. */
 const SHAPE = { type: 'hash', keyBytes: 8, valueBytes: 8, maxEntries: 65_536 } as const;

@@ -6,15 +6,15 @@ import { formatDuration } from '../../core/duration.js';
 import { DecodeError } from '../../core/errors.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
+import type { Holdings } from '../allocation/holdings.js';
 import type { RemovalOptions, RequestId } from '../interfaces.js';
 import type { Outbox } from '../outbox.js';
 import type { Ballot } from '../peers/codec.js';
 import type { Peers } from '../peers/peers.js';
-import type { Holdings } from '../space/holdings.js';
+import { type Doubt, doubtAbout, MIN_ABSENCE_MS } from '../peers/rmpeer-check.js';
+import type { Ring } from '../ring/ring.js';
+import { HAND_OVER_INCREMENT } from '../ring/ring.js';
 import { sizeOf } from '../space/range.js';
-import type { Ring } from './ring.js';
-import { HAND_OVER_INCREMENT } from './ring.js';
-import { type Doubt, doubtAbout, MIN_ABSENCE_MS } from './rmpeer-check.js';
 import { TakeOver } from './take-over-ranges.js';
 
 export interface DeparturesOptions {

@@ -8,10 +8,10 @@ import { errorText } from '../../../core/errors.js';
 import { MAX_LANES } from '../../../core/limits.js';
 import type { Logger } from '../../../core/log.js';
 import { lanePort } from '../../../core/ports.js';
-import type { SleeveOptions } from '../../io/messages.js';
-import { SleeveOverlay } from '../../io/sleeve-overlay.js';
+import type { SleeveOptions } from '../messages.js';
+import { SleeveOverlay } from '../sleeve-overlay.js';
+import type { Steering } from '../steering.js';
 import { Lane } from './lane.js';
-import type { Steering } from './steering.js';
 
 /** Each costs some 18 MB and a few heartbeats, and workloads need cores, too. */
 export function usualLanes(): number {

@@ -8,9 +8,9 @@ import type {
   OverlayEvent,
   OverlayPeering,
 } from '../../../mesh/overlay.js';
-import type { SleeveOverlay } from '../../io/sleeve-overlay.js';
 import { ControlTag } from '../../link/contact-interface.js';
-import type { Steering } from './steering.js';
+import type { SleeveOverlay } from '../sleeve-overlay.js';
+import type { Steering } from '../steering.js';
 
 const MAX_PORT = 65_535;
 

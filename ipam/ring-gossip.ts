@@ -2,18 +2,14 @@
  * What peers tell each other: our state on its way out, others' states and requests coming in.
  * Source: docs/reference/ipam.md 8.
  */
-import { digestOf } from '../../core/crypto/digest.js';
-import { ProtocolError } from '../../core/errors.js';
-import type { Ipv4 } from '../../core/ipv4.js';
-import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
-import type { GossipData } from '../../mesh/gossip-channel.js';
-import type { Outbox } from '../outbox.js';
-import type { Election } from '../ring/election.js';
-import type { NodeEntry } from '../ring/paxos.js';
-import { checkRing, ownerIn, ringId } from '../ring/ring.js';
-import type { Holdings } from '../space/holdings.js';
-import { type AddressRange, formatRangeAsCidr, isSameRange } from '../space/range.js';
-import type { Requests } from '../space/requests.js';
+import { digestOf } from '../core/crypto/digest.js';
+import { ProtocolError } from '../core/errors.js';
+import type { Ipv4 } from '../core/ipv4.js';
+import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
+import type { GossipData } from '../mesh/gossip-channel.js';
+import type { Holdings } from './allocation/holdings.js';
+import type { Requests } from './allocation/requests.js';
+import type { Outbox } from './outbox.js';
 import {
   type Ballot,
   decodeState,
@@ -21,10 +17,14 @@ import {
   encodeState,
   encodeUnicast,
   type GossipState,
-} from './codec.js';
-import type { Peers } from './peers.js';
-import type { RangeHandshakes } from './range-handshake.js';
-import type { Signatures } from './signatures.js';
+} from './peers/codec.js';
+import type { Election } from './peers/election.js';
+import type { Peers } from './peers/peers.js';
+import type { RangeHandshakes } from './peers/range-handshake.js';
+import type { Signatures } from './peers/signatures.js';
+import type { NodeEntry } from './ring/paxos.js';
+import { checkRing, ownerIn, ringId } from './ring/ring.js';
+import { type AddressRange, formatRangeAsCidr, isSameRange } from './space/range.js';
 
 export interface RingGossipModules {
   readonly peers: Peers;

@@ -1,12 +1,19 @@
 /** The program that chooses a queue of the TAP device, run by the kernel over single frames. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { concatBytes } from '../../../core/bytes.js';
-import type { PeerName } from '../../../core/peer-name.js';
-import { SharedMacs, Steering } from '../../../fastdp/lanes/io/steering.js';
-import { ethernet, ipv4Packet, ipv6Packet, MAC_A, MAC_ALL, MAC_B } from '../../sim/world/frames.js';
-import { arp, NAME_A, NAME_B } from '../../sim/world/two-planes.js';
-import { requireBpf } from '../../support/requirements.js';
+import { concatBytes } from '../../../../core/bytes.js';
+import type { PeerName } from '../../../../core/peer-name.js';
+import { SharedMacs, Steering } from '../../../../fastdp/io/steering.js';
+import {
+  ethernet,
+  ipv4Packet,
+  ipv6Packet,
+  MAC_A,
+  MAC_ALL,
+  MAC_B,
+} from '../../../sim/world/frames.js';
+import { arp, NAME_A, NAME_B } from '../../../sim/world/two-planes.js';
+import { requireBpf } from '../../../support/requirements.js';
 
 const [A, B] = [NAME_A as PeerName, NAME_B as PeerName];
 const FLOWS = 240;

@@ -8,31 +8,36 @@
  *   handleDialed ──────────────────┴─> handshake ─> members ─> onAdmitted ─> onMessage* ─> onEnded
  *                                                └> refused ───────────────────────────> onEnded
  */
-import { toHex, wipe } from '../../core/bytes.js';
-import { earliest, type Timeout } from '../../core/clock.js';
-import { DecodeError } from '../../core/errors.js';
-import { ipOf } from '../../core/ip.js';
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
-import type { RateLimitedLog } from '../../core/rate-limited-log.js';
-import { excerpt } from '../../core/text.js';
-import { TAG } from '../control-message.js';
-import { MEMBERS_FEATURE } from '../members/members-exchange.js';
-import type { MeshCounters } from '../mesh-counters.js';
-import type { MeshAction, MeshOptions, NewSocket } from '../mesh-types.js';
-import type { DataCipher } from '../overlay.js';
-import { AcceptGate, callerOf } from './accept-gate.js';
-import type { Admission } from './admission.js';
+import { toHex, wipe } from '../core/bytes.js';
+import { earliest, type Timeout } from '../core/clock.js';
+import { DecodeError } from '../core/errors.js';
+import { ipOf } from '../core/ip.js';
+import { formatPeerName, type PeerName } from '../core/peer-name.js';
+import type { Random } from '../core/random.js';
+import type { RateLimitedLog } from '../core/rate-limited-log.js';
+import { excerpt } from '../core/text.js';
 import { AdmissionControl, type SessionsView } from './admission-control.js';
-import { Connection, type Introduction } from './connection.js';
-import type { NameClaims } from './duplicate-peer-name.js';
-import { announceAddresses } from './features.js';
-import { type LeaveReason, leaveLater } from './leave-reasons.js';
-import { announceConnections } from './open-connections.js';
-import { RecentRefusals, type Refusal } from './recent-refusals.js';
-import type { KeyAction } from './rekeying.js';
-import { type AdmittedSession, isAdmitted, type Session, SessionTable } from './session-table.js';
-import { isTrustedAddress } from './trusted-subnets.js';
+import { TAG } from './control-message.js';
+import { MEMBERS_FEATURE } from './members/members-exchange.js';
+import type { MeshCounters } from './mesh-counters.js';
+import type { MeshAction, MeshOptions, NewSocket } from './mesh-types.js';
+import type { DataCipher } from './overlay.js';
+import { AcceptGate, callerOf } from './peer/accept-gate.js';
+import type { Admission } from './peer/admission.js';
+import { Connection, type Introduction } from './peer/connection.js';
+import type { NameClaims } from './peer/duplicate-peer-name.js';
+import { announceAddresses } from './peer/features.js';
+import { type LeaveReason, leaveLater } from './peer/leave-reasons.js';
+import { announceConnections } from './peer/open-connections.js';
+import { RecentRefusals, type Refusal } from './peer/recent-refusals.js';
+import type { KeyAction } from './peer/rekeying.js';
+import {
+  type AdmittedSession,
+  isAdmitted,
+  type Session,
+  SessionTable,
+} from './peer/session-table.js';
+import { isTrustedAddress } from './peer/trusted-subnets.js';
 
 /** Peers for which we remember why the last session ended. */
 const MAX_REMEMBERED_ENDS = 256;

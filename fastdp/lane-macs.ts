@@ -2,9 +2,9 @@
  * Stands in for the table of MAC addresses in a lane. The first data plane's table is the only one:
  * a lane reads a copy of it, and reports the addresses that it hears.
  */
-import type { PeerName } from '../../core/peer-name.js';
-import { TokenBucket } from '../../core/rate-limit.js';
-import type { MacLookup } from '../mac-table.js';
+import type { PeerName } from '../core/peer-name.js';
+import { TokenBucket } from '../core/rate-limit.js';
+import type { MacLookup } from './mac-table.js';
 
 /** What a lane can read of the first data plane's table. */
 export type MacCopy = Pick<MacLookup, 'changes' | 'lookup'>;

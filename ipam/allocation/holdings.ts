@@ -20,10 +20,16 @@ import {
   type Resolution,
   type RingConflict,
 } from '../ring/ring-merge.js';
+import { OwnedTable } from '../space/owned-addresses.js';
+import {
+  type AddressRange,
+  contains,
+  MIN_SUBNET_ADDRESSES,
+  overlaps,
+  sizeOf,
+} from '../space/range.js';
+import { Space, subtract } from '../space/space.js';
 import type { IpamTuning } from '../tuning.js';
-import { OwnedTable } from './owned-addresses.js';
-import { type AddressRange, contains, MIN_SUBNET_ADDRESSES, overlaps, sizeOf } from './range.js';
-import { Space, subtract } from './space.js';
 
 export interface HoldingsOptions {
   readonly localPeer: PeerName;
