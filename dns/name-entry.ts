@@ -9,6 +9,10 @@ import type { RecordData } from './record-data.js';
 
 /** Each change adds one, so only a hostile peer gets here. There is no next version above 2^53. */
 export const MAX_VERSION = 2 ** 52;
+/** The longest valid name has 254 characters; nobody can query a longer one. */
+export const MAX_HOSTNAME_CHARS = 254;
+/** Container ids have 64 characters, namespace paths a few more. */
+export const MAX_CONTAINER_ID_CHARS = 1024;
 
 export interface NameEntry extends RecordData {
   /** With final dot, in the spelling of its registration. */
@@ -21,6 +25,13 @@ export interface NameEntry extends RecordData {
   readonly version: number;
   /** 0 while the entry is live, else the Unix time of its removal in seconds. */
   readonly tombstone: number;
+}
+
+/** A batch of entries that one peer sends to another. */
+export interface NamesMessage {
+  /** Clock of the sender, Unix seconds. */
+  readonly timestamp: number;
+  readonly entries: readonly NameEntry[];
 }
 
 export const isLive = ({ tombstone }: NameEntry): boolean => tombstone === 0;

@@ -12,8 +12,14 @@ import { ByteReader, ByteWriter, fromHex, fromUtf8, toHex, utf8 } from '../core/
 import { DecodeError } from '../core/errors.js';
 import type { PeerName } from '../core/peer-name.js';
 import { type PageBook, SUBJECT } from '../mesh/book/page.js';
-import { MAX_CONTAINER_ID_CHARS, MAX_HOSTNAME_CHARS } from './legacy/gossip-codec.js';
-import { identityOf, isLive, MAX_VERSION, type NameEntry } from './name-entry.js';
+import {
+  identityOf,
+  isLive,
+  MAX_CONTAINER_ID_CHARS,
+  MAX_HOSTNAME_CHARS,
+  MAX_VERSION,
+  type NameEntry,
+} from './name-entry.js';
 import type { Names } from './names.js';
 import { parseRecord, type RecordData } from './record-data.js';
 

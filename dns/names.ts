@@ -13,8 +13,13 @@ import { canonical, isWithin } from '../core/domain-name.js';
 import { RequestError } from '../core/errors.js';
 import type { LogFields } from '../core/log.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
-import type { NamesMessage } from './legacy/gossip-codec.js';
-import { identityOf, isLive, MAX_VERSION, type NameEntry } from './name-entry.js';
+import {
+  identityOf,
+  isLive,
+  MAX_VERSION,
+  type NameEntry,
+  type NamesMessage,
+} from './name-entry.js';
 import { NameTable, TOMBSTONE_LIFETIME_S } from './name-table.js';
 import type { RecordData } from './record-data.js';
 

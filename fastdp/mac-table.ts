@@ -35,6 +35,11 @@ const SCAN_MS = 60_000;
  * says.
  */
 export const TAKEOVER_GUARD_MS = 2_000;
+/**
+ * How long a run of frames from one flow may reuse a lookup. The table does not see that the
+ * address is in use during that time, so this must be a small fraction of TAKEOVER_GUARD_MS.
+ */
+export const RUN_MS = 250;
 /** An address that moves so often within this time is at two places. */
 const CONTESTED_MOVES = 6;
 const CONTEST_MS = 5 * 60_000;

@@ -1,7 +1,6 @@
 /** A snapshot of the data plane's state. Plain data, as it is sent between threads. */
 import type { Mac } from '../core/mac.js';
 import type { PeerName } from '../core/peer-name.js';
-import type { RoundTrip } from './link/round-trip-meter.js';
 
 export interface MacStatus {
   readonly mac: Mac;
@@ -25,6 +24,20 @@ export interface PeerTraffic {
   readonly bytesReceived: number;
   readonly datagramsSent: number;
   readonly datagramsReceived: number;
+}
+
+/** RTT and loss on a link, as measured by link/round-trip-meter.ts. */
+export interface RoundTrip {
+  /** null: no answer among the last probes. */
+  readonly roundTripMs: number | null;
+  /** Of the last probes, at most some minutes old. */
+  readonly probes: number;
+  readonly lost: number;
+  /** Since the link began. */
+  readonly totalProbes: number;
+  readonly totalLost: number;
+  /** The other end answers by datagram, and not over the control connection. */
+  readonly answersByDatagram: boolean;
 }
 
 /** The way to a neighbour, as measured. */

@@ -7,18 +7,14 @@
 import { GobDecoder, GobEncoder, gob } from '../../core/gob/index.js';
 import { formatIpv4, type Ipv4, parseIpv4 } from '../../core/ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { MAX_VERSION, type NameEntry, orderOnWire } from '../name-entry.js';
-
-export interface NamesMessage {
-  /** Clock of the sender, Unix seconds. */
-  readonly timestamp: number;
-  readonly entries: readonly NameEntry[];
-}
-
-/** The longest valid name has 254 characters; nobody can query a longer one. */
-export const MAX_HOSTNAME_CHARS = 254;
-/** Container ids have 64 characters, namespace paths a few more. */
-export const MAX_CONTAINER_ID_CHARS = 1024;
+import {
+  MAX_CONTAINER_ID_CHARS,
+  MAX_HOSTNAME_CHARS,
+  MAX_VERSION,
+  type NameEntry,
+  type NamesMessage,
+  orderOnWire,
+} from '../name-entry.js';
 
 const addressEntry = gob.struct('Entry', {
   ContainerID: gob.string,

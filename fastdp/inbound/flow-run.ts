@@ -7,6 +7,7 @@
 
 import type { SocketAddress } from '../../core/socket-address.js';
 import type { Link } from '../link/link.js';
+import { RUN_MS } from '../mac-table.js';
 import { ViewCache } from '../packet/checksum.js';
 import { RECORD_HEADER_BYTES } from '../packet/datagram-layout.js';
 import type { Datagram } from './datagram.js';
@@ -15,11 +16,6 @@ import type { Datagram } from './datagram.js';
 const NAMES_BYTES = 12;
 /** Both MAC addresses; the type follows. */
 const MACS_BYTES = 12;
-/**
- * How long a run lasts without a look-up. Meanwhile the MAC table does not see that the address is
- * in use. This is a small part of the silence after which it lets an address move.
- */
-export const RUN_MS = 250;
 
 export class FlowRun {
   readonly #views = new ViewCache();

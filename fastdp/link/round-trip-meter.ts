@@ -6,9 +6,11 @@
  *
  *   probe and answer: special frame · 14 MARK (4) · 18 number (4) · zeros up to the same length
  */
+
 import { earliest, type Timeout } from '../../core/clock.js';
 import { TokenBucket } from '../../core/rate-limit.js';
 import { readU32 } from '../packet/datagram-layout.js';
+import type { RoundTrip } from '../status.js';
 import {
   FIRST_GROUP_NUMBER,
   GROUP_FRAME_BYTES,
@@ -67,19 +69,6 @@ export interface MeterFrame {
 export interface Pong {
   readonly token: number;
   readonly roundTripMs: number;
-}
-
-export interface RoundTrip {
-  /** null: no answer among the last probes. */
-  readonly roundTripMs: number | null;
-  /** Of the last probes, at most some minutes old. */
-  readonly probes: number;
-  readonly lost: number;
-  /** Since the link began. */
-  readonly totalProbes: number;
-  readonly totalLost: number;
-  /** The other end answers by datagram, and not over the control connection. */
-  readonly answersByDatagram: boolean;
 }
 
 interface Result {

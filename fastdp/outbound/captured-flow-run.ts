@@ -4,7 +4,7 @@
  * addresses and type.
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
-import { RUN_MS } from '../inbound/flow-run.js';
+import { RUN_MS } from '../mac-table.js';
 import { ViewCache } from '../packet/checksum.js';
 import { MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
 

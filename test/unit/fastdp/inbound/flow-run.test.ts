@@ -1,10 +1,12 @@
 /** Runs of one flow: what continues one, and what a change in between does to it. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { SocketAddress } from '../../../../core/socket-address.js';
 import { Datagram } from '../../../../fastdp/inbound/datagram.js';
-import { FlowRun, RUN_MS } from '../../../../fastdp/inbound/flow-run.js';
+import { FlowRun } from '../../../../fastdp/inbound/flow-run.js';
 import type { Link } from '../../../../fastdp/link/link.js';
+import { RUN_MS } from '../../../../fastdp/mac-table.js';
 
 const [LINK, OTHER] = [{}, {}] as [Link, Link];
 const NOW = 1000;

@@ -1,7 +1,7 @@
 /** Runs of captured frames: what continues one, and what ends it. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { RUN_MS } from '../../../../fastdp/inbound/flow-run.js';
+import { RUN_MS } from '../../../../fastdp/mac-table.js';
 import { CapturedFlowRun } from '../../../../fastdp/outbound/captured-flow-run.js';
 
 const NOW = 1000;
