@@ -1,8 +1,10 @@
 /** Implements what commands do on this host. */
+
 import { spawnSync } from 'node:child_process';
-import { lookup } from 'node:dns/promises';
+import { lookup, Resolver } from 'node:dns/promises';
 import { existsSync, readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
+import { createInterface } from 'node:readline/promises';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { DEFAULT_DB_PREFIX } from '../../api/defaults.js';
@@ -15,20 +17,23 @@ import { packageVersion } from '../../core/io/package-file.js';
 import { unmetRouterRequirement } from '../../core/io/router-requirements.js';
 import { type PeerName, parsePeerName } from '../../core/peer-name.js';
 import { withAbsolutePaths } from '../absolute-paths.js';
-import { CommandFailure } from '../exit.js';
+import { CommandFailure, EXIT } from '../exit.js';
 import type { HostActions, LaunchRequest } from '../host-actions.js';
 import { optionValue } from '../parse-words.js';
 import { CNI_FOLDERS, installCniPlugin } from './cni-plugin.js';
 import { collect, saveReport } from './collect-bugreport.js';
-import { confirm } from './confirm.js';
 import { daemonEnvironment } from './daemon-environment.js';
-import { lookUp } from './dns-lookup.js';
 import { callPeer, hostSources } from './doctor-probes.js';
 import { askToJoin, readToken } from './join.js';
 import { forgetLaunch, keepsSettings, launch } from './launch.js';
 import { ownAddress } from './own-address.js';
 import { savePassword } from './password-file.js';
 import { cleanUpHost, findLeftovers } from './run-clean-up.js';
+
+const DNS_TIMEOUT_MS = 2000;
+const DNS_TRIES = 2;
+/** The name does not exist, or has no address. */
+const DNS_NO_RESULT: ReadonlySet<string> = new Set(['ENOTFOUND', 'ENODATA']);
 
 /** dist/router/main.js */
 const WEAVER = fileURLToPath(new URL('../../router/main.js', import.meta.url));
@@ -154,4 +159,37 @@ function isRouter(pid: number): boolean {
   } catch {
     return false;
   }
+}
+
+/** Only `y` and `yes` mean yes. @returns null if no terminal is there to answer. */
+async function confirm(question: string): Promise<boolean | null> {
+  if (process.stdin.isTTY !== true) return null;
+  const terminal = createInterface({ input: process.stdin, output: process.stderr });
+  try {
+    return /^y(es)?$/i.test((await terminal.question(`${question} [y/N] `)).trim());
+  } finally {
+    terminal.close();
+  }
+}
+
+/** Resolves a name at the given DNS server, for `weave dns-lookup`. */
+async function lookUp(name: string, server: string): Promise<readonly string[]> {
+  const resolver = new Resolver({ timeout: DNS_TIMEOUT_MS, tries: DNS_TRIES });
+  resolver.setServers([server]);
+  const ask = async (kind: 'resolve4' | 'resolve6'): Promise<readonly string[]> => {
+    try {
+      return await resolver[kind](name);
+    } catch (error) {
+      const { code = '', message } = error as Error & { code?: string };
+      if (DNS_NO_RESULT.has(code)) return [];
+      const isSilent = code === 'ETIMEOUT' || code === 'ECONNREFUSED';
+      throw new CommandFailure(
+        isSilent ? EXIT.refused : EXIT.failed,
+        `no answer from the DNS server at ${server}: ${message}`,
+      );
+    }
+  };
+  const [v4, v6] = await Promise.all([ask('resolve4'), ask('resolve6')]);
+  // Scripts expect one address of each workload.
+  return v4.length > 0 ? v4 : v6;
 }

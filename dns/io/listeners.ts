@@ -4,14 +4,17 @@
  * wildcard: answers then leave from the address that was queried.
  */
 
+import { readFileSync } from 'node:fs';
 import { isDockerBridge } from '../../core/docker-bridges.js';
 import { errorCode } from '../../core/errors.js';
+import { ipBytes, parseIp } from '../../core/ip.js';
 import { whyTaken } from '../../core/listen-address.js';
 import type { Logger } from '../../core/log.js';
-import { portsInUse } from './ports-in-use.js';
 import { type LocalAddress, localAddresses } from './served-networks.js';
 import { listenTcp, type TcpHandler } from './tcp-listener.js';
 import { type Listener, listenUdp, type UdpHandler } from './udp-listener.js';
+
+const UDP_SOCKET_TABLES = ['udp', 'udp6'].map((name) => `/proc/net/${name}`);
 
 export interface ListenOptions {
   /** `0.0.0.0`: all IPv4 addresses; null or `::`: all addresses of both families. */
@@ -144,4 +147,28 @@ export class Listeners {
     this.#open.delete(address);
     await Promise.all(listeners.map((listener) => listener.close()));
   }
+}
+
+/**
+ * @returns whether a UDP socket receives what is sent to an IPv4 address and this port. Source:
+ *   proc_net(5): addresses in hexadecimal, as they are in the memory of a little-endian machine.
+ */
+function portsInUse(port: number): (address: string) => boolean {
+  const end = `:${port.toString(16).toUpperCase().padStart(4, '0')}`;
+  const bound = UDP_SOCKET_TABLES.flatMap((file) => {
+    try {
+      return readFileSync(file, 'utf8').split('\n');
+    } catch {
+      return [];
+    }
+  }).flatMap((line) => {
+    const local = line.trim().split(/\s+/)[1] ?? '';
+    return local.endsWith(end) ? [local.slice(0, -end.length)] : [];
+  });
+  return (address) => {
+    const hex = Buffer.from(ipBytes(parseIp(address)).reverse())
+      .toString('hex')
+      .toUpperCase();
+    return bound.some((one) => /^0+$/.test(one) || one === hex);
+  };
 }
