@@ -69,21 +69,18 @@ test('every source file that a document or a comment names exists', () => {
   assert.deepEqual(wrong, []);
 });
 
-test('CONTRIBUTING.md names every gossip channel, thread and stored file', () => {
-  const text = readFileSync(join(projectRoot, 'CONTRIBUTING.md'), 'utf8');
-  const folders = ['mesh', 'ipam', 'dns', 'multicast', 'fastdp', 'router'];
-  const sources = folders.flatMap((folder) =>
-    readdirSync(join(projectRoot, folder), { recursive: true, encoding: 'utf8' })
-      .filter((path) => path.endsWith('.ts'))
-      .map((path) => `${folder}/${path}`),
-  );
+test('ARCHITECTURE.md names every gossip channel, thread and stored file', () => {
+  const text = readFileSync(join(projectRoot, 'ARCHITECTURE.md'), 'utf8');
+  const sources = filesIn(projectRoot, '.ts')
+    .map((path) => relative(projectRoot, path))
+    .filter((path) => !/^(test|bench)\//.test(path));
   const isChannel = /^(?:export )?class .* implements .*(?:AnyChannel|GossipChannel)\b/m;
   const owners = sources.filter(
     (path) =>
       path.endsWith('.worker.ts') || isChannel.test(readFileSync(join(projectRoot, path), 'utf8')),
   );
   const wanted = [...owners, ...Object.values(StateFile)];
-  // It stands for channels that this program does not know.
+  // The surrogate only relays channels that this router does not implement.
   const missing = wanted.filter(
     (name) => !text.includes(`\`${name}\``) && name !== 'mesh/gossip/surrogate-channel.ts',
   );

@@ -1,185 +1,275 @@
 /**
- * Holds the tree to CONTRIBUTING.md: who may import whom, where the outside world is touched, and
- * that citations lead somewhere. Lists the longest files and functions, and the fullest folders.
+ * Checks the structure of the source tree: the direction of imports, the purity of protocol logic,
+ * and a few conventions for files. Type-only and dynamic imports count like any other import.
  */
 import assert from 'node:assert/strict';
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
-import { dirname, join, relative } from 'node:path';
+import { basename, dirname, join } from 'node:path';
 import { test } from 'node:test';
 import { projectRoot } from './support/vectors.js';
 
-const FOLDERS = [
-  'api',
-  'core',
-  'sys',
-  'fastdp',
-  'mesh',
-  'ipam',
-  'dns',
-  'multicast',
-  'k8s',
-  'router',
-  'cli',
-  'page',
-  'bench',
-  'test',
-  'deploy',
+/** The parts of the mesh that the other libraries may use. */
+const MESH_INTERFACES = [
+  'mesh/overlay.ts',
+  'mesh/gossip-channel.ts',
+  'mesh/book/page.ts',
+  'mesh/status.ts',
+  'mesh/members/key-book.ts',
 ];
+
+interface Layer {
+  readonly directory: string;
+  /**
+   * The router may import only the entry points of a feature. A library does I/O only in its `io/`
+   * directories, and the rest of it is pure.
+   */
+  readonly kind: 'program' | 'feature' | 'library' | 'system calls';
+  /** If present, the layer may import only these files and directories from the layers below. */
+  readonly only?: readonly string[];
+}
+
+/** The layers of the product, from top to bottom. A layer never imports a layer above it. */
+// biome-ignore format: The aligned columns make the table easier to read.
+const LAYERS: readonly Layer[] = [
+  { directory: 'deploy/',            kind: 'program', only: ['cli/', 'router/options/', 'api/', 'core/'] },
+  { directory: 'cli/',               kind: 'program', only: ['api/', 'core/'] },
+  { directory: 'dashboard/browser/', kind: 'program', only: ['api/', 'core/'] },
+  { directory: 'cni/plugin/',        kind: 'program', only: ['api/', 'core/'] },
+  { directory: 'router/',            kind: 'program' },
+  { directory: 'dashboard/',         kind: 'feature' },
+  { directory: 'policy/',            kind: 'feature' },
+  { directory: 'kubernetes/',        kind: 'feature' },
+  { directory: 'docker/',            kind: 'feature' },
+  { directory: 'cni/',               kind: 'feature' },
+  { directory: 'workloads/',         kind: 'feature' },
+  { directory: 'host/',              kind: 'feature' },
+  { directory: 'multicast/',         kind: 'feature' },
+  { directory: 'fastdp/',            kind: 'library', only: [...MESH_INTERFACES, 'sys/', 'core/'] },
+  { directory: 'ipam/',              kind: 'library', only: [...MESH_INTERFACES, 'sys/', 'core/'] },
+  { directory: 'dns/',               kind: 'library', only: [...MESH_INTERFACES, 'sys/', 'core/'] },
+  { directory: 'mesh/',              kind: 'library', only: ['sys/', 'core/'] },
+  { directory: 'api/',               kind: 'library', only: ['core/'] },
+  { directory: 'sys/',               kind: 'system calls' },
+  { directory: 'core/',              kind: 'library' },
+];
+
+/** The files of a feature that the router may import. */
+const FEATURE_ENTRY_POINTS = ['index.ts', 'options.ts', 'state.ts'];
+
+/**
+ * The state machines, compilers and codecs outside the libraries. They must stay pure so that tests
+ * control their time, randomness and input. An entry that ends in a slash covers a whole directory.
+ */
+const PURE_OUTSIDE_LIBRARIES = [
+  'router/state/legacy/bolt.ts',
+  'router/state/legacy/decode-state.ts',
+  'dashboard/events.ts',
+  'dashboard/link-history.ts',
+  'policy/compiler/',
+  'policy/allow/name-groups.ts',
+  'policy/allow/rule.ts',
+  'policy/allow/rule-tables.ts',
+  'policy/allow/shared-rules.ts',
+  'policy/network-policy/parse-flow.ts',
+  'kubernetes/client/reflector.ts',
+  'kubernetes/node/address-reclaim.ts',
+  'kubernetes/node/cluster-record.ts',
+  'kubernetes/node/remove-deleted-nodes.ts',
+  'kubernetes/node/standby.ts',
+  'kubernetes/runtime/cri-messages.ts',
+  'kubernetes/runtime/nri-messages.ts',
+  'kubernetes/runtime/nri-session.ts',
+  'kubernetes/runtime/protobuf.ts',
+  'kubernetes/runtime/ttrpc.ts',
+  'kubernetes/second-network/lost-attachments.ts',
+  'kubernetes/second-network/pod-tasks.ts',
+  'cni/network-config.ts',
+  'cni/result.ts',
+  'workloads/registry/wanted-configuration.ts',
+  'workloads/registry/workload-book.ts',
+  'workloads/vms/dhcp-message.ts',
+  'workloads/vms/dhcp-server.ts',
+  'workloads/vms/machines.ts',
+  'host/bridge/bridge-plan.ts',
+  'host/firewall/enforcer.ts',
+  'host/firewall/probe-packet.ts',
+  'host/firewall/table-change.ts',
+  'multicast/host-needs.ts',
+  'multicast/local-listeners.ts',
+  'multicast/multicast-table.ts',
+];
+
+/** These directories are not part of the product, and may import anything. */
+const DEVELOPMENT_DIRECTORIES = ['test/', 'bench/'];
+const GENERATED_DIRECTORIES = ['node_modules', 'dist', 'dist-packages'];
 const MAX_COLUMNS = 100;
 
 interface SourceFile {
-  /** Path from the project's root, e.g. `mesh/io/tcp.ts`. */
+  /** The path from the project root, such as `mesh/io/tcp.ts`. */
   readonly path: string;
   readonly text: string;
+  /** The imported files of this project, as paths from the project root. */
   readonly imports: readonly string[];
+  /** The imported npm packages and Node modules. */
+  readonly packages: readonly string[];
 }
 
-const files: SourceFile[] = FOLDERS.filter((folder) => existsSync(join(projectRoot, folder)))
-  .flatMap((folder) =>
-    readdirSync(join(projectRoot, folder), { recursive: true, encoding: 'utf8' }).map((name) =>
-      join(folder, name),
+interface Edge {
+  readonly from: string;
+  readonly to: string;
+}
+
+/** Matches the specifier of a static import, a re-export, a dynamic import or a `require` call. */
+const SPECIFIER =
+  /(?:^(?:import|export)\b[^;=]*?\bfrom |^import |\b(?:import|require|createRequire\(.*?\))\(\s*)'([^']+)'/gm;
+
+function readSourceFile(path: string): SourceFile {
+  const text = readFileSync(join(projectRoot, path), 'utf8');
+  const specifiers = [...new Set([...text.matchAll(SPECIFIER)].map((match) => match[1] as string))];
+  return {
+    path,
+    text,
+    imports: specifiers
+      .filter((specifier) => specifier.startsWith('.'))
+      .map((specifier) => join(dirname(path), specifier).replace(/\.js$/, '.ts')),
+    packages: specifiers.filter((specifier) => !specifier.startsWith('.')),
+  };
+}
+
+const files = readdirSync(projectRoot, { withFileTypes: true })
+  .filter((entry) => entry.isDirectory() && !entry.name.startsWith('.'))
+  .filter(({ name }) => !GENERATED_DIRECTORIES.includes(name))
+  .flatMap(({ name }) =>
+    readdirSync(join(projectRoot, name), { recursive: true, encoding: 'utf8' }).map((path) =>
+      join(name, path),
     ),
   )
   .filter((path) => path.endsWith('.ts'))
-  .map((path) => {
-    const text = readFileSync(join(projectRoot, path), 'utf8');
-    return { path, text, imports: importsOf(text) };
-  });
+  .map(readSourceFile);
 
-function importsOf(text: string): string[] {
-  const pattern = /^(?:import|export)\b[^'"]*?(?:from\s*)?['"]([^'"]+)['"]/gm;
-  return [...text.matchAll(pattern)].map((match) => match[1] as string);
-}
-
-/** `await import('./x.js')`: what is loaded once it is needed. */
-const lateImportsOf = (text: string): string[] =>
-  [...text.matchAll(/\bimport\('([^']+)'\)/g)].map((match) => match[1] as string);
-
-/** Relative imports as project paths with `.ts`; packages stay as written. */
-function resolveImport(from: SourceFile, specifier: string): string {
-  if (!specifier.startsWith('.')) return specifier;
-  return relative('.', join(dirname(from.path), specifier)).replace(/\.js$/, '.ts');
-}
-
+/** Tests whether a path is one of the listed files or is inside one of the listed directories. */
+const isIn = (path: string, list: readonly string[]): boolean =>
+  list.some((entry) => (entry.endsWith('/') ? path.startsWith(entry) : path === entry));
 const isIo = (path: string): boolean => path.includes('/io/');
-const folderOf = (path: string): string => path.split('/')[0] as string;
+const topDirectoryOf = (path: string): string => path.split('/')[0] as string;
+const layerOf = (path: string): Layer | undefined =>
+  LAYERS.find(({ directory }) => path.startsWith(directory));
 
-/** Project files that a file of this place may import; null: anything. */
-function mayImport(from: string, target: string): boolean {
-  const folder = folderOf(from);
-  const to = folderOf(target);
-  if (to === 'test' || to === 'bench') return folder === 'test' || folder === 'bench';
-  if (folder === 'test' || folder === 'bench') return true;
-  if (to === 'core') return true;
-  if (folder === 'core') return false;
-  if (folder === 'sys') return to === 'sys';
-  if (folder === 'api') return to === 'api' && (!isIo(target) || isIo(from));
-  if (folder === 'router') {
-    return to !== 'cli' && (to !== 'sys' || isIo(from) || isEntry(from));
-  }
-  if (folder === 'cli') return to === 'cli' || to === 'api' || target === 'api/cni-conflist.ts';
-  if (folder === 'page') return to === 'page' || (to === 'api' && !isIo(target));
-  if (folder === 'deploy') {
-    return ['deploy', 'api', 'cli'].includes(to) || target.startsWith('router/options/');
-  }
-  if (isIo(target) && !isIo(from) && !isEntry(from)) return false;
-  if (to === 'sys') return isIo(from) || isEntry(from);
-  if (to === folder) return true;
-  if (folder === 'k8s') return to === 'api';
-  const meshInterfaces = [
-    'mesh/overlay.ts',
-    'mesh/gossip-channel.ts',
-    'mesh/book/page.ts',
-    'mesh/status.ts',
-    'mesh/members/key-book.ts',
-  ];
-  return to === 'mesh' && meshInterfaces.includes(target);
+const edgesOf = (sources: readonly SourceFile[]): Edge[] =>
+  sources.flatMap(({ path, imports }) => imports.map((to) => ({ from: path, to })));
+const describe = ({ from, to }: Edge): string => `${from} imports ${to}`;
+
+const productFiles = files.filter(({ path }) => !isIn(path, DEVELOPMENT_DIRECTORIES));
+const productImports = edgesOf(productFiles);
+
+function isPure(path: string): boolean {
+  // core/clock.ts defines both the Clock interface and the system clock that implements it.
+  if (layerOf(path)?.kind === 'library') return !isIo(path) && path !== 'core/clock.ts';
+  return isIn(path, PURE_OUTSIDE_LIBRARIES);
 }
 
-/** Files that start a process or wire it, and so may touch the world directly. */
-function isEntry(path: string): boolean {
-  return ['router/main.ts', 'cli/weave.ts'].includes(path);
+/** Fails with one line per violation, because `deepEqual` would truncate a long list. */
+function assertNone(violations: readonly string[]): void {
+  if (violations.length > 0) assert.fail(`The rule is violated by:\n${violations.join('\n')}`);
 }
 
-test('imports follow the dependency directions', () => {
-  const wrong: string[] = [];
-  for (const file of files) {
-    for (const specifier of file.imports) {
-      const target = resolveImport(file, specifier);
-      if (!specifier.startsWith('.')) {
-        if (target === 'koffi' && !file.path.startsWith('sys/')) {
-          wrong.push(`${file.path} imports koffi, which only sys/ may`);
-        }
-        continue;
-      }
-      if (!mayImport(file.path, target)) wrong.push(`${file.path} imports ${target}`);
-    }
+/** Returns the edges that are part of a cycle. */
+function edgesInCycles<E extends Edge>(edges: readonly E[]): E[] {
+  const successors = new Map<string, Set<string>>();
+  for (const { from, to } of edges) {
+    successors.set(from, (successors.get(from) ?? new Set<string>()).add(to));
   }
-  assert.deepEqual(wrong, []);
-});
-
-test('there are no import cycles', () => {
-  const graph = new Map(
-    files.map((file) => [file.path, file.imports.map((i) => resolveImport(file, i))]),
-  );
-  const done = new Set<string>();
-  const cycles: string[] = [];
-  const walk = (path: string, trail: string[]): void => {
-    const at = trail.indexOf(path);
-    if (at >= 0) cycles.push([...trail.slice(at), path].join(' -> '));
-    if (at >= 0 || done.has(path)) return;
-    for (const next of graph.get(path) ?? []) if (graph.has(next)) walk(next, [...trail, path]);
-    done.add(path);
-  };
-  for (const path of graph.keys()) walk(path, []);
-  assert.deepEqual(cycles, []);
-});
-
-test('no circle leads through the folders of router/', () => {
-  /** `host` for host/bridge/bridge.ts; empty for router/compose.ts, which knows all folders. */
-  const roomOf = (path: string): string | undefined => /^router\/([^/]+(?=\/)|)/.exec(path)?.[1];
-  let arrows = files.flatMap((file) =>
-    [...file.imports, ...lateImportsOf(file.text)].flatMap((specifier) => {
-      const target = resolveImport(file, specifier);
-      const [from, to] = [roomOf(file.path), roomOf(target)];
-      if (from === undefined || to === undefined || from === to) return [];
-      return [{ from, to, text: `${file.path} imports ${target}` }];
-    }),
-  );
-  // An arrow is in no circle if none leads on from its end, or none to its start.
-  for (let before = Infinity; arrows.length < before; ) {
-    before = arrows.length;
-    const starts = new Set(arrows.map(({ from }) => from));
-    const ends = new Set(arrows.map(({ to }) => to));
-    arrows = arrows.filter(({ from, to }) => starts.has(to) && ends.has(from));
+  const reachable = new Map<string, ReadonlySet<string>>();
+  for (const [start, direct] of successors) {
+    // Iterating over a set also visits the members that are added during the iteration.
+    const found = new Set(direct);
+    for (const node of found) for (const next of successors.get(node) ?? []) found.add(next);
+    reachable.set(start, found);
   }
-  // The rarest is the one to cut.
-  const alike = (a: (typeof arrows)[number]): number =>
-    arrows.filter(({ from, to }) => from === a.from && to === a.to).length;
-  const wrong = arrows.sort((a, b) => alike(a) - alike(b)).map(({ text }) => text);
-  assert.deepEqual(wrong, []);
+  return edges.filter(({ from, to }) => reachable.get(to)?.has(from));
+}
+
+test('every product file belongs to a layer', () => {
+  const outside = productFiles.map(({ path }) => path).filter((path) => !layerOf(path));
+  assertNone(outside);
 });
 
-test('sockets, files, clock reads and randomness stay in sys, io and entry points', () => {
-  const outside = /^node:(fs|net|dgram|http|https|child_process|worker_threads|dns|os|tls)\b/;
+test('a layer imports only the layers below it that the table allows', () => {
+  const wrong = productImports.filter(({ from, to }) => {
+    const [importer, imported] = [layerOf(from), layerOf(to)];
+    if (importer === undefined || imported === undefined) return true;
+    if (importer === imported) return false;
+    if (LAYERS.indexOf(imported) < LAYERS.indexOf(importer)) return true;
+    return importer.only !== undefined && !isIn(to, importer.only);
+  });
+  assertNone(wrong.map(describe));
+});
+
+test('the router imports only the entry points of a feature', () => {
+  const wrong = productImports.filter(
+    ({ from, to }) =>
+      from.startsWith('router/') &&
+      layerOf(to)?.kind === 'feature' &&
+      !FEATURE_ENTRY_POINTS.includes(basename(to)),
+  );
+  assertNone(wrong.map(describe));
+});
+
+test('the files and subdirectories of each product directory import each other one way', () => {
+  // An import connects two entries of the deepest directory that contains both files.
+  const edges = productImports.flatMap((edge) => {
+    const [from, to] = [edge.from.split('/'), edge.to.split('/')];
+    const depth = from.findIndex((name, index) => name !== to[index]) + 1;
+    // The layer table already orders the top-level directories.
+    if (depth <= 1) return [];
+    return [{ from: from.slice(0, depth).join('/'), to: to.slice(0, depth).join('/'), edge }];
+  });
+  const wrong = edgesInCycles(edges).map(
+    ({ from, to, edge }) => `${from} -> ${to}: ${describe(edge)}`,
+  );
+  assertNone(wrong.sort());
+});
+
+test('there are no import cycles between files, including tests and benchmarks', () => {
+  assertNone(edgesInCycles(edgesOf(files)).map(describe));
+});
+
+test('only sys/ imports koffi', () => {
+  const wrong = files
+    .filter(({ path, packages }) => packages.includes('koffi') && !path.startsWith('sys/'))
+    .map(({ path }) => path);
+  assertNone(wrong);
+});
+
+test('pure code and browser code import neither sys/ nor the io/ directory of a library', () => {
+  // core/io/ is exempt because it declares interfaces, such as Scheduler, that any code may name.
+  const wrong = productImports.filter(
+    ({ from, to }) =>
+      (isPure(from) || from.startsWith('dashboard/browser/')) &&
+      (to.startsWith('sys/') || (isIo(to) && !to.startsWith('core/'))),
+  );
+  assertNone(wrong.map(describe));
+});
+
+test('pure code uses no sockets, files, timers, system clock, randomness or environment', () => {
+  const modules = /^node:(fs|net|dgram|http|https|child_process|worker_threads|dns|os|tls)\b/;
   const calls = /\b(Date\.now|performance\.now|Math\.random|setTimeout|setInterval|process\.env)\b/;
-  const pure = files.filter(
-    ({ path }) =>
-      !['sys', 'cli', 'page', 'bench', 'test', 'deploy'].includes(folderOf(path)) &&
-      !isIo(path) &&
-      !isEntry(path) &&
-      path !== 'core/clock.ts',
-  );
   const wrong: string[] = [];
-  for (const file of pure) {
-    for (const specifier of file.imports) {
-      if (outside.test(specifier)) wrong.push(`${file.path} imports ${specifier}`);
-    }
-    const code = file.text.replace(/\/\*[\s\S]*?\*\/|\/\/.*$/gm, '');
-    const call = calls.exec(code);
-    if (call !== null) wrong.push(`${file.path} uses ${call[0]}`);
+  for (const { path, text, packages } of files.filter(({ path }) => isPure(path))) {
+    for (const name of packages) if (modules.test(name)) wrong.push(`${path} imports ${name}`);
+    const call = calls.exec(text.replace(/\/\*[\s\S]*?\*\/|\/\/.*$/gm, ''));
+    if (call !== null) wrong.push(`${path} uses ${call[0]}`);
   }
-  assert.deepEqual(wrong, []);
+  assertNone(wrong);
+});
+
+test('every file and directory that these rules list exists', () => {
+  const listed = [
+    ...LAYERS.flatMap(({ directory, only = [] }) => [directory, ...only]),
+    ...PURE_OUTSIDE_LIBRARIES,
+  ];
+  const missing = listed.filter((entry) => !files.some(({ path }) => isIn(path, [entry])));
+  assertNone(missing);
 });
 
 test('lines are at most 100 columns wide', () => {
@@ -191,11 +281,11 @@ test('lines are at most 100 columns wide', () => {
     );
     if (wide >= 0) wrong.push(`${file.path}:${wide + 1} is wider than ${MAX_COLUMNS} columns`);
   }
-  assert.deepEqual(wrong, []);
+  assertNone(wrong);
 });
 
-test('the longest files and functions and the fullest folders are listed; no size fails', (t) => {
-  const product = files.filter(({ path }) => folderOf(path) !== 'test');
+test('lists the longest files and functions and the largest directories, without a limit', (t) => {
+  const product = files.filter(({ path }) => topDirectoryOf(path) !== 'test');
   const sizes = product.map(({ path, text }) => ({ at: path, count: text.split('\n').length - 1 }));
   const report = (title: string, all: readonly { at: string; count: number }[]): void => {
     const longest = [...all].sort((a, b) => b.count - a.count).slice(0, 8);
@@ -203,16 +293,15 @@ test('the longest files and functions and the fullest folders are listed; no siz
   };
   report('longest files, in lines', sizes);
   report('longest functions, in lines', product.flatMap(functionsOf));
-  const folders = new Set(product.map(({ path }) => dirname(path)));
-  const inFolder = (at: string): number =>
-    product.filter(({ path }) => dirname(path) === at).length;
+  const directories = new Set(product.map(({ path }) => dirname(path)));
+  const countIn = (at: string): number => product.filter(({ path }) => dirname(path) === at).length;
   report(
-    'fullest folders, in files',
-    [...folders].map((at) => ({ at, count: inFolder(at) })),
+    'largest directories, in files',
+    [...directories].map((at) => ({ at, count: countIn(at) })),
   );
 });
 
-/** Functions and methods by their layout: the formatter closes each where it opened it. */
+/** Measures functions and methods. Each ends at the indentation at which it starts. */
 function functionsOf({ path, text }: SourceFile): { at: string; count: number }[] {
   const lines = text.split('\n');
   return lines.flatMap((line, start) => {
@@ -220,35 +309,35 @@ function functionsOf({ path, text }: SourceFile): { at: string; count: number }[
       line,
     );
     if (head === null || head[1] === undefined) return [];
-    // The body opens on this line, or behind the parameters, on the next line of this indentation.
+    // The body opens on this line, or on the line that closes a multi-line parameter list.
     const indented = lines.findIndex((next, at) => at > start && next.startsWith(`${head[1]})`));
     const body = line.endsWith('{') ? start : indented;
     if (body < 0 || body > start + 12 || !lines[body]?.endsWith('{')) return [];
     const closing = `${head[1]}}`;
     const end = lines.findIndex((next, at) => at > body && next.startsWith(closing));
-    // A call with an object ends in another way.
+    // A call with an object argument looks similar, but ends with a parenthesis.
     if (lines[end] !== closing && lines[end] !== `${closing};`) return [];
     return [{ at: `${path}:${start + 1}`, count: end - start + 1 }];
   });
 }
 
-test('every file says on top what it is, in a kebab-case file name', () => {
+test('every file has a header comment and a kebab-case name', () => {
   const wrong: string[] = [];
   for (const { path, text } of files) {
     if (!/^(#!.*\n)?\/(\*\*|\/)/.test(text)) wrong.push(`${path} has no header comment`);
     const name = path.split('/').pop() as string;
     if (!/^[a-z0-9-]+(\.(test|worker|d))?\.ts$/.test(name)) wrong.push(`${path} is not kebab-case`);
   }
-  assert.deepEqual(wrong, []);
+  assertNone(wrong);
 });
 
-test('every folder of code has a README', () => {
-  const folders = new Set(files.map((file) => folderOf(file.path)));
-  const missing = [...folders].filter((f) => !existsSync(join(projectRoot, f, 'README.md')));
-  assert.deepEqual(missing, []);
+test('every top-level source directory has a README', () => {
+  const directories = new Set(files.map((file) => topDirectoryOf(file.path)));
+  const missing = [...directories].filter((f) => !existsSync(join(projectRoot, f, 'README.md')));
+  assertNone(missing);
 });
 
-test('every citation of a specification leads to a file and a heading that exist', () => {
+test('every citation of a specification names an existing file and section', () => {
   const wrong: string[] = [];
   for (const { path, text } of files) {
     const prose = text.replace(/\n\s*(?:\*|\/\/) ?/g, ' ');
@@ -262,14 +351,14 @@ test('every citation of a specification leads to a file and a heading that exist
     const bare = /(?<!docs\/)reference\/[a-z-]+\.md/.exec(text);
     if (bare !== null) wrong.push(`${path} cites ${bare[0]} without docs/`);
   }
-  assert.deepEqual(wrong, []);
+  assertNone(wrong);
 });
 
-/** `docs/reference/NAME.md 3, 4.1 to 4.3 and 7`: the name, and the sections behind it. */
+/** Captures the document and the sections of `docs/reference/NAME.md 3, 4.1 to 4.3 and 7`. */
 const CITATION =
   /docs\/(protocol|reference\/[a-z-]+)\.md((?: \d+(?:\.\d+)?)(?:(?:,| to| and) \d+(?:\.\d+)?)*)?/g;
 
-/** @returns the numbers of a reference's headings, such as `4.1`; null: there is no such file. */
+/** Returns the section numbers of a document, such as `4.1`, or null if it does not exist. */
 function headingsOf(name: string): ReadonlySet<string> | null {
   const path = join(projectRoot, 'docs', `${name}.md`);
   if (!existsSync(path)) return null;
