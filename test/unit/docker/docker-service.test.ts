@@ -12,6 +12,7 @@ import { DockerService, type DockerServiceDeps } from '../../../docker/docker-se
 import type { StoredLease } from '../../../workloads/registry/workload-store.js';
 import { testEnv } from '../../support/env.js';
 import { waitFor } from '../../support/wait.js';
+import { configOf } from './config-rig.js';
 
 const ADDRESS = '10.36.0.5';
 
@@ -33,7 +34,7 @@ function makeService({
   };
   const service = new DockerService(
     {
-      config: { managed: null, meshSocket, globalSocket: null, proxy: null },
+      config: { ...configOf().docker, managed: null, meshSocket, globalSocket: null, proxy: null },
       bridge: 'weave',
       engineSockets,
       naming: null,

@@ -1,36 +1,14 @@
 /** The options of Docker support, parsed from the router's command line. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { interpretStart } from '../../../router/options/router-config.js';
-
-const start = (argv: readonly string[]) =>
-  interpretStart({
-    argv,
-    env: {},
-    readFile: (path) => ({ ok: false, missing: true, text: `${path} does not exist` }),
-    hostName: 'host1',
-    version: '3.0.0',
-  });
-
-function configOf(...argv: string[]) {
-  const request = start(argv);
-  assert.ok(request.kind === 'run', JSON.stringify(request));
-  return request.loaded.config;
-}
-
-function errorOf(...argv: string[]): string {
-  const request = start(argv);
-  assert.ok(request.kind === 'exit' && request.code === 2, JSON.stringify(request));
-  return request.stderr;
-}
+import { configOf, errorOf } from './config-rig.js';
 
 test('enables both network drivers and the API proxy by default', () => {
-  assert.deepEqual(configOf().docker, {
-    meshSocket: '/run/docker/plugins/weavemesh.sock',
-    globalSocket: '/run/docker/plugins/weave.sock',
-    proxy: { socketPath: '/run/weave/docker.sock', isDefault: true },
-    managed: null,
-  });
+  const { meshSocket, globalSocket, proxy, managed } = configOf().docker;
+  assert.equal(meshSocket, '/run/docker/plugins/weavemesh.sock');
+  assert.equal(globalSocket, '/run/docker/plugins/weave.sock');
+  assert.deepEqual(proxy, { socketPath: '/run/weave/docker.sock', isDefault: true });
+  assert.equal(managed, null);
 });
 
 test('applies the options of the API proxy', () => {

@@ -1,0 +1,24 @@
+/** Parses router command lines for the tests of Docker support. */
+import assert from 'node:assert/strict';
+import { interpretStart } from '../../../router/options/router-config.js';
+
+const start = (argv: readonly string[]) =>
+  interpretStart({
+    argv,
+    env: {},
+    readFile: (path) => ({ ok: false, missing: true, text: `${path} does not exist` }),
+    hostName: 'host1',
+    version: '3.0.0',
+  });
+
+export function configOf(...argv: string[]) {
+  const request = start(argv);
+  assert.ok(request.kind === 'run', JSON.stringify(request));
+  return request.loaded.config;
+}
+
+export function errorOf(...argv: string[]): string {
+  const request = start(argv);
+  assert.ok(request.kind === 'exit' && request.code === 2, JSON.stringify(request));
+  return request.stderr;
+}
