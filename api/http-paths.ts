@@ -28,13 +28,7 @@ export const ApiPath = {
   /** Network policies of Kubernetes: the page of `weave status npc`. */
   policies: '/npc',
 
-  attach: '/attach',
-  detach: '/detach',
-  attachments: '/attachments',
-  expose: '/expose',
   exposeCidr: '/expose/:ip/:length',
-  hide: '/hide',
-  exposures: '/exposures',
   proxyAddresses: '/proxyaddrs',
 
   addresses: '/ip',
@@ -42,7 +36,6 @@ export const ApiPath = {
   addressOf: '/ip/:id/:ip',
   cidrOf: '/ip/:id/:ip/:length',
   ring: '/ring',
-  ipamCheck: '/ipam/check',
   defaultSubnet: '/ipinfo/defaultsubnet',
   tracker: '/ipinfo/tracker',
 

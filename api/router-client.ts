@@ -5,7 +5,6 @@
 
 import type { JsonEndpoint } from '../core/json-endpoint.js';
 import type { Endpoint } from './find-endpoint.js';
-import type { Finding } from './findings.js';
 import { ApiPath, fillPath } from './http-paths.js';
 import type { JoinTokenReply, JoinTokenRequest } from './join-token-request.js';
 import { CHANGE_TIMEOUT_MS } from './limits.js';
@@ -21,16 +20,8 @@ import {
   type Transport,
   Unreachable,
 } from './transport.js';
-import type {
-  AddressesReply,
-  AttachmentView,
-  AttachRequest,
-  DetachRequest,
-  ExposeRequest,
-  HideRequest,
-} from './workloads.js';
+import { ALLOCATOR_OFF } from './workloads.js';
 
-const ALLOCATOR_OFF = 'the allocator of this router is off (--ipalloc-range is empty)';
 const NAMES_OFF = 'the name service of this router is off (--no-dns)';
 const NO_PASSWORD = 'this network has no password, so no host can be kept out';
 
@@ -185,38 +176,9 @@ export class RouterClient {
     return parseReply(await this.#call({ method: 'GET', path: ApiPath.ping, query })) as PingReply;
   }
 
-  async attach(request: AttachRequest, wait = FOREVER): Promise<AddressesReply> {
-    return await this.#addresses(ApiPath.attach, request, wait);
-  }
-
-  async detach(request: DetachRequest): Promise<readonly string[]> {
-    const wait = { timeoutMs: CHANGE_TIMEOUT_MS };
-    return (await this.#addresses(ApiPath.detach, request, wait)).addresses;
-  }
-
-  async attachments(): Promise<readonly AttachmentView[]> {
-    const body = await this.#get(ApiPath.attachments);
-    return (parseReply(body) as { attachments: AttachmentView[] }).attachments;
-  }
-
-  /** @returns the addresses with prefix. */
-  async expose(request: ExposeRequest, wait = FOREVER): Promise<readonly string[]> {
-    return (await this.#addresses(ApiPath.expose, request, wait)).addresses;
-  }
-
-  async hide(request: HideRequest): Promise<AddressesReply> {
-    return await this.#addresses(ApiPath.hide, request, { timeoutMs: CHANGE_TIMEOUT_MS });
-  }
-
   /** Resolves once the allocator can give addresses. */
   async waitForAllocator(): Promise<void> {
     await this.#call({ method: 'GET', path: ApiPath.ring, ...FOREVER }, ALLOCATOR_OFF);
-  }
-
-  /** @returns pending requests and problems of the allocator */
-  async allocatorFindings(): Promise<readonly Finding[]> {
-    const body = await this.#get(ApiPath.ipamCheck, ALLOCATOR_OFF);
-    return (parseReply(body) as { findings: Finding[] }).findings;
   }
 
   /**
@@ -281,11 +243,6 @@ export class RouterClient {
   /** Like `stop`, for a router that takes the place of the running one. */
   async handOver(): Promise<void> {
     await this.#call({ method: 'POST', path: ApiPath.handOver });
-  }
-
-  async #addresses(path: string, json: unknown, wait: WaitOptions): Promise<AddressesReply> {
-    const body = await this.#call({ method: 'POST', path, json, ...wait });
-    return parseReply(body) as AddressesReply;
   }
 
   #get(path: string, absent?: string): Promise<string> {

@@ -1,7 +1,25 @@
 /**
  * JSON bodies of the routes for workloads and for this host's own addresses. The original has no
- * such routes. router/http/request-schemas.ts checks the requests.
+ * such routes. workloads/routes.ts checks the requests.
  */
+import { getEndpoint, postEndpoint } from '../core/json-endpoint.js';
+import type { Finding } from './findings.js';
+
+export const ALLOCATOR_OFF = 'the allocator of this router is off (--ipalloc-range is empty)';
+
+export const WorkloadEndpoints = {
+  /** Has no timeout, because it waits until the allocator has a free address. So does `expose`. */
+  attach: postEndpoint<AttachRequest, AddressesReply>('/attach', { timeoutMs: null }),
+  detach: postEndpoint<DetachRequest, AddressesReply>('/detach'),
+  attachments: getEndpoint<{ readonly attachments: readonly AttachmentView[] }>('/attachments'),
+  expose: postEndpoint<ExposeRequest, AddressesReply>('/expose', { timeoutMs: null }),
+  hide: postEndpoint<HideRequest, AddressesReply>('/hide'),
+  exposures: getEndpoint<{ readonly exposures: readonly ExposureView[] }>('/exposures'),
+  /** Lists the pending requests and the problems of the allocator. */
+  ipamCheck: getEndpoint<{ readonly findings: readonly Finding[] }>('/ipam/check', {
+    disabledMessage: ALLOCATOR_OFF,
+  }),
+};
 
 /**
  * A requested address: exactly `10.2.1.5/24` (or `ip:10.2.1.5/24`), any free one of a subnet
@@ -31,27 +49,29 @@ export interface AttachRequest {
   readonly target: string;
   /** Empty means `net:default`. */
   readonly addresses: readonly AddressText[];
-  readonly options?: {
-    /** Route multicast (224.0.0.0/4) through the overlay. Default: true. */
-    readonly multicastRoute?: boolean;
-    /**
-     * A network namespace gets a default route through this host, unless it has one, and its name
-     * server. Both follow what becomes of this host, which gets an address for it. Default: false.
-     */
-    readonly gateway?: boolean;
-    /** Exact addresses may be in use elsewhere, on purpose. Default: false. */
-    readonly anycast?: boolean;
-    /**
-     * DNS names for all addresses: `web` or `web.weave.local`. Containers have a name without that;
-     * null: these addresses have none.
-     */
-    readonly names?: readonly string[] | null;
-    /**
-     * What the client writes into a container's /etc/hosts afterwards. The router only does so again
-     * when the container starts anew. Default: null, nothing.
-     */
-    readonly hosts?: HostsWishes | null;
-  };
+  readonly options?:
+    | {
+        /** Route multicast (224.0.0.0/4) through the overlay. Default: true. */
+        readonly multicastRoute?: boolean | undefined;
+        /**
+         * A network namespace gets a default route through this host, unless it has one, and its name
+         * server. Both follow what becomes of this host, which gets an address for it. Default: false.
+         */
+        readonly gateway?: boolean | undefined;
+        /** Exact addresses may be in use elsewhere, on purpose. Default: false. */
+        readonly anycast?: boolean | undefined;
+        /**
+         * DNS names for all addresses: `web` or `web.weave.local`. Containers have a name without that;
+         * null: these addresses have none.
+         */
+        readonly names?: readonly string[] | null | undefined;
+        /**
+         * What the client writes into a container's /etc/hosts afterwards. The router only does so again
+         * when the container starts anew. Default: null, nothing.
+         */
+        readonly hosts?: HostsWishes | null | undefined;
+      }
+    | undefined;
 }
 
 /** `POST /detach`. Answers like `POST /attach`. `net:` means all addresses of that subnet. */
@@ -64,9 +84,9 @@ export interface DetachRequest {
 export interface ExposeRequest {
   readonly addresses: readonly AddressText[];
   /** Masquerade traffic to other networks as this host. Default: true. */
-  readonly masquerade?: boolean;
+  readonly masquerade?: boolean | undefined;
   /** As for `POST /attach`. */
-  readonly anycast?: boolean;
+  readonly anycast?: boolean | undefined;
 }
 
 /** `POST /hide`. Answers like `POST /attach`. */

@@ -1,6 +1,8 @@
 /** Requests that may wait for the allocator: after a while the user is told what they wait for. */
+
 import { inOneLine } from '../api/findings.js';
 import { RequestRefused, Unreachable } from '../api/transport.js';
+import { WorkloadEndpoints } from '../api/workloads.js';
 import type { CommandContext } from './command-interface.js';
 
 /** The first vote among peers usually takes less. */
@@ -9,7 +11,7 @@ const EXPLAIN_AFTER_MS = 3_000;
 /** @param request already sent; ending the command cancels it. */
 export async function explainWait<T>(context: CommandContext, request: Promise<T>): Promise<T> {
   const explain = async (): Promise<void> => {
-    const findings = await context.router.allocatorFindings();
+    const { findings } = await context.router.call(WorkloadEndpoints.ipamCheck, {});
     if (findings.length === 0) return;
     context.note("Waiting for an address; 'weave ipam check' shows this at any time:");
     for (const finding of findings) context.note(`  ${inOneLine(finding)}`);

@@ -12,9 +12,10 @@ import type { AttachControl } from '../workloads/attach-control.js';
 import type { BookRunner } from '../workloads/registry/book-runner.js';
 import type { Connector } from '../workloads/registry/connect.js';
 import { NO_WISH } from '../workloads/registry/workload-book.js';
-import type { WorkloadStore } from '../workloads/registry/workload-store.js';
+import type { SectionStore, WorkloadStore } from '../workloads/registry/workload-store.js';
 import { CniLeftovers } from './cni-leftovers.js';
 import { type ConnectedPod, PodNetwork } from './pod-network.js';
+import { type CniState, cniSection } from './state.js';
 import { CniVerbs } from './verbs.js';
 
 /** Fields without effect that the log names. */
@@ -48,7 +49,7 @@ export class CniService {
   readonly #network: PodNetwork;
   readonly #verbs: CniVerbs;
   readonly #leftovers: CniLeftovers;
-  readonly #workloadStore: WorkloadStore;
+  readonly #workloadStore: SectionStore<CniState>;
   /** Also new if a container is the host. */
   readonly #boot: string;
   readonly #env: Env;
@@ -81,7 +82,7 @@ export class CniService {
       onIgnored: (field) => this.#tellIgnored(field),
     });
     const folder = join(dirname(options.dbPrefix), 'cni');
-    this.#workloadStore = workloadStore;
+    this.#workloadStore = workloadStore.section(cniSection);
     this.#boot = `${bootId()} ${hostModules.netns.host.inode}`;
     this.#leftovers = new CniLeftovers(folder, {
       env,

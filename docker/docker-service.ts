@@ -5,6 +5,7 @@
  *   engine ── plugin socket ──> network driver, IPAM driver ──> bridge, allocator
  *   book of workloads ── container started, renamed, removed ──> joined containers, leases
  */
+
 import type { Env } from '../core/env.js';
 import { errorCode, errorText, WeaveError } from '../core/errors.js';
 import { editFile } from '../core/io/edit-file.js';
@@ -20,7 +21,7 @@ import { addressOf } from '../workloads/names/workload-names.js';
 import type { BookRunner, WorkloadListener } from '../workloads/registry/book-runner.js';
 import type { Connector } from '../workloads/registry/connect.js';
 import type { ContainerEvent } from '../workloads/registry/engine-api.js';
-import type { StoredLease, WorkloadStore } from '../workloads/registry/workload-store.js';
+import type { WorkloadStore } from '../workloads/registry/workload-store.js';
 import { DockerEngines } from './docker-engines.js';
 import { KernelEndpointLinks } from './endpoint-links.js';
 import { EngineNetworks, LOCAL_DRIVER } from './engine-networks.js';
@@ -35,6 +36,7 @@ import { PluginSocket } from './plugin-server.js';
 import { ProxyService } from './proxy-service.js';
 import { Reconnections } from './reconnections.js';
 import type { DockerStatus } from './report.js';
+import { dockerSection, type StoredLease } from './state.js';
 
 export interface DockerServiceOptions {
   readonly config: DockerConfig;
@@ -90,7 +92,8 @@ export class DockerService implements WorkloadListener {
     this.#options = options;
     this.#deps = deps;
     const { config, bridge, engineSockets } = options;
-    const { host, hostModules, connector, workloads, workloadStore, ipam, names } = deps;
+    const { host, hostModules, connector, workloads, ipam, names } = deps;
+    const workloadStore = deps.workloadStore.section(dockerSection);
     const { env } = deps;
     const onChange = (): void => workloadStore.touch();
     this.#leases = new Leases(heldLeases(workloadStore.loaded.leases, ipam), env.clock, onChange);

@@ -17,11 +17,12 @@ import { resolve } from 'node:path';
 import type { Feature } from '../api/feature.js';
 import { removeStoredFiles } from '../api/io/stored-files.js';
 import { type Cni, createCni } from '../cni/index.js';
+import { cniSection } from '../cni/state.js';
 import { parseNetworkPassword } from '../core/crypto/network-password.js';
 import type { Env } from '../core/env.js';
 import { offer } from '../core/io/optional-listeners.js';
 import { singleFlight } from '../core/io/single-flight.js';
-import { type Cidr, FAMILIES, parseCidr } from '../core/ip.js';
+import { type Cidr, FAMILIES } from '../core/ip.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import type { Shutdown } from '../core/shutdown.js';
 import {
@@ -37,6 +38,7 @@ import {
   openManagedPluginSocket,
   preloadDocker,
 } from '../docker/index.js';
+import { dockerSection } from '../docker/state.js';
 import type { Lane } from '../fastdp/io/lanes/lane.js';
 import type { SleeveOverlay } from '../fastdp/io/sleeve-overlay.js';
 import { KERNEL_PORT_NAME } from '../host/index.js';
@@ -53,24 +55,12 @@ import {
   type FindEndpoint,
   type NetworkPolicies,
 } from '../policy/network-policy/index.js';
-import { AddressProbes } from '../workloads/addresses/address-probes.js';
 import {
-  AddressService,
-  type AddressServiceModules,
-} from '../workloads/addresses/address-service.js';
-import { correspondents } from '../workloads/addresses/correspondents.js';
-import { HostAddress } from '../workloads/addresses/host-address.js';
-import { withKeptRange } from '../workloads/addresses/kept-range.js';
-import { Renumbering } from '../workloads/addresses/renumber.js';
-import { Attachments } from '../workloads/attach.js';
-import type { NameService, NameServiceModules } from '../workloads/names/name-service.js';
-import { findHostsRoot } from '../workloads/names/write-etc-hosts.js';
-import { BookRunner } from '../workloads/registry/book-runner.js';
-import { WorkloadStore } from '../workloads/registry/workload-store.js';
-import { targetExists } from '../workloads/registry/workload-target.js';
-import { watchLoops } from '../workloads/vms/bridge-loop-watch.js';
-import { DhcpService } from '../workloads/vms/dhcp-service.js';
-import { MachineService, type MachineServiceModules } from '../workloads/vms/machine-service.js';
+  preloadWorkloads,
+  resolveRange,
+  startWorkloads,
+  type Workloads,
+} from '../workloads/index.js';
 import { findHost, type Host } from './find-host.js';
 import { callerOf } from './http/caller-uid.js';
 import type { Control } from './http/control-interface.js';
@@ -136,21 +126,6 @@ interface Peers {
   readonly lans: LanGateway;
 }
 
-/** The book of workloads, with their addresses and names. */
-interface Workloads {
-  readonly workloads: BookRunner;
-  readonly workloadStore: WorkloadStore;
-  readonly probes: AddressProbes;
-  /** null: off. */
-  readonly ipam: AddressService | null;
-  /** null: the allocator is off. */
-  readonly machines: MachineService | null;
-  /** null: off. */
-  readonly names: NameService | null;
-  /** The name server listens. */
-  readonly serving: Promise<void>;
-}
-
 /** What others ask for workloads. */
 interface Services {
   /** null: the network has no password. */
@@ -165,8 +140,6 @@ interface Services {
 interface Commands extends Control {
   readonly reporter: Reporter;
   readonly dashboard: Dashboard;
-  readonly attachments: Attachments;
-  readonly hostAddress: HostAddress | null;
 }
 
 export class RouterRun {
@@ -187,11 +160,10 @@ export class RouterRun {
   #isReady = false;
   #isReset = false;
   #server: ApiServer | null = null;
-  #attachments: Attachments | null = null;
-  #dhcp: DhcpService | null = null;
+  #attachments: Workloads['attachments'] | null = null;
   #pluginSocket: ManagedPluginSocket | null = null;
-  /** Of addresses, in the last run; null: there was none. */
-  #formerRange: Cidr | null = null;
+  /** The allocation range of the previous run, or null if there was none. */
+  #previousRange: Cidr | null = null;
 
   constructor(context: RunContext, modules: RunModules) {
     this.#context = context;
@@ -224,9 +196,9 @@ export class RouterRun {
     this.#watchHost(found, peers);
     this.#isReady = true;
     control.dashboard.start();
-    await this.#serveWorkloads(control, workloads, services);
-    this.#startDhcp(control, found, frames, peers, workloads);
-    this.#startRenumbering(control, found, workloads, services);
+    await workloads.serve(this.#previousRange);
+    await services.docker?.start();
+    workloads.finishStart({ ...services, rules: frames.rules });
     const service = this.#notifyServiceManager(found.name, frames.overlay);
     await peers.peering.connected;
     this.#modules.expectName();
@@ -304,11 +276,8 @@ export class RouterRun {
   }
 
   #keepRange(): void {
-    // A cluster changes it on all nodes at once, and restarts all pods.
-    const range = this.#config.kubernetes === null ? this.#store.state.range : null;
-    this.#formerRange = range && parseCidr(range.universe);
-    const { ipam, fault } = withKeptRange(this.#config.ipam, range);
-    this.#env.health.set('range of addresses', fault);
+    const { ipam, previousRange } = resolveRange(this.#config, this.#context);
+    this.#previousRange = previousRange;
     this.#config = { ...this.#config, ipam };
     this.#context = { ...this.#context, config: this.#config };
   }
@@ -376,8 +345,7 @@ export class RouterRun {
 
   /** What is loaded only when it is needed, so that nobody waits for it after the take-over. */
   async #preload(): Promise<void> {
-    const { dns } = this.#config;
-    if (dns !== null) await import('../workloads/names/name-service.js');
+    await preloadWorkloads(this.#config);
     await preloadDocker(this.#config);
   }
 
@@ -424,98 +392,10 @@ export class RouterRun {
     return { peering, members, multicast, facts, roundTrips, join, lans };
   }
 
-  /** Those that run already have their addresses and names again afterwards. */
   async #startWorkloads(found: Host, { peering, members }: Peers): Promise<Workloads> {
-    const { name: localPeer, host, hostModules } = found;
-    const { dbPrefix, bridge } = this.#config;
-    const env = this.#env;
-    const workloadStore = new WorkloadStore({ dbPrefix, localPeer }, this.#modules);
-    this.#shutdown.add('stored workloads', () => workloadStore.close());
-    const workloads = this.#makeBook(found, workloadStore);
-    const probes = new AddressProbes(bridge, { ...env, host });
-    this.#shutdown.add('address probes', () => probes.close());
-    const modules = {
-      ...env,
-      mesh: peering.mesh,
-      targetCount: () => peering.targetCount(),
-      members,
-      host,
-      hostModules,
-      store: this.#store,
-      workloadStore,
-      workloads,
-      probes,
-    };
-    const ipam = await this.#startAddresses(localPeer, modules);
-    if (ipam === null) await workloads.begin();
-    const names = await this.#startNames(localPeer, modules);
-    const ofMachines = { ...modules, names: names?.machines ?? null };
-    const machines = ipam && this.#followMachines(ipam, ofMachines);
-    const serving = names?.serve() ?? Promise.resolve();
-    // `#connect` awaits it.
-    serving.catch(() => {});
-    // After its listeners, which read the present state of the host when they start.
-    workloads.start();
-    this.#shutdown.add('book of workloads', () => workloads.stop());
-    return { workloads, workloadStore, probes, ipam, machines, names, serving };
-  }
-
-  #makeBook({ host, hostModules, weaveAttach }: Host, workloadStore: WorkloadStore): BookRunner {
-    const namespaceExists = (target: string): boolean => targetExists(target, hostModules.netns);
-    return new BookRunner(this.#config, {
-      ...this.#env,
-      workloadStore,
-      host,
-      weaveAttach,
-      namespaceExists,
-    });
-  }
-
-  /** @returns null if the allocator is off. */
-  async #startAddresses(
-    localPeer: PeerName,
-    modules: AddressServiceModules,
-  ): Promise<AddressService | null> {
-    const { ipam: config, nickname, dbPrefix, noMasqLocal: keepSources } = this.#config;
-    if (config === null) return null;
-    const options = { config, localPeer, nickname, dbPrefix, keepSources };
-    const service = new AddressService(options, modules);
-    await service.start();
-    this.#shutdown.add('allocator', () => service.stop());
-    return service;
-  }
-
-  #followMachines(
-    { universe: range, defaultSubnet: subnet, runner }: AddressService,
-    modules: Omit<MachineServiceModules, 'runner'>,
-  ): MachineService {
-    const { bridge } = this.#config;
-    return new MachineService({ bridge, range, subnet }, { ...modules, runner });
-  }
-
-  /** @returns null if the name service is off. */
-  async #startNames(localPeer: PeerName, modules: NameServiceModules): Promise<NameService | null> {
-    const { dns: config, ipam, bridge, dockerBridges, engineSockets } = this.#config;
-    const { exposesItself, hostRoot } = this.#config;
-    if (config === null) return null;
-    const { NameService } = await import('../workloads/names/name-service.js');
-    const range = ipam?.universe ?? null;
-    const service = new NameService(
-      {
-        config,
-        localPeer,
-        bridge,
-        dockerBridges,
-        range,
-        engineSockets,
-        namesHost: exposesItself,
-        hostsRoot: findHostsRoot(hostRoot),
-      },
-      modules,
-    );
-    this.#shutdown.add('name service', () => service.stop());
-    await service.start();
-    return service;
+    const sections = [cniSection, dockerSection];
+    const deps = { ...this.#context, ...found, peering, members, sections };
+    return this.#use('workloads', await startWorkloads(this.#config, deps));
   }
 
   #makeJoinService(name: PeerName, members: Members | null, runner: MeshRunner): JoinService {
@@ -579,10 +459,10 @@ export class RouterRun {
   async #startServices(
     found: Host,
     { kernel }: Frames,
-    { workloads, workloadStore, ipam, names }: Workloads,
+    { workloads, workloadStore, connector, ipam, names }: Workloads,
     members: MemberService | null,
   ): Promise<Services> {
-    const { host, hostModules, connector } = found;
+    const { host, hostModules } = found;
     const policies = await this.#startPolicies(found);
     const modules = {
       ...this.#env,
@@ -627,29 +507,17 @@ export class RouterRun {
     workloads: Workloads,
     services: Services,
   ): Commands {
-    const { host, hostModules, connector, weaveAttach } = found;
+    const { host, hostModules } = found;
     const { overlay, kernel } = frames;
     const { peering, facts, roundTrips, join } = peers;
     const { runner: mesh, unresolved } = peering;
-    const { workloadStore, probes, ipam, machines, names } = workloads;
+    const { attachments, probes, ipam, names } = workloads;
     const { members, policies, flows } = services;
     const { version, onEnd, onHandOver } = this.#modules;
-    const { port, bridge } = this.#config;
+    const { port } = this.#config;
     const shared = { ...this.#env, store: this.#store, host, ipam };
-    const attachments = new Attachments(this.#config, {
-      ...shared,
-      hostModules,
-      connector,
-      weaveAttach,
-      workloads: workloads.workloads,
-      workloadStore,
-      probes,
-      machines,
-      names,
-    });
     this.#attachments = attachments;
-    const hostAddress = this.#makeHostAddress(ipam, peering, attachments);
-    watchLoops(bridge, { ...shared, facts });
+    workloads.watch(facts);
     const reporter = new Reporter(
       { version, port },
       {
@@ -662,10 +530,7 @@ export class RouterRun {
         kernel,
         flows,
         dataPlaneStatus: frames.dataPlaneStatus,
-        hostAddress,
         twins: hostModules.twins,
-        names,
-        dhcp: () => this.#dhcp,
         policies,
         features: this.#features,
         apiCounters: this.#apiCounters,
@@ -691,12 +556,11 @@ export class RouterRun {
       peers: new PeerCommands(port, ofPeers),
       members,
       attachments,
-      hostAddress,
       names,
       ipam,
       policies,
       reset: () => {
-        hostAddress?.stop();
+        workloads.stopExposing();
         return this.#reset(found, frames, peers, workloads, services);
       },
       stop: () => {
@@ -707,54 +571,26 @@ export class RouterRun {
     };
   }
 
-  /** @returns null if this host gets no address by itself. */
-  #makeHostAddress(
-    ipam: AddressService | null,
-    { runner, unresolved }: Peering,
-    attachments: Attachments,
-  ): HostAddress | null {
-    if (ipam === null || !this.#config.exposesItself) return null;
-    return new HostAddress({
-      ...this.#env,
-      exposures: () => this.#store.state.exposures,
-      ipam: () => ipam.runner.status(),
-      mesh: () => {
-        const { targets, peers, connections } = runner.status();
-        return {
-          targets: targets.length + unresolved.texts.length,
-          hosts: peers.length,
-          hasOriginals: connections.some(({ isOriginal }) => isOriginal),
-        };
-      },
-      expose: (addresses, call) => attachments.expose(addresses, call),
-      correspondents,
-      renounce: () => this.#store.update({ exposures: [] }),
-    });
-  }
-
   /** `weave reset`. @returns how the paths of the files begin that go when the router stops. */
   async #reset(
     { host }: Host,
     { overlay, rules }: Frames,
     { peering, lans }: Peers,
-    { workloads, ipam, names }: Workloads,
+    workloads: Workloads,
     { docker, policies }: Services,
   ): Promise<string> {
     this.#isReady = false;
     peering.runner.leave();
     // While containers can still be disconnected in good order.
     await docker?.discard();
-    // Interfaces disappear now although no workload has ended.
-    workloads.stop();
-    names?.forgetHosts();
-    await names?.stop();
+    await workloads.discard();
     // First the data plane, which would replace a missing TAP device by a new one that stays.
     await overlay.close();
     await policies?.stop();
     await rules.stop();
     await lans.stopChecks();
     await host.tearDown();
-    await ipam?.stop();
+    await workloads.ipam?.stop();
     this.#isReset = true;
     return resolve(this.#config.dbPrefix);
   }
@@ -802,71 +638,6 @@ export class RouterRun {
     peering.watchCopies();
     peering.watchName();
     peering.mapPorts();
-  }
-
-  /** What happens without being asked, once workloads can be attached and the host exposed. */
-  async #serveWorkloads(
-    { attachments, hostAddress }: Commands,
-    { workloads }: Workloads,
-    { docker }: Services,
-  ): Promise<void> {
-    await attachments.reviewExposures(this.#formerRange);
-    hostAddress?.start();
-    this.#shutdown.add('address of this host', () => hostAddress?.stop());
-    workloads.use({ attach: (id, cidrs, wish) => attachments.attachAgain(id, cidrs, wish) });
-    await docker?.start();
-  }
-
-  /** Virtual machines get their addresses from now on. */
-  #startDhcp(
-    { attachments }: Commands,
-    { host, hostModules }: Host,
-    { rules }: Frames,
-    { peering }: Peers,
-    { ipam, machines }: Workloads,
-  ): void {
-    const { bridge, answersDhcp } = this.#config;
-    if (ipam === null || machines === null || !answersDhcp) return;
-    const dhcp = new DhcpService(
-      { bridge, range: ipam.universe },
-      {
-        ...this.#env,
-        host,
-        hostModules,
-        machines,
-        mesh: peering.runner,
-        runner: ipam.runner,
-        configurationOf: (cidr) => attachments.reconciler.configurationOf(cidr),
-        protect: (id) => rules.admit(id),
-      },
-    );
-    this.#dhcp = dhcp;
-    this.#shutdown.add('DHCP', () => dhcp.close());
-  }
-
-  /** Only once container engines are served, too. */
-  #startRenumbering(
-    { attachments }: Commands,
-    { host, hostModules: { engines, twins } }: Host,
-    { workloads, ipam, names }: Workloads,
-    { docker, cni }: Services,
-  ): void {
-    const { clock, log } = this.#env;
-    void ipam?.renumberWith(
-      new Renumbering({
-        control: attachments,
-        host,
-        engines,
-        docker,
-        names,
-        cni,
-        twins,
-        log,
-        runner: ipam.runner,
-        book: workloads.book,
-        nowMs: () => clock.nowMs(),
-      }),
-    );
   }
 
   #notifyServiceManager(name: PeerName, overlay: SleeveOverlay): ServiceManager {

@@ -3,23 +3,17 @@ import { formatMac, type Mac } from '../core/mac.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { createHost, type Host as HostFeature } from '../host/index.js';
 import { podNames } from '../kubernetes/index.js';
-import { checkOverlap } from '../workloads/addresses/range-overlap.js';
-import { Connector } from '../workloads/registry/connect.js';
-import { createContainerEngines } from '../workloads/registry/container-engines.js';
-import { WeaveAttach } from '../workloads/registry/weave-attach.js';
+import { checkOverlap, createContainerEngines } from '../workloads/index.js';
 import { choosePeerName } from './peers/choose-peer-name.js';
 import { readSystemIds } from './peers/system-ids.js';
 import type { RunContext } from './run-context.js';
 
-export interface Host extends HostFeature {
-  readonly connector: Connector;
-  readonly weaveAttach: WeaveAttach;
-}
+export interface Host extends HostFeature {}
 
 /** Changes nothing on the host. @throws {WeaveError} if the range of addresses is in use there */
 export async function findHost(context: RunContext): Promise<Host> {
   const { config, store, env } = context;
-  const { bridge, ipam, procPath, engineSockets } = config;
+  const { ipam, procPath, engineSockets } = config;
   const engines = createContainerEngines(
     engineSockets,
     config.kubernetes === null ? undefined : () => podNames(procPath),
@@ -30,11 +24,8 @@ export async function findHost(context: RunContext): Promise<Host> {
     engines,
     chooseName: (bridgeMac) => chooseName(context, bridgeMac),
   });
-  const { host, hostModules } = found;
-  if (ipam !== null) await checkOverlap(ipam, host);
-  const connector = new Connector(bridge, { ...hostModules, portSecurity: host.portSecurity });
-  const weaveAttach = new WeaveAttach(connector, hostModules);
-  return { ...found, connector, weaveAttach };
+  if (ipam !== null) await checkOverlap(ipam, found.host);
+  return found;
 }
 
 function chooseName({ config, store, env }: RunContext, bridgeMac: Mac | null): PeerName {

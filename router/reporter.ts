@@ -6,7 +6,7 @@ import type { Clock } from '../core/clock.js';
 import type { Health } from '../core/health.js';
 import type { Scheduler } from '../core/io/scheduler.js';
 import { singleFlight } from '../core/io/single-flight.js';
-import { formatCidr, ipOf, isIpv6, parseCidr } from '../core/ip.js';
+import { formatCidr, ipOf, isIpv6 } from '../core/ip.js';
 import type { Ipv6Twins } from '../core/ipv6-twins.js';
 import { reused } from '../core/reuse-result.js';
 import type { SleeveStatus } from '../fastdp/io/messages.js';
@@ -16,9 +16,6 @@ import type { MeshRunner } from '../mesh/io/runner.js';
 import type { MeshStatus } from '../mesh/status.js';
 import type { NetworkPolicies } from '../policy/network-policy/index.js';
 import type { AddressService } from '../workloads/addresses/address-service.js';
-import type { HostAddress } from '../workloads/addresses/host-address.js';
-import type { NameService } from '../workloads/names/name-service.js';
-import type { DhcpService } from '../workloads/vms/dhcp-service.js';
 import type { ReportControl } from './http/control-interface.js';
 import type { ApiCounters } from './http/counters.js';
 import type { MemberService } from './peers/member-service.js';
@@ -31,15 +28,9 @@ import { routerMetrics } from './report/metrics.js';
 import { probeDevice } from './report/probe-device.js';
 import { measureProcess } from './report/process-figures.js';
 import { Readiness } from './report/readiness.js';
-import { buildReport, type ReportInput } from './report/report.js';
+import { buildReport } from './report/report.js';
 import { withKernelTraffic } from './report/report-kernel.js';
-import {
-  reviewAddresses,
-  reviewDataPlane,
-  reviewIpv6,
-  reviewLoops,
-  reviewNames,
-} from './report/status-warnings.js';
+import { reviewDataPlane, reviewIpv6, reviewLoops } from './report/status-warnings.js';
 import type { StateStore } from './state/state-store.js';
 
 /** The parts that the report tells of; null: that part is off. */
@@ -54,11 +45,8 @@ export interface ReporterModules {
   readonly kernel: KernelForwarding;
   readonly flows: FlowSampler;
   readonly host: HostNetwork;
-  readonly hostAddress: HostAddress | null;
   readonly twins: Ipv6Twins;
   readonly ipam: AddressService | null;
-  readonly names: NameService | null;
-  readonly dhcp: () => DhcpService | null;
   readonly policies: Pick<NetworkPolicies, 'fault'> | null;
   readonly features: readonly Feature[];
   readonly store: StateStore;
@@ -105,7 +93,7 @@ export class Reporter implements ReportControl {
   async #makeReport(): Promise<Report> {
     const { overlay, kernel, unresolved, apiCounters, clock, health } = this.#modules;
     // Both start in the same tick, so that they share one call of `dataPlaneStatus`.
-    const [{ dataPlane, meshStatus, dns, ipam }, sections] = await Promise.all([
+    const [{ dataPlane, meshStatus }, sections] = await Promise.all([
       this.#review(),
       Promise.all(this.#modules.features.map(async (one) => one.report?.() ?? {})),
     ]);
@@ -137,13 +125,8 @@ export class Reporter implements ReportControl {
       members: this.#modules.members?.report() ?? null,
       facts: this.#modules.facts.all,
       flows: this.#modules.flows.flows,
-      dhcp: this.#modules.dhcp()?.state ?? null,
       apiRejections: apiCounters.rejections(),
       health: health.all,
-      dns,
-      ipam,
-      hosts: this.#modules.names?.hosts ?? [],
-      ownAddress: this.#ownAddress(),
     });
   }
 
@@ -152,24 +135,13 @@ export class Reporter implements ReportControl {
     const { mesh, store, clock, health: board } = this.#modules;
     const dataPlane = await this.#modules.dataPlaneStatus();
     const meshStatus = mesh.status();
-    const dns = this.#modules.names?.report() ?? null;
-    const ipam = this.#modules.ipam?.report() ?? null;
     board.set('name of this host', lostNameText(store.state, clock.wallMs()));
     board.set('routes to hosts', this.#misledText(meshStatus));
     board.set('mesh', meshStatus.warnings);
     reviewIpv6(board, this.#modules.twins.range, meshStatus);
     reviewLoops(board, this.#modules.facts.all, meshStatus);
     reviewDataPlane(board, dataPlane, meshStatus);
-    if (dns !== null) reviewNames(board, dns);
-    if (ipam !== null) reviewAddresses(board, ipam);
-    return { dataPlane, meshStatus, dns, ipam };
-  }
-
-  #ownAddress(): NonNullable<ReportInput['ownAddress']> {
-    const [first = null] = this.#modules.host.exposures();
-    const address = first === null ? null : parseCidr(first.cidr).address;
-    const { isComing = false, fault = null } = this.#modules.hostAddress ?? {};
-    return { address, isComing, fault };
+    return { dataPlane, meshStatus };
   }
 
   /** Hosts of the mesh that have an address within the overlay, where this host looks for them. */

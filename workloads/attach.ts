@@ -3,25 +3,25 @@
  *
  *   address and interface (addresses/assign-addresses.ts) ─> book ─> names ─> gateway ─> disk
  */
+
 import { attachmentOf } from '../api/cni.js';
 import type { AddressesReply, AttachmentView, ExposureView } from '../api/workloads.js';
 import { isContainerId } from '../core/containers.js';
+import type { Env } from '../core/env.js';
 import { errorCode, RequestError } from '../core/errors.js';
-import type { Health } from '../core/health.js';
 import { type Resolver, setResolver, writableRoot } from '../core/io/netns-resolver.js';
-import type { Scheduler } from '../core/io/scheduler.js';
 import { singleFlight } from '../core/io/single-flight.js';
 import { type Cidr, cidrContains, formatCidr, networkOf, parseCidr } from '../core/ip.js';
-import type { Logger } from '../core/log.js';
 import { formatMac } from '../core/mac.js';
+import type { StoredState } from '../core/stored-state.js';
 import type { HostNetwork } from '../host/host-network.js';
 import type { HostModules } from '../host/linux/host-modules.js';
+import type { ExposureRecord } from '../host/routes/exposures.js';
 import { EXPOSE_IDENT } from '../ipam/interfaces.js';
-import type { RouterConfig } from '../router/options/router-config.js';
-import type { StateStore } from '../router/state/state-store.js';
 import type { AddressProbes } from './addresses/address-probes.js';
 import type { AddressService } from './addresses/address-service.js';
 import { Addressing } from './addresses/assign-addresses.js';
+import type { IpamConfig } from './addresses/options.js';
 import type { AttachControl, AttachOptions, CallOptions, ExposeOptions } from './attach-control.js';
 import type { NameService } from './names/name-service.js';
 import type { BookRunner } from './registry/book-runner.js';
@@ -37,14 +37,28 @@ import type { MachineService } from './vms/machine-service.js';
 /** How long an address for this host may take; the workload has its own by then. */
 const GATEWAY_TIMEOUT_MS = 5_000;
 
-export interface AttachmentsModules {
+export interface AttachmentsConfig {
+  /** The configuration of the allocator, or null if it is disabled. */
+  readonly ipam: IpamConfig | null;
+  readonly engineSockets: readonly string[];
+  readonly exposesItself: boolean;
+  readonly hostRoot: string;
+}
+
+/** The host's addresses on the overlay, as stored by host/. Null means that it has yet to get one. */
+export interface StoredExposures {
+  exposures: ExposureRecord[] | null;
+}
+
+export interface AttachmentsDeps {
+  readonly env: Env;
   readonly host: HostNetwork;
   readonly hostModules: HostModules;
   readonly connector: Connector;
   readonly weaveAttach: WeaveAttach;
   readonly workloads: BookRunner;
   readonly workloadStore: WorkloadStore;
-  readonly store: StateStore;
+  readonly store: StoredState<StoredExposures>;
   readonly probes: AddressProbes;
   /** null: off. */
   readonly ipam: AddressService | null;
@@ -52,33 +66,29 @@ export interface AttachmentsModules {
   readonly machines: MachineService | null;
   /** null: off. */
   readonly names: NameService | null;
-  readonly log: Logger;
-  readonly health: Health;
-  readonly scheduler: Scheduler;
 }
 
 export class Attachments implements AttachControl {
-  readonly #config: RouterConfig;
-  readonly #modules: AttachmentsModules;
+  readonly #config: AttachmentsConfig;
+  readonly #deps: AttachmentsDeps;
   readonly #addressing: Addressing;
   readonly reconciler: Reconciler;
   /** Any user of this host may ask as often as they like. */
   readonly list = singleFlight(() => this.#list());
 
-  constructor(config: RouterConfig, modules: AttachmentsModules) {
-    const { hostModules, names, scheduler } = modules;
+  constructor(config: AttachmentsConfig, deps: AttachmentsDeps) {
+    const { hostModules, names } = deps;
     const { twins } = hostModules;
     this.#config = config;
-    this.#modules = modules;
-    this.#addressing = new Addressing({ ...modules, twins });
+    this.#deps = deps;
+    this.#addressing = new Addressing({ ...deps, twins });
     this.reconciler = new Reconciler({
-      ...modules,
+      ...deps,
       twins,
       range: config.ipam?.universe ?? null,
       resolverBeside: (gateway) => names?.resolverBeside(gateway) ?? null,
       setResolver: (name, resolver) => this.#setResolver(name, resolver),
     });
-    scheduler.every(5000, 'gateways of workloads', () => this.reconciler.check());
   }
 
   async attach(
@@ -86,7 +96,7 @@ export class Attachments implements AttachControl {
     addresses: readonly string[],
     options: AttachOptions & CallOptions,
   ): Promise<readonly string[]> {
-    const { workloads, workloadStore, names: dns, hostModules } = this.#modules;
+    const { workloads, workloadStore, names: dns, hostModules } = this.#deps;
     const { id, cidrs } = await this.#addressing.attach(target, addresses, options);
     const { names = [], hosts = null, multicastRoute, anycast = false } = options;
     workloads.wish(id, {
@@ -111,17 +121,17 @@ export class Attachments implements AttachControl {
     wish: Wish,
   ): Promise<readonly string[]> {
     const { id, cidrs } = await this.#addressing.attach(container, addresses, wish);
-    const { names, hostModules } = this.#modules;
+    const { names, hostModules } = this.#deps;
     await names?.workloadAttached(id, hostModules.twins.completeTexts(cidrs), wish.names);
     const { engineSockets } = this.#config;
-    const surroundings = { engineSockets, log: this.#modules.log };
+    const surroundings = { engineSockets, log: this.#deps.env.log };
     if (wish.hosts !== null) await restoreHosts(container, cidrs, wish.hosts, surroundings);
     return cidrs;
   }
 
   /** Containers have a route and a resolver of their engine, or none on purpose. */
   async leadOut(target: string, { signal }: CallOptions): Promise<string | null> {
-    const { workloads, host, hostModules } = this.#modules;
+    const { workloads, host, hostModules } = this.#deps;
     const { id, addresses } = await workloads.identify(target);
     if (isContainerId(id)) return null;
     const range = this.#config.ipam?.universe;
@@ -145,7 +155,7 @@ export class Attachments implements AttachControl {
       if (!workloads.book.isLed(id)) workloads.lead(id, ROUTES_OUT);
     }
     await this.reconciler.check();
-    await Promise.all([this.#modules.workloadStore.flush(), this.#modules.store.flush()]);
+    await Promise.all([this.#deps.workloadStore.flush(), this.#deps.store.flush()]);
     const gateway = this.reconciler.gatewayOf(id);
     if (gateway !== null) return gateway.includes(':') ? host.ipv6Forwarding.fault : null;
     return missingGateway(target, addresses.map(formatCidr));
@@ -156,7 +166,7 @@ export class Attachments implements AttachControl {
       return await this.#detach(target, addresses);
     } catch (error) {
       const isOther = errorCode(error) === 'target-not-found';
-      const released = isOther ? await this.#modules.machines?.release(target) : null;
+      const released = isOther ? await this.#deps.machines?.release(target) : null;
       if (released == null) throw error;
       return released;
     }
@@ -164,7 +174,7 @@ export class Attachments implements AttachControl {
 
   async #detach(target: string, addresses: readonly string[]): Promise<readonly string[]> {
     const { id, cidrs, isLast } = await this.#addressing.detach(target, addresses);
-    const { workloads, workloadStore, names } = this.#modules;
+    const { workloads, workloadStore, names } = this.#deps;
     if (isLast && workloads.book.isLed(id)) this.#setResolver(id, null);
     workloads.detach(id, cidrs, isLast);
     names?.workloadDetached(id, cidrs);
@@ -174,11 +184,11 @@ export class Attachments implements AttachControl {
   }
 
   async #list(): Promise<readonly AttachmentView[]> {
-    const { host } = this.#modules;
+    const { host } = this.#deps;
     const bridge = await host.bridgeState();
     const mac = formatMac(bridge.mac);
     const own = { target: EXPOSE_IDENT, container: null, mac, cidrs: bridge.cidrs };
-    const machines = this.#modules.machines?.list() ?? [];
+    const machines = this.#deps.machines?.list() ?? [];
     // A container of others is seen in both ways.
     const known = new Set(machines.map((machine) => machine.mac));
     const workloads = (await this.listWorkloads()).filter((one) => !known.has(one.mac));
@@ -191,9 +201,9 @@ export class Attachments implements AttachControl {
 
   /** Those with an interface that the router has made. */
   async listWorkloads() {
-    const { host, hostModules } = this.#modules;
+    const { host, hostModules } = this.#deps;
     const workloads = await host.attachments();
-    const ports = this.#modules.workloads.book.ports();
+    const ports = this.#deps.workloads.book.ports();
     const idOf = ({ ident, target, portName }: (typeof workloads)[number]): string | undefined =>
       [ports.get(portName) ?? '', ident, attachmentOf(target)?.containerId ?? ''].find(
         isContainerId,
@@ -214,9 +224,9 @@ export class Attachments implements AttachControl {
     options: ExposeOptions & CallOptions,
   ): Promise<readonly string[]> {
     const exposed = await this.#addressing.expose(addresses, options);
-    await this.#modules.names?.exposureChanged([]);
+    await this.#deps.names?.exposureChanged([]);
     await this.reconciler.check();
-    await this.#modules.store.flush();
+    await this.#deps.store.flush();
     return exposed;
   }
 
@@ -230,28 +240,28 @@ export class Attachments implements AttachControl {
       range !== null && cidrContains(range, parseCidr(cidr).address);
     const isLeft = (cidr: string): boolean =>
       ipam !== null && isIn(formerRange, cidr) && !isIn(ipam.universe, cidr);
-    const exposures = this.#modules.host.exposures();
+    const exposures = this.#deps.host.exposures();
     const wrong = exposures.filter(
       ({ cidr, automatic }) => (automatic && !exposesItself) || isLeft(cidr),
     );
     if (wrong.length === 0) return;
     await this.hide(wrong.map(({ cidr }) => cidr));
     if (exposesItself && wrong.length === exposures.length) {
-      this.#modules.store.update({ exposures: null });
+      this.#deps.store.update({ exposures: null });
     }
   }
 
   async hide(addresses: readonly string[]): Promise<AddressesReply> {
     const hidden = await this.#addressing.hide(addresses);
-    await this.#modules.names?.exposureChanged(hidden);
+    await this.#deps.names?.exposureChanged(hidden);
     await this.reconciler.check();
-    await this.#modules.store.flush();
-    const [fault] = this.#modules.health.of('gateway of workloads');
+    await this.#deps.store.flush();
+    const [fault] = this.#deps.env.health.of('gateway of workloads');
     return { addresses: hidden, ...(fault === undefined ? {} : { fault }) };
   }
 
   async exposures(): Promise<readonly ExposureView[]> {
-    return this.#modules.host.exposures().map(({ cidr, masquerade }) => ({ cidr, masquerade }));
+    return this.#deps.host.exposures().map(({ cidr, masquerade }) => ({ cidr, masquerade }));
   }
 
   #setResolver(name: string, resolver: Resolver | null): string | null {

@@ -2,6 +2,7 @@
  * `weave attach` and `weave detach`: workloads on the overlay. Source: docs/reference/cli.md 3, 4.
  */
 
+import { WorkloadEndpoints } from '../../api/workloads.js';
 import { errorText } from '../../core/errors.js';
 import {
   addToHosts,
@@ -63,7 +64,11 @@ export const attach: Command = {
       names,
       ...(hosts === null ? {} : { hosts: { own: rewrites, others } }),
     };
-    const request = context.router.attach({ target, addresses: wanted, options });
+    const request = context.router.call(WorkloadEndpoints.attach, {
+      target,
+      addresses: wanted,
+      options,
+    });
     const { addresses, fault } = await explainWait(context, request);
     printResult(context, `${withoutPrefixes(addresses)}\n`, { addresses });
     if (fault !== undefined) context.note(`Note: ${fault}`);
@@ -114,7 +119,10 @@ export const detach: Command = {
   async run(words, context) {
     const { addresses: wanted, rest } = takeAddresses(words);
     const target = expectOneWord((await parseWords(rest)).positionals, WORKLOAD);
-    const addresses = await context.router.detach({ target, addresses: wanted });
+    const { addresses } = await context.router.call(WorkloadEndpoints.detach, {
+      target,
+      addresses: wanted,
+    });
     await cleanHosts(target, addresses, context);
     printResult(context, `${withoutPrefixes(addresses)}\n`, { addresses });
     return EXIT.ok;

@@ -1,5 +1,7 @@
 /** `weave bugreport`: one file with all that helps to find a fault, and without secrets. */
+
 import { inOneLine } from '../../api/findings.js';
+import { WorkloadEndpoints } from '../../api/workloads.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { commandFailure, EXIT } from '../exit.js';
 import { expectNoWords, parseWords } from '../parse-words.js';
@@ -73,9 +75,11 @@ async function ofRouter(context: CommandContext): Promise<Section[]> {
   }
   return [
     ...sections,
-    await part('weave ps', async () => JSON.stringify(await router.attachments(), null, 1)),
+    await part('weave ps', async () =>
+      JSON.stringify((await router.call(WorkloadEndpoints.attachments, {})).attachments, null, 1),
+    ),
     await part('weave ipam check', async () =>
-      (await router.allocatorFindings()).map(inOneLine).join('\n'),
+      (await router.call(WorkloadEndpoints.ipamCheck, {})).findings.map(inOneLine).join('\n'),
     ),
     await part('weave status npc', () => router.policyStatus()),
     await part('weave report', () => router.reportText()),

@@ -2,8 +2,10 @@
  * `weave dns-add`, `dns-remove`, `dns-lookup`, `dns-args`: names of workloads.
  * Source: docs/reference/cli.md 3, 4; docs/reference/weavedns.md 10.
  */
+
 import { findAttachments } from '../../api/find-endpoint.js';
 import { isAbsent, type NameRecord } from '../../api/router-client.js';
+import { WorkloadEndpoints } from '../../api/workloads.js';
 import { parseHostName } from '../../core/domain-name.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { CommandFailure, EXIT, UsageFailure } from '../exit.js';
@@ -59,7 +61,8 @@ async function parseSubject(words: readonly string[]): Promise<Subject> {
 async function addressesOf(subject: Subject, context: CommandContext): Promise<readonly string[]> {
   const { addresses, container } = subject;
   if (addresses.length > 0 || container === null) return addresses;
-  const found = findAttachments(await context.router.attachments(), container);
+  const { attachments } = await context.router.call(WorkloadEndpoints.attachments, {});
+  const found = findAttachments(attachments, container);
   const cidrs = found.flatMap((one) => one.cidrs);
   if (cidrs.length === 0) {
     throw new CommandFailure(EXIT.failed, `${container} has no address on the bridge of this host`);

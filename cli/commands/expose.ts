@@ -1,7 +1,9 @@
 /**
  * `weave expose` and `weave hide`: this host on the overlay. Source: docs/reference/cli.md 3, 4.
  */
+
 import { isAbsent } from '../../api/router-client.js';
+import { WorkloadEndpoints } from '../../api/workloads.js';
 import { parseHostName } from '../../core/domain-name.js';
 import {
   ADDRESS_HELP,
@@ -36,8 +38,12 @@ export const expose: Command = {
     if (name !== undefined) parseHostName(name);
     const masquerade = !switches.has('without-masquerade');
     const anycast = switches.has('anycast') ? { anycast: true } : {};
-    const request = context.router.expose({ addresses: wanted, masquerade, ...anycast });
-    const addresses = await explainWait(context, request);
+    const request = context.router.call(WorkloadEndpoints.expose, {
+      addresses: wanted,
+      masquerade,
+      ...anycast,
+    });
+    const { addresses } = await explainWait(context, request);
     if (name !== undefined) for (const cidr of addresses) await addName(name, cidr, context);
     printResult(context, `${withoutPrefixes(addresses)}\n`, { addresses });
     return EXIT.ok;
@@ -64,7 +70,9 @@ export const hide: Command = {
   async run(words, context) {
     const { addresses: wanted, rest } = takeAddresses(words);
     expectNoWords(rest);
-    const { addresses, fault } = await context.router.hide({ addresses: wanted });
+    const { addresses, fault } = await context.router.call(WorkloadEndpoints.hide, {
+      addresses: wanted,
+    });
     printResult(context, `${withoutPrefixes(addresses)}\n`, { addresses });
     if (fault !== undefined) context.note(`Note: ${fault}`);
     return EXIT.ok;

@@ -1,5 +1,7 @@
 /** `weave ipam check`, `weave prime` and `weave rmpeer`: the allocator of addresses. */
+
 import { inOneLine } from '../../api/findings.js';
+import { WorkloadEndpoints } from '../../api/workloads.js';
 import { type Command, printResult } from '../command-interface.js';
 import { CommandFailure, commandFailure, EXIT, UsageFailure } from '../exit.js';
 import { expectNoWords, parseWords } from '../parse-words.js';
@@ -15,7 +17,7 @@ export const ipam: Command = {
   usage: ['ipam check'],
   async run(words, context) {
     if (words.length !== 1 || words[0] !== 'check') throw new UsageFailure("expected 'ipam check'");
-    const findings = await context.router.allocatorFindings();
+    const { findings } = await context.router.call(WorkloadEndpoints.ipamCheck, {});
     const sentences = findings.length === 0 ? [ALL_WELL] : findings.map(inOneLine);
     printResult(context, sentences.map((sentence) => `${sentence}\n`).join(''), { findings });
     return EXIT.ok;

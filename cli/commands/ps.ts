@@ -1,6 +1,8 @@
 /** `weave ps [NAME...]`: attached workloads, this host first. Source: docs/reference/cli.md 5. */
+
 import { findAttachments, isPod, SHORT_ID_CHARS, shownName } from '../../api/find-endpoint.js';
 import type { AttachmentView } from '../../api/workloads.js';
+import { WorkloadEndpoints } from '../../api/workloads.js';
 import { type Command, printResult } from '../command-interface.js';
 import { EXIT } from '../exit.js';
 import { parseWords } from '../parse-words.js';
@@ -11,7 +13,7 @@ export const ps: Command = {
   usage: ['ps [WORKLOAD...]'],
   async run(words, context) {
     const { positionals: names } = await parseWords(words);
-    const attachments = await context.router.attachments();
+    const { attachments } = await context.router.call(WorkloadEndpoints.attachments, {});
     const line = (one: AttachmentView, name = shownName(one)): string =>
       [name, one.mac, ...one.cidrs, ...(one.isOff ? ['(off)'] : [])].join(' ');
     if (names.length === 0) {

@@ -9,6 +9,7 @@ import { isAbsent } from '../../api/router-client.js';
 import { RuleEndpoints } from '../../api/rules.js';
 import { RequestRefused, Unreachable } from '../../api/transport.js';
 import type { AttachmentView } from '../../api/workloads.js';
+import { WorkloadEndpoints } from '../../api/workloads.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { aboutPackets, type Ends, trialBetween } from '../doctor/firewall-checks.js';
 import { EXIT, UsageFailure } from '../exit.js';
@@ -35,7 +36,10 @@ export const trace: Command = {
     }
     const wanted = parsePort(port || `${USUAL_PORT}`);
     const { router } = context;
-    const [report, attachments] = await Promise.all([router.report(), router.attachments()]);
+    const [report, { attachments }] = await Promise.all([
+      router.report(),
+      router.call(WorkloadEndpoints.attachments, {}),
+    ]);
     const source = await locate(from, context);
     const destination = await locate(to, context);
     const hops =

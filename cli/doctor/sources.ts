@@ -2,7 +2,9 @@
  * Everything that `weave doctor` looks at. A source that can't look throws: the checks that ask it
  * then say so, instead of finding nothing.
  */
+
 import { PacketFilterEndpoints, type PacketQuestion } from '../../api/packet-filter.js';
+import { WorkloadEndpoints } from '../../api/workloads.js';
 import type { CommandContext } from '../command-interface.js';
 
 function once<T>(look: () => Promise<T>): () => Promise<T> {
@@ -20,8 +22,8 @@ export function sourcesOf({ host, router }: CommandContext) {
     report: once(async () => ((await router.isRunning()) ? await router.report() : null)),
     /** null: ready. */
     notReady: once(() => router.notReady()),
-    allocator: () => router.allocatorFindings(),
-    attachments: () => router.attachments(),
+    allocator: async () => (await router.call(WorkloadEndpoints.ipamCheck, {})).findings,
+    attachments: async () => (await router.call(WorkloadEndpoints.attachments, {})).attachments,
     askPacketFilter: async (packets: readonly PacketQuestion[]) =>
       (await router.call(PacketFilterEndpoints.probe, { packets })).verdicts,
     /** @throws {CommandFailure} if the name server does not answer. */

@@ -8,48 +8,22 @@ import { type Endpoint, findEndpoint } from '../../api/find-endpoint.js';
 import { ApiPath, fillPath } from '../../api/http-paths.js';
 import { MAX_PING_BYTES, MIN_PING_BYTES, type PingTarget } from '../../api/ping.js';
 import type { Report } from '../../api/report.js';
-import { parseHostName } from '../../core/domain-name.js';
-import { errorText, RequestError } from '../../core/errors.js';
+import { RequestError } from '../../core/errors.js';
 import { reportJson } from '../../core/exact-json.js';
 import { type HttpRequest, type HttpResponse, send } from '../../core/io/http-routes.js';
 import {
-  clientSignal,
-  jsonBody,
   ON_STATUS_LISTENER,
   parameters,
   type Route,
   sendJson,
   sendJsonText,
   sendText,
-  switchParameter,
 } from '../../core/io/route-helpers.js';
-import { formatCidr, parseCidr } from '../../core/ip.js';
-import { ipamRoutes } from '../../workloads/addresses/routes.js';
-import type { AttachControl } from '../../workloads/attach-control.js';
-import { nameRoutes } from '../../workloads/names/routes.js';
 import type { ProbeResult } from '../report/readiness.js';
 import { statusPage, statusPages } from '../report/status-pages.js';
 import { runTemplate } from '../report/template.js';
 import type { Control, PeerControl, ReportControl } from './control-interface.js';
 import { membersRoute, peerRemovalRoutes, peerRoutes } from './peer-routes.js';
-import { attachRequest, detachRequest, exposeRequest, hideRequest } from './request-schemas.js';
-
-function hostName(text: string): string {
-  try {
-    return parseHostName(text);
-  } catch (error) {
-    throw new RequestError('name-invalid', errorText(error));
-  }
-}
-
-function cidrParameter(request: HttpRequest): string {
-  const { ip, length } = request.params as { ip: string; length: string };
-  try {
-    return formatCidr(parseCidr(`${ip}/${length}`));
-  } catch (error) {
-    throw new RequestError('cidr-invalid', errorText(error));
-  }
-}
 
 const metricsRoute = (metrics: () => Promise<string>): Route => ({
   method: 'GET',
@@ -147,10 +121,6 @@ export function controlRoutes(control: Control): Route[] {
     ...peerRemovalRoutes(control.peers),
     ...(control.members === null ? [] : [membersRoute(control.members)]),
     endpointRoute(control),
-    ...(control.ipam === null ? [] : ipamRoutes(control.ipam)),
-    ...(control.names === null ? [] : nameRoutes(control.names)),
-    ...exposeRoutes(control.attachments),
-    ...workloadRoutes(control),
     {
       method: 'POST',
       path: ApiPath.reset,
@@ -223,96 +193,4 @@ function pingTarget(request: HttpRequest): PingTarget {
     'ping-invalid',
     `bytes: expected a whole number from ${MIN_PING_BYTES} to ${MAX_PING_BYTES}`,
   );
-}
-
-function exposeRoutes(attachments: AttachControl): Route[] {
-  return [
-    {
-      method: 'POST',
-      path: ApiPath.exposeCidr,
-      parameters: ['skipNAT'],
-      handle: async (request, reply) => {
-        const cidr = cidrParameter(request);
-        const masquerade = !switchParameter(request, 'skipNAT');
-        try {
-          await attachments.expose([cidr], { masquerade });
-        } catch (error) {
-          if (error instanceof RequestError) throw error;
-          throw new RequestError('expose-failed', `unable to expose: ${errorText(error)}`, 500);
-        }
-        return sendText(reply, 204, '');
-      },
-    },
-    {
-      method: 'DELETE',
-      path: ApiPath.exposeCidr,
-      handle: async (request, reply) => {
-        await attachments.hide([cidrParameter(request)]);
-        return sendText(reply, 204, '');
-      },
-    },
-    {
-      method: 'POST',
-      path: ApiPath.expose,
-      mayBlock: true,
-      handle: async (request, reply) => {
-        const { addresses, ...options } = jsonBody(exposeRequest, request);
-        const signal = clientSignal(reply);
-        const exposed = await attachments.expose(addresses, { ...options, signal });
-        return sendJson(reply, { addresses: exposed });
-      },
-    },
-    {
-      method: 'POST',
-      path: ApiPath.hide,
-      handle: async (request, reply) => {
-        const { addresses } = jsonBody(hideRequest, request);
-        return sendJson(reply, await attachments.hide(addresses));
-      },
-    },
-    {
-      method: 'GET',
-      path: ApiPath.exposures,
-      handle: async (_request, reply) =>
-        sendJson(reply, { exposures: await attachments.exposures() }),
-    },
-  ];
-}
-
-function workloadRoutes(control: Control): Route[] {
-  return [
-    {
-      method: 'POST',
-      path: ApiPath.attach,
-      mayBlock: true,
-      handle: async (request, reply) => {
-        const { target, addresses, options } = jsonBody(attachRequest, request);
-        const names = options.names?.map(hostName) ?? null;
-        const signal = clientSignal(reply);
-        const attached = await control.attachments.attach(target, addresses, {
-          ...options,
-          names,
-          signal,
-        });
-        const fault = options.gateway
-          ? await control.attachments.leadOut(target, { signal })
-          : null;
-        return sendJson(reply, { addresses: attached, ...(fault === null ? {} : { fault }) });
-      },
-    },
-    {
-      method: 'POST',
-      path: ApiPath.detach,
-      handle: async (request, reply) => {
-        const { target, addresses } = jsonBody(detachRequest, request);
-        return sendJson(reply, { addresses: await control.attachments.detach(target, addresses) });
-      },
-    },
-    {
-      method: 'GET',
-      path: ApiPath.attachments,
-      handle: async (_request, reply) =>
-        sendJson(reply, { attachments: await control.attachments.list() }),
-    },
-  ];
 }

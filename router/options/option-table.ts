@@ -3,6 +3,7 @@
  * the original's options that this version does not support.
  * Source: docs/reference/cli.md 6, 7.
  */
+
 import {
   DEFAULT_CONFIG_PATH,
   DEFAULT_DB_PREFIX,
@@ -35,17 +36,13 @@ import { type PeerName, parsePeerName } from '../../core/peer-name.js';
 import { BASE_PORT } from '../../core/ports.js';
 import { dockerOptions } from '../../docker/options.js';
 import { DATA_PATH_PARTS } from '../../fastdp/io/offloads.js';
-import {
-  bridgeOptions,
-  ipv6RouterOptions,
-  portSecurityOptions,
-  procPathOptions,
-} from '../../host/options.js';
+import { portSecurityOptions, procPathOptions } from '../../host/options.js';
 import { kubernetesOptions } from '../../kubernetes/options.js';
 import { CIPHERS } from '../../mesh/peer/negotiate-cipher.js';
 import { networkPolicyOptions } from '../../policy/network-policy/options.js';
 import { ipamOptions } from '../../workloads/addresses/options.js';
 import { dnsOptions } from '../../workloads/names/options.js';
+import { workloadOptions } from '../../workloads/options.js';
 
 const trustedSubnets = listOf('networks like 10.1.0.0/16 or 2001:db8::/64', parseSourceNetwork);
 
@@ -167,17 +164,6 @@ const security = {
 
 const kubernetes = { ...kubernetesOptions, ...networkPolicyOptions };
 
-const workloads = {
-  ...bridgeOptions,
-  'no-expose': flag(
-    'do not give this host an address and a name on the overlay',
-    'WEAVE_NO_EXPOSE',
-  ),
-  'no-dhcp': flag('give virtual machines on the bridge no addresses', 'WEAVE_NO_DHCP'),
-  ...ipv6RouterOptions,
-  'no-masq-local': flag('keep the source address of outside traffic to workloads of this host'),
-};
-
 const operation = {
   socket: value(
     socketPath,
@@ -242,7 +228,7 @@ export const optionGroups: Readonly<Record<string, Readonly<Record<string, Optio
   General: general,
   Hosts: hosts,
   Security: security,
-  Workloads: workloads,
+  Workloads: workloadOptions,
   Addresses: ipamOptions,
   Names: dnsOptions,
   Operation: operation,
@@ -255,7 +241,7 @@ export const optionSpecs = {
   ...general,
   ...hosts,
   ...security,
-  ...workloads,
+  ...workloadOptions,
   ...ipamOptions,
   ...dnsOptions,
   ...operation,

@@ -3,6 +3,7 @@
  * this order of precedence, and validates it. The password is kept apart, so that the configuration
  * can be logged.
  */
+
 import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
 import { fromUtf8 } from '../../core/bytes.js';
 import { type ConfigError, ConfigError as ConfigFault, errorText } from '../../core/errors.js';
@@ -25,6 +26,7 @@ import {
   ipamWarnings,
 } from '../../workloads/addresses/options.js';
 import { buildDnsConfig } from '../../workloads/names/options.js';
+import { buildWorkloadsConfig } from '../../workloads/options.js';
 import {
   optionHint,
   settingsFromArguments,
@@ -78,11 +80,7 @@ function buildConfig(
     maxLanes: lanesWithPorts(values),
     /** The kernel may forward frames of unencrypted connections by itself. */
     fastdp: !values['no-fastdp'],
-    /** This host gets an address and a name on the overlay by itself. */
-    exposesItself: !values['no-expose'],
-    /** Virtual machines on the bridge get addresses. */
-    answersDhcp: !values['no-dhcp'],
-    noMasqLocal: values['no-masq-local'],
+    ...buildWorkloadsConfig(values),
     /** Show who talks to whom. */
     sampleFlows: values['sample-flows'],
     ...buildNetworkPolicyConfig(values),

@@ -10,7 +10,6 @@ import {
   counter,
   each,
   gauge,
-  histogram,
   type MetricFamily,
   metricsText,
   type Sample,
@@ -38,7 +37,6 @@ interface Scrape {
 
 /** Counters of the control plane for finished handshakes: `handshake-` and the result. */
 const HANDSHAKE = /^handshakes?-(.+)$/;
-const HELD_REASONS = ['starting', 'checking', 'isolated', 'cloned'];
 const STATES = ['established', 'pending', 'retrying', 'failed', 'connecting'];
 
 const PROCESS: readonly MetricFamily<Scrape>[] = [
@@ -218,119 +216,7 @@ const TRAFFIC: readonly MetricFamily<Scrape>[] = [
   ),
 ];
 
-const ADDRESSES: readonly MetricFamily<Scrape>[] = [
-  gauge('weave_ips', 'Addresses in use on this peer.', ({ report: { IPAM: ipam } }) =>
-    ipam == null ? [] : each('state', { 'local-used': ipam.ActiveIPs }),
-  ),
-  gauge(
-    'weave_max_ips',
-    'Size of the whole allocation range.',
-    ({ report }) => report.IPAM?.RangeNumIPs,
-  ),
-  gauge(
-    'weave_ipam_unreachable_peers',
-    'Unreachable peers that own ranges.',
-    ({ report }) => unreachable(report)?.peers,
-  ),
-  gauge(
-    'weave_ipam_unreachable_ratio',
-    'Share of the range owned by unreachable peers, 0 to 1.',
-    ({ report }) => unreachable(report)?.share,
-  ),
-  // The original's names, which contradict Prometheus' guidelines.
-  gauge(
-    'weave_ipam_unreachable_count',
-    'Deprecated: use weave_ipam_unreachable_peers.',
-    ({ report }) => unreachable(report)?.peers,
-  ),
-  gauge(
-    'weave_ipam_unreachable_percentage',
-    'Deprecated: use weave_ipam_unreachable_ratio.',
-    ({ report }) => unreachable(report)?.percentage,
-  ),
-  gauge(
-    'weave_ipam_pending_allocates',
-    'Pending allocations.',
-    ({ report: { IPAM: ipam } }) => ipam && (ipam.PendingAllocates?.length ?? 0),
-  ),
-  gauge(
-    'weave_ipam_pending_claims',
-    'Pending claims.',
-    ({ report: { IPAM: ipam } }) => ipam && (ipam.PendingClaims?.length ?? 0),
-  ),
-  gauge(
-    'weave_ipam_conflicts',
-    'Ranges with conflicting owners.',
-    ({ own }) => own.Ipam?.Conflicts.length,
-  ),
-  gauge(
-    'weave_ipam_stranded',
-    'Addresses in use on this peer that belong to the range of another peer.',
-    ({ own }) => own.Ipam?.Stranded.length,
-  ),
-  gauge(
-    'weave_ipam_duplicates',
-    'Addresses in use both on this peer and on another one.',
-    ({ own }) => own.Ipam?.Duplicates.length,
-  ),
-  gauge(
-    'weave_ipam_held',
-    'Whether allocations are on hold, by reason; see weave ipam check.',
-    ({ own: { Ipam: ipam } }) =>
-      ipam == null ? [] : HELD_REASONS.map((reason) => [{ reason }, ipam.Held === reason ? 1 : 0]),
-  ),
-  gauge('weave_ipam_ring_entries', 'Ranges in the ring.', ({ own }) => own.Ipam?.RingEntries),
-  counter('weave_ipam_events_total', 'Events of the allocator, by name.', ({ own }) =>
-    each('event', own.Ipam?.Counters),
-  ),
-  counter(
-    'weave_ipam_saves_total',
-    'Writes of the allocator state to disk, by result.',
-    ({ own: { Ipam: ipam } }) =>
-      each('result', ipam && { ok: ipam.Saves, failed: ipam.SaveFailures }),
-  ),
-];
-
-const NAMES: readonly MetricFamily<Scrape>[] = [
-  gauge(
-    'weave_dns_entries',
-    'Live names that originate here.',
-    ({ report: { DNS: dns, Router: router } }) =>
-      dns &&
-      (dns.Entries ?? []).filter((entry) => entry.Tombstone === 0 && entry.Origin === router.Name)
-        .length,
-  ),
-  counter('weave_dns_queries_total', 'DNS queries answered.', ({ own }) =>
-    (own.Dns?.Queries ?? []).map(({ Type: type, Rcode: rcode, Count }) => [{ type, rcode }, Count]),
-  ),
-  counter(
-    'weave_dns_forwarded_total',
-    'DNS queries forwarded to resolvers of the host.',
-    ({ own }) => own.Dns?.Forwarded,
-  ),
-  counter('weave_dns_drops_total', 'DNS queries dropped, by reason.', ({ own }) =>
-    each('reason', own.Dns?.Drops),
-  ),
-  counter(
-    'weave_dns_upstream_failures_total',
-    'Failed queries to resolvers of the host, by reason.',
-    ({ own }) => each('reason', own.Dns?.UpstreamFailures),
-  ),
-  counter('weave_dns_events_total', 'Events of the name table.', ({ own }) =>
-    each('event', own.Dns?.Events),
-  ),
-  gauge('weave_dns_known_entries', 'Live names of all peers.', ({ own }) => own.Dns?.LiveEntries),
-  gauge('weave_dns_tombstones', 'Tombstones of removed names.', ({ own }) => own.Dns?.Tombstones),
-  [
-    'histogram',
-    'weave_dns_query_duration_seconds',
-    'Time from receiving a DNS query to sending the response.',
-    ({ own: { Dns: dns } }) =>
-      dns == null ? [] : histogram(dns.DurationBuckets, dns.DurationCounts, dns.DurationSum),
-  ],
-];
-
-const FAMILIES = [...PROCESS, ...MESH, ...TRAFFIC, ...ADDRESSES, ...NAMES];
+const FAMILIES = [...PROCESS, ...MESH, ...TRAFFIC];
 
 /**
  * Renders all metrics in the Prometheus text format, version 0.0.4.
@@ -377,12 +263,4 @@ function perPeer(read: (traffic: Traffic) => readonly [sent: number, received: n
         [{ peer, direction: 'received' }, received],
       ];
     });
-}
-
-/** Peers that cannot be reached and own ranges. */
-function unreachable({ IPAM: ipam }: Report) {
-  if (ipam == null) return null;
-  const lost = (ipam.Entries ?? []).filter((entry) => !entry.IsKnownPeer);
-  const share = lost.reduce((sum, entry) => sum + entry.Size, 0) / ipam.RangeNumIPs;
-  return { peers: new Set(lost.map((entry) => entry.Peer)).size, share, percentage: 100 * share };
 }

@@ -22,17 +22,6 @@ import type { OffloadState } from '../../fastdp/io/offloads.js';
 import type { DataPlaneStatus } from '../../fastdp/status.js';
 import type { DirectFault } from '../../mesh/pair/direct-links-through-nat.js';
 import type { ConnectionStatus, MeshStatus, PeerStatus } from '../../mesh/status.js';
-import {
-  buildIpamExtras,
-  buildIpamReport,
-  type IpamReportInput,
-} from '../../workloads/addresses/report.js';
-import {
-  buildDnsExtras,
-  buildDnsReport,
-  type DnsReportInput,
-  type NamedHost,
-} from '../../workloads/names/report.js';
 import { type MembersReportInput, reportMembers } from '../peers/report-members.js';
 import type { Flow } from './flow-table.js';
 import type { Facts } from './host-facts.js';
@@ -65,20 +54,6 @@ export interface ReportInput {
   readonly facts?: ReadonlyMap<PeerName, Facts>;
   /** null: not sampled. */
   readonly flows?: readonly Flow[] | null;
-  /** See `ReportExtras.Dhcp`. */
-  readonly dhcp?: string | null;
-  /** null: the name service is off. */
-  readonly dns: DnsReportInput | null;
-  /** null: the allocator is off. */
-  readonly ipam?: IpamReportInput | null;
-  /** Hosts with a name on the overlay. */
-  readonly hosts?: readonly NamedHost[];
-  /** See `ReportExtras.OwnAddress`. */
-  readonly ownAddress?: {
-    readonly address: string | null;
-    readonly isComing: boolean;
-    readonly fault: string | null;
-  };
 }
 
 /** Go's zero time. */
@@ -90,8 +65,8 @@ export function buildReport(input: ReportInput): Report {
     Version: input.version,
     VersionCheck: { Enabled: false, Success: false, NewVersion: '', NextCheckAt: NEVER },
     Router: buildRouter(input),
-    IPAM: input.ipam == null ? undefined : buildIpamReport(input.ipam.status),
-    DNS: input.dns === null ? undefined : buildDnsReport(input.dns),
+    IPAM: undefined,
+    DNS: undefined,
     Proxy: undefined,
     Plugin: undefined,
     ...merged(input, 'legacy'),
@@ -337,7 +312,7 @@ function buildExtras(input: ReportInput): ReportExtras {
           })),
     Ports: null,
     PodNetwork: null,
-    Dhcp: input.dhcp ?? null,
+    Dhcp: null,
     Multicast: undefined,
     ApiRejections: mapOf(input.apiRejections),
     DataPlane:
@@ -371,19 +346,11 @@ function buildExtras(input: ReportInput): ReportExtras {
             })),
           },
     Fastdp: input.kernel == null ? null : reportKernel(input.kernel),
-    Dns: input.dns === null ? null : buildDnsExtras(input.dns),
-    Ipam: input.ipam == null ? null : buildIpamExtras(input.ipam),
+    Dns: null,
+    Ipam: null,
     Docker: null,
-    Hosts: (input.hosts ?? []).map(({ peer, hostname, address }) => ({
-      Peer: formatPeerName(peer),
-      Hostname: printable(hostname),
-      Address: address,
-    })),
-    OwnAddress: {
-      Address: input.ownAddress?.address ?? null,
-      IsComing: input.ownAddress?.isComing === true,
-      Fault: input.ownAddress?.fault ?? null,
-    },
+    Hosts: [],
+    OwnAddress: { Address: null, IsComing: false, Fault: null },
     Process: { Pid: input.pid },
   };
 }

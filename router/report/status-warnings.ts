@@ -1,24 +1,18 @@
 /**
- * What is wrong as far as the state of mesh, data plane, allocator and name service tells. Each
+ * What is wrong as far as the state of mesh and data plane tells. Each
  * complaint is a sentence with the remedy, on the board from which `weave status` takes it.
  */
 import { explainRefusal } from '../../api/faults.js';
-import { aboutAddresses, inOneLine } from '../../api/findings.js';
-import { canonical, isWithin } from '../../core/domain-name.js';
 import { RequestError } from '../../core/errors.js';
 import type { Health } from '../../core/health.js';
 import { type Cidr, formatCidr as formatRange } from '../../core/ip.js';
 import { formatMac } from '../../core/mac.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { printable } from '../../core/text.js';
-import { isLive } from '../../dns/name-entry.js';
 import type { OffloadState } from '../../fastdp/io/offloads.js';
 import type { DataPlaneStatus } from '../../fastdp/status.js';
 import { LOOPED_LIMIT } from '../../host/firewall/traffic-limit.js';
-import { storeSentence } from '../../ipam/io/runner.js';
 import type { MeshStatus } from '../../mesh/status.js';
-import type { IpamReportInput } from '../../workloads/addresses/report.js';
-import type { DnsReportInput } from '../../workloads/names/report.js';
 import type { Facts } from './host-facts.js';
 
 /** Hosts in one sentence. */
@@ -107,75 +101,5 @@ export function reviewDataPlane(
         'workloads have it, or another network also connects the bridges of these hosts; change one of ' +
         'the two, or take that network off one bridge',
     ),
-  );
-}
-
-export function reviewNames(
-  board: Health,
-  { server, clockSkewS, domain, entries }: DnsReportInput,
-): void {
-  const { failures, loops, silent, addresses, emptyResolvConf } = server;
-  board.set('name server', [
-    ...(addresses.length > 0
-      ? []
-      : ['the DNS server is not listening on any address; see the log']),
-    ...failures.map((failure) => `the DNS server cannot listen on ${failure}`),
-  ]);
-  board.set(
-    'resolv.conf',
-    emptyResolvConf &&
-      `${emptyResolvConf} has no resolver that can be asked, except perhaps this DNS server ` +
-        `itself: workloads find no names outside of ${domain}`,
-  );
-  board.set('resolvers', [
-    ...loops.map(
-      (server) => `the resolver ${server} forwards queries back to this DNS server; ignoring it`,
-    ),
-    ...silent.map(
-      (server) =>
-        `the resolver ${server} does not answer; workloads find names of other domains late or not ` +
-        'at all',
-    ),
-  ]);
-  const skewS = clockSkewS ?? 0;
-  const minutes = Math.round(Math.abs(skewS) / 60);
-  board.set(
-    'clock',
-    clockSkewS === null
-      ? null
-      : `the clock of this host is ${minutes} minutes ${skewS > 0 ? 'behind' : 'ahead of'} that of ` +
-          'another one: names of other hosts are not found here until both are right. Where ' +
-          "'date' shows a wrong time, run 'timedatectl set-ntp true'",
-  );
-  const elsewhere = entries.find(
-    (entry) => isLive(entry) && !isWithin(canonical(entry.hostname), domain),
-  );
-  board.set(
-    'domain',
-    elsewhere &&
-      `the host ${formatPeerName(elsewhere.origin)} has another --dns-domain than ${domain}: its ` +
-        `names, such as ${elsewhere.hostname}, are not found here`,
-  );
-}
-
-export function reviewAddresses(
-  board: Health,
-  { status, store, findings, renumbered }: IpamReportInput,
-): void {
-  board.set('addresses on disk', store.fault && storeSentence(store.fault));
-  const list = renumbered.map(printable).join(', ');
-  board.set(
-    'renumbered workloads',
-    list === ''
-      ? null
-      : `other hosts had the addresses of workloads here, which have new ones: ${list}`,
-  );
-  board.set(
-    'ring',
-    status.conflicts.map(({ reason }) => reason),
-  );
-  board.set(
-    'addresses in use twice',
-    aboutAddresses(findings.filter(({ code }) => code === 'used-twice')).map(inOneLine),
   );
 }

@@ -9,7 +9,7 @@ import { DecodeError, errorText } from '../../core/errors.js';
 import type { Health } from '../../core/health.js';
 import { DelayedSave } from '../../core/io/delayed-save.js';
 import { DurableFile } from '../../core/io/durable-file.js';
-import { parseCidr, parseEndpoint } from '../../core/ip.js';
+import { parseEndpoint } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import { parsePeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
@@ -18,6 +18,7 @@ import { dashboardState } from '../../dashboard/state.js';
 import { lanGatewayState } from '../../host/lan-gateway/state.js';
 import { hostState, validHostState } from '../../host/state.js';
 import { allowRulesState } from '../../policy/allow/state.js';
+import { addressesState, checkRange } from '../../workloads/state.js';
 
 const stateSchema = z.object({
   /** Peer name in text form. */
@@ -31,11 +32,7 @@ const stateSchema = z.object({
   ...hostState.shape,
   ...allowRulesState.shape,
   ...lanGatewayState.shape,
-  /** See addresses/kept-range.ts. */
-  range: z
-    .object({ universe: z.string(), defaultSubnet: z.string(), isUsed: z.boolean() })
-    .nullable()
-    .default(null),
+  ...addressesState.shape,
   /** See router/process/kernel-tests.ts. */
   passedTests: z.array(z.string()).default([]),
   /** Of members and removed hosts, by peer name. The mesh forgets those that are off. */
@@ -146,9 +143,4 @@ function checkNeighbour({ name, address }: RouterState['neighbours'][number]): v
   if (parseEndpoint(address) !== null) return;
   const text = `invalid address "${excerpt(address)}", expected one like 192.0.2.1:6783`;
   throw new DecodeError('address-invalid', text);
-}
-
-/** @throws {DecodeError} */
-function checkRange(range: RouterState['range']): void {
-  if (range !== null) [range.universe, range.defaultSubnet].map(parseCidr);
 }

@@ -5,10 +5,10 @@
  * that it is free. The next candidates are asked at the same time, so that most allocations need
  * not wait.
  */
+
 import { setTimeout as delay, setImmediate as nextRound } from 'node:timers/promises';
-import type { Clock } from '../../core/clock.js';
+import type { Env } from '../../core/env.js';
 import { errorText, RequestError } from '../../core/errors.js';
-import type { Health } from '../../core/health.js';
 import { type Cidr, formatCidr, type Ip } from '../../core/ip.js';
 import { formatMac, type Mac } from '../../core/mac.js';
 import type { HostRoutes } from '../../host/routes/host-routes.js';
@@ -40,17 +40,16 @@ export interface ProbeSocket {
   close(): void;
 }
 
-export interface AddressProbesModules {
+export interface AddressProbesDeps {
+  readonly env: Env;
   readonly host: { readonly routes: Pick<HostRoutes, 'machineWith'> };
-  readonly clock: Clock;
-  readonly health: Health;
   /** For tests. */
   readonly open?: () => ProbeSocket;
   readonly sleep?: (ms: number) => Promise<void>;
 }
 
 export class AddressProbes {
-  readonly #modules: AddressProbesModules;
+  readonly #deps: AddressProbesDeps;
   readonly #open: () => ProbeSocket;
   readonly #sleep: (ms: number) => Promise<void>;
   /** To the next round of the event loop. */
@@ -68,11 +67,11 @@ export class AddressProbes {
   /** An answer came that nobody waits for: the address may have been handed out. */
   onLateAnswer: (answer: ArpAnswer) => void = () => {};
 
-  constructor(bridge: string, modules: AddressProbesModules) {
-    this.#modules = modules;
-    this.#open = modules.open ?? (() => new ArpProbeSocket(bridge));
-    this.#sleep = modules.sleep ?? ((ms) => delay(ms));
-    this.#turn = modules.sleep ? () => this.#sleep(1) : () => nextRound();
+  constructor(bridge: string, deps: AddressProbesDeps) {
+    this.#deps = deps;
+    this.#open = deps.open ?? (() => new ArpProbeSocket(bridge));
+    this.#sleep = deps.sleep ?? ((ms) => delay(ms));
+    this.#turn = deps.sleep ? () => this.#sleep(1) : () => nextRound();
   }
 
   /**
@@ -85,7 +84,7 @@ export class AddressProbes {
     waitMs = WAIT_MS,
   ): Promise<Mac | null> {
     this.collect();
-    const { clock } = this.#modules;
+    const { clock } = this.#deps.env;
     if (!this.#isKnown(address)) {
       const last = [...this.#askedMs.keys()].at(-1);
       if (last === undefined || !this.#isKnown(last)) this.#ahead = MIN_AHEAD;
@@ -122,11 +121,11 @@ export class AddressProbes {
    * The same, with patience: a container that has just ended answers for a moment more.
    */
   async whoUsesForLong(address: Ip): Promise<Mac | null> {
-    const untilMs = this.#modules.clock.nowMs() + PATIENCE_MS;
+    const untilMs = this.#deps.env.clock.nowMs() + PATIENCE_MS;
     for (;;) {
       this.forget(address);
       const mac = await this.whoUses(address, () => [], FIXED_WAIT_MS);
-      if (mac === null || this.#modules.clock.nowMs() >= untilMs) return mac;
+      if (mac === null || this.#deps.env.clock.nowMs() >= untilMs) return mac;
       await this.#sleep(PAUSE_MS);
     }
   }
@@ -136,7 +135,7 @@ export class AddressProbes {
    * @throws {RequestError} `address-in-use`
    */
   async expectUnused(cidr: Cidr): Promise<void> {
-    const machine = this.#modules.host.routes.machineWith(cidr.address);
+    const machine = this.#deps.host.routes.machineWith(cidr.address);
     if (machine !== null) {
       const text = `${formatCidr(cidr)} can't be used: it is the address of ${machine}`;
       throw new RequestError('address-in-use', text, 409);
@@ -151,7 +150,7 @@ export class AddressProbes {
 
   /** Asks once, and takes the time. @returns null if nobody has answered within a second */
   async ping(address: Ip): Promise<{ readonly mac: Mac; readonly milliseconds: number } | null> {
-    const { clock } = this.#modules;
+    const { clock } = this.#deps.env;
     const startMs = clock.nowMs();
     this.#awaited.add(address);
     this.#ask([address]);
@@ -194,11 +193,11 @@ export class AddressProbes {
 
   #isKnown(address: Ip): boolean {
     const askedMs = this.#askedMs.get(address);
-    return askedMs !== undefined && this.#modules.clock.nowMs() - askedMs < VALID_MS;
+    return askedMs !== undefined && this.#deps.env.clock.nowMs() - askedMs < VALID_MS;
   }
 
   #ask(addresses: readonly Ip[]): void {
-    const nowMs = this.#modules.clock.nowMs();
+    const nowMs = this.#deps.env.clock.nowMs();
     this.#used = 0;
     for (const address of addresses) {
       this.forget(address);
@@ -217,7 +216,7 @@ export class AddressProbes {
 
   /** The bridge may have been replaced. @returns null if it does not work at all */
   #withSocket<T>(use: (socket: ProbeSocket) => T): T | null {
-    const { health } = this.#modules;
+    const { health } = this.#deps.env;
     for (let attempt = 1; ; attempt++) {
       try {
         this.#socket ??= this.#open();

@@ -7,14 +7,12 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import type { Clock } from '../../core/clock.js';
+import type { Env } from '../../core/env.js';
 import { errorCode, RequestError } from '../../core/errors.js';
-import type { Scheduler } from '../../core/io/scheduler.js';
 import { type Cidr, formatCidr } from '../../core/ip.js';
 import { formatIpv4, type Ipv4, toCidr, toIpv4Cidr } from '../../core/ipv4.js';
-import type { Logger } from '../../core/log.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
+import type { StoredState } from '../../core/stored-state.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostModules } from '../../host/linux/host-modules.js';
 import { Allocator } from '../../ipam/allocator.js';
@@ -23,9 +21,9 @@ import { IpamRunner } from '../../ipam/io/runner.js';
 import { readClocks } from '../../ipam/io/standstill.js';
 import type { KeyBook } from '../../mesh/members/key-book.js';
 import type { Mesh } from '../../mesh/mesh.js';
-import type { StateStore } from '../../router/state/state-store.js';
 import type { BookRunner } from '../registry/book-runner.js';
 import type { WorkloadStore } from '../registry/workload-store.js';
+import type { AddressesState } from '../state.js';
 import type { AddressProbes } from './address-probes.js';
 import { filedHolders, findPreClaims, findUsed, leftAddresses } from './addresses-in-use.js';
 import type { IpamControl } from './ipam-control.js';
@@ -47,22 +45,19 @@ export interface AddressServiceOptions {
   readonly keepSources: boolean;
 }
 
-export interface AddressServiceModules {
+export interface AddressServiceDeps {
+  readonly env: Env;
   readonly mesh: Mesh;
   /** null: the network has no password. */
   readonly members: KeyBook | null;
   readonly host: HostNetwork;
   readonly hostModules: HostModules;
   readonly workloads: BookRunner;
-  readonly workloadStore: Pick<WorkloadStore, 'loaded'>;
-  readonly store: Pick<StateStore, 'state' | 'update'>;
+  readonly workloadStore: Pick<WorkloadStore, 'leasedAddresses'>;
+  readonly store: StoredState<AddressesState>;
   readonly probes: AddressProbes;
   /** Number of targets, including those whose names do not resolve yet. */
   readonly targetCount: () => number;
-  readonly clock: Clock;
-  readonly random: Random;
-  readonly log: Logger;
-  readonly scheduler: Scheduler;
 }
 
 export class AddressService implements IpamControl {
@@ -71,7 +66,7 @@ export class AddressService implements IpamControl {
   readonly universe;
   readonly runner: IpamRunner;
   readonly workloads: BookRunner;
-  readonly #modules: AddressServiceModules;
+  readonly #deps: AddressServiceDeps;
   readonly #store: IpamFileStore;
   readonly #localPeer: PeerName;
   readonly #config: IpamConfig;
@@ -84,10 +79,11 @@ export class AddressService implements IpamControl {
   /** Traffic from outside to workloads of this host keeps its source address. */
   readonly keepsSources: boolean;
 
-  constructor(options: AddressServiceOptions, modules: AddressServiceModules) {
+  constructor(options: AddressServiceOptions, deps: AddressServiceDeps) {
     const { config, localPeer, nickname, dbPrefix } = options;
-    const { mesh, workloads, clock, random, log } = modules;
-    this.#modules = modules;
+    const { mesh, workloads } = deps;
+    const { clock, random, log } = deps.env;
+    this.#deps = deps;
     this.#localPeer = localPeer;
     this.#config = config;
     this.keepsSources = options.keepSources;
@@ -98,7 +94,7 @@ export class AddressService implements IpamControl {
       peers: () => mesh.topology.peers.values(),
       uidOf: (peer) => mesh.topology.peers.get(peer)?.uid ?? 0n,
       isReachable: (peer) => mesh.canReach(peer),
-      targetCount: modules.targetCount,
+      targetCount: deps.targetCount,
       isCloned: () => mesh.isNameInDoubt(clock.nowMs()),
       isExcused: (peer) => mesh.isExcused(peer),
       admitsOriginals: () => mesh.admitsOriginals(),
@@ -118,7 +114,7 @@ export class AddressService implements IpamControl {
       {
         random,
         mesh: view,
-        keys: modules.members,
+        keys: deps.members,
         hasEnded: (ident) => workloads.book.isResting(ident),
       },
     );
@@ -128,8 +124,8 @@ export class AddressService implements IpamControl {
       clock,
       log,
       readClocks,
-      prober: modules.probes,
-      twins: modules.hostModules.twins,
+      prober: deps.probes,
+      twins: deps.hostModules.twins,
     });
     this.runner.onArrived = (strays) => {
       this.#strays = strays;
@@ -137,16 +133,16 @@ export class AddressService implements IpamControl {
       else void this.#renumber();
     };
     mesh.dataHold = () => this.#dataHold();
-    modules.probes.onLateAnswer = (answer) => this.runner.noteStranger(answer);
+    deps.probes.onLateAnswer = (answer) => this.runner.noteStranger(answer);
     this.workloads = workloads;
   }
 
   /** Before the mesh starts, with the bridge in place. @throws {WeaveError} e.g. `state-newer` */
   async start(): Promise<void> {
-    const { mesh, host, hostModules, workloads, scheduler } = this.#modules;
+    const { mesh, host, hostModules, workloads } = this.#deps;
+    const { scheduler } = this.#deps.env;
     const snapshot = this.#store.load();
-    const leased = this.#modules.workloadStore.loaded.leases.map(({ cidr }) => cidr);
-    const filed = filedHolders(snapshot, leased);
+    const filed = filedHolders(snapshot, this.#deps.workloadStore.leasedAddresses());
     const { claims, ports } = await findPreClaims(host, filed, hostModules.twins);
     this.runner.start(snapshot, claims, mesh.registerChannel(this.runner.channel));
     workloads.use({ addresses: this.runner });
@@ -160,7 +156,7 @@ export class AddressService implements IpamControl {
   /** If a container seems dead, its engine is asked: news of its start may come a moment late. */
   async expectRunning(ident: string): Promise<void> {
     const { workloads } = this;
-    const { engines } = this.#modules.hostModules;
+    const { engines } = this.#deps.hostModules;
     const isRunning = (): Promise<boolean> =>
       engines.find(ident).then(
         (found) => found !== null,
@@ -179,7 +175,7 @@ export class AddressService implements IpamControl {
   }
 
   report(): IpamReportInput {
-    const { range } = this.#modules.hostModules.twins;
+    const { range } = this.#deps.hostModules.twins;
     return {
       ipv6Range: range && formatCidr(range),
       renumbered: (this.#renumbering?.recent ?? []).map(formatRenumbered),
@@ -216,7 +212,7 @@ export class AddressService implements IpamControl {
       if (this.#strays === strays) this.#strays = [];
     }
     this.#isRenumbering = false;
-    this.#modules.mesh.onPending();
+    this.#deps.mesh.onPending();
   }
 
   /**
@@ -226,7 +222,8 @@ export class AddressService implements IpamControl {
   async #releaseMoved(): Promise<void> {
     const { duplicates } = this.runner.status();
     if (duplicates.length === 0) return;
-    const { host, hostModules, log } = this.#modules;
+    const { host, hostModules } = this.#deps;
+    const { log } = this.#deps.env;
     const held = duplicates.map(({ ident, cidr }) => ({ ident, cidr: toCidr(cidr) }));
     const used = await findUsed(host, hostModules.twins);
     for (const { ident, address } of leftAddresses(held, used)) {
@@ -240,7 +237,8 @@ export class AddressService implements IpamControl {
   }
 
   async #lookForStrangers(): Promise<void> {
-    const { probes, clock } = this.#modules;
+    const { probes } = this.#deps;
+    const { clock } = this.#deps.env;
     probes.collect();
     if (clock.nowMs() - this.#lookedMs < STRANGERS_INTERVAL_MS) return;
     this.#lookedMs = clock.nowMs();
@@ -248,7 +246,7 @@ export class AddressService implements IpamControl {
   }
 
   #keepRange(): void {
-    const { store } = this.#modules;
+    const { store } = this.#deps;
     const isUsed = this.runner.list().some(({ ident }) => ident !== EXPOSE_IDENT);
     const range = keptRange(this.#config, isUsed);
     if (!isDeepStrictEqual(range, store.state.range)) store.update({ range });
@@ -261,7 +259,7 @@ export class AddressService implements IpamControl {
     if (!this.keepsSources) return;
     const own = this.runner.status().entries.filter(({ peer }) => peer === this.#localPeer);
     // No entry wraps around the end of the address space: such a range has two entries.
-    const { host, hostModules } = this.#modules;
+    const { host, hostModules } = this.#deps;
     const ranges = own.flatMap(({ token, size }) => {
       const ends = [token, token + size - 1].map((end) => {
         return { address: formatIpv4(end as Ipv4), prefixLength: 32 };

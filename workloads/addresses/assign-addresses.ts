@@ -9,11 +9,11 @@
  * that the allocator knows, and says that the interface gets this one only.
  * Source: docs/reference/cli.md 3, 4.
  */
+import type { Env } from '../../core/env.js';
 import { RequestError } from '../../core/errors.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../core/ip.js';
 import { toIpv4, toIpv4Cidr } from '../../core/ipv4.js';
 import type { Ipv6Twins } from '../../core/ipv6-twins.js';
-import type { Logger } from '../../core/log.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import { EXPOSE_IDENT } from '../../ipam/interfaces.js';
@@ -26,7 +26,8 @@ import { type AddressArgument, parseAddressArguments, parseNetwork } from './add
 import type { AddressProbes } from './address-probes.js';
 import type { AddressService } from './address-service.js';
 
-export interface AddressingModules {
+export interface AddressingDeps {
+  readonly env: Env;
   /** null: off. */
   readonly ipam: Pick<AddressService, 'defaultSubnet' | 'runner'> | null;
   readonly host: HostNetwork;
@@ -34,7 +35,6 @@ export interface AddressingModules {
   readonly workloads: Pick<BookRunner, 'expect' | 'identify'>;
   readonly probes: Pick<AddressProbes, 'expectUnused'>;
   readonly twins: Ipv6Twins;
-  readonly log: Logger;
 }
 
 interface Holder {
@@ -57,12 +57,12 @@ export interface ChangedWorkload {
 type ObtainOptions = RequestOptions & { readonly anycast?: boolean };
 
 export class Addressing {
-  readonly #modules: AddressingModules;
+  readonly #deps: AddressingDeps;
   /** Serialises attach and detach of one identifier. BOUNDED by the connections of the API. */
   readonly #queue = new SerialQueue();
 
-  constructor(modules: AddressingModules) {
-    this.#modules = modules;
+  constructor(deps: AddressingDeps) {
+    this.#deps = deps;
   }
 
   /** @returns the addresses as they are on the workload now. @throws {RequestError} */
@@ -71,7 +71,8 @@ export class Addressing {
     words: readonly string[],
     options: AttachOptions & RequestOptions,
   ): Promise<ChangedWorkload> {
-    const { host, weaveAttach, workloads, log } = this.#modules;
+    const { host, weaveAttach, workloads } = this.#deps;
+    const { log } = this.#deps.env;
     const wanted = this.#parse(words);
     const { id, portName, addresses } = await workloads.identify(target);
     const holder = { ident: id, watched: true, addresses };
@@ -89,7 +90,7 @@ export class Addressing {
 
   /** @returns the addresses that were removed. @throws {RequestError} */
   async detach(target: string, words: readonly string[]): Promise<ChangedWorkload> {
-    const { weaveAttach, workloads } = this.#modules;
+    const { weaveAttach, workloads } = this.#deps;
     const wanted = this.#parse(words);
     const { id } = await workloads.identify(target);
     return await this.#queue.run(id, async () => {
@@ -118,7 +119,7 @@ export class Addressing {
     words: readonly string[],
     options: ExposeOptions & RequestOptions,
   ): Promise<readonly string[]> {
-    const { host } = this.#modules;
+    const { host } = this.#deps;
     const wanted = this.#parse(words);
     const addresses = host.exposures().map(({ cidr }) => parseCidr(cidr));
     const holder = { ident: EXPOSE_IDENT, watched: false, addresses };
@@ -130,7 +131,7 @@ export class Addressing {
 
   /** @returns the addresses that are no longer exposed, including those that were not before. */
   async hide(words: readonly string[]): Promise<readonly string[]> {
-    const { host } = this.#modules;
+    const { host } = this.#deps;
     const wanted = this.#parse(words);
     return await this.#queue.run(EXPOSE_IDENT, async () => {
       const present = host.exposures().map(({ cidr }) => parseCidr(cidr));
@@ -146,10 +147,10 @@ export class Addressing {
     const wanted = parseAddressArguments(words);
     for (const argument of wanted) {
       const cidr = argument.kind === 'exact' ? argument.cidr : argument.subnet;
-      const ipv4 = cidr && this.#modules.twins.expectIpv4Of(cidr);
+      const ipv4 = cidr && this.#deps.twins.expectIpv4Of(cidr);
       if (ipv4 !== null && argument.kind === 'any') parseNetwork(formatCidr(ipv4));
     }
-    if (this.#modules.ipam === null && wanted.some(({ kind }) => kind === 'any')) {
+    if (this.#deps.ipam === null && wanted.some(({ kind }) => kind === 'any')) {
       throw new RequestError(
         'ipam-off',
         "IP address allocation must be enabled to use 'net:' or no address; " +
@@ -183,14 +184,14 @@ export class Addressing {
         return use(cidrs.map(formatCidr));
       });
     } catch (error) {
-      for (const cidr of fresh) this.#modules.ipam?.runner.giveBack(holder.ident, cidr);
+      for (const cidr of fresh) this.#deps.ipam?.runner.giveBack(holder.ident, cidr);
       throw error;
     }
   }
 
   /** A detach may have released them in the meantime. @throws {RequestError} `address-released` */
   #assertHeld(ident: string, cidrs: readonly Cidr[]): void {
-    const { ipam } = this.#modules;
+    const { ipam } = this.#deps;
     const lost = cidrs.find(
       ({ address }) => ipam !== null && ipam.runner.holderOf(address) !== ident,
     );
@@ -200,7 +201,7 @@ export class Addressing {
   }
 
   async #obtain(argument: AddressArgument, holder: Holder, options: ObtainOptions) {
-    const { ipam, probes } = this.#modules;
+    const { ipam, probes } = this.#deps;
     const { ident, watched, addresses } = holder;
     if (argument.kind === 'any') {
       const { subnet } = argument;
@@ -221,13 +222,13 @@ export class Addressing {
 
   /** Whether the allocator knows them as one. */
   #isSame(a: Ip, b: Ip): boolean {
-    const { twins } = this.#modules;
+    const { twins } = this.#deps;
     return twins.ipv4Of(a) === twins.ipv4Of(b);
   }
 
   /** @returns the present addresses that are meant, and all exact ones, present or not. */
   #choose(wanted: readonly AddressArgument[], present: readonly Cidr[]): Cidr[] {
-    const { ipam, twins } = this.#modules;
+    const { ipam, twins } = this.#deps;
     const chosen = new Map<string, Cidr>();
     for (const argument of wanted) {
       if (argument.kind === 'exact') {
@@ -250,7 +251,7 @@ export class Addressing {
 
   /** @returns addresses that the identifier holds but that are on no interface. */
   #leftOver(wanted: readonly AddressArgument[], ident: string, chosen: readonly Cidr[]): Cidr[] {
-    const { ipam, twins } = this.#modules;
+    const { ipam, twins } = this.#deps;
     if (ipam === null) return [];
     const filed = wanted.flatMap((argument) =>
       argument.kind === 'any' ? ipam.runner.lookup(ident, argument.subnet) : [],
@@ -268,7 +269,7 @@ export class Addressing {
    * stays allocated until both have gone. @param before addresses of the interface.
    */
   async #release(removed: readonly Cidr[], before: readonly Cidr[]): Promise<void> {
-    const runner = this.#modules.ipam?.runner;
+    const runner = this.#deps.ipam?.runner;
     const gone = new Set(removed.map(formatCidr));
     const left = before.filter((cidr) => !gone.has(formatCidr(cidr)));
     for (const { address } of removed) {

@@ -4,9 +4,8 @@
  * address may have to wait for other hosts.
  */
 
+import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
-import type { Health } from '../../core/health.js';
-import type { Scheduler } from '../../core/io/scheduler.js';
 import { cidrContains, formatCidr, type Ip } from '../../core/ip.js';
 import { toCidr } from '../../core/ipv4.js';
 import type { ExposureRecord } from '../../host/routes/exposures.js';
@@ -46,7 +45,8 @@ export function nextStep(
   return { kind: targets > 0 && hosts === 1 ? 'wait' : 'take' };
 }
 
-export interface HostAddressModules {
+export interface HostAddressDeps {
+  readonly env: Env;
   readonly exposures: () => readonly ExposureRecord[] | null;
   readonly ipam: () => IpamStatus;
   readonly mesh: () => MeshFacts;
@@ -58,33 +58,31 @@ export interface HostAddressModules {
   readonly correspondents: () => readonly Ip[];
   /** Decides for good that this host gets none by itself. */
   readonly renounce: () => void;
-  readonly health: Health;
-  readonly scheduler: Scheduler;
 }
 
 export class HostAddress {
-  readonly #modules: HostAddressModules;
+  readonly #deps: HostAddressDeps;
   readonly #end = new AbortController();
   #step: Step = { kind: 'wait' };
   #rests = 0;
 
-  constructor(modules: HostAddressModules) {
-    this.#modules = modules;
-    modules.health.set(COMPLAINT, null);
+  constructor(deps: HostAddressDeps) {
+    this.#deps = deps;
+    deps.env.health.set(COMPLAINT, null);
   }
 
   /** Why this host got no address in this run, in a sentence. */
   get fault(): string | null {
-    return this.#modules.health.of(COMPLAINT)[0] ?? null;
+    return this.#deps.env.health.of(COMPLAINT)[0] ?? null;
   }
 
   /** This host will have an address in a moment, or as soon as others can be reached. */
   get isComing(): boolean {
-    return this.#modules.exposures() === null && this.#step.kind !== 'rest';
+    return this.#deps.exposures() === null && this.#step.kind !== 'rest';
   }
 
   start(): void {
-    this.#modules.scheduler.every(500, 'the address of this host', () => this.check());
+    this.#deps.env.scheduler.every(500, 'the address of this host', () => this.check());
   }
 
   stop(): void {
@@ -92,7 +90,7 @@ export class HostAddress {
   }
 
   async check(): Promise<void> {
-    const { exposures, ipam, mesh, expose } = this.#modules;
+    const { exposures, ipam, mesh, expose } = this.#deps;
     if (this.#end.signal.aborted) return;
     if (this.#step.kind === 'rest' && ++this.#rests % LOOK_EVERY !== 0) return;
     this.#step = nextStep(exposures(), ipam(), mesh());
@@ -114,7 +112,7 @@ export class HostAddress {
    */
   #findsConflict(status: IpamStatus): boolean {
     const defaultSubnet = toCidr(status.defaultSubnet);
-    const { correspondents } = this.#modules;
+    const { correspondents } = this.#deps;
     const lost = correspondents().find((address) => cidrContains(defaultSubnet, address));
     if (lost === undefined) return false;
     const network = formatCidr(defaultSubnet);
@@ -126,7 +124,8 @@ export class HostAddress {
   }
 
   #renounce(why: string): void {
-    const { renounce, health } = this.#modules;
+    const { renounce } = this.#deps;
+    const { health } = this.#deps.env;
     health.set(COMPLAINT, `this host gets no address on the overlay by itself: ${why}`);
     renounce();
     this.#step = { kind: 'rest' };

@@ -38,13 +38,13 @@ export class IpamFileStore implements IpamStore {
   readonly #previousFile: DurableFile<StoredSnapshot>;
 
   /** @param dbPrefix `--db-prefix`; the files are this plus `ipam.json` and `ipam.journal`. */
-  constructor(options: { dbPrefix: string }, modules: { log: Logger }) {
+  constructor(options: { dbPrefix: string }, deps: { log: Logger }) {
     this.#journalPath = `${options.dbPrefix}${StateFile.addressJournal}`;
     const path = `${options.dbPrefix}${StateFile.addresses}`;
     const content = snapshotSchema;
-    this.#file = new DurableFile({ path, content }, modules);
-    this.#previousFile = new DurableFile({ path: previous(path), content }, modules);
-    this.#log = modules.log;
+    this.#file = new DurableFile({ path, content }, deps);
+    this.#previousFile = new DurableFile({ path: previous(path), content }, deps);
+    this.#log = deps.log;
   }
 
   /** @throws {WeaveError} `state-newer`, `state-unreadable` */

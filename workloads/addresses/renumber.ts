@@ -9,13 +9,14 @@
  *   on no interface of ours  stays as it is: somebody uses it in a way that we don't know, and both
  *                            hosts show it if it is in use twice
  */
+
 import { ATTACHMENT_PREFIX } from '../../api/cni.js';
 import type { ContainerEngines } from '../../core/containers.js';
+import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { formatCidr, type Ip, networkOf, parseCidr } from '../../core/ip.js';
 import { formatIpv4 } from '../../core/ipv4.js';
 import type { Ipv6Twins } from '../../core/ipv6-twins.js';
-import type { Logger } from '../../core/log.js';
 import type { Attachment } from '../../host/linux/link-state.js';
 import type { ExposureRecord } from '../../host/routes/exposures.js';
 import { EXPOSE_IDENT, type StrandedStatus } from '../../ipam/interfaces.js';
@@ -39,7 +40,8 @@ export interface Renumbered {
   readonly atMs: number;
 }
 
-export interface RenumberModules {
+export interface RenumberDeps {
+  readonly env: Env;
   readonly control: Pick<AttachControl, 'attach' | 'detach' | 'expose' | 'hide'>;
   readonly host: {
     attachments(): Promise<readonly Attachment[]>;
@@ -61,28 +63,26 @@ export interface RenumberModules {
   } | null;
   readonly cni: { discard(ident: string): Promise<void> };
   readonly twins: Ipv6Twins;
-  readonly nowMs: () => number;
-  readonly log: Logger;
 }
 
 export class Renumbering {
-  readonly #modules: RenumberModules;
+  readonly #deps: RenumberDeps;
   /** The latest. BOUNDED by MAX_SHOWN. */
   #done: Renumbered[] = [];
   #limitMs = LIMIT_MS;
 
-  constructor(modules: RenumberModules) {
-    this.#modules = modules;
+  constructor(deps: RenumberDeps) {
+    this.#deps = deps;
   }
 
   /** Of the last minutes. */
   get recent(): readonly Renumbered[] {
-    return this.#done.filter(({ atMs }) => this.#modules.nowMs() - atMs < SHOWN_MS);
+    return this.#done.filter(({ atMs }) => this.#deps.env.clock.nowMs() - atMs < SHOWN_MS);
   }
 
   /** Never rejects. @param taken those that somebody else has for certain */
   async replace(strays: readonly StrandedStatus[], taken: ReadonlySet<Ip>): Promise<void> {
-    const { log } = this.#modules;
+    const { log } = this.#deps.env;
     this.#limitMs = LIMIT_MS;
     // First this host, through which workloads reach other networks.
     const order = (one: StrandedStatus): number => (one.ident === EXPOSE_IDENT ? 0 : 1);
@@ -102,7 +102,7 @@ export class Renumbering {
   }
 
   async #replaceOne(stray: StrandedStatus, isTaken: boolean) {
-    const { host, docker, twins } = this.#modules;
+    const { host, docker, twins } = this.#deps;
     const address = formatIpv4(stray.cidr.address);
     const { prefixLength } = stray.cidr;
     const isMeant = (text: string): boolean => {
@@ -129,7 +129,7 @@ export class Renumbering {
   }
 
   async #exposeAnew(stray: StrandedStatus, { cidr, ...options }: ExposureRecord) {
-    const { control, names } = this.#modules;
+    const { control, names } = this.#deps;
     await this.#release(stray);
     const after = await this.#obtain(cidr, async (signal) => {
       return await control.expose([networkWord(cidr)], { ...options, signal });
@@ -140,7 +140,7 @@ export class Renumbering {
   }
 
   async #attachAnew(stray: StrandedStatus, { target }: Attachment, cidr: string) {
-    const { control, book, names } = this.#modules;
+    const { control, book, names } = this.#deps;
     const wish = book.wishOf(stray.ident);
     const options = {
       multicastRoute: wish?.multicastRoute ?? false,
@@ -166,7 +166,7 @@ export class Renumbering {
     } catch (error) {
       if (signal.aborted) this.#limitMs = NEXT_LIMIT_MS;
       const fields = { before, code: errorCode(error), error: errorText(error) };
-      this.#modules.log.error(
+      this.#deps.env.log.error(
         'found no free address for a workload whose own is in use elsewhere',
         fields,
       );
@@ -175,25 +175,27 @@ export class Renumbering {
   }
 
   async #discardPod(ident: string, cidr: string): Promise<void> {
-    await this.#modules.cni.discard(ident);
+    await this.#deps.cni.discard(ident);
     this.#note(`pod ${ident.split(':')[2]?.slice(0, 12)}`, cidr, null);
   }
 
   /** Its holder may be gone by now. */
   async #release({ cidr }: StrandedStatus): Promise<void> {
     const address = formatIpv4(cidr.address);
-    const { runner } = this.#modules;
+    const { runner } = this.#deps;
     const holder = runner.holderOf(address);
     if (holder !== null) await runner.free(holder, address);
   }
 
   async #nameOf({ ident, target }: Attachment): Promise<string> {
-    return (await this.#modules.engines.names()).get(ident) ?? target;
+    return (await this.#deps.engines.names()).get(ident) ?? target;
   }
 
   #note(workload: string, before: string, after: string | null): void {
-    const { log, nowMs } = this.#modules;
-    this.#done = [...this.#done, { workload, before, after, atMs: nowMs() }].slice(-MAX_SHOWN);
+    const { clock, log } = this.#deps.env;
+    this.#done = [...this.#done, { workload, before, after, atMs: clock.nowMs() }].slice(
+      -MAX_SHOWN,
+    );
     const fields = { workload, before, after: after ?? 'none' };
     log.warn('changed the address of a workload; another host has the one it had', fields);
   }

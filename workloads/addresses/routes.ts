@@ -6,9 +6,17 @@
 
 import { aboutAddresses } from '../../api/findings.js';
 import { ApiPath } from '../../api/http-paths.js';
+import { WorkloadEndpoints } from '../../api/workloads.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import type { HttpRequest, HttpResponse } from '../../core/io/http-routes.js';
-import { clientSignal, isOn, type Route, sendJson, sendText } from '../../core/io/route-helpers.js';
+import {
+  clientSignal,
+  getRoute,
+  isOn,
+  type Route,
+  sendJson,
+  sendText,
+} from '../../core/io/route-helpers.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../core/ip.js';
 import { formatIpv4, parseIpv4 } from '../../core/ipv4.js';
 import { ANONYMOUS_IDENT } from '../../ipam/interfaces.js';
@@ -44,12 +52,9 @@ export function ipamRoutes(ipam: IpamControl): Route[] {
       handle: async (_request, reply) =>
         sendText(reply, 200, ipam.keepsSources ? 'no-masq-local\n' : '\n'),
     },
-    {
-      method: 'GET',
-      path: ApiPath.ipamCheck,
-      handle: async (_request, reply) =>
-        sendJson(reply, { findings: aboutAddresses(ipam.runner.explain()) }),
-    },
+    getRoute(WorkloadEndpoints.ipamCheck, () => ({
+      findings: aboutAddresses(ipam.runner.explain()),
+    })),
   ];
 }
 

@@ -14,7 +14,7 @@ import type { NamedHost } from './report.js';
 
 const MAX_LABEL_CHARS = 58;
 
-export interface HostNamesModules {
+export interface HostNamesDeps {
   readonly names: Names;
   /** Of this host now. */
   readonly nickname: () => string;
@@ -27,15 +27,15 @@ export interface HostNamesModules {
 
 export class HostNames {
   readonly #localPeer: PeerName;
-  readonly #modules: HostNamesModules;
+  readonly #deps: HostNamesDeps;
   /** Of the last run. */
   #former: string | null = null;
   /** `list()` of a revision of the table, which may have very many names. */
   #listed: { readonly revision: number; readonly hosts: readonly NamedHost[] } | null = null;
 
-  constructor(localPeer: PeerName, modules: HostNamesModules) {
+  constructor(localPeer: PeerName, deps: HostNamesDeps) {
     this.#localPeer = localPeer;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /** @param hostname that of the last run. */
@@ -45,7 +45,7 @@ export class HostNames {
 
   /** Makes the registered name that of the present addresses. */
   check(): void {
-    const { names, addresses: find, knowsOthers, log } = this.#modules;
+    const { names, addresses: find, knowsOthers, log } = this.#deps;
     const addresses = find();
     const present = [...names.table.entriesOfContainer(HOST_IDENT)];
     if (addresses.length > 0 && present.length === 0 && !knowsOthers()) return;
@@ -65,7 +65,7 @@ export class HostNames {
 
   /** At most one of each peer, in the order of their names. */
   list(): readonly NamedHost[] {
-    const { names } = this.#modules;
+    const { names } = this.#deps;
     const { revision } = names.table;
     if (this.#listed?.revision === revision) return this.#listed.hosts;
     const hosts = new Map<PeerName, NamedHost>();
@@ -87,7 +87,7 @@ export class HostNames {
    */
   #choose(present: string | null): string | null {
     const localPeer = this.#localPeer;
-    const { names, nickname } = this.#modules;
+    const { names, nickname } = this.#deps;
     const label = hostLabel(nickname());
     if (label === null) return null;
     const end = formatPeerName(localPeer).replaceAll(':', '').slice(-4);

@@ -7,14 +7,12 @@
  */
 
 import { HOST_IDENT } from '../../api/workloads.js';
-import type { Clock } from '../../core/clock.js';
 import { isContainerId } from '../../core/containers.js';
+import type { Env } from '../../core/env.js';
 import { errorCode, errorText, RequestError } from '../../core/errors.js';
 import { hostLine } from '../../core/etc-hosts-of-host.js';
-import type { Health } from '../../core/health.js';
 import { hasCidr } from '../../core/host-cidr.js';
 import type { Resolver } from '../../core/io/netns-resolver.js';
-import type { Scheduler } from '../../core/io/scheduler.js';
 import {
   type Cidr,
   cidrContains,
@@ -25,9 +23,7 @@ import {
   parseIp,
   toIp,
 } from '../../core/ip.js';
-import type { Logger } from '../../core/log.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
 import { RateLimitedLog } from '../../core/rate-limited-log.js';
 import { DnsServer } from '../../dns/io/dns-server.js';
 import { localAddresses } from '../../dns/io/served-networks.js';
@@ -70,7 +66,8 @@ export interface NameServiceOptions {
   readonly hostsRoot: string | null;
 }
 
-export interface NameServiceModules {
+export interface NameServiceDeps {
+  readonly env: Env;
   readonly mesh: Mesh;
   /** null: without a password nobody has a key. */
   readonly members: Members | null;
@@ -80,18 +77,13 @@ export interface NameServiceModules {
   readonly workloadStore: WorkloadStore;
   /** Number of peers that this router is to connect to. */
   readonly targetCount: () => number;
-  readonly clock: Clock;
-  readonly random: Random;
-  readonly log: Logger;
-  readonly health: Health;
-  readonly scheduler: Scheduler;
 }
 
 export class NameService implements NamesControl {
   /** A workload has its names. Its attach waits for this. */
   onNamed: (id: string) => Promise<void> = async () => {};
   readonly #options: NameServiceOptions;
-  readonly #modules: NameServiceModules;
+  readonly #deps: NameServiceDeps;
   readonly #names: Names;
   readonly #server: DnsServer;
   readonly #workloads: WorkloadNames;
@@ -102,11 +94,12 @@ export class NameService implements NamesControl {
   readonly #startedMs: number;
   #networks: readonly Cidr[] = [];
 
-  constructor(options: NameServiceOptions, modules: NameServiceModules) {
+  constructor(options: NameServiceOptions, deps: NameServiceDeps) {
     const { config, localPeer, bridge, dockerBridges, engineSockets } = options;
-    const { mesh, workloads, workloadStore, clock, random, log } = modules;
+    const { mesh, workloads, workloadStore } = deps;
+    const { clock, random, log } = deps.env;
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
     const limited = new RateLimitedLog({ log });
     this.#names = new Names(
       { localPeer, domain: config.domain },
@@ -140,12 +133,12 @@ export class NameService implements NamesControl {
       names: this.#names,
       inspect: (target) => inspectContainer(engineSockets, target),
       book: workloads.book,
-      twins: modules.hostModules.twins,
+      twins: deps.hostModules.twins,
       log,
     });
     const { namesHost, hostsRoot } = options;
     this.#startedMs = clock.nowMs();
-    this.#hostsFile = hostsRoot === null ? null : new HostsFile(hostsRoot, modules.health);
+    this.#hostsFile = hostsRoot === null ? null : new HostsFile(hostsRoot, deps.env.health);
     const others = {
       nickname: () => mesh.topology.self.nickname,
       addresses: () => this.#ownAddresses(),
@@ -178,7 +171,8 @@ export class NameService implements NamesControl {
   async #leadClients(addresses: readonly string[]): Promise<void> {
     const { port, clientPort } = this.#options.config.listen;
     if (port === clientPort) return;
-    const { host, log } = this.#modules;
+    const { host } = this.#deps;
+    const { log } = this.#deps.env;
     try {
       await host.setNameServer({ addresses, port, clientPort });
     } catch (error) {
@@ -188,7 +182,8 @@ export class NameService implements NamesControl {
 
   /** With the bridge in place and before the mesh starts. @throws {WeaveError} */
   async start(): Promise<void> {
-    const { mesh, workloads, workloadStore, clock, scheduler } = this.#modules;
+    const { mesh, workloads, workloadStore } = this.#deps;
+    const { clock, scheduler } = this.#deps.env;
     const names = this.#names;
     await this.#learnNetworks();
     this.#restore();
@@ -226,7 +221,7 @@ export class NameService implements NamesControl {
   /** One within the range, where other hosts have theirs, comes first. */
   #ownAddresses(): readonly string[] {
     const { range } = this.#options;
-    const exposed = this.#modules.host.exposures().map(({ cidr }) => cidr);
+    const exposed = this.#deps.host.exposures().map(({ cidr }) => cidr);
     const isShared = (cidr: string): boolean =>
       range !== null && cidrContains(range, parseCidr(cidr).address);
     const chosen = exposed.find(isShared) ?? exposed[0];
@@ -234,14 +229,15 @@ export class NameService implements NamesControl {
   }
 
   #knowsOthers(): boolean {
-    const { mesh, targetCount, clock } = this.#modules;
+    const { mesh, targetCount } = this.#deps;
+    const { clock } = this.#deps.env;
     if (targetCount() === 0 || mesh.topology.peers.size > 1) return true;
     return clock.nowMs() - this.#startedMs > OTHERS_TIMEOUT_MS;
   }
 
   #checkHosts(): void {
     this.#hosts?.check();
-    const exposed = this.#modules.host.exposures().map(({ cidr }) => networkOf(parseCidr(cidr)));
+    const exposed = this.#deps.host.exposures().map(({ cidr }) => networkOf(parseCidr(cidr)));
     const hosts = this.hosts;
     const isNamed = hosts.some(({ peer }) => peer === this.#options.localPeer);
     // Until then, the file has the hosts of the last run.
@@ -269,7 +265,7 @@ export class NameService implements NamesControl {
       entries: [...table.all()],
       tombstones: table.tombstoneCount,
       counters,
-      clockSkewS: this.#names.clockSkewS(this.#modules.clock.nowMs()),
+      clockSkewS: this.#names.clockSkewS(this.#deps.env.clock.nowMs()),
       server: this.#server.status(),
     };
   }
@@ -333,7 +329,7 @@ export class NameService implements NamesControl {
     name: string | null,
     { checkAlive }: AddNameOptions,
   ): Promise<void> {
-    const { workloads, workloadStore } = this.#modules;
+    const { workloads, workloadStore } = this.#deps;
     const id = checkAlive ? await this.#identify(containerId) : containerId;
     const hostname = name ?? (checkAlive ? await this.#workloads.nameOf(containerId) : null);
     if (hostname === null)
@@ -344,9 +340,7 @@ export class NameService implements NamesControl {
       throw new RequestError('name-foreign', `${text}; nothing was added`);
     }
     this.#names.register(hostname, id, record);
-    const exposed = this.#modules.host
-      .exposures()
-      .find(({ cidr }) => addressOf(cidr) === record.data);
+    const exposed = this.#deps.host.exposures().find(({ cidr }) => addressOf(cidr) === record.data);
     if (id === EXPOSE_IDENT && exposed !== undefined) {
       const addresses = this.#complete([exposed.cidr]).map(addressOf);
       for (const one of addresses) this.#names.register(hostname, id, parseAddress(one));
@@ -376,7 +370,7 @@ export class NameService implements NamesControl {
   }
 
   #complete(cidrs: readonly string[]): readonly string[] {
-    return this.#modules.hostModules.twins.completeTexts(cidrs);
+    return this.#deps.hostModules.twins.completeTexts(cidrs);
   }
 
   /** See `WorkloadNames.attached`. */
@@ -427,7 +421,7 @@ export class NameService implements NamesControl {
 
   /** @returns the identifier in the book, however the workload is written. */
   async #identify(target: string): Promise<string> {
-    const { workloads } = this.#modules;
+    const { workloads } = this.#deps;
     const known = await workloads.identify(target).catch(() => null);
     if (known !== null) return known.id;
     const { engineSockets } = this.#options;
@@ -435,7 +429,7 @@ export class NameService implements NamesControl {
   }
 
   #storedNames(): StoredName[] {
-    const { book } = this.#modules.workloads;
+    const { book } = this.#deps.workloads;
     return this.#names.own().map(({ hostname, containerId, type, data }) => {
       const isHost = containerId === EXPOSE_IDENT || containerId === HOST_IDENT;
       return {
@@ -452,15 +446,14 @@ export class NameService implements NamesControl {
   #isTwin(data: string): boolean {
     const address = toIp(data);
     return (
-      address !== null &&
-      isIpv6(address) &&
-      this.#modules.hostModules.twins.ipv4Of(address) !== null
+      address !== null && isIpv6(address) && this.#deps.hostModules.twins.ipv4Of(address) !== null
     );
   }
 
   /** Registers the stored names again, except those of workloads that ended in the meantime. */
   #restore(): void {
-    const { host, workloads, workloadStore, log } = this.#modules;
+    const { host, workloads, workloadStore } = this.#deps;
+    const { log } = this.#deps.env;
     const exposed = this.#complete(host.exposures().map(({ cidr }) => cidr)).map(addressOf);
     for (const { hostname, containerId, attached, isTwin, ...record } of workloadStore.loaded
       .names) {
@@ -488,7 +481,7 @@ export class NameService implements NamesControl {
    * not be asked for them. @param areContainers an engine was reached.
    */
   async #nameWorkloads(areContainers: boolean): Promise<void> {
-    const { host, workloads } = this.#modules;
+    const { host, workloads } = this.#deps;
     const ports = workloads.book.ports();
     for (const { ident, portName, cidrs } of await host.attachments()) {
       const id = [ports.get(portName) ?? '', ident].find(isContainerId) ?? ident;
@@ -505,14 +498,14 @@ export class NameService implements NamesControl {
 
   /** Reverse lookups for networks of the overlay are never forwarded to other resolvers. */
   async #learnNetworks(): Promise<void> {
-    const { host } = this.#modules;
+    const { host } = this.#deps;
     const before = this.#networks;
     const [workloads, bridge] = await Promise.all([host.attachments(), host.bridgeState()]);
     const cidrs = [...bridge.cidrs, ...workloads.flatMap((workload) => workload.cidrs)];
     const { range } = this.#options;
     // Of workloads that were attached while the others were listed.
     const recent = this.#networks.filter((network) => !before.includes(network));
-    const shared = this.#modules.hostModules.twins.complete(range === null ? [] : [range]);
+    const shared = this.#deps.hostModules.twins.complete(range === null ? [] : [range]);
     this.#networks = [...shared, ...networksOf(cidrs), ...recent];
   }
 }

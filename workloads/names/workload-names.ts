@@ -22,7 +22,7 @@ export interface FormerNames {
   readonly given: readonly string[];
 }
 
-export interface WorkloadNamesModules {
+export interface WorkloadNamesDeps {
   readonly names: Names;
   /** null: no engine knows it. */
   readonly inspect: (container: string) => Promise<ContainerInfo | null>;
@@ -35,11 +35,11 @@ export const addressOf = (cidr: string): string => cidr.split('/')[0] as string;
 
 export class WorkloadNames {
   readonly #naming: ContainerNaming;
-  readonly #modules: WorkloadNamesModules;
+  readonly #deps: WorkloadNamesDeps;
 
-  constructor(naming: ContainerNaming, modules: WorkloadNamesModules) {
+  constructor(naming: ContainerNaming, deps: WorkloadNamesDeps) {
     this.#naming = naming;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /**
@@ -56,14 +56,14 @@ export class WorkloadNames {
     former: FormerNames | null = null,
   ): Promise<void> {
     const container = isContainerId(id) ? await this.#inspect(id) : null;
-    const { book, twins } = this.#modules;
+    const { book, twins } = this.#deps;
     const nameless = twins.completeTexts(book.wishOf(id)?.nameless ?? []);
     const named = cidrs.filter((cidr) => !nameless.includes(cidr));
     for (const hostname of this.#ownNames(container)) {
       // It may have been attached with names before.
       this.#remove({ hostname, containerId: id }, nameless);
     }
-    const { domain } = this.#modules.names;
+    const { domain } = this.#deps.names;
     const complete = (name: string): string => (isSingleLabel(name) ? `${name}${domain}` : name);
     const names = [...this.#ownNames(container), ...given.map(complete)];
     this.#register(names, id, named);
@@ -77,7 +77,7 @@ export class WorkloadNames {
 
   /** @param cidrs each with its twin. */
   detached(id: string, cidrs: readonly string[]): void {
-    this.#remove({ containerId: id }, this.#modules.twins.completeTexts(cidrs));
+    this.#remove({ containerId: id }, this.#deps.twins.completeTexts(cidrs));
   }
 
   /** @returns the name derived from a container, or null. */
@@ -86,7 +86,7 @@ export class WorkloadNames {
   }
 
   #ownNames(container: ContainerInfo | null): readonly string[] {
-    const { names, log } = this.#modules;
+    const { names, log } = this.#deps;
     // A container that has ended may still have its port on the bridge.
     if (container === null || !container.isRunning) return [];
     const name = containerFqdn(container, this.#naming, names.domain);
@@ -97,25 +97,25 @@ export class WorkloadNames {
 
   #register(names: readonly string[], containerId: string, cidrs: readonly string[]): void {
     for (const name of names) {
-      if (!this.#modules.names.isLocal(name)) continue;
+      if (!this.#deps.names.isLocal(name)) continue;
       for (const cidr of cidrs) {
-        this.#modules.names.register(name, containerId, parseAddress(addressOf(cidr)));
+        this.#deps.names.register(name, containerId, parseAddress(addressOf(cidr)));
       }
     }
   }
 
   #remove(filter: NameFilter, cidrs: readonly string[]): void {
     for (const cidr of cidrs) {
-      this.#modules.names.remove({ ...filter, record: parseAddress(addressOf(cidr)) });
+      this.#deps.names.remove({ ...filter, record: parseAddress(addressOf(cidr)) });
     }
   }
 
   /** A failing engine must not prevent an attach. */
   async #inspect(target: string): Promise<ContainerInfo | null> {
     try {
-      return await this.#modules.inspect(target);
+      return await this.#deps.inspect(target);
     } catch (error) {
-      this.#modules.log.warn('could not ask the container engine for the name of a workload', {
+      this.#deps.log.warn('could not ask the container engine for the name of a workload', {
         target,
         error: errorText(error),
       });

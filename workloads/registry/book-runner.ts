@@ -8,12 +8,9 @@
  */
 
 import { ATTACHMENT_PREFIX } from '../../api/cni.js';
-import type { Clock } from '../../core/clock.js';
 import type { ContainerState } from '../../core/containers.js';
+import type { Env } from '../../core/env.js';
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
-import type { Health } from '../../core/health.js';
-import type { Scheduler } from '../../core/io/scheduler.js';
-import type { Logger } from '../../core/log.js';
 import type { Names } from '../../dns/names.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import { EXPOSE_IDENT } from '../../ipam/interfaces.js';
@@ -61,23 +58,20 @@ export interface BookRunnerOptions {
   readonly engineSockets: readonly string[];
 }
 
-export interface BookRunnerModules {
+export interface BookRunnerDeps {
+  readonly env: Env;
   readonly workloadStore: Pick<WorkloadStore, 'loaded' | 'keep' | 'touch'>;
   readonly host: Pick<HostNetwork, 'attachments' | 'interfaceNames'>;
   readonly weaveAttach: Pick<WeaveAttach, 'identify'>;
   /** See `BookView`. */
   readonly namespaceExists: (target: string) => boolean;
-  readonly clock: Clock;
-  readonly log: Logger;
-  readonly health: Health;
-  readonly scheduler: Scheduler;
   /** Names of the bridge's ports, sorted; null: there is no bridge. Default: the kernel's list. */
   readonly ports?: (bridge: string) => readonly string[] | null;
 }
 
 export class BookRunner {
   readonly #bridge: string;
-  readonly #modules: BookRunnerModules;
+  readonly #deps: BookRunnerDeps;
   readonly #book: WorkloadBook;
   readonly #containers: ContainerWatch;
   #endChecks: () => void = () => {};
@@ -90,10 +84,11 @@ export class BookRunner {
   #lookedMs = 0;
 
   /** Must be created before others read the workloads, so that no change is missed. */
-  constructor({ bridge, engineSockets }: BookRunnerOptions, modules: BookRunnerModules) {
-    const { workloadStore, namespaceExists, log } = modules;
+  constructor({ bridge, engineSockets }: BookRunnerOptions, deps: BookRunnerDeps) {
+    const { workloadStore, namespaceExists } = deps;
+    const { log } = deps.env;
     this.#bridge = bridge;
-    this.#modules = modules;
+    this.#deps = deps;
     this.#ports = this.#readPorts() ?? '';
     this.#containers = new ContainerWatch(
       engineSockets,
@@ -130,13 +125,13 @@ export class BookRunner {
 
   /** With the bridge in place. @param holders as for `WorkloadBook.begin`. */
   async begin(holders: ReadonlyMap<string, string | null> = new Map()): Promise<void> {
-    const interfaces = await this.#modules.host.interfaceNames();
+    const interfaces = await this.#deps.host.interfaceNames();
     this.#drive((nowMs) => this.#book.begin(holders, interfaces, nowMs));
   }
 
   /** Once all others are subscribed and ready. */
   start(): void {
-    const { scheduler } = this.#modules;
+    const { scheduler } = this.#deps.env;
     this.#endChecks = scheduler.every(1000, 'workloads on the bridge', () => this.check());
     this.#containers.start();
   }
@@ -157,7 +152,7 @@ export class BookRunner {
    * @throws {RequestError} as `WeaveAttach.identify`
    */
   async identify(target: string): Promise<WorkloadIdentity & { readonly id: string }> {
-    const found = await this.#modules.weaveAttach.identify(target);
+    const found = await this.#deps.weaveAttach.identify(target);
     const { addresses } = this.#executors;
     const holders = found.addresses.map(({ address }) => addresses?.holderOf(address) ?? null);
     const first = holders.find((holder) => holder !== null && holder !== EXPOSE_IDENT);
@@ -198,9 +193,9 @@ export class BookRunner {
     // While there is no bridge, the last known ports count.
     const ports = this.#readPorts() ?? this.#ports;
     const isChanged = ports !== this.#ports;
-    const { clock } = this.#modules;
+    const { clock } = this.#deps.env;
     if (!isChanged && clock.nowMs() - this.#lookedMs < LOOK_INTERVAL_MS) return;
-    const interfaces = await this.#modules.host.interfaceNames();
+    const interfaces = await this.#deps.host.interfaceNames();
     this.#lookedMs = clock.nowMs();
     this.#drive((nowMs) => this.#book.handleInterfaces(interfaces, nowMs));
     if (!isChanged) return;
@@ -209,7 +204,7 @@ export class BookRunner {
   }
 
   #readPorts(): string | null {
-    const { ports = bridgePorts } = this.#modules;
+    const { ports = bridgePorts } = this.#deps;
     return ports(this.#bridge)?.join(' ') ?? null;
   }
 
@@ -226,7 +221,7 @@ export class BookRunner {
       try {
         await match();
       } catch (error) {
-        this.#modules.log.warn('could not compare workloads with the containers of an engine', {
+        this.#deps.env.log.warn('could not compare workloads with the containers of an engine', {
           code: errorCode(error),
           error: errorText(error),
         });
@@ -235,17 +230,17 @@ export class BookRunner {
   }
 
   async #matchListed(): Promise<void> {
-    const attachments = await this.#modules.host.attachments();
+    const attachments = await this.#deps.host.attachments();
     const present = new Map(attachments.map(({ portName, cidrs }) => [portName, cidrs]));
     this.#drive((nowMs) => this.#book.handleListed(present, nowMs));
   }
 
   #drive(input: (nowMs: number) => void): void {
-    input(this.#modules.clock.nowMs());
+    input(this.#deps.env.clock.nowMs());
     for (let action = this.#book.pollAction(); action !== null; action = this.#book.pollAction()) {
       this.#perform(action);
     }
-    this.#modules.health.set('restarted containers', this.#book.faults());
+    this.#deps.env.health.set('restarted containers', this.#book.faults());
   }
 
   #perform(action: WorkloadBookAction): void {
@@ -260,7 +255,7 @@ export class BookRunner {
         addresses?.workloadGone(action.id);
         return;
       case 'save':
-        this.#modules.workloadStore.touch();
+        this.#deps.workloadStore.touch();
         return;
       case 'attach': {
         const { id } = action;
@@ -273,7 +268,7 @@ export class BookRunner {
   }
 
   async #attach({ id, addresses, wish }: WorkloadBookAction & { type: 'attach' }): Promise<void> {
-    const { log } = this.#modules;
+    const { log } = this.#deps.env;
     const fields = { container: id.slice(0, 12), before: wish.cidrs.join(' ') };
     try {
       const { attach } = this.#executors;

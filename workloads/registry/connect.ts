@@ -78,7 +78,7 @@ type Place = Pick<ConnectPlan, 'netns' | 'interfaceName' | 'guardsMulticast'> & 
   readonly port: Port;
 };
 
-export type ConnectorModules = Pick<
+export type ConnectorDeps = Pick<
   HostModules,
   'ip' | 'nft' | 'netns' | 'sysctl' | 'twins' | 'env'
 > & {
@@ -88,13 +88,13 @@ export type ConnectorModules = Pick<
 /** Calls for one workload must come one after another; others run side by side. */
 export class Connector {
   readonly #bridge: string;
-  readonly #modules: ConnectorModules;
+  readonly #deps: ConnectorDeps;
   /** BOUNDED by the calls under way. */
   readonly #turns = new SerialQueue();
 
-  constructor(bridge: string, modules: ConnectorModules) {
+  constructor(bridge: string, deps: ConnectorDeps) {
     this.#bridge = bridge;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /**
@@ -108,7 +108,7 @@ export class Connector {
     // After a boot dozens come at once, and each takes the kernel milliseconds. In between, the
     // event loop goes on with others.
     await this.#turns.run('', () => new Promise(setImmediate));
-    const { log } = this.#modules.env;
+    const { log } = this.#deps.env;
     const { netns, interfaceName, alias, routes } = plan;
     const before = this.find(netns, interfaceName, alias);
     const present = before?.link.addresses ?? [];
@@ -135,7 +135,7 @@ export class Connector {
    * @returns null: the workload has no interface of that name, or one of somebody else.
    */
   find(netns: NetnsHandle, interfaceName: string, alias: string): Connection | null {
-    const { ip, netns: namespaces } = this.#modules;
+    const { ip, netns: namespaces } = this.#deps;
     const link = ip.link(netns, interfaceName);
     const port = link?.peerIndex == null ? null : ip.link(namespaces.host, link.peerIndex);
     if (link === null || port?.peerIndex !== link.index || !this.#leadsTo(port, netns)) return null;
@@ -145,12 +145,12 @@ export class Connector {
 
   /** Ports of this host's pods, whose rules are laid. */
   podPorts(): readonly PodPort[] {
-    return this.#modules.portSecurity.ports() ?? [];
+    return this.#deps.portSecurity.ports() ?? [];
   }
 
   /** @returns destinations to which a route over another interface exists, which stays. */
   addRoutes(netns: NetnsHandle, dev: string, routes: readonly PlannedRoute[]): readonly Cidr[] {
-    const { ip } = this.#modules;
+    const { ip } = this.#deps;
     const elsewhere: Cidr[] = [];
     // Most have one; the list is read again only if there are more.
     for (const { destination, gateway } of routes) {
@@ -171,7 +171,7 @@ export class Connector {
     former: readonly RouteOut[],
     wanted: readonly RouteOut[],
   ): void {
-    const { ip } = this.#modules;
+    const { ip } = this.#deps;
     for (const { destination: text, gateway } of wanted) {
       const destination = parseCidr(text);
       const before = former.find((route) => route.destination === text)?.gateway ?? '';
@@ -193,7 +193,7 @@ export class Connector {
     { port, link }: Connection,
     wished: readonly Cidr[],
   ): Promise<void> {
-    const { missing, stale } = this.#modules.twins.review(link.addresses, wished);
+    const { missing, stale } = this.#deps.twins.review(link.addresses, wished);
     const place = { netns, interfaceName: link.name, port, guardsMulticast: true };
     const all = [...link.addresses, ...missing];
     if (missing.length > 0) await this.#setUp(place, all, missing);
@@ -221,7 +221,7 @@ export class Connector {
     rest: readonly Cidr[],
     removed: readonly Cidr[],
   ): Promise<void> {
-    const { ip, nft, sysctl, twins } = this.#modules;
+    const { ip, nft, sysctl, twins } = this.#deps;
     // IPv6 addresses that it has given itself need no overlay.
     if (twins.reduce(rest).length === 0) {
       await this.detach(port);
@@ -239,8 +239,8 @@ export class Connector {
 
   /** Idempotent, and the namespace may be gone. Resolves when the pair is. */
   async detach({ index, name }: Pick<Port, 'index' | 'name'>): Promise<void> {
-    await this.#modules.ip.remove(index);
-    await this.#modules.portSecurity.delete(name);
+    await this.#deps.ip.remove(index);
+    await this.#deps.portSecurity.delete(name);
   }
 
   /** One that is present with another prefix keeps that prefix. */
@@ -249,20 +249,20 @@ export class Connector {
     for (const cidr of wanted) {
       if (!hasAddress(present, cidr) && !hasAddress(missing, cidr)) missing.push(cidr);
     }
-    const count = this.#modules.twins.reduce([...present, ...missing]).length;
+    const count = this.#deps.twins.reduce([...present, ...missing]).length;
     if (count <= MAX_WORKLOAD_ADDRESSES) return missing;
     const text = `a workload may have at most ${MAX_WORKLOAD_ADDRESSES} addresses`;
     throw new RequestError('too-many-addresses', text);
   }
 
   #leadsTo(port: LinkState, netns: NetnsHandle): boolean {
-    const { netns: namespaces } = this.#modules;
+    const { netns: namespaces } = this.#deps;
     if (netns.inode === namespaces.host.inode) return port.peerNetnsId === null;
     return port.peerNetnsId !== null && port.peerNetnsId === namespaces.idOf(netns);
   }
 
   async #addPair(plan: ConnectPlan): Promise<Port> {
-    const { ip, netns: namespaces } = this.#modules;
+    const { ip, netns: namespaces } = this.#deps;
     const { netns, interfaceName, mac, mtu, alias } = plan;
     const name = plan.portName ?? portNameFor(alias, netns);
     const pair = {
@@ -299,13 +299,13 @@ export class Connector {
   }
 
   #made({ netns, interfaceName }: ConnectPlan): LinkState {
-    const link = this.#modules.ip.link(netns, interfaceName);
+    const link = this.#deps.ip.link(netns, interfaceName);
     if (link !== null) return link;
     throw new WeaveError('ip-failed', `another program has just removed "${interfaceName}"`);
   }
 
   async #openPort(plan: ConnectPlan, { port, link }: Connection): Promise<void> {
-    const { ip, netns, sysctl, portSecurity } = this.#modules;
+    const { ip, netns, sysctl, portSecurity } = this.#deps;
     const { pod, alias, hairpin } = plan;
     const { name } = port;
     if (pod !== null) {
@@ -332,8 +332,8 @@ export class Connector {
     addresses: readonly Cidr[],
     missing: readonly Cidr[],
   ): Promise<void> {
-    const { ip, nft, sysctl, netns: namespaces } = this.#modules;
-    const { log } = this.#modules.env;
+    const { ip, nft, sysctl, netns: namespaces } = this.#deps;
+    const { log } = this.#deps.env;
     sysctl.writeAll(netns, neighbourSettings(dev, missing));
     if (guardsMulticast) nft.guardMulticast(netns, multicastGuard(dev, addresses));
     const added = missing.map((cidr) => ({ addAddress: cidr, dev }));

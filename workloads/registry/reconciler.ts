@@ -5,10 +5,11 @@
  *
  *   attach, expose, hide, each 5 s ──> what differs ──> routes, /etc/netns/NAME/resolv.conf
  */
+
 import { ATTACHMENT_PREFIX } from '../../api/cni.js';
 import { isContainerId } from '../../core/containers.js';
+import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
-import type { Health } from '../../core/health.js';
 import type { Resolver } from '../../core/io/netns-resolver.js';
 import { type Cidr, cidrContains, formatCidr, networkOf, parseCidr } from '../../core/ip.js';
 import type { Ipv6Twins } from '../../core/ipv6-twins.js';
@@ -28,7 +29,8 @@ import {
 import type { StoredWorkload } from './workload-book.js';
 import { openTarget } from './workload-target.js';
 
-export interface ReconcilerModules {
+export interface ReconcilerDeps {
+  readonly env: Env;
   readonly workloads: Pick<BookRunner, 'book' | 'lead'>;
   readonly host: Pick<HostNetwork, 'attachments' | 'exposures' | 'expose' | 'ipv6Forwarding'>;
   readonly hostModules: Pick<HostModules, 'netns' | 'engines'>;
@@ -40,7 +42,6 @@ export interface ReconcilerModules {
   readonly resolverBeside: HostState['resolverBeside'];
   /** Of a named namespace. @returns a fault, or null. */
   readonly setResolver: (name: string, resolver: Resolver | null) => string | null;
-  readonly health: Health;
 }
 
 interface Due {
@@ -51,7 +52,7 @@ interface Due {
 }
 
 export class Reconciler {
-  readonly #modules: ReconcilerModules;
+  readonly #deps: ReconcilerDeps;
   readonly #queue = new SerialQueue();
   /** What each workload has, since it was looked at in this run. BOUNDED by the workloads. */
   #done = new Map<string, string>();
@@ -59,8 +60,8 @@ export class Reconciler {
   /** In the last check. BOUNDED likewise. */
   #failed: ReadonlySet<string> = new Set();
 
-  constructor(modules: ReconcilerModules) {
-    this.#modules = modules;
+  constructor(deps: ReconcilerDeps) {
+    this.#deps = deps;
   }
 
   /** To be called when something may have changed, and every few seconds. */
@@ -70,7 +71,7 @@ export class Reconciler {
 
   /** @returns address of this host that is or would be the gateway of a workload; null: none. */
   gatewayOf(id: string): string | null {
-    const line = this.#modules.workloads.book.attached().find((one) => one.id === id);
+    const line = this.#deps.workloads.book.attached().find((one) => one.id === id);
     if (line === undefined) return null;
     const { routes } = this.#due({ ...line, routes: ROUTES_OUT }, this.#state()).wanted;
     return routes.flatMap(({ gateway }) => gateway ?? [])[0] ?? null;
@@ -84,7 +85,8 @@ export class Reconciler {
   }
 
   async #check(): Promise<void> {
-    const { workloads, host, health } = this.#modules;
+    const { workloads, host } = this.#deps;
+    const { health } = this.#deps.env;
     const state = this.#state();
     const all = workloads.book.attached().map((line) => this.#due(line, state));
     const due = all.filter(({ line, key }) => this.#done.get(line.id) !== key);
@@ -116,7 +118,7 @@ export class Reconciler {
   }
 
   #due(line: StoredWorkload, state: HostState): Due {
-    const cidrs = this.#modules.twins.complete((line.wish?.cidrs ?? []).map(parseCidr));
+    const cidrs = this.#deps.twins.complete((line.wish?.cidrs ?? []).map(parseCidr));
     // A pod keeps the routes of which its runtime was told.
     const forwardsIpv6 = state.forwardsIpv6 || line.id.startsWith(ATTACHMENT_PREFIX);
     const wanted = wantedConfiguration(line, cidrs, { ...state, forwardsIpv6 });
@@ -124,7 +126,7 @@ export class Reconciler {
   }
 
   #state(): HostState {
-    const { host, twins, resolverBeside } = this.#modules;
+    const { host, twins, resolverBeside } = this.#deps;
     const exposed = host.exposures().map(({ cidr }) => parseCidr(cidr));
     return {
       addresses: exposed.flatMap((cidr) => twins.complete([cidr])),
@@ -135,7 +137,7 @@ export class Reconciler {
 
   /** An address that was for the host alone has workloads that depend on it from now on. */
   async #openToWorld(all: readonly Pick<Due, 'wanted'>[]): Promise<void> {
-    const { host, twins } = this.#modules;
+    const { host, twins } = this.#deps;
     const used = new Set(all.flatMap(({ wanted }) => wanted.routes.map(({ gateway }) => gateway)));
     for (const { cidr, automatic } of host.exposures()) {
       const isUsed = twins.complete([parseCidr(cidr)]).some(({ address }) => used.has(address));
@@ -144,7 +146,7 @@ export class Reconciler {
   }
 
   async #apply({ line, wanted }: Due, attachments: readonly Attachment[]): Promise<void> {
-    const { hostModules, connector, setResolver } = this.#modules;
+    const { hostModules, connector, setResolver } = this.#deps;
     const { id, port, wish, routes } = line;
     const place = attachments.find(({ portName }) => portName === port);
     if (place === undefined && !isNamespace(line)) return;
@@ -167,7 +169,7 @@ export class Reconciler {
   }
 
   #missingText(all: readonly Due[]): string | null {
-    const { range } = this.#modules;
+    const { range } = this.#deps;
     const isInRange = ({ wish }: StoredWorkload): boolean =>
       (wish?.cidrs ?? []).some((cidr) => range && cidrContains(range, parseCidr(cidr).address));
     const cut = all.filter(

@@ -27,19 +27,19 @@ const MULTICAST_ROUTE = { destination: parseCidr(MULTICAST_NETWORK), gateway: nu
 /** All methods throw `RequestError` for a target that is no workload. */
 export class WeaveAttach {
   readonly #connector: Connector;
-  readonly #modules: HostModules;
+  readonly #deps: HostModules;
 
-  constructor(connector: Connector, modules: HostModules) {
+  constructor(connector: Connector, deps: HostModules) {
     this.#connector = connector;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /** Changes nothing. */
   async identify(target: string): Promise<WorkloadIdentity> {
-    const { netns, ident } = await identifyTarget(target, this.#modules);
+    const { netns, ident } = await identifyTarget(target, this.#deps);
     try {
       const found = this.#connector.find(netns, WORKLOAD_INTERFACE, '');
-      const addresses = this.#modules.twins.reduce(found?.link.addresses ?? []);
+      const addresses = this.#deps.twins.reduce(found?.link.addresses ?? []);
       return {
         ident,
         addresses,
@@ -70,7 +70,7 @@ export class WeaveAttach {
         netns,
         interfaceName: WORKLOAD_INTERFACE,
         alias: aliasOf(target),
-        addresses: this.#modules.twins.complete(addresses),
+        addresses: this.#deps.twins.complete(addresses),
         routes: multicastRoute ? [MULTICAST_ROUTE] : [],
         mac: null,
         mtu: null,
@@ -82,7 +82,7 @@ export class WeaveAttach {
       });
       if (routedElsewhere.length > 0) {
         const text = 'workload already has a multicast route over another interface; keeping it';
-        this.#modules.env.log.warn(text, { target });
+        this.#deps.env.log.warn(text, { target });
       }
       const now = link.addresses;
       return addresses.map((cidr) => {
@@ -104,7 +104,7 @@ export class WeaveAttach {
         const text = `Link not found: "${target}" has no interface "${WORKLOAD_INTERFACE}"`;
         throw new RequestError('link-not-found', text, 409);
       }
-      const { twins } = this.#modules;
+      const { twins } = this.#deps;
       const addresses = twins.reduce(found.link.addresses);
       const absent = wanted.find((cidr) => !hasCidr(addresses, cidr));
       if (absent !== undefined) {
@@ -123,7 +123,7 @@ export class WeaveAttach {
   }
 
   async #inside<T>(target: string, work: (netns: NetnsHandle) => Promise<T>): Promise<T> {
-    const netns = await openTarget(target, this.#modules);
+    const netns = await openTarget(target, this.#deps);
     try {
       return await work(netns);
     } finally {

@@ -3,13 +3,13 @@
  * the lines of the book, DNS names, addresses lent to container engines. What others could use, the
  * allocator stores by itself (workloads/addresses/ipam-store.ts).
  */
+
 import { z } from 'zod';
 import { StateFile } from '../../api/host-resources.js';
-import type { Health } from '../../core/health.js';
+import type { Env } from '../../core/env.js';
 import { DelayedSave } from '../../core/io/delayed-save.js';
 import { DurableFile } from '../../core/io/durable-file.js';
 import { copyAside } from '../../core/io/move-aside.js';
-import type { Logger } from '../../core/log.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { RECORD_TYPES } from '../../dns/record-data.js';
 
@@ -44,51 +44,47 @@ const name = z.object({
   /** An IPv6 address that stands for an IPv4 address: see core/ipv6-twins.ts. */
   isTwin: z.boolean(),
 });
-/** See `Lease` in docker/leases.ts. */
-const lease = z.object({
-  cidr: z.string(),
-  isReleased: z.boolean(),
-  endpoint: z
-    .object({
-      id: z.string(),
-      network: z.string(),
-      sandbox: z.string(),
-      hasMulticastRoute: z.boolean(),
-    })
-    .nullable(),
-  container: z.object({ id: z.string(), name: z.string(), engine: z.string() }).nullable(),
-  isForeign: z.boolean(),
-});
-const network = z.object({ hasMulticast: z.boolean(), mtu: z.number().nullable() });
 const content = z.object({
   /** Who registered the names. */
   peer: z.number(),
-  /** During which pods got their addresses; empty: none did. */
-  boot: z.string(),
   workloads: z.array(workload),
   machines: z.array(machine),
   names: z.array(name),
-  leases: z.array(lease),
-  /** Networks of Docker by id. */
-  networks: z.array(z.tuple([z.string(), network])),
-  /** See docker/reconnections.ts. */
-  reconnections: z.array(
-    z.object({
-      engine: z.string(),
-      container: z.object({ id: z.string(), name: z.string() }),
-      network: z.string(),
-      aliases: texts,
-    }),
-  ),
 });
 
 type Content = z.infer<typeof content>;
 export type StoredName = Readonly<z.infer<typeof name>>;
-export type StoredLease = Readonly<z.infer<typeof lease>>;
+type ReadonlyParts<State> = { readonly [Part in keyof State]: Readonly<State[Part]> };
 /** All but the peer, for readers. */
-export type StoredWorkloads = {
-  readonly [Part in Exclude<keyof Content, 'peer'>]: Readonly<Content[Part]>;
-};
+export type StoredWorkloads = ReadonlyParts<Omit<Content, 'peer'>>;
+
+/**
+ * The top-level keys that another feature has in the file. A section is validated and written back
+ * even while its feature is disabled, so the feature finds its data when it is enabled again.
+ */
+export interface StoreSection<State extends object = object> {
+  readonly schema: z.ZodType<State> & Pick<z.ZodObject, 'shape'>;
+  /** The values to use if there is no file. */
+  readonly empty: State;
+  /** Returns the addresses, in CIDR notation, that the feature has lent to a container engine. */
+  leasedAddresses?(state: State): readonly string[];
+}
+
+/** A feature's view of its own section. */
+export interface SectionStore<State> extends Pick<WorkloadStore, 'touch' | 'saved' | 'flush'> {
+  /** The content of the section when the router started. */
+  readonly loaded: ReadonlyParts<State>;
+  /** Registers the function that supplies the current value of a key for each write. */
+  keep<Part extends keyof State>(part: Part, current: () => Readonly<State[Part]>): void;
+}
+
+export interface WorkloadStoreOptions {
+  /** `--db-prefix`; the file is this plus `workloads.json`. */
+  readonly dbPrefix: string;
+  readonly localPeer: PeerName;
+  /** The sections of all other features, including disabled ones. */
+  readonly sections: readonly StoreSection[];
+}
 
 export class WorkloadStore {
   /** What the file had at the start. */
@@ -96,23 +92,27 @@ export class WorkloadStore {
   readonly #file: DurableFile<Content>;
   readonly #save: DelayedSave;
   /** A part that nobody keeps in this run stays as it was. */
-  #keepers: { [Part in keyof StoredWorkloads]?: () => StoredWorkloads[Part] } = {};
+  readonly #keepers = new Map<PropertyKey, () => unknown>();
+  readonly #sections: readonly StoreSection[];
 
-  /**
-   * @param options.dbPrefix `--db-prefix`; the file is this plus `workloads.json`.
-   * @throws {WeaveError} `state-newer`, `state-unreadable`
-   */
+  /** @throws {WeaveError} `state-newer`, `state-unreadable` */
   constructor(
-    { dbPrefix, localPeer }: { readonly dbPrefix: string; readonly localPeer: PeerName },
-    { log, health }: { readonly log: Logger; readonly health: Health },
+    { dbPrefix, localPeer, sections }: WorkloadStoreOptions,
+    { log, health }: Pick<Env, 'log' | 'health'>,
   ) {
     const path = `${dbPrefix}${StateFile.workloads}`;
-    this.#file = new DurableFile({ path, content }, { log });
+    const shape: z.ZodRawShape = Object.assign({}, ...sections.map(({ schema }) => schema.shape));
+    const empty: Content = Object.assign({}, EMPTY, ...sections.map((section) => section.empty));
+    this.#sections = sections;
+    this.#file = new DurableFile(
+      { path, content: z.object({ ...shape, ...content.shape }) },
+      { log },
+    );
     this.#save = new DelayedSave('names and attachments of workloads', {
       save: () => this.#file.replace(this.#content(localPeer)),
       health,
     });
-    const { peer, ...stored } = this.#file.load() ?? EMPTY;
+    const { peer, ...stored } = this.#file.load() ?? empty;
     this.loaded = stored;
     if (peer === localPeer || stored.names.length === 0) return;
     // They are of a host that this one is a copy of, or of this one before it got another name.
@@ -124,7 +124,27 @@ export class WorkloadStore {
 
   /** @param current is called for each write. */
   keep<Part extends keyof StoredWorkloads>(part: Part, current: () => StoredWorkloads[Part]): void {
-    this.#keepers = { ...this.#keepers, [part]: current };
+    this.#keepers.set(part, current);
+  }
+
+  /** Returns the view of a section that was passed to the constructor. */
+  section<State extends object>(section: StoreSection<State>): SectionStore<State> {
+    if (!this.#sections.includes(section)) {
+      throw new Error('the section was not registered with the workload store');
+    }
+    return {
+      // The file was validated against the schema of this section when it was loaded.
+      loaded: this.loaded as unknown as State,
+      keep: (part, current) => void this.#keepers.set(part, current),
+      touch: () => this.touch(),
+      saved: () => this.saved(),
+      flush: () => this.flush(),
+    };
+  }
+
+  /** Returns the addresses that container engines held when the router started. */
+  leasedAddresses(): readonly string[] {
+    return this.#sections.flatMap((section) => section.leasedAddresses?.(this.loaded) ?? []);
   }
 
   /** To be called after each change. */
@@ -150,20 +170,11 @@ export class WorkloadStore {
 
   #content(peer: PeerName): Content {
     const current = { ...this.loaded };
-    for (const [part, read] of Object.entries(this.#keepers)) {
+    for (const [part, read] of this.#keepers) {
       Object.assign(current, { [part]: read() });
     }
     return { ...(current as Omit<Content, 'peer'>), peer };
   }
 }
 
-const EMPTY: Content = {
-  peer: 0,
-  boot: '',
-  workloads: [],
-  machines: [],
-  names: [],
-  leases: [],
-  networks: [],
-  reconnections: [],
-};
+const EMPTY: Content = { peer: 0, workloads: [], machines: [], names: [] };

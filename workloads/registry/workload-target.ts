@@ -12,7 +12,7 @@ const MAX_TARGET_LENGTH = 4096;
 /** Digits of the largest process id (PID_MAX_LIMIT is 2^22). */
 const MAX_PID_DIGITS = 7;
 
-export interface TargetModules {
+export interface TargetDeps {
   readonly netns: NetnsTool;
   readonly engines: ContainerEngines;
 }
@@ -29,8 +29,8 @@ interface Found {
  * @throws {RequestError} `target-invalid`, `target-not-found`, `container-*`; `host-netns` for the
  * host's own namespace.
  */
-export async function openTarget(target: string, modules: TargetModules): Promise<NetnsHandle> {
-  return openFound(target, await find(target, modules), modules);
+export async function openTarget(target: string, deps: TargetDeps): Promise<NetnsHandle> {
+  return openFound(target, await find(target, deps), deps);
 }
 
 /**
@@ -40,12 +40,12 @@ export async function openTarget(target: string, modules: TargetModules): Promis
  */
 export async function identifyTarget(
   target: string,
-  modules: TargetModules,
+  deps: TargetDeps,
 ): Promise<{ readonly netns: NetnsHandle; readonly ident: string }> {
-  const found = await find(target, modules);
-  const netns = openFound(target, found, modules);
+  const found = await find(target, deps);
+  const netns = openFound(target, found, deps);
   const { path, container } = found;
-  const ident = container ?? identOfNetns({ path, inode: netns.inode }, modules.netns) ?? target;
+  const ident = container ?? identOfNetns({ path, inode: netns.inode }, deps.netns) ?? target;
   return { netns, ident };
 }
 
@@ -78,9 +78,9 @@ export function targetExists(target: string, netns: NetnsTool): boolean {
   }
 }
 
-function openFound(target: string, found: Found, modules: TargetModules): NetnsHandle {
-  const handle = modules.netns.open(found.path);
-  if (handle.inode === modules.netns.host.inode) {
+function openFound(target: string, found: Found, deps: TargetDeps): NetnsHandle {
+  const handle = deps.netns.open(found.path);
+  if (handle.inode === deps.netns.host.inode) {
     handle.close();
     throw new RequestError(
       'host-netns',
@@ -91,7 +91,7 @@ function openFound(target: string, found: Found, modules: TargetModules): NetnsH
   return handle;
 }
 
-async function find(target: string, { netns, engines }: TargetModules): Promise<Found> {
+async function find(target: string, { netns, engines }: TargetDeps): Promise<Found> {
   const plain = (path: string): Found => ({ path, container: null });
   if (target === '' || target.length > MAX_TARGET_LENGTH || target.includes('\0')) {
     throw new RequestError(

@@ -5,20 +5,23 @@
  *   probe ──> bridge ──> overlay ──> other host ──> LAN ──> port: the packet filter drops it, and
  *                                                           throttles the port while probes come
  */
+
 import { ByteWriter } from '../../core/bytes.js';
-import type { Clock } from '../../core/clock.js';
-import type { Scheduler } from '../../core/io/scheduler.js';
+import type { Env } from '../../core/env.js';
 import { parseMac } from '../../core/mac.js';
 import { LOOP_PROBE } from '../../host/firewall/anti-spoofing-rules.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import type { HostFacts } from '../../router/report/host-facts.js';
 import { sendFrame } from '../../sys/ethernet/packet-socket.js';
 
-export interface LoopWatchModules {
+/** Receives the looped ports once a second, in order to publish them to the other hosts. */
+export interface LoopListener {
+  review(loopedPorts: readonly string[]): void;
+}
+
+export interface LoopWatchDeps {
+  readonly env: Env;
   readonly host: Pick<HostNetwork, 'portSecurity'>;
-  readonly facts: Pick<HostFacts, 'review'>;
-  readonly clock: Clock;
-  readonly scheduler: Scheduler;
+  readonly facts: LoopListener;
 }
 
 const TICK_MS = 1000;
@@ -28,10 +31,8 @@ const MACHINES_MS = 60_000;
 const ETHER_TYPE = 0x88b6;
 const MIN_PAYLOAD_BYTES = 46;
 
-export function watchLoops(
-  name: string,
-  { host, facts, clock, scheduler }: LoopWatchModules,
-): void {
+export function watchLoops(name: string, { host, facts, env }: LoopWatchDeps): void {
+  const { clock, scheduler } = env;
   let known = '';
   let nextMs = 0;
   scheduler.every(TICK_MS, 'loops', () => {

@@ -2,15 +2,12 @@
  * Gives virtual machines on the bridge their addresses by DHCP. dhcp-server.ts decides; here are
  * the frames, the allocator, and the search for other servers, which go first.
  */
-import type { Clock } from '../../core/clock.js';
+import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
-import type { Health } from '../../core/health.js';
-import type { Scheduler } from '../../core/io/scheduler.js';
 import { type Cidr, cidrContains, type Ip, parseCidr } from '../../core/ip.js';
 import { formatIpv4, type Ipv4 } from '../../core/ipv4.js';
-import type { Logger } from '../../core/log.js';
 import { type Mac, parseMac } from '../../core/mac.js';
-import { type Random, randomBelow } from '../../core/random.js';
+import { randomBelow } from '../../core/random.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import type { HostModules } from '../../host/linux/host-modules.js';
 import type { IpamRunner } from '../../ipam/io/runner.js';
@@ -37,7 +34,8 @@ export interface DhcpServiceOptions {
   readonly range: Cidr;
 }
 
-export interface DhcpServiceModules {
+export interface DhcpServiceDeps {
+  readonly env: Env;
   readonly machines: Pick<MachineService, 'beside' | 'admit' | 'isNeeded' | 'note' | 'present'>;
   /** Lays the rules for a machine, before it has its address. */
   readonly protect: (id: string) => Promise<void>;
@@ -47,11 +45,6 @@ export interface DhcpServiceModules {
   readonly hostModules: Pick<HostModules, 'ip' | 'netns'>;
   /** Gateway and name server of a workload with this address. */
   readonly configurationOf: (cidr: Cidr) => Promise<Configuration>;
-  readonly clock: Clock;
-  readonly random: Random;
-  readonly log: Logger;
-  readonly health: Health;
-  readonly scheduler: Scheduler;
 }
 
 const READ_MS = 200;
@@ -66,7 +59,7 @@ const OBTAIN_MS = 10_000;
 
 export class DhcpService {
   readonly #options: DhcpServiceOptions;
-  readonly #modules: DhcpServiceModules;
+  readonly #deps: DhcpServiceDeps;
   readonly #server: DhcpServer;
   #socket: DhcpSocket | null = null;
   #search = { number: 0, atMs: Number.NEGATIVE_INFINITY, ports: '', reach: 0 };
@@ -84,20 +77,20 @@ export class DhcpService {
   #isUsed = false;
   #malformed = 0;
 
-  constructor(options: DhcpServiceOptions, modules: DhcpServiceModules) {
+  constructor(options: DhcpServiceOptions, deps: DhcpServiceDeps) {
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
     this.#server = new DhcpServer({
       ownAddress: () => this.#ownAddress(),
       held: (card) => this.#held(machineId(card)).map(({ address }) => address),
       isLost: (address) => this.#isLost(address),
     });
-    modules.scheduler.every(READ_MS, 'questions of virtual machines', () => this.#take());
+    deps.env.scheduler.every(READ_MS, 'questions of virtual machines', () => this.#take());
   }
 
   /** For the status; null: no machine of this host needs it. */
   get state(): string | null {
-    const isServed = this.#other !== null && this.#modules.machines.isNeeded;
+    const isServed = this.#other !== null && this.#deps.machines.isNeeded;
     if (!this.#isUsed && !isServed) return null;
     if (this.#other !== null) return `off: the DHCP server ${this.#other.address} answers`;
     return this.#ownAddress() === null ? "off: this host has no address; run 'weave expose'" : 'on';
@@ -113,7 +106,8 @@ export class DhcpService {
   }
 
   #take(): void {
-    const { clock, machines } = this.#modules;
+    const { machines } = this.#deps;
+    const { clock } = this.#deps.env;
     const nowMs = clock.nowMs();
     const frames = this.#receive();
     if (frames.length > 0) this.#beside = machines.beside();
@@ -129,7 +123,7 @@ export class DhcpService {
     }
     for (let one = this.#server.pollAction(); one !== null; one = this.#server.pollAction()) {
       void this.#perform(one).catch((error: unknown) => {
-        this.#modules.log.info('a virtual machine got no address', { error: errorText(error) });
+        this.#deps.env.log.info('a virtual machine got no address', { error: errorText(error) });
       });
     }
     const { atMs, number, ports } = this.#search;
@@ -158,7 +152,7 @@ export class DhcpService {
 
   /** @returns a number that grows with hosts and with connections that carry frames. */
   #reach(): { readonly reach: number; readonly isPending: boolean } {
-    const { peers, connections } = this.#modules.mesh.status();
+    const { peers, connections } = this.#deps.mesh.status();
     const states = connections.map(({ state }) => state);
     const reach = peers.length + states.filter((state) => state === 'established').length;
     return { reach, isPending: states.includes('pending') };
@@ -189,17 +183,17 @@ export class DhcpService {
   }
 
   #searchOthers(nowMs: number): void {
-    const number = 1 + randomBelow(this.#modules.random, 0xffff_fffe);
+    const number = 1 + randomBelow(this.#deps.env.random, 0xffff_fffe);
     const { reach } = this.#reach();
     if (reach > this.#search.reach) this.#certainMs = nowMs + ANSWER_MS;
-    this.#search = { number, atMs: nowMs, ports: this.#modules.machines.present, reach };
+    this.#search = { number, atMs: nowMs, ports: this.#deps.machines.present, reach };
     this.#readyMs = Math.min(this.#readyMs, nowMs + ANSWER_MS);
     this.#settledMs = Math.min(this.#settledMs, nowMs + SETTLING_MS);
     sendFrame(this.#options.bridge, dhcpSearch(parseMac(this.#bridge().mac), number));
   }
 
   async #perform(action: DhcpAction): Promise<void> {
-    const { runner, machines } = this.#modules;
+    const { runner, machines } = this.#deps;
     if (action.type === 'declined') {
       await runner.free(machineId(action.card), action.address);
       return;
@@ -208,13 +202,13 @@ export class DhcpService {
     const address = action.type === 'answer' ? action.address : await this.#obtain(action);
     if (address === null && action.type === 'obtain') return;
     machines.note(message.card, hostLabel(message.hostName));
-    await this.#modules.protect(machineId(message.card));
+    await this.#deps.protect(machineId(message.card));
     await this.#answer(message, address);
   }
 
   /** @returns null: the machine can't have it, and gets no answer. */
   async #obtain({ message, wanted }: DhcpAction & { type: 'obtain' }): Promise<Ip | null> {
-    const { runner, machines } = this.#modules;
+    const { runner, machines } = this.#deps;
     const { card, type } = message;
     const ident = machineId(card);
     const port = this.#beside.get(card);
@@ -236,14 +230,14 @@ export class DhcpService {
     if (!cidrContains(range, address)) return false;
     const cidr = { address, prefixLength: range.prefixLength };
     const wish = { ident, cidr, watched: false, optimistic: true };
-    return await this.#modules.runner.claim(wish, { signal }).then(
+    return await this.#deps.runner.claim(wish, { signal }).then(
       () => true,
       () => false,
     );
   }
 
   async #answer(message: DhcpMessage, address: Ip | null): Promise<void> {
-    const { configurationOf } = this.#modules;
+    const { configurationOf } = this.#deps;
     const own = this.#ownAddress();
     const cidr = this.#held(machineId(message.card)).find((one) => one.address === address);
     if (own === null || (address !== null && cidr === undefined)) return;
@@ -260,24 +254,24 @@ export class DhcpService {
   }
 
   #held(ident: string): readonly Cidr[] {
-    return this.#modules.runner.lookup(ident, this.#options.range);
+    return this.#deps.runner.lookup(ident, this.#options.range);
   }
 
   /** The host that owns its range knows of another user. */
   #isLost(address: Ip): boolean {
-    const { stranded, duplicates } = this.#modules.runner.status();
+    const { stranded, duplicates } = this.#deps.runner.status();
     const isIt = ({ cidr }: { readonly cidr: { readonly address: number } }): boolean =>
       formatIpv4(cidr.address as Ipv4) === address;
     return stranded.some(isIt) && duplicates.some(isIt);
   }
 
   #ownAddress(): Ip | null {
-    const own = this.#modules.host.exposures().map(({ cidr }) => parseCidr(cidr).address);
+    const own = this.#deps.host.exposures().map(({ cidr }) => parseCidr(cidr).address);
     return own.find((address) => cidrContains(this.#options.range, address)) ?? null;
   }
 
   #bridge() {
-    const { ip, netns } = this.#modules.hostModules;
+    const { ip, netns } = this.#deps.hostModules;
     const bridge = ip.links(netns.host).find(({ name }) => name === this.#options.bridge);
     if (bridge === undefined) throw new Error(`there is no bridge ${this.#options.bridge}`);
     return bridge;

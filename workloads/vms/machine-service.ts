@@ -4,11 +4,10 @@
  *
  *   packet filter: cards ──> machines ──> allocator: hold, release ──> other hosts
  */
+
 import type { AttachmentView } from '../../api/workloads.js';
-import type { Clock } from '../../core/clock.js';
+import type { Env } from '../../core/env.js';
 import { RequestError } from '../../core/errors.js';
-import type { Health } from '../../core/health.js';
-import type { Scheduler } from '../../core/io/scheduler.js';
 import { type Cidr, cidrContains, formatCidr, type Ip } from '../../core/ip.js';
 import { formatIpv4 } from '../../core/ipv4.js';
 import { formatMac, type Mac, parseMac } from '../../core/mac.js';
@@ -38,7 +37,8 @@ export interface MachineServiceOptions {
   readonly subnet: Cidr;
 }
 
-export interface MachineServiceModules {
+export interface MachineServiceDeps {
+  readonly env: Env;
   readonly runner: IpamRunner;
   readonly probes: Pick<AddressProbes, 'usersOf'>;
   readonly host: Pick<HostNetwork, 'portSecurity' | 'reconcile'>;
@@ -46,9 +46,6 @@ export interface MachineServiceModules {
   /** null: the name service is off. */
   readonly names: MachineNames | null;
   readonly workloadStore: Pick<WorkloadStore, 'loaded' | 'keep' | 'touch' | 'flush'>;
-  readonly clock: Clock;
-  readonly health: Health;
-  readonly scheduler: Scheduler;
 }
 
 /** A machine that has just gone may be at another host, where it answers. */
@@ -60,7 +57,7 @@ const NAMED_MS = 5_000;
 
 export class MachineService {
   readonly #options: MachineServiceOptions;
-  readonly #modules: MachineServiceModules;
+  readonly #deps: MachineServiceDeps;
   readonly #machines: Machines;
   #isFirst = true;
   /** Cards that another host has, too, at the last review. */
@@ -71,10 +68,11 @@ export class MachineService {
   #refused = new Set<number>();
 
   /** With the allocator started. */
-  constructor(options: MachineServiceOptions, modules: MachineServiceModules) {
+  constructor(options: MachineServiceOptions, deps: MachineServiceDeps) {
     this.#options = options;
-    this.#modules = modules;
-    const { runner, workloadStore, clock, scheduler } = modules;
+    this.#deps = deps;
+    const { runner, workloadStore } = deps;
+    const { clock, scheduler } = deps.env;
     this.#machines = new Machines(
       options.range,
       workloadStore.loaded.machines,
@@ -109,20 +107,20 @@ export class MachineService {
       throw new RequestError('machine-on', text, 409);
     }
     this.#perform(this.#machines.release(machineId(parseMac(found.mac))));
-    await this.#modules.runner.flush();
-    await this.#modules.workloadStore.flush();
+    await this.#deps.runner.flush();
+    await this.#deps.workloadStore.flush();
     return found.cidrs;
   }
 
   /** By DHCP. @param label what it calls itself; null: nothing. */
   note(card: Mac, label: string | null): void {
-    this.#machines.note(machineId(card), label, this.#modules.clock.wallMs());
-    this.#modules.workloadStore.touch();
+    this.#machines.note(machineId(card), label, this.#deps.env.clock.wallMs());
+    this.#deps.workloadStore.touch();
   }
 
   /** Before it gets an address by DHCP. @param port as from `beside` @returns it may. */
   admit(card: Mac, port: number): boolean {
-    const isAdmitted = this.#machines.admit(machineId(card), port, this.#modules.clock.wallMs());
+    const isAdmitted = this.#machines.admit(machineId(card), port, this.#deps.env.clock.wallMs());
     if (!isAdmitted) this.#refused.add(port);
     return isAdmitted;
   }
@@ -140,7 +138,7 @@ export class MachineService {
   /** Cards in machines of this host that have spoken in the last seconds, with their ports. */
   beside(): ReadonlyMap<Mac, number> {
     const ports = this.#ports();
-    const cards = ports.size === 0 ? [] : this.#modules.host.portSecurity.cards();
+    const cards = ports.size === 0 ? [] : this.#deps.host.portSecurity.cards();
     return new Map(
       cards.flatMap(({ port, mac }) => {
         const place = ports.get(port);
@@ -150,7 +148,8 @@ export class MachineService {
   }
 
   async #look(): Promise<void> {
-    const { host, clock, names } = this.#modules;
+    const { host, names } = this.#deps;
+    const { clock } = this.#deps.env;
     const ports = this.#ports();
     const present = [...ports.keys()].join(' ');
     // The packet filter has to know them before it limits them.
@@ -160,7 +159,7 @@ export class MachineService {
     const actions = this.#machines.look(ports, cards, clock.wallMs());
     for (const action of actions) this.#perform(action);
     const isStored = ({ type }: MachineAction): boolean => type === 'hold' || type === 'release';
-    if (actions.some(isStored)) this.#modules.workloadStore.touch();
+    if (actions.some(isStored)) this.#deps.workloadStore.touch();
     this.#reportRefused(ports);
     for (const { id, label, seenMs } of names === null ? [] : this.#machines.list()) {
       const isThere = this.#machines.isOn(id) || clock.wallMs() - seenMs < NAMED_MS;
@@ -179,12 +178,12 @@ export class MachineService {
       `${MAX_ADDRESSES_OF_PORT} addresses for a port or ${MAX_MACHINES} cards for a host: further ` +
       "addresses aren't reserved, and DHCP gives it none. Use addresses outside --ipalloc-range, " +
       "or detach old cards, which 'weave ps' lists";
-    this.#modules.health.set('addresses of a machine', refused.length === 0 ? null : text);
+    this.#deps.env.health.set('addresses of a machine', refused.length === 0 ? null : text);
   }
 
   #ports(): ReadonlyMap<string, ForeignPort> {
     const { bridge } = this.#options;
-    const { ip, netns } = this.#modules.hostModules;
+    const { ip, netns } = this.#deps.hostModules;
     // Most hosts have none, and the list of interfaces is long.
     if (bridgePorts(bridge)?.every(isOwnPort) !== false) return new Map();
     const links = ip.links(netns.host).filter((link) => link.master === bridge);
@@ -199,7 +198,8 @@ export class MachineService {
   }
 
   #perform(action: MachineAction): void {
-    const { runner, names, clock } = this.#modules;
+    const { runner, names } = this.#deps;
+    const { clock } = this.#deps.env;
     const { subnet, range } = this.#options;
     switch (action.type) {
       case 'hold': {
@@ -227,7 +227,8 @@ export class MachineService {
    * answer, and uses its address: then it is no longer ours.
    */
   async #followMoves(): Promise<void> {
-    const { runner, probes, clock } = this.#modules;
+    const { runner, probes } = this.#deps;
+    const { clock } = this.#deps.env;
     const nowMs = clock.wallMs();
     const isWanted = ({ id, seenMs }: Machine): boolean =>
       !this.#machines.isOn(id) && (this.#isFirst || nowMs - seenMs < LOOKED_FOR_MS);
@@ -245,7 +246,8 @@ export class MachineService {
 
   /** What other hosts hold, too. */
   async #review(): Promise<void> {
-    const { runner, probes, health } = this.#modules;
+    const { runner, probes } = this.#deps;
+    const { health } = this.#deps.env;
     const { moved, duplicates } = runner.status();
     const left = moved.filter(({ ident }) => !this.#machines.isOn(ident));
     for (const { ident, cidr } of left) await runner.free(ident, formatIpv4(cidr.address));
@@ -270,7 +272,7 @@ export class MachineService {
   }
 
   #held(id: string): readonly Cidr[] {
-    return this.#modules.runner.lookup(id, this.#options.range);
+    return this.#deps.runner.lookup(id, this.#options.range);
   }
 }
 

@@ -28,6 +28,7 @@ import type { ProbeResult } from '../../../router/report/readiness.js';
 import { parseAddressArguments } from '../../../workloads/addresses/address-arguments.js';
 import type { AttachOptions, CallOptions } from '../../../workloads/attach-control.js';
 import type { NamesControl } from '../../../workloads/names/names-control.js';
+import { workloadRoutes } from '../../../workloads/routes.js';
 import type { FakeIpam } from './ipam.js';
 
 export function emptyReport(): Report {
@@ -164,6 +165,7 @@ export class FakeControl implements Control {
   routes(): Route[] {
     return [
       ...controlRoutes(this),
+      ...workloadRoutes(this),
       ...allowRoutes(this.rules),
       ...hostRoutes(this),
       ...lanGatewayRoutes(this.lans),

@@ -1,4 +1,5 @@
 /** Which endpoint gets a request, and what failures mean to the caller. */
+
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -11,6 +12,7 @@ import { ApiPath, fillPath } from '../../../api/http-paths.js';
 import { httpTransport } from '../../../api/io/http-transport.js';
 import { CONNECT_TIMEOUT_MS } from '../../../api/limits.js';
 import { RouterClient } from '../../../api/router-client.js';
+import { WorkloadEndpoints } from '../../../api/workloads.js';
 import { requireRealRoot, requireTool } from '../../support/requirements.js';
 
 const unix = (path: string) => ({ kind: 'unix', path }) as const;
@@ -83,7 +85,11 @@ test('an answer that does not come in time is a failure of its own', async (t) =
   const path = join(folder(t), 'socket');
   await listen(t, path, () => {});
   const client = new RouterClient(httpTransport([unix(path)]));
-  const request = client.attach({ target: 'a', addresses: [] }, { timeoutMs: 1 });
+  const request = client.call(
+    WorkloadEndpoints.attach,
+    { target: 'a', addresses: [] },
+    { timeoutMs: 1 },
+  );
   await assert.rejects(request, { reason: 'timeout', message: /did not answer on .* in time/ });
 });
 
@@ -99,11 +105,12 @@ test('a client that got no processor time still sees the connection that it has'
 test('refusals carry the status and the reason', async (t) => {
   const path = join(folder(t), 'socket');
   await listen(t, path, (request, response) => {
-    if (request.url === ApiPath.hide) response.writeHead(400).end('no such address\n');
+    if (request.url === WorkloadEndpoints.hide.path)
+      response.writeHead(400).end('no such address\n');
     else response.writeHead(404).end('404 page not found\n');
   });
   const client = new RouterClient(httpTransport([unix(path)]));
-  const hide = client.hide({ addresses: ['10.2.1.1/24'] });
+  const hide = client.call(WorkloadEndpoints.hide, { addresses: ['10.2.1.1/24'] });
   await assert.rejects(hide, { status: 400, message: 'no such address' });
   await assert.rejects(client.dnsDomain(), { status: 404, message: /name service .* is off/ });
   await assert.rejects(client.handOver(), { status: 404, message: /not supported .* \/hand-over/ });
@@ -113,7 +120,10 @@ test('an answer of another program is named as such', async (t) => {
   const path = join(folder(t), 'socket');
   await listen(t, path, (_request, response) => response.end('<html>'));
   const client = new RouterClient(httpTransport([unix(path)]));
-  await assert.rejects(client.attachments(), { code: 'router-refused', message: /not that of a/ });
+  await assert.rejects(client.call(WorkloadEndpoints.attachments, {}), {
+    code: 'router-refused',
+    message: /not that of a/,
+  });
 });
 
 test('values in paths are encoded', () => {

@@ -1,10 +1,12 @@
 /** What `weave status` prints on a terminal. */
+
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { ApiPath } from '../../../api/http-paths.js';
 import { OverviewEndpoints } from '../../../api/overview.js';
 import type { Report } from '../../../api/report.js';
 import { type ApiAnswer, Unreachable } from '../../../api/transport.js';
+import { WorkloadEndpoints } from '../../../api/workloads.js';
 import { run } from '../../../cli/run.js';
 import { buildOverview } from '../../../dashboard/build-overview.js';
 import { madeUpNetwork, nicknameOf } from '../../support/browser/made-up-network.js';
@@ -29,7 +31,7 @@ const answersFor = (report: Report): Answers => ({
   [ApiPath.status]: { status: 200, body: 'Version: 2.8.1\n' },
   [ApiPath.report]: json({ ...report, IPAM: { Range: '10.32.0.0/12' } }),
   [OverviewEndpoints.overview.path]: json(buildOverview(report, [], null)),
-  [ApiPath.ipamCheck]: json({ findings: [] }),
+  [WorkloadEndpoints.ipamCheck.path]: json({ findings: [] }),
 });
 
 /** Runs `weave` against fixed answers. Returns both output streams, as a terminal shows them. */
@@ -100,7 +102,10 @@ test('is not OK if doctor finds a problem with addresses or rules', async () => 
     fix: 'free some',
   };
   const answers = answersFor(madeUpNetwork(2));
-  const full = await screenOf({ ...answers, [ApiPath.ipamCheck]: json({ findings: [finding] }) });
+  const full = await screenOf({
+    ...answers,
+    [WorkloadEndpoints.ipamCheck.path]: json({ findings: [finding] }),
+  });
   assert.match(full, /^FAULT: Both hosts are connected; there are problems with addresses\n/);
   assert.match(full, /^addresses: the range is full\n {2}-> free some$/m);
   const Rules = { Rules: [], Unenforced: ['old-host'], Refused: [] };
@@ -161,7 +166,11 @@ test('escapes control characters from peers, and shortens long nicknames', async
 });
 
 test('prints UNKNOWN and the full status if any input of the verdict is unavailable', async () => {
-  for (const path of [OverviewEndpoints.overview.path, ApiPath.report, ApiPath.ipamCheck]) {
+  for (const path of [
+    OverviewEndpoints.overview.path,
+    ApiPath.report,
+    WorkloadEndpoints.ipamCheck.path,
+  ]) {
     for (const failure of [
       // This is how a Weave Net 2 router answers a request for the overview.
       { status: 404, body: '404 page not found\n' },

@@ -1,4 +1,5 @@
 /** What a router does about pods that a boot has ended, also if it is killed right after. */
+
 import assert from 'node:assert/strict';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -6,6 +7,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { attachmentIdent } from '../../../api/cni.js';
 import { CniService, type CniServiceDeps } from '../../../cni/cni-service.js';
+import { cniSection } from '../../../cni/state.js';
 import { silentLogger } from '../../../core/log.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { WorkloadStore } from '../../../workloads/registry/workload-store.js';
@@ -17,9 +19,12 @@ test('addresses of pods are released once after a boot, whenever the router is k
   const dbPrefix = join(folder, 'db-');
   const health = newHealth();
   const open = (): WorkloadStore =>
-    new WorkloadStore({ dbPrefix, localPeer: 7 as PeerName }, { log: silentLogger, health });
+    new WorkloadStore(
+      { dbPrefix, localPeer: 7 as PeerName, sections: [cniSection] },
+      { log: silentLogger, health },
+    );
   const earlier = open();
-  earlier.keep('boot', () => 'an earlier one');
+  earlier.section(cniSection).keep('boot', () => 'an earlier one');
   earlier.touch();
   await earlier.flush();
   // Another plugin makes the interfaces of these pods.

@@ -9,7 +9,7 @@ import { test } from 'node:test';
 import { type Ip, parseCidr, parseIp } from '../../../core/ip.js';
 import { Ipv6Twins } from '../../../core/ipv6-twins.js';
 import { DockerService, type DockerServiceDeps } from '../../../docker/docker-service.js';
-import type { StoredLease } from '../../../workloads/registry/workload-store.js';
+import type { StoredLease } from '../../../docker/state.js';
 import { testEnv } from '../../support/env.js';
 import { waitFor } from '../../support/wait.js';
 import { configOf } from './config-rig.js';
@@ -41,9 +41,11 @@ function makeService({
     },
     {
       workloadStore: {
-        loaded: { leases: stored, networks: [], reconnections: [] },
-        keep: (part: string, list: () => unknown) => void kept.set(part, list),
-        touch: () => {},
+        section: () => ({
+          loaded: { leases: stored, networks: [], reconnections: [] },
+          keep: (part: string, list: () => unknown) => void kept.set(part, list),
+          touch: () => {},
+        }),
       },
       hostModules: { twins: new Ipv6Twins(null) },
       ipam: { runner, defaultSubnet: parseCidr('10.36.0.0/16') },

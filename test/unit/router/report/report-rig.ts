@@ -117,7 +117,6 @@ export function input(changed: Partial<ReportInput> = {}): ReportInput {
     overlays: { sleeve: null },
     apiRejections: { 'foreign-origin': 1 },
     health: [],
-    dns: null,
     ...changed,
   };
 }

@@ -44,7 +44,7 @@ async function writeAll(dbPrefix: string): Promise<void> {
   const modules = { log, random, clock: systemClock, health: newHealth() };
   const state = new StateStore({ dbPrefix }, modules);
   state.update({});
-  const workloads = new WorkloadStore({ dbPrefix, localPeer: NAME }, modules);
+  const workloads = new WorkloadStore({ dbPrefix, localPeer: NAME, sections: [] }, modules);
   workloads.touch();
   const password = utf8('sesame');
   const members = new MembersStore({ dbPrefix, password, passwordFile: null }, modules);

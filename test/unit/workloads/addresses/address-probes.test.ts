@@ -9,7 +9,7 @@ import { silentLogger } from '../../../../core/log.js';
 import type { Mac } from '../../../../core/mac.js';
 import type { ArpAnswer } from '../../../../sys/ethernet/arp-probe.js';
 import { AddressProbes, type ProbeSocket } from '../../../../workloads/addresses/address-probes.js';
-import { newHealth } from '../../../support/env.js';
+import { newHealth, testEnv } from '../../../support/env.js';
 import { nextIp } from '../../../support/next-ip.js';
 
 const MAC = 0x0a0b0c0d0e0f as Mac;
@@ -43,8 +43,7 @@ function rig() {
   const health = newHealth({ ...silentLogger, warn: (text) => warnings.push(text) });
   const probes = new AddressProbes('weave', {
     host: { routes: { machineWith: (ip) => (ip === '192.0.2.7' ? 'this host on "eth0"' : null) } },
-    clock: { nowMs: () => clock.ms, wallMs: () => 0 },
-    health,
+    env: testEnv({ clock: { nowMs: () => clock.ms, wallMs: () => 0 }, health }),
     open,
     sleep: async (ms) => {
       clock.ms += ms;

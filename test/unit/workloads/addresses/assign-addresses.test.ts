@@ -1,13 +1,14 @@
 /** Attaches and detaches of one workload at the same time. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr } from '../../../../core/ip.js';
 import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
-import { silentLogger } from '../../../../core/log.js';
 import {
   Addressing,
-  type AddressingModules,
+  type AddressingDeps,
 } from '../../../../workloads/addresses/assign-addresses.js';
+import { testEnv } from '../../../support/env.js';
 
 test('a workload that gets an address while it loses another one keeps its interface', async () => {
   let present = ['10.2.1.1/24'];
@@ -16,7 +17,7 @@ test('a workload that gets an address while it loses another one keeps its inter
     ipam: null,
     host: { routes: { clashes: () => [] } },
     probes: { expectUnused: async () => {} },
-    log: silentLogger,
+    env: testEnv(),
     twins: new Ipv6Twins(null),
     workloads: {
       expect: () => {},
@@ -35,7 +36,7 @@ test('a workload that gets an address while it loses another one keeps its inter
         return cidrs;
       },
     },
-  } as unknown as AddressingModules);
+  } as unknown as AddressingDeps);
   const attaching = addressing.attach('blue', ['10.2.1.2/24'], { multicastRoute: false });
   await new Promise(setImmediate);
   const detaching = addressing.detach('blue', ['10.2.1.1/24']);

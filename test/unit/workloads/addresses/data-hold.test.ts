@@ -1,16 +1,16 @@
 /** When a host that gives its workloads other addresses may exchange data. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr, toCidr } from '../../../../core/ipv4.js';
-import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type { Mesh } from '../../../../mesh/mesh.js';
-import { systemRandom } from '../../../../sys/random.js';
 import {
   AddressService,
-  type AddressServiceModules,
+  type AddressServiceDeps,
 } from '../../../../workloads/addresses/address-service.js';
 import type { Renumbering } from '../../../../workloads/addresses/renumber.js';
+import { testEnv } from '../../../support/env.js';
 import { waitFor } from '../../../support/wait.js';
 
 test('no data flows until the last workload has its new address, also after another meeting', async () => {
@@ -24,7 +24,7 @@ test('no data flows until the last workload has its new address, also after anot
     isExcused: () => false,
   } as unknown as Mesh;
   const clock = { nowMs: () => 0, wallMs: () => 0 };
-  const modules = { mesh, clock, random: systemRandom, log: silentLogger };
+  const deps = { mesh, env: testEnv({ clock }) };
   const init = { mode: 'consensus', peers: 1 };
   const config = {
     universe: toCidr(subnet),
@@ -40,7 +40,7 @@ test('no data flows until the last workload has its new address, also after anot
       dbPrefix: '/nowhere/',
       keepSources: false,
     },
-    { ...modules, probes: {}, hostModules: {} } as unknown as AddressServiceModules,
+    { ...deps, probes: {}, hostModules: {} } as unknown as AddressServiceDeps,
   );
   let finish = (): void => {};
   const replace = (): Promise<void> => new Promise((resolve) => (finish = resolve));

@@ -1,19 +1,20 @@
 /** What becomes of each kind of workload whose address belongs to another host. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Ip, parseIp, parseCidr as parseIpv6 } from '../../../../core/ip.js';
 import { parseCidr } from '../../../../core/ipv4.js';
 import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
-import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type { Attachment } from '../../../../host/linux/link-state.js';
 import { EXPOSE_IDENT } from '../../../../ipam/interfaces.js';
 import {
   formatRenumbered,
+  type RenumberDeps,
   Renumbering,
-  type RenumberModules,
 } from '../../../../workloads/addresses/renumber.js';
 import { NO_WISH } from '../../../../workloads/registry/workload-book.js';
+import { testEnv } from '../../../support/env.js';
 
 const CONTAINER = 'c'.repeat(64);
 
@@ -37,7 +38,7 @@ async function replace(given: Case) {
     return ['10.40.0.3/12'];
   };
   const attachment = { ident: given.ident, target: 'blue', cidrs: ['10.32.0.5/12'] };
-  const modules: RenumberModules = {
+  const deps: RenumberDeps = {
     control: {
       attach: async (target, addresses, { names }) => {
         note(`attach ${target} ${addresses.join(' ')} ${names === null ? 'nameless' : ''}`.trim());
@@ -80,10 +81,9 @@ async function replace(given: Case) {
     names: { follow: (before, after) => note(`follow ${before} ${after}`) },
     cni: { discard: async (ident) => note(`discard ${ident}`) },
     twins: new Ipv6Twins(parseIpv6('fd00::/96')),
-    nowMs: () => 0,
-    log: silentLogger,
+    env: testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }),
   };
-  const renumbering = new Renumbering(modules);
+  const renumbering = new Renumbering(deps);
   const { ident, count = 1 } = given;
   const taken = new Set(given.isTaken === false ? [] : [parseIp('10.32.0.5')]);
   await renumbering.replace(Array(count).fill({ ident, cidr, owner: 7 as PeerName }), taken);

@@ -1,10 +1,11 @@
 /** The name service learns of workloads without looking at all others each time. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
-import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { NameService, type NameServiceModules } from '../../../../workloads/names/name-service.js';
+import { NameService, type NameServiceDeps } from '../../../../workloads/names/name-service.js';
+import { testEnv } from '../../../support/env.js';
 
 test('to attach a workload does not list the others', async () => {
   let lists = 0;
@@ -19,8 +20,8 @@ test('to attach a workload does not list the others', async () => {
   const workloads = { book: { wishOf: () => null } };
   const workloadStore = { touch: () => {} };
   const hostModules = { twins: new Ipv6Twins(null) };
-  const given = { host, hostModules, workloads, workloadStore, clock, log: silentLogger };
-  const modules = given as unknown as NameServiceModules;
+  const given = { host, hostModules, workloads, workloadStore, env: testEnv({ clock }) };
+  const deps = given as unknown as NameServiceDeps;
   const service = new NameService(
     {
       config: {
@@ -40,7 +41,7 @@ test('to attach a workload does not list the others', async () => {
       namesHost: false,
       hostsRoot: null,
     },
-    modules,
+    deps,
   );
   for (let n = 1; n <= 9; n++) {
     await service.workloadAttached(`c${n}`, [`10.2.1.${n}/24`], [`web${n}.weave.local`]);

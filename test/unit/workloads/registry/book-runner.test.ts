@@ -1,29 +1,26 @@
 /** The book's decisions are carried out, and its listeners told, also if one of them fails. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { silentLogger } from '../../../../core/log.js';
-import { BookRunner, type BookRunnerModules } from '../../../../workloads/registry/book-runner.js';
+import { BookRunner, type BookRunnerDeps } from '../../../../workloads/registry/book-runner.js';
 import { NO_WISH } from '../../../../workloads/registry/workload-book.js';
-import { newHealth } from '../../../support/env.js';
+import { newHealth, testEnv } from '../../../support/env.js';
 
 const ID = 'ab'.repeat(32);
 
 function rig(first: readonly string[] | null) {
   const health = newHealth();
   const state = { ports: first, interfaces: ['a'], nowMs: 0, saves: 0 };
-  const modules = {
+  const deps = {
     workloadStore: { loaded: { workloads: [] }, keep: () => {}, touch: () => void state.saves++ },
     host: { interfaceNames: async () => new Set(state.interfaces), attachments: async () => [] },
     namespaceExists: () => false,
-    clock: { nowMs: () => state.nowMs, wallMs: () => 0 },
-    log: silentLogger,
-    health,
+    env: testEnv({ clock: { nowMs: () => state.nowMs, wallMs: () => 0 }, health }),
     ports: () => state.ports,
-  } as unknown as BookRunnerModules;
+  } as unknown as BookRunnerDeps;
   return {
     state,
     health,
-    workloads: new BookRunner({ bridge: 'weave', engineSockets: [] }, modules),
+    workloads: new BookRunner({ bridge: 'weave', engineSockets: [] }, deps),
   };
 }
 

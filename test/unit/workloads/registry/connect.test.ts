@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import type { NetnsHandle } from '../../../../host/linux/host-modules.js';
 import { podPortName, workloadPortName } from '../../../../host/linux/interface-names.js';
 import type { LinkState } from '../../../../host/linux/link-state.js';
-import { Connector, type ConnectorModules } from '../../../../workloads/registry/connect.js';
+import { Connector, type ConnectorDeps } from '../../../../workloads/registry/connect.js';
 import { testEnv } from '../../../support/env.js';
 import { link } from '../../host/linux/links.js';
 
@@ -12,7 +12,7 @@ const handle = (inode: number): NetnsHandle => ({ path: null, inode, close: () =
 const [HOST, WORKLOAD] = [handle(1), handle(4026532177)];
 
 function connector(inside: LinkState | null, port: LinkState | null): Connector {
-  const modules = {
+  const deps = {
     ip: {
       link: (netns: NetnsHandle, which: string | number) => {
         if (netns === HOST) return port !== null && which === port.index ? port : null;
@@ -22,7 +22,7 @@ function connector(inside: LinkState | null, port: LinkState | null): Connector 
     netns: { host: HOST, idOf: () => 1 },
     env: testEnv(),
   };
-  return new Connector('weave', modules as unknown as ConnectorModules);
+  return new Connector('weave', deps as unknown as ConnectorDeps);
 }
 
 const veth = (fields: Partial<LinkState>): LinkState => link({ kind: 'veth', ...fields });
@@ -77,7 +77,7 @@ test('no two workloads are attached in the same turn of the event loop', async (
       throw new Error('it has ended');
     },
   };
-  const one = new Connector('weave', { ip, env: testEnv() } as unknown as ConnectorModules);
+  const one = new Connector('weave', { ip, env: testEnv() } as unknown as ConnectorDeps);
   const plan = {
     netns: WORKLOAD,
     interfaceName: 'eth0',

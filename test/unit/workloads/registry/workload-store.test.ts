@@ -1,13 +1,15 @@
 /** The file of names, attachments and leases: delayed writes, damage, files of other peers. */
+
 import assert from 'node:assert/strict';
 import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
+import { z } from 'zod';
 import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { NO_WISH } from '../../../../workloads/registry/workload-book.js';
-import { WorkloadStore } from '../../../../workloads/registry/workload-store.js';
+import { type StoreSection, WorkloadStore } from '../../../../workloads/registry/workload-store.js';
 import { newHealth } from '../../../support/env.js';
 import { waitFor } from '../../../support/wait.js';
 
@@ -27,6 +29,12 @@ const LINE = {
   routes: [{ destination: '0.0.0.0/0', gateway: '10.2.1.9' }],
 };
 
+const LENDER: StoreSection<{ lent: string[] }> = {
+  schema: z.object({ lent: z.array(z.string()) }),
+  empty: { lent: [] },
+  leasedAddresses: ({ lent }) => lent,
+};
+
 function rig(t: TestContext) {
   const folder = mkdtempSync(join(tmpdir(), 'weave-workloads-'));
   t.after(() => rmSync(folder, { recursive: true, force: true }));
@@ -35,7 +43,7 @@ function rig(t: TestContext) {
   const log = { ...silentLogger, error: note, warn: note };
   const open = (localPeer = 7): WorkloadStore =>
     new WorkloadStore(
-      { dbPrefix: join(folder, 'db-'), localPeer: localPeer as PeerName },
+      { dbPrefix: join(folder, 'db-'), localPeer: localPeer as PeerName, sections: [LENDER] },
       { log, health: newHealth(log) },
     );
   const write = async (store = open()): Promise<void> => {
@@ -113,4 +121,17 @@ test('a full disk is logged once, and all remains in memory', async (t) => {
   }
   assert.match((await store.saved()) ?? '', /ENOTDIR|EEXIST/);
   assert.equal(errors.length, 1);
+});
+
+test('preserves the section of a feature through a run in which it is disabled', async (t) => {
+  const { open, write } = rig(t);
+  const enabled = open();
+  assert.deepEqual(enabled.section(LENDER).loaded.lent, []);
+  enabled.section(LENDER).keep('lent', () => ['10.2.1.7/24']);
+  await write(enabled);
+  await write(open());
+  const store = open();
+  assert.deepEqual(store.section(LENDER).loaded.lent, ['10.2.1.7/24']);
+  assert.deepEqual(store.leasedAddresses(), ['10.2.1.7/24']);
+  assert.throws(() => store.section({ ...LENDER }), /not registered/);
 });

@@ -5,13 +5,13 @@ import type { NetnsHandle, NetnsTool } from '../../../../host/linux/host-modules
 import {
   identifyTarget,
   openTarget,
-  type TargetModules,
+  type TargetDeps,
 } from '../../../../workloads/registry/workload-target.js';
 
 const HOST_INODE = 1;
 const CONTAINER = 'ab'.repeat(32);
 
-function modules(open: string[]): TargetModules {
+function deps(open: string[]): TargetDeps {
   const netns: NetnsTool = {
     host: { path: null, inode: HOST_INODE, close: () => {} },
     open: (path): NetnsHandle => {
@@ -61,7 +61,7 @@ test('path, name, process id, container, in this order', async () => {
     '123456789012': '/proc/43/ns/net',
   };
   for (const [target, path] of Object.entries(expected)) {
-    assert.equal((await openTarget(target, modules([]))).path, path);
+    assert.equal((await openTarget(target, deps([]))).path, path);
   }
 });
 
@@ -78,7 +78,7 @@ test('a workload has the same identifier however the target is written', async (
   };
   for (const [target, ident] of Object.entries(expected)) {
     const open: string[] = [];
-    const identified = await identifyTarget(target, modules(open));
+    const identified = await identifyTarget(target, deps(open));
     assert.equal(identified.ident, ident, target);
     identified.netns.close();
     assert.deepEqual(open, []);
@@ -99,7 +99,7 @@ test('errors leave no open handle', async () => {
   for (const [target, code] of Object.entries(expected)) {
     const open: string[] = [];
     await assert.rejects(
-      openTarget(target, modules(open)),
+      openTarget(target, deps(open)),
       (error: { code: string }) => error.code === code,
       target,
     );

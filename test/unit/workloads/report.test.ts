@@ -1,17 +1,36 @@
 /** Allocator and name service in report, warnings and metrics. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Report, ReportDns } from '../../../../api/report.js';
-import { parseCidr, parseIpv4 } from '../../../../core/ipv4.js';
-import { parsePeerName } from '../../../../core/peer-name.js';
-import { DnsCounters } from '../../../../dns/dns-counters.js';
-import type { IpamStatus } from '../../../../ipam/interfaces.js';
-import { buildReport } from '../../../../router/report/report.js';
-import { reviewAddresses, reviewNames } from '../../../../router/report/status-warnings.js';
-import type { DnsReportInput } from '../../../../workloads/names/report.js';
-import { newHealth } from '../../../support/env.js';
-import { loadVectors } from '../../../support/vectors.js';
-import { input, metrics, one } from './report-rig.js';
+import type { Report, ReportDns } from '../../../api/report.js';
+import { parseCidr, parseIpv4 } from '../../../core/ipv4.js';
+import { metricsText } from '../../../core/metrics.js';
+import { parsePeerName } from '../../../core/peer-name.js';
+import { DnsCounters } from '../../../dns/dns-counters.js';
+import type { IpamStatus } from '../../../ipam/interfaces.js';
+import { buildReport } from '../../../router/report/report.js';
+import { ipamMetrics } from '../../../workloads/addresses/metrics.js';
+import { reviewAddresses } from '../../../workloads/addresses/warnings.js';
+import { dnsMetrics } from '../../../workloads/names/metrics.js';
+import type { DnsReportInput } from '../../../workloads/names/report.js';
+import { reviewNames } from '../../../workloads/names/warnings.js';
+import { ownAddress, type WorkloadsStatus, workloadsReport } from '../../../workloads/report.js';
+import { newHealth } from '../../support/env.js';
+import { loadVectors } from '../../support/vectors.js';
+import { input, one } from '../router/report/report-rig.js';
+
+function reportOf(changed: Partial<WorkloadsStatus>): Report {
+  const disabled = {
+    ipam: null,
+    dns: null,
+    dhcp: null,
+    hosts: [],
+    ownAddress: ownAddress([], null),
+  };
+  return buildReport(input({ sections: [workloadsReport({ ...disabled, ...changed })] }));
+}
+
+const metrics = (changed: Partial<WorkloadsStatus>, parts: Partial<Report> = {}): Promise<string> =>
+  metricsText([...ipamMetrics, ...dnsMetrics], { ...reportOf(changed), ...parts });
 
 /** The name service as it must have been to be reported like this. */
 function dnsInput(dns: ReportDns): DnsReportInput {
@@ -54,6 +73,7 @@ test('metrics of allocator and name service exist only while these are on', asyn
   const killed = cases.find(({ title }) => title.includes('killed'));
   const { IPAM, DNS } = JSON.parse(killed?.report ?? '') as Report;
   assert.ok(IPAM !== undefined && DNS !== undefined);
+  assert.equal((await metrics({})).trim(), '');
   const text = await metrics({ dns: dnsInput(DNS) }, { IPAM });
   for (const expected of [
     'weave_ips{state="local-used"} 2',
@@ -137,7 +157,7 @@ test('the allocator in report, warnings and metrics', async () => {
     ipv6Range: 'fd00::/96',
     counters: { grants: 5 },
   };
-  const { IPAM, WeaveNet } = buildReport(input({ ipam }));
+  const { IPAM, WeaveNet } = reportOf({ ipam });
   assert.deepEqual(IPAM, {
     Paxos: null,
     Range: '10.32.0.0/24',

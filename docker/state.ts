@@ -1,0 +1,42 @@
+/** The section of `workloads.json` that belongs to Docker support. */
+import { z } from 'zod';
+import type { StoreSection } from '../workloads/registry/workload-store.js';
+
+/** See `Lease` in leases.ts. */
+const lease = z.object({
+  cidr: z.string(),
+  isReleased: z.boolean(),
+  endpoint: z
+    .object({
+      id: z.string(),
+      network: z.string(),
+      sandbox: z.string(),
+      hasMulticastRoute: z.boolean(),
+    })
+    .nullable(),
+  container: z.object({ id: z.string(), name: z.string(), engine: z.string() }).nullable(),
+  isForeign: z.boolean(),
+});
+const network = z.object({ hasMulticast: z.boolean(), mtu: z.number().nullable() });
+const schema = z.object({
+  leases: z.array(lease),
+  /** Networks of Docker by id. */
+  networks: z.array(z.tuple([z.string(), network])),
+  /** See reconnections.ts. */
+  reconnections: z.array(
+    z.object({
+      engine: z.string(),
+      container: z.object({ id: z.string(), name: z.string() }),
+      network: z.string(),
+      aliases: z.array(z.string()).readonly(),
+    }),
+  ),
+});
+
+export type StoredLease = Readonly<z.infer<typeof lease>>;
+
+export const dockerSection: StoreSection<z.infer<typeof schema>> = {
+  schema,
+  empty: { leases: [], networks: [], reconnections: [] },
+  leasedAddresses: ({ leases }) => leases.map(({ cidr }) => cidr),
+};

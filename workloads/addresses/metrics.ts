@@ -1,0 +1,99 @@
+/**
+ * The Prometheus metrics of the allocator. They are absent while it is disabled, because a value of
+ * 0 would trigger alerts. Source: docs/reference/metrics.md 2, 4.
+ */
+import type { Report } from '../../api/report.js';
+import { counter, each, gauge, type MetricFamily } from '../../core/metrics.js';
+
+const HELD_REASONS = ['starting', 'checking', 'isolated', 'cloned'];
+
+export const ipamMetrics: readonly MetricFamily<Report>[] = [
+  gauge('weave_ips', 'Addresses in use on this peer.', ({ IPAM: ipam }) =>
+    ipam == null ? [] : each('state', { 'local-used': ipam.ActiveIPs }),
+  ),
+  gauge(
+    'weave_max_ips',
+    'Size of the whole allocation range.',
+    (report) => report.IPAM?.RangeNumIPs,
+  ),
+  gauge(
+    'weave_ipam_unreachable_peers',
+    'Unreachable peers that own ranges.',
+    (report) => unreachable(report)?.peers,
+  ),
+  gauge(
+    'weave_ipam_unreachable_ratio',
+    'Share of the range owned by unreachable peers, 0 to 1.',
+    (report) => unreachable(report)?.share,
+  ),
+  // The original's names, which contradict Prometheus' guidelines.
+  gauge(
+    'weave_ipam_unreachable_count',
+    'Deprecated: use weave_ipam_unreachable_peers.',
+    (report) => unreachable(report)?.peers,
+  ),
+  gauge(
+    'weave_ipam_unreachable_percentage',
+    'Deprecated: use weave_ipam_unreachable_ratio.',
+    (report) => unreachable(report)?.percentage,
+  ),
+  gauge(
+    'weave_ipam_pending_allocates',
+    'Pending allocations.',
+    ({ IPAM: ipam }) => ipam && (ipam.PendingAllocates?.length ?? 0),
+  ),
+  gauge(
+    'weave_ipam_pending_claims',
+    'Pending claims.',
+    ({ IPAM: ipam }) => ipam && (ipam.PendingClaims?.length ?? 0),
+  ),
+  gauge(
+    'weave_ipam_conflicts',
+    'Ranges with conflicting owners.',
+    ({ WeaveNet: own }) => own?.Ipam?.Conflicts.length,
+  ),
+  gauge(
+    'weave_ipam_stranded',
+    'Addresses in use on this peer that belong to the range of another peer.',
+    ({ WeaveNet: own }) => own?.Ipam?.Stranded.length,
+  ),
+  gauge(
+    'weave_ipam_duplicates',
+    'Addresses in use both on this peer and on another one.',
+    ({ WeaveNet: own }) => own?.Ipam?.Duplicates.length,
+  ),
+  gauge(
+    'weave_ipam_held',
+    'Whether allocations are on hold, by reason; see weave ipam check.',
+    ({ WeaveNet: own }) => {
+      const ipam = own?.Ipam;
+      return ipam == null
+        ? []
+        : HELD_REASONS.map((reason) => [{ reason }, ipam.Held === reason ? 1 : 0]);
+    },
+  ),
+  gauge(
+    'weave_ipam_ring_entries',
+    'Ranges in the ring.',
+    ({ WeaveNet: own }) => own?.Ipam?.RingEntries,
+  ),
+  counter('weave_ipam_events_total', 'Events of the allocator, by name.', ({ WeaveNet: own }) =>
+    each('event', own?.Ipam?.Counters),
+  ),
+  counter(
+    'weave_ipam_saves_total',
+    'Writes of the allocator state to disk, by result.',
+    ({ WeaveNet: own }) => {
+      const ipam = own?.Ipam;
+      return each('result', ipam && { ok: ipam.Saves, failed: ipam.SaveFailures });
+    },
+  ),
+];
+
+/** Peers that cannot be reached and own ranges. */
+function unreachable({ IPAM: ipam }: Report) {
+  if (ipam == null) return null;
+  const lost = (ipam.Entries ?? []).filter((entry) => !entry.IsKnownPeer);
+  const share = lost.reduce((sum, entry) => sum + entry.Size, 0) / ipam.RangeNumIPs;
+  return { peers: new Set(lost.map((entry) => entry.Peer)).size, share, percentage: 100 * share };
+}

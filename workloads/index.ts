@@ -1,0 +1,336 @@
+/**
+ * The entry point of workload support: the registry of workloads, their addresses and DNS names,
+ * virtual machines, and the commands that attach workloads and expose the host.
+ *
+ * The feature starts in phases, because the router runs other steps between them:
+ *
+ *   resolveRange      before anything reads the allocation range
+ *   preloadWorkloads  before the pause of an upgrade begins
+ *   startWorkloads    before the mesh connects; running workloads get their addresses and names back
+ *   watch             once the packet filter is complete
+ *   serve             once the control API is listening
+ *   finishStart       once container engines are served too
+ */
+import type { Feature } from '../api/feature.js';
+import type { Env } from '../core/env.js';
+import { type Cidr, parseCidr } from '../core/ip.js';
+import type { PeerName } from '../core/peer-name.js';
+import type { Shutdown } from '../core/shutdown.js';
+import type { StoredState } from '../core/stored-state.js';
+import type { HostNetwork } from '../host/host-network.js';
+import type { HostModules } from '../host/linux/host-modules.js';
+import type { MeshRunner } from '../mesh/io/runner.js';
+import type { Members } from '../mesh/members/members.js';
+import type { Mesh } from '../mesh/mesh.js';
+import { AddressProbes } from './addresses/address-probes.js';
+import { AddressService, type AddressServiceDeps } from './addresses/address-service.js';
+import { correspondents } from './addresses/correspondents.js';
+import { HostAddress } from './addresses/host-address.js';
+import { withKeptRange } from './addresses/kept-range.js';
+import { ipamMetrics } from './addresses/metrics.js';
+import type { IpamConfig } from './addresses/options.js';
+import { type RenumberDeps, Renumbering } from './addresses/renumber.js';
+import { reviewAddresses } from './addresses/warnings.js';
+import { Attachments, type AttachmentsConfig, type StoredExposures } from './attach.js';
+import { dnsMetrics } from './names/metrics.js';
+import type { NameService, NameServiceDeps } from './names/name-service.js';
+import type { DnsConfig } from './names/options.js';
+import { reviewNames } from './names/warnings.js';
+import { findHostsRoot } from './names/write-etc-hosts.js';
+import { BookRunner } from './registry/book-runner.js';
+import { Connector } from './registry/connect.js';
+import { WeaveAttach } from './registry/weave-attach.js';
+import { type StoreSection, WorkloadStore } from './registry/workload-store.js';
+import { targetExists } from './registry/workload-target.js';
+import { ownAddress, workloadsReport } from './report.js';
+import { workloadRoutes } from './routes.js';
+import type { AddressesState } from './state.js';
+import { type LoopListener, watchLoops } from './vms/bridge-loop-watch.js';
+import { DhcpService } from './vms/dhcp-service.js';
+import { MachineService } from './vms/machine-service.js';
+
+// The router needs these two while it sets up the host, before this feature starts.
+export { checkOverlap } from './addresses/range-overlap.js';
+export { createContainerEngines } from './registry/container-engines.js';
+
+export interface WorkloadsConfig extends AttachmentsConfig {
+  readonly bridge: string;
+  readonly dockerBridges: readonly string[];
+  readonly dbPrefix: string;
+  readonly nickname: string;
+  readonly noMasqLocal: boolean;
+  readonly answersDhcp: boolean;
+  /** The configuration of the name service, or null if it is disabled. */
+  readonly dns: DnsConfig | null;
+}
+
+export interface WorkloadsDeps {
+  readonly env: Env;
+  /** The peer name of this host. */
+  readonly name: PeerName;
+  readonly host: HostNetwork;
+  readonly hostModules: HostModules;
+  readonly peering: {
+    readonly mesh: Mesh;
+    readonly runner: Pick<MeshRunner, 'status'>;
+    /** The targets whose host names don't resolve yet. */
+    readonly unresolved: { readonly texts: readonly string[] };
+    targetCount(): number;
+  };
+  /** The members of the network, or null if it has no password. */
+  readonly members: Members | null;
+  readonly store: StoredState<AddressesState & StoredExposures>;
+  /** The sections that other features have in `workloads.json`. */
+  readonly sections: readonly StoreSection[];
+  /**
+   * Each part registers its own shutdown step as it starts, instead of the feature having one
+   * `stop`. The parts of later phases must stop before the features that started in between.
+   */
+  readonly shutdown: Pick<Shutdown, 'add'>;
+}
+
+/** The parts that other features use. A part that is disabled is null. */
+interface WorkloadParts {
+  readonly workloads: BookRunner;
+  readonly workloadStore: WorkloadStore;
+  readonly connector: Connector;
+  readonly attachments: Attachments;
+  readonly probes: AddressProbes;
+  readonly ipam: AddressService | null;
+  readonly machines: MachineService | null;
+  readonly names: NameService | null;
+  /** Resolves when the DNS server is listening. The caller must await it. */
+  readonly serving: Promise<void>;
+}
+
+/** The features that start after this one, and that its last phase calls. */
+interface LaterFeatures extends Pick<RenumberDeps, 'docker' | 'cni'> {
+  readonly rules: { admit(id: string): Promise<void> };
+}
+
+export interface Workloads extends Feature, WorkloadParts {
+  /** Starts the periodic checks of gateways, bridge loops and warnings. */
+  watch(loops: LoopListener): void;
+  /**
+   * Starts to give the host its address and to reattach restarted containers.
+   * @param previousRange The result of `resolveRange`.
+   */
+  serve(previousRange: Cidr | null): Promise<void>;
+  /** Starts the DHCP server and the renumbering of workloads whose addresses conflict. */
+  finishStart(features: LaterFeatures): void;
+  /** Stops giving the host an address. This is the first step of `weave reset`. */
+  stopExposing(): void;
+  /** Stops tracking workloads and serving names, before `weave reset` removes the interfaces. */
+  discard(): Promise<void>;
+}
+
+/**
+ * Returns the allocator configuration that is in force, which differs from the given one while
+ * workloads have addresses in an earlier range, and the range of the previous run, if any.
+ */
+export function resolveRange(
+  config: { readonly ipam: IpamConfig | null; readonly kubernetes: object | null },
+  { store, env }: { readonly store: StoredState<AddressesState>; readonly env: Env },
+): { readonly ipam: IpamConfig | null; readonly previousRange: Cidr | null } {
+  // A cluster changes its range on all nodes at the same time, and restarts all pods.
+  const range = config.kubernetes === null ? store.state.range : null;
+  const { ipam, fault } = withKeptRange(config.ipam, range);
+  env.health.set('range of addresses', fault);
+  return { ipam, previousRange: range && parseCidr(range.universe) };
+}
+
+/** Imports the name service early, so that doing so doesn't lengthen the pause of an upgrade. */
+export async function preloadWorkloads({ dns }: Pick<WorkloadsConfig, 'dns'>): Promise<void> {
+  if (dns !== null) await import('./names/name-service.js');
+}
+
+export async function startWorkloads(
+  config: WorkloadsConfig,
+  deps: WorkloadsDeps,
+): Promise<Workloads> {
+  const { env, host, shutdown } = deps;
+  const parts = await startParts(config, deps);
+  const { workloads, attachments, ipam, names } = parts;
+  const hostAddress = createHostAddress(config, deps, parts);
+  let dhcp: DhcpService | null = null;
+  /** Updates the warnings, and returns the status from which they were derived. */
+  const review = () => {
+    const status = { dns: names?.report() ?? null, ipam: ipam?.report() ?? null };
+    if (status.dns !== null) reviewNames(env.health, status.dns);
+    if (status.ipam !== null) reviewAddresses(env.health, status.ipam);
+    return status;
+  };
+  return {
+    ...parts,
+    routes: workloadRoutes(parts),
+    metrics: [...ipamMetrics, ...dnsMetrics],
+    report: () =>
+      workloadsReport({
+        ...review(),
+        dhcp: dhcp?.state ?? null,
+        hosts: names?.hosts ?? [],
+        ownAddress: ownAddress(host.exposures(), hostAddress),
+      }),
+    watch: (loops) => {
+      env.scheduler.every(5000, 'gateways of workloads', () => attachments.reconciler.check());
+      watchLoops(config.bridge, { env, host, facts: loops });
+      // Warnings must reach the log even if no client asks for a report.
+      env.scheduler.every(30_000, 'the state of addresses and names', () => void review());
+    },
+    serve: async (previousRange) => {
+      await attachments.reviewExposures(previousRange);
+      hostAddress?.start();
+      shutdown.add('address of this host', () => hostAddress?.stop());
+      workloads.use({ attach: (id, cidrs, wish) => attachments.attachAgain(id, cidrs, wish) });
+    },
+    finishStart: (features) => {
+      dhcp = startDhcp(config, deps, parts, features);
+      startRenumbering(deps, parts, features);
+    },
+    stopExposing: () => hostAddress?.stop(),
+    discard: async () => {
+      // The interfaces are about to disappear although no workload has ended.
+      workloads.stop();
+      names?.forgetHosts();
+      await names?.stop();
+    },
+  };
+}
+
+async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise<WorkloadParts> {
+  const { env, name: localPeer, host, hostModules, peering, sections, shutdown } = deps;
+  const { dbPrefix, bridge } = config;
+  const connector = new Connector(bridge, { ...hostModules, portSecurity: host.portSecurity });
+  const weaveAttach = new WeaveAttach(connector, hostModules);
+  const workloadStore = new WorkloadStore({ dbPrefix, localPeer, sections }, env);
+  shutdown.add('stored workloads', () => workloadStore.close());
+  const namespaceExists = (target: string): boolean => targetExists(target, hostModules.netns);
+  const workloads = new BookRunner(config, {
+    env,
+    workloadStore,
+    host,
+    weaveAttach,
+    namespaceExists,
+  });
+  const probes = new AddressProbes(bridge, { env, host });
+  shutdown.add('address probes', () => probes.close());
+
+  const targetCount = (): number => peering.targetCount();
+  const shared = { ...deps, mesh: peering.mesh, targetCount, workloadStore, workloads, probes };
+  const ipam = await startAddresses(config, shared);
+  if (ipam === null) await workloads.begin();
+  const names = await startNames(config, shared);
+  const machines =
+    ipam &&
+    new MachineService(
+      { bridge, range: ipam.universe, subnet: ipam.defaultSubnet },
+      { ...shared, runner: ipam.runner, names: names?.machines ?? null },
+    );
+  const serving = names?.serve() ?? Promise.resolve();
+  // The caller awaits the promise later, so a rejection until then must not count as unhandled.
+  serving.catch(() => {});
+  // The registry starts after its listeners, which read the current state of the host as they start.
+  workloads.start();
+  shutdown.add('book of workloads', () => workloads.stop());
+
+  const services = { connector, ipam, machines, names };
+  const attachments = new Attachments(config, { ...shared, ...services, weaveAttach });
+  return { ...services, workloads, workloadStore, attachments, probes, serving };
+}
+
+/** Starts the allocator. Returns null if it is disabled. */
+async function startAddresses(
+  { ipam: config, nickname, dbPrefix, noMasqLocal: keepSources }: WorkloadsConfig,
+  deps: WorkloadsDeps & AddressServiceDeps,
+): Promise<AddressService | null> {
+  if (config === null) return null;
+  const options = { config, localPeer: deps.name, nickname, dbPrefix, keepSources };
+  const service = new AddressService(options, deps);
+  await service.start();
+  deps.shutdown.add('allocator', () => service.stop());
+  return service;
+}
+
+/** Starts the name service. Returns null if it is disabled. */
+async function startNames(
+  { dns, ipam, bridge, dockerBridges, engineSockets, exposesItself, hostRoot }: WorkloadsConfig,
+  deps: WorkloadsDeps & NameServiceDeps,
+): Promise<NameService | null> {
+  if (dns === null) return null;
+  const { NameService } = await import('./names/name-service.js');
+  const service = new NameService(
+    {
+      config: dns,
+      localPeer: deps.name,
+      bridge,
+      dockerBridges,
+      range: ipam?.universe ?? null,
+      engineSockets,
+      namesHost: exposesItself,
+      hostsRoot: findHostsRoot(hostRoot),
+    },
+    deps,
+  );
+  deps.shutdown.add('name service', () => service.stop());
+  await service.start();
+  return service;
+}
+
+/** Returns null if this host doesn't get an address automatically. */
+function createHostAddress(
+  { exposesItself }: WorkloadsConfig,
+  { env, store, peering }: WorkloadsDeps,
+  { ipam, attachments }: WorkloadParts,
+): HostAddress | null {
+  if (ipam === null || !exposesItself) return null;
+  return new HostAddress({
+    env,
+    exposures: () => store.state.exposures,
+    ipam: () => ipam.runner.status(),
+    mesh: () => {
+      const { targets, peers, connections } = peering.runner.status();
+      return {
+        targets: targets.length + peering.unresolved.texts.length,
+        hosts: peers.length,
+        hasOriginals: connections.some(({ isOriginal }) => isOriginal),
+      };
+    },
+    expose: (addresses, call) => attachments.expose(addresses, call),
+    correspondents,
+    renounce: () => store.update({ exposures: [] }),
+  });
+}
+
+/** Starts the DHCP server for virtual machines. Returns null if it is disabled. */
+function startDhcp(
+  { bridge, answersDhcp }: WorkloadsConfig,
+  deps: WorkloadsDeps,
+  { ipam, machines, attachments }: WorkloadParts,
+  { rules }: LaterFeatures,
+): DhcpService | null {
+  if (ipam === null || machines === null || !answersDhcp) return null;
+  const dhcp = new DhcpService(
+    { bridge, range: ipam.universe },
+    {
+      ...deps,
+      machines,
+      mesh: deps.peering.runner,
+      runner: ipam.runner,
+      configurationOf: (cidr) => attachments.reconciler.configurationOf(cidr),
+      protect: (id) => rules.admit(id),
+    },
+  );
+  deps.shutdown.add('DHCP', () => dhcp.close());
+  return dhcp;
+}
+
+function startRenumbering(
+  { env, host, hostModules: { engines, twins } }: WorkloadsDeps,
+  { ipam, names, workloads: { book }, attachments: control }: WorkloadParts,
+  { docker, cni }: LaterFeatures,
+): void {
+  if (ipam === null) return;
+  const { runner } = ipam;
+  const deps = { env, host, engines, twins, runner, names, book, control, docker, cni };
+  void ipam.renumberWith(new Renumbering(deps));
+}

@@ -1,0 +1,58 @@
+/**
+ * The Prometheus metrics of the name service. They are absent while it is disabled.
+ * Source: docs/reference/metrics.md 2, 4.
+ */
+import type { Report } from '../../api/report.js';
+import { counter, each, gauge, histogram, type MetricFamily } from '../../core/metrics.js';
+
+export const dnsMetrics: readonly MetricFamily<Report>[] = [
+  gauge(
+    'weave_dns_entries',
+    'Live names that originate here.',
+    ({ DNS: dns, Router: router }) =>
+      dns &&
+      (dns.Entries ?? []).filter((entry) => entry.Tombstone === 0 && entry.Origin === router.Name)
+        .length,
+  ),
+  counter('weave_dns_queries_total', 'DNS queries answered.', ({ WeaveNet: own }) =>
+    (own?.Dns?.Queries ?? []).map(({ Type: type, Rcode: rcode, Count }) => [
+      { type, rcode },
+      Count,
+    ]),
+  ),
+  counter(
+    'weave_dns_forwarded_total',
+    'DNS queries forwarded to resolvers of the host.',
+    ({ WeaveNet: own }) => own?.Dns?.Forwarded,
+  ),
+  counter('weave_dns_drops_total', 'DNS queries dropped, by reason.', ({ WeaveNet: own }) =>
+    each('reason', own?.Dns?.Drops),
+  ),
+  counter(
+    'weave_dns_upstream_failures_total',
+    'Failed queries to resolvers of the host, by reason.',
+    ({ WeaveNet: own }) => each('reason', own?.Dns?.UpstreamFailures),
+  ),
+  counter('weave_dns_events_total', 'Events of the name table.', ({ WeaveNet: own }) =>
+    each('event', own?.Dns?.Events),
+  ),
+  gauge(
+    'weave_dns_known_entries',
+    'Live names of all peers.',
+    ({ WeaveNet: own }) => own?.Dns?.LiveEntries,
+  ),
+  gauge(
+    'weave_dns_tombstones',
+    'Tombstones of removed names.',
+    ({ WeaveNet: own }) => own?.Dns?.Tombstones,
+  ),
+  [
+    'histogram',
+    'weave_dns_query_duration_seconds',
+    'Time from receiving a DNS query to sending the response.',
+    ({ WeaveNet: own }) => {
+      const dns = own?.Dns;
+      return dns == null ? [] : histogram(dns.DurationBuckets, dns.DurationCounts, dns.DurationSum);
+    },
+  ],
+];

@@ -1,0 +1,61 @@
+/** Builds the section of the report that covers addresses, names and virtual machines. */
+import type { ReportSection } from '../api/feature.js';
+import type { ReportExtras } from '../api/report.js';
+import { parseCidr } from '../core/ip.js';
+import { formatPeerName } from '../core/peer-name.js';
+import { printable } from '../core/text.js';
+import type { ExposureRecord } from '../host/routes/exposures.js';
+import type { HostAddress } from './addresses/host-address.js';
+import { buildIpamExtras, buildIpamReport, type IpamReportInput } from './addresses/report.js';
+import {
+  buildDnsExtras,
+  buildDnsReport,
+  type DnsReportInput,
+  type NamedHost,
+} from './names/report.js';
+
+type OwnAddress = NonNullable<ReportExtras['OwnAddress']>;
+
+export interface WorkloadsStatus {
+  /** The status of the allocator, or null if it is disabled. */
+  readonly ipam: IpamReportInput | null;
+  /** The status of the name service, or null if it is disabled. */
+  readonly dns: DnsReportInput | null;
+  readonly dhcp: string | null;
+  /** The hosts that have a name on the overlay. */
+  readonly hosts: readonly NamedHost[];
+  readonly ownAddress: OwnAddress;
+}
+
+export function workloadsReport(status: WorkloadsStatus): ReportSection {
+  const { ipam, dns, hosts } = status;
+  return {
+    legacy: {
+      IPAM: ipam === null ? undefined : buildIpamReport(ipam.status),
+      DNS: dns === null ? undefined : buildDnsReport(dns),
+    },
+    extras: {
+      Dhcp: status.dhcp,
+      Dns: dns && buildDnsExtras(dns),
+      Ipam: ipam && buildIpamExtras(ipam),
+      Hosts: hosts.map(({ peer, hostname, address }) => ({
+        Peer: formatPeerName(peer),
+        Hostname: printable(hostname),
+        Address: address,
+      })),
+      OwnAddress: status.ownAddress,
+    },
+  };
+}
+
+/** Describes the first address of this host on the overlay, or why it has none yet. */
+export function ownAddress(
+  [first]: readonly ExposureRecord[],
+  automatic: Pick<HostAddress, 'isComing' | 'fault'> | null,
+): OwnAddress {
+  return {
+    Address: first === undefined ? null : parseCidr(first.cidr).address,
+    IsComing: automatic?.isComing ?? false,
+    Fault: automatic?.fault ?? null,
+  };
+}

@@ -1,0 +1,184 @@
+/**
+ * The HTTP routes behind `weave attach`, `detach`, `ps`, `expose` and `hide`, and the schemas of
+ * their requests. The messages in the schemas are shown to users.
+ */
+import { z } from 'zod';
+import { ApiPath } from '../api/http-paths.js';
+import {
+  MAX_ADDRESSES_PER_REQUEST,
+  MAX_NAMES_PER_REQUEST,
+  MAX_TARGET_CHARS,
+} from '../api/limits.js';
+import { ADDRESS_FORM, WorkloadEndpoints } from '../api/workloads.js';
+import { parseHostName } from '../core/domain-name.js';
+import { errorText, RequestError } from '../core/errors.js';
+import type { HttpRequest } from '../core/io/http-routes.js';
+import {
+  getRoute,
+  postRoute,
+  type Route,
+  sendText,
+  switchParameter,
+} from '../core/io/route-helpers.js';
+import { formatCidr, parseCidr } from '../core/ip.js';
+import type { IpamControl } from './addresses/ipam-control.js';
+import { ipamRoutes } from './addresses/routes.js';
+import type { AttachControl } from './attach-control.js';
+import type { NamesControl } from './names/names-control.js';
+import { nameRoutes } from './names/routes.js';
+
+const EXPECTED = 'expected an address with prefix, 10.2.1.5/24, or net:default or net:10.2.1.0/24';
+const addressText = z.string(EXPECTED).regex(ADDRESS_FORM, EXPECTED);
+const targetText = z
+  .string('expected the name or path of a network namespace, a process id or a container id')
+  .min(1, 'expected the name or path of a network namespace, a process id or a container id')
+  .max(MAX_TARGET_CHARS, `expected at most ${MAX_TARGET_CHARS} characters`);
+const addressList = z
+  .array(addressText, 'expected a list of addresses')
+  .max(MAX_ADDRESSES_PER_REQUEST, `expected at most ${MAX_ADDRESSES_PER_REQUEST} addresses`);
+
+/** Only limits the length. The syntax is checked later. */
+const nameText = z.string().min(1, 'expected a name').max(254, 'expected at most 254 characters');
+
+const attachRequest = z.strictObject({
+  target: targetText,
+  addresses: addressList,
+  options: z
+    .strictObject({
+      multicastRoute: z.boolean().default(true),
+      gateway: z.boolean().default(false),
+      anycast: z.boolean().default(false),
+      names: z
+        .array(nameText, 'expected a list of names')
+        .max(MAX_NAMES_PER_REQUEST)
+        .nullable()
+        .default([]),
+      hosts: z
+        .strictObject({
+          own: z.boolean(),
+          others: z
+            .array(
+              z.string().regex(/^[\da-f.:]+\t[\w.-]{1,254}$/i, 'expected a line of /etc/hosts'),
+            )
+            .max(MAX_NAMES_PER_REQUEST),
+        })
+        .nullable()
+        .default(null),
+    })
+    .default({ multicastRoute: true, gateway: false, anycast: false, names: [], hosts: null }),
+});
+
+const detachRequest = z.strictObject({ target: targetText, addresses: addressList });
+
+const exposeRequest = z.strictObject({
+  addresses: addressList,
+  masquerade: z.boolean().default(true),
+  anycast: z.boolean().default(false),
+});
+
+const hideRequest = z.strictObject({ addresses: addressList });
+
+/** Returns all routes of the feature. A service that is disabled (null) has no routes. */
+export function workloadRoutes({
+  attachments,
+  ipam,
+  names,
+}: {
+  readonly attachments: AttachControl;
+  readonly ipam: IpamControl | null;
+  readonly names: NamesControl | null;
+}): Route[] {
+  return [
+    ...(ipam === null ? [] : ipamRoutes(ipam)),
+    ...(names === null ? [] : nameRoutes(names)),
+    ...legacyExposeRoutes(attachments),
+    ...exposeRoutes(attachments),
+    ...attachRoutes(attachments),
+  ];
+}
+
+function attachRoutes(attachments: AttachControl): Route[] {
+  return [
+    postRoute(
+      WorkloadEndpoints.attach,
+      attachRequest,
+      async ({ target, addresses, options }, signal) => {
+        const names = options.names?.map(hostName) ?? null;
+        const attached = await attachments.attach(target, addresses, { ...options, names, signal });
+        const fault = options.gateway ? await attachments.leadOut(target, { signal }) : null;
+        return { addresses: attached, ...(fault === null ? {} : { fault }) };
+      },
+      { mayBlock: true },
+    ),
+    postRoute(WorkloadEndpoints.detach, detachRequest, async ({ target, addresses }) => ({
+      addresses: await attachments.detach(target, addresses),
+    })),
+    getRoute(WorkloadEndpoints.attachments, async () => ({
+      attachments: await attachments.list(),
+    })),
+  ];
+}
+
+function exposeRoutes(attachments: AttachControl): Route[] {
+  return [
+    postRoute(
+      WorkloadEndpoints.expose,
+      exposeRequest,
+      async ({ addresses, ...options }, signal) => ({
+        addresses: await attachments.expose(addresses, { ...options, signal }),
+      }),
+      { mayBlock: true },
+    ),
+    postRoute(WorkloadEndpoints.hide, hideRequest, ({ addresses }) => attachments.hide(addresses)),
+    getRoute(WorkloadEndpoints.exposures, async () => ({
+      exposures: await attachments.exposures(),
+    })),
+  ];
+}
+
+/** Returns the routes of Weave Net 2, with its status codes and error messages. */
+function legacyExposeRoutes(attachments: AttachControl): Route[] {
+  return [
+    {
+      method: 'POST',
+      path: ApiPath.exposeCidr,
+      parameters: ['skipNAT'],
+      handle: async (request, reply) => {
+        const cidr = cidrParameter(request);
+        const masquerade = !switchParameter(request, 'skipNAT');
+        try {
+          await attachments.expose([cidr], { masquerade });
+        } catch (error) {
+          if (error instanceof RequestError) throw error;
+          throw new RequestError('expose-failed', `unable to expose: ${errorText(error)}`, 500);
+        }
+        return sendText(reply, 204, '');
+      },
+    },
+    {
+      method: 'DELETE',
+      path: ApiPath.exposeCidr,
+      handle: async (request, reply) => {
+        await attachments.hide([cidrParameter(request)]);
+        return sendText(reply, 204, '');
+      },
+    },
+  ];
+}
+
+function hostName(text: string): string {
+  try {
+    return parseHostName(text);
+  } catch (error) {
+    throw new RequestError('name-invalid', errorText(error));
+  }
+}
+
+function cidrParameter(request: HttpRequest): string {
+  const { ip, length } = request.params as { ip: string; length: string };
+  try {
+    return formatCidr(parseCidr(`${ip}/${length}`));
+  } catch (error) {
+    throw new RequestError('cidr-invalid', errorText(error));
+  }
+}
