@@ -70,7 +70,7 @@ const PURE_OUTSIDE_LIBRARIES = [
   'policy/allow/rule.ts',
   'policy/allow/rule-tables.ts',
   'policy/allow/shared-rules.ts',
-  'policy/network-policy/parse-flow.ts',
+  'policy/parse-flow.ts',
   'kubernetes/client/reflector.ts',
   'kubernetes/node/address-reclaim.ts',
   'kubernetes/node/cluster-record.ts',
