@@ -108,3 +108,15 @@ test('if both ends ask one after the other, neither stops sealing, and nothing i
   assert.equal(open(a, seal(b)), DropReason.none);
   assert.equal(open(b, seal(a)), DropReason.none);
 });
+
+test('rejects a replay of the frame that activates a new key', () => {
+  const [a, b] = ends();
+  for (const epoch of [1, 2]) {
+    const key = new Uint8Array(32).fill(epoch);
+    a.install({ ...AES, key, epoch, isReady: true }, 0);
+    b.install({ ...AES, key, epoch, isReady: false }, 0);
+    const first = seal(a);
+    assert.equal(open(b, first), DropReason.none);
+    assert.equal(open(b, first), DropReason.replayed);
+  }
+});
