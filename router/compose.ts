@@ -61,15 +61,18 @@ import {
   startWorkloads,
   type Workloads,
 } from '../workloads/index.js';
+import type { FlowSampler } from './data-plane/flow-sampler.js';
+import { makeFlowSampler, startDataPlane, startKernelForwarding } from './data-plane/index.js';
+import type { KernelForwarding } from './data-plane/kernel-forwarding.js';
 import { findHost, type Host } from './find-host.js';
 import { callerOf } from './http/caller-uid.js';
 import type { Control } from './http/control-interface.js';
 import { ApiCounters } from './http/counters.js';
 import type { ApiServer } from './http/server.js';
 import type { RouterConfig } from './options/router-config.js';
-import { Peering, sharedFeatures } from './peering.js';
 import { continuesLastRun } from './peers/choose-start-targets.js';
 import { firstConnections } from './peers/first-connections.js';
+import { HostFacts } from './peers/host-facts.js';
 import { JoinService } from './peers/join-service.js';
 import { MemberService } from './peers/member-service.js';
 import type { MembersStore } from './peers/members-store.js';
@@ -77,14 +80,11 @@ import { expectOwnName } from './peers/name-taken.js';
 import { networkSecrets } from './peers/network-secrets.js';
 import { ownHostKey } from './peers/own-host-key.js';
 import { PeerCommands } from './peers/peer-commands.js';
-import type { KernelForwarding } from './process/kernel-forwarding.js';
+import { Peering, sharedFeatures } from './peers/peering.js';
 import { ServiceManager } from './process/service-manager.js';
 import { TakeOver } from './process/take-over.js';
-import type { FlowSampler } from './report/flow-sampler.js';
-import { HostFacts } from './report/host-facts.js';
 import { Reporter, type ReporterModules } from './reporter.js';
 import type { RouterModules, RunContext } from './run-context.js';
-import { makeFlowSampler, startDataPlane, startKernelForwarding } from './start-data-plane.js';
 import { importOriginal } from './state/legacy/import-database.js';
 import type { StateStore } from './state/state-store.js';
 

@@ -5,9 +5,9 @@ import type { Logger } from '../core/log.js';
 import type { Random } from '../core/random.js';
 import type { Shutdown } from '../core/shutdown.js';
 import type { KubernetesNode } from '../kubernetes/index.js';
+import type { KernelTests } from './data-plane/kernel-tests.js';
 import type { RouterConfig } from './options/router-config.js';
 import type { MembersStore } from './peers/members-store.js';
-import type { KernelTests } from './process/kernel-tests.js';
 import type { StateStore } from './state/state-store.js';
 
 /** What the process gives the router. */

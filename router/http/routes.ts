@@ -19,11 +19,11 @@ import {
   sendJsonText,
   sendText,
 } from '../../core/io/route-helpers.js';
+import { membersRoute, peerRemovalRoutes, peerRoutes } from '../peers/routes.js';
 import type { ProbeResult } from '../report/readiness.js';
 import { statusPage, statusPages } from '../report/status-pages.js';
 import { runTemplate } from '../report/template.js';
 import type { Control, PeerControl, ReportControl } from './control-interface.js';
-import { membersRoute, peerRemovalRoutes, peerRoutes } from './peer-routes.js';
 
 const metricsRoute = (metrics: () => Promise<string>): Route => ({
   method: 'GET',

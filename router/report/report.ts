@@ -22,10 +22,10 @@ import type { OffloadState } from '../../fastdp/io/offloads.js';
 import type { DataPlaneStatus } from '../../fastdp/status.js';
 import type { DirectFault } from '../../mesh/pair/direct-links-through-nat.js';
 import type { ConnectionStatus, MeshStatus, PeerStatus } from '../../mesh/status.js';
+import type { Flow } from '../data-plane/flow-table.js';
+import { fastdpFault, type KernelReportInput, reportKernel } from '../data-plane/report.js';
+import type { Facts } from '../peers/host-facts.js';
 import { type MembersReportInput, reportMembers } from '../peers/report-members.js';
-import type { Flow } from './flow-table.js';
-import type { Facts } from './host-facts.js';
-import { fastdpFault, type KernelReportInput, reportKernel } from './report-kernel.js';
 
 export interface ReportInput {
   /** The contributions of the started features. */

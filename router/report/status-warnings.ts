@@ -13,7 +13,7 @@ import type { OffloadState } from '../../fastdp/io/offloads.js';
 import type { DataPlaneStatus } from '../../fastdp/status.js';
 import { LOOPED_LIMIT } from '../../host/firewall/traffic-limit.js';
 import type { MeshStatus } from '../../mesh/status.js';
-import type { Facts } from './host-facts.js';
+import type { Facts } from '../peers/host-facts.js';
 
 /** Hosts in one sentence. */
 const MAX_NAMED = 3;

@@ -33,7 +33,7 @@ const stateSchema = z.object({
   ...allowRulesState.shape,
   ...lanGatewayState.shape,
   ...addressesState.shape,
-  /** See router/process/kernel-tests.ts. */
+  /** See router/data-plane/kernel-tests.ts. */
   passedTests: z.array(z.string()).default([]),
   /** Of members and removed hosts, by peer name. The mesh forgets those that are off. */
   memberNicknames: z.record(z.string(), z.string()).default({}),

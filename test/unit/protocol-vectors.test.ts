@@ -41,7 +41,7 @@ import { FRESH_KEYS_INTERVAL_MS } from '../../mesh/peer/rekeying.js';
 import * as changes from '../../mesh/topology/changes-codec.js';
 import { decodeNeeds, encodeNeeds } from '../../multicast/host-needs.js';
 import { decodeRecords, encodeRecords } from '../../policy/allow/shared-rules.js';
-import { HostFacts } from '../../router/report/host-facts.js';
+import { HostFacts } from '../../router/peers/host-facts.js';
 import { loadAead, loadAegis } from '../../sys/crypto/load-aead.js';
 import { ConnectionRig } from '../sim/world/connection-rig.js';
 import { requireAegis } from '../support/requirements.js';

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
-import { SnapshotWatch } from '../../../../router/process/snapshot-watch.js';
+import { SnapshotWatch } from '../../../../router/peers/snapshot-watch.js';
 
 const NOTICE = 'random: crng reseeded due to virtual machine fork';
 const HOUR = 3_600_000;

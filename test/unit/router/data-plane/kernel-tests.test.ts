@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
-import { KernelTests } from '../../../../router/process/kernel-tests.js';
+import { KernelTests } from '../../../../router/data-plane/kernel-tests.js';
 import { StateStore } from '../../../../router/state/state-store.js';
 import { newHealth } from '../../../support/env.js';
 

@@ -12,8 +12,8 @@ import {
   sendText,
   switchParameter,
 } from '../../core/io/route-helpers.js';
-import type { Control, MembersControl, PeerControl } from './control-interface.js';
-import { changeMembersRequest, joinTokenRequest } from './request-schemas.js';
+import type { Control, MembersControl, PeerControl } from '../http/control-interface.js';
+import { changeMembersRequest, joinTokenRequest } from '../http/request-schemas.js';
 
 export function peerRoutes(control: Control): Route[] {
   const peersOf = (request: HttpRequest): readonly string[] => {

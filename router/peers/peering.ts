@@ -4,31 +4,31 @@
  * host that connections have to follow.
  */
 
-import { offer } from '../core/io/optional-listeners.js';
-import { cidrContains, formatCidr, ipOf } from '../core/ip.js';
-import { formatPeerName, parsePeerName } from '../core/peer-name.js';
-import { randomBelow } from '../core/random.js';
-import { portOf } from '../core/target-address.js';
-import type { Lane } from '../fastdp/io/lanes/lane.js';
-import type { SleeveOverlay } from '../fastdp/io/sleeve-overlay.js';
-import type { KernelOverlay } from '../fastdp/kernel/io/kernel-overlay.js';
-import { MeshRunner } from '../mesh/io/runner.js';
-import { Tcp } from '../mesh/io/tcp.js';
-import { isLanTarget } from '../mesh/lan/multicast-discovery.js';
-import type { Members } from '../mesh/members/members.js';
-import { Mesh } from '../mesh/mesh.js';
-import type { NameHolder } from '../mesh/peer/duplicate-peer-name.js';
-import { IPV4_RANGE_FEATURE, IPV6_RANGE_FEATURE } from '../mesh/peer/features.js';
-import type { KnownPeer } from '../mesh/peer/known-neighbours.js';
-import type { Host } from './find-host.js';
-import type { RouterConfig } from './options/router-config.js';
-import { chooseStartTargets, continuesLastRun } from './peers/choose-start-targets.js';
-import { NetworkWatch } from './peers/network-watch.js';
-import { PortMapping } from './peers/port-mapping.js';
-import { currentHostName } from './peers/system-ids.js';
-import { UnresolvedTargets } from './peers/unresolved-targets.js';
-import { SnapshotWatch } from './process/snapshot-watch.js';
-import type { RunContext } from './run-context.js';
+import { offer } from '../../core/io/optional-listeners.js';
+import { cidrContains, formatCidr, ipOf } from '../../core/ip.js';
+import { formatPeerName, parsePeerName } from '../../core/peer-name.js';
+import { randomBelow } from '../../core/random.js';
+import { portOf } from '../../core/target-address.js';
+import type { Lane } from '../../fastdp/io/lanes/lane.js';
+import type { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
+import type { KernelOverlay } from '../../fastdp/kernel/io/kernel-overlay.js';
+import { MeshRunner } from '../../mesh/io/runner.js';
+import { Tcp } from '../../mesh/io/tcp.js';
+import { isLanTarget } from '../../mesh/lan/multicast-discovery.js';
+import type { Members } from '../../mesh/members/members.js';
+import { Mesh } from '../../mesh/mesh.js';
+import type { NameHolder } from '../../mesh/peer/duplicate-peer-name.js';
+import { IPV4_RANGE_FEATURE, IPV6_RANGE_FEATURE } from '../../mesh/peer/features.js';
+import type { KnownPeer } from '../../mesh/peer/known-neighbours.js';
+import type { Host } from '../find-host.js';
+import type { RouterConfig } from '../options/router-config.js';
+import type { RunContext } from '../run-context.js';
+import { chooseStartTargets, continuesLastRun } from './choose-start-targets.js';
+import { NetworkWatch } from './network-watch.js';
+import { PortMapping } from './port-mapping.js';
+import { SnapshotWatch } from './snapshot-watch.js';
+import { currentHostName } from './system-ids.js';
+import { UnresolvedTargets } from './unresolved-targets.js';
 
 /** Short ids have 12 bits. */
 const SHORT_IDS = 4096;
@@ -111,7 +111,7 @@ export class Peering {
     await runner.start();
     shutdown.add('mesh', () => runner.stop());
     if (!lanDiscovery) return;
-    const { LanDiscovery } = await import('./peers/discovery-runner.js');
+    const { LanDiscovery } = await import('./discovery-runner.js');
     const { name } = this.#modules.found;
     const discovery = new LanDiscovery(
       { name, port, bridge, dockerBridges, door: members.members?.door ?? null },

@@ -2,16 +2,16 @@
  * Starts what forwards frames between this host and its peers: the data plane with its TAP device,
  * and the kernel for the connections that it can serve.
  */
-import { errorText } from '../core/errors.js';
-import type { Lane } from '../fastdp/io/lanes/lane.js';
-import { startLanes, usualLanes } from '../fastdp/io/lanes/start-lanes.js';
-import { SleeveOverlay } from '../fastdp/io/sleeve-overlay.js';
-import { Steering } from '../fastdp/io/steering.js';
-import { DEFAULT_TAP_NAME, handleDeviceEvent, KERNEL_PORT_NAME } from '../host/index.js';
-import type { Host } from './find-host.js';
-import { type KernelForwarding, openKernelForwarding } from './process/kernel-forwarding.js';
-import { FlowSampler } from './report/flow-sampler.js';
-import type { RunContext } from './run-context.js';
+import { errorText } from '../../core/errors.js';
+import type { Lane } from '../../fastdp/io/lanes/lane.js';
+import { startLanes, usualLanes } from '../../fastdp/io/lanes/start-lanes.js';
+import { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
+import { Steering } from '../../fastdp/io/steering.js';
+import { DEFAULT_TAP_NAME, handleDeviceEvent, KERNEL_PORT_NAME } from '../../host/index.js';
+import type { Host } from '../find-host.js';
+import type { RunContext } from '../run-context.js';
+import { FlowSampler } from './flow-sampler.js';
+import { type KernelForwarding, openKernelForwarding } from './kernel-forwarding.js';
 
 /**
  * Refuses if another router has the bridge, before anything is changed.

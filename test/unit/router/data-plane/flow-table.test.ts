@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fromHex } from '../../../../core/bytes.js';
-import { FlowTable, PERIOD_MS } from '../../../../router/report/flow-table.js';
+import { FlowTable, PERIOD_MS } from '../../../../router/data-plane/flow-table.js';
 
 const MACS = '020000000001020000000002';
 /** 1000 bytes of TCP from 10.0.0.1:40000 to 10.0.0.2:80. */
