@@ -5,9 +5,13 @@
  */
 import { RequestError } from '../core/errors.js';
 import { toIp } from '../core/ip.js';
+import { getEndpoint } from '../core/json-endpoint.js';
 import { hostOf } from '../core/target-address.js';
 import type { Report } from './report.js';
 import { type AttachmentView, EXPOSED_TARGET } from './workloads.js';
+
+/** Resolves the name of a host, pod or other workload, or an address. */
+export const ENDPOINT_LOOKUP = getEndpoint<Endpoint, 'name'>('/endpoint', { query: ['name'] });
 
 /** From `GET /endpoint?name=WORD`. */
 export interface Endpoint {

@@ -20,10 +20,6 @@ export const ApiPath = {
   forget: '/forget',
   ownPeer: '/peer',
   peer: '/peer/:name',
-  joinToken: '/join-token',
-  members: '/members',
-  endpoint: '/endpoint',
-  ping: '/ping',
 
   /** Network policies of Kubernetes: the page of `weave status npc`. */
   policies: '/npc',

@@ -1,4 +1,7 @@
 /** `POST /join-token`: lets new hosts join the network. The original has no such route. */
+import { postEndpoint } from '../core/json-endpoint.js';
+
+export const JOIN_TOKEN = postEndpoint<JoinTokenRequest, JoinTokenReply>('/join-token');
 
 export interface JoinTokenRequest {
   /** How long the token is valid. */

@@ -2,11 +2,17 @@
  * `POST /members`: changes who belongs to the network, and its password with that. The original has
  * no such route. The report says who is in it.
  */
+import { postEndpoint } from '../core/json-endpoint.js';
+
+export const CHANGE_MEMBERS = postEndpoint<ChangeMembersRequest, ChangeMembersReply>('/members', {
+  disabledMessage: 'this network has no password, so no host can be kept out',
+});
+
 export interface ChangeMembersRequest {
   /** Peer names of the hosts to remove; empty: all stay, and only the password changes. */
   readonly remove: readonly string[];
   /** Removed hosts that belong to the network again. */
-  readonly back: readonly string[];
+  readonly back?: readonly string[] | undefined;
 }
 
 /** Comes once all members that can be reached have the new password. */

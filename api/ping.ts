@@ -1,4 +1,15 @@
-/** Reply of `GET /ping`: one probe to a neighbouring router, or to whoever uses an address. */
+/** `GET /ping`: one probe to a neighbouring router, or to whoever uses an address. */
+import { getEndpoint, type QueryValues } from '../core/json-endpoint.js';
+
+const QUERY = ['peer', 'address', 'bytes'] as const;
+export type PingQuery = QueryValues<(typeof QUERY)[number]>;
+
+/** Sends one probe. The reply can take a second and a half. */
+export const PING = getEndpoint<PingReply, keyof PingQuery>('/ping', { query: QUERY });
+
+export const pingQuery = (target: PingTarget): PingQuery =>
+  'peer' in target ? { peer: target.peer, bytes: String(target.packetBytes) } : target;
+
 export interface PingReply {
   /** Round trip; null: no answer in time. */
   readonly milliseconds: number | null;

@@ -4,12 +4,8 @@
  */
 
 import type { JsonEndpoint } from '../core/json-endpoint.js';
-import type { Endpoint } from './find-endpoint.js';
 import { ApiPath, fillPath } from './http-paths.js';
-import type { JoinTokenReply, JoinTokenRequest } from './join-token-request.js';
 import { CHANGE_TIMEOUT_MS } from './limits.js';
-import type { ChangeMembersReply, ChangeMembersRequest } from './members.js';
-import type { PingReply, PingTarget } from './ping.js';
 import { POLICIES_OFF } from './policies.js';
 import type { Report } from './report.js';
 import {
@@ -23,7 +19,6 @@ import {
 import { ALLOCATOR_OFF } from './workloads.js';
 
 const NAMES_OFF = 'the name service of this router is off (--no-dns)';
-const NO_PASSWORD = 'this network has no password, so no host can be kept out';
 
 /** A DNS record of a container, or of an identifier like `weave:extern`. */
 export interface NameRecord {
@@ -142,38 +137,9 @@ export class RouterClient {
     return await this.#change({ method: 'POST', path: ApiPath.forget, form: peerPairs(peers) });
   }
 
-  /** @returns a new token that lets hosts join by `weave join`. */
-  async joinToken(json: JoinTokenRequest): Promise<JoinTokenReply> {
-    return parseReply(await this.#change({ method: 'POST', path: ApiPath.joinToken, json }));
-  }
-
-  /** Removes hosts from the network; in any case, its password changes. */
-  async changeMembers(json: ChangeMembersRequest): Promise<ChangeMembersReply> {
-    const request: ApiRequest = { method: 'POST', path: ApiPath.members, json };
-    return parseReply(await this.#change(request, NO_PASSWORD));
-  }
-
   /** @returns the text for the terminal. */
   async policyStatus(): Promise<string> {
     return await this.#get(ApiPath.policies, POLICIES_OFF);
-  }
-
-  /** @param name of a host, pod or other workload, or an address. */
-  async endpoint(name: string): Promise<Endpoint> {
-    const request: ApiRequest = { method: 'GET', path: ApiPath.endpoint, query: [['name', name]] };
-    return parseReply(await this.#call(request)) as Endpoint;
-  }
-
-  /** One probe. The answer may take a second and a half. */
-  async ping(target: PingTarget): Promise<PingReply> {
-    const query: Pairs =
-      'peer' in target
-        ? [
-            ['peer', target.peer],
-            ['bytes', String(target.packetBytes)],
-          ]
-        : [['address', target.address]];
-    return parseReply(await this.#call({ method: 'GET', path: ApiPath.ping, query })) as PingReply;
   }
 
   /** Resolves once the allocator can give addresses. */

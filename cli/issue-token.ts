@@ -1,6 +1,6 @@
 /** A new token with the address at which other hosts can use it. */
 
-import type { JoinTokenRequest } from '../api/join-token-request.js';
+import { JOIN_TOKEN, type JoinTokenRequest } from '../api/join-token-request.js';
 import { BASE_PORT } from '../core/ports.js';
 import { withPort } from '../core/target-address.js';
 import type { CommandContext } from './command-interface.js';
@@ -16,7 +16,7 @@ export async function issueToken(
   limits: JoinTokenRequest,
   { router, host }: CommandContext,
 ): Promise<IssuedToken> {
-  const { token, expires, port } = await router.joinToken(limits);
+  const { token, expires, port } = await router.call(JOIN_TOKEN, limits);
   const address = host.ownAddress() ?? 'THIS_HOST';
   return { peer: port === BASE_PORT ? address : withPort(address, port), token, expires };
 }

@@ -1,14 +1,12 @@
 /** This host as the other components see it, and the peer name that it has in the network. */
 import { formatMac, type Mac } from '../core/mac.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
-import { createHost, type Host as HostFeature } from '../host/index.js';
+import { createHost, type Host } from '../host/index.js';
 import { podNames } from '../kubernetes/index.js';
 import { checkOverlap, createContainerEngines } from '../workloads/index.js';
 import { choosePeerName } from './peers/choose-peer-name.js';
 import { readSystemIds } from './peers/system-ids.js';
 import type { RunContext } from './run-context.js';
-
-export interface Host extends HostFeature {}
 
 /** Changes nothing on the host. @throws {WeaveError} if the range of addresses is in use there */
 export async function findHost(context: RunContext): Promise<Host> {

@@ -8,17 +8,16 @@ import { Scheduler } from '../core/io/scheduler.js';
 import { Shutdown } from '../core/shutdown.js';
 import type { NameHolder } from '../mesh/peer/duplicate-peer-name.js';
 import { RouterRun, type Running } from './compose.js';
-import { KernelTests } from './data-plane/kernel-tests.js';
 import type { LoadedConfig } from './options/router-config.js';
 import { leaveName } from './peers/change-identity.js';
 import { MembersStore } from './peers/members-store.js';
 import { nameTaken } from './peers/name-taken.js';
 import { usableCiphers } from './process/usable-ciphers.js';
-import type { RouterModules, RunContext } from './run-context.js';
+import type { RouterDeps, RunContext } from './run-context.js';
 import { StateStore } from './state/state-store.js';
 
 export class Router {
-  readonly #modules: RouterModules;
+  readonly #deps: RouterDeps;
   /** What all runs share. */
   readonly #context: Omit<RunContext, 'shutdown'>;
   #run: RouterRun;
@@ -28,23 +27,20 @@ export class Router {
   /** null: not ready. */
   #running: Running | null = null;
 
-  constructor({ config, words, password, passwordFile }: LoadedConfig, modules: RouterModules) {
-    const { log, random, health, version } = modules;
+  constructor({ config, words, password, passwordFile }: LoadedConfig, deps: RouterDeps) {
+    const { log, random, health, version } = deps;
     const { dbPrefix } = config;
-    const store = new StateStore({ dbPrefix }, modules);
-    this.#modules = modules;
+    const env = { clock: systemClock, random, log, health, scheduler: new Scheduler(health) };
+    const store = new StateStore({ dbPrefix }, deps);
+    this.#deps = deps;
     this.#context = {
       config: { ...config, ciphers: usableCiphers(config.ciphers) },
       words,
       hasPassword: password !== null,
       version,
-      env: { clock: systemClock, random, log, health, scheduler: new Scheduler(health) },
+      env,
       store,
-      members: new MembersStore(
-        { dbPrefix, password, passwordFile },
-        { ...modules, clock: systemClock },
-      ),
-      kernelTests: new KernelTests(store, version),
+      members: new MembersStore({ dbPrefix, password, passwordFile }, env),
     };
     this.#run = this.#makeRun();
   }
@@ -99,11 +95,11 @@ export class Router {
   }
 
   #makeRun(): RouterRun {
-    const { log } = this.#modules;
+    const { log } = this.#deps;
     return new RouterRun(
       { ...this.#context, shutdown: new Shutdown(log) },
       {
-        ...this.#modules,
+        ...this.#deps,
         onNameLost: (holder) => this.#handleNameLost(holder),
         expectName: () => this.#expectName(),
       },
@@ -126,7 +122,7 @@ export class Router {
       await this.start();
     };
     restart().catch((error: unknown) => {
-      if (!this.#isStopping) this.#modules.onEnd(errorText(error));
+      if (!this.#isStopping) this.#deps.onEnd(errorText(error));
     });
   }
 
@@ -143,7 +139,7 @@ export class Router {
       former,
       holder,
     };
-    await leaveName(options, { store, ...env });
+    await leaveName(options, { store, env });
     this.#run = this.#makeRun();
   }
 }

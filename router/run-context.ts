@@ -5,13 +5,13 @@ import type { Logger } from '../core/log.js';
 import type { Random } from '../core/random.js';
 import type { Shutdown } from '../core/shutdown.js';
 import type { KubernetesNode } from '../kubernetes/index.js';
-import type { KernelTests } from './data-plane/kernel-tests.js';
+import type { NameHolder } from '../mesh/peer/duplicate-peer-name.js';
 import type { RouterConfig } from './options/router-config.js';
 import type { MembersStore } from './peers/members-store.js';
 import type { StateStore } from './state/state-store.js';
 
 /** What the process gives the router. */
-export interface RouterModules {
+export interface RouterDeps {
   readonly log: Logger;
   readonly random: Random;
   readonly version: string;
@@ -25,6 +25,14 @@ export interface RouterModules {
   readonly health: Health;
 }
 
+/** What `Router` gives one run. */
+export interface RunDeps extends RouterDeps {
+  /** Another host keeps our peer name. The mesh has stopped. */
+  readonly onNameLost: (holder: NameHolder) => void;
+  /** @throws {WeaveError} `name-taken`, after `onNameLost` */
+  readonly expectName: () => void;
+}
+
 export interface RunContext {
   readonly config: RouterConfig;
   /** See `LoadedConfig`. */
@@ -36,7 +44,6 @@ export interface RunContext {
   readonly env: Env;
   readonly store: StateStore;
   readonly members: MembersStore;
-  readonly kernelTests: KernelTests;
   /** Each part says here how it is stopped. */
   readonly shutdown: Shutdown;
 }

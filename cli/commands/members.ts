@@ -2,6 +2,7 @@
  * `weave remove` and `weave password rotate`: on any one host, for the whole network. Both give it a
  * new password, which a removed host can't learn.
  */
+import { CHANGE_MEMBERS } from '../../api/members.js';
 import type { Report } from '../../api/report.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { CommandFailure, EXIT, UsageFailure } from '../exit.js';
@@ -210,7 +211,7 @@ async function change(
 ): Promise<void> {
   const namesOf = (hosts: readonly KnownHost[]): string[] => hosts.map(({ peer }) => peer);
   const request = { remove: namesOf(removed), back: namesOf(back) };
-  const reply = await context.router.changeMembers(request);
+  const reply = await context.router.call(CHANGE_MEMBERS, request);
   const { members, awaited, addresses, faults } = reply;
   const heard = members - awaited.length;
   const isOne = awaited.length === 1;

@@ -1,6 +1,12 @@
 /** `weave ping`: whether a host or a workload can be reached over the overlay, and how well. */
-import { type Endpoint, hostLabel } from '../../api/find-endpoint.js';
-import { MAX_PING_BYTES, MIN_PING_BYTES, type PingTarget } from '../../api/ping.js';
+import { ENDPOINT_LOOKUP, type Endpoint, hostLabel } from '../../api/find-endpoint.js';
+import {
+  MAX_PING_BYTES,
+  MIN_PING_BYTES,
+  PING,
+  type PingTarget,
+  pingQuery,
+} from '../../api/ping.js';
 import type { Report } from '../../api/report.js';
 import type { Command, CommandContext } from '../command-interface.js';
 import { CommandFailure, EXIT, UsageFailure } from '../exit.js';
@@ -39,7 +45,10 @@ export const ping: Command = {
     const intervalMs = 1000 * number('interval', 1, 0.01, 3600);
     const bytes = Math.round(number('size', DEFAULT_BYTES, MIN_PING_BYTES, MAX_PING_BYTES));
     const { router } = context;
-    const [report, target] = await Promise.all([router.report(), router.endpoint(word)]);
+    const [report, target] = await Promise.all([
+      router.report(),
+      router.call(ENDPOINT_LOOKUP, { name: word }),
+    ]);
     const run = new Run(context, report, target);
     if (switches.has('sweep')) return await run.sweep();
     return await run.series(count, intervalMs, bytes);
@@ -86,7 +95,7 @@ class Run {
     if (!json && peer !== null) stdout(`${this.#placeOf(peer)}\n`);
     for (let index = 0; index < count; index++) {
       if (index > 0) await host.sleep(intervalMs);
-      const reply = await router.ping(probe);
+      const reply = await router.call(PING, pingQuery(probe));
       times.push(reply.milliseconds);
       if (!json && peer === null && reply.peer !== null) stdout(`${this.#placeOf(reply.peer)}\n`);
       peer ??= reply.peer;
@@ -122,7 +131,7 @@ class Run {
     const { host, router, json, stdout } = this.#context;
     const { address } = this.#target;
     let { peer } = this.#target;
-    if (peer === null && address !== null) ({ peer } = await router.ping({ address }));
+    if (peer === null && address !== null) ({ peer } = await router.call(PING, { address }));
     if (peer === null) {
       const text = `no reply from ${this.#target.label}, so its host is unknown`;
       throw new CommandFailure(EXIT.failed, text);
@@ -135,7 +144,10 @@ class Run {
     for (const bytes of sizes.sort((a, b) => a - b)) {
       let answers = 0;
       for (let index = 0; index < SWEEP_COUNT; index++) {
-        const { milliseconds } = await router.ping({ peer: neighbour, packetBytes: bytes });
+        const { milliseconds } = await router.call(
+          PING,
+          pingQuery({ peer: neighbour, packetBytes: bytes }),
+        );
         if (milliseconds !== null) answers += 1;
         // The rest would only take time.
         else if (index === 1 && answers === 0) break;
@@ -206,7 +218,10 @@ class Run {
     const next = routeBetween(this.#report.Router.Name, home, this.#report)?.[1];
     if (next === undefined)
       return `it belongs to ${name}, which is out of reach: ${this.#whyNot(home)}`;
-    const { milliseconds } = await this.#context.router.ping({ peer: next, packetBytes: 64 });
+    const { milliseconds } = await this.#context.router.call(
+      PING,
+      pingQuery({ peer: next, packetBytes: 64 }),
+    );
     return milliseconds === null
       ? `it belongs to ${name}, which doesn't reply either; run 'weave doctor'`
       : `it belongs to ${name}, which replies. Is the workload still running there? See 'weave ps'`;

@@ -1,8 +1,9 @@
 /** `weave trace SRC DST`: the path of a packet through the mesh, and whether policies allow it. */
 
-import { type Endpoint, hostLabel } from '../../api/find-endpoint.js';
+import { ENDPOINT_LOOKUP, type Endpoint, hostLabel } from '../../api/find-endpoint.js';
 import { type Finding, unknown } from '../../api/findings.js';
 import { PacketFilterEndpoints } from '../../api/packet-filter.js';
+import { PING } from '../../api/ping.js';
 import { PolicyEndpoints, type PortText, parsePort } from '../../api/policies.js';
 import type { Report } from '../../api/report.js';
 import { isAbsent } from '../../api/router-client.js';
@@ -91,9 +92,9 @@ export const trace: Command = {
 
 /** Who uses an address is asked on the network: that is right also for what nobody registered. */
 async function locate(word: string, { router }: CommandContext): Promise<Endpoint> {
-  const found = await router.endpoint(word);
+  const found = await router.call(ENDPOINT_LOOKUP, { name: word });
   if (found.peer !== null || found.address === null) return found;
-  const { peer } = await router.ping({ address: found.address });
+  const { peer } = await router.call(PING, { address: found.address });
   return { ...found, peer };
 }
 

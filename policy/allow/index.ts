@@ -5,10 +5,11 @@ import { RuleService, type RuleServiceDeps } from './rule-service.js';
 
 export interface AllowRulesConfig {
   readonly bridge: string;
-  /** The port to which workloads send DNS queries, or null if the name service is disabled. */
-  readonly dnsPort: number | null;
-  /** Whether this host is a Kubernetes node, where network policies apply instead. */
-  readonly isKubernetesNode: boolean;
+  /** The name service, or null if it is disabled. Workloads send DNS queries to `clientPort`. */
+  readonly dns: { readonly listen: { readonly clientPort: number } } | null;
+  /** Either of these marks a Kubernetes node, where network policies apply instead. */
+  readonly expectNpc: boolean;
+  readonly kubernetes: object | null;
 }
 
 /**
@@ -20,7 +21,8 @@ export interface AllowRules extends Feature, Pick<RuleService, 'start' | 'connec
 }
 
 export function createAllowRules(config: AllowRulesConfig, deps: RuleServiceDeps): AllowRules {
-  const { bridge, dnsPort } = config;
+  const { bridge, dns } = config;
+  const dnsPort = dns?.listen.clientPort ?? null;
   const service = new RuleService({ bridge, dnsPort, exemption: exemptionOf(config) }, deps);
   return {
     routes: allowRoutes(service),
@@ -36,7 +38,7 @@ export function createAllowRules(config: AllowRulesConfig, deps: RuleServiceDeps
 }
 
 /** Returns the reason why this host cannot enforce rules, or null if it can. */
-function exemptionOf({ isKubernetesNode, dnsPort }: AllowRulesConfig): string | null {
-  if (isKubernetesNode) return 'a node of Kubernetes';
-  return dnsPort === null ? 'its name service is off' : null;
+function exemptionOf({ expectNpc, kubernetes, dns }: AllowRulesConfig): string | null {
+  if (expectNpc || kubernetes !== null) return 'a node of Kubernetes';
+  return dns === null ? 'its name service is off' : null;
 }

@@ -2,9 +2,8 @@
  * Looks at samples of the frames between this host and others, as many as cost little: all of them
  * while there are few, and one of thousands at full speed.
  */
-import type { Clock } from '../../core/clock.js';
+import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
-import type { Health } from '../../core/health.js';
 import { FrameSamples, type FrameSamplesOptions } from '../../sys/frame-samples.js';
 import { type Flow, FlowTable } from './flow-table.js';
 
@@ -26,20 +25,15 @@ interface Source {
   fault: string | null;
 }
 
-export interface FlowSamplerModules {
-  readonly clock: Clock;
-  readonly health: Health;
-}
-
 export class FlowSampler {
-  readonly #modules: FlowSamplerModules;
+  readonly #env: Env;
   readonly #sources: readonly Source[];
   /** null: switched off. */
   #running: { readonly table: FlowTable; readonly timer: NodeJS.Timeout } | null = null;
 
   /** @param devices which together see each frame once. */
-  constructor(devices: readonly FrameSamplesOptions[], modules: FlowSamplerModules) {
-    this.#modules = modules;
+  constructor(devices: readonly FrameSamplesOptions[], env: Env) {
+    this.#env = env;
     this.#sources = devices.map((options) => ({
       options,
       samples: null,
@@ -57,7 +51,7 @@ export class FlowSampler {
   /** Idempotent, like `stop`. */
   start(): void {
     if (this.#running !== null) return;
-    const table = new FlowTable(this.#modules.clock.nowMs());
+    const table = new FlowTable(this.#env.clock.nowMs());
     for (const source of this.#sources) this.#open(source);
     const timer = setInterval(() => this.#read(table), READ_INTERVAL_MS).unref();
     this.#running = { table, timer };
@@ -67,7 +61,7 @@ export class FlowSampler {
     clearInterval(this.#running?.timer);
     this.#running = null;
     for (const source of this.#sources) this.#close(source);
-    this.#modules.health.set('flows', null);
+    this.#env.health.set('flows', null);
   }
 
   #read(table: FlowTable): void {
@@ -87,7 +81,7 @@ export class FlowSampler {
         this.#close(source);
       }
     }
-    table.handleTimeout(this.#modules.clock.nowMs());
+    table.handleTimeout(this.#env.clock.nowMs());
   }
 
   #open(source: Source): void {
@@ -100,7 +94,7 @@ export class FlowSampler {
       const { interfaceName } = source.options;
       source.fault = `who talks to whom over ${interfaceName} is not seen: ${errorText(error)}`;
     }
-    this.#modules.health.set(
+    this.#env.health.set(
       'flows',
       this.#sources.flatMap(({ fault }) => fault ?? []),
     );

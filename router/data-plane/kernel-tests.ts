@@ -3,19 +3,21 @@
  * together they take a tenth of its processor time. A boot, an update or a failure makes them run
  * again.
  */
+
 import { release } from 'node:os';
 import { bootId } from '../../core/io/boot-id.js';
-import type { StateStore } from '../state/state-store.js';
+import type { StoredState } from '../../core/stored-state.js';
+import type { DataPlaneState } from './state.js';
 
 const KERNEL_TESTS = ['offloads', 'forwarding'] as const;
 export type KernelTest = (typeof KERNEL_TESTS)[number];
 
 export class KernelTests {
-  readonly #store: StateStore;
+  readonly #store: StoredState<DataPlaneState>;
   readonly #version: string;
 
   /** @param version of this program. */
-  constructor(store: StateStore, version: string) {
+  constructor(store: StoredState<DataPlaneState>, version: string) {
     this.#store = store;
     this.#version = version;
   }

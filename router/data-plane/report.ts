@@ -1,16 +1,97 @@
-/** What the report tells about frames that the kernel forwards by itself. */
+/** The data plane's part of the report: frame counters, kernel forwarding and sampled flows. */
+
 import type { ReportExtras } from '../../api/report.js';
 import { mapOf } from '../../core/exact-json.js';
+import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { printable } from '../../core/text.js';
+import type { OffloadState } from '../../fastdp/io/offloads.js';
+import type { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
 import type { KernelStatus } from '../../fastdp/kernel/io/kernel-overlay.js';
 import type { DataPlaneStatus, PeerTraffic } from '../../fastdp/status.js';
 import type { ConnectionStatus } from '../../mesh/status.js';
+import type { Flow } from './flow-table.js';
+import type { KernelForwarding } from './kernel-forwarding.js';
 
 export interface KernelReportInput {
   /** Why the kernel forwards frames, or does not. */
   readonly reason: string;
   /** null: it does not. */
   readonly status: KernelStatus | null;
+}
+
+export type OverlayStatus = Awaited<ReturnType<SleeveOverlay['status']>>;
+
+export interface DataPlaneReportInput {
+  readonly tapName: string;
+  /** The counters of the threads and the kernel, or null if the data plane does not respond. */
+  readonly dataPlane: DataPlaneStatus | null;
+  /** Empty if the data plane does not respond. */
+  readonly offloads?: readonly OffloadState[];
+  readonly kernel?: KernelReportInput | null;
+  /** Debugging data by name, for `Router.OverlayDiagnostics.sleeve`. */
+  readonly diagnostics: Readonly<Record<string, unknown>>;
+}
+
+export function reportInput(
+  status: OverlayStatus | null,
+  overlay: SleeveOverlay,
+  kernel: KernelForwarding,
+): DataPlaneReportInput {
+  const kernelStatus = kernel.overlay?.status() ?? null;
+  return {
+    tapName: overlay.tapName,
+    dataPlane: status && withKernelTraffic(status, kernelStatus),
+    offloads: status?.offloads ?? [],
+    kernel: { reason: kernel.reason, status: kernelStatus },
+    diagnostics: {
+      CryptoLibrary: overlay.cryptoLibrary,
+      Offloads: status?.offloads ?? null,
+      Io: status?.io ?? null,
+    },
+  };
+}
+
+export function reportDataPlane(
+  dataPlane: DataPlaneStatus,
+  offloads: readonly OffloadState[],
+  names: ReadonlyMap<PeerName, string>,
+): ReportExtras['DataPlane'] {
+  return {
+    FramesCaptured: dataPlane.framesCaptured,
+    FramesInjected: dataPlane.framesInjected,
+    DatagramsSealed: dataPlane.datagramsSealed,
+    DatagramsOpened: dataPlane.datagramsOpened,
+    KeyChanges: dataPlane.keyChanges,
+    MacMoves: dataPlane.macMoves,
+    MacsNotLearnt: dataPlane.macsNotLearnt,
+    OwnersAsked: dataPlane.ownersAsked,
+    MssClamped: dataPlane.mssClamped,
+    Offloads: offloads.map(({ name, enabled, reason }) => ({
+      Name: name,
+      Enabled: enabled,
+      Reason: reason,
+    })),
+    Drops: mapOf(dataPlane.drops),
+    Traffic: dataPlane.traffic.map((traffic) => ({
+      Peer: formatPeerName(traffic.peer),
+      NickName: names.get(traffic.peer) ?? '',
+      FramesSent: traffic.framesSent,
+      BytesSent: traffic.bytesSent,
+      FramesReceived: traffic.framesReceived,
+      BytesReceived: traffic.bytesReceived,
+      DatagramsSent: traffic.datagramsSent,
+      DatagramsReceived: traffic.datagramsReceived,
+    })),
+  };
+}
+
+export function reportFlows(flows: readonly Flow[]): NonNullable<ReportExtras['Flows']> {
+  return flows.map((flow) => ({
+    Source: flow.source,
+    Destination: flow.destination,
+    Service: flow.service,
+    BytesPerSecond: flow.bytesPerSecond,
+  }));
 }
 
 export function reportKernel(input: KernelReportInput): NonNullable<ReportExtras['Fastdp']> {

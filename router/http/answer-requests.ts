@@ -29,7 +29,7 @@ import { mayRequest, ONLY_ROOT } from './root-only.js';
 
 const OWN_USER = process.getuid?.() ?? 0;
 
-export interface ApiServerModules {
+export interface ApiServerDeps {
   /** The routes of all features, for all listeners. */
   readonly routes: readonly Route[];
   readonly counters: ApiCounters;
@@ -48,8 +48,8 @@ export const routesOn = (kind: ListenerKind, routes: readonly Route[]): Route[] 
 export interface RequestChecks {
   /** The header must name this host by an address. */
   readonly host?: boolean;
-  /** As in `ApiServerModules`. */
-  readonly callerOf?: ApiServerModules['callerOf'];
+  /** As in `ApiServerDeps`. */
+  readonly callerOf?: ApiServerDeps['callerOf'];
   /** Named in each answer; null: this router has no socket. */
   readonly socketPath?: string | null;
 }
@@ -61,9 +61,9 @@ export interface RequestChecks {
 export function answerApi(
   routes: readonly Route[],
   checks: RequestChecks,
-  modules: Pick<ApiServerModules, 'counters' | 'log'>,
+  deps: Pick<ApiServerDeps, 'counters' | 'log'>,
 ): RequestListener {
-  const { counters } = modules;
+  const { counters } = deps;
   const pending = new PendingRequests();
   return answerRoutes({
     routes: routes.map((route) => withChecks(route, pending)),
@@ -79,7 +79,7 @@ export function answerApi(
       if (DOCKER_PATH.test(path)) return sendJson(reply, { message: NOT_DOCKER }, 404);
       return sendText(reply, 404, '404 page not found\n');
     },
-    onError: (error, path, reply) => answerError(error, path, reply, modules),
+    onError: (error, path, reply) => answerError(error, path, reply, deps),
   });
 }
 
@@ -147,7 +147,7 @@ function answerError(
   error: unknown,
   path: string,
   reply: HttpResponse,
-  { counters, log }: Pick<ApiServerModules, 'counters' | 'log'>,
+  { counters, log }: Pick<ApiServerDeps, 'counters' | 'log'>,
 ): void {
   const status = error instanceof RequestError ? statusOf(error) : 500;
   if (status < 500) counters.reject(status === 413 ? 'too-large' : 'bad-request');

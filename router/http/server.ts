@@ -9,12 +9,7 @@ import { type Listening, listen } from '../../core/io/listen.js';
 import type { Offer } from '../../core/io/optional-listeners.js';
 import type { ListenerKind } from '../../core/io/route-helpers.js';
 import { isLoopback, type ListenAddress } from '../../core/listen-address.js';
-import {
-  type ApiServerModules,
-  answerApi,
-  type RequestChecks,
-  routesOn,
-} from './answer-requests.js';
+import { type ApiServerDeps, answerApi, type RequestChecks, routesOn } from './answer-requests.js';
 
 export interface ApiServerOptions {
   /** null: off. */
@@ -29,12 +24,12 @@ type Offering = (option: Offer, open: () => Promise<void>) => Promise<void>;
 
 export class ApiServer {
   readonly #options: ApiServerOptions;
-  readonly #modules: ApiServerModules;
+  readonly #deps: ApiServerDeps;
   #listening: Listening[] = [];
 
-  constructor(options: ApiServerOptions, modules: ApiServerModules) {
+  constructor(options: ApiServerOptions, deps: ApiServerDeps) {
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /** Addresses of the listeners, in the order in which they were opened. */
@@ -57,7 +52,7 @@ export class ApiServer {
     const { http, socketPath, status, metrics, policyMetrics = null } = this.#options;
     const socket = socketPath === null ? null : ({ kind: 'unix', path: socketPath } as const);
     // A Unix socket has a file mode instead.
-    const callerOf = http?.kind === 'tcp' ? this.#modules.callerOf : null;
+    const callerOf = http?.kind === 'tcp' ? this.#deps.callerOf : null;
     const listeners = [
       ['http-addr', http, 'control', { host: true, callerOf, socketPath }],
       ['socket', socket, 'control', {}],
@@ -84,14 +79,10 @@ export class ApiServer {
 
   async #listen(address: ListenAddress, kind: ListenerKind, checks: RequestChecks): Promise<void> {
     const host = checks.host === true && address.kind === 'tcp';
-    const answer = answerApi(
-      routesOn(kind, this.#modules.routes),
-      { ...checks, host },
-      this.#modules,
-    );
+    const answer = answerApi(routesOn(kind, this.#deps.routes), { ...checks, host }, this.#deps);
     const onMalformed = (code: string): void => {
       const slow = code === 'ERR_HTTP_REQUEST_TIMEOUT';
-      this.#modules.counters.reject(slow ? 'timeout' : 'malformed');
+      this.#deps.counters.reject(slow ? 'timeout' : 'malformed');
     };
     this.#listening.push(await listen(address, answer, onMalformed));
   }

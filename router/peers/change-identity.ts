@@ -4,14 +4,13 @@
  */
 import { rmSync } from 'node:fs';
 import { StateFile } from '../../api/host-resources.js';
-import type { Clock } from '../../core/clock.js';
-import type { Logger } from '../../core/log.js';
+import type { Env } from '../../core/env.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
+import type { StoredState } from '../../core/stored-state.js';
 import type { NameHolder } from '../../mesh/peer/duplicate-peer-name.js';
-import type { StateStore } from '../state/state-store.js';
 import { localPeerName } from './derive-peer-name.js';
 import { describeHolder } from './name-taken.js';
+import type { PeersState } from './state.js';
 
 export interface LeaveNameOptions {
   readonly dbPrefix: string;
@@ -22,17 +21,15 @@ export interface LeaveNameOptions {
   readonly holder: NameHolder;
 }
 
-export interface LeaveNameModules {
-  readonly store: StateStore;
-  readonly clock: Clock;
-  readonly random: Random;
-  readonly log: Logger;
+export interface LeaveNameDeps {
+  readonly env: Env;
+  readonly store: Pick<StoredState<PeersState & { exposures: null }>, 'update' | 'flush'>;
 }
 
 /** While no part of the router runs. */
 export async function leaveName(
   { dbPrefix, former: name, isOption, holder }: LeaveNameOptions,
-  { store, clock, random, log }: LeaveNameModules,
+  { store, env: { clock, random, log } }: LeaveNameDeps,
 ): Promise<void> {
   const former = name === null ? '' : formatPeerName(name);
   const peerName = formatPeerName(localPeerName(random.bytes(6)));

@@ -1,11 +1,9 @@
 /** `--discovery multicast`: finds routers on the local network and connects the mesh to them. */
 
 import { INTERFACE_PREFIX } from '../../api/host-resources.js';
-import type { Clock } from '../../core/clock.js';
 import { isDockerBridge } from '../../core/docker-bridges.js';
-import type { Logger } from '../../core/log.js';
+import type { Env } from '../../core/env.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
 import { LanSockets } from '../../mesh/io/lan-sockets.js';
 import { announcementKey } from '../../mesh/lan/lan-announcement.js';
 import { MulticastDiscovery } from '../../mesh/lan/multicast-discovery.js';
@@ -21,27 +19,26 @@ export interface LanDiscoveryOptions {
   readonly dockerBridges: readonly string[];
 }
 
-export interface LanDiscoveryModules {
+export interface LanDiscoveryDeps {
+  readonly env: Env;
   readonly mesh: {
     canReach(peer: PeerName): boolean;
     connect(items: readonly ConnectItem[], replace: boolean): void;
     forget(texts: readonly string[]): void;
   };
-  readonly clock: Clock;
-  readonly random: Random;
-  readonly log: Logger;
 }
 
 export class LanDiscovery {
-  readonly #modules: LanDiscoveryModules;
+  readonly #deps: LanDiscoveryDeps;
   readonly #neighbours: MulticastDiscovery;
   readonly #sockets: LanSockets;
   #timer: NodeJS.Timeout | undefined;
 
-  constructor(options: LanDiscoveryOptions, modules: LanDiscoveryModules) {
+  constructor(options: LanDiscoveryOptions, deps: LanDiscoveryDeps) {
     const { name, port, door, bridge, dockerBridges } = options;
-    this.#modules = modules;
-    const { clock, random, mesh, log } = modules;
+    this.#deps = deps;
+    const { mesh } = deps;
+    const { clock, random, log } = deps.env;
     this.#neighbours = new MulticastDiscovery(
       { name, port, key: announcementKey(door) },
       { random, isKnown: (peer) => mesh.canReach(peer) },
@@ -73,7 +70,7 @@ export class LanDiscovery {
   }
 
   #tick(): void {
-    const { clock } = this.#modules;
+    const { clock } = this.#deps.env;
     this.#neighbours.handleTimeout(clock.nowMs(), clock.wallMs());
     this.#drain();
     const waitMs = Math.max(0, this.#neighbours.nextTimeout().atMs - clock.nowMs());
@@ -81,7 +78,8 @@ export class LanDiscovery {
   }
 
   #drain(): void {
-    const { mesh, log } = this.#modules;
+    const { mesh } = this.#deps;
+    const { log } = this.#deps.env;
     for (;;) {
       const action = this.#neighbours.pollAction();
       if (action === null) return;

@@ -4,9 +4,10 @@
  *
  *   started u48 (seconds since 1970) ‖ texts in UTF-8, with spaces between: version, ports
  */
+import type { ReportExtras } from '../../api/report.js';
 import { ByteReader, ByteWriter, fromUtf8, utf8 } from '../../core/bytes.js';
 import type { Clock } from '../../core/clock.js';
-import type { PeerName } from '../../core/peer-name.js';
+import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { clip, printable } from '../../core/text.js';
 import { type PageBook, SUBJECT } from '../../mesh/book/page.js';
 
@@ -51,6 +52,16 @@ export class HostFacts {
   /** Of this host, too. */
   get all(): ReadonlyMap<PeerName, Facts> {
     return new Map([...this.#others, [this.#self, this.#own]]);
+  }
+
+  /** Returns the version and uptime of each router, for the report. */
+  report(): NonNullable<ReportExtras['Routers']> {
+    const nowSeconds = Math.floor(this.#clock.wallMs() / 1000);
+    return [...this.all].map(([peer, { version, startedSeconds }]) => ({
+      Peer: formatPeerName(peer),
+      Version: version,
+      UptimeSeconds: Math.max(0, nowSeconds - startedSeconds),
+    }));
   }
 
   /** To be called again and again; the others hear only of changes. */

@@ -15,13 +15,11 @@ import {
 } from '../../api/join-exchange.js';
 import { formatJoinToken } from '../../api/join-token.js';
 import { fromHex } from '../../core/bytes.js';
-import type { Clock } from '../../core/clock.js';
 import { hostIdOf } from '../../core/crypto/host-key.js';
+import type { Env } from '../../core/env.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import { DurableFile } from '../../core/io/durable-file.js';
-import type { Logger } from '../../core/log.js';
 import { formatPeerName } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
 import { RateLimitedLog } from '../../core/rate-limited-log.js';
 import type { Guest, GuestConnection, GuestProtocol } from '../../mesh/io/runner.js';
 import type { Members } from '../../mesh/members/members.js';
@@ -49,12 +47,10 @@ export interface JoinServiceOptions {
   readonly secrets: NetworkSecrets;
 }
 
-export interface JoinServiceModules {
+export interface JoinServiceDeps {
+  readonly env: Env;
   /** null: the network is not encrypted. */
   readonly members: Pick<Members, 'passwordId' | 'password' | 'letIn'> | null;
-  readonly clock: Clock;
-  readonly random: Random;
-  readonly log: Logger;
 }
 
 interface Waiting {
@@ -65,7 +61,7 @@ interface Waiting {
 
 export class JoinService {
   readonly #options: JoinServiceOptions;
-  readonly #modules: JoinServiceModules;
+  readonly #deps: JoinServiceDeps;
   /** For what every stranger can cause. */
   readonly #log: RateLimitedLog;
   readonly #file: DurableFile<IssuedToken[]>;
@@ -79,13 +75,13 @@ export class JoinService {
   #joined = 0;
   #refused = 0;
 
-  constructor(options: JoinServiceOptions, modules: JoinServiceModules) {
+  constructor(options: JoinServiceOptions, deps: JoinServiceDeps) {
     this.#options = options;
-    this.#modules = modules;
-    this.#log = new RateLimitedLog(modules);
+    this.#deps = deps;
+    this.#log = new RateLimitedLog(deps.env);
     this.#file = new DurableFile(
       { path: `${options.dbPrefix}${StateFile.joinTokens}`, content: tokensSchema },
-      modules,
+      deps.env,
     );
   }
 
@@ -100,7 +96,8 @@ export class JoinService {
 
   /** @throws {RequestError} if the token cannot be stored: it would not outlive a restart. */
   issue(limits: TokenLimits): { token: string; expiresMs: number } {
-    const { clock, members } = this.#modules;
+    const { members } = this.#deps;
+    const { clock } = this.#deps.env;
     const wallMs = clock.wallMs();
     const tokens = this.#load();
     const token = tokens.issue(limits, wallMs, members?.passwordId ?? '');
@@ -119,7 +116,7 @@ export class JoinService {
   }
 
   #load(): JoinTokens {
-    this.#tokens ??= new JoinTokens(this.#file.load() ?? [], this.#modules.random);
+    this.#tokens ??= new JoinTokens(this.#file.load() ?? [], this.#deps.env.random);
     return this.#tokens;
   }
 
@@ -155,7 +152,7 @@ export class JoinService {
 
   /** Starts the exchange with those whose turn it is. */
   #admit(): void {
-    const nowMs = this.#modules.clock.nowMs();
+    const nowMs = this.#deps.env.clock.nowMs();
     if (this.#admission !== null) clearTimeout(this.#admission);
     this.#admission = null;
     for (let next = this.#gate.take(nowMs); next !== null; next = this.#gate.take(nowMs)) {
@@ -171,7 +168,7 @@ export class JoinService {
 
   /** @returns what takes the bytes of the host. */
   #receive(connection: GuestConnection): (chunk: Uint8Array) => void {
-    const { clock, random } = this.#modules;
+    const { clock, random } = this.#deps.env;
     const { remoteAddr } = connection;
     const { identity } = this.#options;
     const issuer: JoinIssuer = {
@@ -197,7 +194,8 @@ export class JoinService {
   }
 
   #find(id: Uint8Array): Uint8Array | JoinRefusal {
-    const { clock, members } = this.#modules;
+    const { members } = this.#deps;
+    const { clock } = this.#deps.env;
     try {
       const token = this.#load().find(id, clock.wallMs(), members?.passwordId ?? '');
       return typeof token === 'number' ? token : fromHex(token.secret);
@@ -215,7 +213,8 @@ export class JoinService {
     { name, publicKey }: Parameters<JoinIssuer['letIn']>[1],
     remoteAddr: string,
   ): ReturnType<JoinIssuer['letIn']> {
-    const { members, log } = this.#modules;
+    const { members } = this.#deps;
+    const { log } = this.#deps.env;
     // The answer to the first message may be seconds old.
     const refusal = this.#find(id);
     if (typeof refusal === 'number') return refusal;

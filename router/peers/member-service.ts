@@ -6,16 +6,17 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 import type { ChangeMembersReply, ChangeMembersRequest } from '../../api/members.js';
 import { fromUtf8, utf8 } from '../../core/bytes.js';
-import type { Clock } from '../../core/clock.js';
 import { parseNetworkPassword } from '../../core/crypto/network-password.js';
+import type { Env } from '../../core/env.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
+import type { StoredState } from '../../core/stored-state.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';
 import type { Members } from '../../mesh/members/members.js';
-import { expectNotLeftOut, refusalOf } from '../report/status-warnings.js';
-import type { StateStore } from '../state/state-store.js';
-import { type RemovePeerModules, removePeer } from './remove-peer.js';
+import { type RemovePeerDeps, removePeer } from './remove-peer.js';
 import type { MembersReportInput } from './report-members.js';
+import type { PeersState } from './state.js';
+import { expectNotLeftOut, refusalOf } from './warnings.js';
 
 const POLL_MS = 50;
 /** A roster passes from neighbour to neighbour in some milliseconds. */
@@ -23,30 +24,31 @@ const HEAR_LIMIT_MS = 10_000;
 /** Until no host sees a removed one any more. */
 const RELEASE_LIMIT_MS = 5_000;
 
-export interface MemberServiceModules extends RemovePeerModules {
+export interface MemberServiceDeps extends RemovePeerDeps {
+  readonly env: Env;
   readonly members: Pick<
     Members,
     'list' | 'keyOf' | 'remove' | 'change' | 'passwordForOriginals' | 'knows'
   >;
   readonly mesh: Pick<MeshRunner, 'status' | 'canReach' | 'isGoneForGood' | 'removePeer'>;
-  readonly store: Pick<StateStore, 'state' | 'update' | 'flush'>;
+  readonly store: Pick<StoredState<PeersState>, 'state' | 'update' | 'flush'>;
   /** That has the newest password; null: it is in none. */
   readonly passwordFile: string | null;
   /** Name of the cluster's node that this peer is; null: it is none. */
   readonly nodeOf: (peer: string) => string | null;
-  readonly clock: Clock;
 }
 
 export class MemberService {
-  readonly #modules: MemberServiceModules;
+  readonly #deps: MemberServiceDeps;
 
-  constructor(modules: MemberServiceModules) {
-    this.#modules = modules;
+  constructor(deps: MemberServiceDeps) {
+    this.#deps = deps;
   }
 
   /** @throws {RequestError} `member-invalid`, `left-out` */
-  async change({ remove, back }: ChangeMembersRequest): Promise<ChangeMembersReply> {
-    const { members, mesh, clock } = this.#modules;
+  async change({ remove, back = [] }: ChangeMembersRequest): Promise<ChangeMembersReply> {
+    const { members, mesh } = this.#deps;
+    const { clock } = this.#deps.env;
     const names = remove.map(parseName);
     if (names.includes(mesh.status().name)) {
       const text = "a host can't remove itself: do it on another one, or run 'weave reset' here";
@@ -75,7 +77,7 @@ export class MemberService {
   }
 
   report(): MembersReportInput {
-    const { members, mesh, passwordFile, nodeOf } = this.#modules;
+    const { members, mesh, passwordFile, nodeOf } = this.#deps;
     // Nodes of the cluster may always come.
     const list = members.list().map((member) => {
       const isNode = member.newSinceMs !== null && nodeOf(formatPeerName(member.name)) !== null;
@@ -99,7 +101,7 @@ export class MemberService {
 
   /** What removed hosts still own, as too many others were off. */
   async #releaseRest(): Promise<void> {
-    const { members, mesh, ipam } = this.#modules;
+    const { members, mesh, ipam } = this.#deps;
     const self = mesh.status().name;
     const list = members.list();
     // A host that was let in again has another key.
@@ -114,7 +116,7 @@ export class MemberService {
 
   /** Of members and removed hosts. What is seen of them now is kept for when they are gone. */
   #nicknames(): ReadonlyMap<PeerName, string> {
-    const { members, mesh, ipam, store } = this.#modules;
+    const { members, mesh, ipam, store } = this.#deps;
     const { connections, peers } = mesh.status();
     const called = connections.flatMap(({ peer }) => peer ?? []);
     const owners = (ipam?.runner.status().owners ?? []).map((owner) => ({
@@ -137,7 +139,7 @@ export class MemberService {
 
   /** It would read the new password in the secret of the cluster. */
   #expectNoNode(peer: string): void {
-    const node = this.#modules.nodeOf(peer);
+    const node = this.#deps.nodeOf(peer);
     if (node === null) return;
     const text =
       `${node} is a node of this cluster, and would be back within seconds; run 'kubectl delete node ` +
@@ -146,30 +148,30 @@ export class MemberService {
   }
 
   isMember(peer: string): boolean {
-    return this.#modules.members.keyOf(parseName(peer)) !== null;
+    return this.#deps.members.keyOf(parseName(peer)) !== null;
   }
 
   isLeftOut(): boolean {
-    return refusalOf(this.#modules.mesh.status()) !== null;
+    return refusalOf(this.#deps.mesh.status()) !== null;
   }
 
   password(): string {
-    return fromUtf8(this.#modules.members.passwordForOriginals());
+    return fromUtf8(this.#deps.members.passwordForOriginals());
   }
 
   knows(password: string): boolean {
-    return this.#modules.members.knows(parseNetworkPassword(utf8(password)));
+    return this.#deps.members.knows(parseNetworkPassword(utf8(password)));
   }
 
   /** @returns how many addresses it had. @throws {RequestError} while others still see it. */
   async #remove(peer: string): Promise<number> {
     const removal = { force: false, isDeleted: true };
-    return (await removePeer(peer, removal, this.#modules)).addresses;
+    return (await removePeer(peer, removal, this.#deps)).addresses;
   }
 
   /** @returns how many addresses it had, or why they are not released yet. */
   async #release(peer: string): Promise<number | string> {
-    const { clock } = this.#modules;
+    const { clock } = this.#deps.env;
     for (const untilMs = clock.nowMs() + RELEASE_LIMIT_MS; ; await sleep(POLL_MS)) {
       try {
         return await this.#remove(peer);

@@ -6,17 +6,14 @@ import { realpathSync } from 'node:fs';
 import { z } from 'zod';
 import { StateFile } from '../../api/host-resources.js';
 import { fromUtf8, utf8 } from '../../core/bytes.js';
-import type { Clock } from '../../core/clock.js';
 import { parseNetworkPassword } from '../../core/crypto/network-password.js';
+import type { Env } from '../../core/env.js';
 import { DecodeError, errorText } from '../../core/errors.js';
-import type { Health } from '../../core/health.js';
 import { DelayedSave } from '../../core/io/delayed-save.js';
 import { DurableFile } from '../../core/io/durable-file.js';
 import { replaceFileSync } from '../../core/io/replace-file.js';
 import { MAX_PEERS } from '../../core/limits.js';
-import type { Logger } from '../../core/log.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
 import { Members, type MembersState } from '../../mesh/members/members.js';
 import { ownHostKey } from './own-host-key.js';
 
@@ -40,54 +37,47 @@ export interface MembersStoreOptions {
   readonly passwordFile: string | null;
 }
 
-export interface MembersStoreModules {
-  readonly clock: Pick<Clock, 'wallMs'>;
-  readonly random: Random;
-  readonly log: Logger;
-  readonly health: Health;
-}
-
 export class MembersStore {
   /** Has the newest password, unless it can't be written; null: there is none. */
   readonly passwordFile: string | null;
   /** null: there is no password, or `open` wasn't called yet. */
   members: Members | null = null;
   readonly #dbPrefix: string;
-  readonly #modules: MembersStoreModules;
+  readonly #env: Env;
   readonly #file: DurableFile<MembersState>;
   readonly #save: DelayedSave;
   #password: Uint8Array | null;
 
-  constructor(options: MembersStoreOptions, modules: MembersStoreModules) {
+  constructor(options: MembersStoreOptions, env: Env) {
     const { dbPrefix, password, passwordFile } = options;
     this.passwordFile = passwordFile;
     this.#dbPrefix = dbPrefix;
     this.#password = password;
-    this.#modules = modules;
+    this.#env = env;
     const path = `${dbPrefix}${StateFile.members}`;
-    this.#file = new DurableFile({ path, content: stateSchema }, modules);
+    this.#file = new DurableFile({ path, content: stateSchema }, env);
     this.#save = new DelayedSave('members of the network', {
       save: async () => {
         if (this.members !== null) await this.#file.replace(this.members.state());
       },
-      health: modules.health,
+      health: env.health,
     });
   }
 
   /** To be called once no other router uses the state. @returns null: there is no password. */
   open(name: PeerName): Members | null {
     if (this.#password === null) return null;
-    const hostKey = ownHostKey(this.#dbPrefix, this.#modules);
+    const hostKey = ownHostKey(this.#dbPrefix, this.#env);
     const options = { name, hostKey, password: parseNetworkPassword(this.#password) };
-    const { random, clock } = this.#modules;
-    const modules = { random, wallMs: () => clock.wallMs() };
+    const { random, clock } = this.#env;
+    const deps = { random, wallMs: () => clock.wallMs() };
     try {
-      this.members = new Members({ ...options, state: this.#file.load() }, modules);
+      this.members = new Members({ ...options, state: this.#file.load() }, deps);
     } catch (error) {
       if (!(error instanceof DecodeError)) throw error;
       const fields = { kept: this.#file.moveAside('damaged'), error: errorText(error) };
-      this.#modules.log.error('stored members are damaged; starting without them', fields);
-      this.members = new Members(options, modules);
+      this.#env.log.error('stored members are damaged; starting without them', fields);
+      this.members = new Members(options, deps);
     }
     this.#followPassword();
     return this.members;
@@ -108,7 +98,7 @@ export class MembersStore {
     this.#save.touch();
     this.#followPassword();
     const count = this.members?.list().length ?? 0;
-    this.#modules.health.set('members', count > MANY_MEMBERS ? CROWDED : null);
+    this.#env.health.set('members', count > MANY_MEMBERS ? CROWDED : null);
   }
 
   /** Writes pending changes now. */
@@ -122,7 +112,7 @@ export class MembersStore {
     if (newest === null || fromUtf8(this.#password ?? new Uint8Array(0)) === newest) return;
     this.#password = utf8(newest);
     if (this.passwordFile === null) return;
-    const { log, health } = this.#modules;
+    const { log, health } = this.#env;
     try {
       // A link leads to where the user keeps it.
       replaceFileSync(realpathSync(this.passwordFile), `${newest}\n`);

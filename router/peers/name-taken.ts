@@ -4,7 +4,7 @@ import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { hostOf } from '../../core/target-address.js';
 import { excerpt } from '../../core/text.js';
 import type { NameHolder } from '../../mesh/peer/duplicate-peer-name.js';
-import type { RouterState } from '../state/state-store.js';
+import type { PeersState } from './state.js';
 
 /** How long the status shows it. */
 const SHOWN_MS = 24 * 3_600_000;
@@ -24,7 +24,7 @@ export function nameTaken(holder: NameHolder): WeaveError {
  * @param option `--name`
  * @throws {WeaveError} `name-taken`
  */
-export function expectOwnName(option: PeerName | null, lost: RouterState['lostName']): void {
+export function expectOwnName(option: PeerName | null, lost: PeersState['lostName']): void {
   if (option === null || lost?.name !== formatPeerName(option)) return;
   throw new WeaveError(
     'name-taken',
@@ -36,7 +36,7 @@ export function expectOwnName(option: PeerName | null, lost: RouterState['lostNa
 
 /** For the status. */
 export function lostNameText(
-  { lostName, peerName }: Pick<RouterState, 'lostName' | 'peerName'>,
+  { lostName, peerName }: Pick<PeersState, 'lostName' | 'peerName'>,
   wallMs: number,
 ): string | null {
   if (lostName === null || wallMs - lostName.atMs > SHOWN_MS) return null;

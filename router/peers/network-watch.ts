@@ -8,7 +8,7 @@ import { ownAddresses } from '../../sys/netlink/rtnetlink.js';
 /** Changes come in series, and each makes all targets be called: not more often than this. */
 const PAUSE_ROUNDS = 3;
 
-export interface NetworkWatchModules {
+export interface NetworkWatchDeps {
   /** @param lost addresses that the host no longer has */
   readonly onChange: (lost: ReadonlySet<string>) => void;
 }
@@ -22,7 +22,7 @@ export interface NetworkSource {
 const kernel: NetworkSource = { openEvents: () => new RouteEvents(), localAddresses };
 
 export class NetworkWatch {
-  readonly #modules: NetworkWatchModules;
+  readonly #deps: NetworkWatchDeps;
   readonly #source: NetworkSource;
   #events: ReturnType<NetworkSource['openEvents']> | null = null;
   /** null: never read. */
@@ -30,8 +30,8 @@ export class NetworkWatch {
   #hasChanged = false;
   #pause = 0;
 
-  constructor(modules: NetworkWatchModules, source = kernel) {
-    this.#modules = modules;
+  constructor(deps: NetworkWatchDeps, source = kernel) {
+    this.#deps = deps;
     this.#source = source;
   }
 
@@ -41,7 +41,7 @@ export class NetworkWatch {
    */
   look(): void {
     const lost = this.#lostAddresses();
-    if (lost !== null) this.#modules.onChange(lost);
+    if (lost !== null) this.#deps.onChange(lost);
   }
 
   /** @returns null if nothing has changed, or if it is too early to tell. */

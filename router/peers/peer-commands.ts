@@ -3,6 +3,7 @@ import type { JoinTokenReply, JoinTokenRequest } from '../../api/join-token-requ
 import type { PingReply, PingTarget } from '../../api/ping.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import { formatCidr, ipOf } from '../../core/ip.js';
+import type { StoredState } from '../../core/stored-state.js';
 import { targetKey } from '../../core/target-address.js';
 import type { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
 import type { HostNetwork } from '../../host/index.js';
@@ -12,18 +13,17 @@ import type { MeshRunner } from '../../mesh/io/runner.js';
 import type { ConnectItem } from '../../mesh/peer/direct-peers.js';
 import type { AddressProbes } from '../../workloads/addresses/address-probes.js';
 import type { AddressService } from '../../workloads/addresses/address-service.js';
-import type { PeerControl, RemovedPeer } from '../http/control-interface.js';
-import { expectNotLeftOut } from '../report/status-warnings.js';
-import type { StateStore } from '../state/state-store.js';
 import type { JoinService } from './join-service.js';
-import { removePeer } from './remove-peer.js';
+import { type RemovedPeer, removePeer } from './remove-peer.js';
+import type { PeersState } from './state.js';
 import type { UnresolvedTargets } from './unresolved-targets.js';
+import { expectNotLeftOut } from './warnings.js';
 
-export interface PeerCommandsModules {
+export interface PeerCommandsDeps {
   readonly mesh: MeshRunner;
   readonly unresolved: UnresolvedTargets;
   readonly host: Pick<HostNetwork, 'routes'>;
-  readonly store: StateStore;
+  readonly store: StoredState<PeersState>;
   readonly join: JoinService;
   readonly overlay: SleeveOverlay;
   readonly probes: AddressProbes;
@@ -33,18 +33,24 @@ export interface PeerCommandsModules {
   readonly localMacs: () => Promise<readonly string[]>;
 }
 
-export class PeerCommands implements PeerControl {
+export class PeerCommands {
   readonly #port: number;
-  readonly #modules: PeerCommandsModules;
+  readonly #deps: PeerCommandsDeps;
 
   /** @param port at which new hosts find this one. */
-  constructor(port: number, modules: PeerCommandsModules) {
+  constructor(port: number, deps: PeerCommandsDeps) {
     this.#port = port;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
+  /**
+   * Adds all targets that are valid and can be resolved.
+   * @param peers each `host[:port]`.
+   * @param replace forget all previous targets, even if `peers` is empty.
+   * @returns one error message for each invalid entry; the others are added all the same.
+   */
   async connect(peers: readonly string[], replace: boolean): Promise<readonly string[]> {
-    const { mesh, unresolved } = this.#modules;
+    const { mesh, unresolved } = this.#deps;
     const items: ConnectItem[] = [];
     const faults: string[] = [];
     const results = await Promise.allSettled(peers.map((text) => this.#resolve(text)));
@@ -57,14 +63,14 @@ export class PeerCommands implements PeerControl {
     if (replaces) unresolved.forget(null);
     unresolved.follow(items);
     if (items.length > 0 || replaces) mesh.connect(items, replaces);
-    await this.#modules.store.flush();
+    await this.#deps.store.flush();
     return faults;
   }
 
   /** The mesh never runs through itself. @throws {RequestError} */
   async #resolve(text: string): Promise<ConnectItem> {
     const item = await resolveTarget(text);
-    const networks = item.ips.map((ip) => this.#modules.host.routes.overlayNetworkOf(ip));
+    const networks = item.ips.map((ip) => this.#deps.host.routes.overlayNetworkOf(ip));
     const [network] = networks;
     if (!network || networks.includes(null)) return item;
     throw new RequestError(
@@ -74,8 +80,12 @@ export class PeerCommands implements PeerControl {
     );
   }
 
+  /**
+   * @param peers the same texts as given to `connect`, or addresses of absent hosts
+   * @returns those that were neither, so that nothing was done.
+   */
   async forget(peers: readonly string[]): Promise<readonly string[]> {
-    const { unresolved, mesh, store } = this.#modules;
+    const { unresolved, mesh, store } = this.#deps;
     const { targets: named, connections } = mesh.status();
     const called = connections.flatMap(({ address }) => [address, ipOf(address) ?? '']);
     const targets = new Set([...named, ...unresolved.texts, ...called]);
@@ -88,24 +98,25 @@ export class PeerCommands implements PeerControl {
   }
 
   removePeer(peer: string, options: RemovalOptions): Promise<RemovedPeer> {
-    return removePeer(peer, options, this.#modules);
+    return removePeer(peer, options, this.#deps);
   }
 
+  /** This host leaves for good: its addresses pass to another one. */
   async leave(): Promise<void> {
-    const { ipam, mesh } = this.#modules;
+    const { ipam, mesh } = this.#deps;
     mesh.leave();
     await ipam?.runner.leave();
   }
 
   joinToken({ seconds, uses }: JoinTokenRequest): JoinTokenReply {
-    expectNotLeftOut(this.#modules.mesh.status());
-    const { token, expiresMs } = this.#modules.join.issue({ validMs: seconds * 1000, uses });
+    expectNotLeftOut(this.#deps.mesh.status());
+    const { token, expiresMs } = this.#deps.join.issue({ validMs: seconds * 1000, uses });
     return { token, expires: new Date(expiresMs).toISOString(), port: this.#port };
   }
 
   async ping(target: PingTarget): Promise<PingReply> {
     const { ping } = await import('./ping.js');
-    const { overlay, probes, mesh, localMacs } = this.#modules;
+    const { overlay, probes, mesh, localMacs } = this.#deps;
     return await ping(target, { overlay, probes, localPeer: mesh.status().name, localMacs });
   }
 }

@@ -4,29 +4,32 @@
  * host that connections have to follow.
  */
 
+import type { Env } from '../../core/env.js';
 import { offer } from '../../core/io/optional-listeners.js';
 import { cidrContains, formatCidr, ipOf } from '../../core/ip.js';
-import { formatPeerName, parsePeerName } from '../../core/peer-name.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import { randomBelow } from '../../core/random.js';
+import type { Shutdown } from '../../core/shutdown.js';
+import type { StoredState } from '../../core/stored-state.js';
 import { portOf } from '../../core/target-address.js';
-import type { Lane } from '../../fastdp/io/lanes/lane.js';
-import type { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
-import type { KernelOverlay } from '../../fastdp/kernel/io/kernel-overlay.js';
+import type { HostNetwork } from '../../host/index.js';
+import type { HostModules } from '../../host/linux/host-modules.js';
 import { MeshRunner } from '../../mesh/io/runner.js';
 import { Tcp } from '../../mesh/io/tcp.js';
 import { isLanTarget } from '../../mesh/lan/multicast-discovery.js';
-import type { Members } from '../../mesh/members/members.js';
 import { Mesh } from '../../mesh/mesh.js';
 import type { NameHolder } from '../../mesh/peer/duplicate-peer-name.js';
 import { IPV4_RANGE_FEATURE, IPV6_RANGE_FEATURE } from '../../mesh/peer/features.js';
 import type { KnownPeer } from '../../mesh/peer/known-neighbours.js';
-import type { Host } from '../find-host.js';
+import type { DataPlane } from '../data-plane/index.js';
 import type { RouterConfig } from '../options/router-config.js';
-import type { RunContext } from '../run-context.js';
 import { chooseStartTargets, continuesLastRun } from './choose-start-targets.js';
+import { firstConnections } from './first-connections.js';
+import type { MembersStore } from './members-store.js';
 import { NetworkWatch } from './network-watch.js';
 import { PortMapping } from './port-mapping.js';
 import { SnapshotWatch } from './snapshot-watch.js';
+import type { PeersState } from './state.js';
 import { currentHostName } from './system-ids.js';
 import { UnresolvedTargets } from './unresolved-targets.js';
 
@@ -47,14 +50,22 @@ export function sharedFeatures({
   };
 }
 
-export interface PeeringModules {
-  readonly found: Host;
-  /** null: the network has no password. */
-  readonly members: Members | null;
-  readonly sleeve: SleeveOverlay;
-  readonly lanes: readonly Lane[];
-  /** null: the kernel forwards nothing. */
-  readonly fastdp: KernelOverlay | null;
+/** The part of the run context that this directory uses. */
+export interface PeersContext {
+  readonly config: RouterConfig;
+  readonly version: string;
+  readonly env: Env;
+  readonly store: StoredState<PeersState>;
+  readonly members: MembersStore;
+  /** Each part registers itself here as it starts, because the parts start at different times. */
+  readonly shutdown: Shutdown;
+}
+
+export interface PeeringDeps {
+  readonly name: PeerName;
+  readonly host: HostNetwork;
+  readonly hostModules: Pick<HostModules, 'twins'>;
+  readonly dataPlane: Pick<DataPlane, 'overlay' | 'lanes' | 'kernel'>;
   /** Another host keeps our peer name. The mesh has stopped. */
   readonly onNameLost: (holder: NameHolder) => void;
 }
@@ -67,14 +78,14 @@ export class Peering {
   readonly targets: readonly string[];
   /** The names of the first peers have been looked up. */
   connected: Promise<void> = Promise.resolve();
-  readonly #context: RunContext;
-  readonly #modules: PeeringModules;
+  readonly #context: PeersContext;
+  readonly #deps: PeeringDeps;
   #isConnecting = false;
   #heardAtMs = Infinity;
 
-  constructor(context: RunContext, modules: PeeringModules) {
+  constructor(context: PeersContext, deps: PeeringDeps) {
     this.#context = context;
-    this.#modules = modules;
+    this.#deps = deps;
     const { targets, neighbours } = this.#chooseTargets();
     this.targets = targets;
     this.mesh = this.#makeMesh();
@@ -112,19 +123,30 @@ export class Peering {
     shutdown.add('mesh', () => runner.stop());
     if (!lanDiscovery) return;
     const { LanDiscovery } = await import('./discovery-runner.js');
-    const { name } = this.#modules.found;
+    const { name } = this.#deps;
     const discovery = new LanDiscovery(
       { name, port, bridge, dockerBridges, door: members.members?.door ?? null },
-      { mesh: runner, ...env },
+      { mesh: runner, env },
     );
     runner.addCounters(() => discovery.counters);
     await offer('discovery', () => discovery.start(), env);
     shutdown.add('discovery on the local network', () => discovery.stop());
   }
 
-  /** Calls the first peers. */
-  connect(): void {
+  /** Calls the first peers. Resolves once the reachable ones are connected, or after a short limit. */
+  async connect(): Promise<void> {
     this.connected = this.#callFirst();
+    await firstConnections(this.connected, this.runner);
+  }
+
+  /** Stores the peer name and the targets of this run, once the start has succeeded. */
+  storeRun(): void {
+    const { config, store } = this.#context;
+    store.update({
+      peerName: formatPeerName(this.#deps.name),
+      givenTargets: [...config.peers],
+      targets: [...this.targets],
+    });
   }
 
   async #callFirst(): Promise<void> {
@@ -153,19 +175,27 @@ export class Peering {
     const watch = new NetworkWatch({
       onChange: (lost) => {
         // Peers are called and tested on the way that is right afterwards.
-        this.#modules.found.host.routes.check();
+        this.#deps.host.routes.check();
         this.runner.handleNetworkChange(lost);
         this.unresolved.retryNow();
       },
     });
     // Routes that are replaced later have to be known.
-    this.#modules.found.host.routes.check();
+    this.#deps.host.routes.check();
     env.scheduler.every(1000, 'addresses and routes of this host', () => watch.look(), true);
     shutdown.add('watch of the network', () => watch.close());
   }
 
+  /** Starts the background checks that can wait until the router is serving. */
+  watchHost(): void {
+    // Reading the hardware clock takes some milliseconds.
+    this.#watchCopies();
+    this.#watchName();
+    this.#mapPorts();
+  }
+
   /** What others call this host is what it is called now. */
-  watchName(): void {
+  #watchName(): void {
     const { config, env } = this.#context;
     if (!config.followsHostName) return;
     let last = config.nickname;
@@ -177,26 +207,24 @@ export class Peering {
   }
 
   /** Connections of a copied machine are those of the original. */
-  watchCopies(): void {
+  #watchCopies(): void {
     const { shutdown, env } = this.#context;
     const onCopied = (): void => this.runner.handleCopied();
-    const watch = new SnapshotWatch({ ...env, onCopied });
+    const watch = new SnapshotWatch({ env, onCopied });
     watch.start();
     env.scheduler.every(500, 'clocks of this machine', () => watch.look());
     shutdown.add('watch for copies of this machine', () => watch.stop());
   }
 
   /** Not without a password: strangers may call us then. */
-  mapPorts(): void {
+  #mapPorts(): void {
     const { config, env } = this.#context;
-    if (this.#modules.members === null || !config.mapsPorts) return;
-    const { clock, log, scheduler } = env;
+    if (this.#context.members.members === null || !config.mapsPorts) return;
     const mapping = new PortMapping(config.port, {
       isTranslated: () => this.mesh.isTranslated(),
-      nowMs: () => clock.nowMs(),
-      log,
+      env,
     });
-    scheduler.every(5000, 'port mapping', () => mapping.look());
+    env.scheduler.every(5000, 'port mapping', () => mapping.look());
   }
 
   #chooseTargets(): {
@@ -221,12 +249,15 @@ export class Peering {
   #makeMesh(): Mesh {
     const { config, env } = this.#context;
     const { random } = env;
-    const { found, members, sleeve, lanes, fastdp } = this.#modules;
-    const ipv6Range = found.hostModules.twins.range;
+    const { members } = this.#context.members;
+    const { name, hostModules, dataPlane } = this.#deps;
+    const { overlay: sleeve, lanes } = dataPlane;
+    const fastdp = dataPlane.kernel.overlay;
+    const ipv6Range = hostModules.twins.range;
     const overlay = [config.ipam?.universe ?? null, ipv6Range].filter((one) => one !== null);
     return new Mesh(
       {
-        name: found.name,
+        name,
         nickname: config.nickname,
         uid: random.uint64() || 1n,
         // The kernel may have gone on sending frames with the one of the last run.
@@ -249,7 +280,7 @@ export class Peering {
 
   #makeRunner(): MeshRunner {
     const { config, members, store, env } = this.#context;
-    const { found, onNameLost } = this.#modules;
+    const { host, onNameLost } = this.#deps;
     return new MeshRunner({
       mesh: this.mesh,
       tcp: new Tcp({ addresses: config.host, port: config.port }, env),
@@ -258,9 +289,9 @@ export class Peering {
       onNameLost,
       onTargetsChanged: (texts, neighbours) => {
         const ips = neighbours.map(({ address }) => ipOf(address)).filter((ip) => ip !== null);
-        found.host.setNeighbours(ips);
+        host.setNeighbours(ips);
         const called = [...texts, ...neighbours.map(({ address }) => address)];
-        found.host.routes.setPeerPorts(called.flatMap((text) => portOf(text) ?? []));
+        host.routes.setPeerPorts(called.flatMap((text) => portOf(text) ?? []));
         store.update({
           targets: texts.filter((text) => !isLanTarget(text)),
           neighbours: neighbours.map(({ name, address }) => ({

@@ -8,7 +8,7 @@ import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-na
 import type { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
 import type { AddressProbes } from '../../workloads/addresses/address-probes.js';
 
-export interface PingModules {
+export interface PingDeps {
   readonly overlay: Pick<SleeveOverlay, 'ping' | 'status'>;
   readonly probes: Pick<AddressProbes, 'ping'>;
   readonly localPeer: PeerName;
@@ -17,16 +17,16 @@ export interface PingModules {
 }
 
 /** @throws {RequestError} `ping-invalid`, `no-neighbour` */
-export async function ping(target: PingTarget, modules: PingModules): Promise<PingReply> {
+export async function ping(target: PingTarget, deps: PingDeps): Promise<PingReply> {
   return 'peer' in target
-    ? await pingPeer(parse(target.peer, parsePeerName), target.packetBytes, modules)
-    : await pingAddress(target.address, modules);
+    ? await pingPeer(parse(target.peer, parsePeerName), target.packetBytes, deps)
+    : await pingAddress(target.address, deps);
 }
 
 async function pingPeer(
   peer: PeerName,
   packetBytes: number,
-  { overlay }: PingModules,
+  { overlay }: PingDeps,
 ): Promise<PingReply> {
   const result = await overlay.ping(peer, packetBytes + ETHERNET_HEADER_BYTES);
   if (result === 'no-neighbour') {
@@ -37,11 +37,11 @@ async function pingPeer(
   return { milliseconds, mac: null, peer: formatPeerName(peer) };
 }
 
-async function pingAddress(text: string, modules: PingModules): Promise<PingReply> {
-  const answer = await modules.probes.ping(parse(text, parseIp));
+async function pingAddress(text: string, deps: PingDeps): Promise<PingReply> {
+  const answer = await deps.probes.ping(parse(text, parseIp));
   if (answer === null) return { milliseconds: null, mac: null, peer: null };
   const mac = formatMac(answer.mac);
-  const peer = await peerOf(answer.mac, modules);
+  const peer = await peerOf(answer.mac, deps);
   return {
     milliseconds: rounded(answer.milliseconds),
     mac,
@@ -51,7 +51,7 @@ async function pingAddress(text: string, modules: PingModules): Promise<PingRepl
 
 async function peerOf(
   mac: Mac,
-  { overlay, localPeer, localMacs }: PingModules,
+  { overlay, localPeer, localMacs }: PingDeps,
 ): Promise<PeerName | null> {
   if ((await localMacs()).includes(formatMac(mac))) return localPeer;
   const { macs } = await overlay.status();

@@ -8,8 +8,8 @@
 import { setTimeout as delay } from 'node:timers/promises';
 import { DgramAsPromised } from 'dgram-as-promised';
 import { ByteReader, ByteWriter } from '../../core/bytes.js';
+import type { Env } from '../../core/env.js';
 import type { Ip } from '../../core/ip.js';
-import type { Logger } from '../../core/log.js';
 import { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
 
 const PORT = 5351;
@@ -24,32 +24,32 @@ const LIFETIME_SECONDS = 3600;
 /** A router that has restarted has forgotten everything, and is asked again this soon. */
 const RENEW_MS = 5 * 60_000;
 
-export interface PortMappingModules {
+export interface PortMappingDeps {
+  readonly env: Env;
   /** Neighbours see another address than the host has. */
   readonly isTranslated: () => boolean;
-  readonly nowMs: () => number;
-  readonly log: Logger;
   /** For tests. */
   readonly gateway?: () => Ip | null;
 }
 
 export class PortMapping {
   readonly #port: number;
-  readonly #modules: PortMappingModules;
+  readonly #deps: PortMappingDeps;
   #isMapped = false;
   #dueAtMs = 0;
 
-  constructor(port: number, modules: PortMappingModules) {
+  constructor(port: number, deps: PortMappingDeps) {
     this.#port = port;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /** To be called every few seconds. Most routers don't answer, which is no fault. */
   async look(): Promise<void> {
-    const { isTranslated, nowMs, gateway = defaultGateway, log } = this.#modules;
-    const router = nowMs() >= this.#dueAtMs && isTranslated() ? gateway() : null;
+    const { isTranslated, gateway = defaultGateway } = this.#deps;
+    const { clock, log } = this.#deps.env;
+    const router = clock.nowMs() >= this.#dueAtMs && isTranslated() ? gateway() : null;
     if (router === null) return;
-    this.#dueAtMs = nowMs() + RENEW_MS;
+    this.#dueAtMs = clock.nowMs() + RENEW_MS;
     const ports = await Promise.all([this.#map(router, 'tcp'), this.#map(router, 'udp')]);
     const isMapped = ports.every((port) => port === this.#port);
     // Others know no other port than ours.

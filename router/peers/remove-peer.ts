@@ -1,25 +1,32 @@
 /** A peer is gone for good: its addresses become ours, and no host calls it any more. */
 
 import { parsePeerName } from '../../core/peer-name.js';
+import type { StoredState } from '../../core/stored-state.js';
 import { canParse } from '../../core/text.js';
 import type { RemovalOptions } from '../../ipam/interfaces.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';
 import type { AddressService } from '../../workloads/addresses/address-service.js';
-import type { RemovedPeer } from '../http/control-interface.js';
-import type { StateStore } from '../state/state-store.js';
+import type { PeersState } from './state.js';
 
-export interface RemovePeerModules {
+export interface RemovedPeer {
+  /** The number of addresses that this host took over. */
+  readonly addresses: number;
+  /** Whether the peer was one of this host's connection targets. */
+  readonly wasCalled: boolean;
+}
+
+export interface RemovePeerDeps {
   /** null: off. */
   readonly ipam: { readonly runner: Pick<AddressService['runner'], 'status' | 'takeOver'> } | null;
   readonly mesh: Pick<MeshRunner, 'removePeer'>;
-  readonly store: Pick<StateStore, 'flush'>;
+  readonly store: Pick<StoredState<PeersState>, 'flush'>;
 }
 
 /** @param text peer name or nickname. @throws {RequestError} `ipam-take-over-refused` */
 export async function removePeer(
   text: string,
   options: RemovalOptions,
-  { ipam, mesh, store }: RemovePeerModules,
+  { ipam, mesh, store }: RemovePeerDeps,
 ): Promise<RemovedPeer> {
   // Before its addresses pass on, and with them its nickname.
   const owner = ipam?.runner.status().owners.find(({ nickname }) => nickname === text);

@@ -1,21 +1,54 @@
 /** Routes of the API about other hosts: connect, forget, join, remove. */
+import { z } from 'zod';
 import { ApiPath } from '../../api/http-paths.js';
+import { JOIN_TOKEN, MAX_TOKEN_SECONDS } from '../../api/join-token-request.js';
 import { MAX_PEERS_PER_REQUEST } from '../../api/limits.js';
+import { CHANGE_MEMBERS } from '../../api/members.js';
+import {
+  MAX_PING_BYTES,
+  MIN_PING_BYTES,
+  PING,
+  type PingQuery,
+  type PingTarget,
+} from '../../api/ping.js';
 import { RequestError } from '../../core/errors.js';
 import type { HttpRequest } from '../../core/io/http-routes.js';
 import {
+  getRoute,
   isOn,
-  jsonBody,
   parameters,
+  postRoute,
   type Route,
-  sendJson,
   sendText,
   switchParameter,
 } from '../../core/io/route-helpers.js';
-import type { Control, MembersControl, PeerControl } from '../http/control-interface.js';
-import { changeMembersRequest, joinTokenRequest } from '../http/request-schemas.js';
+import type { MemberService } from './member-service.js';
+import type { PeerCommands } from './peer-commands.js';
 
-export function peerRoutes(control: Control): Route[] {
+const joinTokenRequest = z.strictObject({
+  seconds: z
+    .number('expected a number of seconds')
+    .min(1, 'expected at least 1 second')
+    .max(MAX_TOKEN_SECONDS, 'expected at most a year'),
+  uses: z
+    .int('expected a number of hosts, or null')
+    .min(1, 'expected at least 1 host')
+    .max(1_000_000)
+    .nullable(),
+});
+
+const peerNames = z
+  .array(z.string('expected a peer name').max(17, 'expected a peer name'))
+  .max(MAX_PEERS_PER_REQUEST, `expected at most ${MAX_PEERS_PER_REQUEST} hosts`);
+
+const changeMembersRequest = z.strictObject({
+  remove: peerNames,
+  back: peerNames.optional(),
+});
+
+export type PeerControl = Pick<PeerCommands, keyof PeerCommands>;
+
+export function peerRoutes(commands: PeerControl): Route[] {
   const peersOf = (request: HttpRequest): readonly string[] => {
     const peers = parameters(request, 'peer');
     if (peers.length <= MAX_PEERS_PER_REQUEST) return peers;
@@ -31,7 +64,7 @@ export function peerRoutes(control: Control): Route[] {
       parameters: ['peer', 'replace'],
       handle: async (request, reply) => {
         const peers = peersOf(request);
-        const faults = await control.peers.connect(peers, switchParameter(request, 'replace'));
+        const faults = await commands.connect(peers, switchParameter(request, 'replace'));
         if (faults.length > 0) throw new RequestError('peer-invalid', faults.join('\n'));
         return sendText(reply, 200, '');
       },
@@ -41,31 +74,39 @@ export function peerRoutes(control: Control): Route[] {
       path: ApiPath.forget,
       parameters: ['peer'],
       handle: async (request, reply) => {
-        const unknown = await control.peers.forget(peersOf(request));
+        const unknown = await commands.forget(peersOf(request));
         return sendText(reply, 200, unknown.map((peer) => `${peer} was no target\n`).join(''));
       },
     },
-    {
-      method: 'POST',
-      path: ApiPath.joinToken,
-      handle: async (request, reply) =>
-        sendJson(reply, control.peers.joinToken(jsonBody(joinTokenRequest, request))),
-    },
+    postRoute(JOIN_TOKEN, joinTokenRequest, (request) => commands.joinToken(request)),
+    getRoute(PING, (query) => commands.ping(pingTarget(query)), { mayBlock: true }),
+    ...peerRemovalRoutes(commands),
   ];
 }
 
-export const membersRoute = (members: MembersControl): Route => ({
-  method: 'POST',
-  path: ApiPath.members,
-  mayBlock: true,
-  handle: async (request, reply) => {
-    const change = jsonBody(changeMembersRequest, request);
-    return sendJson(reply, await members.change(change));
-  },
-});
+export const memberRoutes = (members: Pick<MemberService, 'change'>): Route[] => [
+  postRoute(CHANGE_MEMBERS, changeMembersRequest, (request) => members.change(request), {
+    mayBlock: true,
+  }),
+];
+
+function pingTarget({ peer, address, bytes }: PingQuery): PingTarget {
+  if (address !== undefined && peer === undefined) return { address };
+  if (peer === undefined || address !== undefined) {
+    throw new RequestError('ping-invalid', 'expected either peer or address');
+  }
+  const packetBytes = Number(bytes ?? MIN_PING_BYTES);
+  if (Number.isInteger(packetBytes) && packetBytes >= MIN_PING_BYTES) {
+    if (packetBytes <= MAX_PING_BYTES) return { peer, packetBytes };
+  }
+  throw new RequestError(
+    'ping-invalid',
+    `bytes: expected a whole number from ${MIN_PING_BYTES} to ${MAX_PING_BYTES}`,
+  );
+}
 
 /** These routes also exist while the allocator is off; then there are no addresses to transfer. */
-export function peerRemovalRoutes(peers: PeerControl): Route[] {
+function peerRemovalRoutes(peers: PeerControl): Route[] {
   return [
     {
       method: 'DELETE',

@@ -10,10 +10,10 @@
  * The clocks also show any other long pause, after which the connections have ended at the others.
  * A clock that only returns to where it was, or is set by the other one, shows nothing.
  */
+
 import { readFileSync } from 'node:fs';
-import type { Clock } from '../../core/clock.js';
+import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
-import type { Logger } from '../../core/log.js';
 import { KernelLog } from '../../sys/kernel-log.js';
 
 /** Reading the hardware clock takes up to a millisecond. */
@@ -26,9 +26,8 @@ const NOTICE = 'random: crng reseeded due to virtual machine fork';
 const MAX_TEXTS = 10_000;
 const HARDWARE_CLOCK = '/sys/class/rtc/rtc0/since_epoch';
 
-export interface SnapshotWatchModules {
-  readonly clock: Clock;
-  readonly log: Logger;
+export interface SnapshotWatchDeps {
+  readonly env: Env;
   readonly onCopied: () => void;
 }
 
@@ -56,18 +55,18 @@ interface Sign {
 }
 
 export class SnapshotWatch {
-  readonly #modules: SnapshotWatchModules;
+  readonly #deps: SnapshotWatchDeps;
   readonly #source: CopySigns;
   #signs: Sign[] = [];
   #closeLog: () => void = () => {};
 
-  constructor(modules: SnapshotWatchModules, source = machine) {
-    this.#modules = modules;
+  constructor(deps: SnapshotWatchDeps, source = machine) {
+    this.#deps = deps;
     this.#source = source;
   }
 
   start(): void {
-    const { clock } = this.#modules;
+    const { clock } = this.#deps.env;
     const { hardwareMs } = this.#source;
     let round = 0;
     this.#add('the hypervisor says so', () => this.#watchLog());
@@ -93,7 +92,8 @@ export class SnapshotWatch {
       else if (first !== undefined) sign.awaitedMs = first.pauseMs;
     }
     if (first === undefined) return;
-    const { log, onCopied } = this.#modules;
+    const { onCopied } = this.#deps;
+    const { log } = this.#deps.env;
     const text =
       'this machine was cloned or suspended; encrypted connections restart with new keys';
     log.warn(text, { sign: first.sign.text });
@@ -120,7 +120,7 @@ export class SnapshotWatch {
 
   #tellMissing(sign: string, error: unknown): void {
     const fields = { sign, code: errorCode(error), error: errorText(error) };
-    this.#modules.log.debug('a sign that this machine was copied cannot be seen', fields);
+    this.#deps.env.log.debug('a sign that this machine was copied cannot be seen', fields);
   }
 
   #watchLog(): () => number {
@@ -139,7 +139,7 @@ export class SnapshotWatch {
 
   /** How far the clock has gone beyond the time that has passed. @param isSet by another clock */
   #watchClock(readMs: () => number, isSet = (_ms: number): boolean => false): () => number {
-    const { clock } = this.#modules;
+    const { clock } = this.#deps.env;
     let beforeMs = readMs() - clock.nowMs();
     let furthestMs = beforeMs;
     return () => {

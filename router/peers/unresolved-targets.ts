@@ -16,7 +16,7 @@ const MAX_RETRY_MS = 60_000;
 /** Nobody waits longer for a name while others are known. */
 const AT_ONCE_MS = 500;
 
-export interface UnresolvedTargetsModules {
+export interface UnresolvedTargetsDeps {
   readonly log: Logger;
   /** Later than at once, or again if its addresses have changed. */
   readonly onResolved: (item: ConnectItem) => void;
@@ -30,7 +30,7 @@ interface Failure {
 }
 
 export class UnresolvedTargets {
-  readonly #modules: UnresolvedTargetsModules;
+  readonly #deps: UnresolvedTargetsDeps;
   readonly #resolve: (text: string) => Promise<ConnectItem>;
   /** Text → why it did not resolve; null before the first try. BOUNDED by the peers given. */
   readonly #waiting = new Map<string, Failure | null>();
@@ -42,9 +42,9 @@ export class UnresolvedTargets {
   #retryAtMs = 0;
   #retryMs = FIRST_RETRY_MS;
 
-  constructor(modules: UnresolvedTargetsModules) {
-    this.#modules = modules;
-    this.#resolve = modules.resolve ?? resolveTarget;
+  constructor(deps: UnresolvedTargetsDeps) {
+    this.#deps = deps;
+    this.#resolve = deps.resolve ?? resolveTarget;
   }
 
   get texts(): readonly string[] {
@@ -111,7 +111,7 @@ export class UnresolvedTargets {
     const answers = texts.map(async (text) => {
       const item = await this.#lookUp(text);
       if (item === null) return;
-      if (isLate) this.#modules.onResolved(item);
+      if (isLate) this.#deps.onResolved(item);
       else items.push(item);
     });
     let timer: NodeJS.Timeout | undefined;
@@ -148,7 +148,7 @@ export class UnresolvedTargets {
     const now = ips.join(' ');
     if (before === undefined || before === now) return false;
     const fields = { target: text, before, now };
-    this.#modules.log.info('the IP address of a target has changed', fields);
+    this.#deps.log.info('the IP address of a target has changed', fields);
     return true;
   }
 
@@ -163,7 +163,7 @@ export class UnresolvedTargets {
     this.#waiting.set(text, failure);
     if (before?.text === failure.text) return;
     const fields = { target: text, error: failure.text };
-    this.#modules.log.warn('target could not be resolved; retrying', fields);
+    this.#deps.log.warn('target could not be resolved; retrying', fields);
   }
 
   #schedule(delayMs: number): void {
@@ -174,7 +174,7 @@ export class UnresolvedTargets {
     this.#timer = setTimeout(async () => {
       this.#retryMs = Math.min(this.#retryMs * 2, MAX_RETRY_MS);
       const texts = [...this.#waiting.keys(), ...this.#resolved.keys()];
-      for (const item of await this.#attempt(texts)) this.#modules.onResolved(item);
+      for (const item of await this.#attempt(texts)) this.#deps.onResolved(item);
       this.#schedule(this.#waiting.size > 0 ? this.#retryMs : MAX_RETRY_MS);
     }, delayMs);
     this.#timer.unref();

@@ -16,7 +16,7 @@ const LIVE: ReadonlySet<string> = new Set(['log-level', 'log-format', 'sample-fl
 /** By these a new process finds the running one and what it has. */
 const NOT_HANDED_OVER: ReadonlySet<string> = new Set(['db-prefix', 'socket']);
 
-export interface ReloadModules {
+export interface ReloadDeps {
   /** Reads all sources again. */
   readonly read: () => StartRequest;
   readonly log: Logger;
@@ -38,14 +38,14 @@ export interface ReloadModules {
 
 export class Reload {
   readonly #started: LoadedConfig;
-  readonly #modules: ReloadModules;
+  readonly #deps: ReloadDeps;
   #last: Promise<void>;
   #allow: () => void = () => {};
 
   /** @param started the configuration with which the router was started. */
-  constructor(started: LoadedConfig, modules: ReloadModules) {
+  constructor(started: LoadedConfig, deps: ReloadDeps) {
     this.#started = started;
-    this.#modules = modules;
+    this.#deps = deps;
     this.#complain(started);
     this.#last = new Promise((resolve) => {
       this.#allow = resolve;
@@ -59,7 +59,7 @@ export class Reload {
 
   /** Runs after earlier calls have ended. Never rejects. */
   run(): Promise<void> {
-    const { log, router } = this.#modules;
+    const { log, router } = this.#deps;
     this.#last = this.#last.then(async () => {
       router.reloading(false);
       try {
@@ -73,7 +73,7 @@ export class Reload {
   }
 
   async #run(): Promise<void> {
-    const { read, log, health, replace, setLog, router } = this.#modules;
+    const { read, log, health, replace, setLog, router } = this.#deps;
     const request = read();
     if (request.kind !== 'run') {
       const faults = request.kind === 'exit' ? request.stderr.trimEnd().split('\n') : [];
@@ -103,7 +103,7 @@ export class Reload {
   }
 
   #complain({ withoutEffect }: LoadedConfig): void {
-    this.#modules.health.set('configuration', withoutEffect);
+    this.#deps.health.set('configuration', withoutEffect);
   }
 
   /** @returns names of options. */
@@ -118,7 +118,7 @@ export class Reload {
     );
     const isSame =
       isDeepStrictEqual(password, before.password) ||
-      (password !== null && this.#modules.router.isOwnPassword(password));
+      (password !== null && this.#deps.router.isOwnPassword(password));
     return isSame ? names : [...names, 'password'];
   }
 }

@@ -18,20 +18,20 @@ export interface ServiceManagerOptions {
   readonly watchdogMicros: string | undefined;
 }
 
-export interface ServiceManagerModules {
+export interface ServiceManagerDeps {
   readonly log: Logger;
   readonly loopAgeMs: () => number;
 }
 
 export class ServiceManager {
   readonly #options: ServiceManagerOptions;
-  readonly #modules: ServiceManagerModules;
+  readonly #deps: ServiceManagerDeps;
   #timer: NodeJS.Timeout | null = null;
   #isReplaced = false;
 
-  constructor(options: ServiceManagerOptions, modules: ServiceManagerModules) {
+  constructor(options: ServiceManagerOptions, deps: ServiceManagerDeps) {
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   ready(status: string): void {
@@ -39,7 +39,7 @@ export class ServiceManager {
     const periodMs = Number(this.#options.watchdogMicros ?? 0) / 1000;
     if (!(periodMs > 0)) return;
     this.#timer = setInterval(() => {
-      if (this.#modules.loopAgeMs() < MAX_LOOP_AGE_MS) this.#notify(ALIVE);
+      if (this.#deps.loopAgeMs() < MAX_LOOP_AGE_MS) this.#notify(ALIVE);
     }, periodMs / 2);
     this.#timer.unref();
   }
@@ -80,7 +80,7 @@ export class ServiceManager {
     try {
       sdNotify(socketPath, state);
     } catch (error) {
-      this.#modules.log.warn('service manager could not be notified', { code: errorCode(error) });
+      this.#deps.log.warn('service manager could not be notified', { code: errorCode(error) });
     }
   }
 }

@@ -10,7 +10,7 @@ import { type ChildProcess, spawn } from 'node:child_process';
 import type { Logger } from '../../core/log.js';
 import { type GivenSecrets, inEnvironment } from './conceal-secrets.js';
 
-export interface SuccessorModules {
+export interface SuccessorDeps {
   /** How this process was started: the program's file, and what it was given. */
   readonly program: string;
   readonly given: GivenSecrets;
@@ -21,13 +21,13 @@ export interface SuccessorModules {
 }
 
 export class Successor {
-  readonly #modules: SuccessorModules;
+  readonly #deps: SuccessorDeps;
   #process: ChildProcess | null = null;
   /** It was asked for again, so that it may have read older settings. */
   #isOutdated = false;
 
-  constructor(modules: SuccessorModules) {
-    this.#modules = modules;
+  constructor(deps: SuccessorDeps) {
+    this.#deps = deps;
   }
 
   /** null: none is starting. */
@@ -45,7 +45,7 @@ export class Successor {
 
   /** @returns false if no other version has been installed, or as `start`. */
   upgrade(): boolean {
-    const { running, installed, log } = this.#modules;
+    const { running, installed, log } = this.#deps;
     let version: string;
     try {
       version = installed();
@@ -60,7 +60,7 @@ export class Successor {
 
   /** @returns false if there is nobody to tell who the service is then. */
   start(): boolean {
-    const { program, given, log } = this.#modules;
+    const { program, given, log } = this.#deps;
     if (!given.env['NOTIFY_SOCKET']) return false;
     if (this.#process !== null) {
       this.#isOutdated = true;

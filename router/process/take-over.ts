@@ -9,10 +9,9 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { httpTransport } from '../../api/io/http-transport.js';
 import { RouterClient } from '../../api/router-client.js';
 import { Unreachable } from '../../api/transport.js';
-import type { Clock } from '../../core/clock.js';
+import type { Env } from '../../core/env.js';
 import { errorText, WeaveError } from '../../core/errors.js';
 import { formatEndpoint, parseEndpoint } from '../../core/ip.js';
-import type { Logger } from '../../core/log.js';
 import { parseTargetAddress } from '../../core/target-address.js';
 import { StateLock } from '../../host/state-lock.js';
 import type { TrialAnswer } from '../../mesh/io/trial-call.js';
@@ -47,9 +46,8 @@ const addressesOf = (given: readonly string[], ownPort: number): readonly Neighb
     return [{ address: formatEndpoint({ ip, port: Number(port ?? ownPort) }), isCallable: true }];
   });
 
-export interface TakeOverModules {
-  readonly clock: Clock;
-  readonly log: Logger;
+export interface TakeOverDeps {
+  readonly env: Env;
   /** Starts this router where it disturbs nobody. @returns why that failed; null: it works. */
   readonly rehearse: () => Promise<string | null>;
   /** Whom it will call, unless the running one was given the same. */
@@ -67,18 +65,18 @@ interface Neighbour {
 
 export class TakeOver {
   readonly #options: TakeOverOptions;
-  readonly #modules: TakeOverModules;
+  readonly #deps: TakeOverDeps;
   readonly #lock: StateLock;
   /** The other router, if there is one; null: it can't be asked. */
   readonly #running: RouterClient | null;
 
-  constructor(options: TakeOverOptions, modules: TakeOverModules) {
+  constructor(options: TakeOverOptions, deps: TakeOverDeps) {
     const { socketPath: path } = options;
     this.#running =
       path === null ? null : new RouterClient(httpTransport([{ kind: 'unix', path }]));
     this.#options = options;
-    this.#modules = modules;
-    this.#lock = new StateLock(options, modules);
+    this.#deps = deps;
+    this.#lock = new StateLock(options, deps.env);
   }
 
   /**
@@ -109,10 +107,10 @@ export class TakeOver {
    * @throws {WeaveError} `state-in-use`, `state-unwritable`, `hand-over-refused`, `trial-failed`
    */
   async finish(): Promise<void> {
-    const { log } = this.#modules;
+    const { log } = this.#deps.env;
     const running = this.#running;
     if (this.#lock.tryAcquire() || running === null) return;
-    const fault = await this.#modules.rehearse();
+    const fault = await this.#deps.rehearse();
     if (fault !== null) {
       throw new WeaveError('trial-failed', `the running router goes on: ${fault}`);
     }
@@ -137,7 +135,8 @@ export class TakeOver {
    * @throws {WeaveError} `trial-failed`
    */
   async #passTrial(running: RouterClient): Promise<void> {
-    const { clock, log, newPeers, call } = this.#modules;
+    const { newPeers, call } = this.#deps;
+    const { clock, log } = this.#deps.env;
     const given = addressesOf(newPeers(), this.#options.port);
     const accepted = new Set<string>();
     let last: string | null = null;
@@ -191,7 +190,7 @@ interface Fault {
 async function findFault(
   neighbours: readonly Neighbour[],
   accepted: Set<string>,
-  call: TakeOverModules['call'],
+  call: TakeOverDeps['call'],
 ): Promise<Fault | null> {
   const open = neighbours.filter(({ address }) => !accepted.has(address));
   let refusal: Fault | null = null;

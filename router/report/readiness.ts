@@ -6,7 +6,7 @@
  */
 import { codeOf, type FaultCode, faultOf } from '../../api/faults.js';
 import type { MeshStatus } from '../../mesh/status.js';
-import { refusalOf } from './status-warnings.js';
+import { refusalOf } from '../peers/warnings.js';
 
 export interface ProbeResult {
   readonly ok: boolean;
@@ -14,7 +14,7 @@ export interface ProbeResult {
   readonly text: string;
 }
 
-export interface ReadinessModules {
+export interface ReadinessDeps {
   /** All components are started. */
   readonly started: () => boolean;
   readonly mesh: () => Pick<MeshStatus, 'name' | 'peers' | 'connections'>;
@@ -39,16 +39,16 @@ const OTHER_PASSWORD: ReadonlySet<FaultCode> = new Set([
 const UNDECIDED = new Set(['pending', 'connecting', 'waiting']);
 
 export class Readiness {
-  readonly #modules: ReadinessModules;
+  readonly #deps: ReadinessDeps;
   /** Shared by concurrent requests. */
   #probe: Promise<boolean> | null = null;
 
-  constructor(modules: ReadinessModules) {
-    this.#modules = modules;
+  constructor(deps: ReadinessDeps) {
+    this.#deps = deps;
   }
 
   live(): ProbeResult {
-    const ageMs = this.#modules.loopAgeMs();
+    const ageMs = this.#deps.loopAgeMs();
     if (ageMs < MAX_LOOP_AGE_MS) return { ok: true, text: 'ok' };
     const seconds = Math.round(ageMs / 1000);
     const text = Number.isFinite(ageMs) ? `has not responded for ${seconds} s` : 'does not respond';
@@ -59,10 +59,10 @@ export class Readiness {
   serves(): ProbeResult {
     const live = this.live();
     if (!live.ok) return live;
-    if (!this.#modules.started()) return { ok: false, text: 'the router is starting' };
-    const missing = this.#modules.socketFault();
+    if (!this.#deps.started()) return { ok: false, text: 'the router is starting' };
+    const missing = this.#deps.socketFault();
     if (missing !== null) return { ok: false, text: missing };
-    const fault = this.#modules.policyFault();
+    const fault = this.#deps.policyFault();
     if (fault !== null) return { ok: false, text: `network policies are not enforced: ${fault}` };
     return { ok: true, text: 'ok' };
   }
@@ -70,9 +70,9 @@ export class Readiness {
   async ready(): Promise<ProbeResult> {
     const own = this.serves();
     if (!own.ok) return own;
-    const conflict = this.#modules.addressFault();
+    const conflict = this.#deps.addressFault();
     if (conflict !== null) return { ok: false, text: conflict };
-    const { name, peers, connections } = this.#modules.mesh();
+    const { name, peers, connections } = this.#deps.mesh();
     const carried = connections.filter(({ state }) => state === 'established').length;
     if (carried > 0) {
       const connections = carried === 1 ? '1 connection' : `${carried} connections`;
@@ -90,7 +90,7 @@ export class Readiness {
       if (!outbound || code === null || !OTHER_PASSWORD.has(code)) continue;
       return { ok: false, text: `no connection with ${address}: ${faultOf(code).text}` };
     }
-    this.#probe ??= this.#modules.probeDevice().finally(() => {
+    this.#probe ??= this.#deps.probeDevice().finally(() => {
       this.#probe = null;
     });
     if (await this.#probe)

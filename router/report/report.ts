@@ -18,16 +18,17 @@ import { mapOf, presentLists } from '../../core/exact-json.js';
 import { formatMac } from '../../core/mac.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
 import { printable } from '../../core/text.js';
-import type { OffloadState } from '../../fastdp/io/offloads.js';
 import type { DataPlaneStatus } from '../../fastdp/status.js';
 import type { DirectFault } from '../../mesh/pair/direct-links-through-nat.js';
 import type { ConnectionStatus, MeshStatus, PeerStatus } from '../../mesh/status.js';
-import type { Flow } from '../data-plane/flow-table.js';
-import { fastdpFault, type KernelReportInput, reportKernel } from '../data-plane/report.js';
-import type { Facts } from '../peers/host-facts.js';
-import { type MembersReportInput, reportMembers } from '../peers/report-members.js';
+import {
+  type DataPlaneReportInput,
+  fastdpFault,
+  reportDataPlane,
+  reportKernel,
+} from '../data-plane/report.js';
 
-export interface ReportInput {
+export interface ReportInput extends DataPlaneReportInput {
   /** The contributions of the started features. */
   readonly sections?: readonly ReportSection[];
   readonly ready: boolean;
@@ -35,25 +36,9 @@ export interface ReportInput {
   readonly port: number;
   readonly pid: number;
   readonly wallMs: number;
-  /** Name of the TAP device. */
-  readonly tapName: string;
   readonly mesh: MeshStatus;
-  /** null: the data plane does not respond. */
-  readonly dataPlane: DataPlaneStatus | null;
-  /** Empty if the data plane does not respond. */
-  readonly offloads?: readonly OffloadState[];
-  /** null: not known yet. */
-  readonly kernel?: KernelReportInput | null;
-  /** Diagnostics of each overlay by its name. */
-  readonly overlays: Readonly<Record<string, unknown>>;
   readonly apiRejections: Readonly<Record<string, number>>;
   readonly health: readonly string[];
-  /** null: the network has no password. */
-  readonly members?: MembersReportInput | null;
-  /** What each router says of itself. */
-  readonly facts?: ReadonlyMap<PeerName, Facts>;
-  /** null: not sampled. */
-  readonly flows?: readonly Flow[] | null;
 }
 
 /** Go's zero time. */
@@ -108,7 +93,9 @@ function buildRouter(input: ReportInput): ReportRouter {
     Connections: mesh.connections.map((connection) => buildConnection(connection, mesh.encryption)),
     TerminationCount: mesh.terminationCount,
     Targets: mesh.targets.map(printable),
-    OverlayDiagnostics: mapOf(input.overlays),
+    OverlayDiagnostics: mapOf({
+      sleeve: { ...input.diagnostics, ...merged(input, 'diagnostics') },
+    }),
     TrustedSubnets: presentLists([...mesh.trustedSubnets]),
     Interface: `${input.tapName} (via TAP)`,
     CaptureStats: mapOf<number>(
@@ -294,57 +281,16 @@ function buildExtras(input: ReportInput): ReportExtras {
       Peer: formatPeerName(peer),
       Reason: detourText(fault, names.get(peer) ?? formatPeerName(peer)),
     })),
-    Members: input.members == null ? null : reportMembers(input.members),
-    Routers: [...(input.facts ?? [])].map(([peer, { version, startedSeconds }]) => ({
-      Peer: formatPeerName(peer),
-      Version: version,
-      UptimeSeconds: Math.max(0, Math.floor(input.wallMs / 1000) - startedSeconds),
-    })),
+    Members: null,
+    Routers: [],
     Counters: mapOf({ ...mesh.counters, ...merged(input, 'counters') }),
-    Flows:
-      input.flows == null
-        ? null
-        : input.flows.map((flow) => ({
-            Source: flow.source,
-            Destination: flow.destination,
-            Service: flow.service,
-            BytesPerSecond: flow.bytesPerSecond,
-          })),
+    Flows: null,
     Ports: null,
     PodNetwork: null,
     Dhcp: null,
     Multicast: undefined,
     ApiRejections: mapOf(input.apiRejections),
-    DataPlane:
-      dataPlane === null
-        ? null
-        : {
-            FramesCaptured: dataPlane.framesCaptured,
-            FramesInjected: dataPlane.framesInjected,
-            DatagramsSealed: dataPlane.datagramsSealed,
-            DatagramsOpened: dataPlane.datagramsOpened,
-            KeyChanges: dataPlane.keyChanges,
-            MacMoves: dataPlane.macMoves,
-            MacsNotLearnt: dataPlane.macsNotLearnt,
-            OwnersAsked: dataPlane.ownersAsked,
-            MssClamped: dataPlane.mssClamped,
-            Offloads: (input.offloads ?? []).map(({ name, enabled, reason }) => ({
-              Name: name,
-              Enabled: enabled,
-              Reason: reason,
-            })),
-            Drops: mapOf(dataPlane.drops),
-            Traffic: dataPlane.traffic.map((traffic) => ({
-              Peer: formatPeerName(traffic.peer),
-              NickName: names.get(traffic.peer) ?? '',
-              FramesSent: traffic.framesSent,
-              BytesSent: traffic.bytesSent,
-              FramesReceived: traffic.framesReceived,
-              BytesReceived: traffic.bytesReceived,
-              DatagramsSent: traffic.datagramsSent,
-              DatagramsReceived: traffic.datagramsReceived,
-            })),
-          },
+    DataPlane: dataPlane && reportDataPlane(dataPlane, input.offloads ?? [], names),
     Fastdp: input.kernel == null ? null : reportKernel(input.kernel),
     Dns: null,
     Ipam: null,

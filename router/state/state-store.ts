@@ -5,51 +5,28 @@
 
 import { z } from 'zod';
 import { StateFile } from '../../api/host-resources.js';
-import { DecodeError, errorText } from '../../core/errors.js';
+import { errorText } from '../../core/errors.js';
 import type { Health } from '../../core/health.js';
 import { DelayedSave } from '../../core/io/delayed-save.js';
 import { DurableFile } from '../../core/io/durable-file.js';
-import { parseEndpoint } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
-import { parsePeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
-import { excerpt } from '../../core/text.js';
 import { dashboardState } from '../../dashboard/state.js';
 import { lanGatewayState } from '../../host/lan-gateway/state.js';
 import { hostState, validHostState } from '../../host/state.js';
 import { allowRulesState } from '../../policy/allow/state.js';
 import { addressesState, checkRange } from '../../workloads/state.js';
+import { dataPlaneState } from '../data-plane/state.js';
+import { peersState, readablePeersState } from '../peers/state.js';
 
 const stateSchema = z.object({
-  /** Peer name in text form. */
-  peerName: z.string().nullable().default(null),
-  /** As the user wrote them. */
-  targets: z.array(z.string()).default([]),
-  /** The peer list of command line and configuration file at the last start. */
-  givenTargets: z.array(z.string()).default([]),
-  /** Peers that were connected, with the addresses at which they can be called. */
-  neighbours: z.array(z.object({ name: z.string(), address: z.string() })).default([]),
+  ...peersState.shape,
   ...hostState.shape,
   ...allowRulesState.shape,
   ...lanGatewayState.shape,
   ...addressesState.shape,
-  /** See router/data-plane/kernel-tests.ts. */
-  passedTests: z.array(z.string()).default([]),
-  /** Of members and removed hosts, by peer name. The mesh forgets those that are off. */
-  memberNicknames: z.record(z.string(), z.string()).default({}),
+  ...dataPlaneState.shape,
   ...dashboardState.shape,
-  /** The last peer name that this host has left to another one, which had it before. */
-  lostName: z
-    .object({
-      /** Peer name in text form. */
-      name: z.string(),
-      /** The other host, for people. */
-      holder: z.string(),
-      /** Milliseconds since 1970. */
-      atMs: z.number(),
-    })
-    .nullable()
-    .default(null),
 });
 
 export type RouterState = Readonly<z.infer<typeof stateSchema>>;
@@ -65,16 +42,16 @@ export class StateStore implements StoredState<RouterState> {
   /** @param dbPrefix `--db-prefix`; the file is this plus `state.json`. */
   constructor(
     options: { dbPrefix: string },
-    modules: { readonly log: Logger; readonly health: Health },
+    deps: { readonly log: Logger; readonly health: Health },
   ) {
-    this.#log = modules.log;
+    this.#log = deps.log;
     this.#file = new DurableFile(
       { path: `${options.dbPrefix}${StateFile.router}`, content: stateSchema },
-      modules,
+      deps,
     );
     this.#save = new DelayedSave('peers and settings', {
       save: () => this.#file.replace(this.#state),
-      health: modules.health,
+      health: deps.health,
     });
   }
 
@@ -93,11 +70,9 @@ export class StateStore implements StoredState<RouterState> {
    */
   load(): RouterState {
     const stored = this.#file.load() ?? EMPTY;
-    const { peerName } = stored;
     this.#state = {
       ...stored,
-      peerName: this.#isReadable(() => parsePeerName(peerName ?? '::0')) ? peerName : null,
-      neighbours: stored.neighbours.filter((one) => this.#isReadable(() => checkNeighbour(one))),
+      ...readablePeersState(stored, (check) => this.#isReadable(check)),
       ...validHostState(stored, (check) => this.#isReadable(check)),
       range: this.#isReadable(() => checkRange(stored.range)) ? stored.range : null,
     };
@@ -135,12 +110,4 @@ export class StateStore implements StoredState<RouterState> {
   get fault(): string | null {
     return this.#save.fault;
   }
-}
-
-/** @throws {DecodeError} */
-function checkNeighbour({ name, address }: RouterState['neighbours'][number]): void {
-  parsePeerName(name);
-  if (parseEndpoint(address) !== null) return;
-  const text = `invalid address "${excerpt(address)}", expected one like 192.0.2.1:6783`;
-  throw new DecodeError('address-invalid', text);
 }

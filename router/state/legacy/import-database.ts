@@ -40,9 +40,9 @@ export interface ImportOptions {
  */
 export async function importOriginal(
   options: ImportOptions,
-  modules: { readonly store: StateStore; readonly random: Random; readonly log: Logger },
+  deps: { readonly store: StateStore; readonly random: Random; readonly log: Logger },
 ): Promise<void> {
-  const { store, random, log } = modules;
+  const { store, random, log } = deps;
   const { dbPrefix, name, universe } = options;
   if (existsSync(store.path)) return;
   const path = ORIGINAL_DATABASES.map((suffix) => dbPrefix + suffix).find((file) =>

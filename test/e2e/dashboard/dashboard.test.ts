@@ -19,7 +19,7 @@ import {
   nicknameOf,
 } from '../../support/browser/made-up-network.js';
 import { attachOneEach, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
-import { FakeControl } from '../../support/fakes/control.js';
+import { FakeRouter } from '../../support/fakes/router.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 
@@ -31,7 +31,7 @@ const PHONE: View = { width: 390, height: 844, scheme: 'dark' };
 /** Those of docs/status-page/, with some traffic. */
 async function takePictures(
   browser: Browser,
-  control: FakeControl,
+  control: FakeRouter,
   count: number,
   faults: Faults,
 ): Promise<void> {
@@ -42,7 +42,7 @@ async function takePictures(
   ];
   for (const [name, , view] of views.filter((one) => one[1] === count)) {
     await browser.view(view);
-    control.base = madeUpNetwork(count, faults, 3);
+    control.reporter.base = madeUpNetwork(count, faults, 3);
     await browser.waitFor('traffic', TRAFFIC);
     mkdirSync(pictures, { recursive: true });
     await browser.screenshot(join(resolve(pictures), `${name}.webp`));
@@ -99,8 +99,8 @@ e2e('three running hosts, one of which dies', [], async (lab, t) => {
 
 /** Serves made-up networks. */
 async function openMadeUp(t: TestContext, program: string, count: number, faults: Faults = {}) {
-  const control = new FakeControl();
-  control.base = madeUpNetwork(count, faults);
+  const control = new FakeRouter();
+  control.reporter.base = madeUpNetwork(count, faults);
   Object.assign(control.recorder, madeUpPast(count, faults, Date.now() / 1000));
   const server = new ApiServer(
     {
@@ -164,7 +164,7 @@ test('readable with 1, 3, 30 and 300 hosts, on a phone and a desk, by day and ni
   await browser.waitFor('the page', `/second/.test(${summary})`);
   for (const count of [1, 3, 12, 30, 80, 300]) {
     const faults = count < 30 ? {} : { stopped: 17, lossy: 6, slow: 24, oneWay: [7, 23] as const };
-    control.base = madeUpNetwork(count, faults);
+    control.reporter.base = madeUpNetwork(count, faults);
     Object.assign(control.recorder, madeUpPast(count, faults, Date.now() / 1000));
     // It asks for the past only once a minute.
     await browser.evaluate('window.isOld = true; location.reload()');

@@ -5,7 +5,7 @@ import type { Report } from '../../../api/report.js';
 import { ByteWriter } from '../../../core/bytes.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
 import type { RecordedHistory } from '../../../dashboard/routes.js';
-import { emptyReport } from '../fakes/control.js';
+import { emptyReport } from '../fakes/reporter.js';
 
 /** What is wrong, by the place of the hosts. */
 export interface Faults {

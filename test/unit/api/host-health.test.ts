@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { isPlain, type JudgedHost, judgeHosts } from '../../../api/host-health.js';
 import type { Report } from '../../../api/report.js';
-import { emptyReport } from '../../support/fakes/control.js';
+import { emptyReport } from '../../support/fakes/reporter.js';
 
 interface Neighbour {
   readonly nickname: string;

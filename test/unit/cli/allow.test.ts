@@ -10,6 +10,6 @@ test('a host that can read none of the rules does not say that there are none', 
   assert.match((await weave(['allow'])).stdout, /^There are no rules/);
   const Rules = { Rules: [], Unenforced: ['host1 (needs an update)'], Refused: [] };
   const WeaveNet = presentLists({ Warnings: [], Connections: [], Rules });
-  control.base = { ...control.base, WeaveNet } as unknown as Report;
+  control.reporter.base = { ...control.reporter.base, WeaveNet } as unknown as Report;
   assert.equal((await weave(['allow'])).stdout, 'Not enforced on: host1 (needs an update)\n');
 });

@@ -119,17 +119,17 @@ test('top shows rates, faults first, and fits the terminal', async (t) => {
       Overlay: 'sleeve',
       RoundTrip: { Milliseconds: 0.5, LossPercent: 0 },
     }));
-    control.base = {
-      ...control.base,
+    control.reporter.base = {
+      ...control.reporter.base,
       Router: {
-        ...control.base.Router,
+        ...control.reporter.base.Router,
         Connections: all.map((index) => connection(index, index === 9 ? 'failed' : 'established')),
       },
       WeaveNet: {
         Warnings: [],
         Connections,
         DataPlane: { Drops: { forged: bytes }, Traffic },
-      } as unknown as NonNullable<typeof control.base.WeaveNet>,
+      } as unknown as NonNullable<typeof control.reporter.base.WeaveNet>,
     };
   };
   show(0);

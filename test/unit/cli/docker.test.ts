@@ -10,7 +10,7 @@ test('env, restore and config point Docker clients to the proxy', async (t) => {
   assert.equal((await weave(['config'])).code, 1);
   const proxy = 'unix:///run/weave/docker.sock';
   const serve = (...Addresses: string[]): void => {
-    control.base = { ...control.base, Proxy: { Addresses } };
+    control.reporter.base = { ...control.reporter.base, Proxy: { Addresses } };
   };
   serve(proxy);
   assert.equal((await weave(['env'])).stdout, `export DOCKER_HOST=${proxy} ORIG_DOCKER_HOST=\n`);

@@ -7,7 +7,7 @@ import type { Report } from '../../../api/report.js';
 import { diagnose } from '../../../cli/doctor/checks.js';
 import type { Sources } from '../../../cli/doctor/sources.js';
 import { CommandFailure } from '../../../cli/exit.js';
-import { emptyReport } from '../../support/fakes/control.js';
+import { emptyReport } from '../../support/fakes/reporter.js';
 import { runOk } from '../../support/shell.js';
 import { fixture } from './fixture.js';
 

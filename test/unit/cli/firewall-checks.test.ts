@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import type { PacketRefusal } from '../../../api/packet-filter.js';
 import type { Report } from '../../../api/report.js';
 import { aboutPackets, type TrialFacts, trialsFor } from '../../../cli/doctor/firewall-checks.js';
-import { emptyReport } from '../../support/fakes/control.js';
+import { emptyReport } from '../../support/fakes/reporter.js';
 
 const connection = (Address: string, State: string) => ({
   Address,

@@ -16,7 +16,7 @@ import { run } from '../../../cli/run.js';
 import { silentLogger } from '../../../core/log.js';
 import { ApiCounters } from '../../../router/http/counters.js';
 import { ApiServer } from '../../../router/http/server.js';
-import { FakeControl } from '../../support/fakes/control.js';
+import { FakeRouter } from '../../support/fakes/router.js';
 
 export interface Outcome {
   readonly code: number;
@@ -228,7 +228,7 @@ export class FakeHost implements HostActions {
 }
 
 export interface Fixture {
-  readonly control: FakeControl;
+  readonly control: FakeRouter;
   readonly host: FakeHost;
   startRouter(): Promise<void>;
   stopRouter(): Promise<void>;
@@ -239,7 +239,7 @@ export interface Fixture {
 export async function fixture(t: TestContext, running = true): Promise<Fixture> {
   const folder = mkdtempSync(join(tmpdir(), 'weave-cli-'));
   const path = join(folder, 'weave.sock');
-  const control = new FakeControl();
+  const control = new FakeRouter();
   const host = new FakeHost();
   const options = { http: null, status: null, metrics: null, socketPath: path };
   const modules = { counters: new ApiCounters(), callerOf: null, log: silentLogger };
@@ -281,9 +281,9 @@ export async function fixture(t: TestContext, running = true): Promise<Fixture> 
 }
 
 /** The fake router's report, with the process id that launch looks for. */
-export function withPid<T extends { base: object }>(control: T, pid: number): void {
-  control.base = {
-    ...control.base,
+export function withPid<T extends { reporter: { base: object } }>(control: T, pid: number): void {
+  control.reporter.base = {
+    ...control.reporter.base,
     WeaveNet: {
       Warnings: [],
       Connections: [],

@@ -133,16 +133,16 @@ test('no command takes an argument that can not work', async (t) => {
     for (const value of values) {
       const before = JSON.stringify([
         control.calls,
-        control.targets,
-        [...control.exposed],
+        control.peers.targets,
+        [...control.attachments.exposed],
         host.launches,
       ]);
       const argv = words.split(' ').map((word) => (word === '?' ? value : word));
       const { code, stderr } = await weave([command, ...argv]);
       const after = JSON.stringify([
         control.calls,
-        control.targets,
-        [...control.exposed],
+        control.peers.targets,
+        [...control.attachments.exposed],
         host.launches,
       ]);
       const said = stderr.includes(value.replace('net:', '').slice(0, 30));

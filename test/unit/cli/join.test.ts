@@ -43,8 +43,8 @@ test('join stores the password and launches a router with the options of the net
   const Connections = [
     { Address: '192.0.2.7:6783', Outbound: true, State: 'established', Info, Attrs: null },
   ];
-  const Router = { ...control.base.Router, Encryption: true, Connections };
-  control.base = { ...control.base, Router };
+  const Router = { ...control.reporter.base.Router, Encryption: true, Connections };
+  control.reporter.base = { ...control.reporter.base, Router };
   host.onSleep = startRouter;
   const outcome = await weave(['join', '192.0.2.7', 'weave-T', '--mtu=1400', '--log-file=/l']);
   assert.equal(outcome.code, 0);
@@ -171,7 +171,10 @@ test('join fails if the new router does not get a connection', async (t) => {
   const Connections = [
     { Address: '192.0.2.7:6783', Outbound: true, State: 'failed', Info, Attrs: null },
   ];
-  control.base = { ...control.base, Router: { ...control.base.Router, Connections } };
+  control.reporter.base = {
+    ...control.reporter.base,
+    Router: { ...control.reporter.base.Router, Connections },
+  };
   let isStarted = false;
   host.onSleep = async () => {
     if (!isStarted) await startRouter();

@@ -48,7 +48,7 @@ test('launch shows at a terminal how another host joins, and starts also if it c
   withPid(made.control, 42);
   made.host.isTerminal = true;
   made.host.onSleep = made.startRouter;
-  made.control.joinToken = () => {
+  made.control.peers.joinToken = () => {
     throw new RequestError('state-unwritable', 'the disk is full', 500);
   };
   const outcome = await made.weave(['launch']);
@@ -60,18 +60,18 @@ test('launch with a peer that has another password says how to join it', async (
   const { control, host, weave, startRouter } = await fixture(t, false);
   withPid(control, 42);
   host.isTerminal = true;
-  control.targets = ['192.0.2.7'];
+  control.peers.targets = ['192.0.2.7'];
   const Address = '192.0.2.7:6783';
   const failed = { Address, Outbound: true, State: 'failed', Info: 'x, retry: now', Attrs: null };
-  const { Router, WeaveNet } = control.base;
-  control.base = {
-    ...control.base,
+  const { Router, WeaveNet } = control.reporter.base;
+  control.reporter.base = {
+    ...control.reporter.base,
     Router: { ...Router, Connections: [failed] },
     WeaveNet: {
       ...WeaveNet,
       Connections: [{ Address, ErrorCode: 'wrong-password', OverlayReason: null }],
     },
-  } as unknown as typeof control.base;
+  } as unknown as typeof control.reporter.base;
   let isStarted = false;
   host.onSleep = async () => {
     if (!isStarted) await startRouter();
@@ -207,8 +207,8 @@ test('stop without a router is no failure', async (t) => {
 
 test('the original’s router is not taken for none', async (t) => {
   const { control, host, weave } = await fixture(t);
-  const { WeaveNet: _ours, ...report } = control.base;
-  control.base = { ...report, Version: '2.8.1' } as typeof control.base;
+  const { WeaveNet: _ours, ...report } = control.reporter.base;
+  control.reporter.base = { ...report, Version: '2.8.1' } as typeof control.reporter.base;
   for (const words of [['stop'], ['reset', '--force']]) {
     const { code, stderr } = await weave(words);
     assert.deepEqual(
@@ -245,12 +245,12 @@ test('reset cleans up through the router, or by force without it', async (t) => 
 test('reset on a host that is cut off says how the others get its addresses', async (t) => {
   const { control, weave } = await fixture(t);
   withPid(control, 42);
-  const { WeaveNet: own, ...report } = control.base;
+  const { WeaveNet: own, ...report } = control.reporter.base;
   const Owners = [{ Peer: 'a' }, { Peer: 'b' }];
-  control.base = {
+  control.reporter.base = {
     ...report,
     WeaveNet: { ...own, Ipam: { Owners } },
-  } as unknown as typeof control.base;
+  } as unknown as typeof control.reporter.base;
   const { code, stderr } = await weave(['reset']);
   assert.match(stderr, /^Warning: no other host could be told .* 'weave rmpeer 82:00:00:00:00:01'/);
   assert.equal(code, 0);

@@ -27,12 +27,15 @@ async function network(t: TestContext, letInBy: number | null = null) {
     Removed: [],
     Hosts: [member(1), member(2), member(3, letInBy)],
   };
-  control.base = { ...control.base, WeaveNet: { Members } as unknown as ReportExtras };
+  control.reporter.base = {
+    ...control.reporter.base,
+    WeaveNet: { Members } as unknown as ReportExtras,
+  };
   return {
     ...made,
-    asked: control.removed,
+    asked: control.members.removed,
     answer: (next: Partial<ChangeMembersReply>) => {
-      control.membersReply = { ...control.membersReply, ...next };
+      control.members.reply = { ...control.members.reply, ...next };
     },
   };
 }
@@ -61,11 +64,11 @@ test('a host is removed by name, peer name or fingerprint, once the user agrees'
 
 test('hosts that may have joined with what a stolen one had stay only if the user says so', async (t) => {
   const { control, host, weave, asked } = await network(t, 2);
-  const { Members } = control.base.WeaveNet as { Members: ReportMembers };
+  const { Members } = control.reporter.base.WeaveNet as { Members: ReportMembers };
   const NewSince = new Date(2026, 1, 1, 21, 4).toISOString();
   const Hosts = [...Members.Hosts, { ...member(4), NewSince }];
   const WeaveNet = { Members: { ...Members, Hosts } } as unknown as ReportExtras;
-  control.base = { ...control.base, WeaveNet };
+  control.reporter.base = { ...control.reporter.base, WeaveNet };
   const unsure = await weave(['remove', '--yes', 'host2']);
   assert.equal(unsure.code, EXIT.failed);
   assert.match(unsure.stderr, /may have joined with what was on host2: host3, host4 \(21:04\)\./);
@@ -99,18 +102,18 @@ test('who will hear later is named, and what could not be released', async (t) =
 
 test('what a hostile member did is undone when it is removed', async (t) => {
   const { control, weave, asked } = await network(t);
-  const Members = control.base.WeaveNet?.Members as ReportMembers;
+  const Members = control.reporter.base.WeaveNet?.Members as ReportMembers;
   const Removed = [4, 5, 6].map((index) => ({ ...member(index), RemovedBy: name(index - 2) }));
   const WeaveNet = { Members: { ...Members, Removed } } as unknown as ReportExtras;
-  control.base = { ...control.base, WeaveNet };
+  control.reporter.base = { ...control.reporter.base, WeaveNet };
   await weave(['remove', '--yes', 'host3']);
-  assert.deepEqual(control.broughtBack, []);
+  assert.deepEqual(control.members.broughtBack, []);
   const { stderr } = await weave(['remove', '--yes', '--undo', 'host3']);
   assert.match(stderr, /^These hosts can come back: host5\.$/m);
-  assert.deepEqual([control.broughtBack, asked.at(-1)], [[name(5)], [name(3)]]);
+  assert.deepEqual([control.members.broughtBack, asked.at(-1)], [[name(5)], [name(3)]]);
   // Another group has removed it already.
   await weave(['remove', '--yes', '--undo', 'host4']);
-  assert.deepEqual([control.broughtBack.at(-1), asked.at(-1)], [name(6), [name(4)]]);
+  assert.deepEqual([control.members.broughtBack.at(-1), asked.at(-1)], [name(6), [name(4)]]);
   // The user means the opposite.
   const { stderr: refusal } = await weave(['remove', '--yes', '--undo', 'host5']);
   assert.match(
@@ -123,11 +126,11 @@ test('what a hostile member did is undone when it is removed', async (t) => {
 test('unknown and ambiguous names change nothing', async (t) => {
   const { control, weave, asked } = await network(t);
   assert.match((await weave(['remove', '--yes', 'host2', 'nobody'])).stderr, /no host "nobody"/);
-  const Members = control.base.WeaveNet?.Members as ReportMembers;
+  const Members = control.reporter.base.WeaveNet?.Members as ReportMembers;
   const Hosts = Members.Hosts.map((one) => ({ ...one, NickName: 'localhost' }));
   const named = [{ Peer: name(2), Hostname: 'localhost-2.weave.local.', Address: '10.32.0.2' }];
   const WeaveNet = { Members: { ...Members, Hosts }, Hosts: named } as unknown as ReportExtras;
-  control.base = { ...control.base, WeaveNet };
+  control.reporter.base = { ...control.reporter.base, WeaveNet };
   const { stderr } = await weave(['remove', '--yes', 'localhost']);
   assert.match(
     stderr,
@@ -137,14 +140,20 @@ test('unknown and ambiguous names change nothing', async (t) => {
   await weave(['remove', '--yes', 'localhost-2.weave.local']);
   await weave(['remove', '--yes', '10.32.0.2']);
   const left = Hosts.map((one) => ({ ...one, HasLeft: one.Peer !== name(3) }));
-  control.base = { ...control.base, WeaveNet: { Members: { ...Members, Hosts: left } } as never };
+  control.reporter.base = {
+    ...control.reporter.base,
+    WeaveNet: { Members: { ...Members, Hosts: left } } as never,
+  };
   await weave(['remove', '--yes', 'localhost']);
   assert.deepEqual(asked, [[name(2)], [name(2)], [name(3)]]);
 });
 
 test('a host learns that it cannot remove itself before it is asked anything', async (t) => {
   const { control, host, weave, asked } = await network(t);
-  control.base = { ...control.base, Router: { ...control.base.Router, Name: name(1) } };
+  control.reporter.base = {
+    ...control.reporter.base,
+    Router: { ...control.reporter.base.Router, Name: name(1) },
+  };
   assert.match((await weave(['remove', 'host1'])).stderr, /^a host can't remove itself/);
   assert.deepEqual([host.questions, asked], [[], []]);
 });
@@ -154,10 +163,13 @@ test('the password changes for all; only hosts without a key make it a question'
   const { stdout } = await weave(['password', 'rotate']);
   assert.equal(stdout, 'Done; both hosts have the new password.\n');
   assert.deepEqual([asked, host.questions], [[[]], []]);
-  const [self] = control.base.Router.Peers ?? [];
+  const [self] = control.reporter.base.Router.Peers ?? [];
   assert.ok(self);
   const Peers = [self, { ...self, Name: name(9), NickName: 'old' }];
-  control.base = { ...control.base, Router: { ...control.base.Router, Peers } };
+  control.reporter.base = {
+    ...control.reporter.base,
+    Router: { ...control.reporter.base.Router, Peers },
+  };
   host.consent = false;
   const { stderr } = await weave(['password', 'rotate']);
   assert.match(stderr, /restart them with the new password from \/p: old\./);

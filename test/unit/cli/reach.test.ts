@@ -6,8 +6,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Report, ReportPeerConnection } from '../../../api/report.js';
-import { emptyReport } from '../../support/fakes/control.js';
 import { FakeNames } from '../../support/fakes/names.js';
+import { emptyReport } from '../../support/fakes/reporter.js';
 import { type Fixture, fixture } from './fixture.js';
 
 const NAMES = ['82:00:00:00:00:01', '82:00:00:00:00:02', '82:00:00:00:00:03'] as const;
@@ -77,8 +77,8 @@ function meshReport(): Report {
 
 async function mesh(t: Parameters<typeof fixture>[0], running = true): Promise<Fixture> {
   const made = await fixture(t, running);
-  made.control.base = meshReport();
-  made.control.attached = [
+  made.control.reporter.base = meshReport();
+  made.control.attachments.attached = [
     { target: 'blue', container: null, mac: '02:00:00:00:00:01', cidrs: ['10.32.0.1/12'] },
   ];
   return made;
@@ -88,7 +88,7 @@ const answer = (milliseconds: number, peer: string) => ({ milliseconds, mac: nul
 
 test('ping shows the way, each answer and what got lost', async (t) => {
   const { control, weave } = await mesh(t);
-  control.pings.set(`${H2} 64`, answer(0.31, H2));
+  control.peers.pings.set(`${H2} 64`, answer(0.31, H2));
   for (const name of ['host2', H2, '192.0.2.2']) {
     const { code, stdout } = await weave(['ping', '--count=2', name]);
     assert.equal(code, 0);
@@ -100,7 +100,7 @@ test('ping shows the way, each answer and what got lost', async (t) => {
   }
   const far = await weave(['ping', 'host3']);
   assert.match(far.stdout, /^host3, through host2: encrypted.*; measured up to host2\n/);
-  control.pings.clear();
+  control.peers.pings.clear();
   const silent = await weave(['ping', 'host2', '--output', 'json']);
   assert.equal(silent.code, 1);
   const { lossPercent, least, advice, way } = JSON.parse(silent.stdout);
@@ -113,9 +113,9 @@ test('ping of a workload tells whether it or its host is at fault', async (t) =>
   const gone = await weave(['ping', 'web', '--count', '1']);
   assert.equal(gone.code, 1);
   assert.match(gone.stdout, /no reply\n1 probe, 100 % loss\nit belongs to host3, which doesn't/);
-  control.pings.set(`${H2} 64`, answer(0.3, H2));
+  control.peers.pings.set(`${H2} 64`, answer(0.3, H2));
   assert.match((await weave(['ping', '10.32.0.9'])).stdout, /to host3, which replies. Is the work/);
-  control.pings.set('10.32.0.9', answer(0.9, H3));
+  control.peers.pings.set('10.32.0.9', answer(0.9, H3));
   const { code, stdout } = await weave(['ping', 'web', '--count', '1']);
   assert.equal(code, 0);
   assert.match(stdout, /^web \(10\.32\.0\.9\) is on host3, through host2: .*\n0\.9 ms\n/);
@@ -123,12 +123,13 @@ test('ping of a workload tells whether it or its host is at fault', async (t) =>
 
 test('the sweep finds the size above which packets get lost', async (t) => {
   const { control, weave } = await mesh(t);
-  for (const bytes of [64, 512, 1024]) control.pings.set(`${H2} ${bytes}`, answer(0.3, H2));
+  for (const bytes of [64, 512, 1024]) control.peers.pings.set(`${H2} ${bytes}`, answer(0.3, H2));
   const { code, stdout } = await weave(['ping', 'host2', '--sweep']);
   assert.equal(code, 0);
   assert.match(stdout, / {2}1024 bytes: ok\n {2}1280 bytes: lost\n/);
   assert.match(stdout, /Packets above 1024 bytes are lost: .*mtu: 1024/);
-  for (const bytes of [1280, 1376, 1412]) control.pings.set(`${H2} ${bytes}`, answer(0.3, H2));
+  for (const bytes of [1280, 1376, 1412])
+    control.peers.pings.set(`${H2} ${bytes}`, answer(0.3, H2));
   assert.match(
     (await weave(['ping', 'host2', '--sweep'])).stdout,
     /Packets of all sizes that workloads use/,
@@ -144,7 +145,7 @@ test('what cannot be pinged is refused with the reason', async (t) => {
   assert.match((await weave(['ping', '--count', 'x', 'host2'])).stderr, /expected a number from 1/);
   const { Router, ...others } = meshReport();
   const Peers = Router.Peers?.map((peer) => ({ ...peer, Connections: [] })) ?? [];
-  control.base = { ...others, Router: { ...Router, Peers, UnicastRoutes: [] } };
+  control.reporter.base = { ...others, Router: { ...Router, Peers, UnicastRoutes: [] } };
   const cut = await weave(['ping', 'host2']);
   assert.equal(cut.code, 1);
   assert.match(cut.stderr, /no route to host2: .*weave doctor/);
@@ -154,10 +155,13 @@ test('trace says which end makes a relay able to read', async (t) => {
   const { control, weave } = await mesh(t);
   const report = meshReport();
   const Members = { ...report.WeaveNet?.Members, Hosts: [{ Peer: H1 }] };
-  control.base = { ...report, WeaveNet: { ...report.WeaveNet, Members } } as unknown as Report;
+  control.reporter.base = {
+    ...report,
+    WeaveNet: { ...report.WeaveNet, Members },
+  } as unknown as Report;
   const { stdout } = await weave(['trace', 'host1', 'host3']);
   assert.match(stdout, /^ {2}relayed by host2, which can read it: host3 has no key of its own$/m);
-  control.base = {
+  control.reporter.base = {
     ...report,
     WeaveNet: { ...report.WeaveNet, Members: null },
   } as unknown as Report;
@@ -167,7 +171,7 @@ test('trace says which end makes a relay able to read', async (t) => {
 
 test('trace names hosts, connections and policies', async (t) => {
   const { control, weave } = await mesh(t);
-  control.pings.set('10.32.0.9', answer(0.9, H3));
+  control.peers.pings.set('10.32.0.9', answer(0.9, H3));
   const { code, stdout } = await weave(['trace', 'blue', 'web', '80/tcp']);
   assert.equal(code, 0);
   const lines = stdout.split('\n');
@@ -181,7 +185,7 @@ test('trace names hosts, connections and policies', async (t) => {
   assert.equal(lines[4], 'web (10.32.0.9) on host3');
   const json = JSON.parse((await weave(['trace', 'host3', 'host1', '--output=json'])).stdout);
   assert.deepEqual(json.hops, [H3, H2, H1]);
-  control.pings.clear();
+  control.peers.pings.clear();
   const lost = await weave(['trace', 'blue', '10.32.7.7']);
   assert.equal(lost.code, 1);
   assert.match(lost.stdout, /FAULT: no reply from 10\.32\.7\.7/);
@@ -191,7 +195,7 @@ test('all commands know a workload by all of its names', async (t) => {
   const { control, weave, startRouter } = await mesh(t, false);
   const [pod, container] = ['ab'.repeat(32), 'cd'.repeat(32)];
   const mac = '02:00:00:00:00:01';
-  control.attached = [
+  control.attachments.attached = [
     { target: 'blue', container: null, mac, cidrs: ['10.32.0.1/12'] },
     { target: 'x', container: { id: pod, name: 'free/f1' }, mac, cidrs: ['10.32.0.2/12'] },
     { target: 'y', container: { id: container, name: 'shop' }, mac, cidrs: ['10.32.0.3/12'] },
@@ -216,7 +220,7 @@ test('all commands know a workload by all of its names', async (t) => {
     '10.32.0.9': ['iso/i1', 'web', 'web.weave.local', '10.32.0.9'],
   };
   for (const [address, words] of Object.entries(names)) {
-    control.pings.set(address, answer(0.9, address === '10.32.0.9' ? H3 : H1));
+    control.peers.pings.set(address, answer(0.9, address === '10.32.0.9' ? H3 : H1));
     for (const word of words) {
       assert.equal((await weave(['ping', '--count=1', word])).code, 0, `ping ${word}`);
       for (const ends of [

@@ -10,12 +10,12 @@ import { WorkloadEndpoints } from '../../../api/workloads.js';
 import { run } from '../../../cli/run.js';
 import { buildOverview } from '../../../dashboard/build-overview.js';
 import { madeUpNetwork, nicknameOf } from '../../support/browser/made-up-network.js';
-import { emptyReport } from '../../support/fakes/control.js';
+import { emptyReport } from '../../support/fakes/reporter.js';
 import { FakeHost, fixture } from './fixture.js';
 
 async function onTerminal(t: TestContext, report: Report) {
   const made = await fixture(t);
-  made.control.base = report;
+  made.control.reporter.base = report;
   made.host.rows = 24;
   return made;
 }
@@ -87,9 +87,9 @@ test('uses the headline and the level of the dashboard as the verdict', async ()
 
 test('reports a fault if the router is not ready, and fails while it starts', async (t) => {
   const { control, weave } = await onTerminal(t, emptyReport());
-  control.healthy = { ok: false, text: 'the data plane does not respond' };
+  control.reporter.healthy = { ok: false, text: 'the data plane does not respond' };
   assert.match((await weave(['status'])).stdout, /^FAULT: .*the data plane does not respond\n/);
-  control.isReady = false;
+  control.reporter.isReady = false;
   const { code, stdout } = await weave(['status']);
   assert.deepEqual([code, stdout], [1, '']);
 });

@@ -19,8 +19,8 @@ test('status prints the page between blank lines, sub-pages bare', async (t) => 
   const { control, weave } = await fixture(t);
   const seen = cases.find(({ title }) => title.includes('host3'));
   assert.ok(seen !== undefined);
-  control.base = JSON.parse(seen.report) as Report;
-  control.targets = ['198.51.100.11'];
+  control.reporter.base = JSON.parse(seen.report) as Report;
+  control.peers.targets = ['198.51.100.11'];
   const page = (path: string) => seen.pages[path]?.body ?? '';
   assert.deepEqual(await weave(['status']), ok(`\n${page('/status')}\n`));
   // The order of peers is free.
@@ -54,7 +54,7 @@ test('status of an unknown page says so in one line', async (t) => {
 
 test('a router that is starting fails the status command', async (t) => {
   const { control, weave } = await fixture(t);
-  control.isReady = false;
+  control.reporter.isReady = false;
   const { code, stderr } = await weave(['status']);
   assert.equal(code, 1);
   assert.match(stderr, /Version: unreleased/);
@@ -67,10 +67,10 @@ test('JSON output everywhere', async (t) => {
     assert.deepEqual([code, stderr], [0, ''], words.join(' '));
     return JSON.parse(stdout);
   };
-  control.base = {
-    ...control.base,
+  control.reporter.base = {
+    ...control.reporter.base,
     Router: {
-      ...control.base.Router,
+      ...control.reporter.base.Router,
       Connections: [{ Address: 'a:1', Outbound: true, State: 'failed', Info: 'x', Attrs: null }],
     },
     WeaveNet: {
@@ -134,19 +134,19 @@ test('JSON output everywhere', async (t) => {
 test('connect and forget change the targets', async (t) => {
   const { control, weave } = await fixture(t);
   assert.deepEqual(await weave(['connect', 'a', 'b:7000']), ok(''));
-  assert.deepEqual(control.targets, ['a', 'b:7000']);
+  assert.deepEqual(control.peers.targets, ['a', 'b:7000']);
   assert.deepEqual(await weave(['connect', '--replace', 'c']), ok(''));
-  assert.deepEqual(control.targets, ['c']);
+  assert.deepEqual(control.peers.targets, ['c']);
   const wrong = await weave(['connect', 'd', '1.2.3.4:x-y']);
   const text = 'invalid peer name "1.2.3.4:x-y", should be host[:port]\n';
   assert.deepEqual(wrong, { code: 2, stdout: '', stderr: text });
-  assert.deepEqual(control.targets, ['c', 'd']);
+  assert.deepEqual(control.peers.targets, ['c', 'd']);
   assert.deepEqual(await weave(['forget', 'c']), ok(''));
   const { code, stderr } = await weave(['forget', 'd', 'nobody']);
   assert.equal(code, 0);
   assert.match(stderr, /^Note: nobody was no target; 'weave status targets' lists the names/);
   assert.deepEqual(await weave(['connect', '--replace']), ok(''));
-  assert.deepEqual(control.targets, []);
+  assert.deepEqual(control.peers.targets, []);
 });
 
 test('attach, detach and ps', async (t) => {
@@ -172,7 +172,7 @@ test('attach, detach and ps', async (t) => {
   assert.deepEqual(await weave(['detach', '10.2.1.7/24', '1234']), ok('10.2.1.7\n'));
   const container = { id, name: 'shop' };
   const [mac, second] = ['1e:d2:e0:e3:0c:b6', '1e:d2:e0:e3:0c:b7'];
-  control.attached = [
+  control.attachments.attached = [
     { target: id, container, mac, cidrs: ['10.2.1.8/24'] },
     { target: '/proc/7/ns/net', container, mac: second, cidrs: ['10.3.1.8/24'] },
   ];
@@ -180,7 +180,10 @@ test('attach, detach and ps', async (t) => {
   assert.deepEqual(await weave(['ps', 'aaaaaaaaaaaa']), ok(both), 'a container on two networks');
   const named = both.replaceAll('aaaaaaaaaaaa', 'shop');
   assert.deepEqual(await weave(['ps', 'shop']), ok(named), 'by the name that was asked for');
-  control.failure = new RequestError('no-such-netns', 'there is no network namespace c9');
+  control.attachments.failure = new RequestError(
+    'no-such-netns',
+    'there is no network namespace c9',
+  );
   const refused = await weave(['attach', '10.2.1.5/24', 'c9']);
   const stderr = 'there is no network namespace c9\n';
   assert.deepEqual(refused, { code: 2, stdout: '', stderr });
@@ -230,7 +233,7 @@ test('an address that does not come is explained after a while', async (t) => {
   control.ipam = ipam;
   await startRouter();
   let grant = (): void => {};
-  control.hold = new Promise((resolve) => {
+  control.attachments.hold = new Promise((resolve) => {
     grant = resolve;
   });
   const attaching = weave(['attach', 'c1']);
@@ -295,11 +298,11 @@ test('expose and hide', async (t) => {
   assert.equal(plain.code, 0);
   assert.match(plain.stderr, /name service of this router is off/);
   assert.deepEqual(
-    [...control.exposed.values()].map((one) => one.masquerade),
+    [...control.attachments.exposed.values()].map((one) => one.masquerade),
     [true, true, false],
   );
   assert.deepEqual(await weave(['hide', '10.2.1.1/24']), ok('10.2.1.1\n'));
-  assert.equal(control.exposed.size, 2);
+  assert.equal(control.attachments.exposed.size, 2);
 });
 
 test('report prints JSON or a template', async (t) => {
@@ -439,10 +442,10 @@ test('without a router each verb says so, with the original’s codes', async (t
 test('attach gives namespaces a gateway and a name server, and says so when it cannot', async (t) => {
   const { control, weave } = await fixture(t);
   await weave(['attach', 'blue']);
-  assert.deepEqual(control.gateways, ['blue']);
+  assert.deepEqual(control.attachments.gateways, ['blue']);
   await weave(['attach', '--no-gateway', 'blue']);
-  assert.deepEqual(control.gateways, ['blue']);
-  control.gatewayFault = 'blue has no default route';
+  assert.deepEqual(control.attachments.gateways, ['blue']);
+  control.attachments.gatewayFault = 'blue has no default route';
   const { code, stdout, stderr } = await weave(['attach', 'blue']);
   assert.deepEqual([code, stdout], [0, '10.32.0.1\n']);
   assert.equal(stderr, 'Note: blue has no default route\n');

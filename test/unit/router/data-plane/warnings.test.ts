@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Offloads } from '../../../../fastdp/io/offloads.js';
-import { reviewDataPlane } from '../../../../router/report/status-warnings.js';
+import { reviewDataPlane } from '../../../../router/data-plane/warnings.js';
 import { newHealth } from '../../../support/env.js';
 
 test('failed offloads are warnings, those switched off are not', () => {

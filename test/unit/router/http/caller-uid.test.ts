@@ -2,11 +2,11 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
-import type { ApiServerModules } from '../../../../router/http/answer-requests.js';
+import type { ApiServerDeps } from '../../../../router/http/answer-requests.js';
 import { callerOf } from '../../../../router/http/caller-uid.js';
 import { ApiCounters } from '../../../../router/http/counters.js';
 import { ApiServer } from '../../../../router/http/server.js';
-import { FakeControl } from '../../../support/fakes/control.js';
+import { FakeRouter } from '../../../support/fakes/router.js';
 import { requireRealRoot, requireTool } from '../../../support/requirements.js';
 import { run } from '../../../support/shell.js';
 import { waitFor } from '../../../support/wait.js';
@@ -14,8 +14,8 @@ import { waitFor } from '../../../support/wait.js';
 const off = { status: null, metrics: null, socketPath: null };
 const NOBODY = ['setpriv', '--reuid=65534', '--regid=65534', '--clear-groups'];
 
-async function listen(t: TestContext, host: string, caller: ApiServerModules['callerOf']) {
-  const [control, counters] = [new FakeControl(), new ApiCounters()];
+async function listen(t: TestContext, host: string, caller: ApiServerDeps['callerOf']) {
+  const [control, counters] = [new FakeRouter(), new ApiCounters()];
   const modules = { routes: control.routes(), counters, callerOf: caller, log: silentLogger };
   const server = new ApiServer({ ...off, http: { kind: 'tcp', host, port: 0 } }, modules);
   await server.start();
@@ -49,9 +49,9 @@ for (const host of ['127.0.0.1', '::1']) {
     if ((await run([...pretended, 'true'])).code === 0) {
       assert.match(await request(pretended, host, port, 'POST'), /^403 /);
     }
-    assert.deepEqual(control.targets, []);
+    assert.deepEqual(control.peers.targets, []);
     assert.match(await request([], host, port, 'POST'), /^200 /);
-    assert.deepEqual(control.targets, ['a']);
+    assert.deepEqual(control.peers.targets, ['a']);
     assert.ok((counters.rejections()['not-root'] ?? 0) >= 1);
   });
 }
@@ -70,7 +70,7 @@ test('a caller that is gone before the kernel is asked counts as nobody', async 
     }`;
   await run([...NOBODY, process.execPath, '--eval', program]);
   await waitFor('refusals', 10_000, async () => (counters.rejections()['not-root'] ?? 0) >= 10);
-  assert.deepEqual(control.targets, []);
+  assert.deepEqual(control.peers.targets, []);
 });
 
 test('--http-changes any lets everybody change the router', async (t) => {

@@ -11,7 +11,7 @@ import { silentLogger } from '../../../../core/log.js';
 import { answerApi, routesOn } from '../../../../router/http/answer-requests.js';
 import { ApiCounters } from '../../../../router/http/counters.js';
 import { ApiServer } from '../../../../router/http/server.js';
-import { FakeControl } from '../../../support/fakes/control.js';
+import { FakeRouter } from '../../../support/fakes/router.js';
 import { type Injected, inject } from '../../../support/inject.js';
 import { loadVectors } from '../../../support/vectors.js';
 
@@ -26,7 +26,7 @@ interface Call {
 }
 
 function control() {
-  const fake = new FakeControl();
+  const fake = new FakeRouter();
   const counters = new ApiCounters();
   const app = answerApi(
     routesOn('control', fake.routes()),
@@ -119,7 +119,7 @@ test('the report is JSON only for the exact Accept header', async () => {
 test('during the start, status pages have status 503 and the same body', async () => {
   const { fake, send } = control();
   const before = await send({ method: 'GET', url: '/status' });
-  fake.isReady = false;
+  fake.reporter.isReady = false;
   const during = await send({ method: 'GET', url: '/status' });
   assert.deepEqual([before.status, during.status], [200, 503]);
   assert.equal(before.body, during.body);
@@ -141,7 +141,7 @@ test('workloads are attached and detached by JSON requests', async () => {
   const listed = await send({ method: 'GET', url: '/attachments' });
   assert.equal(JSON.parse(listed.body).attachments.length, 2);
   assert.equal((await json('/detach', { target: 'c1', addresses: ['10.2.1.5/24'] })).status, 200);
-  fake.failure = new RequestError('host-netns', 'c3 shares the network of the host');
+  fake.attachments.failure = new RequestError('host-netns', 'c3 shares the network of the host');
   const refused = await json('/attach', { target: 'c3', addresses: ['10.2.1.5/24'] });
   assert.deepEqual([refused.status, refused.body], [400, 'c3 shares the network of the host\n']);
 });
@@ -187,11 +187,11 @@ test('expose, hide and internal errors', async () => {
   const { body } = await send({ method: 'GET', url: '/exposures' });
   assert.equal(body, '{"exposures":[{"cidr":"10.2.1.1/24","masquerade":false}]}\n');
   assert.equal((await send({ method: 'DELETE', url: '/expose/10.2.1.1/24' })).status, 204);
-  assert.equal(fake.exposed.size, 0);
-  fake.failure = new Error('nft: no such table');
+  assert.equal(fake.attachments.exposed.size, 0);
+  fake.attachments.failure = new Error('nft: no such table');
   const failed = await send({ method: 'POST', url: '/expose/10.2.1.1/24' });
   assert.deepEqual([failed.status, failed.body], [500, 'unable to expose: nft: no such table\n']);
-  fake.failure = new Error('secret detail');
+  fake.attachments.failure = new Error('secret detail');
   const payload = JSON.stringify({ target: 'c', addresses: ['10.2.1.5/24'] });
   const headers = { 'content-type': 'application/json' };
   const internal = await send({ method: 'POST', url: '/attach', payload, headers });
@@ -224,7 +224,7 @@ test('requests of web pages are refused', async () => {
     assert.equal(status, 403, JSON.stringify(headers));
     assert.match(body, /^(requests from web pages|use localhost) .*\n$/);
   }
-  assert.deepEqual(fake.targets, []);
+  assert.deepEqual(fake.peers.targets, []);
   assert.deepEqual(counters.rejections(), { 'foreign-origin': 3, 'foreign-host': 2 });
   for (const host of ['localhost:6784', '127.0.0.1', '[::1]:6784', '10.1.2.3:6784']) {
     assert.equal((await post({ host })).status, 200, host);
@@ -250,11 +250,11 @@ test('a parameter that a route would ignore is refused by name', async () => {
     [answer.status, answer.body],
     [400, 'unknown parameter "peers": expected peer, replace\n'],
   );
-  assert.deepEqual(fake.targets, []);
+  assert.deepEqual(fake.peers.targets, []);
 });
 
 test('status and metrics listeners have only their own routes', async () => {
-  const fake = new FakeControl();
+  const fake = new FakeRouter();
   const modules = { counters: new ApiCounters(), log: silentLogger };
   const status = answerApi(routesOn('status', fake.routes()), {}, modules);
   const metrics = answerApi(routesOn('metrics', fake.routes()), {}, modules);
@@ -277,7 +277,7 @@ test('the socket is private; a stale one is replaced, one in use is not', async 
   const path = join(folder, 'run', 'weave.sock');
   const off = { http: null, status: null, metrics: null };
   const server = (options: Partial<ConstructorParameters<typeof ApiServer>[0]>) => {
-    const control = new FakeControl();
+    const control = new FakeRouter();
     const counters = new ApiCounters();
     const modules = { routes: control.routes(), counters, callerOf: null, log: silentLogger };
     return {

@@ -19,6 +19,7 @@ import { Members } from '../../../../mesh/members/members.js';
 import { ACCEPT_BURST, ACCEPT_INTERVAL_MS } from '../../../../mesh/peer/accept-gate.js';
 import { JoinService } from '../../../../router/peers/join-service.js';
 import { systemRandom } from '../../../../sys/random.js';
+import { testEnv } from '../../../support/env.js';
 
 const ISSUER = peerNameFromNumber(1);
 const newKey = (): HostKey => new HostKey(systemRandom.bytes(32));
@@ -44,9 +45,10 @@ function serve(t: TestContext) {
     new JoinService(
       { dbPrefix: `${folder}/`, identity, secrets: SECRETS },
       {
-        clock: { ...systemClock, nowMs: () => time.nowMs, wallMs: () => time.wallMs },
-        random: systemRandom,
-        log: { ...silentLogger, info: (text: string) => void lines.push(text) },
+        env: testEnv({
+          clock: { ...systemClock, nowMs: () => time.nowMs, wallMs: () => time.wallMs },
+          log: { ...silentLogger, info: (text: string) => void lines.push(text) },
+        }),
         members: known,
       },
     );

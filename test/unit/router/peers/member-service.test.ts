@@ -6,11 +6,9 @@ import { formatPeerName, type PeerName } from '../../../../core/peer-name.js';
 import type { IpamStatus } from '../../../../ipam/interfaces.js';
 import type { Members } from '../../../../mesh/members/members.js';
 import type { MeshStatus } from '../../../../mesh/status.js';
-import {
-  MemberService,
-  type MemberServiceModules,
-} from '../../../../router/peers/member-service.js';
+import { MemberService, type MemberServiceDeps } from '../../../../router/peers/member-service.js';
 import type { RouterState } from '../../../../router/state/state-store.js';
+import { testEnv } from '../../../support/env.js';
 import { connection, mesh } from '../report/report-rig.js';
 
 const [SELF, NEAR, OFF, THIEF] = [1, 2, 3, 4] as PeerName[] as [
@@ -21,7 +19,7 @@ const [SELF, NEAR, OFF, THIEF] = [1, 2, 3, 4] as PeerName[] as [
 const allocator = (
   release: (peer: string) => Promise<number>,
   owners: readonly PeerName[] = [],
-): MemberServiceModules['ipam'] => ({
+): MemberServiceDeps['ipam'] => ({
   runner: {
     status: () =>
       ({ owners: owners.map((peer) => ({ peer, nickname: '' })) }) as unknown as IpamStatus,
@@ -30,7 +28,7 @@ const allocator = (
 });
 
 function service(
-  changed: Partial<MemberServiceModules> = {},
+  changed: Partial<MemberServiceDeps> = {},
   status: Partial<MeshStatus> = {},
   gone: PeerName | null = null,
 ) {
@@ -64,7 +62,7 @@ function service(
     },
     passwordFile: null,
     nodeOf: () => null,
-    clock: { nowMs: () => nowMs++, wallMs: () => 0 },
+    env: testEnv({ clock: { nowMs: () => nowMs++, wallMs: () => 0 } }),
     ...changed,
   });
   return { made, calls };
@@ -93,9 +91,10 @@ test('addresses are released once no host sees the removed one, or the reason is
   refusals = Number.POSITIVE_INFINITY;
   let nowMs = 0;
   const clock = { nowMs: () => (nowMs += 3000), wallMs: () => 0 };
-  const { addresses, faults } = await service({ ipam: allocator(release), clock }).made.change(
-    request,
-  );
+  const { addresses, faults } = await service({
+    ipam: allocator(release),
+    env: testEnv({ clock }),
+  }).made.change(request);
   assert.equal(addresses, 0);
   assert.match(
     faults.join(),

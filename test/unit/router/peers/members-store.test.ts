@@ -15,14 +15,11 @@ import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { storedFiles } from '../../../../api/io/stored-files.js';
 import { utf8 } from '../../../../core/bytes.js';
-import { systemClock } from '../../../../core/clock.js';
 import { parseNetworkPassword } from '../../../../core/crypto/network-password.js';
-import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { makeCard, markOf } from '../../../../mesh/members/card.js';
 import { MembersStore } from '../../../../router/peers/members-store.js';
-import { systemRandom } from '../../../../sys/random.js';
-import { newHealth } from '../../../support/env.js';
+import { newHealth, testEnv } from '../../../support/env.js';
 
 const NAME = 1 as PeerName;
 
@@ -34,10 +31,7 @@ function hostWith(t: TestContext, password: string) {
   writeFileSync(passwordFile, `${password}\n`);
   const start = (dbPrefix = join(folder, 'db')): MembersStore => {
     const text = readFileSync(passwordFile, 'utf8').trim();
-    return new MembersStore(
-      { dbPrefix, password: utf8(text), passwordFile },
-      { clock: systemClock, random: systemRandom, log: silentLogger, health },
-    );
+    return new MembersStore({ dbPrefix, password: utf8(text), passwordFile }, testEnv({ health }));
   };
   return { folder, passwordFile, start, health };
 }

@@ -5,9 +5,10 @@ import { parseCidr } from '../../../../core/ip.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { buildOverview } from '../../../../dashboard/build-overview.js';
 import type { Member } from '../../../../mesh/members/members.js';
+import { reportMembers } from '../../../../router/peers/report-members.js';
+import { reviewIpv6 } from '../../../../router/peers/warnings.js';
 import { buildReport } from '../../../../router/report/report.js';
 import { statusPage, statusPages } from '../../../../router/report/status-pages.js';
-import { reviewIpv6 } from '../../../../router/report/status-warnings.js';
 import { newHealth } from '../../../support/env.js';
 import { connection, input, mesh } from '../report/report-rig.js';
 
@@ -34,7 +35,8 @@ test('members and removed hosts are listed with their keys and by whom', () => {
   const nicknames = new Map([5, 6, 7].map((name) => [name as PeerName, `host${name}`]));
   const shown = { localPeer: own, members, nicknames: nicknames.set(own, 'host1') };
   const isGoneForGood = (peer: PeerName): boolean => peer === 5;
-  const report = buildReport(input({ members: { ...shown, isGoneForGood, passwordFile: '/p' } }));
+  const Members = reportMembers({ ...shown, isGoneForGood, passwordFile: '/p' });
+  const report = buildReport(input({ sections: [{ extras: { Members } }] }));
   const page = statusPages.get('members')?.(report) ?? '';
   assert.deepEqual(
     page.split('\n').map((line) => line.replace(/^\S+\((\S*)\) +/, '$1 ')),

@@ -1,8 +1,9 @@
 /** A machine that was cloned or restored while it ran notices so, and once. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { silentLogger } from '../../../../core/log.js';
 import { SnapshotWatch } from '../../../../router/peers/snapshot-watch.js';
+import { testEnv } from '../../../support/env.js';
 
 const NOTICE = 'random: crng reseeded due to virtual machine fork';
 const HOUR = 3_600_000;
@@ -14,7 +15,7 @@ function watched(has: { readonly log: boolean; readonly hardware: boolean }) {
   let copies = 0;
   const clock = { nowMs: () => machine.nowMs, wallMs: () => machine.wallMs };
   const watch = new SnapshotWatch(
-    { clock, log: silentLogger, onCopied: () => void copies++ },
+    { env: testEnv({ clock }), onCopied: () => void copies++ },
     {
       openLog: () => {
         if (!has.log) throw new Error('EPERM');

@@ -6,14 +6,13 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { systemClock } from '../../../../core/clock.js';
-import { silentLogger } from '../../../../core/log.js';
 import { StateLock } from '../../../../host/state-lock.js';
 import type { TrialAnswer } from '../../../../mesh/io/trial-call.js';
 import { TakeOver } from '../../../../router/process/take-over.js';
+import { testEnv } from '../../../support/env.js';
 
 const modules = {
-  clock: systemClock,
-  log: silentLogger,
+  env: testEnv(),
   rehearse: async (): Promise<string | null> => null,
   newPeers: () => [],
   call: async (): Promise<TrialAnswer> => ({ type: 'silent' }),
@@ -43,7 +42,7 @@ async function running(
   status: number,
   connections: readonly Connection[] = [],
 ): Promise<string[]> {
-  const lock = new StateLock(where, modules);
+  const lock = new StateLock(where, modules.env);
   assert.ok(lock.tryAcquire());
   t.after(() => lock.release());
   const calls: string[] = [];
@@ -85,7 +84,7 @@ test('the running router is asked to hand over only when everything is loaded', 
   assert.deepEqual(calls, []);
   await next.finish();
   assert.deepEqual(calls, ['POST /hand-over']);
-  assert.equal(new StateLock(where, modules).tryAcquire(), false);
+  assert.equal(new StateLock(where, modules.env).tryAcquire(), false);
   next.release();
 });
 
@@ -106,7 +105,7 @@ for (const [name, answers, isReplaced] of [
       {
         ...modules,
         // Two attempts.
-        clock: { ...systemClock, nowMs: () => (nowMs += 45_000) },
+        env: testEnv({ clock: { ...systemClock, nowMs: () => (nowMs += 45_000) } }),
         call: async (address) => ({
           type: (answers as Record<string, 'accepted' | 'refused'>)[address] ?? 'silent',
           reason: 'another password',
@@ -130,7 +129,7 @@ test('of peers that the running router was not given, one has to answer', async 
     { ...where, takeOver: true },
     {
       ...modules,
-      clock: { ...systemClock, nowMs: () => (nowMs += 45_000) },
+      env: testEnv({ clock: { ...systemClock, nowMs: () => (nowMs += 45_000) } }),
       newPeers: () => ['203.0.113.9', 'a.name'],
       call: async (address) => {
         called.push(address);

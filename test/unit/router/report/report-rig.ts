@@ -5,6 +5,8 @@ import { parseMac } from '../../../../core/mac.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
 import type { DataPlaneStatus } from '../../../../fastdp/status.js';
 import type { ConnectionStatus, MeshStatus } from '../../../../mesh/status.js';
+import { dataPlaneMetrics } from '../../../../router/data-plane/metrics.js';
+import { peerMetrics } from '../../../../router/peers/metrics.js';
 import { type ProcessFigures, routerMetrics } from '../../../../router/report/metrics.js';
 import { buildReport, type ReportInput } from '../../../../router/report/report.js';
 
@@ -114,7 +116,7 @@ export function input(changed: Partial<ReportInput> = {}): ReportInput {
     tapName: 'vethwe-tap',
     mesh: mesh(),
     dataPlane,
-    overlays: { sleeve: null },
+    diagnostics: {},
     apiRejections: { 'foreign-origin': 1 },
     health: [],
     ...changed,
@@ -135,5 +137,8 @@ export function metrics(
   changed: Partial<ReportInput> = {},
   parts: Partial<Report> = {},
 ): Promise<string> {
-  return routerMetrics({ ...buildReport(input(changed)), ...parts }, PROCESS);
+  return routerMetrics({ ...buildReport(input(changed)), ...parts }, PROCESS, [
+    ...peerMetrics,
+    ...dataPlaneMetrics,
+  ]);
 }

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Report } from '../../../../api/report.js';
 import { statusPage, statusPages } from '../../../../router/report/status-pages.js';
-import { emptyReport } from '../../../support/fakes/control.js';
+import { emptyReport } from '../../../support/fakes/reporter.js';
 import { loadVectors } from '../../../support/vectors.js';
 
 interface Case {

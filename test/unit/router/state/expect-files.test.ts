@@ -19,7 +19,7 @@ import { StateStore } from '../../../../router/state/state-store.js';
 import { systemRandom as random } from '../../../../sys/random.js';
 import { IpamFileStore } from '../../../../workloads/addresses/ipam-store.js';
 import { WorkloadStore } from '../../../../workloads/registry/workload-store.js';
-import { newHealth } from '../../../support/env.js';
+import { newHealth, testEnv } from '../../../support/env.js';
 
 type FileKind = keyof typeof StateFile;
 /** Without a version, and why they need none. */
@@ -47,7 +47,7 @@ async function writeAll(dbPrefix: string): Promise<void> {
   const workloads = new WorkloadStore({ dbPrefix, localPeer: NAME, sections: [] }, modules);
   workloads.touch();
   const password = utf8('sesame');
-  const members = new MembersStore({ dbPrefix, password, passwordFile: null }, modules);
+  const members = new MembersStore({ dbPrefix, password, passwordFile: null }, testEnv());
   members.open(NAME);
   members.update();
   for (const store of [state, workloads, members]) await store.flush();
@@ -57,7 +57,7 @@ async function writeAll(dbPrefix: string): Promise<void> {
   await addresses.close();
   const identity = { name: NAME, hostKey: new HostKey(random.bytes(32)) };
   const secrets = { password: 'sesame', options: {} };
-  new JoinService({ dbPrefix, identity, secrets }, { ...modules, members: null }).issue({
+  new JoinService({ dbPrefix, identity, secrets }, { env: testEnv(), members: null }).issue({
     validMs: 60_000,
     uses: 1,
   });

@@ -12,7 +12,7 @@ import { readClocks } from '../../../../ipam/io/standstill.js';
 import { answerApi, routesOn } from '../../../../router/http/answer-requests.js';
 import { ApiCounters } from '../../../../router/http/counters.js';
 import { systemRandom } from '../../../../sys/random.js';
-import { FakeControl } from '../../../support/fakes/control.js';
+import { FakeRouter } from '../../../support/fakes/router.js';
 import { inject } from '../../../support/inject.js';
 import { loadVectors } from '../../../support/vectors.js';
 
@@ -63,7 +63,7 @@ function lonelyRunner(): IpamRunner {
 }
 
 test('responses to recorded requests about addresses are those of the original', async (t) => {
-  const control = new FakeControl();
+  const control = new FakeRouter();
   const runner = lonelyRunner();
   t.after(() => runner.stop());
   const expectRunning = async (ident: string): Promise<void> => {

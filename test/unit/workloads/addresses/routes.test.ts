@@ -9,13 +9,13 @@ import { silentLogger } from '../../../../core/log.js';
 import { answerApi, routesOn } from '../../../../router/http/answer-requests.js';
 import { ApiCounters } from '../../../../router/http/counters.js';
 import { ApiServer } from '../../../../router/http/server.js';
-import { FakeControl } from '../../../support/fakes/control.js';
 import { FakeIpam } from '../../../support/fakes/ipam.js';
+import { FakeRouter } from '../../../support/fakes/router.js';
 import { type Injected, inject } from '../../../support/inject.js';
 import { waitFor } from '../../../support/wait.js';
 
 function api() {
-  const control = new FakeControl();
+  const control = new FakeRouter();
   const ipam = new FakeIpam();
   control.ipam = ipam;
   const counters = new ApiCounters();
@@ -145,7 +145,7 @@ test('invalid requests get a 4xx with a reason and change nothing', async () => 
 });
 
 test('a disconnected client cancels its request; waiting requests leave connections free', async (t) => {
-  const control = new FakeControl();
+  const control = new FakeRouter();
   const ipam = new FakeIpam();
   control.ipam = ipam;
   ipam.waits = true;

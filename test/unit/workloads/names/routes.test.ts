@@ -4,8 +4,8 @@ import { test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
 import { answerApi, routesOn } from '../../../../router/http/answer-requests.js';
 import { ApiCounters } from '../../../../router/http/counters.js';
-import { FakeControl } from '../../../support/fakes/control.js';
 import { FakeNames } from '../../../support/fakes/names.js';
+import { FakeRouter } from '../../../support/fakes/router.js';
 import { inject } from '../../../support/inject.js';
 import { loadVectors } from '../../../support/vectors.js';
 
@@ -20,7 +20,7 @@ interface Call {
 }
 
 function start() {
-  const control = new FakeControl();
+  const control = new FakeRouter();
   const names = new FakeNames();
   control.names = names;
   const app = answerApi(
@@ -32,7 +32,7 @@ function start() {
     },
   );
   const send = async (options: Pick<Call, 'method' | 'path'> & Partial<Call>) => {
-    control.base = { ...control.base, DNS: names.report() };
+    control.reporter.base = { ...control.reporter.base, DNS: names.report() };
     const { form, headers = {} } = options;
     const { status, type, body } = await inject(app, {
       method: options.method,

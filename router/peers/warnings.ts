@@ -1,19 +1,14 @@
-/**
- * What is wrong as far as the state of mesh and data plane tells. Each
- * complaint is a sentence with the remedy, on the board from which `weave status` takes it.
- */
+/** The warnings that follow from the state of the mesh. Each gives the cause and the fix. */
 import { explainRefusal } from '../../api/faults.js';
 import { RequestError } from '../../core/errors.js';
 import type { Health } from '../../core/health.js';
-import { type Cidr, formatCidr as formatRange } from '../../core/ip.js';
-import { formatMac } from '../../core/mac.js';
-import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { type Cidr, formatCidr, ipOf, isIpv6 } from '../../core/ip.js';
+import type { PeerName } from '../../core/peer-name.js';
 import { printable } from '../../core/text.js';
-import type { OffloadState } from '../../fastdp/io/offloads.js';
-import type { DataPlaneStatus } from '../../fastdp/status.js';
 import { LOOPED_LIMIT } from '../../host/firewall/traffic-limit.js';
+import type { HostNetwork } from '../../host/index.js';
 import type { MeshStatus } from '../../mesh/status.js';
-import type { Facts } from '../peers/host-facts.js';
+import type { Facts } from './host-facts.js';
 
 /** Hosts in one sentence. */
 const MAX_NAMED = 3;
@@ -24,7 +19,7 @@ export function reviewIpv6(
   own: Cidr | null,
   { connections }: Pick<MeshStatus, 'connections'>,
 ): void {
-  const range = own && formatRange(own);
+  const range = own && formatCidr(own);
   const others = connections.flatMap(({ peer, ipv6Range }) =>
     peer === null || ipv6Range === null || ipv6Range === range
       ? []
@@ -57,6 +52,26 @@ export function reviewLoops(
   board.set('loop', own.length === 0 ? null : text);
 }
 
+/** Hosts of the mesh that have an address within the overlay, where this host looks for them. */
+export function misledText(
+  { connections }: MeshStatus,
+  host: Pick<HostNetwork, 'routes'>,
+): string | null {
+  const failing = connections.filter(({ outbound, state }) => outbound && state !== 'established');
+  const addresses = new Set(failing.map(({ address }) => ipOf(address)));
+  for (const address of addresses) {
+    if (address === null || isIpv6(address)) continue;
+    const network = host.routes.overlayNetworkOf(address);
+    if (network === null) continue;
+    const shown = formatCidr(network);
+    return (
+      `this host looks for the host ${address} on the overlay, whose network ${shown} contains that ` +
+      'address, so they cannot connect; give all hosts an --ipalloc-range without their own addresses'
+    );
+  }
+  return null;
+}
+
 /** Why the others refuse this host; null: at least one is connected, or they don't. */
 export const refusalOf = ({ connections }: Pick<MeshStatus, 'connections'>) =>
   explainRefusal(
@@ -71,35 +86,4 @@ export function expectNotLeftOut(status: Pick<MeshStatus, 'connections'>): void 
   const refusal = refusalOf(status);
   if (refusal === null) return;
   throw new RequestError('left-out', `${refusal.fault}; to come back, ${refusal.fix}`, 409);
-}
-
-/** @param dataPlane null: it does not respond. */
-export function reviewDataPlane(
-  board: Health,
-  dataPlane:
-    | (Pick<DataPlaneStatus, 'contestedMacs'> & { readonly offloads: readonly OffloadState[] })
-    | null,
-  { peers }: Pick<MeshStatus, 'peers'>,
-): void {
-  const silence = 'the data plane does not respond; see the log';
-  board.set('data plane', dataPlane === null ? silence : null);
-  if (dataPlane === null) return;
-  // Not those that the user has disabled.
-  const failed = dataPlane.offloads.filter(({ failed }) => failed);
-  board.set(
-    'offloads',
-    failed.map(({ name, reason }) => `the data plane is working without ${name}: ${reason}`),
-  );
-  const who = (name: PeerName): string =>
-    `${formatPeerName(name)}(${peers.find((peer) => peer.name === name)?.nickname ?? ''})`;
-  // Frames for such an address reach one of the two by chance.
-  board.set(
-    'hardware addresses',
-    dataPlane.contestedMacs.map(
-      ({ mac, peers: [first, second] }) =>
-        `the hardware address ${formatMac(mac)} is in use on ${who(first)} and on ${who(second)}: two ` +
-        'workloads have it, or another network also connects the bridges of these hosts; change one of ' +
-        'the two, or take that network off one bridge',
-    ),
-  );
 }

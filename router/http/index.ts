@@ -1,0 +1,44 @@
+/**
+ * The entry point of the HTTP server. The server is imported on demand, so that loading it doesn't
+ * delay the first connections to peers.
+ */
+import type { Env } from '../../core/env.js';
+import { offer } from '../../core/io/optional-listeners.js';
+import type { Route } from '../../core/io/route-helpers.js';
+import type { Shutdown } from '../../core/shutdown.js';
+import type { RouterConfig } from '../options/router-config.js';
+import { callerOf } from './caller-uid.js';
+import { ApiCounters } from './counters.js';
+import type { ApiServer } from './server.js';
+
+export interface ApiContext {
+  readonly config: RouterConfig;
+  readonly env: Env;
+  readonly shutdown: Shutdown;
+}
+
+export interface Api {
+  readonly counters: ApiCounters;
+  /** Returns the reason why clients cannot reach a listener, or null if they can. */
+  fault(): string | null;
+  /** Opens the listeners and registers their shutdown step. */
+  start(routes: readonly Route[]): Promise<void>;
+}
+
+export function createApi({ config, env, shutdown }: ApiContext): Api {
+  const { log } = env;
+  const counters = new ApiCounters();
+  let server: ApiServer | null = null;
+  return {
+    counters,
+    fault: () => server?.fault ?? null,
+    start: async (routes) => {
+      const { ApiServer } = await import('./server.js');
+      const checkedCaller = config.httpChanges === 'root' ? callerOf : null;
+      server = new ApiServer(config, { routes, counters, callerOf: checkedCaller, log });
+      await server.start((option, open) => offer(option, open, env));
+      shutdown.add('control API', () => server?.close());
+      log.info('control API is listening', { addresses: server.addresses.join(' ') });
+    },
+  };
+}

@@ -1,0 +1,35 @@
+/** Locks and loads what earlier runs have stored. */
+import { removeStoredFiles } from '../api/io/stored-files.js';
+import { expectOwnName } from './peers/name-taken.js';
+import type { TakeOver } from './process/take-over.js';
+import type { RunContext } from './run-context.js';
+import { importOriginal } from './state/legacy/import-database.js';
+
+/**
+ * Loads the stored state and registers the shutdown steps that write it. On the first start, it
+ * imports the database of Weave Net 2. With `--take-over`, the old router still holds the lock and
+ * may change the state, so the caller must load it again after `takeOver.finish()`.
+ * @param isReset Returns whether `weave reset` has run, in which case shutdown deletes the files.
+ */
+export async function openState(
+  { config, env, store, members, shutdown }: RunContext,
+  takeOver: TakeOver,
+  isReset: () => boolean,
+): Promise<void> {
+  const { dbPrefix, name, ipam } = config;
+  // The lock is released last, so that the next router finds everything written.
+  shutdown.add('state lock', () => takeOver.release());
+  shutdown.add('files of a router that was reset', () => {
+    // `weave reset` checks afterwards whether any files are left.
+    if (isReset()) removeStoredFiles(dbPrefix);
+  });
+  shutdown.add('stored state', () => store.flush());
+  shutdown.add('stored members', () => members.flush());
+  await takeOver.begin();
+  await importOriginal(
+    { dbPrefix, name, universe: ipam?.universe ?? null },
+    { store, random: env.random, log: env.log },
+  );
+  store.load();
+  expectOwnName(name, store.state.lostName);
+}

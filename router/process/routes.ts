@@ -1,0 +1,35 @@
+/** The HTTP routes that end the daemon: `weave reset`, `weave stop` and the hand-over of an upgrade. */
+import { ApiPath } from '../../api/http-paths.js';
+import { type Route, sendText } from '../../core/io/route-helpers.js';
+
+export interface Lifecycle {
+  /**
+   * Removes the bridge, interfaces and rules. The client must then stop the process.
+   * @returns The path prefix of the state files, which are deleted when the process stops.
+   */
+  reset(): Promise<string>;
+  /** Starts a clean shutdown. */
+  stop(): void;
+  /** Starts a clean shutdown after which another router takes over. */
+  handOver(): void;
+}
+
+export const lifecycleRoutes = (lifecycle: Lifecycle): Route[] => [
+  {
+    method: 'POST',
+    path: ApiPath.reset,
+    handle: async (_request, reply) => sendText(reply, 200, await lifecycle.reset()),
+  },
+  shutdownRoute(ApiPath.stop, () => lifecycle.stop()),
+  shutdownRoute(ApiPath.handOver, () => lifecycle.handOver()),
+];
+
+/** Responds first, because the shutdown closes the connection. */
+const shutdownRoute = (path: string, shutDown: () => void): Route => ({
+  method: 'POST',
+  path,
+  handle: async (_request, reply) => {
+    reply.once('close', shutDown);
+    return sendText(reply, 202, '');
+  },
+});

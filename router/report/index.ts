@@ -1,0 +1,29 @@
+/** The entry point of the report, the status pages, the metrics and the health probes. */
+import type { Feature } from '../../api/feature.js';
+import type { Endpoint } from '../../api/find-endpoint.js';
+import { Reporter, type ReporterContext, type ReportSources } from './reporter.js';
+
+export interface Reporting extends Feature {
+  readonly reporter: Reporter;
+  /** Resolves the name of a host, pod or other workload, or an address. */
+  findEndpoint(name: string): Promise<Endpoint>;
+}
+
+export async function startReporting(
+  context: ReporterContext,
+  sources: ReportSources,
+): Promise<Reporting> {
+  const reporter = new Reporter(context, sources);
+  // The status pages and the template engine load only now, after the peers have connected.
+  const { endpointFinder, endpointRoute, reportRoutes } = await import('./routes.js');
+  const findEndpoint = endpointFinder({
+    report: reporter.report,
+    attachments: () => sources.workloads.attachments.list(),
+    podAddresses: (pod) => sources.policies?.podAddresses(pod) ?? [],
+  });
+  return {
+    reporter,
+    findEndpoint,
+    routes: [...reportRoutes(reporter), endpointRoute(findEndpoint)],
+  };
+}

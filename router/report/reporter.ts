@@ -1,0 +1,110 @@
+/** Collects the state of all features for the report, the metrics and the health probes. */
+import type { Feature } from '../../api/feature.js';
+import { METRICS_VALID_MS } from '../../api/limits.js';
+import type { Report } from '../../api/report.js';
+import type { Env } from '../../core/env.js';
+import { singleFlight } from '../../core/io/single-flight.js';
+import { reused } from '../../core/reuse-result.js';
+import type { NetworkPolicies } from '../../policy/network-policy/index.js';
+import type { Workloads } from '../../workloads/index.js';
+import type { DataPlane } from '../data-plane/index.js';
+import type { Api } from '../http/index.js';
+import type { Peers } from '../peers/index.js';
+import { routerMetrics } from './metrics.js';
+import { measureProcess } from './process-figures.js';
+import { Readiness } from './readiness.js';
+import { buildReport } from './report.js';
+
+const REVIEW_INTERVAL_MS = 30_000;
+
+export interface ReporterContext {
+  readonly config: { readonly port: number };
+  readonly version: string;
+  readonly env: Env;
+}
+
+export interface ReportSources {
+  /** All features. The list may still grow, and is read for each report. */
+  readonly features: readonly Feature[];
+  /** Several report keys combine the status of the data plane with that of the mesh. */
+  readonly dataPlane: DataPlane;
+  readonly peers: Peers;
+  readonly workloads: Pick<Workloads, 'ipam' | 'attachments'>;
+  readonly policies: Pick<NetworkPolicies, 'fault' | 'podAddresses'> | null;
+  readonly api: Pick<Api, 'counters' | 'fault'>;
+  /** Returns false while the router is starting or being reset. */
+  readonly isReady: () => boolean;
+}
+
+export class Reporter {
+  readonly #context: ReporterContext;
+  readonly #sources: ReportSources;
+  readonly #measureProcess = measureProcess();
+  /** Concurrent callers share one report, because any user of this host may request it. */
+  readonly report = singleFlight(() => this.#makeReport());
+  /** Returns the metrics in the Prometheus text format, version 0.0.4. */
+  readonly metrics = singleFlight(() => this.#makeMetrics());
+  /** Returns the metrics from a short-lived cache, for the listener that the network can reach. */
+  readonly publicMetrics: () => Promise<string>;
+  /** The results of `/readyz` and `/livez`. */
+  readonly health: Readiness;
+  /** Returns false while the router is starting. Status pages then have status 503. */
+  readonly ready: () => boolean;
+
+  constructor(context: ReporterContext, sources: ReportSources) {
+    const { clock, scheduler } = context.env;
+    const { dataPlane, peers, workloads, policies, api, isReady } = sources;
+    this.#context = context;
+    this.#sources = sources;
+    this.ready = isReady;
+    // Warnings must reach the log even if no client asks for a report.
+    scheduler.every(REVIEW_INTERVAL_MS, 'the state of this router', () => this.#review());
+    this.publicMetrics = reused(() => this.metrics(), METRICS_VALID_MS, clock);
+    this.health = new Readiness({
+      started: isReady,
+      mesh: () => peers.peering.runner.status(),
+      loopAgeMs: () => dataPlane.overlay.loopAgeMs(),
+      policyFault: () => policies?.fault() ?? null,
+      socketFault: () => api.fault(),
+      addressFault: () => workloads.ipam?.runner.status().conflict ?? null,
+      probeDevice: () => dataPlane.probeDevice(),
+    });
+  }
+
+  async #makeReport(): Promise<Report> {
+    const { config, version, env } = this.#context;
+    const { features, dataPlane, api } = this.#sources;
+    // Both start in the same tick, so that they share one call of `dataPlane.status`.
+    const [{ status, mesh }, sections] = await Promise.all([
+      this.#review(),
+      Promise.all(features.map(async (feature) => feature.report?.() ?? {})),
+    ]);
+    return buildReport({
+      ...dataPlane.reportInput(status),
+      mesh,
+      sections,
+      ready: this.ready(),
+      version,
+      port: config.port,
+      pid: process.pid,
+      wallMs: env.clock.wallMs(),
+      apiRejections: api.counters.rejections(),
+      health: env.health.all,
+    });
+  }
+
+  /** Updates the warnings about the mesh and the data plane, and returns the status of both. */
+  async #review() {
+    const { dataPlane, peers } = this.#sources;
+    const status = await dataPlane.status();
+    const mesh = peers.reviewMesh();
+    dataPlane.review(status, mesh);
+    return { status, mesh };
+  }
+
+  async #makeMetrics(): Promise<string> {
+    const [report, { ok }] = await Promise.all([this.report(), this.health.ready()]);
+    const families = this.#sources.features.flatMap(({ metrics = [] }) => metrics);
+    return routerMetrics({ ...report, Ready: ok }, this.#measureProcess(), families);
+  }
+}

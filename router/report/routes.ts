@@ -1,0 +1,137 @@
+/**
+ * The read-only routes: status pages, report, metrics, health probes and endpoint lookup. Where Weave
+ * Net 2 has the same route, error messages and status codes are the same.
+ * Source: docs/reference/http-api.md 2, 3, 6, 7, 8; test/vectors/data/http-api-calls.json.
+ */
+
+import { ENDPOINT_LOOKUP, type Endpoint, findEndpoint } from '../../api/find-endpoint.js';
+import { ApiPath, fillPath } from '../../api/http-paths.js';
+import type { Report } from '../../api/report.js';
+import type { AttachmentView } from '../../api/workloads.js';
+import { RequestError } from '../../core/errors.js';
+import { reportJson } from '../../core/exact-json.js';
+import { type HttpRequest, type HttpResponse, send } from '../../core/io/http-routes.js';
+import {
+  getRoute,
+  ON_STATUS_LISTENER,
+  parameters,
+  type Route,
+  sendJsonText,
+  sendText,
+} from '../../core/io/route-helpers.js';
+import type { ProbeResult, Readiness } from './readiness.js';
+import type { Reporter } from './reporter.js';
+import { statusPage, statusPages } from './status-pages.js';
+import { runTemplate } from './template.js';
+
+export interface ReportControl
+  extends Pick<Reporter, 'ready' | 'report' | 'metrics' | 'publicMetrics'> {
+  readonly health: Pick<Readiness, 'ready' | 'live'>;
+}
+
+export function reportRoutes(reporter: ReportControl): Route[] {
+  return [
+    ...statusRoutes(reporter).map((route) => ({ ...route, ...ON_STATUS_LISTENER })),
+    { ...metricsRoute(() => reporter.publicMetrics()), listeners: ['metrics'] },
+  ];
+}
+
+const metricsRoute = (metrics: () => Promise<string>): Route => ({
+  method: 'GET',
+  path: ApiPath.metrics,
+  handle: async (_request, reply) =>
+    send(reply, 200, 'text/plain; version=0.0.4; charset=utf-8', await metrics()),
+});
+
+/** For health probes of orchestrators. The body contains the reason. */
+function healthRoutes({ health }: ReportControl): Route[] {
+  const answer = (reply: HttpResponse, { ok, text }: ProbeResult) =>
+    sendText(reply, ok ? 200 : 503, `${text}\n`);
+  return [
+    {
+      method: 'GET',
+      path: ApiPath.ready,
+      handle: async (_request, reply) => answer(reply, await health.ready()),
+    },
+    {
+      method: 'GET',
+      path: ApiPath.live,
+      handle: async (_request, reply) => answer(reply, health.live()),
+    },
+  ];
+}
+
+function statusRoutes(reporter: ReportControl): Route[] {
+  const statusCode = (): number => (reporter.ready() ? 200 : 503);
+  return [
+    metricsRoute(() => reporter.metrics()),
+    ...healthRoutes(reporter),
+    {
+      method: 'GET',
+      path: ApiPath.status,
+      handle: async (_request, reply) =>
+        sendText(reply, statusCode(), frontPage(await reporter.report())),
+    },
+    ...pages.map(
+      ([name, render]): Route => ({
+        method: 'GET',
+        path: fillPath(ApiPath.statusPage, name),
+        handle: async (_request, reply) => {
+          const page = render(await reporter.report());
+          if (page === null) return sendText(reply, 404, `${name} is disabled\n`);
+          return sendText(reply, statusCode(), page);
+        },
+      }),
+    ),
+    {
+      method: 'GET',
+      path: ApiPath.report,
+      handle: (request, reply) => report(reporter, request, reply),
+    },
+  ];
+}
+
+/** Those who ask at the same time get the same report, of which each text is made once. */
+function once<Text>(render: (report: Report) => Text): (report: Report) => Text {
+  const texts = new WeakMap<Report, { readonly text: Text }>();
+  return (report) => {
+    const made = texts.get(report) ?? { text: render(report) };
+    texts.set(report, made);
+    return made.text;
+  };
+}
+
+const jsonOf = once((report) => reportJson(report, 4));
+const frontPage = once(statusPage);
+const pages = [...statusPages].map(([name, render]) => [name, once(render)] as const);
+
+/** JSON is sent only for exactly this header; otherwise a template is required. */
+async function report(reporter: ReportControl, request: HttpRequest, reply: HttpResponse) {
+  if (request.headers.accept === 'application/json') {
+    return sendJsonText(reply, jsonOf(await reporter.report()));
+  }
+  const formats = parameters(request, 'format');
+  if (formats.length !== 1) {
+    throw new RequestError('format-missing', 'error: must supply one format parameter');
+  }
+  return sendText(reply, 200, runTemplate(formats[0] as string, await reporter.report()));
+}
+
+export interface EndpointSources {
+  readonly report: () => Promise<Report>;
+  readonly attachments: () => Promise<readonly AttachmentView[]>;
+  readonly podAddresses: (pod: string) => readonly string[];
+}
+
+type FindEndpoint = (name: string) => Promise<Endpoint>;
+
+/** Returns a function that resolves the name of a host, pod or other workload, or an address. */
+export function endpointFinder(sources: EndpointSources): FindEndpoint {
+  return async (name) => {
+    const [report, attachments] = await Promise.all([sources.report(), sources.attachments()]);
+    return findEndpoint(name, { report, attachments, podAddresses: sources.podAddresses });
+  };
+}
+
+export const endpointRoute = (find: FindEndpoint): Route =>
+  getRoute(ENDPOINT_LOOKUP, ({ name = '' }) => find(name));

@@ -1,0 +1,88 @@
+/** Attached workloads and exposed addresses without a host, for the real routes of workloads/. */
+import type { AttachmentView, ExposureView } from '../../../api/workloads.js';
+import { formatCidr } from '../../../core/ip.js';
+import { parseAddressArguments } from '../../../workloads/addresses/address-arguments.js';
+import type {
+  AttachControl,
+  AttachOptions,
+  CallOptions,
+} from '../../../workloads/attach-control.js';
+
+/** Checked as the router does; what it would choose is always the same. */
+function addressesOf(words: readonly string[], chosen: string): readonly string[] {
+  return parseAddressArguments(words).map((argument) =>
+    argument.kind === 'exact' ? formatCidr(argument.cidr) : chosen,
+  );
+}
+
+const CONTAINER_ID = /^[0-9a-f]{64}$/;
+
+export class FakeAttachments implements AttachControl {
+  readonly exposed = new Map<string, ExposureView>();
+  attached: AttachmentView[] = [];
+  /** `attach` waits for this promise before it returns. */
+  hold: Promise<void> = Promise.resolve();
+  /** The error that the next attach, detach or expose throws. */
+  failure: Error | null = null;
+  /** The targets that were given a gateway. */
+  readonly gateways: string[] = [];
+  gatewayFault: string | null = null;
+  readonly #calls: string[];
+
+  /** @param calls Receives a line with the options of each attach. */
+  constructor(calls: string[] = []) {
+    this.#calls = calls;
+  }
+
+  async attach(target: string, addresses: readonly string[], options: AttachOptions & CallOptions) {
+    this.#fail();
+    const cidrs = addressesOf(addresses, '10.32.0.1/12');
+    const { multicastRoute, names = [] } = options;
+    const named = names?.length === 0 ? '' : ` names=${names?.join() ?? 'none'}`;
+    this.#calls.push(`attach ${target} ${addresses} multicast=${multicastRoute}${named}`);
+    const container = CONTAINER_ID.test(target) ? { id: target, name: 'shop' } : null;
+    this.attached.push({ target, container, mac: '1e:d2:e0:e3:0c:b6', cidrs });
+    await this.hold;
+    return cidrs;
+  }
+
+  async leadOut(target: string) {
+    this.gateways.push(target);
+    return this.gatewayFault;
+  }
+
+  async detach(target: string, addresses: readonly string[]) {
+    this.#fail();
+    addressesOf(addresses, '');
+    this.attached = this.attached.filter((one) => one.target !== target);
+    return addresses.length === 0 ? ['10.32.0.1/12'] : addresses;
+  }
+
+  async list() {
+    return this.attached;
+  }
+
+  async expose(addresses: readonly string[], { masquerade }: { readonly masquerade: boolean }) {
+    this.#fail();
+    const cidrs = addressesOf(addresses, '10.32.0.2/12');
+    for (const cidr of cidrs) this.exposed.set(cidr, { cidr, masquerade });
+    return cidrs;
+  }
+
+  async hide(addresses: readonly string[]) {
+    addressesOf(addresses, '');
+    const cidrs = addresses.length === 0 ? [...this.exposed.keys()] : addresses;
+    for (const cidr of cidrs) this.exposed.delete(cidr);
+    return { addresses: cidrs };
+  }
+
+  async exposures() {
+    return [...this.exposed.values()];
+  }
+
+  #fail(): void {
+    const failure = this.failure;
+    this.failure = null;
+    if (failure !== null) throw failure;
+  }
+}

@@ -1,0 +1,83 @@
+/** Peer commands and membership without a mesh, for the real routes of router/peers/. */
+import type { JoinTokenReply, JoinTokenRequest } from '../../../api/join-token-request.js';
+import type { ChangeMembersReply, ChangeMembersRequest } from '../../../api/members.js';
+import type { PingReply, PingTarget } from '../../../api/ping.js';
+import { errorText } from '../../../core/errors.js';
+import { parseTargetAddress } from '../../../core/target-address.js';
+import type { RemovalOptions } from '../../../ipam/interfaces.js';
+import type { RemovedPeer } from '../../../router/peers/remove-peer.js';
+import type { PeerControl } from '../../../router/peers/routes.js';
+import type { FakeIpam } from './ipam.js';
+
+/** @returns the line for a bad target, null for a good one. */
+function parseTarget(text: string): string | null {
+  try {
+    parseTargetAddress(text);
+    return null;
+  } catch (error) {
+    return errorText(error);
+  }
+}
+
+export class FakePeers implements PeerControl {
+  targets: string[] = [];
+  /** The replies to pings, by `PEER BYTES` or by address. Any other ping times out. */
+  readonly pings = new Map<string, PingReply>();
+  readonly #calls: string[];
+  readonly #ipam: () => FakeIpam | null;
+
+  /**
+   * @param calls Receives a line for each call that has no other visible effect.
+   * @param ipam Returns the allocator, or null if it is disabled.
+   */
+  constructor(calls: string[] = [], ipam: () => FakeIpam | null = () => null) {
+    this.#calls = calls;
+    this.#ipam = ipam;
+  }
+
+  async connect(peers: readonly string[], replace: boolean): Promise<readonly string[]> {
+    const faults = peers.flatMap((peer) => parseTarget(peer) ?? []);
+    const good = peers.filter((peer) => parseTarget(peer) === null);
+    this.targets = [...new Set([...(replace ? [] : this.targets), ...good])];
+    return faults;
+  }
+
+  async forget(peers: readonly string[]): Promise<readonly string[]> {
+    const before = this.targets;
+    this.targets = before.filter((target) => !peers.includes(target));
+    return peers.filter((peer) => !before.includes(peer));
+  }
+
+  async removePeer(peer: string, options: RemovalOptions): Promise<RemovedPeer> {
+    const addresses = (await this.#ipam()?.runner.takeOver(peer, options)) ?? 0;
+    return { addresses, wasCalled: peer === 'neighbour' };
+  }
+
+  async leave(): Promise<void> {
+    await this.#ipam()?.runner.leave();
+  }
+
+  joinToken({ seconds, uses }: JoinTokenRequest): JoinTokenReply {
+    this.#calls.push(`join-token ${seconds} ${uses}`);
+    return { token: 'weave-TOKEN', expires: '2026-01-02T00:00:00.000Z', port: 6783 };
+  }
+
+  async ping(target: PingTarget): Promise<PingReply> {
+    const key = 'peer' in target ? `${target.peer} ${target.packetBytes}` : target.address;
+    this.#calls.push(`ping ${key}`);
+    return this.pings.get(key) ?? { milliseconds: null, mac: null, peer: null };
+  }
+}
+
+export class FakeMembers {
+  /** The hosts that each request removed. */
+  readonly removed: (readonly string[])[] = [];
+  readonly broughtBack: string[] = [];
+  reply: ChangeMembersReply = { members: 2, awaited: [], addresses: 0, faults: [] };
+
+  async change({ remove, back = [] }: ChangeMembersRequest): Promise<ChangeMembersReply> {
+    this.removed.push(remove);
+    this.broughtBack.push(...back);
+    return this.reply;
+  }
+}

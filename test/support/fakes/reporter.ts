@@ -1,0 +1,81 @@
+/** A reporter that answers the real status routes from a plain report. */
+import type { Report } from '../../../api/report.js';
+import type { ProbeResult } from '../../../router/report/readiness.js';
+import type { ReportControl } from '../../../router/report/routes.js';
+
+export function emptyReport(): Report {
+  return {
+    Ready: true,
+    Version: 'unreleased',
+    VersionCheck: {
+      Enabled: false,
+      Success: false,
+      NewVersion: '',
+      NextCheckAt: '0001-01-01T00:00:00Z',
+    },
+    Router: {
+      Protocol: 'weave',
+      ProtocolMinVersion: 1,
+      ProtocolMaxVersion: 2,
+      Encryption: false,
+      PeerDiscovery: true,
+      Name: '82:00:00:00:00:01',
+      NickName: 'host1',
+      Port: 6783,
+      Peers: [
+        {
+          Name: '82:00:00:00:00:01',
+          NickName: 'host1',
+          UID: 9856658877133865692n,
+          ShortID: 524,
+          Version: 0n,
+          Connections: [],
+        },
+      ],
+      UnicastRoutes: [],
+      BroadcastRoutes: [],
+      Connections: [],
+      TerminationCount: 0,
+      Targets: [],
+      OverlayDiagnostics: {},
+      TrustedSubnets: [],
+      Interface: 'vethwe-tap (via TAP)',
+      CaptureStats: {},
+      MACs: [],
+    },
+    IPAM: undefined,
+    DNS: undefined,
+  };
+}
+
+export class FakeReporter implements ReportControl {
+  isReady = true;
+  base: Report = emptyReport();
+  healthy: ProbeResult = { ok: true, text: 'ok' };
+  readonly health = {
+    ready: async (): Promise<ProbeResult> => this.healthy,
+    live: (): ProbeResult => this.healthy,
+  };
+  readonly #peers: { readonly targets: readonly string[] };
+
+  /** @param peers Supplies the connection targets that the report lists. */
+  constructor(peers: { readonly targets: readonly string[] } = { targets: [] }) {
+    this.#peers = peers;
+  }
+
+  ready(): boolean {
+    return this.isReady;
+  }
+
+  async report(): Promise<Report> {
+    return { ...this.base, Router: { ...this.base.Router, Targets: this.#peers.targets } };
+  }
+
+  async metrics(): Promise<string> {
+    return 'weave_ready 1\n';
+  }
+
+  publicMetrics(): Promise<string> {
+    return this.metrics();
+  }
+}
