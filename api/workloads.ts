@@ -54,20 +54,21 @@ export interface AttachRequest {
         /** Route multicast (224.0.0.0/4) through the overlay. Default: true. */
         readonly multicastRoute?: boolean | undefined;
         /**
-         * A network namespace gets a default route through this host, unless it has one, and its name
-         * server. Both follow what becomes of this host, which gets an address for it. Default: false.
+         * A network namespace gets a default route through this host, unless it has one, and its
+         * name server. Both follow what becomes of this host, which gets an address for it.
+         * Default: false.
          */
         readonly gateway?: boolean | undefined;
         /** Exact addresses may be in use elsewhere, on purpose. Default: false. */
         readonly anycast?: boolean | undefined;
         /**
-         * DNS names for all addresses: `web` or `web.weave.local`. Containers have a name without that;
-         * null: these addresses have none.
+         * DNS names for all addresses: `web` or `web.weave.local`. Containers have a name without
+         * that; null: these addresses have none.
          */
         readonly names?: readonly string[] | null | undefined;
         /**
-         * What the client writes into a container's /etc/hosts afterwards. The router only does so again
-         * when the container starts anew. Default: null, nothing.
+         * What the client writes into a container's /etc/hosts afterwards. The router only does so
+         * again when the container starts anew. Default: null, nothing.
          */
         readonly hosts?: HostsWishes | null | undefined;
       }

@@ -1,6 +1,7 @@
 /**
- * The entry point of Docker support: the network plugin and the Docker API proxy. The implementation
- * is imported on demand, so a host without a container engine doesn't spend memory on it.
+ * The entry point of Docker support: the network plugin and the Docker API proxy. The
+ * implementation is imported on demand, so a host without a container engine doesn't spend memory
+ * on it.
  */
 import type { Feature } from '../api/feature.js';
 import type { ContainerNaming } from '../workloads/names/options.js';
@@ -28,7 +29,8 @@ export interface ManagedPluginSocket extends Feature {
 
 /**
  * Opens the plugin's socket ahead of everything else, because an engine that runs the router as a
- * managed plugin waits only a few seconds for it. Returns null if the router is not a managed plugin.
+ * managed plugin waits only a few seconds for it. Returns null if the router is not a managed
+ * plugin.
  */
 export async function openManagedPluginSocket(
   config: DockerFeatureConfig,

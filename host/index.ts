@@ -19,9 +19,11 @@ import type { HostState } from './state.js';
 
 export { handleDeviceEvent } from './bridge/device-events.js';
 export { createHostModules } from './create-host-modules.js';
+export { LOOPED_LIMIT } from './firewall/traffic-limit.js';
 export type { HostNetwork } from './host-network.js';
 export { leftoversOn, listLeftovers, removeLeftovers } from './leftovers.js';
 export { DEFAULT_TAP_NAME, KERNEL_PORT_NAME } from './linux/interface-names.js';
+export { StateLock } from './state-lock.js';
 
 /** The host's own options, and the settings of other features that affect the firewall. */
 export interface HostConfig extends HostOwnConfig {

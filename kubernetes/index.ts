@@ -1,6 +1,6 @@
 /**
- * The entry point of Kubernetes support. The implementation is imported on demand, so a host outside
- * a cluster doesn't spend memory on it.
+ * The entry point of Kubernetes support. The implementation is imported on demand, so a host
+ * outside a cluster doesn't spend memory on it.
  */
 import type { Feature } from '../api/feature.js';
 import type { Env } from '../core/env.js';

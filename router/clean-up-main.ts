@@ -10,7 +10,7 @@ import { Scheduler } from '../core/io/scheduler.js';
 import { silentLogger as log } from '../core/log.js';
 import { createHostModules, leftoversOn, listLeftovers, removeLeftovers } from '../host/index.js';
 import { systemRandom } from '../sys/random.js';
-import { createContainerEngines } from '../workloads/registry/container-engines.js';
+import { createContainerEngines } from '../workloads/index.js';
 
 const health = new Health({ clock: systemClock, log });
 const scheduler = new Scheduler(health);

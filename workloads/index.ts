@@ -6,7 +6,7 @@
  *
  *   resolveRange      before anything reads the allocation range
  *   preloadWorkloads  before the pause of an upgrade begins
- *   startWorkloads    before the mesh connects; running workloads get their addresses and names back
+ *   startWorkloads    before the mesh connects; restores the addresses and names of workloads
  *   watch             once the packet filter is complete
  *   serve             once the control API is listening
  *   finishStart       once container engines are served too
@@ -50,8 +50,10 @@ import { DhcpService } from './vms/dhcp-service.js';
 import { MachineService } from './vms/machine-service.js';
 
 // The router needs these two while it sets up the host, before this feature starts.
+export { IpamFileStore } from './addresses/ipam-store.js';
 export { checkOverlap } from './addresses/range-overlap.js';
 export { createContainerEngines } from './registry/container-engines.js';
+export type { AddressProbes, AddressService };
 
 export interface WorkloadsConfig extends AttachmentsConfig {
   readonly bridge: string;
@@ -229,7 +231,7 @@ async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise
   const serving = names?.serve() ?? Promise.resolve();
   // The caller awaits the promise later, so a rejection until then must not count as unhandled.
   serving.catch(() => {});
-  // The registry starts after its listeners, which read the current state of the host as they start.
+  // The registry starts after its listeners, which read the state of the host as they start.
   workloads.start();
   shutdown.add('book of workloads', () => workloads.stop());
 

@@ -86,7 +86,9 @@ const limitOf = (set: 'broadcasts' | 'multicasts', limits: PortLimits, to = 'flo
   `update @${set} { iifname limit rate over ${limits[set]}/second burst ${limits[set]} packets } ` +
   `goto ${to}`;
 
-/** What the bridge sends to listeners only: see host/bridge/multicast-snooping.ts. A broadcast is 1. */
+/**
+ * What the bridge sends to listeners only: see host/bridge/multicast-snooping.ts. A broadcast is 1.
+ */
 const IS_FILTERED = 'meta pkttype 2 ip daddr 224.0.1.0-239.255.255.255';
 
 /**

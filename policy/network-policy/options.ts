@@ -14,7 +14,9 @@ export const networkPolicyOptions = {
 
 export function buildNetworkPolicyConfig(values: ValuesOf<typeof networkPolicyOptions>) {
   return {
-    /** Whether network policies are enforced. New pods stay closed until their rules are applied. */
+    /**
+     * Whether network policies are enforced. New pods stay closed until their rules are applied.
+     */
     expectNpc: values['expect-npc'],
     /** Whether IP multicast reaches pods that a policy isolates. */
     allowMulticast: values['allow-mcast'],

@@ -1,6 +1,7 @@
 /**
  * The entry point of the data plane, which forwards frames between this host and its peers. It
- * consists of the worker threads with their TAP device and, for unencrypted connections, the kernel.
+ * consists of the worker threads with their TAP device and, for unencrypted connections, the
+ * kernel.
  */
 
 import type { Feature } from '../../api/feature.js';
@@ -62,8 +63,8 @@ export interface DataPlane extends Feature {
   readonly kernel: KernelForwarding;
   readonly flows: FlowSampler;
   /**
-   * Returns the status of the worker threads, or null if they do not respond. Calls that are made in
-   * the same tick share one request.
+   * Returns the status of the worker threads, or null if they do not respond. Calls that are made
+   * in the same tick share one request.
    */
   readonly status: () => Promise<OverlayStatus | null>;
   /** Updates the warnings from a result of `status`. The mesh supplies the names of peers. */

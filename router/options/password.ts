@@ -5,11 +5,11 @@
  * that has the password of its network does not run in the clear because an option was forgotten.
  *
  * A password in the daemon's arguments is visible to every user in /proc/PID/cmdline until the
- * process overwrites it, which router/process/conceal-secrets.ts does before anything else: on Linux,
- * setting the process title overwrites the memory of all arguments. `weave launch` never passes it
- * as an argument. The initial environment (/proc/PID/environ) cannot be overwritten, but only root
- * and the user of the process can read it. The variable is deleted so that child processes do not
- * inherit it.
+ * process overwrites it, which router/process/conceal-secrets.ts does before anything else: on
+ * Linux, setting the process title overwrites the memory of all arguments. `weave launch` never
+ * passes it as an argument. The initial environment (/proc/PID/environ) cannot be overwritten, but
+ * only root and the user of the process can read it. The variable is deleted so that child
+ * processes do not inherit it.
  */
 import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
 import { utf8 } from '../../core/bytes.js';

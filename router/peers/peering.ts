@@ -12,8 +12,7 @@ import { randomBelow } from '../../core/random.js';
 import type { Shutdown } from '../../core/shutdown.js';
 import type { StoredState } from '../../core/stored-state.js';
 import { portOf } from '../../core/target-address.js';
-import type { HostNetwork } from '../../host/index.js';
-import type { HostModules } from '../../host/linux/host-modules.js';
+import type { Host, HostNetwork } from '../../host/index.js';
 import { MeshRunner } from '../../mesh/io/runner.js';
 import { Tcp } from '../../mesh/io/tcp.js';
 import { isLanTarget } from '../../mesh/lan/multicast-discovery.js';
@@ -64,7 +63,7 @@ export interface PeersContext {
 export interface PeeringDeps {
   readonly name: PeerName;
   readonly host: HostNetwork;
-  readonly hostModules: Pick<HostModules, 'twins'>;
+  readonly hostModules: Pick<Host['hostModules'], 'twins'>;
   readonly dataPlane: Pick<DataPlane, 'overlay' | 'lanes' | 'kernel'>;
   /** Another host keeps our peer name. The mesh has stopped. */
   readonly onNameLost: (holder: NameHolder) => void;
@@ -133,7 +132,9 @@ export class Peering {
     shutdown.add('discovery on the local network', () => discovery.stop());
   }
 
-  /** Calls the first peers. Resolves once the reachable ones are connected, or after a short limit. */
+  /**
+   * Calls the first peers. Resolves once the reachable ones are connected, or after a short limit.
+   */
   async connect(): Promise<void> {
     this.connected = this.#callFirst();
     await firstConnections(this.connected, this.runner);

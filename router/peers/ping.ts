@@ -6,7 +6,7 @@ import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { formatMac, type Mac } from '../../core/mac.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import type { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
-import type { AddressProbes } from '../../workloads/addresses/address-probes.js';
+import type { AddressProbes } from '../../workloads/index.js';
 
 export interface PingDeps {
   readonly overlay: Pick<SleeveOverlay, 'ping' | 'status'>;

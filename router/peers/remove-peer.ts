@@ -5,7 +5,7 @@ import type { StoredState } from '../../core/stored-state.js';
 import { canParse } from '../../core/text.js';
 import type { RemovalOptions } from '../../ipam/interfaces.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';
-import type { AddressService } from '../../workloads/addresses/address-service.js';
+import type { AddressService } from '../../workloads/index.js';
 import type { PeersState } from './state.js';
 
 export interface RemovedPeer {

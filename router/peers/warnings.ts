@@ -5,8 +5,8 @@ import type { Health } from '../../core/health.js';
 import { type Cidr, formatCidr, ipOf, isIpv6 } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { printable } from '../../core/text.js';
-import { LOOPED_LIMIT } from '../../host/firewall/traffic-limit.js';
 import type { HostNetwork } from '../../host/index.js';
+import { LOOPED_LIMIT } from '../../host/index.js';
 import type { MeshStatus } from '../../mesh/status.js';
 import type { Facts } from './host-facts.js';
 

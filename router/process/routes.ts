@@ -1,4 +1,6 @@
-/** The HTTP routes that end the daemon: `weave reset`, `weave stop` and the hand-over of an upgrade. */
+/**
+ * The HTTP routes that end the daemon: `weave reset`, `weave stop` and the hand-over of an upgrade.
+ */
 import { ApiPath } from '../../api/http-paths.js';
 import { type Route, sendText } from '../../core/io/route-helpers.js';
 

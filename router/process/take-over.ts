@@ -13,7 +13,7 @@ import type { Env } from '../../core/env.js';
 import { errorText, WeaveError } from '../../core/errors.js';
 import { formatEndpoint, parseEndpoint } from '../../core/ip.js';
 import { parseTargetAddress } from '../../core/target-address.js';
-import { StateLock } from '../../host/state-lock.js';
+import { StateLock } from '../../host/index.js';
 import type { TrialAnswer } from '../../mesh/io/trial-call.js';
 
 /** A router that is just shutting down may still hold the lock. */

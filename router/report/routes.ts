@@ -1,6 +1,6 @@
 /**
- * The read-only routes: status pages, report, metrics, health probes and endpoint lookup. Where Weave
- * Net 2 has the same route, error messages and status codes are the same.
+ * The read-only routes: status pages, report, metrics, health probes and endpoint lookup. Where
+ * Weave Net 2 has the same route, error messages and status codes are the same.
  * Source: docs/reference/http-api.md 2, 3, 6, 7, 8; test/vectors/data/http-api-calls.json.
  */
 

@@ -1,7 +1,7 @@
 /**
  * Registers the DNS names of workloads: those given by the user at attach, and the one derived from
- * a container. When a workload ends, the book (workloads/registry/workload-book.ts) has all of its names
- * removed.
+ * a container. When a workload ends, the book (workloads/registry/workload-book.ts) has all of its
+ * names removed.
  * Source: docs/reference/weavedns.md 10.2, 10.3.
  */
 import { type ContainerInfo, isContainerId } from '../../core/containers.js';

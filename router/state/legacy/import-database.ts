@@ -18,7 +18,7 @@ import type { Random } from '../../../core/random.js';
 import { toSnapshot } from '../../../ipam/legacy/persisted-state.js';
 import { formatRange, rangeOf } from '../../../ipam/space/range.js';
 import { tryLock } from '../../../sys/file-lock.js';
-import { IpamFileStore } from '../../../workloads/addresses/ipam-store.js';
+import { IpamFileStore } from '../../../workloads/index.js';
 import type { StateStore } from '../state-store.js';
 import { type OriginalState, readOriginalState } from './decode-state.js';
 
