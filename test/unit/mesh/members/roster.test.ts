@@ -1,0 +1,35 @@
+/** Tests how two membership lists that were written concurrently are merged. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { PeerName } from '../../../../core/peer-name.js';
+import { joinRosters, type Roster } from '../../../../mesh/members/roster.js';
+
+const HOSTS = [1, 2, 3, 4] as PeerName[];
+
+/** Returns the list that `by` writes when it removes `name` from a network of four hosts. */
+function listWithout(name: number, by: number): Roster {
+  const tag = `${name}`.repeat(32);
+  return {
+    number: 1,
+    secret: new Uint8Array(32).fill(name),
+    replaced: new Map(),
+    members: new Map(HOSTS.filter((host) => host !== name).map((host) => [`id${host}`, host])),
+    removed: new Map([[`id${name}`, { name: name as PeerName, by: by as PeerName, number: 1 }]]),
+    id: tag,
+    tag,
+    alias: tag.slice(16),
+    aliases: new Set(),
+    author: `id${by}`,
+    bytes: new Uint8Array(),
+  };
+}
+
+test('keeps out both hosts when two members remove different hosts concurrently', () => {
+  const merged = joinRosters(listWithout(3, 1), listWithout(4, 2));
+  assert.deepEqual([...merged.members.values()], [1, 2]);
+});
+
+test('ignores a removal made by a host that the first list has removed', () => {
+  const merged = joinRosters(listWithout(3, 1), listWithout(4, 3));
+  assert.deepEqual([...merged.members.values()], [1, 2, 4]);
+});
