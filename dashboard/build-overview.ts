@@ -1,4 +1,4 @@
-/** Makes the overview from the report: see api/overview.ts. */
+/** Builds the dashboard's overview from the router's report. The types are in api/overview.ts. */
 
 import { aboutMulticast } from '../api/findings.js';
 import { compareNames, isPlain, type JudgedHost, judgeHosts } from '../api/host-health.js';
@@ -18,10 +18,13 @@ import { multicastRows } from '../multicast/index.js';
 import { DROP_TEXTS, PORT_DROP_TEXTS } from './drop-texts.js';
 import { findProblems, summarize } from './find-problems.js';
 
-/** Removed hosts that are named. */
+/** Maximum number of removed hosts to list. */
 const MAX_REMOVED = 20;
 
-/** @param notReady why this host carries no traffic, in a sentence; null: it does */
+/**
+ * Builds the overview. `notReady` is the reason why this host cannot carry traffic, or null if it
+ * is ready.
+ */
 export function buildOverview(
   report: Report,
   attachments: readonly AttachmentView[],
@@ -29,17 +32,17 @@ export function buildOverview(
   events: Overview['events'] = [],
 ): Overview {
   const own = report.WeaveNet;
-  const judged = judgeHosts(report);
-  const indexOf = new Map(judged.map(({ name }, index) => [name, index]));
+  const classified = judgeHosts(report);
+  const indexOf = new Map(classified.map(({ name }, index) => [name, index]));
   const { links, counts } = linksOf(report.Router.Peers ?? [], indexOf);
   const workloads = workloadsOf(report, attachments, indexOf);
   const names = new Map(workloads.map(({ name, address }) => [address, name]));
   const warnings = warningsOf(report);
   return {
     version: report.Version,
-    summary: summarize(judged, links, notReady, warnings.length),
-    problems: findProblems(judged, links, warnings),
-    hosts: hostsOf(report, judged, counts, attachments),
+    summary: summarize(classified, links, notReady, warnings.length),
+    problems: findProblems(classified, links, warnings),
+    hosts: hostsOf(report, classified, counts, attachments),
     links,
     removed: removedHosts(report),
     events,
@@ -56,25 +59,28 @@ export function buildOverview(
   };
 }
 
-/** What events and history need: without the links, as a large network has many. */
+/**
+ * The subset of the overview that the event log and the history need. It omits the links, which are
+ * expensive to compute in a large network.
+ */
 export interface Glimpse extends Pick<Overview, 'version' | 'hosts' | 'removed'> {
-  /** Of this host. */
+  /** The warnings of the local host. */
   readonly warnings: readonly string[];
-  /** Peer names of relayed hosts to which a direct connection has failed. */
+  /** Peer names of the hosts that are relayed because a direct connection failed. */
   readonly detours: ReadonlySet<string | null>;
-  /** Changes with the password; empty: there is none. */
+  /** An identifier that changes when the password changes. It is empty if there is no password. */
   readonly passwordId: string;
 }
 
 export function glimpseOf(report: Report, passwordId = ''): Glimpse {
-  const judged = judgeHosts(report);
-  const failed = judged.filter(
+  const classified = judgeHosts(report);
+  const failed = classified.filter(
     ({ state, connection }) => state === 'relayed' && connection !== null,
   );
   const behindNat = (report.WeaveNet?.Detours ?? []).map(({ Peer }) => Peer);
   return {
     version: report.Version,
-    hosts: hostsOf(report, judged, [], []),
+    hosts: hostsOf(report, classified, [], []),
     removed: removedHosts(report),
     warnings: warningsOf(report),
     detours: new Set([...failed.map(({ name }) => name), ...behindNat]),
@@ -89,7 +95,7 @@ const warningsOf = (report: Report): readonly string[] => [
 
 function hostsOf(
   report: Report,
-  judged: readonly JudgedHost[],
+  classified: readonly JudgedHost[],
   linkCounts: readonly number[],
   attachments: readonly AttachmentView[],
 ): OverviewHost[] {
@@ -100,7 +106,7 @@ function hostsOf(
   const owners = new Map((own?.Ipam?.Owners ?? []).map((owner) => [owner.Peer, owner]));
   const routers = new Map(own?.Routers?.map((one) => [one.Peer, one]));
   const traffic = new Map((own?.DataPlane?.Traffic ?? []).map((one) => [one.Peer, one]));
-  return judged.map(({ name, nickname, state, level, fault, connection }, index) => {
+  return classified.map(({ name, nickname, state, level, fault, connection }, index) => {
     const entry = named.get(name ?? '');
     const router = routers.get(name ?? '');
     const owner = owners.get(name ?? '');
@@ -133,11 +139,15 @@ function removedHosts({ WeaveNet: own }: Report): string[] {
     .map(({ Peer, RemovedBy }) => `${nameOf(Peer)} by ${nameOf(RemovedBy)}`);
 }
 
-/** By peer name. A host of Weave Net 2 has a name if its user gave it one with `weave expose -h`. */
+/**
+ * Returns each host's DNS name and address, by peer name. A Weave Net 2 host has a DNS name only if
+ * one was set with `weave expose -h`.
+ */
 function namedHosts({ DNS: dns, WeaveNet: own }: Report) {
   const exposed = (dns?.Entries ?? [])
     .filter(({ ContainerID, Tombstone }) => ContainerID === EXPOSED_TARGET && Tombstone === 0)
-    // IPv4 addresses come first in the list, and the last one counts here.
+    // IPv4 entries are listed first. Reverse the list so that they overwrite IPv6 entries in the
+    // map.
     .reverse()
     .map(({ Origin: Peer, Hostname, Address }) => ({ Peer, Hostname, Address }));
   return new Map([...exposed, ...(own?.Hosts ?? [])].map((host) => [host.Peer, host]));
@@ -167,16 +177,17 @@ function pathOf(
 }
 
 /**
- * Both ends list a connection; whoever lists it alone has one that works in one direction.
- * @returns also with how many others each host is connected
+ * Classifies the links between all hosts, and counts each host's working links. Both peers normally
+ * report a connection, so a connection that only one peer reports is one-way.
  */
 function linksOf(
   peers: readonly ReportPeer[],
   indexOf: ReadonlyMap<string | null, number>,
 ): { readonly links: number[]; readonly counts: number[] } {
   const counts = new Array<number>(indexOf.size).fill(0);
-  // A large network has a million of them, so each is a number: twice the other host, plus works.
-  const [there, back] = [0, 1].map(() => counts.map((): number[] => [])) as [
+  // A large network can have a million connections, so each is packed as 2 * otherHost +
+  // established.
+  const [outgoing, incoming] = [0, 1].map(() => counts.map((): number[] => [])) as [
     number[][],
     number[][],
   ];
@@ -185,31 +196,33 @@ function linksOf(
     for (const { Name: other, Established } of Connections ?? []) {
       const to = indexOf.get(other);
       if (to === undefined) continue;
-      there[from]?.push(2 * to + Number(Established));
-      back[to]?.push(2 * from + Number(Established));
+      outgoing[from]?.push(2 * to + Number(Established));
+      incoming[to]?.push(2 * from + Number(Established));
     }
   }
   const working: number[] = [];
   const failing: number[] = [];
-  /** What the host of this turn says about each other: 0 for nothing, else 1 plus works. */
-  const said = new Uint8Array(counts.length);
+  /**
+   * The current host's connection to each other host: 0 for none, 1 for pending, 2 for established.
+   */
+  const reported = new Uint8Array(counts.length);
   for (const host of counts.keys()) {
-    for (const code of there[host] ?? []) said[code >> 1] = 1 + (code & 1);
-    for (const code of back[host] ?? []) {
+    for (const code of outgoing[host] ?? []) reported[code >> 1] = 1 + (code & 1);
+    for (const code of incoming[host] ?? []) {
       const other = code >> 1;
-      const works = said[other] === 2 && (code & 1) === 1;
+      const works = reported[other] === 2 && (code & 1) === 1;
       if (works) counts[host] = (counts[host] as number) + 1;
-      if (said[other] === 0) failing.push(other, host, LinkState.oneWay);
+      if (reported[other] === 0) failing.push(other, host, LinkState.oneWay);
       else if (host > other) continue;
       else if (!works) failing.push(host, other, LinkState.pending);
       else if (working.length <= 3 * MAX_LINKS) working.push(host, other, LinkState.works);
     }
-    for (const code of there[host] ?? []) said[code >> 1] = 0;
+    for (const code of outgoing[host] ?? []) reported[code >> 1] = 0;
   }
   return { links: working.length > 3 * MAX_LINKS ? failing : [...failing, ...working], counts };
 }
 
-/** All that registered a name anywhere, and everything on this host. */
+/** Returns the workloads that have a DNS name on any host, plus all local workloads. */
 function workloadsOf(
   report: Report,
   attachments: readonly AttachmentView[],
@@ -222,7 +235,8 @@ function workloadsOf(
   const keyOf = ({ Hostname, Origin, ContainerID }: (typeof live)[number]): string =>
     `${Hostname} ${Origin} ${ContainerID}`;
   const withIpv4 = new Set(live.filter(({ Address }) => !Address.includes(':')).map(keyOf));
-  // The IPv6 address of a workload follows from the other one.
+  // Omit a workload's IPv6 address if it has an IPv4 address, from which the IPv6 address is
+  // derived.
   const named = live.filter((one) => !one.Address.includes(':') || !withIpv4.has(keyOf(one)));
   const known = new Set(live.map(({ Address }) => Address));
   const workloads = attachments.filter(({ target }) => target !== EXPOSED_TARGET);
@@ -244,22 +258,25 @@ function workloadsOf(
   ].sort((a, b) => compareNames(a.name, b.name) || compareNames(a.address, b.address));
 }
 
-const holderOf = (port: string): string =>
-  port.startsWith(HOST_PORT_PREFIX) ? 'other hosts' : `the workload at ${port}`;
+const portOwner = (port: string): string =>
+  port.startsWith(HOST_PORT_PREFIX) ? 'other hosts' : `the workload on port ${port}`;
 
-/** What should not happen comes first, the most frequent before the others. */
+/**
+ * Returns the non-zero drop counters. Unexpected drops come first, and each group is sorted by
+ * count.
+ */
 function dropsOf({ WeaveNet: own }: Report): OverviewDrop[] {
   const byPlane = Object.entries(own?.DataPlane?.Drops ?? {}).map(([reason, count]) => {
     const [text, isNormal] = DROP_TEXTS[reason] ?? [reason, false];
     return { text, count, isNormal };
   });
   const byPort = (own?.Ports?.Dropped ?? []).map(({ Port, Reason, Frames: count }) => ({
-    text: `frames of ${holderOf(Port)} ${PORT_DROP_TEXTS[Reason]}`,
+    text: `frames from ${portOwner(Port)} ${PORT_DROP_TEXTS[Reason]}`,
     count,
     isNormal: false,
   }));
   const byRule = (own?.Rules?.Refused ?? []).map(({ Text, Packets: count }) => {
-    return { text: `refused by rules: ${Text}`, count, isNormal: false };
+    return { text: `denied by allow rules: ${Text}`, count, isNormal: false };
   });
   return [...byPlane, ...byPort, ...byRule]
     .filter(({ count }) => count > 0)

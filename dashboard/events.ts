@@ -1,9 +1,9 @@
 /**
- * What has happened in the network, as this router saw it: hosts that join, leave, fail, recover or
- * move, and warnings. They are judged as on the status page, so the two can't contradict each other.
+ * The event log: hosts that join, leave, fail, recover or change address, and local warnings. Hosts
+ * are classified by the same code as in the dashboard, so the two always agree.
  *
- * Somebody reads these days later, so a host on the edge mustn't fill the list: a state counts when
- * two looks in a row have seen it.
+ * The log is short and may be read days later, so a flapping host must not fill it. A state change
+ * is logged only after two consecutive polls have seen it.
  */
 import type { HostState } from '../api/host-health.js';
 import type { NetworkEvent, OverviewHost } from '../api/overview.js';
@@ -12,37 +12,37 @@ import { hostOf } from '../core/target-address.js';
 import type { Glimpse } from './build-overview.js';
 
 const MAX_EVENTS = 50;
-/** A host that restarts is away for a shorter time. */
+/** How long a host must be absent before it is logged as having left. A restart takes less time. */
 const GONE_AFTER_MS = 2 * 60_000;
-/** A warning that comes and goes is one event. */
-const WARNING_REST_MS = 10 * 60_000;
+/** A warning that recurs within this time is not logged again. */
+const WARNING_DEDUP_MS = 10 * 60_000;
 const STOPPED = 'was stopped';
-const RELAYED = 'is relayed by other hosts';
-/** In all other states data passes, however badly. */
+const RELAYED = 'is relayed through other hosts';
+/** The host states in which no traffic passes. */
 const ABSENT: readonly HostState[] = ['connecting', 'stopped', 'unreachable'];
 
-/** What outlives a restart. */
+/** The part of the event log that is persisted across restarts. */
 export interface EventRecord {
-  /** Newest first. */
+  /** The events, newest first. */
   readonly events: readonly NetworkEvent[];
-  /** Nicknames of the hosts of this network, by peer name. */
+  /** The nicknames of the known hosts, by peer name. */
   readonly hosts: Readonly<Record<string, string>>;
-  /** Of this program; empty: it hasn't run before. */
+  /** The router version of the previous run, or empty on first start. */
   readonly version: string;
-  /** See `Glimpse`. */
+  /** An identifier that changes when the password changes. It is empty if there is no password. */
   readonly passwordId: string;
 }
 
-interface Known {
+interface KnownHost {
   readonly nickname: string;
   readonly seenMs: number;
-  /** `ip:port` at which it was reached last. */
+  /** The host's last known underlay `ip:port`. */
   readonly underlay: string | null;
-  /** Of the last look; empty: well. */
+  /** The host's state at the last poll, or empty if it was healthy. */
   readonly state: string;
-  /** Of the last event; null: from before this run. */
-  readonly toldState: string | null;
-  /** Of its router; null: not known. */
+  /** The state that was last logged, or null for a host that was restored from the previous run. */
+  readonly loggedState: string | null;
+  /** The host's router version, or null if it is unknown. */
   readonly version: string | null;
 }
 
@@ -50,28 +50,31 @@ type Add = (level: NetworkEvent['level'], host: string, text: string) => void;
 
 export class Events {
   #list: readonly NetworkEvent[];
-  /** By peer name. BOUNDED by the hosts of the network. */
-  readonly #hosts = new Map<string, Known>();
-  /** Peer names. BOUNDED by MAX_PEERS: a member can invent peers that come and go. */
+  /** The known hosts, by peer name. BOUNDED by the number of hosts in the network. */
+  readonly #hosts = new Map<string, KnownHost>();
+  /**
+   * Peers that left the topology since the last poll. BOUNDED by MAX_PEERS, because a malicious
+   * member could announce any number of short-lived peers.
+   */
   readonly #departed = new Set<string>();
-  #formerVersion: string;
+  #previousVersion: string;
   #passwordId: string;
-  /** null: before the first look. */
+  /** The removed hosts at the last poll, or null before the first poll. */
   #removed: readonly string[] | null = null;
-  /** When each was seen last. BOUNDED by the different warnings of this program. */
+  /** The time at which each warning was last seen. BOUNDED by the number of distinct warnings. */
   readonly #warnings = new Map<string, number>();
 
   constructor({ events, hosts, version, passwordId }: EventRecord, nowMs: number) {
     this.#list = events;
-    this.#formerVersion = version;
+    this.#previousVersion = version;
     this.#passwordId = passwordId;
-    const fresh = { seenMs: nowMs, underlay: null, state: '', toldState: null, version: null };
+    const fresh = { seenMs: nowMs, underlay: null, state: '', loggedState: null, version: null };
     for (const [name, nickname] of Object.entries(hosts)) {
       this.#hosts.set(name, { ...fresh, nickname });
     }
   }
 
-  /** Newest first. */
+  /** The events, newest first. */
   get list(): readonly NetworkEvent[] {
     return this.#list;
   }
@@ -81,30 +84,36 @@ export class Events {
     return {
       events: this.#list,
       hosts: Object.fromEntries(hosts),
-      version: this.#formerVersion,
+      version: this.#previousVersion,
       passwordId: this.#passwordId,
     };
   }
 
-  /** A host left the topology. It may have joined since the last look. */
+  /**
+   * Records that a host left the topology, so that a host that joins and leaves between polls is
+   * still logged.
+   */
   noteDeparture(name: string): void {
     if (this.#departed.size < MAX_PEERS) this.#departed.add(name);
   }
 
-  /** To be called every few seconds. @returns new events, the oldest first. */
+  /**
+   * Compares a snapshot with the previous one and returns the new events, oldest first. Call it
+   * every few seconds.
+   */
   look(now: Glimpse, nowMs: number, wallMs: number): readonly NetworkEvent[] {
     const found: NetworkEvent[] = [];
     const add: Add = (level, host, text) =>
       found.push({ atSeconds: Math.floor(wallMs / 1000), level, host, text });
     const [self, ...others] = now.hosts;
     const own = self?.nickname ?? '';
-    if (this.#formerVersion !== now.version) {
-      if (this.#formerVersion !== '') add('ok', own, `was updated to ${now.version}`);
-      this.#formerVersion = now.version;
+    if (this.#previousVersion !== now.version) {
+      if (this.#previousVersion !== '') add('ok', own, `was updated to ${now.version}`);
+      this.#previousVersion = now.version;
     }
     this.#findRemoved(now, add);
     const isRotated = ![now.passwordId, ''].includes(this.#passwordId) && now.passwordId !== '';
-    if (isRotated) add('ok', own, "has the network's new password");
+    if (isRotated) add('ok', own, 'received the new network password');
     this.#passwordId = now.passwordId;
     for (const host of others) {
       const { name, state } = host;
@@ -125,7 +134,7 @@ export class Events {
     return found;
   }
 
-  #compare(host: OverviewHost, isDetour: boolean, nowMs: number, add: Add): Known {
+  #compare(host: OverviewHost, isDetour: boolean, nowMs: number, add: Add): KnownHost {
     const known = this.#hosts.get(host.name ?? '');
     const { nickname, level, fault, path } = host;
     if (known === undefined) add('ok', nickname, 'has joined');
@@ -133,31 +142,36 @@ export class Events {
     const before = known?.underlay ?? null;
     if (underlay !== null && before !== null && underlay !== before) {
       const [now, then] = [underlay, before].map(hostOf);
-      if (now !== then) add('ok', nickname, `is reached at ${now} now, no longer at ${then}`);
+      if (now !== then) add('ok', nickname, `changed its address from ${then} to ${now}`);
     }
     const version = host.version ?? known?.version ?? null;
     if (known?.version != null && version !== known.version) {
       add('ok', nickname, `was updated to ${version}`);
     }
-    // Most hosts of a large network are relayed until they have something to send.
-    const isRelayed = host.state === 'relayed' && (isDetour || known?.toldState === 'relayed');
-    const isWell = level === 'ok' && host.state !== 'stopped' && !isRelayed;
-    const state = isWell ? '' : host.state;
-    let { toldState = '' } = known ?? {};
-    // A first attempt is no fault yet, and after a start there is one for each host.
-    if (state !== toldState && state === known?.state && state !== 'connecting') {
-      const recovery = toldState === 'relayed' ? 'is connected directly' : 'has recovered';
-      const text = isWell ? recovery : fault || (isRelayed ? RELAYED : STOPPED);
-      if (toldState !== null || !this.#isKnown({ level, host: nickname, text })) {
+    // In a large network, idle hosts are normally relayed, so log it only if a direct connection
+    // failed.
+    const isRelayed = host.state === 'relayed' && (isDetour || known?.loggedState === 'relayed');
+    const isHealthy = level === 'ok' && host.state !== 'stopped' && !isRelayed;
+    const state = isHealthy ? '' : host.state;
+    let { loggedState = '' } = known ?? {};
+    // Don't log "connecting": it is not a failure, and every host is in that state after a
+    // restart.
+    if (state !== loggedState && state === known?.state && state !== 'connecting') {
+      const recovery = loggedState === 'relayed' ? 'is connected directly' : 'has recovered';
+      const text = isHealthy ? recovery : fault || (isRelayed ? RELAYED : STOPPED);
+      if (loggedState !== null || !this.#isAlreadyLogged({ level, host: nickname, text })) {
         add(level, nickname, text);
       }
-      toldState = state;
+      loggedState = state;
     }
-    return { nickname, seenMs: nowMs, underlay: underlay ?? before, state, toldState, version };
+    return { nickname, seenMs: nowMs, underlay: underlay ?? before, state, loggedState, version };
   }
 
-  /** After a restart: the last event about the host says the same. */
-  #isKnown({ level, host, text }: Omit<NetworkEvent, 'atSeconds'>): boolean {
+  /**
+   * Returns whether the host's latest event already describes this state. This avoids duplicates
+   * after a restart.
+   */
+  #isAlreadyLogged({ level, host, text }: Omit<NetworkEvent, 'atSeconds'>): boolean {
     const last = this.#list.find((event) => event.host === host);
     if (text === STOPPED || text === RELAYED) return last?.text === text;
     return (last?.level ?? 'ok') === level && last?.text !== STOPPED;
@@ -172,7 +186,9 @@ export class Events {
     }
   }
 
-  /** Of this host. The figures in them change. */
+  /**
+   * Logs new local warnings. Numbers in a warning are ignored, because they change between polls.
+   */
   #findWarnings({ warnings }: Glimpse, nowMs: number, add: (text: string) => void): void {
     for (const text of warnings) {
       const key = text.replaceAll(/\d+/g, '#');
@@ -180,7 +196,7 @@ export class Events {
       this.#warnings.set(key, nowMs);
     }
     for (const [key, seenMs] of this.#warnings) {
-      if (nowMs - seenMs > WARNING_REST_MS) this.#warnings.delete(key);
+      if (nowMs - seenMs > WARNING_DEDUP_MS) this.#warnings.delete(key);
     }
   }
 }

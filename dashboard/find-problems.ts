@@ -1,14 +1,17 @@
-/** Whether the network is well, and if not, what is wrong and where. */
+/** Summarises the health of the network and lists its problems. */
 import { type JudgedHost, LEVELS, type Level } from '../api/host-health.js';
 import { LinkState, type Overview, type OverviewProblem } from '../api/overview.js';
 
-/** Of a network in two halves, each link between them fails. */
+/**
+ * Maximum number of problems reported. A network partition could otherwise produce one per link.
+ */
 const MAX_PROBLEMS = 20;
 
 /**
- * Hosts with the same fault share a problem. BOUNDED by MAX_PROBLEMS.
- * @param links as in the overview, those that work or not
- * @param warnings of this host, each with its own remedy
+ * Lists the network's problems, most severe first. Hosts with the same error share one entry.
+ * BOUNDED by MAX_PROBLEMS.
+ * @param links The links between hosts, encoded as in `Overview.links`.
+ * @param warnings The local warnings, each of which includes its own fix.
  */
 export function findProblems(
   hosts: readonly JudgedHost[],
@@ -35,8 +38,9 @@ export function findProblems(
 }
 
 /**
- * The worst alone: the rest is among the problems.
- * @param notReady as in `buildOverview` @param warnings how many problems of this host there are
+ * Returns a one-line summary that describes the most severe problem.
+ * @param notReady The reason why this host cannot carry traffic, or null if it is ready.
+ * @param warnings The number of local warnings.
  */
 export function summarize(
   hosts: readonly JudgedHost[],
@@ -71,7 +75,7 @@ function summarizeNetwork(
     return { level: 'warning', text };
   }
   if (poor > 0) {
-    const text = `${poor} of ${count} hosts ${poor === 1 ? 'has' : 'have'} a poor connection`;
+    const text = `${poor} of ${count} hosts ${poor === 1 ? 'has' : 'have'} a degraded connection`;
     return { level: 'warning', text };
   }
   const { length: oneWay } = oneWayLinks(links);
@@ -83,20 +87,22 @@ function summarizeNetwork(
     };
   }
   if (count === 1) return { level: 'ok', text: 'Ready for a second host' };
-  // On purpose, else it would be a fault.
+  // These hosts were stopped deliberately. A host that failed would have been reported above.
   const stopped = others.filter(({ state }) => state === 'stopped').length;
   const running = count - stopped;
   if (running === 1) {
     const others = stopped === 1 ? 'The other host is' : `The ${stopped} other hosts are`;
     return { level: 'ok', text: `${others} stopped` };
   }
-  if (stopped > 0) return { level: 'ok', text: `${running} of ${count} hosts run, all connected` };
+  if (stopped > 0)
+    return { level: 'ok', text: `${running} of ${count} hosts are running and connected` };
   return { level: 'ok', text: `${count === 2 ? 'Both' : `All ${count}`} hosts are connected` };
 }
 
 /**
- * Between other hosts; those of this host are judged as such. Where no data passes at all, others
- * relay it, which is no problem.
+ * Returns the one-way links between remote hosts. Links of the local host are covered by the host
+ * classification. A link that is down in both directions is not a problem, because other peers
+ * relay its traffic.
  */
 function oneWayLinks(links: readonly number[]): (readonly [from: number, to: number])[] {
   const found: [number, number][] = [];

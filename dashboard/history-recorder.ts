@@ -1,4 +1,6 @@
-/** Looks at the network every ten seconds, so that the status page can show what was. */
+/**
+ * Polls the state of the network every ten seconds to record the dashboard's history and events.
+ */
 
 import { isDeepStrictEqual } from 'node:util';
 import type { NetworkEvent, NetworkPast } from '../api/overview.js';
@@ -22,7 +24,9 @@ export interface HistoryRecorderDeps {
   readonly mesh: Pick<Mesh, 'onPeerGone'>;
   readonly roundTrips: RoundTrips;
   readonly report: () => Promise<Report>;
-  /** See `Glimpse`. The ID is not part of the report, because every user may read that. */
+  /**
+   * Returns an ID that changes with the password. It is not in the report, which any user can read.
+   */
   readonly passwordId: () => string;
 }
 
@@ -39,7 +43,7 @@ export class HistoryRecorder {
     mesh.onPeerGone((name) => this.#events.noteDeparture(formatPeerName(name)));
   }
 
-  /** Newest first. */
+  /** The events, newest first. */
   get events(): readonly NetworkEvent[] {
     return this.#events.list;
   }
@@ -52,14 +56,14 @@ export class HistoryRecorder {
     const { store, roundTrips, report, passwordId } = this.#deps;
     const { scheduler, clock, log } = this.#deps.env;
     scheduler.every(INTERVAL_MS, 'the network', async () => {
-      const glimpse = glimpseOf(await report(), passwordId());
-      this.#history.look(glimpse, clock.nowMs());
-      const measured = glimpse.hosts.flatMap(({ name, path }): [string, number | null][] =>
+      const snapshot = glimpseOf(await report(), passwordId());
+      this.#history.look(snapshot, clock.nowMs());
+      const measured = snapshot.hosts.flatMap(({ name, path }): [string, number | null][] =>
         name === null || path === null ? [] : [[name, path.milliseconds]],
       );
       roundTrips.measured(new Map(measured), clock.nowMs());
-      const news = this.#events.look(glimpse, clock.nowMs(), clock.wallMs());
-      for (const event of news) log.info(`${event.host}${eventText(event)}`);
+      const newEvents = this.#events.look(snapshot, clock.nowMs(), clock.wallMs());
+      for (const event of newEvents) log.info(`${event.host}${eventText(event)}`);
       const { record } = this.#events;
       if (!isDeepStrictEqual(record, store.state.record)) store.update({ record });
     });

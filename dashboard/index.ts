@@ -1,6 +1,6 @@
 /**
- * The entry point of the dashboard: the web page, the overview that `weave top` and `weave events`
- * show too, and the recorded history of the network.
+ * The entry point of the dashboard. It provides the web page, the overview that `weave top` and
+ * `weave events` also use, and the recorded history of the network.
  */
 import type { Feature } from '../api/feature.js';
 import type { Env } from '../core/env.js';

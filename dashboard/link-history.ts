@@ -1,42 +1,44 @@
-/** What the connections with other hosts were like during the last hour, minute by minute. */
+/** Records per-minute statistics of the connection to each host for the last hour. */
 import { LEVELS, type Level } from '../api/host-health.js';
 import type { HostHistory, OverviewPath } from '../api/overview.js';
 import type { Glimpse } from './build-overview.js';
 
 const MINUTES = 60;
-/** Of a minute, in this order; NaN: not known. */
-const FIGURES = ['level', 'milliseconds', 'lossPercent', 'bytes'] as const;
-type Figure = (typeof FIGURES)[number];
+/** The statistics kept for each minute, in storage order. NaN means that there is no data. */
+const STATISTICS = ['level', 'milliseconds', 'lossPercent', 'bytes'] as const;
+type Statistic = (typeof STATISTICS)[number];
 
 interface Hour {
-  /** A ring for each figure, one after the other. */
+  /** One ring buffer per statistic, stored consecutively. */
   readonly figures: Float32Array;
-  /** Sent and received when the router looked last. */
+  /** The total bytes sent and received as of the last sample. */
   totalBytes: number;
 }
 
 export class LinkHistory {
-  /** By peer name. BOUNDED by the hosts of the network, with a kilobyte each. */
+  /**
+   * The history by peer name, about 1 kB per host. BOUNDED by the number of hosts in the network.
+   */
   readonly #hosts = new Map<string, Hour>();
   #minute = 0;
 
-  /** To be called several times a minute. */
+  /** Adds a sample for each host. Call it several times a minute. */
   look({ hosts }: Glimpse, nowMs: number): void {
-    this.#turnTo(Math.floor(nowMs / 60_000));
+    this.#advanceTo(Math.floor(nowMs / 60_000));
     const present = new Set(hosts.map(({ name }) => name));
     for (const name of this.#hosts.keys()) if (!present.has(name)) this.#hosts.delete(name);
     for (const { name, level, path } of hosts.slice(1)) {
-      if (name !== null) this.#note(this.#hourOf(name, path), level, path);
+      if (name !== null) this.#addSample(this.#hourOf(name, path), level, path);
     }
   }
 
-  /** By peer name. */
+  /** The history of each host, by peer name. */
   get hosts(): { readonly [peer: string]: HostHistory } {
     return Object.fromEntries(
       [...this.#hosts].map(([name, { figures }]) => {
-        const read = (figure: Figure): (number | null)[] =>
+        const read = (statistic: Statistic): (number | null)[] =>
           Array.from({ length: MINUTES }, (_, age) => {
-            const value = figures[this.#placeOf(figure, this.#minute + 1 + age)] as number;
+            const value = figures[this.#slot(statistic, this.#minute + 1 + age)] as number;
             return Number.isNaN(value) ? null : Math.round(100 * value) / 100;
           });
         const levels = read('level').map((at) => (at === null ? null : (LEVELS[at] as Level)));
@@ -49,16 +51,19 @@ export class LinkHistory {
   #hourOf(name: string, path: OverviewPath | null): Hour {
     const known = this.#hosts.get(name);
     if (known !== undefined) return known;
-    const figures = new Float32Array(FIGURES.length * MINUTES).fill(Number.NaN);
+    const figures = new Float32Array(STATISTICS.length * MINUTES).fill(Number.NaN);
     const hour = { figures, totalBytes: bytesOf(path) };
     this.#hosts.set(name, hour);
     return hour;
   }
 
-  /** The worst of a minute stays: a short fault would vanish in a mean. */
-  #note(hour: Hour, level: Level, path: OverviewPath | null): void {
-    const change = (figure: Figure, toNext: (before: number) => number): void => {
-      const place = this.#placeOf(figure, this.#minute);
+  /**
+   * Adds a sample to the current minute. The worst value is kept, because an average would hide
+   * short outages.
+   */
+  #addSample(hour: Hour, level: Level, path: OverviewPath | null): void {
+    const change = (statistic: Statistic, toNext: (before: number) => number): void => {
+      const place = this.#slot(statistic, this.#minute);
       const before = hour.figures[place] as number;
       hour.figures[place] = toNext(Number.isNaN(before) ? 0 : before);
     };
@@ -66,23 +71,23 @@ export class LinkHistory {
     change('level', (before) => Math.max(before, LEVELS.indexOf(level)));
     if (milliseconds !== null) change('milliseconds', (before) => Math.max(before, milliseconds));
     if (lossPercent !== null) change('lossPercent', (before) => Math.max(before, lossPercent));
-    // A new connection counts from 0.
+    // The counters restart at 0 on a new connection.
     const passed = Math.max(0, bytesOf(path) - hour.totalBytes);
     change('bytes', (before) => before + passed);
     hour.totalBytes = bytesOf(path);
   }
 
-  #turnTo(minute: number): void {
+  #advanceTo(minute: number): void {
     for (let next = Math.max(this.#minute + 1, minute - MINUTES + 1); next <= minute; next++) {
       for (const { figures } of this.#hosts.values()) {
-        for (const figure of FIGURES) figures[this.#placeOf(figure, next)] = Number.NaN;
+        for (const statistic of STATISTICS) figures[this.#slot(statistic, next)] = Number.NaN;
       }
     }
     this.#minute = minute;
   }
 
-  #placeOf = (figure: Figure, minute: number): number =>
-    FIGURES.indexOf(figure) * MINUTES + (minute % MINUTES);
+  #slot = (statistic: Statistic, minute: number): number =>
+    STATISTICS.indexOf(statistic) * MINUTES + (minute % MINUTES);
 }
 
 const bytesOf = (path: OverviewPath | null): number =>

@@ -1,7 +1,10 @@
 /**
- * Round trips between all hosts, for the matrix of the status page: each host says on a page of the
- * network's book what it has measured. It does so in steps of a quarter, and rarely, so an idle
- * network stays quiet. The router only passes these pages on: api/overview.ts has their form.
+ * Shares RTT measurements between all hosts, for the dashboard's matrix. Each host publishes its
+ * measurements in the record store. Values are quantised in steps of 25% and updated rarely, so
+ * that an idle network stays quiet.
+ *
+ * The router passes the records to the browser without decoding them. Their format is in
+ * api/overview.ts.
  */
 import { type NetworkPast, ROUND_TRIP } from '../api/overview.js';
 import { ByteWriter } from '../core/bytes.js';
@@ -9,10 +12,10 @@ import { formatPeerName, type PeerName, parsePeerName } from '../core/peer-name.
 import { type PageBook, SUBJECT } from '../mesh/book/page.js';
 
 const { leastMs: LEAST_MS, step: STEP } = ROUND_TRIP;
-/** Three steps are nearly twice as much. */
-const WORTH_TELLING = 3;
+/** The smallest change worth publishing, in steps. Three steps are almost a factor of two. */
+const MIN_CHANGE_STEPS = 3;
 const INTERVAL_MS = 10 * 60_000;
-/** After the start, until most connections are measured. */
+/** The delay before the first record is published, so that most connections have been measured. */
 const FIRST_MS = 30_000;
 
 type Steps = ReadonlyMap<PeerName, number>;
@@ -21,39 +24,44 @@ const stepOf = (milliseconds: number): number =>
   Math.min(255, Math.max(0, Math.round(Math.log(milliseconds / LEAST_MS) / Math.log(STEP))));
 
 export class RoundTrips {
-  readonly #book: PageBook;
-  /** BOUNDED by the book, which has one page for each host. */
+  readonly #records: PageBook;
+  /**
+   * The records of other hosts. BOUNDED by the record store, which holds one such record per host.
+   */
   readonly #others = new Map<PeerName, Uint8Array>();
-  #told: Steps = new Map();
+  #published: Steps = new Map();
   #nextMs: number;
 
   constructor(book: PageBook, nowMs: number) {
-    this.#book = book;
+    this.#records = book;
     this.#nextMs = nowMs + FIRST_MS;
     book.follow(SUBJECT.roundTrips, {
       decode: (content) => content,
-      onPages: (host, [said]) => {
-        if (said === undefined) this.#others.delete(host);
-        else this.#others.set(host, said);
+      onPages: (host, [record]) => {
+        if (record === undefined) this.#others.delete(host);
+        else this.#others.set(host, record);
       },
     });
   }
 
-  /** To be called again and again. @param measured by peer name; null: not known */
+  /**
+   * Publishes the local RTTs if they have changed significantly. Call it periodically.
+   * @param measured The RTT in milliseconds by peer name, or null where it is unknown.
+   */
   measured(measured: ReadonlyMap<string, number | null>, nowMs: number): void {
     if (nowMs < this.#nextMs) return;
-    const steps = new Map(this.#told);
+    const steps = new Map(this.#published);
     for (const [name, milliseconds] of measured) {
       if (milliseconds !== null) steps.set(parsePeerName(name), stepOf(milliseconds));
     }
     for (const peer of steps.keys()) if (!measured.has(formatPeerName(peer))) steps.delete(peer);
     const isSame = ([peer, step]: [PeerName, number]): boolean =>
-      Math.abs(step - (this.#told.get(peer) ?? Infinity)) < WORTH_TELLING;
-    if (steps.size === this.#told.size && [...steps].every(isSame)) return;
+      Math.abs(step - (this.#published.get(peer) ?? Infinity)) < MIN_CHANGE_STEPS;
+    if (steps.size === this.#published.size && [...steps].every(isSame)) return;
     const writer = new ByteWriter();
     for (const [peer, step] of steps) writer.u48be(peer).u8(step);
-    this.#book.write(SUBJECT.roundTrips, 0, writer.finish());
-    this.#told = steps;
+    this.#records.write(SUBJECT.roundTrips, 0, writer.finish());
+    this.#published = steps;
     this.#nextMs = nowMs + INTERVAL_MS;
   }
 

@@ -1,4 +1,6 @@
-/** The status page and the data that it shows. Everything is loaded when it is first asked for. */
+/**
+ * The HTTP routes for the dashboard's files and data. The code behind them is loaded on first use.
+ */
 import { ApiPath } from '../api/http-paths.js';
 import { OverviewEndpoints } from '../api/overview.js';
 import type { Report } from '../api/report.js';
@@ -9,13 +11,13 @@ import { singleFlight } from '../core/io/single-flight.js';
 import type { HistoryRecorder } from './history-recorder.js';
 import type { PageFile } from './static-files.js';
 
-/** Nothing but the page's own files, and nobody may put it into a frame. */
+/** The content security policy. It allows only same-origin resources and forbids framing. */
 const POLICY = [
   "default-src 'none'",
   "script-src 'self'",
   "style-src 'self'",
   "connect-src 'self'",
-  // The empty icon.
+  // The favicon is a data URL.
   'img-src data:',
   "base-uri 'none'",
   "form-action 'none'",
@@ -52,14 +54,14 @@ function pageRoutes(): Route[] {
       const text = await readPageFile(file);
       reply.setHeader('Content-Security-Policy', POLICY);
       reply.setHeader('Referrer-Policy', 'no-referrer');
-      // After an update, the new page must fit the new router.
+      // Prevent browsers from using a cached page with an upgraded router.
       reply.setHeader('Cache-Control', 'no-cache');
       return send(reply, 200, type, text);
     },
   }));
 }
 
-/** For the page, `weave top` and `weave events`. */
+/** Returns the JSON routes that the dashboard, `weave top` and `weave events` use. */
 function overviewRoutes(sources: OverviewSources, recorder: RecordedHistory): Route[] {
   const overview = singleFlight(async () => {
     const { buildOverview } = await import('./build-overview.js');

@@ -1,4 +1,4 @@
-/** The key of `state.json` that belongs to the dashboard. */
+/** The dashboard's section of `state.json`. */
 import { z } from 'zod';
 import { LEVELS } from '../api/host-health.js';
 
@@ -10,7 +10,7 @@ const networkEvent = z.object({
 });
 
 export const dashboardState = z.object({
-  /** The event log, and what is needed to continue it after a restart. See events.ts. */
+  /** The event log, and the state needed to continue it after a restart. See events.ts. */
   record: z
     .object({
       events: z.array(networkEvent).readonly(),

@@ -1,4 +1,4 @@
-/** The files of the status page, as the build has made them. */
+/** Reads the dashboard's static files from the build output. */
 import { existsSync } from 'node:fs';
 import { readFile } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
@@ -8,17 +8,18 @@ import { RequestError } from '../core/errors.js';
 export type PageFile = 'index.html' | 'app.js' | 'style.css';
 
 /**
- * @returns its text. The folder `dashboard/browser` lies above this file, how far depends on the bundle.
+ * Returns the contents of a static file. It searches the parent directories for
+ * `dashboard/browser`, because the depth of this module depends on how it was bundled.
  * @throws {RequestError} `page-missing`
  */
 export async function readPageFile(name: PageFile): Promise<string> {
-  let folder = dirname(fileURLToPath(import.meta.url));
-  while (!existsSync(join(folder, 'dashboard/browser/app.js'))) {
-    const above = dirname(folder);
-    if (above === folder) {
-      throw new RequestError('page-missing', 'the status page is not part of this build', 404);
+  let directory = dirname(fileURLToPath(import.meta.url));
+  while (!existsSync(join(directory, 'dashboard/browser/app.js'))) {
+    const parent = dirname(directory);
+    if (parent === directory) {
+      throw new RequestError('page-missing', 'the dashboard is not included in this build', 404);
     }
-    folder = above;
+    directory = parent;
   }
-  return await readFile(join(folder, 'dashboard/browser', name), 'utf8');
+  return await readFile(join(directory, 'dashboard/browser', name), 'utf8');
 }

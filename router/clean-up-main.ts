@@ -1,6 +1,7 @@
 /**
- * A program for commands where no router runs: prints what one has left on this host,
- * or with `--remove` removes it, and prints a line for each thing that stays.
+ * A helper process that the CLI runs when no router is running. It lists the resources that a
+ * router has left on this host. With `--remove`, it removes them and prints a line for each one
+ * that remains.
  */
 import { DEFAULT_BRIDGE_NAME } from '../api/host-resources.js';
 import { systemClock } from '../core/clock.js';

@@ -1,7 +1,7 @@
 /**
  * Assembles one run of the router from its features. This is the only file that knows all of them.
  *
- * During an upgrade, traffic pauses from the moment the old router hands over until this one has
+ * During an upgrade, traffic pauses from the moment the old router hands over until the new one has
  * reconnected to its peers. The start order keeps that pause short:
  *
  *   1. State       Read the stored state and inspect the host. The old router keeps running.
@@ -11,9 +11,9 @@
  *                  and then connect (the pause ends). Slow work such as nftables comes after that.
  *   4. Services    Start network policies before anything can add a pod, then CNI and Docker.
  *   5. API         Serve the routes of all features. The router is ready after this step.
- *   6. Background  Start the work that no client asks for, such as DHCP and the host's own address.
+ *   6. Background  Start background work, such as DHCP and assigning the host's overlay address.
  *
- * Features stop in the reverse order of their registration, also after a failed start. A feature
+ * Features stop in the reverse order of their registration, even after a failed start. A feature
  * whose parts start in different steps registers each part with `context.shutdown` itself.
  */
 import { resolve } from 'node:path';
@@ -79,7 +79,10 @@ interface ForwardingParts {
   readonly found: Host;
   readonly rules: AllowRules;
   readonly dataPlane: DataPlane;
-  /** Whether the previous run's nftables rules are still in place, so that ours can wait. */
+  /**
+   * Whether the previous run's nftables rules are still installed, so that applying new ones can
+   * wait.
+   */
   readonly hasOldRules: boolean;
 }
 
@@ -108,7 +111,7 @@ export class RouterRun {
   /** Step 1 replaces the context, because the stored state can override the allocation range. */
   context: RunContext;
   readonly #deps: RunDeps;
-  /** The features that were created so far, in start order. */
+  /** The features created so far, in start order. */
   readonly #features: Feature[] = [];
   #isReady = false;
   #isReset = false;
@@ -118,7 +121,10 @@ export class RouterRun {
     this.#deps = deps;
   }
 
-  /** @throws {WeaveError} with a sentence for the user; `stop` must follow. */
+  /**
+   * Starts all features. The caller must call `stop` afterwards, even if this fails.
+   * @throws {WeaveError} With a message for the user.
+   */
   async start(): Promise<Running> {
     const pluginSocket = await openManagedPluginSocket(this.context.config);
     this.#use('Docker plugin socket', pluginSocket);
@@ -126,7 +132,7 @@ export class RouterRun {
     await openState(this.context, takeOver, () => this.#isReset);
     const { ipam, previousRange } = resolveRange(this.context.config, this.context);
     this.context = { ...this.context, config: { ...this.context.config, ipam } };
-    this.host = this.#use('packet filter', await findHost(this.context));
+    this.host = this.#use('firewall', await findHost(this.context));
 
     const forwarding = await this.#startForwarding(this.host, takeOver);
     const mesh = await this.#createMesh(forwarding);
@@ -143,7 +149,7 @@ export class RouterRun {
     return { service, peering, flows: parts.dataPlane.flows };
   }
 
-  /** Stops all features. The bridge, the workloads and their addresses stay. */
+  /** Stops all features. The bridge, the workloads and their addresses are left in place. */
   stop(): Promise<void> {
     this.context.env.scheduler.stop();
     return this.context.shutdown.run();
@@ -169,7 +175,7 @@ export class RouterRun {
     let hasOldRules = false;
     const prepareHost = async (): Promise<void> => {
       if (takeOver.isPending) {
-        // The trial connections need the newest password.
+        // The probe connections before the take-over need the current password.
         members.open(name);
         await preload();
       }
@@ -177,7 +183,7 @@ export class RouterRun {
       store.load();
       hasOldRules = await host.setUpBridge();
       await rules.start();
-      // A new host has no traffic yet, so there is no pause to keep short.
+      // A new host has no traffic to interrupt yet, so the slow work can be done now.
       if (!hasOldRules) await Promise.all([host.setUpRules(), preload()]);
     };
     const { onEnd } = this.#deps;
@@ -186,7 +192,7 @@ export class RouterRun {
     return { found, rules, dataPlane, hasOldRules };
   }
 
-  /** Creates the mesh and the features that listen to it. Nothing is sent yet. */
+  /** Creates the mesh and the features that subscribe to it. Nothing is sent yet. */
   async #createMesh(parts: ForwardingParts): Promise<MeshParts> {
     const { config, env, store, shutdown } = this.context;
     const { onNameLost, kubernetes } = this.#deps;
@@ -248,7 +254,7 @@ export class RouterRun {
     const findEndpoint: Reporting['findEndpoint'] = (name) => reporting.findEndpoint(name);
     const policies = await createNetworkPolicies(config, { ...shared, findEndpoint });
     const cluster = await watchCluster(policies?.kinds ?? [], { ...shared, kubernetes });
-    this.#use('watch of the cluster', cluster);
+    this.#use('cluster watch', cluster);
     if (cluster !== null) await this.#use('network policies', policies)?.start(cluster);
 
     const families = () => kubernetes?.podFamilies ?? FAMILIES;
@@ -340,7 +346,7 @@ export class RouterRun {
       stop: () => this.#requestStop(parts),
     };
     const { env } = this.context;
-    this.#use('set-up of the node', kubernetes.start(router, { env, cni, name: found.name }));
+    this.#use('node setup', kubernetes.start(router, { env, cni, name: found.name }));
   }
 
   /** Implements `weave stop`: asks the process to shut down. */
@@ -355,10 +361,11 @@ export class RouterRun {
     workloads.stopExposing();
     this.#isReady = false;
     peers.peering.runner.leave();
-    // Docker goes first, while its containers can still be disconnected cleanly.
+    // Remove the Docker integration first, while its containers can still be disconnected
+    // cleanly.
     await docker?.discard();
     await workloads.discard();
-    // A running data plane would replace the deleted TAP device with a new, persistent one.
+    // Stop the data plane first, because it would otherwise recreate the deleted TAP device.
     await dataPlane.overlay.close();
     await policies?.stop();
     await rules.stop();

@@ -1,4 +1,4 @@
-/** This host as the other components see it, and the peer name that it has in the network. */
+/** Inspects the host's network at startup and chooses the local peer name. */
 import { formatMac, type Mac } from '../core/mac.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { createHost, type Host } from '../host/index.js';
@@ -8,7 +8,10 @@ import { choosePeerName } from './peers/choose-peer-name.js';
 import { readSystemIds } from './peers/system-ids.js';
 import type { RunContext } from './run-context.js';
 
-/** Changes nothing on the host. @throws {WeaveError} if the range of addresses is in use there */
+/**
+ * Inspects the host without changing it.
+ * @throws {WeaveError} If the allocation range overlaps a network that the host already uses.
+ */
 export async function findHost(context: RunContext): Promise<Host> {
   const { config, store, env } = context;
   const { ipam, procPath, engineSockets } = config;
@@ -37,6 +40,6 @@ function chooseName({ config, store, env }: RunContext, bridgeMac: Mac | null): 
     },
     env.random,
   );
-  env.log.info('our peer name', { peer: formatPeerName(name), nickname, source });
+  env.log.info('using peer name', { peer: formatPeerName(name), nickname, source });
   return name;
 }

@@ -1,5 +1,8 @@
 #!/usr/bin/env node
-/** The daemon `weaver`: reads its options, starts the router and stops it on a signal. */
+/**
+ * The entry point of the `weaver` daemon. It reads the options, starts the router and stops it on a
+ * signal.
+ */
 import { existsSync, mkdirSync, realpathSync } from 'node:fs';
 import { hostname } from 'node:os';
 import { dirname } from 'node:path';
@@ -38,11 +41,11 @@ import { preferControlThread } from './process/thread-priority.js';
 import type { Router } from './router.js';
 import { expectFiles } from './state/expect-files.js';
 
-/** After another router has taken over, so that a service manager does not start this one again. */
+/** The exit code after a hand-over, which tells the service manager not to restart this process. */
 const HANDED_OVER_EXIT_CODE = 4;
-/** A shutdown that takes longer is cut short: the process exits. */
+/** The process exits after this time even if the shutdown has not finished. */
 const STOP_TIMEOUT_MS = 10_000;
-/** One for the control threads, one for those of the data plane. */
+/** One malloc arena for the control threads, and one for the data plane threads. */
 const MALLOC_ARENAS = 2;
 
 async function run(first: LoadedConfig): Promise<void> {
@@ -50,17 +53,19 @@ async function run(first: LoadedConfig): Promise<void> {
   const logFile = LogFile.ofThisProcess();
   const log = new SwitchableLogger(createLog(first.config));
   const health = new Health({ clock: systemClock, log });
-  // The signal ends a process that has no handler, and what follows takes a second or two.
+  // Handle SIGHUP early. Startup takes a second or two, and the default action would kill the
+  // process.
   let hasHungUp = false;
   let hangUp = (): void => {
     hasHungUp = true;
   };
   process.on('SIGHUP', () => hangUp());
   log.info('starting', { version, options: first.given });
-  // Checking before the first write ensures that a router that cannot run leaves nothing behind.
+  // Check the requirements before writing anything, so that a failed start leaves no files
+  // behind.
   const unmet = unmetRouterRequirement();
   if (unmet !== null) {
-    log.error('start failed', { code: 'requirement-unmet', error: unmet });
+    log.error('failed to start the router', { code: 'requirement-unmet', error: unmet });
     process.exit(1);
   }
   const lastFault = new LastFault(first.config.dbPrefix);
@@ -85,7 +90,7 @@ async function run(first: LoadedConfig): Promise<void> {
     const read = node === null ? first : readWith(node.variables);
     const loaded = withPassword(read, systemRandom);
     for (const warning of loaded.warnings) log.warn(warning);
-    // Loaded here, so that --help and --check-config answer without loading the whole router.
+    // Import the router lazily, so that --help and --check-config stay fast.
     const { Router } = await import('./router.js');
     const successor = new Successor({
       program: process.argv[1] ?? '',
@@ -106,7 +111,7 @@ async function run(first: LoadedConfig): Promise<void> {
         end(fault === null ? 0 : 1, fault);
       },
       onHandOver: () => {
-        log.info('stopping: another router takes over');
+        log.info('stopping: handing over to another router');
         const pid = successor.takesOver();
         if (pid !== null) started.replacedBy(pid);
         node?.handOver();
@@ -136,15 +141,18 @@ async function run(first: LoadedConfig): Promise<void> {
     reload.allow();
   } catch (error) {
     const text = startFailureText(error, first.config);
-    log.error('start failed', { code: errorCode(error), error: text });
+    log.error('failed to start the router', { code: errorCode(error), error: text });
     lastFault.ended(text);
     process.exit(1);
   }
 }
 
-/** @throws {WeaveError} `config-invalid` */
-function readWith(variables: typeof told): LoadedConfig {
-  told = variables;
+/**
+ * Reads the configuration again with additional environment variables from the cluster.
+ * @throws {WeaveError} `config-invalid`
+ */
+function readWith(variables: typeof clusterVariables): LoadedConfig {
+  clusterVariables = variables;
   const request = readConfig();
   if (request.kind === 'run') return request.loaded;
   throw new WeaveError('config-invalid', request.kind === 'exit' ? request.stderr.trim() : '');
@@ -156,7 +164,7 @@ const createLog = ({ logLevel, logFormat }: RouterConfig): Logger =>
     { clock: systemClock, write: writeToStandardError },
   );
 
-/** Changes nothing on the host. */
+/** Implements `--print-peer-name`. It does not modify the host. */
 async function printPeerName(loaded: LoadedConfig): Promise<void> {
   const { config } = loaded;
   const health = new Health({ clock: systemClock, log: silentLogger });
@@ -176,11 +184,11 @@ async function printPeerName(loaded: LoadedConfig): Promise<void> {
 
 function saveConfig(path: string, text: string): void {
   const before = readLocalFile(path);
-  // The file may be read-only, and need no change.
+  // Skip the write if nothing changed, because the file may be read-only.
   if (before.ok && before.text === text) return;
   try {
     mkdirSync(dirname(path), { recursive: true });
-    // A link leads to where the user keeps the settings.
+    // If the path is a symlink, edit its target instead of replacing the link.
     editFile(existsSync(path) ? realpathSync(path) : path, () => text, { create: true });
   } catch (error) {
     writeToStandardError(`cannot write ${path}: ${errorText(error)}\n`, 'error');
@@ -195,12 +203,12 @@ function bridgeMac(bridge: string): string | null {
 
 const version = packageVersion(import.meta.url);
 const given = concealSecrets('weaver');
-/** Variables whose values the cluster has told. Secret. */
-let told: GivenSecrets['env'] = {};
+/** Environment variables that were read from the Kubernetes cluster. They contain secrets. */
+let clusterVariables: GivenSecrets['env'] = {};
 const readConfig = (): StartRequest =>
   interpretStart({
     ...given,
-    env: { ...given.env, ...told },
+    env: { ...given.env, ...clusterVariables },
     readFile: readLocalFile,
     hostName: hostname(),
     version,
@@ -213,7 +221,7 @@ async function main(): Promise<void> {
       process.stdout.write(request.stdout);
       writeToStandardError(request.stderr, request.code === 0 ? 'info' : 'error');
       process.exitCode = request.code;
-      // Others only ask whether these options are right.
+      // Record the error for `weave doctor`, unless this was only a configuration check.
       if (request.code !== 0 && !given.argv.includes('--check-config')) {
         new LastFault(DEFAULT_DB_PREFIX).ended(request.stderr.trim());
       }

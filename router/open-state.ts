@@ -1,4 +1,4 @@
-/** Locks and loads what earlier runs have stored. */
+/** Locks and loads the state that previous runs have stored. */
 import { removeStoredFiles } from '../api/io/stored-files.js';
 import { expectOwnName } from './peers/name-taken.js';
 import type { TakeOver } from './process/take-over.js';
@@ -17,9 +17,9 @@ export async function openState(
   isReset: () => boolean,
 ): Promise<void> {
   const { dbPrefix, name, ipam } = config;
-  // The lock is released last, so that the next router finds everything written.
+  // The lock is released last, so that the next router sees the fully written state.
   shutdown.add('state lock', () => takeOver.release());
-  shutdown.add('files of a router that was reset', () => {
+  shutdown.add('state removal after reset', () => {
     // `weave reset` checks afterwards whether any files are left.
     if (isReset()) removeStoredFiles(dbPrefix);
   });

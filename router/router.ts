@@ -1,6 +1,6 @@
 /**
- * The life of one router in this process: starts, stops, and starts again under another name if
- * another host has that of this one. What is started is in compose.ts.
+ * Manages the router's lifecycle: start, stop, and restart under a new peer name after a name
+ * conflict. The components are assembled in compose.ts.
  */
 import { systemClock } from '../core/clock.js';
 import { errorText } from '../core/errors.js';
@@ -18,13 +18,15 @@ import { StateStore } from './state/state-store.js';
 
 export class Router {
   readonly #deps: RouterDeps;
-  /** What all runs share. */
+  /** The context that is shared across restarts. */
   readonly #context: Omit<RunContext, 'shutdown'>;
   #run: RouterRun;
   #isStopping = false;
-  /** Another host keeps our peer name; the next start is to be with another one. */
-  #nameHolder: NameHolder | null = null;
-  /** null: not ready. */
+  /**
+   * The host that won a peer name conflict. If it is set, the router must restart under a new name.
+   */
+  #nameOwner: NameHolder | null = null;
+  /** The started components, or null until the router is ready. */
   #running: Running | null = null;
 
   constructor({ config, words, password, passwordFile }: LoadedConfig, deps: RouterDeps) {
@@ -45,53 +47,57 @@ export class Router {
     this.#run = this.#makeRun();
   }
 
-  /** @throws {WeaveError} with a sentence for the user; everything started is stopped again. */
+  /**
+   * Starts the router.
+   * @throws {WeaveError} With a message for the user, after stopping the components that had
+   *   started.
+   */
   async start(): Promise<void> {
     try {
       const running = await this.#run.start();
-      this.#expectName();
+      this.#checkNameConflict();
       this.#running = running;
     } catch (error) {
-      const holder = this.#nameHolder;
+      const holder = this.#nameOwner;
       if (holder === null || this.#isStopping) {
         await this.#run.stop();
         throw error;
       }
-      await this.#leaveName(holder);
+      await this.#giveUpName(holder);
       await this.start();
     }
   }
 
-  /** Clean shutdown. The bridge, the workloads and their addresses stay. */
+  /** Shuts down cleanly. The bridge, the workloads and their addresses are left in place. */
   stop(): Promise<void> {
     this.#isStopping = true;
     return this.#run.stop();
   }
 
-  /** Replaces the peers that the configuration gives. No effect before the router is ready. */
+  /** Replaces the peers from the configuration. It has no effect until the router is ready. */
   async setPeers(peers: readonly string[]): Promise<void> {
     await this.#running?.peering.setPeers(peers);
   }
 
-  /** Whether it leads into the network that this router is in, even if it isn't the newest. */
+  /** Returns whether this is the network's current password or one of its previous passwords. */
   isOwnPassword(password: Uint8Array): boolean {
     return this.#context.members.knows(password);
   }
 
-  /** Whether to look at who talks to whom. */
-  sampleFlows(isWanted: boolean): void {
-    if (isWanted) this.#running?.flows.start();
+  /** Enables or disables flow sampling. */
+  sampleFlows(enabled: boolean): void {
+    if (enabled) this.#running?.flows.start();
     else this.#running?.flows.stop();
   }
 
-  /** Tells the service manager which process is the service from now on. */
+  /** Notifies the service manager of the new main process. */
   replacedBy(pid: number): void {
     this.#running?.service.replacedBy(pid);
   }
 
-  /** Tells the service manager. @param isOver false when a reload begins, true at its end. */
-  reloading(isOver: boolean): void {
-    this.#running?.service.reloading(isOver);
+  /** Notifies the service manager that a reload has started (false) or finished (true). */
+  reloading(isFinished: boolean): void {
+    this.#running?.service.reloading(isFinished);
   }
 
   #makeRun(): RouterRun {
@@ -101,24 +107,30 @@ export class Router {
       {
         ...this.#deps,
         onNameLost: (holder) => this.#handleNameLost(holder),
-        expectName: () => this.#expectName(),
+        expectName: () => this.#checkNameConflict(),
       },
     );
   }
 
-  /** @throws {WeaveError} `name-taken` */
-  #expectName(): void {
-    if (this.#nameHolder !== null) throw nameTaken(this.#nameHolder);
+  /**
+   * Aborts startup if a peer name conflict was detected.
+   * @throws {WeaveError} `name-taken`
+   */
+  #checkNameConflict(): void {
+    if (this.#nameOwner !== null) throw nameTaken(this.#nameOwner);
   }
 
-  /** The mesh has stopped. A start that is under way ends at `#expectName`. */
+  /**
+   * Restarts the router under a new name after a conflict. If the router is still starting, `start`
+   * handles the restart instead.
+   */
   #handleNameLost(holder: NameHolder): void {
-    this.#nameHolder = holder;
+    this.#nameOwner = holder;
     if (this.#running === null) return;
     this.#running.service.restarting();
     this.#running = null;
     const restart = async (): Promise<void> => {
-      await this.#leaveName(holder);
+      await this.#giveUpName(holder);
       await this.start();
     };
     restart().catch((error: unknown) => {
@@ -126,12 +138,12 @@ export class Router {
     });
   }
 
-  /** Stops everything, and leaves the peer name and what belongs to it to the other host. */
-  async #leaveName(holder: NameHolder): Promise<void> {
+  /** Stops the router, gives up its peer name and overlay addresses, and prepares a new run. */
+  async #giveUpName(holder: NameHolder): Promise<void> {
     await this.#run.stop();
     const { name: former = null, host = null } = this.#run.host ?? {};
     for (const { cidr } of host?.exposures() ?? []) await host?.hide(cidr);
-    this.#nameHolder = null;
+    this.#nameOwner = null;
     const { config, store, env } = this.#context;
     const options = {
       dbPrefix: config.dbPrefix,

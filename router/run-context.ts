@@ -1,4 +1,7 @@
-/** What the router gets from its process, and what the parts of one run share; see compose.ts. */
+/**
+ * Defines the router's dependencies and the context that the components of one run share. See
+ * compose.ts.
+ */
 import type { Env } from '../core/env.js';
 import type { Health } from '../core/health.js';
 import type { Logger } from '../core/log.js';
@@ -10,40 +13,43 @@ import type { RouterConfig } from './options/router-config.js';
 import type { MembersStore } from './peers/members-store.js';
 import type { StateStore } from './state/state-store.js';
 
-/** What the process gives the router. */
+/** The dependencies that main.ts provides to the router. */
 export interface RouterDeps {
   readonly log: Logger;
   readonly random: Random;
   readonly version: string;
   readonly processEnv: Readonly<Record<string, string | undefined>>;
-  /** What makes a node of a cluster out of this host; null: it is in none. */
+  /** The Kubernetes integration, or null if this host is not a cluster node. */
   readonly kubernetes: KubernetesNode | null;
-  /** The user asked for a stop (null), or a component that nothing works without has failed. */
+  /**
+   * Called with null when the user requests a stop, or with an error message when an essential
+   * component fails.
+   */
   readonly onEnd: (fault: string | null) => void;
-  /** Another router takes over this host. */
+  /** Called when another router requests a hand-over. */
   readonly onHandOver: () => void;
   readonly health: Health;
 }
 
-/** What `Router` gives one run. */
+/** The dependencies that `Router` provides to a single run. */
 export interface RunDeps extends RouterDeps {
-  /** Another host keeps our peer name. The mesh has stopped. */
+  /** Called after the mesh has stopped because another host has the same peer name. */
   readonly onNameLost: (holder: NameHolder) => void;
-  /** @throws {WeaveError} `name-taken`, after `onNameLost` */
+  /** Throws `name-taken` if `onNameLost` has been called. */
   readonly expectName: () => void;
 }
 
 export interface RunContext {
   readonly config: RouterConfig;
-  /** See `LoadedConfig`. */
+  /** The given options as command-line arguments, without the password and the peers. */
   readonly words: readonly string[];
-  /** The configuration has one; the network may have a newer one. */
+  /** Whether a password is configured. The network may since have rotated to a newer password. */
   readonly hasPassword: boolean;
-  /** Of this program. */
+  /** The router version. */
   readonly version: string;
   readonly env: Env;
   readonly store: StateStore;
   readonly members: MembersStore;
-  /** Each part says here how it is stopped. */
+  /** Each component registers its cleanup here. */
   readonly shutdown: Shutdown;
 }

@@ -1,6 +1,7 @@
 /**
- * Removes from a node what its set-up has put there: CNI plugin and configuration, rules of other
- * plugins for our pods, and all state. The rest goes by `weave reset --force`.
+ * Uninstalls Weave Net from a Kubernetes node. It removes the CNI plugin and its configuration, the
+ * rules that other CNI plugins created for Weave Net pods, and all state. `weave reset --force`
+ * removes the rest.
  */
 import { systemClock } from '../core/clock.js';
 import { createLogger } from '../core/io/log-lines.js';

@@ -1,4 +1,7 @@
-/** Asks the router for its overview every few seconds, and shows it. */
+/**
+ * The dashboard's browser entry point. It polls the router for the overview every few seconds and
+ * renders it.
+ */
 import { LEVELS } from '../../api/host-health.js';
 import {
   type NetworkPast,
@@ -31,19 +34,26 @@ import {
 const INTERVAL_MS = 3_000;
 const HIDDEN_INTERVAL_MS = 30_000;
 const HISTORY_INTERVAL_MS = 60_000;
-/** The others are in the table of hosts, where they come first. */
+/**
+ * Maximum number of problems listed. Hosts with further problems appear at the top of the host
+ * table.
+ */
 const MAX_PROBLEMS = 6;
 const MAX_OWN_WORKLOADS = 25;
-const MAX_NEWS = 8;
+const MAX_EVENTS = 8;
 const ICON_COLOURS = { ok: '%230b7a75', warning: '%23b26a00', fault: '%23c4262e' };
 
 const search = byId('search') as HTMLInputElement;
 const place = byId('map-place');
-const map = svg('svg', { id: 'map', role: 'listbox', 'aria-label': 'Hosts; arrow keys move' });
+const map = svg('svg', {
+  id: 'map',
+  role: 'listbox',
+  'aria-label': 'Hosts; use the arrow keys to navigate',
+});
 const matrix = new Matrix(showPair);
 place.append(map, matrix.canvas);
 let overview: Overview | null = null;
-/** Peer name, or address of an unknown host. */
+/** The selected host's peer name, or its address if the name is unknown. */
 let chosen: string | null = null;
 let rates: ReadonlyMap<string | null, Rates> = new Map();
 let lastMs = 0;
@@ -68,7 +78,7 @@ function render(): void {
     if (matches(nickname, name, address, dnsName, path?.underlay ?? null)) found.add(index);
   }
   const index = hosts.findIndex((host) => idOf(host) === chosen);
-  showVerdict(overview);
+  showSummary(overview);
   const isLarge = hosts.length > MAX_CORNERS;
   const state = {
     width: place.clientWidth,
@@ -80,46 +90,50 @@ function render(): void {
   document.body.classList.toggle('large', isLarge);
   map.toggleAttribute('hidden', isLarge);
   for (const part of [matrix.canvas, byId('legend'), byId('pair')]) part.hidden = !isLarge;
-  byId('map-title').textContent = isLarge ? 'Round trips' : 'Map';
+  byId('map-title').textContent = isLarge ? 'Round-trip times' : 'Map';
   if (isLarge) matrix.draw(overview, state);
   else drawMap(map, overview, state);
   const ranks = hosts.map(rankOf);
   const order = [...found].sort((a, b) => (ranks[b] ?? 0) - (ranks[a] ?? 0) || a - b);
-  const [[usualVersion = null] = []] = versionsOf(hosts);
+  const [[usualVersion = null] = []] = countVersions(hosts);
   const toHostRow = (at: number): HTMLElement => {
     const host = hosts[at] as OverviewHost;
     return hostRow(host, at, rates.get(host.name), history.hosts[host.name ?? ''], usualVersion);
   };
-  fillTable('hosts', order, toHostRow, 'No host matches');
+  fillTable('hosts', order, toHostRow, 'No matching hosts');
   const shown = workloads.filter(({ name, address, host }) =>
     matches(name, address, hosts[host ?? -1]?.nickname ?? null),
   );
-  const none = wanted === '' ? 'None with a name, and none on this host' : 'No workload matches';
+  const none = wanted === '' ? 'No workloads on this host or in DNS' : 'No matching workloads';
   fillTable('workloads', shown, (one) => workloadRow(one, hosts), none);
   byId('flows-section').hidden = flows === null;
   const busy = (flows ?? []).filter(({ from, to, service }) => matches(from, to, service));
-  fillTable('flows', busy, flowRow, 'None at the moment');
+  fillTable('flows', busy, flowRow, 'No active flows');
   byId('groups-section').hidden = groups.length === 0;
   const listed = groups.filter(({ group, from, to }) => matches(group, ...from, ...to));
-  fillTable('groups', listed, groupRow, 'No group matches');
+  fillTable('groups', listed, groupRow, 'No matching groups');
   fillTable('drops', drops, dropRow, 'None');
   const news = events.filter(({ host, text }) => matches(host, text));
-  fillTable('events', news, eventRow, 'Nothing has happened yet', MAX_NEWS);
+  fillTable('events', news, eventRow, 'No events yet', MAX_EVENTS);
   byId('removed').hidden = removed.length === 0;
   byId('removed').textContent = `Removed from the network: ${removed.join(', ')}`;
   showDetails(index);
 }
 
-/** It is well now. */
-const wasFaulty = ({ name, level }: OverviewHost): boolean =>
+/** Returns whether a host is healthy now but had a problem in the last hour. */
+const hasRecovered = ({ name, level }: OverviewHost): boolean =>
   level === 'ok' && (history.hosts[name ?? '']?.levels ?? []).some((one) => one && one !== 'ok');
 
-/** What deserves a look comes first, as the table of a large network is cut. */
+/**
+ * Returns a host's sort priority. Unhealthy hosts come first, because long tables are truncated.
+ */
 const rankOf = (host: OverviewHost, index: number): number =>
-  4 * LEVELS.indexOf(host.level) + 2 * Number(distances.slow.has(index)) + Number(wasFaulty(host));
+  4 * LEVELS.indexOf(host.level) +
+  2 * Number(distances.slow.has(index)) +
+  Number(hasRecovered(host));
 
-/** With the number of their hosts, the most frequent first. */
-function versionsOf(hosts: readonly OverviewHost[]): (readonly [string, number])[] {
+/** Returns each router version with the number of hosts that run it, most common first. */
+function countVersions(hosts: readonly OverviewHost[]): (readonly [string, number])[] {
   const counts = new Map<string, number>();
   for (const { version } of hosts) {
     if (version !== null) counts.set(version, (counts.get(version) ?? 0) + 1);
@@ -129,17 +143,17 @@ function versionsOf(hosts: readonly OverviewHost[]): (readonly [string, number])
 
 function showPair(from: number, to: number): void {
   const names = [from, to].map((at) => overview?.hosts[at]?.nickname ?? '');
-  // Hosts choose their nicknames, and this is pasted into a shell.
+  // Nicknames are untrusted, and the user will paste this command into a shell.
   const isPlain = from !== to && names.every((name) => /^\w[\w.-]*$/.test(name));
   const trace = isPlain ? [html('p', {}, copyable(`weave trace ${names.join(' ')}`, 'code'))] : [];
   show(byId('pair'), [html('p', {}, matrix.describe(from, to)), ...trace]);
 }
 
-function showVerdict(now: Overview): void {
+function showSummary(now: Overview): void {
   const { summary, problems, hosts } = now;
   const [self] = hosts;
   const title = byId('summary');
-  // A screen reader would read it again.
+  // Setting the same text again would make screen readers repeat it.
   if (title.textContent !== summary.text) title.textContent = summary.text;
   title.className = summary.level;
   document.title = `${summary.text} · Weave Net`;
@@ -150,7 +164,7 @@ function showVerdict(now: Overview): void {
     text == null ? [] : copyable(text),
   );
   show(byId('own'), [html('span', {}, self?.nickname ?? ''), ...own]);
-  const lines = [factsOf(hosts), notesOf(now)].filter((line) => line.length > 0);
+  const lines = [summaryStatistics(hosts), summaryNotes(now)].filter((line) => line.length > 0);
   show(
     byId('facts'),
     lines.map((line) => html('p', {}, ...line.map((one) => html('span', {}, one)))),
@@ -163,12 +177,12 @@ function showVerdict(now: Overview): void {
     const [first = 0] = problem.hosts;
     return problemItem(problem, [names ?? hostButton(hosts[first], first, `problem-${at}`)]);
   });
-  const isCut = problems.length > items.length;
-  const rest = 'There are more: the hosts concerned come first in the table.';
-  show(byId('problems'), [...items, ...(isCut ? [html('li', { class: 'note' }, rest)] : [])]);
+  const isTruncated = problems.length > items.length;
+  const rest = 'More problems are not shown. The affected hosts are at the top of the host table.';
+  show(byId('problems'), [...items, ...(isTruncated ? [html('li', { class: 'note' }, rest)] : [])]);
 }
 
-function factsOf(hosts: readonly OverviewHost[]): string[] {
+function summaryStatistics(hosts: readonly OverviewHost[]): string[] {
   const paths = hosts.flatMap(({ path }) => (path === null ? [] : [path]));
   const plain = paths.filter(({ encrypted }) => !encrypted).length;
   const times = paths.flatMap(({ milliseconds: ms }) => (ms === null ? [] : [ms]));
@@ -179,17 +193,20 @@ function factsOf(hosts: readonly OverviewHost[]): string[] {
       ? []
       : plain === 0
         ? ['Encrypted']
-        : [plain === paths.length ? 'Not encrypted' : `${plain} connections not encrypted`]),
+        : [plain === paths.length ? 'Not encrypted' : `${plain} unencrypted connections`]),
     ...(median === undefined ? [] : [`${timeText(median)} median round trip`]),
     ...(used === 0 ? [] : [`${used.toLocaleString('en')} addresses in use`]),
   ];
 }
 
-/** Worth knowing, but nothing to repair. */
-function notesOf(now: Overview): string[] {
+/**
+ * Returns informational notes that need no action: slow hosts, recent recoveries and mixed
+ * versions.
+ */
+function summaryNotes(now: Overview): string[] {
   const slow = [...distances.slow];
-  const faulty = now.hosts.flatMap((host, index) => (wasFaulty(host) ? index : []));
-  const versions = versionsOf(now.hosts).map(
+  const faulty = now.hosts.flatMap((host, index) => (hasRecovered(host) ? index : []));
+  const versions = countVersions(now.hosts).map(
     ([version, count]) => `${version} (${hostsText(count)})`,
   );
   const slowest = timeText(slow[0]?.[1] ?? 0);
@@ -244,24 +261,24 @@ function showDetails(index: number): void {
   ]);
 }
 
-async function ask<Reply>({ path }: GetEndpoint<object, Reply>): Promise<Reply> {
+async function fetchJson<Reply>({ path }: GetEndpoint<object, Reply>): Promise<Reply> {
   const response = await fetch(path, { signal: AbortSignal.timeout(10_000) });
   if (!response.ok) throw new Error(await response.text());
   return await response.json();
 }
 
 async function refresh(): Promise<void> {
-  // A tab in the background costs the router less, and its title stays true.
-  const isResting = document.hidden && performance.now() - lastMs < HIDDEN_INTERVAL_MS;
-  if (isResting && overview !== null) return void setTimeout(refresh, INTERVAL_MS);
+  // A background tab polls less often to reduce load, but still keeps its title up to date.
+  const isThrottled = document.hidden && performance.now() - lastMs < HIDDEN_INTERVAL_MS;
+  if (isThrottled && overview !== null) return void setTimeout(refresh, INTERVAL_MS);
   try {
-    const next = await ask(OverviewEndpoints.overview);
+    const next = await fetchJson(OverviewEndpoints.overview);
     const nowMs = performance.now();
     const [, ...others] = next.hosts;
     const isNew = others.some(({ name }) => name !== null && !(name in history.hosts));
-    // In a large network it is long.
+    // The history can be large, so it is fetched less often than the overview.
     if (overview === null || nowMs - historyMs > HISTORY_INTERVAL_MS / (isNew ? 6 : 1)) {
-      history = await ask(OverviewEndpoints.history);
+      history = await fetchJson(OverviewEndpoints.history);
       historyMs = nowMs;
     }
     if (overview !== null) rates = ratesBetween(overview, next, (nowMs - lastMs) / 1000);
@@ -269,7 +286,7 @@ async function refresh(): Promise<void> {
     distances.update(next.hosts, history.roundTrips);
     render();
   } catch {
-    byId('summary').textContent = 'The router does not answer; what you see below is old';
+    byId('summary').textContent = 'The router is not responding; the data below is out of date';
     byId('summary').className = 'fault';
   }
   setTimeout(refresh, INTERVAL_MS);
@@ -284,7 +301,10 @@ function choose(element: Element | null): void {
   byId('details').scrollIntoView({ block: 'nearest' });
 }
 
-/** Browsers have `navigator.clipboard` only for HTTPS and localhost. */
+/**
+ * Copies the button's text. `navigator.clipboard` is not used because it requires HTTPS or
+ * localhost.
+ */
 function copy(button: Element): void {
   getSelection()?.selectAllChildren(button);
   if (!document.execCommand('copy')) return;
@@ -324,7 +344,7 @@ document.addEventListener('keydown', (event) => {
   }
 });
 search.addEventListener('input', render);
-// The matrix is painted.
+// The matrix is a canvas, so it must be redrawn when the colour scheme changes.
 matchMedia('(prefers-color-scheme: dark)').addEventListener('change', render);
 new ResizeObserver(render).observe(place);
 void refresh();

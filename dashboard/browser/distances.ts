@@ -1,34 +1,43 @@
-/** Round trips between all hosts: what the router has measured, and what the others say. */
+/**
+ * Combines the RTTs that this router measured with those that other hosts published, and finds slow
+ * hosts.
+ */
 import { type NetworkPast, type OverviewHost, readRoundTrips } from '../../api/overview.js';
 
-/** A host stands out if it takes this much longer than nine in ten, and at least SLOW_FROM_MS. */
+/**
+ * A host is slow if its median RTT exceeds both this multiple of the 90th percentile and
+ * SLOW_FROM_MS.
+ */
 const SLOW_FACTOR = 2;
 const SLOW_FROM_MS = 10;
 
 export class Distances {
-  /** From which the figures of other hosts are. */
+  /** The encoded RTT records of the other hosts, by peer name. */
   pages: NetworkPast['roundTrips'] = {};
-  /** Hosts that are far from most others, with their median round trip; the slowest first. */
+  /** The median RTT of each slow host, by host index, slowest first. */
   slow: ReadonlyMap<number, number> = new Map();
-  #said = new Map<string, ReadonlyMap<string, number>>();
+  #published = new Map<string, ReadonlyMap<string, number>>();
   #hosts: readonly OverviewHost[] = [];
 
   update(hosts: readonly OverviewHost[], pages: NetworkPast['roundTrips']): void {
     if (pages !== this.pages) {
-      this.#said = new Map(Object.entries(pages).map(([from, one]) => [from, readRoundTrips(one)]));
+      this.#published = new Map(
+        Object.entries(pages).map(([from, one]) => [from, readRoundTrips(one)]),
+      );
     }
     this.pages = pages;
     this.#hosts = hosts;
-    // By all that have measured it: in a large network, this router is connected with few.
+    // Use the measurements of all hosts, because in a large network this router has few direct
+    // connections.
     const medians = hosts.flatMap((_, host): [number, number][] => {
-      const median = share(
+      const median = quantile(
         0.5,
         hosts.flatMap((__, other) => this.between(host, other) ?? []),
       );
       return median === undefined ? [] : [[host, median]];
     });
     const usual =
-      share(
+      quantile(
         0.9,
         medians.map(([, median]) => median),
       ) ?? 0;
@@ -36,15 +45,17 @@ export class Distances {
     this.slow = new Map(slow.sort((a, b) => b[1] - a[1]));
   }
 
-  /** @returns milliseconds; null: not measured. The router's own figure is the newer one. */
+  /**
+   * Returns the RTT between two hosts in milliseconds, or null if it was not measured. Local
+   * measurements take precedence because they are more recent.
+   */
   between(from: number, to: number): number | null {
     if (from === to) return null;
     const own = from === 0 || to === 0 ? this.#hosts[from + to]?.path?.milliseconds : null;
     const [a, b] = [this.#hosts[from]?.name ?? '', this.#hosts[to]?.name ?? ''];
-    return own ?? this.#said.get(a)?.get(b) ?? this.#said.get(b)?.get(a) ?? null;
+    return own ?? this.#published.get(a)?.get(b) ?? this.#published.get(b)?.get(a) ?? null;
   }
 }
 
-/** @returns the figure that this share of them doesn't exceed. */
-const share = (part: number, figures: number[]): number | undefined =>
-  figures.sort((a, b) => a - b)[Math.floor(part * (figures.length - 1))];
+const quantile = (fraction: number, values: number[]): number | undefined =>
+  values.sort((a, b) => a - b)[Math.floor(fraction * (values.length - 1))];

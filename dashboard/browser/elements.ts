@@ -1,4 +1,6 @@
-/** Makes elements, and keeps those that have not changed, so that focus and selection stay. */
+/**
+ * DOM helpers that create elements and update them in place, preserving focus and text selection.
+ */
 
 type Attributes = Readonly<Record<string, string | number | boolean>>;
 
@@ -35,7 +37,10 @@ export function svg(
   return element;
 }
 
-/** An address or a command. A click copies it: see app.ts. */
+/**
+ * Creates a button that copies an address or a command when clicked. The click handler is in
+ * app.ts.
+ */
 export const copyable = (text: string, tag = 'span'): HTMLElement =>
   html(
     'button',
@@ -43,14 +48,20 @@ export const copyable = (text: string, tag = 'span'): HTMLElement =>
     html(tag, {}, text),
   );
 
-/** @throws Error if the page lacks it. */
+/**
+ * Returns the element with this ID.
+ * @throws {Error} If the element does not exist.
+ */
 export function byId(id: string): HTMLElement {
   const element = document.getElementById(id);
-  if (element === null) throw new Error(`no element ${id}`);
+  if (element === null) throw new Error(`element ${id} not found`);
   return element;
 }
 
-/** Shows these children; an equal one that is there already stays, with its focus. */
+/**
+ * Replaces the children of `parent`. Unchanged children stay in place, and keyboard focus is
+ * restored.
+ */
 export function show(parent: Element, children: readonly Element[]): void {
   const present = [...parent.children];
   const focused = document.activeElement;

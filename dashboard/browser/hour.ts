@@ -1,22 +1,24 @@
-/** The last hour of a connection: a sparkline for the table, and charts for the chosen host. */
+/**
+ * Draws a connection's last hour: a sparkline for the host table, and charts for the selected host.
+ */
 import type { HostHistory } from '../../api/overview.js';
 import { rateText, timeText } from '../../api/overview-texts.js';
 import { html, svg } from './elements.js';
 
-type Figures = readonly (number | null)[];
+type Series = readonly (number | null)[];
 
 const MINUTE_PX = 2;
 const SPARK_PX = 22;
 const CHART_PX = 44;
 const FAULT_PX = 4;
-/** Traffic is shown from a kilobyte a minute to a hundred gigabytes, each tenfold as a step. */
+/** The range of the logarithmic traffic axis, as powers of ten: 1 kB to 100 GB per minute. */
 const BYTES_LOG = { least: 3, most: 11 };
 
 const bitsPerSecond = (bytes: number): number => (8 * bytes) / 60;
 
-const most = (figures: Figures): number => Math.max(0, ...figures.map((figure) => figure ?? 0));
+const most = (values: Series): number => Math.max(0, ...values.map((value) => value ?? 0));
 
-/** Faults as bars, traffic as an area, round trips as a line. */
+/** Draws a sparkline that shows problems as bars, traffic as an area and RTT as a line. */
 export function sparkline(hour: HostHistory): Element {
   const { levels, milliseconds, bytes } = hour;
   const { least, most: top } = BYTES_LOG;
@@ -41,7 +43,7 @@ export function sparkline(hour: HostHistory): Element {
 function describe({ levels, milliseconds, lossPercent, bytes }: HostHistory): string {
   const bad = levels.filter((level) => level !== null && level !== 'ok').length;
   return [
-    bad === 0 ? 'No fault in the last hour' : `Faults in ${bad} of the last 60 minutes`,
+    bad === 0 ? 'No problems in the last hour' : `Problems in ${bad} of the last 60 minutes`,
     ...(most(milliseconds) === 0 ? [] : [`round trip up to ${timeText(most(milliseconds))}`]),
     ...(most(lossPercent) === 0 ? [] : [`loss up to ${most(lossPercent)} %`]),
     ...(most(bytes) === 0 ? [] : [`traffic up to ${rateText(bitsPerSecond(most(bytes)))}`]),
@@ -54,13 +56,13 @@ export function hourCharts({ levels, milliseconds, lossPercent, bytes }: HostHis
     ['Loss', lossPercent, (percent: number) => `${percent} %`],
     ['Traffic', bytes, (count: number) => rateText(bitsPerSecond(count))],
   ] as const;
-  const shown = charts.filter(([, figures]) => most(figures) > 0);
+  const shown = charts.filter(([, values]) => most(values) > 0);
   const width = levels.length * MINUTE_PX;
   return [
-    ...shown.map(([title, figures, textOf]) => {
-      const highest = most(figures);
+    ...shown.map(([title, values, textOf]) => {
+      const highest = most(values);
       const text = `${title}, up to ${textOf(highest)}`;
-      const heights = figures.map((figure) => figure && figure / highest);
+      const heights = values.map((value) => value && value / highest);
       return html(
         'figure',
         {},
@@ -83,7 +85,10 @@ export function hourCharts({ levels, milliseconds, lossPercent, bytes }: HostHis
   ];
 }
 
-/** Where something was wrong; minutes of one kind side by side are one bar. */
+/**
+ * Returns bars that mark the unhealthy minutes. Consecutive minutes with the same level form one
+ * bar.
+ */
 function barsOf(levels: HostHistory['levels'], height: number): Element[] {
   const ends = levels.flatMap((level, at) => (level === levels[at + 1] ? [] : [at + 1]));
   return ends.flatMap((end, index) => {
@@ -96,8 +101,11 @@ function barsOf(levels: HostHistory['levels'], height: number): Element[] {
   });
 }
 
-/** @param heights from 0 to 1; null: none */
-const areaOf = (heights: Figures, height: number): string =>
+/**
+ * Returns the SVG path of an area chart. Each height is between 0 and 1, or null if there is no
+ * data.
+ */
+const areaOf = (heights: Series, height: number): string =>
   heights
     .flatMap((part, at) => {
       const pixels = Math.min(1, part ?? 0) * (height - 1);
@@ -107,15 +115,14 @@ const areaOf = (heights: Figures, height: number): string =>
     })
     .join('');
 
-/** Without the minutes in between that have no figure. */
-function lineOf(figures: Figures, highest: number, height: number): string {
-  const toY = (figure: number): string =>
-    (height - 1 - (figure / highest) * (height - 2)).toFixed(1);
-  return figures
-    .flatMap((figure, at) => {
-      if (figure === null) return [];
-      const isFirst = at === 0 || figures[at - 1] === null;
-      return [`${isFirst ? 'M' : 'L'}${at * MINUTE_PX} ${toY(figure)}h${MINUTE_PX}`];
+/** Returns the SVG path of a line chart, with gaps for minutes that have no data. */
+function lineOf(values: Series, highest: number, height: number): string {
+  const toY = (value: number): string => (height - 1 - (value / highest) * (height - 2)).toFixed(1);
+  return values
+    .flatMap((value, at) => {
+      if (value === null) return [];
+      const isFirst = at === 0 || values[at - 1] === null;
+      return [`${isFirst ? 'M' : 'L'}${at * MINUTE_PX} ${toY(value)}h${MINUTE_PX}`];
     })
     .join('');
 }

@@ -1,36 +1,39 @@
 /**
- * Where the hosts of the map stand: on one ring, the host that was asked at its top, their names
- * outside of it.
+ * Computes the layout of the map. Hosts are placed on a circle with the local host at the top, and
+ * their labels are outside the circle.
  */
 
 interface Point {
-  /** In pixels, from the centre of the ring. */
+  /** Coordinates in pixels, relative to the centre of the circle. */
   readonly x: number;
   readonly y: number;
 }
 
 export interface Place extends Point {
-  /** Of its name, relative to the host. */
+  /** The position of the host's label, relative to the host. */
   readonly label: Point & { readonly anchor: 'start' | 'middle' | 'end' };
 }
 
 export interface Layout {
-  /** Of the first line of pixels. */
+  /** The y coordinate of the map's top edge. */
   readonly top: number;
   readonly height: number;
   readonly places: readonly Place[];
 }
 
-/** Of more hosts, a matrix tells more. */
+/** Maximum number of hosts on the map. Larger networks are shown as a matrix. */
 export const MAX_CORNERS = 12;
-/** From a host to its name. */
+/** The distance between a host's marker and its label. */
 export const LABEL_GAP_PX = 13;
 const MARGIN_PX = 50;
 
-/** @param width of the map in pixels @param names room for a name in pixels */
-export function arrange(count: number, width: number, names: number): Layout {
-  const radius = Math.min(Math.max(width / 2 - names, 40), 190);
-  // Two stand side by side.
+/**
+ * Places `count` hosts on a circle that fits into a map of the given width, leaving room for
+ * labels.
+ */
+export function arrange(count: number, widthPx: number, labelWidthPx: number): Layout {
+  const radius = Math.min(Math.max(widthPx / 2 - labelWidthPx, 40), 190);
+  // Two hosts are placed side by side.
   const start = count === 2 ? -Math.PI : -Math.PI / 2;
   const places = Array.from({ length: count }, (_, index): Place => {
     const angle = start + (2 * Math.PI * index) / count;

@@ -1,24 +1,29 @@
-/** The map: hosts on a ring, connections between them, traffic as the width of a line. */
+/**
+ * Draws the network map: hosts on a circle, and connections as lines whose width shows the traffic.
+ */
 import { LinkState, type Overview, type OverviewHost } from '../../api/overview.js';
 import { type Rates, STATE_TEXTS, timeText } from '../../api/overview-texts.js';
 import { show, svg } from './elements.js';
 import { arrange, LABEL_GAP_PX, type Place } from './layout.js';
 
-/** How far lines stay away from the centre. */
+/** The curvature of connection lines. Smaller values bend them further towards the centre. */
 const BEND = 0.4;
-/** Room for a name and what belongs to it. */
+/** The minimum and maximum width of a host's label. */
 const MIN_NAME_PX = 80;
 const MAX_NAME_PX = 150;
 const FONT = '13px system-ui, sans-serif';
-const pen = document.createElement('canvas').getContext('2d');
+const context = document.createElement('canvas').getContext('2d');
 
 function widthOf(text: string, font = FONT): number {
-  if (pen === null) return 8 * text.length;
-  pen.font = font;
-  return pen.measureText(text).width;
+  if (context === null) return 8 * text.length;
+  context.font = font;
+  return context.measureText(text).width;
 }
 
-/** @returns the text, or what of it fits. The names of hosts often differ at their end only. */
+/**
+ * Truncates text to fit a width in pixels. The middle is removed, because host names often differ
+ * only at the end.
+ */
 export function shorten(text: string, pixels: number, font = FONT): string {
   let short = text;
   for (let kept = text.length >> 1; kept > 0 && widthOf(short, font) > pixels; kept--) {
@@ -29,9 +34,9 @@ export function shorten(text: string, pixels: number, font = FONT): string {
 
 export interface MapState {
   readonly width: number;
-  /** Index of the chosen host, or null. */
+  /** The index of the selected host, or null. */
   readonly chosen: number | null;
-  /** Hosts that match the search; null: nothing is searched. */
+  /** The indexes of the hosts that match the search, or null if the search box is empty. */
   readonly found: ReadonlySet<number> | null;
   readonly rates: ReadonlyMap<string | null, Rates>;
 }
@@ -43,7 +48,7 @@ export function drawMap(map: Element, overview: Overview, state: MapState): void
   const longest = Math.max(...texts.map((text) => widthOf(text)));
   const wanted = Math.min(Math.max(longest + LABEL_GAP_PX, MIN_NAME_PX), MAX_NAME_PX);
   const names = Math.min(wanted, 0.3 * width);
-  // A host alone sees where the next one will be.
+  // With a single host, reserve a position for the "next host" placeholder.
   const count = Math.max(2, hosts.length);
   const { top, height, places } = arrange(count, width, names);
   map.setAttribute('viewBox', `${-width / 2} ${top} ${width} ${height}`);
@@ -57,12 +62,12 @@ export function drawMap(map: Element, overview: Overview, state: MapState): void
         role: 'option',
         'data-key': `map-${host.name ?? host.nickname}`,
         'data-host': index,
-        // One stop for the tab key; arrow keys move on.
+        // The map is a single tab stop. The arrow keys move between hosts.
         tabindex: index === (chosen ?? 0) ? 0 : -1,
         'aria-selected': `${index === chosen}`,
-        'aria-label': `${host.nickname}, ${measureOf(host)}`,
+        'aria-label': `${host.nickname}, ${shortStatus(host)}`,
       },
-      svg('title', {}, `${host.nickname}: ${measureOf(host)}`),
+      svg('title', {}, `${host.nickname}: ${shortStatus(host)}`),
       ...markOf(host.level, host.state),
       ...labelOf(host, places[index] as Place, names),
     ),
@@ -72,15 +77,15 @@ export function drawMap(map: Element, overview: Overview, state: MapState): void
   show(map, [...linesOf(overview, places, state), ...next, ...nodes]);
 }
 
-/** What matters most about a host, in two words. */
-function measureOf({ state, path }: OverviewHost): string {
+/** Returns a short status for a host: its packet loss, RTT or state. */
+function shortStatus({ state, path }: OverviewHost): string {
   if (state === 'lossy') return `${path?.lossPercent} % loss`;
   if (path === null || path.milliseconds === null) return STATE_TEXTS[state];
   return timeText(path.milliseconds);
 }
 
 const secondLineOf = (host: OverviewHost): string =>
-  host.state === 'self' ? (host.address ?? 'this host') : measureOf(host);
+  host.state === 'self' ? (host.address ?? 'this host') : shortStatus(host);
 
 function nextHost([from, to]: readonly Place[]): Element[] {
   const { x = 0, y = 0 } = to ?? {};
@@ -91,7 +96,10 @@ function nextHost([from, to]: readonly Place[]): Element[] {
   ];
 }
 
-/** Its form tells as much as its colour. */
+/**
+ * Returns a host's marker. The shape shows the health level, so that it does not depend on colour
+ * alone.
+ */
 export function markOf(level: string, state: string): Element[] {
   if (level === 'fault') return [svg('path', { class: 'mark', d: 'M-5 -5L5 5M5 -5L-5 5' })];
   if (level === 'warning') return [svg('path', { class: 'mark', d: 'M0 -7L7.5 6H-7.5Z' })];
@@ -123,7 +131,7 @@ function linesOf(
     if (from === 0 || to === 0) direct.add(from + to);
     const { sent = 0, received = 0 } = rates.get(hosts[from + to]?.name ?? null) ?? {};
     const load = from === 0 || to === 0 ? sent + received : 0;
-    // One step for each tenfold from 10 kbit/s on.
+    // The line gets one pixel wider for each factor of ten, starting at 10 kbit/s.
     const width = 1 + Math.max(0, Math.floor(Math.log10(load + 1) - 3));
     const isChosen = from === chosen || to === chosen;
     (kind === 'works' ? working : failing).push(
@@ -137,8 +145,8 @@ function linesOf(
   for (let at = 0; at < links.length; at += 3) {
     const [from, to, state] = links.slice(at, at + 3) as [number, number, number];
     const other = hosts[from + to];
-    const isOurs = from === 0 || to === 0;
-    if (isOurs && other?.level === 'warning') draw(from, to, 'warning');
+    const isLocal = from === 0 || to === 0;
+    if (isLocal && other?.level === 'warning') draw(from, to, 'warning');
     else draw(from, to, state === LinkState.works ? 'works' : 'warning');
   }
   for (const [index, { level, path }] of hosts.entries()) {
@@ -146,6 +154,6 @@ function linesOf(
     if (level === 'fault') draw(0, index, 'fault');
     else if (path !== null) draw(0, index, level === 'warning' ? 'warning' : 'works');
   }
-  // What fails lies above the rest.
+  // Draw the failing connections last, so that they appear on top.
   return [...working, ...failing];
 }

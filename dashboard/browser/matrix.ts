@@ -1,22 +1,23 @@
 /**
- * Round trips between all hosts, for networks in which a map would be a ball of wool. Each host has
- * a row and a column, stronger where packets take longer, in signal colours for faults.
+ * Draws a heat map of the RTTs between all hosts, for networks that are too large for the map. Each
+ * host has a row and a column. Stronger shades mean higher latency, and problems are highlighted in
+ * colour.
  */
 import { LinkState, type Overview } from '../../api/overview.js';
 import { STATE_TEXTS, timeText } from '../../api/overview-texts.js';
 import type { Distances } from './distances.js';
 import { shorten } from './map.js';
 
-/** Of more hosts, only those that stand out are named. */
+/** Above this number of hosts, only the local, unhealthy and slow hosts are labelled. */
 const MAX_NAMED = 50;
-const MAX_STANDING_OUT = 12;
+const MAX_HIGHLIGHTED = 12;
 const NAME_PX = 88;
 const LINE_PX = 14;
-/** A single fault among 300 hosts must be seen. */
+/** The minimum size of a problem marker, so that a single problem is visible among 300 hosts. */
 const MIN_FAULT_PX = 6;
-/** Cells have gaps from this size on. */
+/** The minimum cell size at which gaps are drawn between cells. */
 const GAP_FROM_PX = 6;
-/** Room for the marks of the last column. */
+/** The right margin, which leaves room for the markers in the last column. */
 const EDGE_PX = 3;
 const FONT = '11px system-ui, sans-serif';
 
@@ -32,19 +33,19 @@ export class Matrix {
   readonly #onPair: (from: number, to: number) => void;
   #overview: Overview | null = null;
   #state: MatrixState = { width: 0, chosen: null, found: null, distances: null };
-  /** Host at each place. */
+  /** Host indexes in display order. */
   #order: readonly number[] = [];
   #orderedBy: unknown;
-  /** Place in the row, then in the column. */
+  /** The selected cell, as [row, column]. */
   #cursor: readonly [number, number] | null = null;
 
-  /** @param onPair somebody wants to know more about two hosts */
+  /** Creates the matrix. `onPair` is called when the user selects a pair of hosts. */
   constructor(onPair: (from: number, to: number) => void) {
     this.#onPair = onPair;
     const { canvas } = this;
     canvas.id = 'matrix';
     canvas.tabIndex = 0;
-    // So that screen readers leave the arrow keys to it.
+    // This role makes screen readers pass the arrow keys through to the canvas.
     canvas.setAttribute('role', 'application');
     canvas.addEventListener('click', (event) => this.#moveTo(this.#placeAt(event)));
     canvas.addEventListener('mousemove', (event) => {
@@ -72,7 +73,8 @@ export class Matrix {
     const { length: count } = overview.hosts;
     this.#overview = overview;
     this.#state = state;
-    // Rows would jump with each new measurement.
+    // Reorder only when the host count or the history changes, so that rows don't move on every
+    // poll.
     const pages = state.distances?.pages;
     if (count !== this.#order.length || pages !== this.#orderedBy) {
       this.#order = orderBySite(count, this.#between);
@@ -80,12 +82,12 @@ export class Matrix {
     }
     this.canvas.setAttribute(
       'aria-label',
-      `Round trips between ${overview.hosts.length} hosts; arrow keys lead from pair to pair`,
+      `Round-trip times between ${overview.hosts.length} hosts; use the arrow keys to select a pair`,
     );
     this.#paint();
   }
 
-  /** @returns what is known about two hosts, in a sentence. */
+  /** Returns a one-line description of the path between two hosts. */
   describe(from: number, to: number): string {
     const overview = this.#overview;
     if (overview === null) return '';
@@ -94,12 +96,12 @@ export class Matrix {
     const milliseconds = this.#between(from, to);
     const own = from === 0 ? b : to === 0 ? a : undefined;
     const { lossPercent = null, overlay = null } = own?.path ?? {};
-    const isPoor = poorLinks(overview).has(keyOf(from, to, overview.hosts.length));
+    const isDegraded = degradedLinks(overview).has(keyOf(from, to, overview.hosts.length));
     const gone = [a, b].find((host) => host?.level === 'fault');
     const parts = gone
       ? [`${gone.nickname} is ${STATE_TEXTS[gone.state]}`]
       : [
-          own ? STATE_TEXTS[own.state] : isPoor ? 'a poor connection' : null,
+          own ? STATE_TEXTS[own.state] : isDegraded ? 'degraded connection' : null,
           overlay,
           milliseconds === null ? 'not measured' : timeText(milliseconds),
           lossPercent === null ? null : `${lossPercent} % loss`,
@@ -139,9 +141,9 @@ export class Matrix {
       this.#overview?.hosts[at]?.level !== 'ok' ||
       !!this.#state.distances?.slow.has(at);
     const named = new Set(
-      count > MAX_NAMED ? this.#order.filter(standsOut).slice(0, MAX_STANDING_OUT) : this.#order,
+      count > MAX_NAMED ? this.#order.filter(standsOut).slice(0, MAX_HIGHLIGHTED) : this.#order,
     );
-    /** Of each row, and the end of the last. */
+    /** The y coordinate of the top of each row, followed by the bottom of the last row. */
     const tops = [0];
     for (const at of this.#order) {
       tops.push((tops.at(-1) ?? 0) + (named.has(at) ? Math.max(cell, LINE_PX) : cell));
@@ -150,9 +152,9 @@ export class Matrix {
   }
 
   #paint(): void {
-    const pen = this.canvas.getContext('2d');
+    const context = this.canvas.getContext('2d');
     const overview = this.#overview;
-    if (pen === null || overview === null) return;
+    if (context === null || overview === null) return;
     const { width, chosen, found } = this.#state;
     const { left, cell, named, tops } = this.#sizes();
     const topOf = (row: number): number => tops[row] ?? 0;
@@ -162,67 +164,70 @@ export class Matrix {
     this.canvas.width = width * scale;
     this.canvas.height = height * scale;
     this.canvas.style.height = `${height}px`;
-    pen.scale(scale, scale);
+    context.scale(scale, scale);
     const style = getComputedStyle(this.canvas);
     const colourOf = (name: string): string => style.getPropertyValue(`--${name}`);
     const gap = cell < GAP_FROM_PX ? 0 : 1;
-    // Edges between pixels would weave a pattern of their own.
+    // Snap to device pixels, because fractional edges would cause a moiré pattern.
     const snap = (pixels: number): number => Math.round(pixels * scale) / scale;
     const fill = (row: number, column: number, columns = 1, least = 0): void => {
       const [x, y] = [snap(left + column * cell), snap(topOf(row))];
       const wide = snap(left + (column + columns) * cell) - x - gap;
       const tall = snap(topOf(row + 1)) - y - gap;
       const [moreX, moreY] = [Math.max(0, least - wide), Math.max(0, least - tall)];
-      pen.fillRect(snap(x - moreX / 2), snap(y - moreY / 2), wide + moreX, tall + moreY);
+      context.fillRect(snap(x - moreX / 2), snap(y - moreY / 2), wide + moreX, tall + moreY);
     };
     const isFaded = (host: number): boolean => found !== null && !found.has(host);
-    pen.fillStyle = colourOf('ok');
+    context.fillStyle = colourOf('ok');
     for (const [row, from] of this.#order.entries()) {
       for (const [column, to] of this.#order.entries()) {
         const milliseconds = this.#between(from, to);
         if (milliseconds === null) continue;
-        const isMeant = from === chosen || to === chosen || chosen === null;
-        pen.globalAlpha = shadeOf(milliseconds) * (isFaded(from) || !isMeant ? 0.4 : 1);
+        const isSelected = from === chosen || to === chosen || chosen === null;
+        context.globalAlpha = shadeOf(milliseconds) * (isFaded(from) || !isSelected ? 0.4 : 1);
         fill(row, column);
       }
     }
-    pen.globalAlpha = 1;
+    context.globalAlpha = 1;
     const places = new Map(this.#order.map((host, place) => [host, place]));
-    pen.fillStyle = colourOf('warning');
-    for (const key of poorLinks(overview)) {
+    context.fillStyle = colourOf('warning');
+    for (const key of degradedLinks(overview)) {
       const [a = 0, b = 0] = [Math.floor(key / count), key % count].map((at) => places.get(at));
       fill(a, b, 1, MIN_FAULT_PX);
       fill(b, a, 1, MIN_FAULT_PX);
     }
-    pen.font = FONT;
-    pen.textBaseline = 'middle';
+    context.font = FONT;
+    context.textBaseline = 'middle';
     for (const [row, at] of this.#order.entries()) {
       const { level = 'ok', nickname = '' } = overview.hosts[at] ?? {};
-      pen.globalAlpha = isFaded(at) ? 0.3 : 1;
-      pen.fillStyle = colourOf(level === 'ok' ? 'front' : level);
+      context.globalAlpha = isFaded(at) ? 0.3 : 1;
+      context.fillStyle = colourOf(level === 'ok' ? 'front' : level);
       if (level === 'fault') fill(row, 0, count);
       const y = (topOf(row) + topOf(row + 1)) / 2;
-      if (named.has(at)) pen.fillText(shorten(nickname, left - 6, FONT), 0, y);
+      if (named.has(at)) context.fillText(shorten(nickname, left - 6, FONT), 0, y);
     }
-    pen.globalAlpha = 1;
+    context.globalAlpha = 1;
     if (this.#cursor === null) return;
     const [row, column] = this.#cursor;
-    pen.strokeStyle = colourOf('front');
-    pen.lineWidth = 2;
+    context.strokeStyle = colourOf('front');
+    context.lineWidth = 2;
     const tall = topOf(row + 1) - topOf(row);
-    pen.strokeRect(left + column * cell - 1, topOf(row) - 1, Math.max(cell, 4) + 1, tall + 1);
+    context.strokeRect(left + column * cell - 1, topOf(row) - 1, Math.max(cell, 4) + 1, tall + 1);
   }
 }
 
-/** From 0.1 ms to 300 ms, as in the legend. What is usual stays pale, so that the rest shows. */
+/**
+ * Maps an RTT from 0.1 ms to 300 ms to an opacity, as in the legend. The curve keeps typical values
+ * pale so that outliers stand out.
+ */
 const shadeOf = (milliseconds: number): number =>
   Math.min(1, 0.1 + 0.9 * Math.max(0, Math.log10(10 * milliseconds) / 3.5) ** 3);
 
 const keyOf = (from: number, to: number, count: number): number =>
   Math.min(from, to) * count + Math.max(from, to);
 
-/** Keys of connections that don't work as they should. */
-function poorLinks({ hosts, links }: Overview): ReadonlySet<number> {
+/** Returns the keys of the degraded connections. */
+function degradedLinks({ hosts, links }: Overview): ReadonlySet<number> {
   const states = new Set<number>();
   for (let at = 0; at < links.length; at += 3) {
     const [from, to, state] = links.slice(at, at + 3) as [number, number, number];
@@ -235,10 +240,10 @@ function poorLinks({ hosts, links }: Overview): ReadonlySet<number> {
 }
 
 /**
- * Puts hosts that are near each other side by side, so that sites show as light blocks.
- * Each host is followed by the nearest one that is left; of equal ones by the next in the list.
- * @param distance null: not known
- * @returns indexes, the host that was asked first
+ * Orders hosts by nearest neighbour, so that each site appears as a pale block. Ties keep the
+ * original order.
+ * @param distance Returns the RTT between two hosts, or null if it is unknown.
+ * @returns Host indexes, starting with the local host.
  */
 function orderBySite(
   count: number,

@@ -1,4 +1,6 @@
-/** The tables: hosts, workloads, traffic and drops, as rows. */
+/**
+ * Renders the dashboard's tables of hosts, workloads, flows, multicast groups, drops and events.
+ */
 import type { Level } from '../../api/host-health.js';
 import type {
   HostHistory,
@@ -22,41 +24,51 @@ import { byId, copyable, html, show, svg } from './elements.js';
 import { sparkline } from './hour.js';
 import { markOf } from './map.js';
 
-/** Longer tables are cut until the reader asks for the rest. */
+/** Longer tables are truncated until the user clicks "Show all". */
 const MAX_ROWS = 40;
 const FIRST_ROWS = 25;
-const whole = new Set<string>();
+const expandedTables = new Set<string>();
 
-/** @param label shown before the value where there is no room for a heading. */
+/**
+ * Creates a table cell. On narrow screens, `label` is shown before the value instead of a column
+ * heading.
+ */
 const cell = (text: string | Node, kind = '', label = ''): HTMLElement =>
   html('td', { ...(kind && { class: kind }), ...(label && { 'data-label': label }) }, text);
 
 const row = (...cells: readonly HTMLElement[]): HTMLElement => html('tr', {}, ...cells);
 
-/** @param name of the list, for `showAll` @param none what it says without any */
+/**
+ * Renders the rows of a table, truncating long tables.
+ * @param name The ID of the table body, which is also passed to `showAll`.
+ * @param emptyText The text to show if there are no rows.
+ */
 export function fillTable<Item>(
   name: string,
   all: readonly Item[],
   toRow: (item: Item) => HTMLElement,
-  none: string,
+  emptyText: string,
   most = MAX_ROWS,
 ): void {
-  const isCut = all.length > most && !whole.has(name);
+  const isTruncated = all.length > most && !expandedTables.has(name);
   const more = html(
     'button',
     { type: 'button', 'data-key': `all-${name}`, 'data-all': name },
     `Show all ${all.length}`,
   );
-  const last = all.length === 0 ? none : isCut ? more : null;
+  const last = all.length === 0 ? emptyText : isTruncated ? more : null;
   show(byId(name), [
-    ...(isCut ? all.slice(0, Math.min(most, FIRST_ROWS)) : all).map(toRow),
+    ...(isTruncated ? all.slice(0, Math.min(most, FIRST_ROWS)) : all).map(toRow),
     ...(last === null ? [] : [row(html('td', { class: 'note', colspan: 9 }, last))]),
   ]);
 }
 
-export const showAll = (name: string): unknown => whole.add(name);
+export const showAll = (name: string): unknown => expandedTables.add(name);
 
-/** Its form tells as much as its colour. */
+/**
+ * Returns a status icon. The shape shows the health level, so that it does not depend on colour
+ * alone.
+ */
 const mark = (level: Level, state = ''): Node =>
   svg(
     'svg',
@@ -64,7 +76,10 @@ const mark = (level: Level, state = ''): Node =>
     ...markOf(level, state === 'self' ? '' : state),
   );
 
-/** @param place where it stands, as there may be several for one host */
+/**
+ * Creates a button that selects a host. `place` keeps the focus key unique when a host has several
+ * buttons.
+ */
 export function hostButton(host: OverviewHost | undefined, index: number, place: string): Node {
   if (host === undefined) return document.createTextNode('unknown');
   const key = `${place}-${host.name ?? host.nickname}`;
@@ -72,7 +87,7 @@ export function hostButton(host: OverviewHost | undefined, index: number, place:
   return html('button', attributes, host.nickname);
 }
 
-/** @param usualVersion that of most hosts, which rows leave out */
+/** Creates a row of the host table. The version is shown only if it differs from `usualVersion`. */
 export function hostRow(
   host: OverviewHost,
   index: number,
@@ -101,26 +116,28 @@ export function hostRow(
   );
 }
 
-/** Its largest unit. */
+/** Formats an uptime using only its largest unit. */
 const uptimeText = (seconds: number): string =>
   formatDuration(1000 * seconds)
     .split(' ', 2)
     .join(' ');
 
-/** @param hosts with their names as buttons */
+/**
+ * Creates an item of the problem list. `hosts` holds the names or buttons of the affected hosts.
+ */
 export function problemItem(
   { level, text, fix }: OverviewProblem,
   hosts: readonly (Node | string)[],
 ): HTMLElement {
   const title = html('strong', {}, ...hosts, ':');
-  // A remedy without quotes is a command as a whole.
+  // If the fix contains no quoted command, the whole fix is a command.
   const quoted = fix === null || QUOTED.test(fix) ? fix : `'${fix}'`;
   const remedy = quoted === null ? [] : [html('p', { class: 'fix' }, ...withCode(quoted))];
   const body = html('div', {}, html('p', {}, title, ...withCode(` ${text}`)), ...remedy);
   return html('li', { class: level }, mark(level), body);
 }
 
-/** Commands stand in quotes. An apostrophe is none. */
+/** Matches a command in single quotes, but not an apostrophe inside a word. */
 const QUOTED = /(?<!\w)'([^']+)'(?!\w)/;
 
 const withCode = (text: string): (Node | string)[] =>
@@ -138,7 +155,7 @@ export const workloadRow = (
 
 export function eventRow(event: NetworkEvent): HTMLElement {
   const { atSeconds, level, host } = event;
-  // It is past, so only its mark has a colour.
+  // Events are in the past, so only the icon is coloured, not the text.
   const sentence = html('td', {}, ...(level === 'ok' ? [] : [mark(level)]), html('b', {}, host));
   sentence.append(eventText(event));
   const when = cell(whenText(atSeconds), 'when');
@@ -146,7 +163,9 @@ export function eventRow(event: NetworkEvent): HTMLElement {
   return row(when, sentence);
 }
 
-/** The time of the last 24 hours, else the day. */
+/**
+ * Formats a timestamp as a time of day if it is less than 24 hours old, and otherwise as a date.
+ */
 function whenText(seconds: number): string {
   const date = new Date(1000 * seconds);
   const time = date.toLocaleTimeString('en-GB', { hour: '2-digit', minute: '2-digit' });

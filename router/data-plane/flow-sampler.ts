@@ -1,6 +1,6 @@
 /**
- * Looks at samples of the frames between this host and others, as many as cost little: all of them
- * while there are few, and one of thousands at full speed.
+ * Samples the frames between this host and its peers to find the busiest flows. The sampling rate
+ * adapts to keep the cost low: every frame under light load, and one in thousands at full speed.
  */
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
@@ -8,30 +8,36 @@ import { FrameSamples, type FrameSamplesOptions } from '../../sys/frame-samples.
 import { type Flow, FlowTable } from './flow-table.js';
 
 const READ_INTERVAL_MS = 100;
-/** In one interval. More reduce the share of frames that is taken, a quarter doubles it. */
-const MANY_SAMPLES = 50;
+/**
+ * The target number of samples per interval. The sampling rate is reduced above this number, and
+ * doubled below a quarter of it.
+ */
+const TARGET_SAMPLES = 50;
 const SHOWN_FLOWS = 20;
-/** A device that was deleted is made anew within seconds. */
+/**
+ * The number of intervals to wait before reopening a device. A deleted device is recreated within
+ * seconds.
+ */
 const REOPEN_AFTER = 20;
 
 interface Source {
   readonly options: FrameSamplesOptions;
-  /** null: the device is gone. */
+  /** The sampling socket, or null while the device is unavailable. */
   samples: FrameSamples | null;
   oneOf: number;
-  /** Intervals since it was lost. */
+  /** The number of intervals spent waiting to reopen the device. */
   idle: number;
-  /** Why it can't be sampled. */
+  /** The reason why the device cannot be sampled, or null. */
   fault: string | null;
 }
 
 export class FlowSampler {
   readonly #env: Env;
   readonly #sources: readonly Source[];
-  /** null: switched off. */
+  /** The sampling state, or null while sampling is disabled. */
   #running: { readonly table: FlowTable; readonly timer: NodeJS.Timeout } | null = null;
 
-  /** @param devices which together see each frame once. */
+  /** Creates a sampler for devices that together see each frame exactly once. */
   constructor(devices: readonly FrameSamplesOptions[], env: Env) {
     this.#env = env;
     this.#sources = devices.map((options) => ({
@@ -43,12 +49,12 @@ export class FlowSampler {
     }));
   }
 
-  /** The largest ones of the last seconds; null: switched off. */
+  /** The busiest flows of the last few seconds, or null while sampling is disabled. */
   get flows(): readonly Flow[] | null {
     return this.#running?.table.largest(SHOWN_FLOWS) ?? null;
   }
 
-  /** Idempotent, like `stop`. */
+  /** Starts sampling. Both `start` and `stop` are idempotent. */
   start(): void {
     if (this.#running !== null) return;
     const table = new FlowTable(this.#env.clock.nowMs());
@@ -73,11 +79,12 @@ export class FlowSampler {
       try {
         const { oneOf } = source;
         const count = source.samples.receive((head) => table.note(head, oneOf));
-        if (count > MANY_SAMPLES) source.oneOf *= 2 ** Math.ceil(Math.log2(count / MANY_SAMPLES));
-        else if (count < MANY_SAMPLES / 4 && oneOf > 1) source.oneOf /= 2;
+        if (count > TARGET_SAMPLES)
+          source.oneOf *= 2 ** Math.ceil(Math.log2(count / TARGET_SAMPLES));
+        else if (count < TARGET_SAMPLES / 4 && oneOf > 1) source.oneOf /= 2;
         if (source.oneOf !== oneOf) source.samples.takeOneOf(source.oneOf);
       } catch {
-        // The device is down or gone, which the log tells by itself.
+        // The device is down or was deleted, which is logged elsewhere.
         this.#close(source);
       }
     }
@@ -92,7 +99,7 @@ export class FlowSampler {
       source.fault = null;
     } catch (error) {
       const { interfaceName } = source.options;
-      source.fault = `who talks to whom over ${interfaceName} is not seen: ${errorText(error)}`;
+      source.fault = `cannot sample flows on ${interfaceName}: ${errorText(error)}`;
     }
     this.#env.health.set(
       'flows',

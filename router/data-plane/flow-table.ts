@@ -1,9 +1,12 @@
-/** Who talks to whom, made of samples: which addresses and services, and how much. */
+/** Aggregates sampled frames into flows, and estimates the byte rate of each flow. */
 import { ipFromBytes } from '../../core/ip.js';
 
-/** A complete period is shown while the next one is measured. */
+/** The measurement period. The last complete period is reported while the next one is measured. */
 export const PERIOD_MS = 5_000;
-/** In one period. Large flows are among the first ones. */
+/**
+ * Maximum number of flows per period. Large flows are likely to be sampled before the table fills
+ * up.
+ */
 const MAX_FLOWS = 4096;
 
 const ETHERNET_BYTES = 14;
@@ -16,11 +19,14 @@ const PROTOCOLS: ReadonlyMap<number, string> = new Map([
   [132, 'sctp'],
 ]);
 
-/** In one direction. */
+/** The traffic in one direction between two addresses, for one service. */
 export interface Flow {
   readonly source: string;
   readonly destination: string;
-  /** `tcp/80` with the lower one of the two ports, which is usually that of the service. */
+  /**
+   * The protocol and port, such as `tcp/80`. The lower of the two ports is used, because it is
+   * usually the server's.
+   */
   readonly service: string;
   readonly bytesPerSecond: number;
 }
@@ -33,7 +39,7 @@ interface Counted {
 }
 
 export class FlowTable {
-  /** BOUNDED by MAX_FLOWS. */
+  /** The flows of the current period. BOUNDED by MAX_FLOWS. */
   #counted = new Map<string, Counted>();
   #startedMs: number;
   #complete: readonly Flow[] = [];
@@ -43,8 +49,9 @@ export class FlowTable {
   }
 
   /**
-   * @param head first bytes of an IPv4 or IPv6 frame; others are ignored.
-   * @param weight how many frames it stands for.
+   * Adds a sampled frame to its flow.
+   * @param head The first bytes of an Ethernet frame that carries IPv4 or IPv6.
+   * @param weight The number of frames that the sample represents.
    */
   note(head: Uint8Array, weight: number): void {
     const flow = parseHead(head);
@@ -57,7 +64,7 @@ export class FlowTable {
     }
   }
 
-  /** To be called now and then. */
+  /** Starts a new period if the current one has ended. Call it periodically. */
   handleTimeout(nowMs: number): void {
     const elapsedMs = nowMs - this.#startedMs;
     if (elapsedMs < PERIOD_MS) return;
@@ -71,7 +78,7 @@ export class FlowTable {
     this.#startedMs = nowMs;
   }
 
-  /** Of the last complete period, the largest first. */
+  /** Returns the busiest flows of the last complete period, in descending order. */
   largest(count: number): readonly Flow[] {
     return this.#complete.slice(0, count);
   }
@@ -84,7 +91,7 @@ function parseHead(head: Uint8Array): Counted | null {
   const at = ETHERNET_BYTES;
   const protocol = head[at + (isIpv4 ? 9 : 6)] as number;
   const headerBytes = isIpv4 ? 4 * ((head[at] as number) & 15) : 40;
-  // Later fragments have no ports.
+  // Only the first IPv4 fragment contains the ports.
   const hasPorts = !isIpv4 || (view.getUint16(at + 6) & 0x1fff) === 0;
   const address = (offset: number): string =>
     ipFromBytes(head.subarray(at + offset, at + offset + (isIpv4 ? 4 : 16)));
@@ -92,7 +99,7 @@ function parseHead(head: Uint8Array): Counted | null {
     source: address(isIpv4 ? 12 : 8),
     destination: address(isIpv4 ? 16 : 24),
     service: serviceOf(view, protocol, hasPorts ? at + headerBytes : head.length),
-    // Of a large frame that the kernel will cut, this is the length of the whole.
+    // For a GSO frame, this is the total length before segmentation.
     bytes: ETHERNET_BYTES + (isIpv4 ? view.getUint16(at + 2) : 40 + view.getUint16(at + 4)),
   };
 }

@@ -1,7 +1,7 @@
 /**
  * The entry point of the data plane, which forwards frames between this host and its peers. It
- * consists of the worker threads with their TAP device and, for unencrypted connections, the
- * kernel.
+ * starts the worker threads with their TAP device, and kernel forwarding for unencrypted
+ * connections.
  */
 
 import type { Feature } from '../../api/feature.js';
@@ -44,14 +44,20 @@ export interface DataPlaneContext {
   readonly version: string;
   readonly env: Env;
   readonly store: StoredState<DataPlaneState>;
-  /** Each part registers itself here as it starts, so that a failed start stops it too. */
+  /**
+   * Each component registers its cleanup here as it starts, so that it is also stopped after a
+   * failed start.
+   */
   readonly shutdown: Shutdown;
 }
 
 export interface DataPlaneDeps {
   readonly name: PeerName;
   readonly host: HostNetwork;
-  /** Creates the bridge. It runs while the threads start, and they open the TAP device after it. */
+  /**
+   * Creates the bridge. This runs while the threads start, and must finish before they open the TAP
+   * device.
+   */
   readonly prepareHost: () => Promise<void>;
   /** Called if the data plane fails, since the router cannot work without it. */
   readonly onEnd: (fault: string) => void;
@@ -67,13 +73,19 @@ export interface DataPlane extends Feature {
    * in the same tick share one request.
    */
   readonly status: () => Promise<OverlayStatus | null>;
-  /** Updates the warnings from a result of `status`. The mesh supplies the names of peers. */
+  /**
+   * Updates the health warnings from a result of `status`. `mesh` is used to look up peer
+   * nicknames.
+   */
   review(status: OverlayStatus | null, mesh: MeshStatus): void;
   /** Combines a result of `status` with the kernel's counters. */
   reportInput(status: OverlayStatus | null): DataPlaneReportInput;
   /** Returns whether a probe frame passes through the TAP device. */
   probeDevice(): Promise<boolean>;
-  /** Starts flow sampling if it is configured. This can wait until traffic flows again. */
+  /**
+   * Starts flow sampling if it is enabled. It is called late in startup, so that it doesn't delay
+   * traffic.
+   */
   startSampling(): void;
   /** Stores which kernel self-tests have passed, so that the next start can skip them. */
   storePassedTests(): void;
@@ -106,7 +118,7 @@ export async function startDataPlane(
     probeDevice: () => probeDevice(overlay),
     startSampling: () => {
       if (config.sampleFlows) sampler.start();
-      shutdown.add('samples of flows', () => sampler.stop());
+      shutdown.add('flow sampler', () => sampler.stop());
     },
     storePassedTests: () => {
       const passed = { offloads: overlay.hasPassedTest, forwarding: kernel.overlay !== null };
@@ -115,7 +127,10 @@ export async function startDataPlane(
   };
 }
 
-/** Refuses if another router has the bridge, before anything is changed. */
+/**
+ * Starts the forwarding threads. If another router owns the bridge, it fails before changing
+ * anything.
+ */
 async function startOverlay(
   context: DataPlaneContext,
   { name, prepareHost }: DataPlaneDeps,
@@ -132,7 +147,7 @@ async function startOverlay(
     port,
     ...(host.length === 0 ? {} : { addresses: host }),
     tapName: DEFAULT_TAP_NAME,
-    // The device stays a port of the bridge while no router runs.
+    // A persistent TAP device stays attached to the bridge while the router is stopped.
     persistTap: true,
     disabled,
     offloadsTested: kernelTests.isPassed('offloads'),
@@ -140,8 +155,8 @@ async function startOverlay(
   };
   const starting = SleeveOverlay.start(options, { log, openAfter: prepareHost });
   const onFault = (running: number, reason: string): void => {
-    const text = `${running} of ${count} lanes run, which only limits speed: ${reason}`;
-    health.set('lanes', `${text}; restart the router when that is resolved, or see --lanes`);
+    const text = `only ${running} of ${count} forwarding lanes are running, so throughput may be lower: ${reason}`;
+    health.set('lanes', `${text}; fix the cause and restart the router, or set --lanes`);
   };
   const lanes =
     steering && (await startLanes(count, options, { starting, steering, log, onFault }));
@@ -153,15 +168,20 @@ async function startOverlay(
 function openSteering({ shutdown, env }: DataPlaneContext): Steering | null {
   try {
     const steering = new Steering();
-    shutdown.add('steering of lanes', () => steering.close());
+    shutdown.add('lane steering', () => steering.close());
     return steering;
   } catch (error) {
-    env.log.info('no lanes: one thread carries all frames', { reason: errorText(error) });
+    env.log.info('forwarding lanes are unavailable; using a single thread', {
+      reason: errorText(error),
+    });
     return null;
   }
 }
 
-/** The TAP device must be open. What the kernel does not forward stays with the data plane. */
+/**
+ * Sets up kernel forwarding. The TAP device must already be open. Frames that the kernel does not
+ * forward are still handled in userspace.
+ */
 async function startKernelForwarding(
   { config, hasPassword, shutdown, env }: DataPlaneContext,
   { name, host: network, onEnd }: DataPlaneDeps,
@@ -200,7 +220,10 @@ async function startKernelForwarding(
   return kernel;
 }
 
-/** Where the kernel forwards, only what goes to the router passes the TAP device as well. */
+/**
+ * Creates the flow sampler. With kernel forwarding, both devices are sampled, but the TAP device
+ * only in the direction towards the router, so that no frame is counted twice.
+ */
 function createFlowSampler({ overlay }: KernelForwarding, env: Env): FlowSampler {
   const tap = { interfaceName: DEFAULT_TAP_NAME, sentOnly: overlay !== null };
   const port = { interfaceName: KERNEL_PORT_NAME, sentOnly: false };

@@ -1,6 +1,6 @@
 /**
- * Decides at start whether unencrypted connections may use the kernel's own forwarding, and sets it
- * up or removes what an earlier run has left of it.
+ * Decides at startup whether unencrypted connections can use kernel forwarding (fastdp). It then
+ * either sets up kernel forwarding or removes the device that a previous run left behind.
  */
 import { errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
@@ -14,59 +14,65 @@ export interface KernelForwardingOptions {
   readonly port: number;
   readonly deviceName: string;
   readonly tapName: string;
-  /** MTU of the bridge. */
+  /** The MTU of the bridge. */
   readonly workloadMtu: number;
-  /** The user wants it. */
+  /** Whether the configuration allows kernel forwarding. */
   readonly enabled: boolean;
   readonly hasPassword: boolean;
-  /** Connections within them are not encrypted, password or not. */
+  /**
+   * Whether trusted subnets are configured. Traffic within them is unencrypted even with a
+   * password.
+   */
   readonly hasTrustedSubnets: boolean;
-  /** It has been tested on this running kernel before. */
+  /** Whether the self-test has already passed on the running kernel. */
   readonly isTested: boolean;
 }
 
 export interface KernelForwarding {
-  /** null: everything goes through the router. */
+  /** The kernel overlay, or null if all frames are forwarded in userspace. */
   readonly overlay: KernelOverlay | null;
-  /** Why it is used, or is not; one phrase for people. */
+  /** A short, human-readable reason why kernel forwarding is enabled or disabled. */
   readonly reason: string;
 }
 
-/** To be called when the TAP device is open. Never throws. */
+/** Sets up kernel forwarding if possible. The TAP device must already be open. Never throws. */
 export function openKernelForwarding(
   options: KernelForwardingOptions,
   log: Logger,
 ): KernelForwarding {
   const { deviceName, tapName } = options;
-  let reason = refusalOf(options);
+  let reason = disabledReason(options);
   if (reason === null) {
     try {
-      // Nobody knows which of the paths that are left were to be in the clear, if some are not.
+      // With a password, don't reuse the previous run's paths, because some of them may now need
+      // encryption.
       const mayInherit = !options.hasPassword;
       const overlay = KernelOverlay.open({ ...options, mayInherit }, log);
-      log.info('the kernel forwards frames of unencrypted connections', { device: deviceName });
+      log.info('kernel forwarding enabled for unencrypted connections', { device: deviceName });
       return {
         overlay,
-        reason: options.isTested ? 'passed an earlier test' : 'passed the test at start',
+        reason: options.isTested
+          ? 'self-test passed in an earlier run'
+          : 'self-test passed at startup',
       };
     } catch (error) {
       reason = errorText(error);
     }
   }
-  log.info('all frames go through the router', { reason });
+  log.info('kernel forwarding disabled; forwarding all frames in userspace', { reason });
   try {
     removeKernelDevice(deviceName, tapName);
   } catch (error) {
-    // It would go on sending in the clear.
+    // This is an error, because the old device would keep sending unencrypted frames.
     const fields = { device: deviceName, error: errorText(error) };
-    log.error('the device of an earlier run could not be removed', fields);
+    log.error('failed to remove the kernel forwarding device of a previous run', fields);
   }
   return { overlay: null, reason };
 }
 
-function refusalOf(options: KernelForwardingOptions): string | null {
-  if (!options.enabled) return 'switched off';
+function disabledReason(options: KernelForwardingOptions): string | null {
+  if (!options.enabled) return 'disabled by --no-fastdp';
   if (options.hasPassword && !options.hasTrustedSubnets) return 'all connections are encrypted';
-  if (options.workloadMtu > VXLAN_MTU) return `the MTU of the bridge is over ${VXLAN_MTU}`;
+  if (options.workloadMtu > VXLAN_MTU) return `the bridge MTU exceeds ${VXLAN_MTU}`;
   return options.isTested ? null : testKernelForwarding();
 }

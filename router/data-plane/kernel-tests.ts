@@ -1,7 +1,6 @@
 /**
- * Remembers which tests of this kernel have been passed, so that not every start repeats them:
- * together they take a tenth of its processor time. A boot, an update or a failure makes them run
- * again.
+ * Remembers which kernel self-tests have passed, because they account for a tenth of the CPU time
+ * of a start. The tests run again after a reboot, an upgrade or a failure.
  */
 
 import { release } from 'node:os';
@@ -16,7 +15,6 @@ export class KernelTests {
   readonly #store: StoredState<DataPlaneState>;
   readonly #version: string;
 
-  /** @param version of this program. */
   constructor(store: StoredState<DataPlaneState>, version: string) {
     this.#store = store;
     this.#version = version;
@@ -26,7 +24,7 @@ export class KernelTests {
     return this.#store.state.passedTests.includes(this.#record(test));
   }
 
-  /** @returns what to store about the tests that this start has passed, now or before. */
+  /** Returns the strings to store for the tests that have passed, in this run or an earlier one. */
   records(isPassed: Readonly<Record<KernelTest, boolean>>): string[] {
     return KERNEL_TESTS.filter((test) => isPassed[test]).map((test) => this.#record(test));
   }

@@ -20,32 +20,32 @@ export const dataPlaneMetrics: readonly MetricFamily<Report>[] = [
   ),
   counter(
     'weave_frames_captured_total',
-    'Frames received from the bridge.',
+    'Frames received from the local bridge.',
     ({ WeaveNet: own }) => own?.DataPlane?.FramesCaptured,
   ),
   counter(
     'weave_frames_injected_total',
-    'Frames sent to the bridge.',
+    'Frames delivered to the local bridge.',
     ({ WeaveNet: own }) => own?.DataPlane?.FramesInjected,
   ),
   counter(
     'weave_seals_total',
-    'Encrypted datagrams.',
+    'Total number of datagrams encrypted.',
     ({ WeaveNet: own }) => own?.DataPlane?.DatagramsSealed,
   ),
   counter(
     'weave_opens_total',
-    'Decrypted datagrams.',
+    'Total number of datagrams decrypted.',
     ({ WeaveNet: own }) => own?.DataPlane?.DatagramsOpened,
   ),
   counter(
     'weave_key_changes_total',
-    'Changes of data keys.',
+    'Total number of data plane key rotations.',
     ({ WeaveNet: own }) => own?.DataPlane?.KeyChanges,
   ),
   counter(
     'weave_mss_clamped_total',
-    'TCP connections whose MSS was lowered to the path MTU.',
+    'TCP connections whose MSS was clamped to the path MTU.',
     ({ WeaveNet: own }) => own?.DataPlane?.MssClamped,
   ),
   counter(
@@ -55,31 +55,34 @@ export const dataPlaneMetrics: readonly MetricFamily<Report>[] = [
   ),
   counter(
     'weave_macs_not_learnt_total',
-    'Frames whose source MAC address was not learnt, as their peer had too many new ones.',
+    'Frames whose source MAC address was not learnt because the peer exceeded its learning limit.',
     ({ WeaveNet: own }) => own?.DataPlane?.MacsNotLearnt,
   ),
   counter(
     'weave_address_questions_directed_total',
-    'ARP requests and neighbour solicitations that went to the owner of the address alone.',
+    'ARP requests and neighbour solicitations sent only to the owner of the address instead of being flooded.',
     ({ WeaveNet: own }) => own?.DataPlane?.OwnersAsked,
   ),
   counter('weave_drops_total', 'Frames and datagrams dropped, by reason.', ({ WeaveNet: own }) =>
     each('reason', own?.DataPlane?.Drops),
   ),
-  gauge('weave_offload_enabled', 'Whether an offload is in use.', ({ WeaveNet: own }) =>
-    (own?.DataPlane?.Offloads ?? []).map(({ Name: offload, Enabled }) => [
-      { offload },
-      Enabled ? 1 : 0,
-    ]),
+  gauge(
+    'weave_offload_enabled',
+    'Whether the offload is enabled (1) or disabled (0).',
+    ({ WeaveNet: own }) =>
+      (own?.DataPlane?.Offloads ?? []).map(({ Name: offload, Enabled }) => [
+        { offload },
+        Enabled ? 1 : 0,
+      ]),
   ),
   gauge(
     'weave_fastdp_enabled',
-    'Whether the kernel forwards frames of unencrypted connections by itself.',
+    'Whether kernel forwarding is enabled for unencrypted connections.',
     ({ WeaveNet: own }) => own?.Fastdp?.Enabled === true,
   ),
   counter(
     'weave_fastdp_refused_total',
-    'Frames that came over VXLAN and were dropped, by reason.',
+    'Received VXLAN frames that were dropped, by reason.',
     ({ WeaveNet: own }) => each('reason', own?.Fastdp?.Refused),
   ),
 ];

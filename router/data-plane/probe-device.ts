@@ -1,7 +1,7 @@
 /**
- * Sends a probe frame from the kernel through the TAP device to the data plane: an ARP announcement
- * of the address 0.0.0.0, which concerns nobody. It enters at the device itself, so that no
- * workload sees it.
+ * Checks that frames pass from the kernel through the TAP device to the data plane. The probe is a
+ * harmless gratuitous ARP for 0.0.0.0. It is sent directly on the TAP device, so no workload sees
+ * it.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
@@ -11,7 +11,7 @@ const ATTEMPTS = 50;
 const POLL_MS = 20;
 const NO_ADDRESS = 0;
 
-/** @returns whether the data plane took a frame within a second. */
+/** Sends a probe frame, and returns whether the data plane received any frame within a second. */
 export async function probeDevice(overlay: SleeveOverlay): Promise<boolean> {
   try {
     const before = (await overlay.status()).framesCaptured;
@@ -21,7 +21,7 @@ export async function probeDevice(overlay: SleeveOverlay): Promise<boolean> {
       await sleep(POLL_MS);
     }
   } catch {
-    // The device is down or missing, or the data plane hangs: not ready in any case.
+    // The device is down or missing, or the data plane is hung. In each case the probe fails.
   }
   return false;
 }

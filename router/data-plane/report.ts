@@ -1,4 +1,7 @@
-/** The data plane's part of the report: frame counters, kernel forwarding and sampled flows. */
+/**
+ * Builds the data plane's section of the report: frame counters, kernel forwarding and sampled
+ * flows.
+ */
 
 import type { ReportExtras } from '../../api/report.js';
 import { mapOf } from '../../core/exact-json.js';
@@ -13,9 +16,9 @@ import type { Flow } from './flow-table.js';
 import type { KernelForwarding } from './kernel-forwarding.js';
 
 export interface KernelReportInput {
-  /** Why the kernel forwards frames, or does not. */
+  /** The reason why kernel forwarding is enabled or disabled. */
   readonly reason: string;
-  /** null: it does not. */
+  /** The kernel's counters, or null if kernel forwarding is disabled. */
   readonly status: KernelStatus | null;
 }
 
@@ -25,7 +28,7 @@ export interface DataPlaneReportInput {
   readonly tapName: string;
   /** The counters of the threads and the kernel, or null if the data plane does not respond. */
   readonly dataPlane: DataPlaneStatus | null;
-  /** Empty if the data plane does not respond. */
+  /** The state of each offload. The list is empty if the data plane does not respond. */
   readonly offloads?: readonly OffloadState[];
   readonly kernel?: KernelReportInput | null;
   /** Debugging data by name, for `Router.OverlayDiagnostics.sleeve`. */
@@ -103,16 +106,19 @@ export function reportKernel(input: KernelReportInput): NonNullable<ReportExtras
   };
 }
 
-/** Why the kernel does not forward the frames of a connection by itself; null: it does. */
+/**
+ * Returns the reason why a connection does not use kernel forwarding, or null if it does or has no
+ * overlay yet.
+ */
 export function fastdpFault(
   { overlay, overlayFault }: ConnectionStatus,
   kernel: KernelReportInput | null,
 ): string | null {
   if (overlay === null || overlay === 'fastdp' || kernel === null) return null;
-  return printable((kernel.status === null ? kernel.reason : overlayFault) ?? 'not known');
+  return printable((kernel.status === null ? kernel.reason : overlayFault) ?? 'unknown reason');
 }
 
-/** Adds what passed in the kernel to what the data plane has counted for each peer. */
+/** Adds the kernel's per-peer traffic counters to those of the userspace data plane. */
 export function withKernelTraffic(
   dataPlane: DataPlaneStatus,
   status: KernelStatus | null,

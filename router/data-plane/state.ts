@@ -1,8 +1,8 @@
-/** The key of `state.json` that belongs to the data plane. */
+/** The data plane's section of `state.json`. */
 import { z } from 'zod';
 
 export const dataPlaneState = z.object({
-  /** The kernel self-tests that need not be repeated. See kernel-tests.ts. */
+  /** The kernel self-tests that have passed and can be skipped. See kernel-tests.ts. */
   passedTests: z.array(z.string()).default([]),
 });
 

@@ -1,6 +1,6 @@
 /**
- * What the listeners of the router's API answer with. Requests of web pages are refused, and over
- * TCP changes by other users than root; all refused requests are counted.
+ * Creates the request handlers of the HTTP API. They reject requests from web pages, and modifying
+ * requests that non-root users send over TCP. Every rejected request is counted.
  * Source: docs/reference/http-api.md 1, 9.
  */
 
@@ -34,8 +34,8 @@ export interface ApiServerDeps {
   readonly routes: readonly Route[];
   readonly counters: ApiCounters;
   /**
-   * @returns the user at the other end of a TCP connection; null: unknown, or on another host.
-   *   null instead of a function: everybody who can connect may change the router.
+   * Returns the UID of a TCP client, or null if the client is unknown or remote. If this field is
+   * null, any client that can connect may make changes.
    */
   readonly callerOf: ((socket: HttpMessage['socket']) => number | null) | null;
   readonly log: Logger;
@@ -46,11 +46,13 @@ export const routesOn = (kind: ListenerKind, routes: readonly Route[]): Route[] 
   routes.filter(({ listeners = ['control'] }) => listeners.includes(kind));
 
 export interface RequestChecks {
-  /** The header must name this host by an address. */
+  /** Whether the Host header must be `localhost` or an IP address. */
   readonly host?: boolean;
-  /** As in `ApiServerDeps`. */
+  /** Looks up the UID of a TCP client. If it is null or absent, the UID is not checked. */
   readonly callerOf?: ApiServerDeps['callerOf'];
-  /** Named in each answer; null: this router has no socket. */
+  /**
+   * The control socket path to advertise in each response, or null if there is no control socket.
+   */
   readonly socketPath?: string | null;
 }
 
@@ -79,11 +81,11 @@ export function answerApi(
       if (DOCKER_PATH.test(path)) return sendJson(reply, { message: NOT_DOCKER }, 404);
       return sendText(reply, 404, '404 page not found\n');
     },
-    onError: (error, path, reply) => answerError(error, path, reply, deps),
+    onError: (error, path, reply) => sendError(error, path, reply, deps),
   });
 }
 
-/** Wraps a route's handler in the checks that the route asks for. */
+/** Wraps a route's handler in the checks that the route requires. */
 function withChecks(route: Route, pending: PendingRequests): HttpRoute {
   const { parameters, mayBlock = false, handle } = route;
   return {
@@ -97,14 +99,17 @@ function withChecks(route: Route, pending: PendingRequests): HttpRoute {
   };
 }
 
-/** The original's routes take forms, the others JSON. Bodies of other types are ignored. */
+/**
+ * Parses a form body (Weave Net 2 routes) or a JSON body (newer routes). Other content types are
+ * ignored.
+ */
 function parseBody(text: string, type: string): unknown {
   if (type.startsWith('application/x-www-form-urlencoded')) return new URLSearchParams(text);
   if (!type.startsWith('application/json')) return null;
   try {
     return JSON.parse(text);
   } catch (error) {
-    throw new RequestError('not-json', `the body is not JSON: ${errorText(error)}`);
+    throw new RequestError('not-json', `the request body is not valid JSON: ${errorText(error)}`);
   }
 }
 
@@ -112,7 +117,7 @@ function admission(
   { host: checkHost = false, callerOf = null, socketPath = null }: RequestChecks,
   counters: ApiCounters,
 ): (message: HttpMessage, reply: HttpResponse) => boolean {
-  // Node sends a character for each byte.
+  // Node encodes header values as Latin-1, so convert the path to one character per UTF-8 byte.
   const socketHeader = socketPath && Buffer.from(socketPath).toString('latin1');
   return (message, reply) => {
     reply.setHeader('X-Content-Type-Options', 'nosniff');
@@ -137,13 +142,16 @@ function admission(
   };
 }
 
-/** Of Docker's clients, which print the answer. Weave Net 2 had its proxy at this path. */
+/**
+ * Matches Docker API paths, so that a misdirected Docker client gets a helpful error. Weave Net 2
+ * served its Docker proxy on the socket path that is now the control socket.
+ */
 const DOCKER_PATH = /^\/(v1\.\d+\/|(_ping|version|session|grpc)$)/;
 const NOT_DOCKER =
-  "this is the control API of Weave Net; 'weave env' prints the address of its Docker API proxy";
+  "this is the Weave Net control API, not the Docker API proxy; run 'weave env' to get the proxy's address";
 
-/** Sends errors that the client can correct, and logs the others. */
-function answerError(
+/** Sends an error response and counts the rejection. Unexpected errors are also logged. */
+function sendError(
   error: unknown,
   path: string,
   reply: HttpResponse,
@@ -151,19 +159,19 @@ function answerError(
 ): void {
   const status = error instanceof RequestError ? statusOf(error) : 500;
   if (status < 500) counters.reject(status === 413 ? 'too-large' : 'bad-request');
-  // Whoever sends too many requests shall not fill the log, too.
+  // Overload is not logged, so that a client cannot flood the log.
   else if (error instanceof RequestError && status === 503) counters.reject('busy');
   else {
     counters.reject('failed');
     log.error('API request failed', { path, code: errorCode(error), error: errorText(error) });
   }
-  // Other errors may contain internal details.
+  // Only a WeaveError is safe to show. Other errors may contain internal details.
   const text =
-    error instanceof WeaveError ? errorText(error) : 'internal error; see the log of the router';
+    error instanceof WeaveError ? errorText(error) : 'internal error; see the router log';
   sendText(reply, status, `${text}\n`);
 }
 
-/** Requests that the allocator refuses although they are well formed. */
+/** HTTP status codes for well-formed requests that IPAM rejects. */
 const ALLOCATOR_STATUS: Readonly<Record<string, number>> = {
   'ipam-too-many-requests': 503,
   'ipam-take-over-refused': 409,

@@ -1,8 +1,11 @@
-/** Finds out who is at the other end of a connection to the API. */
+/** Looks up the user ID of a local TCP client of the API. */
 import type { Socket } from 'node:net';
 import { ownerOfTcpSocket } from '../../sys/netlink/socket-owner.js';
 
-/** @returns null if it is on another host, or has closed its socket already. */
+/**
+ * Returns the UID that owns the client's socket, or null if the client is remote or has already
+ * closed it.
+ */
 export function callerOf(socket: Socket): number | null {
   const { remoteAddress, remotePort, localAddress, localPort } = socket;
   if (remoteAddress === undefined || remotePort === undefined) return null;

@@ -1,6 +1,6 @@
 /** Counts rejected API requests by reason. */
 
-/** Labels of a metric, so they must not change. */
+/** These strings are metric labels, so they must not change. */
 export type RejectionReason =
   | 'foreign-origin'
   | 'foreign-host'
@@ -14,7 +14,7 @@ export type RejectionReason =
   | 'malformed'
   | 'failed';
 
-/** BOUNDED by the number of reasons. */
+/** Counts rejected requests. BOUNDED by the number of reasons. */
 export class ApiCounters {
   readonly #rejections = new Map<RejectionReason, number>();
 
@@ -22,7 +22,7 @@ export class ApiCounters {
     this.#rejections.set(reason, (this.#rejections.get(reason) ?? 0) + 1);
   }
 
-  /** By reason, for the report. */
+  /** Returns the number of rejected requests for each reason. */
   rejections(): Readonly<Record<string, number>> {
     return Object.fromEntries(this.#rejections);
   }

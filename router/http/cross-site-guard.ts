@@ -1,22 +1,22 @@
 /**
- * Protects the API from web pages. A browser on this host can reach loopback, but its requests have
- * an `Origin` or are marked as cross-site, and after DNS rebinding `Host` is a name. Requests of
- * other programs have none of these.
+ * Protects the API against CSRF and DNS rebinding. A local browser can reach loopback, but a
+ * request from another site has an `Origin` header or is marked as cross-site, and after DNS
+ * rebinding the `Host` header is a domain name. Non-browser clients send none of these.
  */
 export interface GuardedHeaders {
   readonly host?: string | undefined;
   readonly origin?: string | undefined;
   readonly fetchSite?: string | undefined;
-  /** Somebody has followed a link: the answer is shown to the user, and no page can read it. */
+  /** Whether the request is a top-level navigation, whose response the linking page cannot read. */
   readonly isVisit?: boolean;
 }
 
 export type Refusal = { readonly reason: 'foreign-origin' | 'foreign-host'; readonly text: string };
 
 /**
- * @param checkHost false where names are legitimate: on Unix sockets, and on read-only listeners
- *   for the network.
- * @returns null if the request is allowed.
+ * Returns the reason for rejecting a request, or null if it is allowed.
+ * @param checkHost Whether to check the Host header. Pass false where domain names are legitimate:
+ *   on Unix sockets, and on read-only listeners that are exposed to the network.
  */
 export function refuse(headers: GuardedHeaders, checkHost: boolean): Refusal | null {
   const { host, origin, fetchSite, isVisit = false } = headers;
@@ -25,20 +25,21 @@ export function refuse(headers: GuardedHeaders, checkHost: boolean): Refusal | n
   if (foreignOrigin || (isFromElsewhere && !isVisit)) {
     return {
       reason: 'foreign-origin',
-      text: 'requests from web pages are not allowed (header Origin)',
+      text: 'cross-origin requests from web pages are not allowed',
     };
   }
   if (checkHost && host !== undefined && !isLocalHost(host)) {
     return {
       reason: 'foreign-host',
-      text: 'use localhost or an IP address in the URL (header Host)',
+      text: 'invalid Host header: use localhost or an IP address in the URL',
     };
   }
   return null;
 }
 
 /**
- * DNS rebinding requires a name that the attacker controls, so all literal addresses are allowed.
+ * Returns whether a Host header is empty, `localhost` or an IP address. Any IP address is safe,
+ * because DNS rebinding requires a domain name that the attacker controls.
  */
 function isLocalHost(host: string): boolean {
   const name = host.replace(/:\d*$/, '');

@@ -1,6 +1,6 @@
 /**
- * Limits the number of requests that wait for addresses, so that some connections of the API remain
- * free for others, e.g. for finding out why these are waiting.
+ * Limits the number of requests that are blocked waiting for an IP address. This keeps API
+ * connections free for other requests, such as diagnostics.
  */
 import { MAX_WAITING_REQUESTS } from '../../api/limits.js';
 import { RequestError } from '../../core/errors.js';
@@ -8,12 +8,16 @@ import { RequestError } from '../../core/errors.js';
 export class PendingRequests {
   #count = 0;
 
-  /** @throws {RequestError} `too-many-waiting`, before any work begins. */
+  /**
+   * Runs a request that may block.
+   * @throws {RequestError} `too-many-waiting` if the limit is reached. `work` is not called in that
+   *   case.
+   */
   async run<T>(work: () => Promise<T>): Promise<T> {
     if (this.#count >= MAX_WAITING_REQUESTS) {
       throw new RequestError(
         'too-many-waiting',
-        `${MAX_WAITING_REQUESTS} requests are already waiting for addresses; see "weave ipam check"`,
+        `${MAX_WAITING_REQUESTS} requests are already waiting for IP addresses; run "weave ipam check" to find out why`,
         503,
       );
     }

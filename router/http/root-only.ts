@@ -1,17 +1,22 @@
-/** Every user of the host may read the API, but only root may change something through it. */
+/** The API's access rule: any local user may read, but only root may make changes. */
 
-/** Methods that change nothing. */
-const READING: ReadonlySet<string> = new Set(['GET', 'HEAD', 'OPTIONS']);
+/** The read-only HTTP methods. */
+const READ_ONLY_METHODS: ReadonlySet<string> = new Set(['GET', 'HEAD', 'OPTIONS']);
 
 export const ONLY_ROOT =
-  'only root may change the router: use sudo, or start the router with --http-changes any';
+  'only root may make changes through this API; use sudo, or start the router with --http-changes any';
 
 /**
- * @param owner of the client's socket; null: unknown, or on another host.
- * @param ownUser the user that the router runs as.
+ * Returns whether a request is allowed. Changes are restricted to root and the router's own user.
+ * @param clientUid Returns the client's UID, or null if the client is unknown or remote.
+ * @param routerUid The UID that the router runs as.
  */
-export function mayRequest(method: string, owner: () => number | null, ownUser: number): boolean {
-  if (READING.has(method)) return true;
-  const user = owner();
-  return user === 0 || (user !== null && user === ownUser);
+export function mayRequest(
+  method: string,
+  clientUid: () => number | null,
+  routerUid: number,
+): boolean {
+  if (READ_ONLY_METHODS.has(method)) return true;
+  const user = clientUid();
+  return user === 0 || (user !== null && user === routerUid);
 }

@@ -1,7 +1,7 @@
 /**
- * HTTP server of the router with up to five listeners: control API (TCP and a Unix socket for
- * root), status (read-only), metrics and those of network policies. Sizes and times are limited,
- * and malformed requests are counted. answer-requests.ts answers.
+ * The router's HTTP server. It has up to five listeners: the control API on TCP and on a root-only
+ * Unix socket, read-only status, metrics, and network policy metrics. Request size and duration are
+ * limited, and malformed requests are counted. The handlers are in request-handler.ts.
  * Source: docs/reference/http-api.md 1, 9.
  */
 
@@ -12,7 +12,7 @@ import { isLoopback, type ListenAddress } from '../../core/listen-address.js';
 import { type ApiServerDeps, answerApi, type RequestChecks, routesOn } from './answer-requests.js';
 
 export interface ApiServerOptions {
-  /** null: off. */
+  /** The listen addresses. Null disables a listener. */
   readonly http: ListenAddress | null;
   readonly status: ListenAddress | null;
   readonly metrics: ListenAddress | null;
@@ -20,7 +20,7 @@ export interface ApiServerOptions {
   readonly socketPath: string | null;
 }
 
-type Offering = (option: Offer, open: () => Promise<void>) => Promise<void>;
+type ListenerOpener = (option: Offer, open: () => Promise<void>) => Promise<void>;
 
 export class ApiServer {
   readonly #options: ApiServerOptions;
@@ -32,12 +32,12 @@ export class ApiServer {
     this.#deps = deps;
   }
 
-  /** Addresses of the listeners, in the order in which they were opened. */
+  /** The addresses of the listeners, in the order in which they were opened. */
   get addresses(): readonly string[] {
     return this.#listening.map((listening) => listening.address);
   }
 
-  /** A sentence; null: clients find all listeners. */
+  /** An error message if a listener's socket file was deleted, otherwise null. */
   get fault(): string | null {
     const missing = this.#listening.find((listening) => !listening.isOpen());
     return missing === undefined ? null : `the socket ${missing.address} was deleted`;
@@ -45,13 +45,14 @@ export class ApiServer {
 
   /**
    * Opens all listeners.
-   * @param offer opens one, now or later. By default, a failure closes the others.
+   * @param offer Opens one listener, immediately or on a later retry. If it throws, all listeners
+   *   are closed.
    * @throws {WeaveError} `listen-failed`
    */
-  async start(offer: Offering = (_option, open) => open()): Promise<void> {
+  async start(offer: ListenerOpener = (_option, open) => open()): Promise<void> {
     const { http, socketPath, status, metrics, policyMetrics = null } = this.#options;
     const socket = socketPath === null ? null : ({ kind: 'unix', path: socketPath } as const);
-    // A Unix socket has a file mode instead.
+    // Unix sockets are protected by their file mode, so only TCP clients need a UID check.
     const callerOf = http?.kind === 'tcp' ? this.#deps.callerOf : null;
     const listeners = [
       ['http-addr', http, 'control', { host: true, callerOf, socketPath }],
@@ -70,7 +71,7 @@ export class ApiServer {
     }
   }
 
-  /** Aborts open requests. Can be called at any time. */
+  /** Closes all listeners and aborts active requests. It is safe to call at any time. */
   async close(): Promise<void> {
     const listening = this.#listening;
     this.#listening = [];
@@ -79,11 +80,11 @@ export class ApiServer {
 
   async #listen(address: ListenAddress, kind: ListenerKind, checks: RequestChecks): Promise<void> {
     const host = checks.host === true && address.kind === 'tcp';
-    const answer = answerApi(routesOn(kind, this.#deps.routes), { ...checks, host }, this.#deps);
+    const handler = answerApi(routesOn(kind, this.#deps.routes), { ...checks, host }, this.#deps);
     const onMalformed = (code: string): void => {
       const slow = code === 'ERR_HTTP_REQUEST_TIMEOUT';
       this.#deps.counters.reject(slow ? 'timeout' : 'malformed');
     };
-    this.#listening.push(await listen(address, answer, onMalformed));
+    this.#listening.push(await listen(address, handler, onMalformed));
   }
 }

@@ -1,21 +1,25 @@
 /**
- * Reads the small files that the router needs at its start, such as configuration and password.
+ * Reads the small files that the router needs at startup, such as the configuration and the
+ * password.
  */
 import { closeSync, fstatSync, lstatSync, openSync, readFileSync } from 'node:fs';
 import { errorCode } from '../../core/errors.js';
 import type { FileReading } from './password.js';
 
-/** Larger files are not read. */
+/** Larger files are rejected. */
 const MAX_FILE_BYTES = 1024 * 1024;
 
-/** Never throws: the caller reports the error together with the name of the option. */
+/**
+ * Reads a text file. Errors are returned, not thrown, so that the caller can report them with the
+ * option's name.
+ */
 export function readLocalFile(path: string): FileReading {
   let fd: number | null = null;
   try {
     fd = openSync(path, 'r');
     const stat = fstatSync(fd);
     if (!stat.isFile() && !stat.isFIFO()) {
-      return { ok: false, missing: false, text: `${path} is not a file` };
+      return { ok: false, missing: false, text: `${path} is not a regular file` };
     }
     if (stat.size > MAX_FILE_BYTES) {
       return { ok: false, missing: false, text: `${path} is larger than ${MAX_FILE_BYTES} bytes` };
@@ -23,9 +27,14 @@ export function readLocalFile(path: string): FileReading {
     return { ok: true, text: readFileSync(fd, 'utf8'), mode: stat.mode & 0o777 };
   } catch (error) {
     const code = errorCode(error);
-    // A link to nowhere is meant to lead to a file, e.g. to a password that is not mounted yet.
+    // A dangling symlink is an error, not a missing file. It may point to a secret that isn't
+    // mounted yet.
     if (code === 'ENOENT' && lstatSync(path, { throwIfNoEntry: false }) !== undefined) {
-      return { ok: false, missing: false, text: `${path} is a link to a file that does not exist` };
+      return {
+        ok: false,
+        missing: false,
+        text: `${path} is a symlink to a file that does not exist`,
+      };
     }
     const missing = code === 'ENOENT' || code === 'ENOTDIR';
     const text = missing ? `${path} does not exist` : `cannot read ${path} (${code})`;

@@ -1,6 +1,6 @@
 /**
- * Reads raw settings from command line, environment and configuration file. Values are not
- * interpreted here.
+ * Reads raw settings from the command line, the environment and the configuration file. Values are
+ * parsed and validated later.
  * Source: docs/reference/cli.md 6 (syntax), 7 (variables).
  */
 import { createRequire } from 'node:module';
@@ -16,7 +16,10 @@ function isSwitch(option: string): boolean | undefined {
   return spec?.switch;
 }
 
-/** @param dashes as the options are written there. */
+/**
+ * Returns a "did you mean" hint for an unknown option. `dashes` is the prefix to show before the
+ * suggestion.
+ */
 export function optionHint(name: string, dashes: '--' | ''): string {
   const near = closestWord(name, Object.keys(optionSpecs));
   if (near === undefined) return "see 'weaver --help'";
@@ -24,9 +27,9 @@ export function optionHint(name: string, dashes: '--' | ''): string {
 }
 
 /**
- * `--name value`, `--name=value`; a switch is `--x`, `--x=true` or `--x=false`; `-H` has one dash.
- * `--` ends the options. Everything else is a peer. If an option occurs repeatedly, the last one
- * wins.
+ * Parses the command line. Options are written `--name value` or `--name=value`, and boolean flags
+ * `--x`, `--x=true` or `--x=false`. `-H` has a single dash. `--` ends the options, and all other
+ * arguments are peers. If an option is repeated, the last value wins.
  */
 export function settingsFromArguments(argv: readonly string[]): Settings {
   const settings: Setting[] = [];
@@ -60,28 +63,29 @@ export function settingsFromArguments(argv: readonly string[]): Settings {
       i += 1;
       value = argv[i];
     }
-    if (value === undefined) errors.push(new ConfigError(field, 'expected a value after it'));
+    if (value === undefined) errors.push(new ConfigError(field, 'this option requires a value'));
     else settings.push({ option, value, field });
   }
   return { settings, peers, errors, unknownFlag };
 }
 
-/** Empty variables count as unset, as in the original's script. */
+/** Reads settings from environment variables. Empty variables count as unset, as in Weave Net 2. */
 export function settingsFromEnvironment(env: Readonly<Record<string, string | undefined>>) {
   const settings: Setting[] = [];
   for (const [option, spec] of Object.entries(optionSpecs)) {
     const given = spec.env === undefined ? undefined : env[spec.env];
     if (given === undefined || given === '') continue;
-    // As in the original, any value turns a switch on.
+    // As in Weave Net 2, any non-empty value enables a boolean flag.
     const value = spec.switch ? 'true' : given;
     settings.push({ option, value, field: spec.env as string });
   }
   return settings;
 }
 
-/** Options that are not allowed in the file, each with the reason. */
+/** The options that are not allowed in the configuration file, with their error messages. */
 export const NOT_IN_FILE: Readonly<Record<string, string>> = {
-  password: 'not allowed here; store the password in a file of its own and set password-file',
+  password:
+    'not allowed in the configuration file; store the password in a separate file and set password-file',
   config: 'only allowed on the command line',
   'check-config': 'only allowed on the command line',
   'save-config': 'only allowed on the command line',
@@ -93,9 +97,10 @@ export const NOT_IN_FILE: Readonly<Record<string, string>> = {
 };
 
 /**
- * @param text a YAML mapping of option names to values, and of `peers` to a list. Lists for other
+ * Parses the configuration file.
+ * @param text A YAML mapping from option names to values. `peers` is a list, and lists for other
  *   options are joined with commas.
- * @param path for error messages.
+ * @param path The file's path, for error messages.
  */
 export function settingsFromFile(text: string, path: string): Settings {
   const settings: Setting[] = [];
@@ -104,18 +109,18 @@ export function settingsFromFile(text: string, path: string): Settings {
   const fail = (field: string, message: string): void => {
     errors.push(new ConfigError(field, message));
   };
-  // Loaded only if there is a file: the library takes some 9 MB and 0.1 s.
+  // Load the YAML library only when there is a file, because it costs about 9 MB and 0.1 s.
   const yaml = createRequire(import.meta.url)('yaml') as typeof import('yaml');
   let root: unknown = null;
   try {
     root = yaml.parse(text, { maxAliasCount: 0 });
   } catch (error) {
-    // The first line of the parser's message has line and column; the rest quotes the file.
+    // Keep only the first line of the error, which has the position. The rest quotes the file.
     const message =
       error instanceof yaml.YAMLParseError
         ? error.message.split('\n')[0]?.replace(/:$/, '')
-        : 'not YAML';
-    fail(path, message ?? 'not YAML');
+        : 'invalid YAML';
+    fail(path, message ?? 'invalid YAML');
   }
   if (root === null || root === undefined) root = {};
   if (typeof root !== 'object' || Array.isArray(root)) {
@@ -126,7 +131,7 @@ export function settingsFromFile(text: string, path: string): Settings {
     const field = `${key} in ${path}`;
     const items = Array.isArray(raw) ? raw : [raw];
     const texts = items.map(scalarText);
-    if (texts.includes(null)) fail(field, 'expected text, a number, a boolean or a list');
+    if (texts.includes(null)) fail(field, 'expected a string, a number, a boolean or a list');
     else if (key === 'peers') peers = splitPeers(texts as string[]);
     else if (NOT_IN_FILE[key] !== undefined) fail(field, NOT_IN_FILE[key]);
     else if (isSwitch(key) === undefined) fail(field, `unknown option; ${optionHint(key, '')}`);
@@ -135,7 +140,7 @@ export function settingsFromFile(text: string, path: string): Settings {
   return { settings, peers, peersField: `peers in ${path}`, errors, unknownFlag: null };
 }
 
-/** Like other options, peers may be a list or a text with commas. */
+/** Splits the peers, which may be given as a list or as a comma-separated string. */
 const splitPeers = (texts: readonly string[]): string[] =>
   texts
     .flatMap((text) => text.split(','))

@@ -1,6 +1,6 @@
 /**
- * Table of the daemon's options: parser, default, help text and environment variable of each, and
- * the original's options that this version does not support.
+ * Defines the parser, default, help text and environment variable of each daemon option. It also
+ * lists the Weave Net 2 options that are no longer supported.
  * Source: docs/reference/cli.md 6, 7.
  */
 
@@ -50,7 +50,10 @@ const disabledParts = listOf(`any of ${DATA_PATH_PARTS.join(', ')}`, (item) =>
   DATA_PATH_PARTS.find((part) => part === item),
 );
 
-/** Best first, whatever their order was. */
+/**
+ * Parses a cipher list. The result is in the router's order of preference, regardless of the order
+ * given.
+ */
 const ciphers = text(`one or more of ${CIPHERS.join(', ')} separated by commas`, (value) => {
   const given = value.split(',').map((name) => name.trim());
   const known = CIPHERS.filter((cipher) => given.includes(cipher));
@@ -58,9 +61,9 @@ const ciphers = text(`one or more of ${CIPHERS.join(', ')} separated by commas`,
   return isKnown && known.length > 0 ? known : undefined;
 });
 
-/** One of each family at most. */
+/** Parses the local addresses. At most one IPv4 and one IPv6 address are allowed. */
 const localAddresses = text(
-  'an IPv4 address, an IPv6 address (not link-local), or both with a comma',
+  'an IPv4 address, an IPv6 address (not link-local), or both separated by a comma',
   (value) => {
     const texts = value === '' ? [] : value.split(',');
     const addresses = texts
@@ -71,15 +74,15 @@ const localAddresses = text(
 );
 
 /**
- * All zeros mean an unknown peer, so others refuse that one. The bridge gets it as its MAC address,
- * which must not be that of a group.
+ * Parses a peer name. The all-zero name is reserved for "unknown peer". The name also becomes the
+ * bridge's MAC address, so it must not be a multicast address.
  */
-const peerName = text<PeerName | null>('six hex groups like 82:00:00:00:00:01', (value) => {
+const peerName = text<PeerName | null>('six hex octets, such as 82:00:00:00:00:01', (value) => {
   const name = value === '' ? null : parsePeerName(value);
   return name === 0 || (name !== null && isGroupMac(name as number as Mac)) ? undefined : name;
 });
 
-const nickname = text('a printable text of at most 255 bytes', (value) =>
+const nickname = text('a printable string of at most 255 bytes', (value) =>
   Buffer.byteLength(value) <= 255 && !/[\p{Cc}\u2028\u2029]/u.test(value) ? value : undefined,
 );
 
@@ -91,44 +94,44 @@ const protocolVersion = text(
 const general = {
   help: flag('print this help'),
   version: flag('print the version'),
-  config: value(path, 'configuration file', DEFAULT_CONFIG_PATH, 'WEAVE_CONFIG'),
-  'check-config': flag('check options and configuration file, then exit'),
+  config: value(path, 'path of the configuration file', DEFAULT_CONFIG_PATH, 'WEAVE_CONFIG'),
+  'check-config': flag('validate the options and the configuration file, then exit'),
   'print-peer-name': flag('print the peer name that this router would use, then exit'),
-  'save-config': flag('store the given options in the configuration file, then exit'),
+  'save-config': flag('save the given options to the configuration file, then exit'),
   'take-over': flag('replace the router running on this host with minimal interruption'),
 };
 
 const hosts = {
   host: value(
     localAddresses,
-    'local addresses for connections with peers, one of each family (default: all)',
+    'local addresses for peer connections, at most one IPv4 and one IPv6 (default: all)',
   ),
-  // Not 65535, since the data path of the original also uses the next port.
+  // 65535 is excluded because the Weave Net 2 data path also uses the next port.
   port: value(
     integer(1, 65534),
-    'TCP port for control and UDP port for data',
+    'port for peer connections (TCP for control, UDP for data)',
     String(BASE_PORT),
     'WEAVE_PORT',
   ),
-  name: value(peerName, 'peer name, written like a MAC address (default: derived from this host)'),
-  nickname: value(nickname, 'name of this host in status pages (default: the host name)'),
-  resume: flag('connect to the peers of the last run'),
-  'no-discovery': flag('connect only to the peers given here'),
-  'no-port-mapping': flag('behind NAT, ask the router for no port (NAT-PMP)'),
+  name: value(peerName, 'peer name, in MAC address format (default: derived from the machine ID)'),
+  nickname: value(nickname, 'name of this host in status output (default: the hostname)'),
+  resume: flag('reconnect to the peers of the previous run'),
+  'no-discovery': flag('disable peer discovery; connect only to the given peers'),
+  'no-port-mapping': flag('do not request a port mapping from the NAT gateway (NAT-PMP)'),
   discovery: value(
     oneOf(['gossip', 'multicast']),
-    'how to find peers: gossip, or multicast to also find routers on the local network',
+    'peer discovery method: gossip, or multicast to also find routers on the local network',
     'gossip',
     'WEAVE_DISCOVERY',
   ),
   eager: value(
     integer(0, 100_000),
-    'largest network that stays a full mesh; above it, hosts connect on demand',
+    'maximum number of hosts for a full mesh; in larger networks, hosts connect on demand',
     String(DEFAULT_EAGER),
   ),
   'conn-limit': value(
     integer(0, 100_000),
-    'maximum number of connections, 0 = unlimited; a host with no other way in is still accepted',
+    'maximum number of peer connections (0 = unlimited); a host that would otherwise be isolated is still accepted',
     String(DEFAULT_CONNECTION_LIMIT),
   ),
 };
@@ -136,29 +139,32 @@ const hosts = {
 const security = {
   'password-file': value(
     anything,
-    `file that holds the network password (default: ${DEFAULT_PASSWORD_PATH}, if it exists)`,
+    `file that contains the network password (default: ${DEFAULT_PASSWORD_PATH}, if it exists)`,
     '',
     'WEAVE_PASSWORD_FILE',
   ),
   password: value(
     anything,
-    'the password itself; --password-file is safer; --password= = no encryption',
+    'network password (--password-file is safer); an empty value disables encryption',
     '',
     'WEAVE_PASSWORD',
   ),
   'min-protocol-version': value(
     protocolVersion,
-    'oldest protocol version to accept; 3 refuses Weave Net 2',
+    'minimum protocol version to accept; 3 rejects Weave Net 2 peers',
     '1',
     'WEAVE_MIN_PROTOCOL_VERSION',
   ),
   'max-protocol-version': value(
     protocolVersion,
-    'newest protocol version to offer; 2 is that of Weave Net 2',
+    'maximum protocol version to offer; Weave Net 2 uses version 2',
     '3',
   ),
-  cipher: value(ciphers, 'ciphers to accept for data', CIPHERS.join(','), 'WEAVE_CIPHER'),
-  'trusted-subnets': value(trustedSubnets, 'underlay networks in which data is sent unencrypted'),
+  cipher: value(ciphers, 'ciphers allowed for data traffic', CIPHERS.join(','), 'WEAVE_CIPHER'),
+  'trusted-subnets': value(
+    trustedSubnets,
+    'underlay subnets within which traffic is sent unencrypted',
+  ),
   ...portSecurityOptions,
 };
 
@@ -167,63 +173,69 @@ const kubernetes = { ...kubernetesOptions, ...networkPolicyOptions };
 const operation = {
   socket: value(
     socketPath,
-    'Unix socket of the control API, for root only; empty = off',
+    'root-only Unix socket for the control API; empty to disable',
     DEFAULT_SOCKET_PATH,
     'WEAVE_SOCKET',
   ),
   'http-addr': value(
     listenAddress,
-    'TCP address of the control API; empty = off',
+    'TCP address of the control API; empty to disable',
     DEFAULT_HTTP_ADDRESS,
     'WEAVE_HTTP_ADDR',
   ),
   'http-changes': value(
     oneOf(['root', 'any']),
-    'who may make changes over --http-addr: root of this host, or any user who can connect',
+    'who may make changes through --http-addr: root (local root only) or any (any client)',
     'root',
     'WEAVE_HTTP_CHANGES',
   ),
   'status-addr': value(
     listenAddress,
-    'address of status page and metrics, read-only; empty = off',
+    'listen address for the read-only dashboard, status and metrics; empty to disable',
     DEFAULT_STATUS_ADDRESS,
     'WEAVE_STATUS_ADDR',
   ),
   'metrics-addr': value(
     listenAddress,
-    'additional address that serves only /metrics',
+    'additional listen address that serves only /metrics',
     '',
     'WEAVE_METRICS_ADDR',
   ),
-  'sample-flows': flag('sample the traffic to show who talks to whom', 'WEAVE_SAMPLE_FLOWS'),
+  'sample-flows': flag('sample traffic to show the busiest flows', 'WEAVE_SAMPLE_FLOWS'),
   'log-level': value(
     oneOf(['debug', 'info', 'warning', 'error']),
-    'least severe messages to log: debug, info, warning or error',
+    'minimum log level: debug, info, warning or error',
     'info',
   ),
-  'log-format': value(oneOf(['text', 'json']), 'format of log lines: text or json', 'text'),
-  'db-prefix': value(path, 'path and file name prefix of the stored state', DEFAULT_DB_PREFIX),
-  'host-root': value(absolutePath, "where the host's root file system is mounted, in a container"),
+  'log-format': value(oneOf(['text', 'json']), 'log format: text or json', 'text'),
+  'db-prefix': value(path, 'path prefix for the state files', DEFAULT_DB_PREFIX),
+  'host-root': value(
+    absolutePath,
+    "mount point of the host's root file system when running in a container",
+  ),
   ...procPathOptions,
 };
 
 const dataPath = {
-  'no-fastdp': flag('forward all frames in the router, none in the kernel', 'WEAVE_NO_FASTDP'),
+  'no-fastdp': flag(
+    'disable kernel forwarding; forward all frames in userspace',
+    'WEAVE_NO_FASTDP',
+  ),
   lanes: value(
     oneOf(['auto', '0', '1', '2', '3']),
-    'additional threads for encrypted traffic, 0 to 3; auto: 1 from 8 cores, 3 from 16',
+    'additional threads for encrypted traffic (0 to 3); auto uses 1 with 8 or more cores, and 3 with 16 or more',
     'auto',
     'WEAVE_LANES',
   ),
   disable: value(
     disabledParts,
-    `parts of the data path not to use: ${DATA_PATH_PARTS.join(', ')}`,
+    `data path features to disable: ${DATA_PATH_PARTS.join(', ')}`,
     '',
     'WEAVE_DISABLE',
   ),
 };
 
-/** Headings of `--help` and of the manual's tables, in their order. */
+/** The options grouped under the headings of `--help` and the manual, in display order. */
 export const optionGroups: Readonly<Record<string, Readonly<Record<string, OptionSpec>>>> = {
   General: general,
   Hosts: hosts,
@@ -253,12 +265,12 @@ export const optionSpecs = {
 export type OptionName = keyof typeof optionSpecs;
 export type OptionValues = ValuesOf<typeof optionSpecs>;
 
-/**
- * An option of the original that is not supported: it causes a warning, or the start is refused.
- */
+/** A Weave Net 2 option that is no longer supported. Using it causes a warning or an error. */
 export interface AbsentOption {
   readonly switch: boolean;
-  /** Refuse to start, since the result would differ from what the user asked for. */
+  /**
+   * Whether to refuse to start, because ignoring the option would not do what the user asked for.
+   */
   readonly refuse: boolean;
   readonly sentence: string;
 }
@@ -269,11 +281,11 @@ const warnOn = (sentence: string, names: readonly string[], isSwitch = false) =>
     { switch: isSwitch, refuse: false, sentence },
   ]);
 
-const DISCOVERY = 'the peer discovery service no longer exists; give peers on the command line';
+const DISCOVERY = 'the peer discovery service no longer exists; list the peers on the command line';
 
 export const absentOptions: ReadonlyMap<string, AbsentOption> = new Map([
   ...warnOn('the option has no effect; use --ipalloc-range', ['iprange']),
-  ...warnOn('the option has no effect; the kernel forwards frames without such a device', [
+  ...warnOn('the option has no effect; kernel forwarding no longer uses an Open vSwitch datapath', [
     'datapath',
   ]),
   ...warnOn(
@@ -281,7 +293,7 @@ export const absentOptions: ReadonlyMap<string, AbsentOption> = new Map([
     ['bufsz'],
   ),
   ...warnOn(
-    'the option has no effect; the bridge is always an ordinary one',
+    'the option has no effect; a standard Linux bridge is always used',
     ['no-bridged-fastdp'],
     true,
   ),
@@ -301,16 +313,16 @@ export const absentOptions: ReadonlyMap<string, AbsentOption> = new Map([
     'tlskey',
   ]),
   ...warnOn(
-    "the option has no effect; 'docker inspect' shows the address below Networks",
+    "the option has no effect; 'docker inspect' shows the address under Networks",
     ['rewrite-inspect'],
     true,
   ),
   ...warnOn(
-    'the option has no effect; containers of the Docker API proxy always have names and multicast',
+    'the option has no effect; containers started through the Docker API proxy always get DNS and multicast',
     ['without-dns', 'no-rewrite-hosts', 'no-multicast-route'],
     true,
   ),
-  ...warnOn('the option has no effect; to record a profile use node --cpu-prof', ['profile']),
+  ...warnOn('the option has no effect; use node --cpu-prof to record a profile', ['profile']),
   ...warnOn(DISCOVERY, ['peer-discovery-url', 'advertise-address']),
   ['token', { switch: false, refuse: true, sentence: DISCOVERY }],
   [
@@ -318,7 +330,7 @@ export const absentOptions: ReadonlyMap<string, AbsentOption> = new Map([
     {
       switch: true,
       refuse: true,
-      sentence: 'managing routes of the cloud provider is not supported; remove the option',
+      sentence: 'managing AWS VPC routes is not supported; remove the option',
     },
   ],
 ]);

@@ -1,4 +1,4 @@
-/** No two options may name the same port or socket: the router would be in its own way. */
+/** Detects options that would make two of the router's listeners use the same port or socket. */
 import { ConfigError } from '../../core/errors.js';
 import { MAX_LANES } from '../../core/limits.js';
 import type { ListenAddress } from '../../core/listen-address.js';
@@ -7,7 +7,7 @@ import type { OptionName, OptionValues } from './option-table.js';
 
 const unix = (path: string): ListenAddress | null => (path === '' ? null : { kind: 'unix', path });
 
-/** null: it is off. */
+/** Returns the listen address of each option, or null for a disabled listener. */
 const listenersOf = (values: OptionValues): { [name in OptionName]?: ListenAddress | null } => ({
   port: { kind: 'tcp', host: values.host[0] ?? null, port: values.port },
   'dns-listen-address': values['no-dns'] ? null : { kind: 'tcp', ...values['dns-listen-address'] },
@@ -21,7 +21,10 @@ const listenersOf = (values: OptionValues): { [name in OptionName]?: ListenAddre
   proxy: values.proxy ? unix(values.H) : null,
 });
 
-/** @returns what both would use, for people; null: nothing. */
+/**
+ * Returns a description of the port or socket that both addresses use, or null if they don't
+ * conflict.
+ */
 function shared(a: ListenAddress | null, b: ListenAddress | null): string | null {
   if (a?.kind === 'unix' && b?.kind === 'unix') return a.path === b.path ? a.path : null;
   if (a?.kind !== 'tcp' || b?.kind !== 'tcp' || a.port !== b.port || a.port === 0) return null;
@@ -34,13 +37,16 @@ export function sharedListeners(values: OptionValues): ConfigError[] {
   return all.flatMap(([option, address], index) =>
     all.slice(index + 1).flatMap(([other, its]) => {
       const what = shared(address, its);
-      const text = `${what} is also that of --${other}; give one of them another`;
+      const text = `${what} is also used by --${other}; change one of the two options`;
       return what === null ? [] : new ConfigError(`--${option}`, text);
     }),
   );
 }
 
-/** Lanes aren't essential, so they give way: to the name server, and at the end of all ports. */
+/**
+ * Returns the number of lanes whose ports are available. Lanes are optional, so the count stops at
+ * the DNS port or at the end of the port range.
+ */
 export function lanesWithPorts(values: OptionValues): number {
   const taken = values['no-dns'] ? null : values['dns-listen-address'].port;
   const isFree = (port: number): boolean => port <= 65_535 && port !== taken;

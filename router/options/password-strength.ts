@@ -1,26 +1,30 @@
 /**
- * A rough lower estimate of how hard a password is to guess. It has no word list: letters in a row
- * count as parts of words, digits in a row as dates or numbers. Generated passwords pass.
+ * Makes a rough, conservative estimate of a password's entropy. There is no dictionary: runs of
+ * letters are assumed to be words, and runs of digits to be dates or numbers. Generated passwords
+ * pass the check.
  */
 
-/** Below this, guessing offline is affordable: 2^64 tries take a rented cluster some weeks. */
+/**
+ * The minimum entropy. Below it, offline guessing is affordable: a rented cluster can make 2^64
+ * guesses in weeks.
+ */
 const STRONG_BITS = 64;
-/** From this length on, letters in a row may be a word, and digits a date. */
+/** Runs of at least this many letters or digits are treated as a word or a date. */
 const WORD_LENGTH = 4;
 const WORD_BITS = 2;
 const LETTER_BITS = 4.7;
 const DIGIT_BITS = 3.3;
 const SYMBOL_BITS = 5;
-/** Between words. */
+/** The entropy of a word separator, such as a space or a hyphen. */
 const SEPARATOR_BITS = 1;
-/** Limits the estimate for repeated patterns. */
+/** Caps the estimate for passwords that repeat a few characters. */
 const BITS_PER_DISTINCT_CHARACTER = 6;
 
 export function isWeakPassword(password: string): boolean {
   return estimateBits(password) < STRONG_BITS;
 }
 
-/** @returns bits of entropy; too low rather than too high */
+/** Returns a conservative estimate of the entropy in bits. */
 function estimateBits(password: string): number {
   let bits = 0;
   for (const [run] of password.matchAll(/[a-z]+|[A-Z]+|[0-9]+|[^a-zA-Z0-9]/g)) {

@@ -1,15 +1,14 @@
 /**
- * Reads the network password and keeps it secret. Sources, in order of precedence: `--password`,
- * `--password-file`, WEAVE_PASSWORD, WEAVE_PASSWORD_FILE, password-file in the configuration file,
- * the systemd credential `weave-password`, and at last /etc/weave/password if it exists: a host
- * that has the password of its network does not run in the clear because an option was forgotten.
+ * Reads the network password and keeps it secret. The sources, in order of precedence, are
+ * `--password`, `--password-file`, WEAVE_PASSWORD, WEAVE_PASSWORD_FILE, password-file in the
+ * configuration file, the systemd credential `weave-password`, and finally /etc/weave/password if
+ * it exists. That default ensures that a forgotten option does not disable encryption.
  *
- * A password in the daemon's arguments is visible to every user in /proc/PID/cmdline until the
- * process overwrites it, which router/process/conceal-secrets.ts does before anything else: on
- * Linux, setting the process title overwrites the memory of all arguments. `weave launch` never
- * passes it as an argument. The initial environment (/proc/PID/environ) cannot be overwritten, but
- * only root and the user of the process can read it. The variable is deleted so that child
- * processes do not inherit it.
+ * A password on the command line is visible to every user in /proc/PID/cmdline. At startup,
+ * router/process/conceal-secrets.ts therefore sets the process title, which on Linux overwrites all
+ * arguments. `weave launch` never passes the password as an argument. The initial environment
+ * (/proc/PID/environ) cannot be overwritten, but only root and the process owner can read it. The
+ * variable is deleted so that child processes do not inherit it.
  */
 import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
 import { utf8 } from '../../core/bytes.js';
@@ -17,38 +16,45 @@ import { ConfigError } from '../../core/errors.js';
 
 export const PASSWORD_VARIABLE = 'WEAVE_PASSWORD';
 export const CREDENTIAL_NAME = 'weave-password';
-/** A longer file is probably the wrong one. New hosts get it in a message of at most 64 KiB. */
+/**
+ * A longer file is probably not a password. The password must also fit into a 64 KiB join message.
+ */
 const MAX_PASSWORD_BYTES = 10 * 1024;
 
-/** Text and permission bits of a file, or the reason why it cannot be read. */
+/** The contents and permission bits of a file, or the reason why it cannot be read. */
 export type FileReading =
   | { readonly ok: true; readonly text: string; readonly mode: number }
   | { readonly ok: false; readonly missing: boolean; readonly text: string };
 export type FileReader = (path: string) => FileReading;
 
-/** Where the password was given: the password itself, or the path of its file. */
+/**
+ * The setting that supplies the password. `value` is either the password or the path of its file.
+ */
 export interface PasswordSource {
   readonly field: string;
-  /** `credential`: a copy of the file, made by systemd at the start. */
+  /** `credential` is a copy of the password file that systemd makes when the service starts. */
   readonly kind: 'text' | 'file' | 'credential';
   readonly value: string;
 }
 
 export interface FoundPassword {
   readonly password: Uint8Array | null;
-  /** The file that says so; null: there is none. Without a password, the first start makes one. */
+  /**
+   * The password file, or null if there is none. If the file is empty, the first start generates a
+   * password.
+   */
   readonly file: string | null;
   readonly warnings: readonly string[];
 }
 
 const VISIBLE =
-  '--password: every user of this host could read the password in the list of processes for a ' +
-  'moment; give it by --password-file or WEAVE_PASSWORD instead';
+  '--password: the password was briefly visible to all local users in the process list; use --password-file or WEAVE_PASSWORD instead';
 
 /**
- * @param source null: no password was given.
- * @throws {ConfigError} also if the file is missing, empty or too long: starting without encryption
- *   would be the opposite of what the user asked for.
+ * Reads and validates the password.
+ * @param source The setting that supplies the password, or null if none was given.
+ * @throws {ConfigError} If the password is invalid, or its file is missing or empty. The router
+ *   must not fall back to running unencrypted. Only the default file may be empty.
  */
 export function readPassword(source: PasswordSource | null, readFile: FileReader): FoundPassword {
   if (source === null) return { password: null, file: null, warnings: [] };
@@ -69,7 +75,10 @@ export function readPassword(source: PasswordSource | null, readFile: FileReader
   }
   const line = reading.text.replace(/(\r?\n)+$/, '');
   if (/[\r\n]/.test(line)) {
-    throw new ConfigError(source.field, `expected one line in ${source.value}, the password`);
+    throw new ConfigError(
+      source.field,
+      `expected ${source.value} to contain only the password, on a single line`,
+    );
   }
   const password = utf8(line);
   if (password.length === 0 || password.length > MAX_PASSWORD_BYTES) {
@@ -80,28 +89,34 @@ export function readPassword(source: PasswordSource | null, readFile: FileReader
     );
   }
   if (line.trim() === '') {
-    throw new ConfigError(source.field, `expected a password in ${source.value}, got only blanks`);
+    throw new ConfigError(
+      source.field,
+      `expected a password in ${source.value}, got only whitespace`,
+    );
   }
   const open = (reading.mode & 0o077) !== 0;
   const warnings = open ? [`${source.value} is readable by other users; set its mode to 0600`] : [];
-  // Editors and copied text add them, and on another host they are missing.
+  // Stray whitespace from an editor or a paste would make the password differ between hosts.
   if (line !== line.trim()) {
     warnings.push(
-      `the password in ${source.value} begins or ends with a blank, which is part of it`,
+      `the password in ${source.value} begins or ends with whitespace, which is treated as part of the password`,
     );
   }
   const file = source.kind === 'file' ? source.value : null;
   return { password, file, warnings };
 }
 
-/** Bytes that are no UTF-8 have all become the same character, and so have different passwords. */
+/**
+ * Rejects invalid UTF-8. Decoding replaces all invalid bytes with U+FFFD, so different passwords
+ * would become equal.
+ */
 function checkEncoding(text: string, { field }: PasswordSource): void {
   if (!text.includes('\ufffd')) return;
-  throw new ConfigError(field, 'expected a password in UTF-8, got bytes of another encoding');
+  throw new ConfigError(field, 'the password is not valid UTF-8');
 }
 
 /**
- * @returns the arguments with secrets replaced by `<redacted>`, for process.argv and diagnostics.
+ * Returns the arguments with secrets replaced by `<redacted>`, for process.argv and diagnostics.
  */
 export function redactArguments(argv: readonly string[]): string[] {
   return argv.map((word, i) => {

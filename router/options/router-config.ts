@@ -1,7 +1,7 @@
 /**
- * Makes the configuration of the router from command line, environment and configuration file, in
- * this order of precedence, and validates it. The password is kept apart, so that the configuration
- * can be logged.
+ * Builds and validates the router's configuration from the command line, the environment and the
+ * configuration file, in that order of precedence. The password is kept separately, so that the
+ * configuration is safe to log.
  */
 
 import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
@@ -60,90 +60,104 @@ function buildConfig(
   hostName: string,
 ) {
   return Object.freeze({
-    /** Local addresses for connections with peers, at most one of a family; empty: all. */
+    /**
+     * Local addresses for peer connections, at most one per address family. Empty means all
+     * addresses.
+     */
     host: Object.freeze(values.host),
     port: values.port,
     minProtocolVersion: values['min-protocol-version'],
     maxProtocolVersion: values['max-protocol-version'],
-    /** null: not given, see peers/choose-peer-name.ts. */
+    /** The peer name, or null to choose one automatically. See peers/choose-peer-name.ts. */
     name: values.name,
     nickname: values.nickname === '' ? hostName : values.nickname,
-    /** The nickname is the host's name, also if that changes. */
+    /** Whether the nickname tracks the hostname when the hostname changes. */
     followsHostName: values.nickname === '',
     trustedSubnets: Object.freeze(values['trusted-subnets']),
-    /** Accepted for encrypted data, best first; never empty. */
+    /** The ciphers allowed for data traffic, in order of preference. The list is never empty. */
     ciphers: Object.freeze(values.cipher),
-    /** Parts of the data path that are not used. */
+    /** The data path features that the user disabled. */
     disabled: Object.freeze(values.disable),
-    /** Data planes beside the first one; null: by the number of cores. */
+    /** The number of additional forwarding threads, or null to choose it from the CPU count. */
     lanes: values.lanes === 'auto' ? null : Number(values.lanes),
     maxLanes: lanesWithPorts(values),
-    /** The kernel may forward frames of unencrypted connections by itself. */
+    /** Whether the kernel may forward the frames of unencrypted connections. */
     fastdp: !values['no-fastdp'],
     ...buildWorkloadsConfig(values),
-    /** Show who talks to whom. */
+    /** Whether to sample traffic to report the busiest flows. */
     sampleFlows: values['sample-flows'],
     ...buildNetworkPolicyConfig(values),
     discovery: !values['no-discovery'],
-    /** Strangers may then call this host, who must prove that they know the password. */
+    /**
+     * Whether to request a NAT-PMP port mapping, which lets any outside host attempt a handshake.
+     */
     mapsPorts: !values['no-port-mapping'] && !values['no-discovery'],
-    /** Discover routers on the local network, and be discovered. */
+    /** Whether to announce this router and discover others on the local network. */
     lanDiscovery: values.discovery === 'multicast',
     resume: values.resume,
-    /** Take over from the router that is running on this host. */
+    /** Whether to take over from the router that is running on this host. */
     takeOver: values['take-over'],
-    /** 0: unlimited. */
+    /** Maximum number of peer connections, or 0 for no limit. */
     connLimit: values['conn-limit'],
-    /** With up to so many hosts, a connection to each of them. */
+    /** Maximum number of hosts for which a full mesh is maintained. */
     eager: values.eager,
-    /** As given, `host[:port]`. */
+    /** The configured peers, each as `host[:port]`. */
     peers: Object.freeze([...peers]),
     http: values['http-addr'],
-    /** Who may change the router over `http`. */
+    /** The clients that may make changes through the TCP control API. */
     httpChanges: values['http-changes'],
     status: values['status-addr'],
     metrics: values['metrics-addr'],
-    /** Root-only control socket; null is off. */
+    /** The path of the root-only control socket, or null if it is disabled. */
     socketPath: values.socket === '' ? null : values.socket,
     ...buildHostConfig(values),
-    /** Names of Docker's bridges, apart from the usual ones. */
+    /** The names of Docker bridges, in addition to the default ones. */
     dockerBridges: Object.freeze(values['docker-bridge']),
     dbPrefix: values['db-prefix'],
     hostRoot: values['host-root'],
-    /** null: the name service is off. */
+    /** The DNS configuration, or null if DNS is disabled. */
     dns: buildDnsConfig(values),
-    /** null: the allocator is off. */
+    /** The IPAM configuration, or null if IPAM is disabled. */
     ipam,
-    /** Unix sockets with Docker's API, asked in order. */
+    /** The Unix sockets of the Docker API, in the order in which they are queried. */
     engineSockets: Object.freeze(values['docker-api']),
     docker: buildDockerConfig(values),
     logLevel: values['log-level'],
     logFormat: values['log-format'],
-    /** null: this host is no node of a cluster. */
+    /** The Kubernetes configuration, or null if this host is not a cluster node. */
     kubernetes,
   });
 }
 
 export interface LoadedConfig {
   readonly config: RouterConfig;
-  /** Secret; null: no encryption, or with a `passwordFile`: it is yet to be made. */
+  /**
+   * The secret network password. If it is null and `passwordFile` is set, a password has yet to be
+   * generated. If both are null, encryption is disabled.
+   */
   readonly password: Uint8Array | null;
-  /** Where it is; null: not in a file that can change. */
+  /**
+   * The path of the password file, or null if the password is not in a file that the router can
+   * update.
+   */
   readonly passwordFile: string | null;
-  /** One sentence each, for the log. */
+  /** Warnings to write to the log. */
   readonly warnings: readonly string[];
-  /** Of these, the ones about settings in the file that others override. */
+  /** Warnings about settings in the configuration file that another source overrides. */
   readonly withoutEffect: readonly string[];
-  /** The given options as `name=value`, secrets replaced, for the log. */
+  /** The given options as `name=value` with secrets redacted, for the log. */
   readonly given: string;
-  /** The same as arguments of another process, without password and peers. */
+  /**
+   * The given options as command-line arguments for another process, without the password and the
+   * peers.
+   */
   readonly words: readonly string[];
-  /** Values of all options but the password, to compare them with those of another time. */
+  /** The values of all options except the password, for detecting changes on reload. */
   readonly options: Readonly<Record<string, unknown>>;
 }
 
 export interface ConfigInput {
-  /** Without interpreter and script. */
+  /** The command-line arguments, without the interpreter and the script name. */
   readonly argv: readonly string[];
   readonly env: Readonly<Record<string, string | undefined>>;
   readonly readFile: FileReader;
@@ -151,11 +165,11 @@ export interface ConfigInput {
   readonly version: string;
 }
 
-/** What main.ts has to do. */
+/** The action that main.ts must take, as determined by the options. */
 export type StartRequest =
   | { readonly kind: 'run'; readonly loaded: LoadedConfig }
   | { readonly kind: 'print-peer-name'; readonly loaded: LoadedConfig }
-  /** The text that the configuration file is to have. */
+  /** A request to write `text` to the configuration file at `path`. */
   | { readonly kind: 'save-config'; readonly path: string; readonly text: string }
   | {
       readonly kind: 'exit';
@@ -164,7 +178,7 @@ export type StartRequest =
       readonly stderr: string;
     };
 
-/** Exit code of the original for unknown options. */
+/** The exit code that Weave Net 2 uses for unknown options. */
 const OPTION_EXIT_CODE = 125;
 const BAD_INPUT_EXIT_CODE = 2;
 
@@ -186,7 +200,8 @@ export function interpretStart(input: ConfigInput): StartRequest {
     return exit(BAD_INPUT_EXIT_CODE, '', lines);
   }
   if (asked('check-config')) {
-    // What is about to be stored overrides nothing in the file.
+    // With --save-config, the options will replace the file's settings, so don't warn about
+    // overrides.
     const withoutEffect = asked('save-config') ? [] : loaded.withoutEffect;
     const warnings = [...withoutEffect, ...loaded.warnings];
     return exit(0, 'ok\n', warnings.map((warning) => `warning: ${warning}\n`).join(''));
@@ -199,7 +214,7 @@ function saveRequest(input: ConfigInput, argv: Settings): StartRequest {
   const settings = [...settingsFromEnvironment(input.env), ...argv.settings];
   const secret = settings.find(({ option, value }) => option === 'password' && value !== '');
   if (secret !== undefined) {
-    const text = 'a password is not stored with other settings; use --password-file';
+    const text = 'passwords cannot be saved in the configuration file; use --password-file';
     return exit(BAD_INPUT_EXIT_CODE, '', `${secret.field}: ${text}\n`);
   }
   const { path, reading } = findConfigFile(input, settings);
@@ -218,7 +233,7 @@ function loadConfig(
   const env = settingsFromEnvironment(input.env);
   const file = readConfigFile(input, [...env, ...argv.settings]);
   const errors: ConfigError[] = [...argv.errors, ...file.errors];
-  // In reverse order of precedence: the last one wins.
+  // List the sources in increasing order of precedence, because the last setting wins.
   const settings = [...file.settings, ...env, ...argv.settings];
   const withoutEffect = settingsWithoutEffect(file, [...env, ...argv.settings], argv);
   const warnings = checkAbsentOptions(settings, errors);
@@ -228,7 +243,7 @@ function loadConfig(
     try {
       parseTargetAddress(peer);
     } catch (error) {
-      errors.push(peerFault(peer, errorText(error), argv, file));
+      errors.push(peerError(peer, errorText(error), argv, file));
     }
   }
   let password: Uint8Array | null = null;
@@ -246,10 +261,12 @@ function loadConfig(
     errors.push(error);
   }
   if (values === null || errors.length > 0) return { loaded: null, errors };
-  checkTogether(values, argv.peers, errors);
+  checkOptionConflicts(values, argv.peers, errors);
   const isOpen = password === null && passwordFile === null;
   if (isOpen && values['min-protocol-version'] === 3) {
-    errors.push(new ConfigFault('--min-protocol-version', 'version 3 needs a password'));
+    errors.push(
+      new ConfigFault('--min-protocol-version', 'protocol version 3 requires a password'),
+    );
   }
   const ipam = loadIpam(values, settings, errors);
   const kubernetes = values.kubernetes ? buildKubernetesConfig(input.env, ipam, errors) : null;
@@ -262,7 +279,7 @@ function loadConfig(
     warnings.push('--trusted-subnets has no effect without a password');
   }
   const given = describeGiven(settings, peers);
-  const words = wordsOf(settings);
+  const words = toArguments(settings);
   const options = Object.freeze({ ...values, password: '' });
   const loaded = Object.freeze({
     config,
@@ -277,14 +294,14 @@ function loadConfig(
   return { loaded, errors };
 }
 
-function peerFault(peer: string, fault: string, argv: Settings, file: Settings): ConfigError {
+function peerError(peer: string, fault: string, argv: Settings, file: Settings): ConfigError {
   const isGiven = argv.peers.includes(peer);
   const field = isGiven ? 'peers' : (file.peersField ?? 'peers');
-  const hint = isGiven && /[,;]/.test(peer) ? '; separate peers by blanks' : '';
+  const hint = isGiven && /[,;]/.test(peer) ? '; separate peers with spaces' : '';
   return new ConfigFault(field, `${fault}${hint}`);
 }
 
-/** A missing file is an error only if the user gave its path. */
+/** Reads the configuration file. A missing file is an error only if the user specified its path. */
 function readConfigFile(input: ConfigInput, settings: readonly Setting[]): Settings {
   const none = { settings: [], peers: [], errors: [], unknownFlag: null };
   const { asked, path, reading } = findConfigFile(input, settings);
@@ -299,7 +316,7 @@ function findConfigFile({ readFile }: ConfigInput, settings: readonly Setting[])
   return { asked, path, reading: readFile(path) };
 }
 
-/** @returns a sentence for each setting in the file that another source overrides. */
+/** Returns a warning for each setting in the configuration file that another source overrides. */
 function settingsWithoutEffect(
   file: Settings,
   given: readonly Setting[],
@@ -308,11 +325,14 @@ function settingsWithoutEffect(
   const overridden = file.settings.flatMap(({ option, value, field }) => {
     const winner = given.findLast((setting) => setting.option === option);
     if (winner === undefined || winner.value === value) return [];
-    return [`${field} has no effect, because ${winner.field} is given`];
+    return [`${field} has no effect because ${winner.field} overrides it`];
   });
   const isIgnored = argv.peers.length > 0 && file.peers.join() !== argv.peers.join();
   if (!isIgnored || file.peers.length === 0) return overridden;
-  return [...overridden, `${file.peersField} has no effect, because other peers are given`];
+  return [
+    ...overridden,
+    `${file.peersField} has no effect because the peers on the command line override it`,
+  ];
 }
 
 function parseValues(settings: readonly Setting[], errors: ConfigError[]): OptionValues | null {
@@ -330,12 +350,15 @@ function parseValues(settings: readonly Setting[], errors: ConfigError[]): Optio
   return errors.length > before ? null : (values as unknown as OptionValues);
 }
 
-/** @returns a warning for each given option that this version does not support. */
+/**
+ * Returns a warning for each unsupported option that can be ignored, and adds the others to
+ * `errors`.
+ */
 function checkAbsentOptions(settings: readonly Setting[], errors: ConfigError[]): string[] {
   const warnings = new Map<string, string>();
   for (const { option, value, field } of settings) {
     const absent = absentOptions.get(option);
-    // An empty value or a switch that is off asks for nothing.
+    // An empty value or a false flag is the same as omitting the option.
     if (absent === undefined || value === '' || (absent.switch && value === 'false')) continue;
     if (absent.refuse) errors.push(new ConfigFault(field, absent.sentence));
     else warnings.set(option, `${field}: ${absent.sentence}`);
@@ -343,7 +366,7 @@ function checkAbsentOptions(settings: readonly Setting[], errors: ConfigError[])
   return [...warnings.values()];
 }
 
-function checkTogether(
+function checkOptionConflicts(
   values: OptionValues,
   peers: readonly string[],
   errors: ConfigError[],
@@ -375,8 +398,8 @@ function loadIpam(
 }
 
 /**
- * Within one source, `password` takes precedence over `password-file`.
- * @returns null if nobody has said anything, and this host has no password either.
+ * Returns the password source with the highest precedence, or null if no password is configured and
+ * the default file does not exist. Within one source, `password` overrides `password-file`.
  */
 function passwordSource(
   file: readonly Setting[],
@@ -389,27 +412,25 @@ function passwordSource(
     if (text !== undefined) return { field: text.field, kind: 'text', value: text.value };
     const path = place.findLast((setting) => setting.option === 'password-file');
     if (path === undefined) continue;
-    // An empty path asks for a network without encryption.
+    // An empty path explicitly disables encryption.
     return { field: path.field, kind: path.value === '' ? 'text' : 'file', value: path.value };
   }
   const isPresent = (file: string): boolean => {
     const reading = input.readFile(file);
     return reading.ok || !reading.missing;
   };
-  const { CREDENTIALS_DIRECTORY: folder = '' } = input.env;
-  const credential = `${folder}/${CREDENTIAL_NAME}`;
-  if (folder !== '' && isPresent(credential)) {
+  const { CREDENTIALS_DIRECTORY: directory = '' } = input.env;
+  const credential = `${directory}/${CREDENTIAL_NAME}`;
+  if (directory !== '' && isPresent(credential)) {
     return { field: `credential ${CREDENTIAL_NAME}`, kind: 'credential', value: credential };
   }
   if (!isPresent(DEFAULT_PASSWORD_PATH)) return null;
   return { field: '--password-file', kind: 'file', value: DEFAULT_PASSWORD_PATH };
 }
 
-const NO_PASSWORD =
-  'no password is set: traffic is not encrypted, and any host that can connect to this router can join ' +
-  `the mesh; write one to ${DEFAULT_PASSWORD_PATH}, or confirm with --password= that this is intended`;
+const NO_PASSWORD = `no password is set, so traffic is not encrypted and any host that can reach this router can join the mesh; write a password to ${DEFAULT_PASSWORD_PATH}, or pass --password= to confirm that this is intended`;
 const WEAK_PASSWORD =
-  'the password is easy to guess; create a better one with "openssl rand -base64 24"';
+  'the password is easy to guess; generate a stronger one with "openssl rand -base64 24"';
 
 function exposureWarnings({ http, httpChanges }: RouterConfig): string[] {
   const warnings: string[] = [];
@@ -429,7 +450,7 @@ function describeGiven(settings: readonly Setting[], peers: readonly string[]): 
   return [...words, ...peers].join(' ');
 }
 
-const wordsOf = (settings: readonly Setting[]): string[] =>
+const toArguments = (settings: readonly Setting[]): string[] =>
   [...new Map(settings.map(({ option, value }) => [option, value]))]
     .filter(([option]) => !/^(password|kubernetes$)/.test(option))
     .map(([option, value]) => `${option === 'H' ? '-' : '--'}${option}=${value}`);

@@ -1,30 +1,33 @@
 /**
- * `weaver --save-config` stores the given settings in the configuration file, where `weave launch`
- * keeps them for the next start. Comments and other settings stay.
+ * Implements `weaver --save-config`, which `weave launch` uses to save its options for the next
+ * start. Existing comments and other settings in the configuration file are preserved.
  */
 import { createRequire } from 'node:module';
 import type { Setting } from '../../core/option-spec.js';
 
-/** By this `weave reset` finds the lines that it is to remove. */
+/** The YAML comment that marks the lines which `weave reset` removes. */
 const MARK = ' set by weave launch';
 
-/** They are about one start. */
-const FOR_ONE_START: ReadonlySet<string> = new Set([
+/** Options that apply to a single invocation and are never saved. */
+const TRANSIENT_OPTIONS: ReadonlySet<string> = new Set([
   ...['config', 'check-config', 'save-config', 'print-peer-name', 'version', 'help'],
   ...['take-over', 'resume'],
 ]);
 
 export interface GivenSettings {
   readonly settings: readonly Setting[];
-  /** None: those in the file stay. */
+  /** The peers to save. If the list is empty, the peers in the file are kept. */
   readonly peers: readonly string[];
 }
 
-/** @param text of the file, valid; empty: there is none. */
-export function withSettings(text: string, { settings, peers }: GivenSettings): string {
+/**
+ * Returns the configuration file's contents with the given settings merged in.
+ * @param yamlText The current contents, which must be valid. It is empty if there is no file.
+ */
+export function withSettings(yamlText: string, { settings, peers }: GivenSettings): string {
   const yaml = createRequire(import.meta.url)('yaml') as typeof import('yaml');
-  const parsed = yaml.parseDocument(text);
-  // Nothing but comments.
+  const parsed = yaml.parseDocument(yamlText);
+  // A file that has only comments parses to null, so create a mapping and keep the comments.
   const document = parsed.contents === null ? new yaml.Document({}) : parsed;
   if (document !== parsed) document.commentBefore = parsed.commentBefore ?? parsed.comment;
   let isSame = true;
@@ -38,13 +41,14 @@ export function withSettings(text: string, { settings, peers }: GivenSettings): 
     document.set(name, node);
   };
   for (const { option, value } of settings) {
-    if (FOR_ONE_START.has(option)) continue;
-    // An empty password asks for a network without one, and others have no place here.
+    if (TRANSIENT_OPTIONS.has(option)) continue;
+    // Only an empty password can get here. It is saved as an empty path, which disables
+    // encryption.
     if (option === 'password') set('password-file', '');
     else set(option, plain(value));
   }
   if (peers.length > 0) set('peers', [...peers]);
-  return isSame ? text : document.toString({ lineWidth: 0, flowCollectionPadding: false });
+  return isSame ? yamlText : document.toString({ lineWidth: 0, flowCollectionPadding: false });
 }
 
 function plain(value: string): string | number | boolean {

@@ -1,6 +1,6 @@
 /**
- * Gives a host a new identity after another one has kept its peer name, as when its disk is a copy.
- * See mesh/peer/duplicate-peer-name.ts.
+ * Gives this host a new identity after it loses a peer name conflict, which typically happens when
+ * a disk is cloned. See mesh/peer/duplicate-peer-name.ts.
  */
 import { rmSync } from 'node:fs';
 import { StateFile } from '../../api/host-resources.js';
@@ -14,9 +14,12 @@ import type { PeersState } from './state.js';
 
 export interface LeaveNameOptions {
   readonly dbPrefix: string;
-  /** null: this host has none yet. */
+  /** The peer name to give up, or null if none was chosen yet. */
   readonly former: PeerName | null;
-  /** `--name` gave it; the next start with it fails, and says what to do. */
+  /**
+   * Whether the name came from `--name`. If so, the next start with that name fails with
+   * instructions.
+   */
   readonly isOption: boolean;
   readonly holder: NameHolder;
 }
@@ -26,7 +29,10 @@ export interface LeaveNameDeps {
   readonly store: Pick<StoredState<PeersState & { exposures: null }>, 'update' | 'flush'>;
 }
 
-/** While no part of the router runs. */
+/**
+ * Replaces the peer name with a random one and deletes the state tied to the old name. The router
+ * must be stopped.
+ */
 export async function leaveName(
   { dbPrefix, former: name, isOption, holder }: LeaveNameOptions,
   { store, env: { clock, random, log } }: LeaveNameDeps,
@@ -34,7 +40,7 @@ export async function leaveName(
   const former = name === null ? '' : formatPeerName(name);
   const peerName = formatPeerName(localPeerName(random.bytes(6)));
   const described = describeHolder(holder);
-  // Last comes the new name: if this is interrupted, the next start finds the other host again.
+  // Store the new name last. If this is interrupted, the next start detects the conflict again.
   forgetPeer(dbPrefix);
   store.update({
     peerName,
@@ -43,17 +49,20 @@ export async function leaveName(
   });
   await store.flush();
   if (isOption) return;
-  log.warn('this host is a copy of another one; it takes a new peer name and new addresses', {
-    original: described,
-    former,
-    peer: peerName,
-  });
+  log.warn(
+    'duplicate peer name, probably from a cloned disk; switching to a new peer name and new addresses',
+    {
+      original: described,
+      former,
+      peer: peerName,
+    },
+  );
 }
 
 /**
- * Deletes what belongs to the lost name: ranges and addresses, join tokens, the key. Names of
- * workloads are stored with it and go by themselves. What a host needs to come back into its
- * network stays. Not while a router uses the state.
+ * Deletes the state tied to the old peer name: IPAM data, join tokens, the host key and the member
+ * list. The password and the connection targets are kept, so that the host can rejoin its network.
+ * The router must be stopped.
  */
 function forgetPeer(dbPrefix: string): void {
   const { addresses, addressJournal, joinTokens, hostKey, members } = StateFile;

@@ -1,8 +1,11 @@
 /**
- * Chooses the peer name of this router. The first source that has one wins: the option, the name of
- * the last run, the MAC address of an existing bridge (this is how the name survives the upgrade
- * from Weave Net 2), the identity of the machine, chance. The original asks the bridge first, whose
- * address others may change: a name that changes costs a share of the addresses each time.
+ * Chooses this router's peer name from the first available source: `--name`, the previous run, the
+ * MAC address of an existing bridge (which preserves the name on upgrade from Weave Net 2), the
+ * machine ID, or a random value.
+ *
+ * Weave Net 2 checks the bridge before the stored name. That order is avoided because other
+ * software can change the bridge's MAC address, and every name change strands the peer's IPAM
+ * ranges.
  * Source: docs/reference/cli.md 6 "Peer name".
  */
 import { WeaveError } from '../../core/errors.js';
@@ -14,9 +17,9 @@ export type PeerNameSource = 'option' | 'last run' | 'bridge' | 'machine' | 'ran
 
 export interface PeerNameInput {
   readonly option: PeerName | null;
-  /** Text form; null if there is no bridge yet. */
+  /** The bridge's MAC address, or null if the bridge does not exist yet. */
   readonly bridgeMac: string | null;
-  /** Text form, from the stored state. */
+  /** The peer name stored by the previous run, or null. */
   readonly stored: string | null;
   readonly systemIds: SystemIds;
 }

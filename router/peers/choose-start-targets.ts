@@ -1,14 +1,14 @@
 /**
- * Chooses the peers that a starting router connects to: those given now, or those of the last run.
+ * Chooses the peers to dial at startup: either the configured peers or the previous run's targets.
  * Source: docs/reference/cli.md 4 "launch", 6 "restart.sentinel".
  */
 
 export interface StartTargetsInput {
-  /** From command line or configuration file. */
+  /** The peers from the command line or the configuration file. */
   readonly given: readonly string[];
-  /** `--resume` */
+  /** Whether `--resume` is set. */
   readonly resume: boolean;
-  /** The list that the last run was given, and the one it had at its end. */
+  /** The previous run's configured peers, and its targets when it stopped. */
   readonly stored: {
     readonly given: readonly string[];
     readonly targets: readonly string[];
@@ -16,14 +16,17 @@ export interface StartTargetsInput {
 }
 
 /**
- * A router that is given the same peers as before goes on with what `connect` and `forget` made of
- * them, however the last run ended. The original forgot that at a launch after `weave stop`.
+ * Returns the peers to dial. If the configured peers are unchanged, the effects of `weave connect`
+ * and `weave forget` are preserved. Weave Net 2 discarded them after `weave stop`.
  */
 export function chooseStartTargets(input: StartTargetsInput): readonly string[] {
   return continuesLastRun(input) ? input.stored.targets : input.given;
 }
 
-/** Otherwise this router may be meant for another mesh, and must not call the old neighbours. */
+/**
+ * Returns whether this run continues the previous one. If not, the router may have been moved to
+ * another mesh and must not dial its old neighbours.
+ */
 export function continuesLastRun({ given, resume, stored }: StartTargetsInput): boolean {
   const same =
     given.length === stored.given.length && given.every((text, i) => text === stored.given[i]);

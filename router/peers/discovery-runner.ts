@@ -1,4 +1,7 @@
-/** `--discovery multicast`: finds routers on the local network and connects the mesh to them. */
+/**
+ * Implements `--discovery multicast`, which finds routers on the local network and connects to
+ * them.
+ */
 
 import { INTERFACE_PREFIX } from '../../api/host-resources.js';
 import { isDockerBridge } from '../../core/docker-bridges.js';
@@ -12,10 +15,12 @@ import type { ConnectItem } from '../../mesh/peer/direct-peers.js';
 export interface LanDiscoveryOptions {
   readonly name: PeerName;
   readonly port: number;
-  /** Secret. */
+  /**
+   * The secret pre-shared key that authenticates announcements, or null if there is no password.
+   */
   readonly door: Uint8Array | null;
   readonly bridge: string;
-  /** `--docker-bridge` */
+  /** The value of `--docker-bridge`. */
   readonly dockerBridges: readonly string[];
 }
 
@@ -58,7 +63,10 @@ export class LanDiscovery {
     return this.#neighbours.counters;
   }
 
-  /** @throws {WeaveError} `lan-listen-failed` */
+  /**
+   * Opens the multicast sockets and starts announcing this router.
+   * @throws {WeaveError} `lan-listen-failed`
+   */
   async start(): Promise<void> {
     await this.#sockets.open();
     this.#tick();
@@ -93,7 +101,10 @@ export class LanDiscovery {
   }
 }
 
-/** A container that announces itself would be called, and so could join a mesh without password. */
+/**
+ * Returns whether an interface faces workloads. Discovery skips these interfaces, because a
+ * container could otherwise announce itself and join a mesh that has no password.
+ */
 export const isOfWorkloads = (
   interfaceName: string,
   bridge: string,

@@ -1,6 +1,6 @@
 /**
- * The password of a new network. The package leaves an empty file, and the first start fills it:
- * machines that were copied in between don't let each other in.
+ * Generates the password of a new network. The package installs an empty password file and the
+ * first start fills it in, so machines cloned from the same unstarted image don't share a password.
  */
 import { existsSync } from 'node:fs';
 import { StateFile } from '../../api/host-resources.js';
@@ -11,7 +11,11 @@ import { replaceFileSync } from '../../core/io/replace-file.js';
 import type { Random } from '../../core/random.js';
 import type { LoadedConfig } from '../options/router-config.js';
 
-/** @throws {WeaveError} `password-missing`: another network expects this host. */
+/**
+ * Returns the configuration with a newly generated password if the password file is empty.
+ * @throws {WeaveError} `password-missing` if this host is meant to be in an existing network, or if
+ *   the file cannot be written.
+ */
 export function withPassword(loaded: LoadedConfig, random: Random): LoadedConfig {
   const { config, password, passwordFile } = loaded;
   if (password !== null || passwordFile === null) return loaded;
@@ -19,20 +23,19 @@ export function withPassword(loaded: LoadedConfig, random: Random): LoadedConfig
   if (peer !== undefined) {
     throw new WeaveError(
       'password-missing',
-      `this host doesn't have the password of ${peer}'s network: run 'weave join-token' there, then ` +
-        `here the line that it prints. If that network has none: weave launch --password= ${peer}`,
+      `this host doesn't have the password of ${peer}'s network; run 'weave join-token' on ${peer}, then run the printed command on this host. If that network has no password, run: weave launch --password= ${peer}`,
     );
   }
   if (existsSync(`${config.dbPrefix}${StateFile.members}`)) {
-    const text = `${passwordFile} is empty; write the password of this host's network into it`;
+    const text = `${passwordFile} is empty; write the network password to it`;
     throw new WeaveError('password-missing', text);
   }
-  const made = formatNetworkPassword(random.bytes(16), random.bytes(32));
+  const generated = formatNetworkPassword(random.bytes(16), random.bytes(32));
   try {
-    replaceFileSync(passwordFile, `${made}\n`);
+    replaceFileSync(passwordFile, `${generated}\n`);
   } catch (error) {
-    const text = `cannot write the password of the new network: ${errorText(error)}`;
+    const text = `cannot save the new network password: ${errorText(error)}`;
     throw new WeaveError('password-missing', text);
   }
-  return { ...loaded, password: utf8(made) };
+  return { ...loaded, password: utf8(generated) };
 }

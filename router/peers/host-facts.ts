@@ -1,8 +1,8 @@
 /**
- * What each router says of itself on a page of the network's book: its version, which shows how far
- * an update has come, when it started, and through which of its ports frames loop.
+ * Publishes this router's version, start time and looping bridge ports in the record store, and
+ * collects the same information from other routers. The record format is:
  *
- *   started u48 (seconds since 1970) ‖ texts in UTF-8, with spaces between: version, ports
+ *   start time u48 (Unix seconds) ‖ space-separated UTF-8 strings: version, then port names
  */
 import type { ReportExtras } from '../../api/report.js';
 import { ByteReader, ByteWriter, fromUtf8, utf8 } from '../../core/bytes.js';
@@ -13,43 +13,45 @@ import { type PageBook, SUBJECT } from '../../mesh/book/page.js';
 
 const MAX_TEXT_CHARS = 40;
 const MAX_PORTS = 4;
-/** The clock was set, as on hosts that start without knowing the time. */
+/**
+ * The start time is republished if the wall clock steps by more than this, for example on the first
+ * NTP sync.
+ */
 const CLOCK_STEP_S = 60;
 
 export interface Facts {
   readonly version: string;
-  /** Seconds since 1970, by the clock of that host. */
+  /** The start time in Unix seconds, according to that host's clock. */
   readonly startedSeconds: number;
   readonly loopedPorts: readonly string[];
 }
 
 export class HostFacts {
   readonly #self: PeerName;
-  readonly #book: PageBook;
+  readonly #records: PageBook;
   readonly #clock: Clock;
   readonly #startedMs: number;
   #own: Facts;
-  /** BOUNDED by the hosts in the topology. */
+  /** The records of other routers. BOUNDED by the number of hosts in the topology. */
   readonly #others = new Map<PeerName, Facts>();
 
-  /** @param version of this program */
   constructor(self: PeerName, version: string, book: PageBook, clock: Clock) {
     this.#self = self;
-    this.#book = book;
+    this.#records = book;
     this.#clock = clock;
     this.#startedMs = clock.nowMs();
     this.#own = { version, startedSeconds: Number.NEGATIVE_INFINITY, loopedPorts: [] };
     book.follow(SUBJECT.facts, {
       decode: readFacts,
-      onPages: (host, [said]) => {
-        if (said === undefined) this.#others.delete(host);
-        else this.#others.set(host, said);
+      onPages: (host, [record]) => {
+        if (record === undefined) this.#others.delete(host);
+        else this.#others.set(host, record);
       },
     });
     this.review([]);
   }
 
-  /** Of this host, too. */
+  /** The information about every router, including the local one. */
   get all(): ReadonlyMap<PeerName, Facts> {
     return new Map([...this.#others, [this.#self, this.#own]]);
   }
@@ -64,17 +66,20 @@ export class HostFacts {
     }));
   }
 
-  /** To be called again and again; the others hear only of changes. */
+  /**
+   * Republishes the local record if the looping ports or the start time have changed. Call it
+   * periodically.
+   */
   review(ports: readonly string[]): void {
     const own = this.#own;
     const upMs = this.#clock.nowMs() - this.#startedMs;
     const startedSeconds = Math.max(0, Math.floor((this.#clock.wallMs() - upMs) / 1000));
     const loopedPorts = ports.slice(0, MAX_PORTS);
-    const isSet = Math.abs(startedSeconds - own.startedSeconds) > CLOCK_STEP_S;
-    if (!isSet && loopedPorts.join() === own.loopedPorts.join()) return;
+    const hasClockStepped = Math.abs(startedSeconds - own.startedSeconds) > CLOCK_STEP_S;
+    if (!hasClockStepped && loopedPorts.join() === own.loopedPorts.join()) return;
     this.#own = { ...own, startedSeconds, loopedPorts };
     const texts = utf8([own.version, ...loopedPorts].join(' '));
-    this.#book.write(
+    this.#records.write(
       SUBJECT.facts,
       0,
       new ByteWriter().u48be(startedSeconds).bytes(texts).finish(),

@@ -1,5 +1,5 @@
 /**
- * The entry point of everything that concerns other hosts. It has three features, because they
+ * The entry point for everything related to peers. It provides three separate features because they
  * start at different times: the mesh, membership, and commands such as `weave connect`.
  */
 import type { Feature } from '../../api/feature.js';
@@ -74,7 +74,7 @@ export interface Membership extends Feature {
   readonly service: MemberService;
 }
 
-/** Starts to track the members of the network. Returns null if the network has no password. */
+/** Starts tracking the members of the network. Returns null if the network has no password. */
 export function startMembership(
   { env, store, members: { passwordFile } }: PeersContext,
   { members, peering }: Peers,
@@ -83,7 +83,7 @@ export function startMembership(
   if (members === null) return null;
   const mesh = peering.runner;
   const service = new MemberService({ env, store, members, mesh, ipam, passwordFile, nodeOf });
-  env.scheduler.every(MEMBER_CHECK_INTERVAL_MS, 'members of the network', () => service.check());
+  env.scheduler.every(MEMBER_CHECK_INTERVAL_MS, 'network members', () => service.check());
   return {
     service,
     routes: memberRoutes(service),

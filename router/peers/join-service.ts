@@ -1,6 +1,6 @@
 /**
- * Lets new hosts join by a token: issues tokens, keeps them on disk, and answers hosts that call on
- * the mesh's port. See api/join-exchange.ts.
+ * Lets new hosts join with a token. This service issues and stores tokens, and handles join
+ * requests on the mesh port. The protocol is in api/join-exchange.ts.
  */
 import { z } from 'zod';
 import { StateFile } from '../../api/host-resources.js';
@@ -26,8 +26,11 @@ import type { Members } from '../../mesh/members/members.js';
 import { AcceptGate } from '../../mesh/peer/accept-gate.js';
 import { type IssuedToken, JoinTokens, type TokenLimits } from './join-tokens.js';
 
-/** For the whole exchange. With the rate of the gate it limits how many hosts are joining. */
-const PATIENCE_MS = 10_000;
+/**
+ * The timeout for a whole join exchange. Together with the accept rate, it limits the number of
+ * concurrent joins.
+ */
+const EXCHANGE_TIMEOUT_MS = 10_000;
 
 const tokensSchema = z.array(
   z.object({
@@ -43,34 +46,40 @@ const tokensSchema = z.array(
 export interface JoinServiceOptions {
   readonly dbPrefix: string;
   readonly identity: JoinIdentity;
-  /** What new hosts get, if the members have no newer password. */
+  /**
+   * The password and options sent to new hosts. A newer password from the member list takes
+   * precedence.
+   */
   readonly secrets: NetworkSecrets;
 }
 
 export interface JoinServiceDeps {
   readonly env: Env;
-  /** null: the network is not encrypted. */
+  /** The member list, or null if the network is not encrypted. */
   readonly members: Pick<Members, 'passwordId' | 'password' | 'letIn'> | null;
 }
 
 interface Waiting {
   readonly connection: GuestConnection;
-  /** Begins the exchange. @param early what the host has sent so far */
+  /** Starts the exchange. `early` holds the bytes that the client has already sent. */
   readonly start: (early: Uint8Array) => void;
 }
 
 export class JoinService {
   readonly #options: JoinServiceOptions;
   readonly #deps: JoinServiceDeps;
-  /** For what every stranger can cause. */
+  /** A rate-limited log for events that unauthenticated clients can trigger. */
   readonly #log: RateLimitedLog;
   readonly #file: DurableFile<IssuedToken[]>;
   #tokens: JoinTokens | null = null;
-  /** An attempt takes a millisecond of processor time, whether the host knows the token or not. */
+  /**
+   * Rate-limits join attempts, because each costs about 1 ms of CPU time even with an invalid
+   * token.
+   */
   readonly #gate = new AcceptGate();
-  /** Hosts whose turn has not come, by number of the call. BOUNDED by the gate. */
+  /** Connections waiting to be accepted, by connection ID. BOUNDED by the accept gate. */
   readonly #waiting = new Map<number, Waiting>();
-  #calls = 0;
+  #nextConnId = 0;
   #admission: NodeJS.Timeout | null = null;
   #joined = 0;
   #refused = 0;
@@ -89,12 +98,15 @@ export class JoinService {
     return { 'hosts-joined-by-token': this.#joined, 'join-attempts-refused': this.#refused };
   }
 
-  /** For the runner of the mesh. */
+  /** The handler that the mesh runner calls for join connections. */
   get protocol(): GuestProtocol {
     return { greeting: JOIN_GREETING, open: (connection) => this.#open(connection) };
   }
 
-  /** @throws {RequestError} if the token cannot be stored: it would not outlive a restart. */
+  /**
+   * Issues a token and stores it on disk.
+   * @throws {RequestError} If the token cannot be stored, because it would be lost on restart.
+   */
   issue(limits: TokenLimits): { token: string; expiresMs: number } {
     const { members } = this.#deps;
     const { clock } = this.#deps.env;
@@ -106,7 +118,7 @@ export class JoinService {
     } catch (error) {
       throw new RequestError(
         'state-unwritable',
-        `cannot store the token: ${errorText(error)}`,
+        `cannot store the join token: ${errorText(error)}`,
         500,
       );
     }
@@ -122,8 +134,8 @@ export class JoinService {
 
   #open(connection: GuestConnection): Guest {
     const { remoteAddr } = connection;
-    const connId = this.#calls++;
-    const timer = setTimeout(() => connection.close(), PATIENCE_MS);
+    const connId = this.#nextConnId++;
+    const timer = setTimeout(() => connection.close(), EXCHANGE_TIMEOUT_MS);
     let serve: ((chunk: Uint8Array) => void) | null = null;
     const start = (early: Uint8Array): void => {
       serve = this.#receive(connection);
@@ -150,7 +162,7 @@ export class JoinService {
     };
   }
 
-  /** Starts the exchange with those whose turn it is. */
+  /** Starts the exchange for as many waiting connections as the rate limit allows. */
   #admit(): void {
     const nowMs = this.#deps.env.clock.nowMs();
     if (this.#admission !== null) clearTimeout(this.#admission);
@@ -166,7 +178,7 @@ export class JoinService {
     this.#admission = setTimeout(() => this.#admit(), Math.ceil(next.atMs - nowMs)).unref();
   }
 
-  /** @returns what takes the bytes of the host. */
+  /** Creates the exchange for a connection, and returns the handler for its incoming bytes. */
   #receive(connection: GuestConnection): (chunk: Uint8Array) => void {
     const { clock, random } = this.#deps.env;
     const { remoteAddr } = connection;
@@ -174,7 +186,7 @@ export class JoinService {
     const issuer: JoinIssuer = {
       identity,
       find: (id) => this.#find(id),
-      letIn: (id, host) => this.#letIn(id, host, remoteAddr),
+      letIn: (id, host) => this.#admitHost(id, host, remoteAddr),
     };
     const exchange = new JoinExchange(answerHost(issuer, random));
     return (chunk) => {
@@ -188,7 +200,7 @@ export class JoinService {
         return;
       }
       this.#refused++;
-      const text = 'refused a host that asked to join with a token';
+      const text = 'rejected a join request';
       this.#log.info('refused', text, { remoteAddr }, clock.nowMs());
     };
   }
@@ -200,22 +212,22 @@ export class JoinService {
       const token = this.#load().find(id, clock.wallMs(), members?.passwordId ?? '');
       return typeof token === 'number' ? token : fromHex(token.secret);
     } catch (error) {
-      // Whoever calls must not be able to end the router, whatever the disk says.
+      // Catch disk errors, so that a remote client cannot crash the router.
       const text = 'cannot read the join tokens';
       this.#log.warn('unreadable', text, { error: errorText(error) }, clock.nowMs());
       return JoinRefusal.unknownToken;
     }
   }
 
-  /** The use is stored first, so that a crash gives no further one. */
-  #letIn(
+  /** Admits a host. The token's use is stored first, so that a crash cannot allow an extra use. */
+  #admitHost(
     id: Uint8Array,
     { name, publicKey }: Parameters<JoinIssuer['letIn']>[1],
     remoteAddr: string,
   ): ReturnType<JoinIssuer['letIn']> {
     const { members } = this.#deps;
     const { log } = this.#deps.env;
-    // The answer to the first message may be seconds old.
+    // Check the token again, because it may have expired or been used since the first message.
     const refusal = this.#find(id);
     if (typeof refusal === 'number') return refusal;
     const tokens = this.#load();
@@ -223,13 +235,13 @@ export class JoinService {
     try {
       this.#file.replaceSync([...tokens.list()]);
     } catch (error) {
-      log.error('cannot store the use of a join token', { error: errorText(error) });
-      // What is on disk counts.
+      log.error('failed to record the use of a join token', { error: errorText(error) });
+      // Discard the in-memory change. The tokens are reloaded from disk on next use.
       this.#tokens = null;
       return JoinRefusal.unsaved;
     }
     members?.letIn(name, publicKey);
-    log.info('a host has joined with a token', { peer: formatPeerName(name), remoteAddr });
+    log.info('host joined with a token', { peer: formatPeerName(name), remoteAddr });
     const { password, options } = this.#options.secrets;
     return { password: members?.password() ?? password, options };
   }

@@ -1,41 +1,47 @@
-/** The tokens that this router has issued, and whether they still let a new host join. */
+/** Tracks the join tokens that this router has issued, and checks whether they are still valid. */
 import { JoinRefusal } from '../../api/join-exchange.js';
 import { type JoinToken, TOKEN_ID_BYTES, TOKEN_SECRET_BYTES } from '../../api/join-token.js';
 import { toHex } from '../../core/bytes.js';
 import type { Random } from '../../core/random.js';
 
-/** More are not needed at once; the one that expires first makes room. */
-export const MAX_TOKENS = 1000;
-/** How long an expired token is remembered, so that its user learns why it doesn't work. */
-const MEMORY_MS = 7 * 86_400_000;
 /**
- * A clock that is further behind the issue of a token is wrong, as that of a host that has just
- * booted and has no battery. By such a clock, tokens that have expired would be valid again.
+ * Maximum number of stored tokens. When the limit is reached, the token that expires first is
+ * evicted.
+ */
+export const MAX_TOKENS = 1000;
+/** How long an expired token is kept, so that it is rejected as expired rather than as unknown. */
+const RETENTION_MS = 7 * 86_400_000;
+/**
+ * How far the clock may be behind a token's issue time. A larger gap means that the clock is wrong,
+ * for example after booting without an RTC battery, and would make expired tokens valid again.
  */
 const MAX_STEP_MS = 10 * 60_000;
 
 export interface IssuedToken {
   readonly id: string;
-  /** Hex. Secret. */
+  /** The token's secret, in hex. */
   readonly secret: string;
-  /** Milliseconds since 1970. */
+  /** The issue time, in Unix milliseconds. */
   readonly issuedMs: number;
-  /** Milliseconds since 1970. */
+  /** The expiry time, in Unix milliseconds. */
   readonly expiresMs: number;
-  /** null: any number. */
+  /** The number of remaining uses, or null for unlimited. */
   readonly usesLeft: number | null;
-  /** `Members.passwordId` then. The token is void once it differs: a removed host may have it. */
+  /**
+   * The password ID at the time of issue. A password change revokes the token, because a removed
+   * host may know it.
+   */
   readonly passwordId: string;
 }
 
 export interface TokenLimits {
   readonly validMs: number;
-  /** Number of hosts; null: any. */
+  /** The number of hosts that may use the token, or null for unlimited. */
   readonly uses: number | null;
 }
 
 export class JoinTokens {
-  /** By id in hex. BOUNDED by MAX_TOKENS. */
+  /** The tokens by hex ID. BOUNDED by MAX_TOKENS. */
   readonly #tokens: Map<string, IssuedToken>;
   readonly #random: Random;
 
@@ -44,19 +50,19 @@ export class JoinTokens {
     this.#random = random;
   }
 
-  /** For the disk. */
+  /** Returns all tokens, for saving to disk. */
   list(): readonly IssuedToken[] {
     return [...this.#tokens.values()];
   }
 
-  /** @param wallMs milliseconds since 1970 */
+  /** Creates a token and evicts old ones. `wallMs` is the current Unix time in milliseconds. */
   issue(
     { validMs, uses }: TokenLimits,
     wallMs: number,
     passwordId: string,
   ): Pick<JoinToken, 'id' | 'secret'> {
     for (const [id, { expiresMs }] of this.#tokens) {
-      if (expiresMs + MEMORY_MS < wallMs) this.#tokens.delete(id);
+      if (expiresMs + RETENTION_MS < wallMs) this.#tokens.delete(id);
     }
     if (this.#tokens.size >= MAX_TOKENS) {
       const [oldest] = this.list().toSorted((a, b) => a.expiresMs - b.expiresMs);
@@ -75,7 +81,7 @@ export class JoinTokens {
     return { id, secret };
   }
 
-  /** @returns the token, or why it no longer opens anything. */
+  /** Returns the token if it is valid, or the reason for rejecting it. */
   find(id: Uint8Array, wallMs: number, passwordId: string): IssuedToken | JoinRefusal {
     const token = this.#tokens.get(toHex(id));
     if (token === undefined) return JoinRefusal.unknownToken;
@@ -85,7 +91,7 @@ export class JoinTokens {
     return isValid ? token : JoinRefusal.expired;
   }
 
-  /** A host joins with a token that `find` has found. */
+  /** Consumes one use of a token that `find` has accepted. */
   use(id: Uint8Array): void {
     const token = this.#tokens.get(toHex(id));
     if (token === undefined || token.usesLeft === null) return;

@@ -1,6 +1,6 @@
 /**
- * `weave remove` and `weave password rotate`: changes who belongs to the network, waits until all
- * that can be reached know it, and releases what the removed hosts had.
+ * Implements `weave remove` and `weave password rotate`. It changes the member list, waits until
+ * all reachable members have received the change, and releases the addresses of removed hosts.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
@@ -19,10 +19,13 @@ import type { PeersState } from './state.js';
 import { expectNotLeftOut, refusalOf } from './warnings.js';
 
 const POLL_MS = 50;
-/** A roster passes from neighbour to neighbour in some milliseconds. */
-const HEAR_LIMIT_MS = 10_000;
-/** Until no host sees a removed one any more. */
-const RELEASE_LIMIT_MS = 5_000;
+/** How long to wait for the new member list to propagate. Each hop takes a few milliseconds. */
+const PROPAGATION_TIMEOUT_MS = 10_000;
+/**
+ * How long to wait for a removed host to disappear from the topology, so that its addresses can be
+ * released.
+ */
+const RELEASE_TIMEOUT_MS = 5_000;
 
 export interface MemberServiceDeps extends RemovePeerDeps {
   readonly env: Env;
@@ -32,9 +35,9 @@ export interface MemberServiceDeps extends RemovePeerDeps {
   >;
   readonly mesh: Pick<MeshRunner, 'status' | 'canReach' | 'isGoneForGood' | 'removePeer'>;
   readonly store: Pick<StoredState<PeersState>, 'state' | 'update' | 'flush'>;
-  /** That has the newest password; null: it is in none. */
+  /** The file that holds the current password, or null if there is none. */
   readonly passwordFile: string | null;
-  /** Name of the cluster's node that this peer is; null: it is none. */
+  /** Returns the name of a peer's Kubernetes node, or null if the peer is not a node. */
   readonly nodeOf: (peer: string) => string | null;
 }
 
@@ -45,25 +48,29 @@ export class MemberService {
     this.#deps = deps;
   }
 
-  /** @throws {RequestError} `member-invalid`, `left-out` */
+  /**
+   * Removes or readmits members and rotates the password.
+   * @throws {RequestError} `member-invalid`, `left-out`
+   */
   async change({ remove, back = [] }: ChangeMembersRequest): Promise<ChangeMembersReply> {
     const { members, mesh } = this.#deps;
     const { clock } = this.#deps.env;
     const names = remove.map(parseName);
     if (names.includes(mesh.status().name)) {
-      const text = "a host can't remove itself: do it on another one, or run 'weave reset' here";
+      const text =
+        "a host can't remove itself; run this command on another host, or run 'weave reset' on this one";
       throw new RequestError('member-invalid', text, 409);
     }
-    for (const name of names) this.#expectNoNode(formatPeerName(name));
+    for (const name of names) this.#rejectClusterNode(formatPeerName(name));
     expectNotLeftOut(mesh.status());
-    // Before the removed ones are forgotten.
+    // Save the nicknames now, before the removed hosts disappear from the topology.
     const known = this.#nicknames();
     const left = members.list().flatMap(({ name }) => (mesh.isGoneForGood(name) ? [name] : []));
     members.remove([...names, ...left], back.map(parseName));
-    const untilMs = clock.nowMs() + HEAR_LIMIT_MS;
+    const untilMs = clock.nowMs() + PROPAGATION_TIMEOUT_MS;
     const awaited = (): readonly PeerName[] => members.change()?.awaited ?? [];
-    const isOnItsWay = (): boolean => awaited().some((peer) => mesh.canReach(peer));
-    while (isOnItsWay() && clock.nowMs() < untilMs) await sleep(POLL_MS);
+    const isPropagating = (): boolean => awaited().some((peer) => mesh.canReach(peer));
+    while (isPropagating() && clock.nowMs() < untilMs) await sleep(POLL_MS);
     const released = await Promise.all(names.map((name) => this.#release(formatPeerName(name))));
     return {
       members: members.list().filter(({ isMember }) => isMember).length,
@@ -78,7 +85,7 @@ export class MemberService {
 
   report(): MembersReportInput {
     const { members, mesh, passwordFile, nodeOf } = this.#deps;
-    // Nodes of the cluster may always come.
+    // Cluster nodes are expected to join at any time, so they are not flagged as new.
     const list = members.list().map((member) => {
       const isNode = member.newSinceMs !== null && nodeOf(formatPeerName(member.name)) !== null;
       return isNode ? { ...member, newSinceMs: null } : member;
@@ -92,39 +99,45 @@ export class MemberService {
     };
   }
 
-  /** To be called from time to time. */
+  /** Saves nicknames and retries pending address releases. Call it periodically. */
   async check(): Promise<void> {
-    // While they can be seen.
+    // Save the nicknames while their hosts are still in the topology.
     this.#nicknames();
-    await this.#releaseRest();
+    await this.#releasePending();
   }
 
-  /** What removed hosts still own, as too many others were off. */
-  async #releaseRest(): Promise<void> {
+  /**
+   * Releases addresses that removed hosts still own because too many other hosts were offline at
+   * the time.
+   */
+  async #releasePending(): Promise<void> {
     const { members, mesh, ipam } = this.#deps;
     const self = mesh.status().name;
     const list = members.list();
-    // A host that was let in again has another key.
+    // A readmitted host is listed twice, with its old and its new key. Keep its addresses.
     const present = new Set(list.flatMap(({ name, isMember }) => (isMember ? name : [])));
     const removed = list.filter(({ name, removedBy }) => removedBy === self && !present.has(name));
     const names = new Set(removed.map(({ name }) => name));
     for (const { peer } of ipam?.runner.status().owners ?? []) {
-      // It says why not, and will be asked again.
+      // Ignore failures, because the next check retries.
       if (names.has(peer)) await this.#remove(formatPeerName(peer)).catch(() => {});
     }
   }
 
-  /** Of members and removed hosts. What is seen of them now is kept for when they are gone. */
+  /**
+   * Returns the nicknames of current and removed members, and stores them for when those hosts are
+   * offline.
+   */
   #nicknames(): ReadonlyMap<PeerName, string> {
     const { members, mesh, ipam, store } = this.#deps;
     const { connections, peers } = mesh.status();
-    const called = connections.flatMap(({ peer }) => peer ?? []);
+    const connected = connections.flatMap(({ peer }) => peer ?? []);
     const owners = (ipam?.runner.status().owners ?? []).map((owner) => ({
       ...owner,
       name: owner.peer,
     }));
     const seen = new Map(
-      [...owners, ...called, ...peers].map(({ name, nickname }) => [name, nickname]),
+      [...owners, ...connected, ...peers].map(({ name, nickname }) => [name, nickname]),
     );
     const kept = store.state.memberNicknames;
     const known = members
@@ -137,13 +150,14 @@ export class MemberService {
     return new Map(known);
   }
 
-  /** It would read the new password in the secret of the cluster. */
-  #expectNoNode(peer: string): void {
+  /**
+   * Throws if the peer is a cluster node, because it would read the new password from the Secret
+   * and rejoin.
+   */
+  #rejectClusterNode(peer: string): void {
     const node = this.#deps.nodeOf(peer);
     if (node === null) return;
-    const text =
-      `${node} is a node of this cluster, and would be back within seconds; run 'kubectl delete node ` +
-      `${node}' instead: its host leaves the network a minute later`;
+    const text = `${node} is a node of this cluster and would rejoin within seconds; run 'kubectl delete node ${node}' instead, which removes it from the network a minute later`;
     throw new RequestError('member-is-node', text, 409);
   }
 
@@ -163,25 +177,28 @@ export class MemberService {
     return this.#deps.members.knows(parseNetworkPassword(utf8(password)));
   }
 
-  /** @returns how many addresses it had. @throws {RequestError} while others still see it. */
+  /**
+   * Takes over a peer's addresses and returns their number.
+   * @throws {RequestError} If other hosts can still reach the peer.
+   */
   async #remove(peer: string): Promise<number> {
     const removal = { force: false, isDeleted: true };
     return (await removePeer(peer, removal, this.#deps)).addresses;
   }
 
-  /** @returns how many addresses it had, or why they are not released yet. */
+  /**
+   * Retries `#remove` until a timeout. Returns the number of released addresses, or a message
+   * explaining the delay.
+   */
   async #release(peer: string): Promise<number | string> {
     const { clock } = this.#deps.env;
-    for (const untilMs = clock.nowMs() + RELEASE_LIMIT_MS; ; await sleep(POLL_MS)) {
+    for (const untilMs = clock.nowMs() + RELEASE_TIMEOUT_MS; ; await sleep(POLL_MS)) {
       try {
         return await this.#remove(peer);
       } catch (error) {
         if (clock.nowMs() < untilMs) continue;
         if (!(error instanceof RequestError)) throw error;
-        return (
-          `the addresses of ${peer} become free once most other hosts can be reached; if these are ` +
-          `gone for good, run 'weave rmpeer --force ${peer}'`
-        );
+        return `the addresses of ${peer} will be released once most other hosts are reachable; if those hosts are permanently gone, run 'weave rmpeer --force ${peer}'`;
       }
     }
   }

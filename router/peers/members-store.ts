@@ -1,6 +1,6 @@
 /**
- * Keeps on disk what makes this host a member of its network: its key, and what it knows of the
- * others. The password file follows, so that it always has the newest password.
+ * Persists this host's key and the member list, and keeps the password file up to date when the
+ * network password changes.
  */
 import { realpathSync } from 'node:fs';
 import { z } from 'zod';
@@ -17,11 +17,12 @@ import type { PeerName } from '../../core/peer-name.js';
 import { Members, type MembersState } from '../../mesh/members/members.js';
 import { ownHostKey } from './own-host-key.js';
 
-/** From here on the user is asked to remove hosts that are gone. At MAX_PEERS no host can join. */
+/**
+ * Above this number of members, a warning asks the user to remove unused hosts. No host can join at
+ * MAX_PEERS.
+ */
 const MANY_MEMBERS = 9_000;
-const CROWDED =
-  `the network has over ${MANY_MEMBERS} members and room for ${MAX_PEERS}; remove those that are ` +
-  'gone: weave remove HOST...';
+const MEMBER_LIMIT_WARNING = `the network has over ${MANY_MEMBERS} members, and the limit is ${MAX_PEERS}; remove hosts that no longer exist with: weave remove HOST...`;
 
 const stateSchema = z.object({
   version: z.literal(1),
@@ -32,15 +33,15 @@ const stateSchema = z.object({
 
 export interface MembersStoreOptions {
   readonly dbPrefix: string;
-  /** See `LoadedConfig`. Secret. */
+  /** The secret network password, or null if encryption is disabled. */
   readonly password: Uint8Array | null;
   readonly passwordFile: string | null;
 }
 
 export class MembersStore {
-  /** Has the newest password, unless it can't be written; null: there is none. */
+  /** The file to which password changes are written, or null if there is none. */
   readonly passwordFile: string | null;
-  /** null: there is no password, or `open` wasn't called yet. */
+  /** The member list. It is null before `open` is called, and if there is no password. */
   members: Members | null = null;
   readonly #dbPrefix: string;
   readonly #env: Env;
@@ -56,7 +57,7 @@ export class MembersStore {
     this.#env = env;
     const path = `${dbPrefix}${StateFile.members}`;
     this.#file = new DurableFile({ path, content: stateSchema }, env);
-    this.#save = new DelayedSave('members of the network', {
+    this.#save = new DelayedSave('network members', {
       save: async () => {
         if (this.members !== null) await this.#file.replace(this.members.state());
       },
@@ -64,7 +65,10 @@ export class MembersStore {
     });
   }
 
-  /** To be called once no other router uses the state. @returns null: there is no password. */
+  /**
+   * Loads the member list, or returns null if there is no password. Call it once no other router is
+   * using the state.
+   */
   open(name: PeerName): Members | null {
     if (this.#password === null) return null;
     const hostKey = ownHostKey(this.#dbPrefix, this.#env);
@@ -76,53 +80,58 @@ export class MembersStore {
     } catch (error) {
       if (!(error instanceof DecodeError)) throw error;
       const fields = { kept: this.#file.moveAside('damaged'), error: errorText(error) };
-      this.#env.log.error('stored members are damaged; starting without them', fields);
+      this.#env.log.error('the stored member list is corrupt; starting without it', fields);
       this.members = new Members(options, deps);
     }
-    this.#followPassword();
+    this.#syncPasswordFile();
     return this.members;
   }
 
-  /** The newest that this process knows; null: the network has none. Secret. */
+  /** The latest known network password, which is secret, or null if the network has none. */
   get password(): Uint8Array | null {
     return this.#password;
   }
 
-  /** Whether the password is the newest of this network, or was one before. */
+  /** Returns whether this is the network's current password or one of its previous passwords. */
   knows(password: Uint8Array): boolean {
     return this.members?.knows(parseNetworkPassword(password)) ?? false;
   }
 
-  /** The members have changed. */
+  /**
+   * Handles a change to the member list: schedules a save, and updates the password file and the
+   * warnings.
+   */
   update(): void {
     this.#save.touch();
-    this.#followPassword();
+    this.#syncPasswordFile();
     const count = this.members?.list().length ?? 0;
-    this.#env.health.set('members', count > MANY_MEMBERS ? CROWDED : null);
+    this.#env.health.set('members', count > MANY_MEMBERS ? MEMBER_LIMIT_WARNING : null);
   }
 
-  /** Writes pending changes now. */
+  /** Writes pending changes immediately. */
   async flush(): Promise<void> {
     await this.#save.flush();
   }
 
-  /** Hosts that lose their state, and those with Weave Net 2, need the newest one. */
-  #followPassword(): void {
+  /**
+   * Writes the latest password to the password file. It is needed if this host loses its state, and
+   * for configuring Weave Net 2 peers.
+   */
+  #syncPasswordFile(): void {
     const newest = this.members?.password() ?? null;
     if (newest === null || fromUtf8(this.#password ?? new Uint8Array(0)) === newest) return;
     this.#password = utf8(newest);
     if (this.passwordFile === null) return;
     const { log, health } = this.#env;
     try {
-      // A link leads to where the user keeps it.
+      // If the path is a symlink, write to its target instead of replacing the link.
       replaceFileSync(realpathSync(this.passwordFile), `${newest}\n`);
-      log.info('the network has a new password', { file: this.passwordFile });
+      log.info('network password changed; updated the password file', { file: this.passwordFile });
       health.set('password file', null);
     } catch (error) {
       health.set(
         'password file',
-        `${this.passwordFile} has a former password of the network, and the new one can't be written ` +
-          `(${errorText(error)}): make it writable, then restart the router`,
+        `${this.passwordFile} contains an old network password and cannot be updated (${errorText(error)}); make it writable, then restart the router`,
       );
     }
   }

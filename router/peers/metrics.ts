@@ -3,38 +3,38 @@ import { HOST_STATES, judgeHosts } from '../../api/host-health.js';
 import type { Report, ReportConnection } from '../../api/report.js';
 import { counter, each, gauge, type MetricFamily, type Sample } from '../../core/metrics.js';
 
-/** Counters of the control plane for finished handshakes: `handshake-` and the result. */
+/** Matches the control plane counters for completed handshakes, and captures the result. */
 const HANDSHAKE = /^handshakes?-(.+)$/;
 const STATES = ['established', 'pending', 'retrying', 'failed', 'connecting'];
 
 export const peerMetrics: readonly MetricFamily<Report>[] = [
   gauge(
     'weave_connections',
-    'Connections and targets of this peer, by state, overlay and encryption.',
+    'Number of peer connections and targets, by state, overlay and encryption.',
     (report) => (report.Router.Connections ?? []).flatMap(connectionSamples),
   ),
   counter(
     'weave_connection_terminations_total',
-    'Terminated connections with peers.',
+    'Total number of peer connections that were terminated.',
     (report) => report.Router.TerminationCount,
   ),
   gauge(
     'weave_peers',
-    'Peers in the topology, including this one.',
+    'Number of peers in the topology, including the local peer.',
     (report) => report.Router.Peers?.length ?? 0,
   ),
-  gauge('weave_hosts', 'Hosts by state, as in weave top.', (report) => [
+  gauge('weave_hosts', 'Number of hosts by state, as shown by weave top.', (report) => [
     ...HOST_STATES.map((state): Sample => [{ state }, 0]),
     ...judgeHosts(report).map(({ state }): Sample => [{ state }, 1]),
   ]),
   gauge(
     'weave_faulty_hosts',
-    'Hosts that cannot be reached and should be, as in weave doctor.',
+    'Number of hosts that are unexpectedly unreachable, as reported by weave doctor.',
     (report) => judgeHosts(report).filter(({ level }) => level === 'fault').length,
   ),
   gauge(
     'weave_peer_round_trip_seconds',
-    'Time to a neighbour and back, median of the last probes.',
+    'Median round-trip time to a neighbour over recent probes.',
     ({ WeaveNet: own }) =>
       (own?.Connections ?? []).flatMap(({ Peer: peer, RoundTrip: measured }): Sample[] => {
         const known = peer !== null && measured?.Milliseconds != null;
@@ -43,7 +43,7 @@ export const peerMetrics: readonly MetricFamily<Report>[] = [
   ),
   counter(
     'weave_peer_probes_total',
-    'Probes sent to a neighbour to measure the way, by whether an answer came.',
+    'Latency probes sent to a neighbour, by result.',
     ({ WeaveNet: own }) =>
       (own?.Connections ?? []).flatMap(({ Peer: peer, RoundTrip: measured }): Sample[] => {
         if (peer === null || measured === null) return [];
@@ -54,30 +54,30 @@ export const peerMetrics: readonly MetricFamily<Report>[] = [
         ];
       }),
   ),
-  counter(
-    'weave_handshakes_total',
-    'Finished handshakes with peers, by result.',
-    ({ WeaveNet: own }) =>
-      Object.entries(own?.Counters ?? {}).flatMap(([event, count]): Sample[] => {
-        const result = HANDSHAKE.exec(event)?.[1];
-        return result === undefined ? [] : [[{ result }, count]];
-      }),
+  counter('weave_handshakes_total', 'Completed peer handshakes, by result.', ({ WeaveNet: own }) =>
+    Object.entries(own?.Counters ?? {}).flatMap(([event, count]): Sample[] => {
+      const result = HANDSHAKE.exec(event)?.[1];
+      return result === undefined ? [] : [[{ result }, count]];
+    }),
   ),
-  counter('weave_mesh_events_total', 'Events of the control plane, by name.', ({ WeaveNet: own }) =>
+  counter('weave_mesh_events_total', 'Control plane events, by name.', ({ WeaveNet: own }) =>
     each('event', own?.Counters).filter(([{ event = '' }]) => !HANDSHAKE.test(event)),
   ),
 ];
 
-/** Both encryptions have a series, since alerts compare them. */
+/**
+ * Returns both an encrypted and an unencrypted sample for a connection, because alerts compare the
+ * two series.
+ */
 function connectionSamples({ Attrs: attributes, State: state }: ReportConnection): Sample[] {
-  // Dashboards do not know other states.
+  // Export only the states that existing Weave Net 2 dashboards know.
   if (!STATES.includes(state)) return [];
-  // In other states the connection has no overlay.
+  // Only established and pending connections have an overlay.
   const live = state === 'established' || state === 'pending';
   const name = live ? attributes?.['name'] : undefined;
   const type = typeof name === 'string' ? name : 'unknown';
   const encrypted = attributes?.['encrypted'] === true;
-  // Alphabetical, since scripts search for series as text.
+  // Keep the labels in alphabetical order, because scripts match series as text.
   return [
     [{ encryption: 'yes', state, type }, encrypted ? 1 : 0],
     [{ encryption: '', state, type }, encrypted ? 0 : 1],

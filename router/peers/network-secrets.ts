@@ -1,4 +1,4 @@
-/** What a new host must know of this one to become a part of the same network. */
+/** Collects the password and the settings that a new host needs to join this network. */
 import type { NetworkSecrets } from '../../api/join-exchange.js';
 import { formatCidr } from '../../core/ip.js';
 import { defaultIpv6Range } from '../../core/ipv6-twins.js';

@@ -1,19 +1,23 @@
 /**
- * Notices that addresses, routes or links of this host have changed, so that peers are called at
- * once and not when the back-off ends. Somebody must look, since Node cannot wait for such sockets.
+ * Detects changes to the host's addresses, routes and links, so that peers are redialled
+ * immediately instead of after the backoff. The netlink socket is polled, because Node's event loop
+ * cannot wait on it.
  */
 import { RouteEvents } from '../../sys/netlink/route-events.js';
 import { ownAddresses } from '../../sys/netlink/rtnetlink.js';
 
-/** Changes come in series, and each makes all targets be called: not more often than this. */
+/**
+ * The minimum number of polls between notifications. Changes come in bursts, and each notification
+ * redials all targets.
+ */
 const PAUSE_ROUNDS = 3;
 
 export interface NetworkWatchDeps {
-  /** @param lost addresses that the host no longer has */
+  /** Called after a change, with the addresses that were removed from the host. */
   readonly onChange: (lost: ReadonlySet<string>) => void;
 }
 
-/** What the kernel tells. */
+/** The kernel interfaces that the watcher reads. Tests replace them. */
 export interface NetworkSource {
   readonly openEvents: () => Pick<RouteEvents, 'take' | 'close'>;
   readonly localAddresses: () => ReadonlySet<string>;
@@ -25,7 +29,7 @@ export class NetworkWatch {
   readonly #deps: NetworkWatchDeps;
   readonly #source: NetworkSource;
   #events: ReturnType<NetworkSource['openEvents']> | null = null;
-  /** null: never read. */
+  /** The host's addresses at the last check, or null before the first check. */
   #addresses: ReadonlySet<string> | null = null;
   #hasChanged = false;
   #pause = 0;
@@ -36,15 +40,19 @@ export class NetworkWatch {
   }
 
   /**
-   * Without netlink the router works as well, but comes back later after an outage.
-   * @throws {SysError} e.g. without a free file descriptor; the next look tries again.
+   * Polls for changes. If netlink is unavailable, the router still works but reconnects more slowly
+   * after an outage.
+   * @throws {SysError} For example if no file descriptor is free. The next poll retries.
    */
   look(): void {
     const lost = this.#lostAddresses();
     if (lost !== null) this.#deps.onChange(lost);
   }
 
-  /** @returns null if nothing has changed, or if it is too early to tell. */
+  /**
+   * Returns the removed addresses, or null if nothing changed or the notification is being
+   * rate-limited.
+   */
   #lostAddresses(): ReadonlySet<string> | null {
     try {
       return this.#read();
@@ -69,7 +77,7 @@ export class NetworkWatch {
 
   #open(): void {
     this.#events = this.#source.openEvents();
-    // After a failure, changes may have been missed.
+    // Events may have been missed while the socket was closed, so assume that something changed.
     if (this.#addresses !== null) this.#hasChanged = true;
     this.#addresses ??= this.#source.localAddresses();
   }

@@ -1,4 +1,4 @@
-/** The key of this host, made at the first start. */
+/** Loads this host's key, or generates and stores one on first start. */
 import { readHostKey, storeHostKey } from '../../api/io/host-key-file.js';
 import { HOST_SEED_BYTES, HostKey } from '../../core/crypto/host-key.js';
 import { errorText } from '../../core/errors.js';
@@ -15,8 +15,9 @@ export function ownHostKey(
     if (stored !== null) return new HostKey(stored);
     storeHostKey(dbPrefix, fresh);
   } catch (error) {
-    // Without a disk the host works as well, but is a new member after each start.
-    log.warn('cannot store the key of this host', { error: errorText(error) });
+    // The router still works without a stored key, but it joins as a new member after each
+    // restart.
+    log.warn('cannot store the host key', { error: errorText(error) });
   }
   return new HostKey(fresh);
 }

@@ -1,4 +1,6 @@
-/** What `weave connect`, `forget`, `rmpeer`, `join-token` and `ping` do, and how a host leaves. */
+/**
+ * Implements `weave connect`, `forget`, `rmpeer`, `join-token` and `ping`, and leaving the network.
+ */
 import type { JoinTokenReply, JoinTokenRequest } from '../../api/join-token-request.js';
 import type { PingReply, PingTarget } from '../../api/ping.js';
 import { errorText, RequestError } from '../../core/errors.js';
@@ -26,9 +28,9 @@ export interface PeerCommandsDeps {
   readonly join: JoinService;
   readonly overlay: SleeveOverlay;
   readonly probes: AddressProbes;
-  /** null: off. */
+  /** The IPAM service, or null if it is disabled. */
   readonly ipam: AddressService | null;
-  /** MAC addresses of this host and its workloads. */
+  /** Returns the MAC addresses of this host and its workloads. */
   readonly localMacs: () => Promise<readonly string[]>;
 }
 
@@ -36,7 +38,7 @@ export class PeerCommands {
   readonly #port: number;
   readonly #deps: PeerCommandsDeps;
 
-  /** @param port at which new hosts find this one. */
+  /** Creates the commands. `port` is the mesh port, to which joining hosts connect. */
   constructor(port: number, deps: PeerCommandsDeps) {
     this.#port = port;
     this.#deps = deps;
@@ -44,18 +46,18 @@ export class PeerCommands {
 
   /**
    * Adds all targets that are valid and can be resolved.
-   * @param peers each `host[:port]`.
-   * @param replace forget all previous targets, even if `peers` is empty.
-   * @returns one error message for each invalid entry; the others are added all the same.
+   * @param peers The targets, each as `host[:port]`.
+   * @param replace Whether to forget all previous targets, even if `peers` is empty.
+   * @returns An error message for each invalid entry. The valid entries are still added.
    */
   async connect(peers: readonly string[], replace: boolean): Promise<readonly string[]> {
     const { mesh, unresolved } = this.#deps;
     const items: ConnectItem[] = [];
-    const faults: string[] = [];
+    const errors: string[] = [];
     const results = await Promise.allSettled(peers.map((text) => this.#resolve(text)));
     for (const result of results) {
       if (result.status === 'fulfilled') items.push(result.value);
-      else faults.push(errorText(result.reason));
+      else errors.push(errorText(result.reason));
     }
     // If no entry of the new list is valid, the old targets are kept.
     const replaces = replace && (items.length > 0 || peers.length === 0);
@@ -63,10 +65,14 @@ export class PeerCommands {
     unresolved.follow(items);
     if (items.length > 0 || replaces) mesh.connect(items, replaces);
     await this.#deps.store.flush();
-    return faults;
+    return errors;
   }
 
-  /** The mesh never runs through itself. @throws {RequestError} */
+  /**
+   * Resolves a target.
+   * @throws {RequestError} If the target is an overlay address, because the mesh cannot run over
+   *   itself.
+   */
   async #resolve(text: string): Promise<ConnectItem> {
     const item = await resolveTarget(text);
     const networks = item.ips.map((ip) => this.#deps.host.routes.overlayNetworkOf(ip));
@@ -74,22 +80,23 @@ export class PeerCommands {
     if (!network || networks.includes(null)) return item;
     throw new RequestError(
       'target-invalid',
-      `${text} is in the overlay's network ${formatCidr(network)}; give that host's address on the ` +
-        'underlay. If this is the one, all hosts need another --ipalloc-range',
+      `${text} is in the overlay network ${formatCidr(network)}; use the host's underlay address instead. If this is its underlay address, change --ipalloc-range on all hosts`,
     );
   }
 
   /**
-   * @param peers the same texts as given to `connect`, or addresses of absent hosts
-   * @returns those that were neither, so that nothing was done.
+   * Removes connection targets.
+   * @param peers Targets as they were passed to `connect`, or the addresses of offline hosts.
+   * @returns The entries that matched nothing.
    */
   async forget(peers: readonly string[]): Promise<readonly string[]> {
     const { unresolved, mesh, store } = this.#deps;
     const { targets: named, connections } = mesh.status();
-    const called = connections.flatMap(({ address }) => [address, ipOf(address) ?? '']);
-    const targets = new Set([...named, ...unresolved.texts, ...called]);
+    const dialled = connections.flatMap(({ address }) => [address, ipOf(address) ?? '']);
+    const targets = new Set([...named, ...unresolved.texts, ...dialled]);
     mesh.forget(peers);
-    // Names may have been forgotten by their address.
+    // A hostname target can be forgotten by its IP address, so stop resolving those hostnames
+    // too.
     const left = new Set(mesh.status().targets);
     unresolved.forget([...peers, ...named.filter((text) => !left.has(text))]);
     await store.flush();
@@ -100,7 +107,7 @@ export class PeerCommands {
     return removePeer(peer, options, this.#deps);
   }
 
-  /** This host leaves for good: its addresses pass to another one. */
+  /** Leaves the network permanently, and transfers this host's address ranges to another peer. */
   async leave(): Promise<void> {
     const { ipam, mesh } = this.#deps;
     mesh.leave();

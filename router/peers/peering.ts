@@ -1,7 +1,7 @@
 /**
- * Keeps this router connected with its peers: the mesh on its sockets, the peers to call at the
- * start, names that have to be looked up, discovery on the local network, and what happens to this
- * host that connections have to follow.
+ * Keeps this router connected to its peers. It runs the mesh on real sockets, dials and resolves
+ * the initial targets, starts LAN discovery, and reacts to changes in the host's network, hostname
+ * and clock.
  */
 
 import type { Env } from '../../core/env.js';
@@ -32,13 +32,13 @@ import type { PeersState } from './state.js';
 import { currentHostName } from './system-ids.js';
 import { UnresolvedTargets } from './unresolved-targets.js';
 
-/** Short ids have 12 bits. */
+/** The number of possible short IDs, which are 12 bits long. */
 const SHORT_IDS = 4096;
-/** For the first connection, and for the pages that follow it. */
-const CALLING_MS = 10_000;
-const PAGES_MS = 2000;
+/** How long to wait for the first connection, and then for the peers' records. */
+const FIRST_CONNECTION_WAIT_MS = 10_000;
+const RECORDS_WAIT_MS = 2000;
 
-/** What we tell every peer about our settings. */
+/** Returns the local settings that are advertised to every peer in the handshake. */
 export function sharedFeatures({
   ipam,
 }: Pick<RouterConfig, 'ipam'>): Readonly<Record<string, string>> {
@@ -56,7 +56,9 @@ export interface PeersContext {
   readonly env: Env;
   readonly store: StoredState<PeersState>;
   readonly members: MembersStore;
-  /** Each part registers itself here as it starts, because the parts start at different times. */
+  /**
+   * Each component registers its cleanup here as it starts, because they start at different times.
+   */
   readonly shutdown: Shutdown;
 }
 
@@ -65,7 +67,7 @@ export interface PeeringDeps {
   readonly host: HostNetwork;
   readonly hostModules: Pick<Host['hostModules'], 'twins'>;
   readonly dataPlane: Pick<DataPlane, 'overlay' | 'lanes' | 'kernel'>;
-  /** Another host keeps our peer name. The mesh has stopped. */
+  /** Called after the mesh has stopped because another host has the same peer name. */
   readonly onNameLost: (holder: NameHolder) => void;
 }
 
@@ -73,9 +75,9 @@ export class Peering {
   readonly mesh: Mesh;
   readonly runner: MeshRunner;
   readonly unresolved: UnresolvedTargets;
-  /** Peers to call at the start, as users write them. */
+  /** The peers to dial at startup, each as `host[:port]`. */
   readonly targets: readonly string[];
-  /** The names of the first peers have been looked up. */
+  /** Resolves once the initial targets have been resolved and dialled. */
   connected: Promise<void> = Promise.resolve();
   readonly #context: PeersContext;
   readonly #deps: PeeringDeps;
@@ -94,22 +96,25 @@ export class Peering {
       log: context.env.log,
       onResolved: (item) => this.runner.connect([item], false),
     });
-    context.shutdown.add('lookup of targets', () => this.unresolved.stop());
+    context.shutdown.add('target resolver', () => this.unresolved.stop());
   }
 
-  /** Peers that the user has named, apart from this host itself. */
+  /** Returns the number of targets that the user specified, excluding this host. */
   targetCount(): number {
     if (!this.#isConnecting) return this.targets.length;
     return this.mesh.targetCount() + this.unresolved.texts.length;
   }
 
-  /** Since the start, the pages of other hosts have had time to arrive, or none are expected. */
+  /**
+   * Returns whether the records of other hosts have had time to arrive since startup, or none are
+   * expected.
+   */
   hasHeardOthers(): boolean {
     const nowMs = this.#context.env.clock.nowMs();
     if (!this.#isConnecting) return false;
     const isAlone = this.mesh.topology.peers.size === 1;
     const isExpecting = this.targetCount() + this.#context.store.state.neighbours.length > 0;
-    const waitMs = isAlone ? (isExpecting ? CALLING_MS : 0) : PAGES_MS;
+    const waitMs = isAlone ? (isExpecting ? FIRST_CONNECTION_WAIT_MS : 0) : RECORDS_WAIT_MS;
     this.#heardAtMs = Math.min(this.#heardAtMs, nowMs + waitMs);
     return nowMs >= this.#heardAtMs;
   }
@@ -129,14 +134,15 @@ export class Peering {
     );
     runner.addCounters(() => discovery.counters);
     await offer('discovery', () => discovery.start(), env);
-    shutdown.add('discovery on the local network', () => discovery.stop());
+    shutdown.add('LAN discovery', () => discovery.stop());
   }
 
   /**
-   * Calls the first peers. Resolves once the reachable ones are connected, or after a short limit.
+   * Dials the initial targets. Resolves once the reachable ones are connected, or after a short
+   * timeout.
    */
   async connect(): Promise<void> {
-    this.connected = this.#callFirst();
+    this.connected = this.#dialInitialTargets();
     await firstConnections(this.connected, this.runner);
   }
 
@@ -150,13 +156,15 @@ export class Peering {
     });
   }
 
-  async #callFirst(): Promise<void> {
+  async #dialInitialTargets(): Promise<void> {
     const resolved = await this.unresolved.add(this.targets);
     this.runner.connect(resolved, false);
     this.#isConnecting = true;
   }
 
-  /** Those that the configuration gives now. Peers that were added by `weave connect` stay. */
+  /**
+   * Replaces the peers from the configuration. Peers that were added with `weave connect` are kept.
+   */
   async setPeers(peers: readonly string[]): Promise<void> {
     const { store } = this.#context;
     const before = store.state.givenTargets;
@@ -170,54 +178,60 @@ export class Peering {
     store.update({ givenTargets: [...peers] });
   }
 
-  /** Peers are called again as soon as this host's network has changed. */
+  /** Starts watching the host's network, so that peers are redialled as soon as it changes. */
   watchNetwork(): void {
     const { shutdown, env } = this.#context;
     const watch = new NetworkWatch({
       onChange: (lost) => {
-        // Peers are called and tested on the way that is right afterwards.
+        // Update the routes first, so that peers are dialled and probed over the correct path.
         this.#deps.host.routes.check();
         this.runner.handleNetworkChange(lost);
         this.unresolved.retryNow();
       },
     });
-    // Routes that are replaced later have to be known.
+    // Record the current routes, so that later replacements can be detected.
     this.#deps.host.routes.check();
-    env.scheduler.every(1000, 'addresses and routes of this host', () => watch.look(), true);
-    shutdown.add('watch of the network', () => watch.close());
+    env.scheduler.every(1000, 'host addresses and routes', () => watch.look(), true);
+    shutdown.add('network watcher', () => watch.close());
   }
 
   /** Starts the background checks that can wait until the router is serving. */
   watchHost(): void {
-    // Reading the hardware clock takes some milliseconds.
-    this.#watchCopies();
+    // Reading the hardware clock takes a few milliseconds, so this is not done earlier in
+    // startup.
+    this.#watchForCloning();
     this.#watchName();
     this.#mapPorts();
   }
 
-  /** What others call this host is what it is called now. */
+  /** Updates the nickname whenever the hostname changes, unless a nickname is configured. */
   #watchName(): void {
     const { config, env } = this.#context;
     if (!config.followsHostName) return;
     let last = config.nickname;
-    env.scheduler.every(2000, 'name of this host', () => {
+    env.scheduler.every(2000, 'the hostname', () => {
       const now = currentHostName();
       if (now !== last) this.runner.rename(now);
       last = now;
     });
   }
 
-  /** Connections of a copied machine are those of the original. */
-  #watchCopies(): void {
+  /**
+   * Starts watching for VM cloning, because a clone must not reuse the original VM's connections.
+   */
+  #watchForCloning(): void {
     const { shutdown, env } = this.#context;
     const onCopied = (): void => this.runner.handleCopied();
     const watch = new SnapshotWatch({ env, onCopied });
     watch.start();
-    env.scheduler.every(500, 'clocks of this machine', () => watch.look());
-    shutdown.add('watch for copies of this machine', () => watch.stop());
+    env.scheduler.every(500, 'VM clone detection', () => watch.look());
+    shutdown.add('VM clone detector', () => watch.stop());
   }
 
-  /** Not without a password: strangers may call us then. */
+  /**
+   * Starts NAT-PMP port mapping. This requires a password, because any outside host could otherwise
+   * join.
+   */
   #mapPorts(): void {
     const { config, env } = this.#context;
     if (this.#context.members.members === null || !config.mapsPorts) return;
@@ -261,7 +275,8 @@ export class Peering {
         name,
         nickname: config.nickname,
         uid: random.uint64() || 1n,
-        // The kernel may have gone on sending frames with the one of the last run.
+        // Reuse the previous run's short ID, because the kernel may still be sending frames with
+        // it.
         shortId: fastdp?.inheritedShortId ?? randomBelow(random, SHORT_IDS),
         port: config.port,
         members,
@@ -291,8 +306,8 @@ export class Peering {
       onTargetsChanged: (texts, neighbours) => {
         const ips = neighbours.map(({ address }) => ipOf(address)).filter((ip) => ip !== null);
         host.setNeighbours(ips);
-        const called = [...texts, ...neighbours.map(({ address }) => address)];
-        host.routes.setPeerPorts(called.flatMap((text) => portOf(text) ?? []));
+        const dialled = [...texts, ...neighbours.map(({ address }) => address)];
+        host.routes.setPeerPorts(dialled.flatMap((text) => portOf(text) ?? []));
         store.update({
           targets: texts.filter((text) => !isLanTarget(text)),
           neighbours: neighbours.map(({ name, address }) => ({

@@ -1,4 +1,4 @@
-/** What `GET /ping` asks for: the way to a neighbour, or to whoever uses an address. */
+/** Implements `GET /ping`, which measures the RTT to a neighbour or to an overlay address. */
 import type { PingReply, PingTarget } from '../../api/ping.js';
 import { DecodeError, RequestError } from '../../core/errors.js';
 import { parseIp } from '../../core/ip.js';
@@ -12,11 +12,14 @@ export interface PingDeps {
   readonly overlay: Pick<SleeveOverlay, 'ping' | 'status'>;
   readonly probes: Pick<AddressProbes, 'ping'>;
   readonly localPeer: PeerName;
-  /** MAC addresses of this host and its workloads. */
+  /** Returns the MAC addresses of this host and its workloads. */
   readonly localMacs: () => Promise<readonly string[]>;
 }
 
-/** @throws {RequestError} `ping-invalid`, `no-neighbour` */
+/**
+ * Sends one probe to a peer or an address, and returns the result.
+ * @throws {RequestError} `ping-invalid`, `no-neighbour`
+ */
 export async function ping(target: PingTarget, deps: PingDeps): Promise<PingReply> {
   return 'peer' in target
     ? await pingPeer(parse(target.peer, parsePeerName), target.packetBytes, deps)

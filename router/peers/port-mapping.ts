@@ -1,9 +1,9 @@
 /**
- * Asks the router in front of this host to lead the ports of the mesh here, where it translates
- * addresses: others then connect as with a public host. Source: RFC 6886 (NAT-PMP).
+ * Asks the NAT gateway to forward the mesh ports to this host, so that peers can connect directly.
+ * Source: RFC 6886 (NAT-PMP).
  *
- *   request    0 ‖ 1 UDP, 2 TCP ‖ 0 u16 ‖ our port u16 ‖ wanted port u16 ‖ seconds u32
- *   answer     0 ‖ 128 + that ‖ result u16 ‖ clock u32 ‖ our port u16 ‖ its port u16 ‖ seconds u32
+ *   request   0 ‖ op (1 UDP, 2 TCP) ‖ 0 u16 ‖ internal port u16 ‖ external port u16 ‖ lifetime u32
+ *   response  0 ‖ 128 + op ‖ result u16 ‖ epoch u32 ‖ internal u16 ‖ external u16 ‖ lifetime u32
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { DgramAsPromised } from 'dgram-as-promised';
@@ -15,20 +15,25 @@ import { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
 const PORT = 5351;
 const PROTOCOLS = { udp: 1, tcp: 2 } as const;
 type Protocol = keyof typeof PROTOCOLS;
-const ANSWER = 128;
-const ANSWER_BYTES = 16;
-/** The answer may get lost, twice. */
+const RESPONSE = 128;
+const RESPONSE_BYTES = 16;
+/** The timeouts of the three attempts of a request. */
 const WAITS_MS = [250, 500, 1_000];
-/** It stays when the router stops, which is mostly a restart. */
+/**
+ * The lifetime of a mapping. It is not deleted on shutdown, because most shutdowns are restarts.
+ */
 const LIFETIME_SECONDS = 3600;
-/** A router that has restarted has forgotten everything, and is asked again this soon. */
+/** The renewal interval. It is short because a gateway loses its mappings when it restarts. */
 const RENEW_MS = 5 * 60_000;
 
 export interface PortMappingDeps {
   readonly env: Env;
-  /** Neighbours see another address than the host has. */
+  /**
+   * Returns whether this host is behind NAT, meaning that neighbours see a source address that it
+   * doesn't have.
+   */
   readonly isTranslated: () => boolean;
-  /** For tests. */
+  /** Overrides the default gateway lookup in tests. */
   readonly gateway?: () => Ip | null;
 }
 
@@ -43,7 +48,10 @@ export class PortMapping {
     this.#deps = deps;
   }
 
-  /** To be called every few seconds. Most routers don't answer, which is no fault. */
+  /**
+   * Requests or renews the mapping when it is due. Call it every few seconds. Most gateways don't
+   * respond, which is not an error.
+   */
   async look(): Promise<void> {
     const { isTranslated, gateway = defaultGateway } = this.#deps;
     const { clock, log } = this.#deps.env;
@@ -52,10 +60,10 @@ export class PortMapping {
     this.#dueAtMs = clock.nowMs() + RENEW_MS;
     const ports = await Promise.all([this.#map(router, 'tcp'), this.#map(router, 'udp')]);
     const isMapped = ports.every((port) => port === this.#port);
-    // Others know no other port than ours.
+    // Peers only dial the mesh port, so a mapping to a different external port is useless.
     if (!isMapped) await this.#unmap(router, ports);
     if (isMapped && !this.#isMapped) {
-      const text = 'the router in front of this host leads the ports of the mesh here';
+      const text = 'NAT-PMP port mapping established';
       log.info(text, { router, port: this.#port });
     }
     this.#isMapped = isMapped;
@@ -68,7 +76,10 @@ export class PortMapping {
     ]);
   }
 
-  /** @returns the port that the router has given us; null: none */
+  /**
+   * Requests a mapping. Returns the external port, or null if the gateway refuses or does not
+   * respond.
+   */
   async #map(router: Ip, protocol: Protocol, seconds = LIFETIME_SECONDS): Promise<number | null> {
     const operation = PROTOCOLS[protocol];
     const wanted = seconds === 0 ? 0 : this.#port;
@@ -80,12 +91,12 @@ export class PortMapping {
     socket.on('error', () => {
       port = null;
     });
-    socket.on('message', (answer, { address }) => {
-      if (address === router) port ??= portIn(answer, operation);
+    socket.on('message', (response, { address }) => {
+      if (address === router) port ??= parseResponse(response, operation);
     });
     for (const waitMs of WAITS_MS) {
       if (port !== undefined) break;
-      // Without a route to it, as without an answer.
+      // A send error is treated like a timeout.
       socket.send(bytes, PORT, router, () => {});
       await delay(waitMs, undefined, { ref: false });
     }
@@ -94,12 +105,19 @@ export class PortMapping {
   }
 }
 
-/** @returns undefined: this is no answer to the request; null: the router refuses */
-function portIn(answer: Uint8Array, operation: number): number | null | undefined {
-  if (answer.length < ANSWER_BYTES || answer[0] !== 0 || answer[1] !== ANSWER + operation) {
+/**
+ * Returns the external port from a response. The result is null if the gateway refused, and
+ * undefined if the datagram is not a response to this request.
+ */
+function parseResponse(response: Uint8Array, operation: number): number | null | undefined {
+  if (
+    response.length < RESPONSE_BYTES ||
+    response[0] !== 0 ||
+    response[1] !== RESPONSE + operation
+  ) {
     return undefined;
   }
-  const reader = new ByteReader(answer, 2);
+  const reader = new ByteReader(response, 2);
   const result = reader.u16be();
   reader.u32be();
   reader.u16be();

@@ -1,4 +1,7 @@
-/** A peer is gone for good: its addresses become ours, and no host calls it any more. */
+/**
+ * Implements `weave rmpeer`: takes over a dead peer's addresses and makes all hosts stop dialling
+ * it.
+ */
 
 import { parsePeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
@@ -16,22 +19,26 @@ export interface RemovedPeer {
 }
 
 export interface RemovePeerDeps {
-  /** null: off. */
+  /** The IPAM service, or null if it is disabled. */
   readonly ipam: { readonly runner: Pick<AddressService['runner'], 'status' | 'takeOver'> } | null;
   readonly mesh: Pick<MeshRunner, 'removePeer'>;
   readonly store: Pick<StoredState<PeersState>, 'flush'>;
 }
 
-/** @param text peer name or nickname. @throws {RequestError} `ipam-take-over-refused` */
+/**
+ * Removes a peer, which is given by peer name or nickname.
+ * @throws {RequestError} `ipam-take-over-refused`
+ */
 export async function removePeer(
-  text: string,
+  nameOrNickname: string,
   options: RemovalOptions,
   { ipam, mesh, store }: RemovePeerDeps,
 ): Promise<RemovedPeer> {
-  // Before its addresses pass on, and with them its nickname.
-  const owner = ipam?.runner.status().owners.find(({ nickname }) => nickname === text);
-  const peer = owner?.peer ?? (canParse(parsePeerName)(text) ? parsePeerName(text) : null);
-  const addresses = (await ipam?.runner.takeOver(text, options)) ?? 0;
+  // Resolve the nickname first, because IPAM forgets it once the peer's ranges are transferred.
+  const owner = ipam?.runner.status().owners.find(({ nickname }) => nickname === nameOrNickname);
+  const peer =
+    owner?.peer ?? (canParse(parsePeerName)(nameOrNickname) ? parsePeerName(nameOrNickname) : null);
+  const addresses = (await ipam?.runner.takeOver(nameOrNickname, options)) ?? 0;
   const wasCalled = peer !== null && mesh.removePeer(peer);
   await store.flush();
   return { addresses, wasCalled };

@@ -1,4 +1,4 @@
-/** The part of the report about who belongs to the network. */
+/** Builds the membership section of the report. */
 import type { ReportMembers } from '../../api/report.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { printable } from '../../core/text.js';
@@ -7,9 +7,9 @@ import type { Member } from '../../mesh/members/members.js';
 export interface MembersReportInput {
   readonly localPeer: PeerName;
   readonly members: readonly Member[];
-  /** That has the newest password; null: it is in none. */
+  /** The file that holds the current password, or null if there is none. */
   readonly passwordFile: string | null;
-  /** Also of hosts that are off. */
+  /** Nicknames by peer name, including those of offline hosts. */
   readonly nicknames: ReadonlyMap<PeerName, string>;
   readonly isGoneForGood: (peer: PeerName) => boolean;
 }

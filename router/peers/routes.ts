@@ -1,4 +1,4 @@
-/** Routes of the API about other hosts: connect, forget, join, remove. */
+/** The API routes for managing peers: connect, forget, join tokens, ping and removal. */
 import { z } from 'zod';
 import { ApiPath } from '../../api/http-paths.js';
 import { JOIN_TOKEN, MAX_TOKEN_SECONDS } from '../../api/join-token-request.js';
@@ -64,8 +64,8 @@ export function peerRoutes(commands: PeerControl): Route[] {
       parameters: ['peer', 'replace'],
       handle: async (request, reply) => {
         const peers = peersOf(request);
-        const faults = await commands.connect(peers, switchParameter(request, 'replace'));
-        if (faults.length > 0) throw new RequestError('peer-invalid', faults.join('\n'));
+        const errors = await commands.connect(peers, switchParameter(request, 'replace'));
+        if (errors.length > 0) throw new RequestError('peer-invalid', errors.join('\n'));
         return sendText(reply, 200, '');
       },
     },
@@ -75,7 +75,11 @@ export function peerRoutes(commands: PeerControl): Route[] {
       parameters: ['peer'],
       handle: async (request, reply) => {
         const unknown = await commands.forget(peersOf(request));
-        return sendText(reply, 200, unknown.map((peer) => `${peer} was no target\n`).join(''));
+        return sendText(
+          reply,
+          200,
+          unknown.map((peer) => `${peer} is not a connection target\n`).join(''),
+        );
       },
     },
     postRoute(JOIN_TOKEN, joinTokenRequest, (request) => commands.joinToken(request)),
@@ -105,7 +109,7 @@ function pingTarget({ peer, address, bytes }: PingQuery): PingTarget {
   );
 }
 
-/** These routes also exist while the allocator is off; then there are no addresses to transfer. */
+/** Returns the routes for leaving and for removing a peer. They also work when IPAM is disabled. */
 function peerRemovalRoutes(peers: PeerControl): Route[] {
   return [
     {
@@ -126,7 +130,7 @@ function peerRemovalRoutes(peers: PeerControl): Route[] {
         const { addresses, wasCalled } = await peers.removePeer(name, options);
         const isForgotten = addresses === 0 && wasCalled;
         const taken = `${addresses} IPs taken over from ${name}\n`;
-        return sendText(reply, 200, isForgotten ? `${name} is not called any more\n` : taken);
+        return sendText(reply, 200, isForgotten ? `no longer dialling ${name}\n` : taken);
       },
     },
   ];

@@ -1,14 +1,15 @@
 /**
- * Notices that this virtual machine was restored from a snapshot, or cloned while it ran. Both
- * copies have the same keys and counters, and would encrypt different frames with the same nonces,
- * from which others can read and forge them. Three signs:
+ * Detects that this VM was restored from a snapshot or cloned while running. Both copies would have
+ * the same keys and counters, and the resulting nonce reuse would let an attacker decrypt and forge
+ * frames. There are three detectors:
  *
- * - The hypervisor tells the kernel (VM generation ID, Linux 5.18), which writes so to its log.
- * - The hardware clock is ahead of the time that has passed here, as hypervisors go on with it.
- * - So is the system clock, once a guest agent or time server has set it.
+ * - The kernel logs a change of the VM generation ID (Linux 5.18 and later).
+ * - The hardware clock, which the hypervisor keeps running, jumps ahead of the monotonic clock.
+ * - The system clock jumps ahead when a guest agent or NTP corrects it.
  *
- * The clocks also show any other long pause, after which the connections have ended at the others.
- * A clock that only returns to where it was, or is set by the other one, shows nothing.
+ * The clock detectors also fire after any other long suspension, by which time the peers have
+ * closed their connections anyway. A jump is ignored if a clock only returns to an earlier offset
+ * or is set from the other clock.
  */
 
 import { readFileSync } from 'node:fs';
@@ -16,14 +17,19 @@ import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { KernelLog } from '../../sys/kernel-log.js';
 
-/** Reading the hardware clock takes up to a millisecond. */
+/**
+ * The hardware clock is read only once in this many polls, because a read takes up to a
+ * millisecond.
+ */
 const ROUNDS_PER_READING = 4;
-/** Time servers correct less than this in passing. */
+/** The smallest clock jump that counts. Routine NTP corrections are smaller. */
 const JUMP_MS = 5_000;
-/** Source: drivers/char/random.c, `add_vmfork_randomness`. */
-const NOTICE = 'random: crng reseeded due to virtual machine fork';
-/** Read at once; the rest waits for the next time. */
-const MAX_TEXTS = 10_000;
+/**
+ * The kernel's log message for a VM fork. Source: drivers/char/random.c, `add_vmfork_randomness`.
+ */
+const VM_FORK_MESSAGE = 'random: crng reseeded due to virtual machine fork';
+/** Maximum number of kernel log messages read per poll. */
+const MAX_LOG_MESSAGES = 10_000;
 const HARDWARE_CLOCK = '/sys/class/rtc/rtc0/since_epoch';
 
 export interface SnapshotWatchDeps {
@@ -32,9 +38,12 @@ export interface SnapshotWatchDeps {
 }
 
 export interface CopySigns {
-  /** @throws if this process may not read it. */
+  /** Opens the kernel log. Throws if the process lacks permission. */
   readonly openLog: () => Pick<KernelLog, 'next' | 'close'>;
-  /** Milliseconds since 1970, in whole seconds. @throws if there is none. */
+  /**
+   * Returns the hardware clock in Unix milliseconds, with one-second resolution. Throws if there is
+   * no RTC.
+   */
   readonly hardwareMs: () => number;
 }
 
@@ -43,21 +52,23 @@ const machine: CopySigns = {
   hardwareMs: () => Number(readFileSync(HARDWARE_CLOCK, 'utf8')) * 1_000,
 };
 
-interface Sign {
+interface Detector {
   readonly text: string;
   /**
-   * @returns milliseconds that were left out since the last time; `Infinity`: unknown; 0: none.
-   * @throws it never will again.
+   * Returns the length of the pause detected since the last call: 0 for none, or `Infinity` if the
+   * length is unknown. Throws if the detector has failed permanently.
    */
   readonly pauseMs: () => number;
-  /** Another sign was first, and this one is to show the same pause. 0: none. */
+  /**
+   * A pause that another detector has already reported and this one is expected to repeat, or 0.
+   */
   awaitedMs: number;
 }
 
 export class SnapshotWatch {
   readonly #deps: SnapshotWatchDeps;
   readonly #source: CopySigns;
-  #signs: Sign[] = [];
+  #detectors: Detector[] = [];
   #closeLog: () => void = () => {};
 
   constructor(deps: SnapshotWatchDeps, source = machine) {
@@ -69,24 +80,27 @@ export class SnapshotWatch {
     const { clock } = this.#deps.env;
     const { hardwareMs } = this.#source;
     let round = 0;
-    this.#add('the hypervisor says so', () => this.#watchLog());
-    this.#add('the hardware clock is ahead', () => {
-      // Linux and hwclock(8) set it by the system clock.
+    this.#add('VM generation ID changed', () => this.#watchLog());
+    this.#add('hardware clock jumped forward', () => {
+      // The kernel and hwclock(8) set the hardware clock from the system clock, which is not a
+      // pause.
       const isSet = (ms: number): boolean => Math.abs(ms - clock.wallMs()) < JUMP_MS;
       const pauseMs = this.#watchClock(hardwareMs, isSet);
       return () => (++round % ROUNDS_PER_READING === 0 ? pauseMs() : 0);
     });
-    this.#add('the clock was set ahead', () => this.#watchClock(() => clock.wallMs()));
+    this.#add('system clock jumped forward', () => this.#watchClock(() => clock.wallMs()));
   }
 
   stop(): void {
     this.#closeLog();
   }
 
-  /** To be called twice a second. */
+  /** Polls all detectors. Call it twice a second. */
   look(): void {
-    const pauses = this.#signs.map((sign) => ({ sign, pauseMs: this.#pauseMs(sign) }));
-    const first = pauses.find(({ sign, pauseMs }) => pauseMs > 0 && !isAwaited(sign, pauseMs));
+    const pauses = this.#detectors.map((sign) => ({ sign, pauseMs: this.#pauseMs(sign) }));
+    const first = pauses.find(
+      ({ sign, pauseMs }) => pauseMs > 0 && !isAlreadyReported(sign, pauseMs),
+    );
     for (const { sign, pauseMs } of pauses) {
       if (pauseMs > 0) sign.awaitedMs = 0;
       else if (first !== undefined) sign.awaitedMs = first.pauseMs;
@@ -95,49 +109,53 @@ export class SnapshotWatch {
     const { onCopied } = this.#deps;
     const { log } = this.#deps.env;
     const text =
-      'this machine was cloned or suspended; encrypted connections restart with new keys';
+      'this machine was cloned or suspended; restarting encrypted connections with new keys';
     log.warn(text, { sign: first.sign.text });
     onCopied();
   }
 
   #add(text: string, watch: () => () => number): void {
     try {
-      this.#signs.push({ text, pauseMs: watch(), awaitedMs: 0 });
+      this.#detectors.push({ text, pauseMs: watch(), awaitedMs: 0 });
     } catch (error) {
-      this.#tellMissing(text, error);
+      this.#logUnavailable(text, error);
     }
   }
 
-  #pauseMs(sign: Sign): number {
+  #pauseMs(sign: Detector): number {
     try {
       return sign.pauseMs();
     } catch (error) {
-      this.#signs = this.#signs.filter((other) => other !== sign);
-      this.#tellMissing(sign.text, error);
+      this.#detectors = this.#detectors.filter((other) => other !== sign);
+      this.#logUnavailable(sign.text, error);
       return 0;
     }
   }
 
-  #tellMissing(sign: string, error: unknown): void {
+  #logUnavailable(sign: string, error: unknown): void {
     const fields = { sign, code: errorCode(error), error: errorText(error) };
-    this.#deps.env.log.debug('a sign that this machine was copied cannot be seen', fields);
+    this.#deps.env.log.debug('a VM clone detection method is unavailable', fields);
   }
 
   #watchLog(): () => number {
     const log = this.#source.openLog();
     this.#closeLog = () => log.close();
     return () => {
-      let isTold = false;
-      for (let count = 0; count < MAX_TEXTS; count++) {
+      let sawFork = false;
+      for (let count = 0; count < MAX_LOG_MESSAGES; count++) {
         const text = log.next();
         if (text === null) break;
-        isTold ||= text === NOTICE;
+        sawFork ||= text === VM_FORK_MESSAGE;
       }
-      return isTold ? Number.POSITIVE_INFINITY : 0;
+      return sawFork ? Number.POSITIVE_INFINITY : 0;
     };
   }
 
-  /** How far the clock has gone beyond the time that has passed. @param isSet by another clock */
+  /**
+   * Returns a function that reports how far a clock has jumped ahead of the monotonic clock.
+   * @param isSet Returns whether a reading was set from another clock, in which case the jump is
+   *   ignored.
+   */
   #watchClock(readMs: () => number, isSet = (_ms: number): boolean => false): () => number {
     const { clock } = this.#deps.env;
     let beforeMs = readMs() - clock.nowMs();
@@ -146,7 +164,8 @@ export class SnapshotWatch {
       const ms = readMs();
       const offsetMs = ms - clock.nowMs();
       const jumpMs = offsetMs - beforeMs;
-      // Two programs may set it in turns, or one may correct a clock that stands still.
+      // Ignore a return to the highest offset seen. Two daemons may be competing, or correcting
+      // a stalled clock.
       const isReturn = Math.abs(offsetMs - furthestMs) < JUMP_MS;
       beforeMs = offsetMs;
       furthestMs = Math.max(furthestMs, offsetMs);
@@ -156,9 +175,10 @@ export class SnapshotWatch {
 }
 
 /**
- * What the hypervisor says is always news: the kernel's random numbers are the same in both copies
- * until then, and so are keys made before.
+ * Returns whether another detector has already reported this pause. A VM generation change always
+ * counts as new, because both copies produce the same random numbers, and thus the same keys, until
+ * the kernel reseeds.
  */
-const isAwaited = ({ awaitedMs }: Sign, pauseMs: number): boolean =>
+const isAlreadyReported = ({ awaitedMs }: Detector, pauseMs: number): boolean =>
   pauseMs < Number.POSITIVE_INFINITY &&
   (awaitedMs === Number.POSITIVE_INFINITY || Math.abs(pauseMs - awaitedMs) < JUMP_MS);

@@ -1,4 +1,4 @@
-/** The keys of `state.json` that hold this host's identity and what it knows about its peers. */
+/** The section of `state.json` that holds this host's identity and its known peers. */
 import { z } from 'zod';
 import { DecodeError } from '../../core/errors.js';
 import { parseEndpoint } from '../../core/ip.js';
@@ -6,24 +6,27 @@ import { parsePeerName } from '../../core/peer-name.js';
 import { excerpt } from '../../core/text.js';
 
 export const peersState = z.object({
-  /** Peer name in text form. */
+  /** The local peer name, in MAC address format. */
   peerName: z.string().nullable().default(null),
-  /** As the user wrote them. */
+  /** The connection targets, as the user entered them. */
   targets: z.array(z.string()).default([]),
-  /** The peer list of command line and configuration file at the last start. */
+  /** The peers from the command line or the configuration file at the last start. */
   givenTargets: z.array(z.string()).default([]),
-  /** Peers that were connected, with the addresses at which they can be called. */
+  /** Previously connected peers, with the addresses at which they can be dialled. */
   neighbours: z.array(z.object({ name: z.string(), address: z.string() })).default([]),
-  /** Of members and removed hosts, by peer name. The mesh forgets those that are off. */
+  /**
+   * The nicknames of current and removed members, by peer name. They are stored because the mesh
+   * forgets offline hosts.
+   */
   memberNicknames: z.record(z.string(), z.string()).default({}),
-  /** The last peer name that this host has left to another one, which had it before. */
+  /** The last peer name that this host gave up after a name conflict. */
   lostName: z
     .object({
-      /** Peer name in text form. */
+      /** The old peer name, in MAC address format. */
       name: z.string(),
-      /** The other host, for people. */
+      /** A human-readable description of the host that kept the name. */
       holder: z.string(),
-      /** Milliseconds since 1970. */
+      /** The time of the conflict, in Unix milliseconds. */
       atMs: z.number(),
     })
     .nullable()
@@ -46,10 +49,13 @@ export function readablePeersState(
   };
 }
 
-/** @throws {DecodeError} */
+/**
+ * Validates a stored neighbour.
+ * @throws {DecodeError} If its name or address is invalid.
+ */
 function checkNeighbour({ name, address }: PeersState['neighbours'][number]): void {
   parsePeerName(name);
   if (parseEndpoint(address) !== null) return;
-  const text = `invalid address "${excerpt(address)}", expected one like 192.0.2.1:6783`;
+  const text = `invalid address "${excerpt(address)}"; expected IP:PORT, such as 192.0.2.1:6783`;
   throw new DecodeError('address-invalid', text);
 }

@@ -1,9 +1,9 @@
-/** Reads the identities of this machine, of which the peer name is made. */
+/** Reads the machine identifiers from which the peer name is derived. */
 import { readFileSync } from 'node:fs';
 import { hostname } from 'node:os';
 import type { SystemIds } from './derive-peer-name.js';
 
-/** @returns the content of the first file that can be read and is not empty. */
+/** Returns the contents of the first readable, non-empty file, or an empty array. */
 function firstOf(paths: readonly string[]): Uint8Array {
   for (const path of paths) {
     try {
@@ -16,7 +16,10 @@ function firstOf(paths: readonly string[]): Uint8Array {
   return new Uint8Array(0);
 }
 
-/** @param hostRoot where the host's root file system is mounted; empty for `/`. */
+/**
+ * Reads the identifiers. `hostRoot` is the mount point of the host's root file system, or empty for
+ * `/`.
+ */
 export function readSystemIds(hostRoot: string): SystemIds {
   return {
     machineId: firstOf([`${hostRoot}/etc/machine-id`, `${hostRoot}/var/lib/dbus/machine-id`]),
@@ -25,5 +28,5 @@ export function readSystemIds(hostRoot: string): SystemIds {
   };
 }
 
-/** It may change while the router runs. */
+/** Returns the hostname, which can change while the router is running. */
 export const currentHostName = (): string => hostname();

@@ -1,7 +1,7 @@
 /**
- * Targets that are given as names. Those that cannot be resolved, which is common at boot, are
- * retried until they resolve, are forgotten or replaced. The others are looked up again every
- * minute, as the host of that name may have moved.
+ * Resolves connection targets that are given as hostnames. Failed lookups, which are common at
+ * boot, are retried until they succeed or the target is removed. Resolved names are looked up again
+ * every minute in case their address changes.
  */
 import { systemClock } from '../../core/clock.js';
 import { errorCode, errorText } from '../../core/errors.js';
@@ -13,14 +13,14 @@ import type { ConnectionStatus } from '../../mesh/status.js';
 
 const FIRST_RETRY_MS = 5_000;
 const MAX_RETRY_MS = 60_000;
-/** Nobody waits longer for a name while others are known. */
-const AT_ONCE_MS = 500;
+/** How long `add` waits for slow lookups before it returns the targets resolved so far. */
+const LOOKUP_WAIT_MS = 500;
 
 export interface UnresolvedTargetsDeps {
   readonly log: Logger;
-  /** Later than at once, or again if its addresses have changed. */
+  /** Called when a target resolves after `add` has returned, and whenever its addresses change. */
   readonly onResolved: (item: ConnectItem) => void;
-  /** Default: the system's resolver. */
+  /** Resolves a target. The default is the system resolver. */
   readonly resolve?: (text: string) => Promise<ConnectItem>;
 }
 
@@ -32,11 +32,14 @@ interface Failure {
 export class UnresolvedTargets {
   readonly #deps: UnresolvedTargetsDeps;
   readonly #resolve: (text: string) => Promise<ConnectItem>;
-  /** Text → why it did not resolve; null before the first try. BOUNDED by the peers given. */
+  /**
+   * The last error of each unresolved target, or null before the first attempt. BOUNDED by the
+   * number of targets.
+   */
   readonly #waiting = new Map<string, Failure | null>();
-  /** Text → addresses, of targets that are names. BOUNDED likewise. */
+  /** The addresses of each resolved hostname target. BOUNDED by the number of targets. */
   readonly #resolved = new Map<string, string>();
-  /** Being looked up. BOUNDED likewise. */
+  /** The targets with a lookup in progress. BOUNDED by the number of targets. */
   readonly #inProgress = new Set<string>();
   #timer: NodeJS.Timeout | null = null;
   #retryAtMs = 0;
@@ -51,7 +54,7 @@ export class UnresolvedTargets {
     return [...this.#waiting.keys()];
   }
 
-  /** One for each target that has not resolved, for the status. */
+  /** Returns a connection status entry for each unresolved target. */
   connections(): readonly ConnectionStatus[] {
     return [...this.#waiting].map(([text, lastError]) => ({
       state: lastError === null ? 'waiting' : 'failed',
@@ -71,7 +74,10 @@ export class UnresolvedTargets {
     }));
   }
 
-  /** @returns the targets that resolve at once. For the others, `onResolved` is called. */
+  /**
+   * Adds targets and returns those that resolve promptly. The rest are reported later through
+   * `onResolved`.
+   */
   async add(texts: readonly string[]): Promise<readonly ConnectItem[]> {
     for (const text of texts) this.#waiting.set(text, null);
     const items = await this.#attempt(texts);
@@ -79,13 +85,13 @@ export class UnresolvedTargets {
     return items;
   }
 
-  /** Targets that somebody else has resolved. */
+  /** Starts periodic lookups for targets that the caller has already resolved. */
   follow(items: readonly ConnectItem[]): void {
-    for (const item of items) this.#note(item);
+    for (const item of items) this.#recordAddresses(item);
     if (this.#timer === null) this.#schedule(this.#retryMs);
   }
 
-  /** @param texts null: all. */
+  /** Stops resolving the given targets, or all targets if `texts` is null. */
   forget(texts: readonly string[] | null): void {
     for (const list of [this.#waiting, this.#resolved]) {
       if (texts === null) list.clear();
@@ -93,7 +99,7 @@ export class UnresolvedTargets {
     }
   }
 
-  /** The network of this host has changed. */
+  /** Resets the backoff and retries immediately. Call it when the host's network changes. */
   retryNow(): void {
     this.#retryMs = FIRST_RETRY_MS;
     this.#schedule(0);
@@ -104,39 +110,41 @@ export class UnresolvedTargets {
     if (this.#timer !== null) clearTimeout(this.#timer);
   }
 
-  /** All at the same time: a dead name server takes half a minute for each name. */
+  /**
+   * Looks up all targets concurrently, because each lookup can take 30 s if the DNS server is down.
+   */
   async #attempt(texts: readonly string[]): Promise<readonly ConnectItem[]> {
     const items: ConnectItem[] = [];
     let isLate = false;
-    const answers = texts.map(async (text) => {
+    const lookups = texts.map(async (text) => {
       const item = await this.#lookUp(text);
       if (item === null) return;
       if (isLate) this.#deps.onResolved(item);
       else items.push(item);
     });
     let timer: NodeJS.Timeout | undefined;
-    const atOnce = new Promise<void>((resolve) => {
-      timer = setTimeout(resolve, AT_ONCE_MS);
+    const timeout = new Promise<void>((resolve) => {
+      timer = setTimeout(resolve, LOOKUP_WAIT_MS);
     });
-    await Promise.race([Promise.all(answers), atOnce]);
+    await Promise.race([Promise.all(lookups), timeout]);
     clearTimeout(timer);
     isLate = true;
     return items;
   }
 
-  /** @returns null if it leads to no address, or to one that is known. */
+  /** Resolves one target. Returns null if the lookup fails or the addresses are unchanged. */
   async #lookUp(text: string): Promise<ConnectItem | null> {
     if (this.#inProgress.has(text)) return null;
     this.#inProgress.add(text);
     try {
       const item = await this.#resolve(text);
-      // It may have been forgotten in the meantime.
+      // The target may have been removed during the lookup.
       const isNew = this.#waiting.delete(text) || this.#hasMoved(item);
       if (!isNew) return null;
-      this.#note(item);
+      this.#recordAddresses(item);
       return item;
     } catch (error) {
-      this.#noteFailure(text, { code: errorCode(error), text: errorText(error) });
+      this.#recordFailure(text, { code: errorCode(error), text: errorText(error) });
       return null;
     } finally {
       this.#inProgress.delete(text);
@@ -152,18 +160,18 @@ export class UnresolvedTargets {
     return true;
   }
 
-  #note({ text, ips }: ConnectItem): void {
+  #recordAddresses({ text, ips }: ConnectItem): void {
     if (parseTargetAddress(text).ip === null) this.#resolved.set(text, ips.join(' '));
   }
 
-  #noteFailure(text: string, failure: Failure): void {
+  #recordFailure(text: string, failure: Failure): void {
     const before = this.#waiting.get(text);
-    // A target that has resolved before keeps its address.
+    // A previously resolved target keeps its last address.
     if (before === undefined) return;
     this.#waiting.set(text, failure);
     if (before?.text === failure.text) return;
     const fields = { target: text, error: failure.text };
-    this.#deps.log.warn('target could not be resolved; retrying', fields);
+    this.#deps.log.warn('failed to resolve a connection target; retrying', fields);
   }
 
   #schedule(delayMs: number): void {

@@ -1,4 +1,6 @@
-/** The warnings that follow from the state of the mesh. Each gives the cause and the fix. */
+/**
+ * Derives health warnings from the status of the mesh. Each warning gives the cause and the fix.
+ */
 import { explainRefusal } from '../../api/faults.js';
 import { RequestError } from '../../core/errors.js';
 import type { Health } from '../../core/health.js';
@@ -10,49 +12,52 @@ import { LOOPED_LIMIT } from '../../host/index.js';
 import type { MeshStatus } from '../../mesh/status.js';
 import type { Facts } from './host-facts.js';
 
-/** Hosts in one sentence. */
+/** Maximum number of hosts named in one warning. */
 const MAX_NAMED = 3;
 
-/** @param own where workloads of this host have their IPv6 addresses; null: nowhere. */
+/**
+ * Warns if a connected peer uses a different IPv6 range. `localRange` is null if IPv6 is disabled
+ * on this host.
+ */
 export function reviewIpv6(
-  board: Health,
-  own: Cidr | null,
+  health: Health,
+  localRange: Cidr | null,
   { connections }: Pick<MeshStatus, 'connections'>,
 ): void {
-  const range = own && formatCidr(own);
+  const range = localRange && formatCidr(localRange);
   const others = connections.flatMap(({ peer, ipv6Range }) =>
     peer === null || ipv6Range === null || ipv6Range === range
       ? []
       : `${printable(peer.nickname)} has ${ipv6Range}`,
   );
   const more = others.length > MAX_NAMED ? ` and ${others.length - MAX_NAMED} others differ` : '';
-  const text =
-    `workloads here have IPv6 addresses in ${range}, but ${others.slice(0, MAX_NAMED).join(', ')}` +
-    `${more}: they do not reach each other over IPv6. Give all hosts the same --ipalloc-range and ` +
-    '--ipalloc-range6';
-  board.set('IPv6 range', range === null || others.length === 0 ? null : text);
+  const text = `IPv6 range mismatch: this host uses ${range}, but ${others.slice(0, MAX_NAMED).join(', ')}${more}, so their workloads cannot reach each other over IPv6. Use the same --ipalloc-range and --ipalloc-range6 on all hosts`;
+  health.set('IPv6 range', range === null || others.length === 0 ? null : text);
 }
 
-/** Only a host with such a port complains: the remedy names one of its own. */
+/**
+ * Warns about forwarding loops. Only hosts with a looping port warn, because the fix refers to a
+ * local port.
+ */
 export function reviewLoops(
-  board: Health,
+  health: Health,
   facts: ReadonlyMap<PeerName, Facts>,
   { name: self, peers }: Pick<MeshStatus, 'name' | 'peers'>,
 ): void {
   const own = facts.get(self)?.loopedPorts ?? [];
   const others = peers.flatMap(({ name, nickname }) => {
     const ports = name === self ? [] : (facts.get(name)?.loopedPorts ?? []);
-    return ports.map((port) => `${port} of ${printable(nickname)}`);
+    return ports.map((port) => `${port} on ${printable(nickname)}`);
   });
-  const ports = [...own.map((port) => `${port} of this host`), ...others.slice(0, MAX_NAMED)];
-  const text =
-    `frames loop through ${ports.join(' and ')}: one network is attached to the overlay twice, and ` +
-    `is throttled to ${LOOPED_LIMIT} frames a second. Take one port off its bridge, unless you are ` +
-    `logged in through it: 'ip link set ${own[0]} nomaster'`;
-  board.set('loop', own.length === 0 ? null : text);
+  const ports = [...own.map((port) => `${port} on this host`), ...others.slice(0, MAX_NAMED)];
+  const text = `forwarding loop through ${ports.join(' and ')}: the same network is attached to the overlay twice, and is limited to ${LOOPED_LIMIT} frames per second. Unless you are logged in through that port, detach it with 'ip link set ${own[0]} nomaster'`;
+  health.set('loop', own.length === 0 ? null : text);
 }
 
-/** Hosts of the mesh that have an address within the overlay, where this host looks for them. */
+/**
+ * Returns a warning if an unreachable peer's underlay address is inside an overlay network, or null
+ * otherwise.
+ */
 export function misledText(
   { connections }: MeshStatus,
   host: Pick<HostNetwork, 'routes'>,
@@ -64,26 +69,27 @@ export function misledText(
     const network = host.routes.overlayNetworkOf(address);
     if (network === null) continue;
     const shown = formatCidr(network);
-    return (
-      `this host looks for the host ${address} on the overlay, whose network ${shown} contains that ` +
-      'address, so they cannot connect; give all hosts an --ipalloc-range without their own addresses'
-    );
+    return `cannot connect to ${address} because that address is routed to the overlay network ${shown}; set an --ipalloc-range on all hosts that does not overlap their underlay addresses`;
   }
   return null;
 }
 
-/** Why the others refuse this host; null: at least one is connected, or they don't. */
+/**
+ * Returns the reason why the other hosts reject this host, or null if any is connected or none
+ * rejects it.
+ */
 export const refusalOf = ({ connections }: Pick<MeshStatus, 'connections'>) =>
   explainRefusal(
     connections.map(({ state, lastError }) => ({ state, code: lastError?.code ?? null })),
   );
 
 /**
- * For changes that only this host would know of, such as who may join or who is shut out.
- * @throws {RequestError} `left-out` if the others refuse it
+ * Guards changes, such as issuing tokens or removing members, that would not reach the rest of the
+ * network while this host is excluded from it.
+ * @throws {RequestError} `left-out` if the other hosts reject this host.
  */
 export function expectNotLeftOut(status: Pick<MeshStatus, 'connections'>): void {
   const refusal = refusalOf(status);
   if (refusal === null) return;
-  throw new RequestError('left-out', `${refusal.fault}; to come back, ${refusal.fix}`, 409);
+  throw new RequestError('left-out', `${refusal.fault}; to rejoin, ${refusal.fix}`, 409);
 }

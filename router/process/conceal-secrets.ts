@@ -1,25 +1,25 @@
 /**
- * Hides secrets of this process from other users and from child processes. Must run before anything
- * else of the daemon. The reasoning is in options/password.ts.
+ * Hides this process's secrets from other users and from child processes. It must run before any
+ * other daemon code. See options/password.ts for the rationale.
  */
 import { settingsFromArguments } from '../options/option-sources.js';
 import { PASSWORD_VARIABLE, redactArguments } from '../options/password.js';
 
-/** Arguments and environment as they were given, secrets included. */
+/** The original arguments and environment, including secrets. */
 export interface GivenSecrets {
   readonly argv: readonly string[];
   readonly env: Readonly<Record<string, string | undefined>>;
 }
 
 /**
- * For another process that is to do the same: every user could read a password among its arguments
- * until it has hidden them, so it gets it in the environment.
+ * Moves the password from the arguments to the environment, for starting a child process. Any local
+ * user could read a password in the child's arguments until the child hides them.
  */
 export function inEnvironment({ argv, env }: GivenSecrets): GivenSecrets {
   const { settings } = settingsFromArguments(argv);
   const password = settings.findLast(({ option }) => option === 'password')?.value ?? '';
   if (password === '') return { argv, env };
-  // A file among the arguments would take precedence over the variable.
+  // Remove --password-file too, because it would take precedence over the environment variable.
   const isPassword = (word: string | undefined): boolean => /^--password(-file)?$/.test(word ?? '');
   const others = argv.filter(
     (word, i) => !isPassword(word.split('=', 1)[0]) && !isPassword(argv[i - 1]),
@@ -28,10 +28,10 @@ export function inEnvironment({ argv, env }: GivenSecrets): GivenSecrets {
 }
 
 /**
- * Overwrites the argument memory through the process title, replaces the secrets in process.argv
- * and drops the password variable from the environment.
- * @param title e.g. `weaver`: what process lists show from now on.
- * @returns the original values; keep them no longer than needed.
+ * Overwrites the argument memory by setting the process title, redacts process.argv, and removes
+ * the password from the environment.
+ * @param title The name that process listings will show, such as `weaver`.
+ * @returns The original values, which the caller should keep no longer than necessary.
  */
 export function concealSecrets(title: string): GivenSecrets {
   const given = { argv: process.argv.slice(2), env: { ...process.env } };

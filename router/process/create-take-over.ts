@@ -1,4 +1,7 @@
-/** Connects take-over.ts to this router's settings, for the rehearsal and the trial connections. */
+/**
+ * Creates the `TakeOver` for a run, with the dry run and probe connections based on this router's
+ * settings.
+ */
 import { parseNetworkPassword } from '../../core/crypto/network-password.js';
 import type { Host } from '../../host/index.js';
 import { callOnTrial, type TrialOptions } from '../../mesh/io/trial-call.js';
@@ -7,7 +10,7 @@ import { sharedFeatures } from '../peers/peering.js';
 import type { RouterDeps, RunContext } from '../run-context.js';
 import { TakeOver } from './take-over.js';
 
-/** The run that is starting. Both fields change before the trial, so they are read on demand. */
+/** The run that is starting. Both fields change during startup, so they are read on demand. */
 interface StartingRun {
   readonly context: RunContext;
   readonly host: Pick<Host, 'hasBridge'> | null;
@@ -17,20 +20,20 @@ export function createTakeOver(run: StartingRun, processEnv: RouterDeps['process
   const { config, env } = run.context;
   return new TakeOver(config, {
     env,
-    rehearse: () => rehearseRun(run, processEnv),
+    rehearse: () => tryDryRun(run, processEnv),
     newPeers: () => newPeers(run.context),
     call: (address) => callOnTrial(address, trialOptions(run.context), { random: env.random }),
   });
 }
 
-/** Returns the reason why this router would fail to start, or null if the rehearsal succeeds. */
-async function rehearseRun(
+/** Returns the reason why this router would fail to start, or null if the dry run succeeds. */
+async function tryDryRun(
   { context, host }: StartingRun,
   processEnv: RouterDeps['processEnv'],
 ): Promise<string | null> {
   const { bridge, dbPrefix, socketPath } = context.config;
   if (host === null || !host.hasBridge()) {
-    return `its bridge ${bridge} is not on the network of this process, which has to be the host's`;
+    return `the bridge ${bridge} is not in this process's network namespace; run the new router in the host's namespace`;
   }
   const { rehearse } = await import('./rehearsal.js');
   return await rehearse({

@@ -1,17 +1,20 @@
 /**
- * Why the last router of this host ended, for `weave doctor`. The router itself knows best, whether
- * systemd, a container engine or a file keeps its log. The file always says what would be true if
- * its process ended now, so it also tells of one that was killed.
+ * Records why the last router on this host exited, so that `weave doctor` doesn't have to find and
+ * parse its log. While the router runs, the file says that it was killed or crashed, and an orderly
+ * exit replaces that with the real reason.
  */
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { type FaultRecord, StateFile } from '../../api/host-resources.js';
 
 const KILLED = 'it was killed or crashed, or the host lost power';
-/** Of the fields behind the name of a process. Source: proc_pid_stat(5). */
+/** The index of `starttime` among the fields after the process name. Source: proc_pid_stat(5). */
 const START_TIME_FIELD = 19;
 
-/** @returns a text that no other process has had since the last boot; null: it has ended. */
+/**
+ * Returns an ID for a process that is unique since boot (PID and start time), or null if the
+ * process has exited.
+ */
 function identify(pid: number): string | null {
   try {
     const stat = readFileSync(`/proc/${pid}/stat`, 'utf8');
@@ -26,29 +29,28 @@ export class LastFault {
   readonly #path: string;
   readonly #process = identify(process.pid) ?? '';
 
-  /** @param dbPrefix `--db-prefix` */
   constructor(dbPrefix: string) {
     this.#path = `${dbPrefix}${StateFile.fault}`;
   }
 
-  /** This process starts. Another one may still run, and refuse to go. */
+  /** Records that this process is starting, unless the record belongs to another running router. */
   starting(): void {
     this.ended(KILLED);
   }
 
-  /** This process is the router of this host now. */
+  /** Claims the record for this process, once it has become the host's router. */
   running(): void {
     this.#write(KILLED);
   }
 
-  /** @param fault null: it was told to end. */
+  /** Records the reason for the exit, or deletes the record after a requested stop (null). */
   ended(fault: string | null): void {
-    if (this.#isOthers()) return;
+    if (this.#isOwnedByOtherProcess()) return;
     if (fault === null) this.#change(() => rmSync(this.#path, { force: true }));
     else this.#write(fault);
   }
 
-  #isOthers(): boolean {
+  #isOwnedByOtherProcess(): boolean {
     try {
       const { process: other } = JSON.parse(readFileSync(this.#path, 'utf8')) as FaultRecord;
       return other !== this.#process && identify(Number.parseInt(other, 10)) === other;
@@ -65,7 +67,9 @@ export class LastFault {
     });
   }
 
-  /** Without a writable disk, the log alone has it: no router fails for that. */
+  /**
+   * Runs a file operation and ignores errors, because a read-only disk must not stop the router.
+   */
   #change(work: () => void): void {
     try {
       work();

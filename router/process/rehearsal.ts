@@ -1,8 +1,9 @@
 /**
- * The dress rehearsal of a take-over: starts this program with the same settings in a network
- * namespace of its own, on a copy of the stored state, until it is ready. What would fail after the
- * running router has handed over fails here, and costs nobody the network: a missing capability or
- * device, an address that this host hasn't got, stored state that cannot be read, a full disk.
+ * Performs a dry run before a take-over. It starts a second router with the same settings in a
+ * private network namespace, on a copy of the stored state, and waits until it is ready.
+ *
+ * This catches failures while the old router is still forwarding: a missing capability or device, a
+ * listen address that the host doesn't have, unreadable state, or a full disk.
  */
 import { type ChildProcess, spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -19,51 +20,58 @@ import { ownAddresses, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import { withNewNetns } from '../../sys/netns.js';
 import { PASSWORD_VARIABLE } from '../options/password.js';
 
-/** A start takes a second or two, on busy machines many times that. */
-const LIMIT_MS = 60_000;
+/**
+ * The timeout for the dry run. Startup takes a second or two, but much longer on a busy machine.
+ */
+const TIMEOUT_MS = 60_000;
 const POLL_MS = 100;
 
-/** There are neither peers nor workloads nor engines, and nothing of the host is changed. */
-const STAGE = [
+/**
+ * Options that keep the dry run from contacting peers or container engines and from changing the
+ * host.
+ */
+const ISOLATION_OPTIONS = [
   ...['--take-over=false', '--resume=false', '--no-expose=true', '--host-root=', '--docker-api='],
   ...['--plugin=false', '--proxy=false', '--plugin-v2=false', '--expect-npc=false'],
 ];
 
 export interface RehearsalOptions {
-  /** `--db-prefix` */
+  /** The value of `--db-prefix`. */
   readonly dbPrefix: string;
-  /** `--socket` */
+  /** The value of `--socket`. */
   readonly socketPath: string;
-  /** All settings as arguments. */
+  /** All settings, as command-line arguments. */
   readonly words: readonly string[];
-  /** Secret; null: none. */
+  /** The secret network password, or null if there is none. */
   readonly password: Uint8Array | null;
-  /** Of this process. */
+  /** The environment of the current process. */
   readonly env: Readonly<Record<string, string | undefined>>;
 }
 
-/** @returns why a router with these settings does not work here, in a sentence; null: it does. */
+/** Performs the dry run. Returns the reason why it failed, or null on success. */
 export async function rehearse(options: RehearsalOptions): Promise<string | null> {
-  const folder = `${options.dbPrefix}${REHEARSAL_FOLDER}`;
+  const directory = `${options.dbPrefix}${REHEARSAL_FOLDER}`;
   const socketPath = `${options.socketPath}.rehearsal`;
   const clean = (): void => {
-    for (const path of [folder, socketPath]) rmSync(path, { recursive: true, force: true });
+    for (const path of [directory, socketPath]) rmSync(path, { recursive: true, force: true });
   };
-  const dbPrefix = `${folder}/`;
+  const dbPrefix = `${directory}/`;
   let router: ChildProcess | null = null;
   const end = (): void => void router?.kill('SIGKILL');
   process.once('exit', end);
   try {
     clean();
-    copyState(options.dbPrefix, folder);
-    router = startAside(options, [`--db-prefix=${dbPrefix}`, `--socket=${socketPath}`]);
+    copyState(options.dbPrefix, directory);
+    router = spawnIsolated(options, [`--db-prefix=${dbPrefix}`, `--socket=${socketPath}`]);
     await once(router, 'spawn');
     const fault = await untilReady(router, socketPath);
     if (fault === null) return null;
-    const reason = hasEnded(router) ? storedFault(dbPrefix) : `not ready in time: ${fault}`;
-    return `a router with these settings fails on this host: ${reason}`;
+    const reason = hasEnded(router)
+      ? storedFault(dbPrefix)
+      : `timed out waiting for readiness: ${fault}`;
+    return `a dry run with the new settings failed: ${reason}`;
   } catch (error) {
-    return `a router with these settings could not be tried on this host: ${errorText(error)}`;
+    return `cannot perform a dry run with the new settings: ${errorText(error)}`;
   } finally {
     if (router?.pid !== undefined && !hasEnded(router)) {
       end();
@@ -74,20 +82,26 @@ export async function rehearse(options: RehearsalOptions): Promise<string | null
   }
 }
 
-/** It would attach the workloads again; the second says which process is this host's router. */
+/**
+ * Files that the dry run must not see. It would reattach the workloads, and the exit record belongs
+ * to the real router.
+ */
 const NOT_COPIED = [StateFile.workloads, StateFile.fault, REHEARSAL_FOLDER];
 
-function copyState(dbPrefix: string, folder: string): void {
-  mkdirSync(folder, { recursive: true, mode: 0o700 });
+function copyState(dbPrefix: string, directory: string): void {
+  mkdirSync(directory, { recursive: true, mode: 0o700 });
   for (const path of storedFiles(dbPrefix)) {
     const name = path.slice(dbPrefix.length);
     if (!NOT_COPIED.some((other) => name.startsWith(other)))
-      copyFileSync(path, `${folder}/${name}`);
+      copyFileSync(path, `${directory}/${name}`);
   }
 }
 
-/** The namespace has the addresses of this host, for listeners. It ends with the process. */
-function startAside(
+/**
+ * Starts the router in a temporary network namespace. The host's addresses are added to it so that
+ * listeners can bind.
+ */
+function spawnIsolated(
   { words, password, env }: RehearsalOptions,
   places: readonly string[],
 ): ChildProcess {
@@ -96,16 +110,16 @@ function startAside(
   const argv = [...process.execArgv, process.argv[1] ?? '', ...words, ...open];
   const addresses = ownAddresses();
   return withNewNetns(() => {
-    giveAddresses(addresses);
-    return spawn(process.execPath, [...argv, ...STAGE, ...places], {
-      // The channel closes if this process is killed, and main.ts ends then.
+    addLoopbackAddresses(addresses);
+    return spawn(process.execPath, [...argv, ...ISOLATION_OPTIONS, ...places], {
+      // If this process is killed, the IPC channel closes and the child exits. See signals.ts.
       stdio: ['ignore', 'ignore', 'ignore', 'ipc'],
       env: { ...others, [PASSWORD_VARIABLE]: password === null ? '' : fromUtf8(password) },
     });
   });
 }
 
-function giveAddresses(addresses: readonly Ip[]): void {
+function addLoopbackAddresses(addresses: readonly Ip[]): void {
   const netlink = new RouteNetlink();
   try {
     const { index } = netlink.link('lo');
@@ -119,10 +133,13 @@ function giveAddresses(addresses: readonly Ip[]): void {
   }
 }
 
-/** @returns why it isn't ready; null: it is. */
+/**
+ * Waits until the router is ready and returns null. If it exits or times out first, returns the
+ * last readiness error.
+ */
 async function untilReady(router: ChildProcess, socketPath: string): Promise<string | null> {
   const client = new RouterClient(httpTransport([{ kind: 'unix', path: socketPath }]));
-  const endMs = performance.now() + LIMIT_MS;
+  const endMs = performance.now() + TIMEOUT_MS;
   for (let fault: string | null = ''; ; await sleep(POLL_MS)) {
     fault = await client.notReady().catch(errorText);
     if (fault === null || hasEnded(router) || performance.now() >= endMs) return fault;

@@ -1,8 +1,7 @@
 /**
- * Reads the configuration again while the router runs: log level, format of the log, peers and the
- * sampling of flows change at once. For other settings a new process takes over if a
- * service manager can be told of it; else they need a restart, and the log and `weave status` name
- * them.
+ * Reloads the configuration at runtime. The log level, log format, peers and flow sampling change
+ * immediately. For other settings, a new process takes over if the router runs under a service
+ * manager. Otherwise a restart is needed, and the log and `weave status` list the pending settings.
  */
 import { isDeepStrictEqual } from 'node:util';
 import { errorText } from '../../core/errors.js';
@@ -10,29 +9,32 @@ import type { Health } from '../../core/health.js';
 import type { Logger } from '../../core/log.js';
 import type { LoadedConfig, StartRequest } from '../options/router-config.js';
 
-/** Options that change while the router runs. */
+/** The options that can be applied without a restart. */
 const LIVE: ReadonlySet<string> = new Set(['log-level', 'log-format', 'sample-flows']);
 
-/** By these a new process finds the running one and what it has. */
+/**
+ * The options that a take-over cannot change, because the new process uses them to find the old
+ * process and its state.
+ */
 const NOT_HANDED_OVER: ReadonlySet<string> = new Set(['db-prefix', 'socket']);
 
 export interface ReloadDeps {
-  /** Reads all sources again. */
+  /** Reads all configuration sources again. */
   readonly read: () => StartRequest;
   readonly log: Logger;
   readonly health: Health;
-  /** Starts a process that takes over. @returns false if that is not possible. */
+  /** Starts a new process to take over. Returns false if that is not possible. */
   readonly replace: () => boolean;
   readonly setLog: (config: LoadedConfig['config']) => void;
   readonly router: {
-    /** Replaces the list of peers that the configuration gives. */
+    /** Replaces the peers from the configuration. */
     setPeers(peers: readonly string[]): Promise<void>;
-    /** Whether to look at who talks to whom. */
-    sampleFlows(isWanted: boolean): void;
-    /** Whether it leads into the network that this router is in, even if it isn't the newest. */
+    /** Enables or disables flow sampling. */
+    sampleFlows(enabled: boolean): void;
+    /** Returns whether this is the network's current password or one of its previous passwords. */
     isOwnPassword(password: Uint8Array): boolean;
-    /** Tells the service manager. @param isOver false when a reload begins, true at its end. */
-    reloading(isOver: boolean): void;
+    /** Notifies the service manager that a reload has started (false) or finished (true). */
+    reloading(isFinished: boolean): void;
   };
 }
 
@@ -42,22 +44,22 @@ export class Reload {
   #last: Promise<void>;
   #allow: () => void = () => {};
 
-  /** @param started the configuration with which the router was started. */
+  /** Creates the reloader. `started` is the configuration with which the router was started. */
   constructor(started: LoadedConfig, deps: ReloadDeps) {
     this.#started = started;
     this.#deps = deps;
-    this.#complain(started);
+    this.#warnAboutOverrides(started);
     this.#last = new Promise((resolve) => {
       this.#allow = resolve;
     });
   }
 
-  /** Call this once the router is ready; until then `run` waits. */
+  /** Unblocks `run`. Call it once the router is ready. */
   allow(): void {
     this.#allow();
   }
 
-  /** Runs after earlier calls have ended. Never rejects. */
+  /** Reloads the configuration after any earlier reloads have finished. Never rejects. */
   run(): Promise<void> {
     const { log, router } = this.#deps;
     this.#last = this.#last.then(async () => {
@@ -65,7 +67,7 @@ export class Reload {
       try {
         await this.#run();
       } catch (error) {
-        log.error('configuration could not be reloaded', { error: errorText(error) });
+        log.error('failed to reload the configuration', { error: errorText(error) });
       }
       router.reloading(true);
     });
@@ -76,16 +78,16 @@ export class Reload {
     const { read, log, health, replace, setLog, router } = this.#deps;
     const request = read();
     if (request.kind !== 'run') {
-      const faults = request.kind === 'exit' ? request.stderr.trimEnd().split('\n') : [];
+      const errors = request.kind === 'exit' ? request.stderr.trimEnd().split('\n') : [];
       health.set(
         'reload',
-        faults.map((fault) => `configuration not reloaded: ${fault}`),
+        errors.map((fault) => `configuration not reloaded: ${fault}`),
       );
       return;
     }
     const { loaded } = request;
     setLog(loaded.config);
-    this.#complain(loaded);
+    this.#warnAboutOverrides(loaded);
     await router.setPeers(loaded.config.peers);
     router.sampleFlows(loaded.config.sampleFlows);
     for (const warning of loaded.warnings) log.warn(warning);
@@ -97,16 +99,16 @@ export class Reload {
     const options = waiting.join(' ');
     const canHandOver = !waiting.some((option) => NOT_HANDED_OVER.has(option));
     if (waiting.length > 0 && canHandOver && replace()) {
-      log.info('a new process takes over with the changed settings', { options });
+      log.info('starting a new process to apply the changed settings', { options });
     }
     log.info('configuration reloaded', { options: loaded.given });
   }
 
-  #complain({ withoutEffect }: LoadedConfig): void {
+  #warnAboutOverrides({ withoutEffect }: LoadedConfig): void {
     this.#deps.health.set('configuration', withoutEffect);
   }
 
-  /** @returns names of options. */
+  /** Returns the names of the changed options that require a restart. */
   #waitingForRestart(loaded: LoadedConfig): string[] {
     const { options, password } = loaded;
     const before = this.#started;

@@ -1,5 +1,6 @@
 /**
- * The HTTP routes that end the daemon: `weave reset`, `weave stop` and the hand-over of an upgrade.
+ * The HTTP routes that stop the daemon: `weave reset`, `weave stop` and the hand-over during an
+ * upgrade.
  */
 import { ApiPath } from '../../api/http-paths.js';
 import { type Route, sendText } from '../../core/io/route-helpers.js';
@@ -26,7 +27,10 @@ export const lifecycleRoutes = (lifecycle: Lifecycle): Route[] => [
   shutdownRoute(ApiPath.handOver, () => lifecycle.handOver()),
 ];
 
-/** Responds first, because the shutdown closes the connection. */
+/**
+ * Creates a route that shuts down only after its response is sent, because the shutdown closes the
+ * connection.
+ */
 const shutdownRoute = (path: string, shutDown: () => void): Route => ({
   method: 'POST',
   path,

@@ -1,6 +1,6 @@
 /**
- * Notifies systemd of readiness and shutdown, and feeds its watchdog twice per period as long as
- * the main thread and the data plane's loops make progress.
+ * Notifies systemd of readiness and shutdown. It also pings the watchdog twice per period, as long
+ * as the main thread and the data plane threads are making progress.
  * Source: sd_notify(3), sd_watchdog_enabled(3).
  */
 import { errorCode } from '../../core/errors.js';
@@ -8,13 +8,16 @@ import type { Logger } from '../../core/log.js';
 import { sdNotify } from '../../sys/sd-notify.js';
 import { MAX_LOOP_AGE_MS } from '../report/readiness.js';
 
-/** The watchdog's time runs on while one router follows another, so both of them say it. */
+/**
+ * The watchdog ping. The timer keeps running during a hand-over, so both the old and the new router
+ * send it.
+ */
 const ALIVE = 'WATCHDOG=1';
 
 export interface ServiceManagerOptions {
-  /** NOTIFY_SOCKET; undefined or empty: not under a service manager. */
+  /** The value of NOTIFY_SOCKET. It is undefined or empty if there is no service manager. */
   readonly socketPath: string | undefined;
-  /** WATCHDOG_USEC in microseconds. */
+  /** The value of WATCHDOG_USEC. */
   readonly watchdogMicros: string | undefined;
 }
 
@@ -44,20 +47,24 @@ export class ServiceManager {
     this.#timer.unref();
   }
 
-  /** @param isOver false when a reload begins, true when it has ended. */
-  reloading(isOver: boolean): void {
+  /** Reports that a reload has started (false) or finished (true). */
+  reloading(isFinished: boolean): void {
     const micros = process.hrtime.bigint() / 1000n;
-    this.#notify(isOver ? 'READY=1' : `RELOADING=1\nMONOTONIC_USEC=${micros}`);
+    this.#notify(isFinished ? 'READY=1' : `RELOADING=1\nMONOTONIC_USEC=${micros}`);
   }
 
-  /** Another process is the service from now on; nothing more is heard of this one. */
+  /**
+   * Reports that another process is now the service's main process, and stops the watchdog pings.
+   */
   replacedBy(pid: number): void {
     this.#notify(`${ALIVE}\nMAINPID=${pid}`);
     this.#end();
     this.#isReplaced = true;
   }
 
-  /** The service goes on, and another object speaks for it. */
+  /**
+   * Prepares for an in-process restart, after which a new `ServiceManager` sends the notifications.
+   */
   restarting(): void {
     this.#notify(ALIVE);
     this.#end();
@@ -80,7 +87,7 @@ export class ServiceManager {
     try {
       sdNotify(socketPath, state);
     } catch (error) {
-      this.#deps.log.warn('service manager could not be notified', { code: errorCode(error) });
+      this.#deps.log.warn('failed to notify the service manager', { code: errorCode(error) });
     }
   }
 }

@@ -1,8 +1,8 @@
-/** What the daemon does on signals, and on errors that nothing has caught. */
+/** Installs the daemon's handlers for signals and uncaught errors. */
 import { errorCode, errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 
-/** @param mayEnd resolves when this router isn't needed any more. */
+/** Installs the handlers. On SIGTERM or SIGINT, the shutdown waits until `mayEnd` resolves. */
 export function handleSignals(
   log: Logger,
   end: (code: number, why?: string) => void,
@@ -26,16 +26,17 @@ export function handleSignals(
     });
   };
   process.on('SIGQUIT', describeState);
-  // Without a handler, Node opens its debugger on loopback, for every user of this host.
+  // Without a SIGUSR1 handler, Node would open its debugger on loopback, where any local user
+  // can reach it.
   process.on('SIGUSR1', describeState);
   process.on('SIGPIPE', () => {});
-  // A rehearsal whose router was killed (rehearsal.ts). Others have no such channel.
+  // Exit if this is a dry run whose parent was killed. Only dry runs have an IPC channel.
   process.once('disconnect', () => process.exit(1));
-  const fault = (error: unknown): void => {
+  const onUncaughtError = (error: unknown): void => {
     const stack = error instanceof Error ? error.stack : undefined;
     log.error('internal error', { code: errorCode(error), error: errorText(error), stack });
     end(1, `internal error: ${errorText(error)}`);
   };
-  process.on('uncaughtException', fault);
-  process.on('unhandledRejection', fault);
+  process.on('uncaughtException', onUncaughtError);
+  process.on('unhandledRejection', onUncaughtError);
 }

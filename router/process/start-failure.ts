@@ -1,9 +1,12 @@
-/** Explains a failed start. */
+/** Turns startup errors into messages for the user. */
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
 import { whyTaken } from '../../core/listen-address.js';
 import type { RouterConfig } from '../options/router-config.js';
 
-/** @returns the text for whoever started the router, with a hint if another one is running. */
+/**
+ * Returns the error message for a failed start, with a hint for common causes such as another
+ * running router.
+ */
 export function startFailureText(error: unknown, config: RouterConfig): string {
   const isDenied = /\b(EACCES|EPERM)\b/.test(errorText(error));
   if (isDenied && process.getuid?.() !== 0) return `${errorText(error)}; run weaver as root`;

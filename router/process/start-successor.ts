@@ -1,9 +1,8 @@
 /**
- * An upgrade or a change of settings without a pause. When a service manager tells the router to
- * reload, and another version has been installed meanwhile, or settings have changed that a running
- * process keeps, the router starts a new process beside itself with `--take-over`. Once that one
- * asks for the hand-over, the service manager is told that it is the service's main process. If it
- * does not start, this one goes on.
+ * Applies an upgrade or a configuration change with minimal downtime. On reload, if another version
+ * was installed or a changed setting requires a restart, the router spawns a successor with
+ * `--take-over`. When the successor requests the hand-over, the service manager is told that it is
+ * the new main process. If the successor fails to start, the current process keeps running.
  * Source: sd_notify(3), MAINPID.
  */
 import { type ChildProcess, spawn } from 'node:child_process';
@@ -11,11 +10,11 @@ import type { Logger } from '../../core/log.js';
 import { type GivenSecrets, inEnvironment } from './conceal-secrets.js';
 
 export interface SuccessorDeps {
-  /** How this process was started: the program's file, and what it was given. */
+  /** The script path, arguments and environment with which this process was started. */
   readonly program: string;
   readonly given: GivenSecrets;
   readonly running: string;
-  /** Reads the version that is installed now. */
+  /** Returns the currently installed version. */
   readonly installed: () => string;
   readonly log: Logger;
 }
@@ -23,42 +22,54 @@ export interface SuccessorDeps {
 export class Successor {
   readonly #deps: SuccessorDeps;
   #process: ChildProcess | null = null;
-  /** It was asked for again, so that it may have read older settings. */
+  /**
+   * Whether another reload was requested after the successor started, so that its settings may be
+   * stale.
+   */
   #isOutdated = false;
 
   constructor(deps: SuccessorDeps) {
     this.#deps = deps;
   }
 
-  /** null: none is starting. */
+  /** The successor's PID, or null if no successor is starting. */
   get pid(): number | null {
     return this.#process?.pid ?? null;
   }
 
-  /** It takes over now. @returns its process id; null: another process does. */
+  /**
+   * Handles the hand-over. Returns the successor's PID, or null if an unrelated process is taking
+   * over.
+   */
   takesOver(): number | null {
-    // By now it handles the signal.
+    // The successor has installed its SIGHUP handler by now, so it can be told to reload.
     if (this.#isOutdated) this.#process?.kill('SIGHUP');
     this.#isOutdated = false;
     return this.#process?.pid ?? null;
   }
 
-  /** @returns false if no other version has been installed, or as `start`. */
+  /**
+   * Starts a successor if a different version is installed. Returns whether a successor is
+   * starting.
+   */
   upgrade(): boolean {
     const { running, installed, log } = this.#deps;
     let version: string;
     try {
       version = installed();
     } catch {
-      // In the middle of an installation.
+      // The version cannot be read while a package installation is in progress.
       return false;
     }
     if (version === running || !this.start()) return false;
-    log.info('another version was installed; it takes over', { version });
+    log.info('a different version is installed; starting it to take over', { version });
     return true;
   }
 
-  /** @returns false if there is nobody to tell who the service is then. */
+  /**
+   * Starts a successor. Returns false if there is no service manager to notify of the new main
+   * process.
+   */
   start(): boolean {
     const { program, given, log } = this.#deps;
     if (!given.env['NOTIFY_SOCKET']) return false;
@@ -66,7 +77,7 @@ export class Successor {
       this.#isOutdated = true;
       return true;
     }
-    // This one may have been started in the same way.
+    // This process may itself have been started with --take-over, so avoid passing it twice.
     const { argv: words, env } = inEnvironment(given);
     const options = words.filter((word) => word !== '--take-over');
     const argv = [...process.execArgv, program, ...options, '--take-over'];
@@ -76,11 +87,13 @@ export class Successor {
       this.#process = null;
       const isOutdated = this.#isOutdated;
       this.#isOutdated = false;
-      log.error('the new process did not start; this one goes on', { reason });
+      log.error('the new router process failed to start; the current process keeps running', {
+        reason,
+      });
       if (isOutdated) this.start();
     };
     successor.once('error', (error) => fail(error.message));
-    successor.once('exit', (code, signal) => fail(`ended with ${signal ?? code}`));
+    successor.once('exit', (code, signal) => fail(`exited with ${signal ?? code}`));
     return true;
   }
 }

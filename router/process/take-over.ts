@@ -1,9 +1,8 @@
 /**
- * `--take-over`: replaces a running router with as short a pause as possible. A wrong setting must
- * not cost a host its network. So the new router first starts where it disturbs nobody
- * (rehearsal.ts), and calls the routers with which the old one is connected. Only if both go well
- * does it ask the old one to hand over, which saves its state and stops; the state lock tells when
- * it has exited.
+ * Implements `--take-over`, which replaces a running router with minimal downtime. A wrong setting
+ * must not disconnect the host, so the new router first performs a dry run (dry-run.ts) and probes
+ * the old router's neighbours. Only if both succeed does it request the hand-over. The old router
+ * then saves its state and exits, which releases the state lock.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { httpTransport } from '../../api/io/http-transport.js';
@@ -16,58 +15,75 @@ import { parseTargetAddress } from '../../core/target-address.js';
 import { StateLock } from '../../host/index.js';
 import type { TrialAnswer } from '../../mesh/io/trial-call.js';
 
-/** A router that is just shutting down may still hold the lock. */
+/**
+ * How long a normal start waits for the state lock, which a router that is shutting down may still
+ * hold.
+ */
 const ORDINARY_WAIT_MS = 2_000;
-/** Longer than the time limit of a shutdown. */
+/**
+ * How long a take-over waits for the state lock. This exceeds the old router's shutdown timeout.
+ */
 const TAKE_OVER_WAIT_MS = 15_000;
-/** After a change of the password on all nodes of a cluster, their old routers go on for 20 s. */
+/**
+ * How long to retry a neighbour that rejects the probe. After a cluster-wide password change, old
+ * routers keep running for 20 s.
+ */
 const REFUSED_LIMIT_MS = 25_000;
-/** The running router notices within 60 s that a neighbour has died, and then it has it no more. */
+/**
+ * How long to retry an unresponsive neighbour. The running router drops a dead neighbour within 60
+ * s.
+ */
 const SILENT_LIMIT_MS = 75_000;
 const TRIAL_INTERVAL_MS = 2_000;
-/** Neighbours that are called; more would tell nothing new. */
-const MAX_CALLED = 16;
+/** Maximum number of neighbours to probe. */
+const MAX_PROBED = 16;
 
 export interface TakeOverOptions {
-  /** `--take-over` */
+  /** Whether `--take-over` is set. */
   readonly takeOver: boolean;
-  /** Control socket of the running router; null: do not ask it. */
+  /** The running router's control socket, or null if the socket is disabled. */
   readonly socketPath: string | null;
   readonly dbPrefix: string;
-  /** On which routers listen. */
+  /** The mesh port on which routers listen. */
   readonly port: number;
 }
 
-/** @param given peers as users write them. @returns `ip:port` of those that are no names. */
+/** Returns the `ip:port` of each peer that is given as an IP address. Hostnames are skipped. */
 const addressesOf = (given: readonly string[], ownPort: number): readonly Neighbour[] =>
   given.flatMap((text) => {
     const { ip, port } = parseTargetAddress(text);
     if (ip === null) return [];
-    return [{ address: formatEndpoint({ ip, port: Number(port ?? ownPort) }), isCallable: true }];
+    return [{ address: formatEndpoint({ ip, port: Number(port ?? ownPort) }), isDialable: true }];
   });
 
 export interface TakeOverDeps {
   readonly env: Env;
-  /** Starts this router where it disturbs nobody. @returns why that failed; null: it works. */
+  /**
+   * Performs a dry run in a private network namespace. Returns the reason for a failure, or null on
+   * success.
+   */
   readonly rehearse: () => Promise<string | null>;
-  /** Whom it will call, unless the running one was given the same. */
+  /** Returns the configured peers, or none if they are the same as the running router's. */
   readonly newPeers: () => readonly string[];
-  /** Whether a session with this router would begin. @param address `ip:port` */
+  /** Probes the router at `ip:port` to check whether it would accept a connection. */
   readonly call: (address: string) => Promise<TrialAnswer>;
 }
 
 interface Neighbour {
-  /** `ip:port` where it listens, as far as we know. */
+  /** The `ip:port` on which the neighbour is assumed to listen. */
   readonly address: string;
-  /** The running router has called it there, so it can be called. */
-  readonly isCallable: boolean;
+  /**
+   * Whether the address is expected to accept connections, because it is a target or the running
+   * router dialled it.
+   */
+  readonly isDialable: boolean;
 }
 
 export class TakeOver {
   readonly #options: TakeOverOptions;
   readonly #deps: TakeOverDeps;
   readonly #lock: StateLock;
-  /** The other router, if there is one; null: it can't be asked. */
+  /** The API client for the running router, or null if the control socket is disabled. */
   readonly #running: RouterClient | null;
 
   constructor(options: TakeOverOptions, deps: TakeOverDeps) {
@@ -80,30 +96,33 @@ export class TakeOver {
   }
 
   /**
-   * Called before any state is read. With `--take-over` the lock may still be held by the other
-   * router.
+   * Acquires the state lock. Call it before reading any state. With `--take-over`, it returns even
+   * if the running router still holds the lock.
    * @throws {WeaveError} `state-in-use`, `state-elsewhere`, `state-unwritable`
    */
   async begin(): Promise<void> {
-    const isOurs = this.#lock.tryAcquire();
-    // What is silent there may be another program.
-    const other = isOurs ? await this.#running?.report().catch(() => null) : null;
+    const hasLock = this.#lock.tryAcquire();
+    // The socket may belong to another program, so only a valid report counts as another router.
+    const other = hasLock ? await this.#running?.report().catch(() => null) : null;
     if (other?.Router !== undefined) {
       const text =
-        'another router is running on this host, with other stored state: see --db-prefix';
+        'another router is running on this host with a different state directory; check --db-prefix';
       throw new WeaveError('state-elsewhere', text);
     }
-    if (isOurs || this.#willAsk) return;
+    if (hasLock || this.#willAsk) return;
     await this.#lock.acquire(ORDINARY_WAIT_MS);
   }
 
-  /** Another router serves the workloads until `finish`; else they are waiting for this one. */
+  /**
+   * Whether another router is still serving the workloads, which it does until `finish` is called.
+   */
   get isPending(): boolean {
     return !this.#lock.tryAcquire();
   }
 
   /**
-   * Called when everything is loaded. Resolves when the state and the host's network are ours.
+   * Performs the take-over. Call it once everything is loaded. Resolves when this process holds the
+   * state lock.
    * @throws {WeaveError} `state-in-use`, `state-unwritable`, `hand-over-refused`, `trial-failed`
    */
   async finish(): Promise<void> {
@@ -112,12 +131,15 @@ export class TakeOver {
     if (this.#lock.tryAcquire() || running === null) return;
     const fault = await this.#deps.rehearse();
     if (fault !== null) {
-      throw new WeaveError('trial-failed', `the running router goes on: ${fault}`);
+      throw new WeaveError(
+        'trial-failed',
+        `take-over aborted, and the current router keeps running: ${fault}`,
+      );
     }
-    await this.#passTrial(running);
+    await this.#awaitAcceptance(running);
     if (this.#lock.tryAcquire()) return;
     log.info('taking over from the running router');
-    if (!(await askHandOver(running)))
+    if (!(await requestHandOver(running)))
       log.warn('the running router cannot be reached; waiting for its exit');
     await this.#lock.acquire(TAKE_OVER_WAIT_MS);
   }
@@ -131,10 +153,10 @@ export class TakeOver {
   }
 
   /**
-   * Resolves when this router could replace the running one, or that one has ended.
+   * Probes the neighbours until they accept this router or the running router exits.
    * @throws {WeaveError} `trial-failed`
    */
-  async #passTrial(running: RouterClient): Promise<void> {
+  async #awaitAcceptance(running: RouterClient): Promise<void> {
     const { newPeers, call } = this.#deps;
     const { clock, log } = this.#deps.env;
     const given = addressesOf(newPeers(), this.#options.port);
@@ -144,21 +166,27 @@ export class TakeOver {
       const { neighbours, port } = await this.#peeringOf(running);
       const fault =
         neighbours.length > 0 && port !== this.#options.port
-          ? { reason: `the other hosts call port ${port}`, limitMs: REFUSED_LIMIT_MS }
-          : ((await findFault(neighbours, accepted, call)) ??
-            (neighbours.length > 0 ? await findFault(given, accepted, call) : null));
+          ? { reason: `the other hosts connect to port ${port}`, limitMs: REFUSED_LIMIT_MS }
+          : ((await probeNeighbours(neighbours, accepted, call)) ??
+            (neighbours.length > 0 ? await probeNeighbours(given, accepted, call) : null));
       if (fault === null || this.#lock.tryAcquire()) return;
       const { reason, limitMs } = fault;
       if (clock.nowMs() - startMs >= limitMs) {
-        const remedy = 'if all hosts change at once, stop it first';
-        throw new WeaveError('trial-failed', `the running router goes on: ${reason}; ${remedy}`);
+        const remedy = 'to change this setting on all hosts, stop the current router first';
+        throw new WeaveError(
+          'trial-failed',
+          `take-over aborted, and the current router keeps running: ${reason}; ${remedy}`,
+        );
       }
-      if (reason !== last) log.warn('not taking over yet', { reason });
+      if (reason !== last) log.warn('take-over delayed; retrying', { reason });
       last = reason;
     }
   }
 
-  /** No neighbours if the running router has none, or can't tell. */
+  /**
+   * Returns the running router's neighbours and mesh port. The list is empty if the router does not
+   * respond.
+   */
   async #peeringOf(running: RouterClient): Promise<{
     readonly neighbours: readonly Neighbour[];
     readonly port: number;
@@ -168,51 +196,58 @@ export class TakeOver {
     const established = (report?.Router?.Connections ?? []).filter(
       ({ State }) => State === 'established',
     );
-    const neighbours = established.slice(0, MAX_CALLED).flatMap(({ Address, Outbound }) => {
+    const neighbours = established.slice(0, MAX_PROBED).flatMap(({ Address, Outbound }) => {
       const remote = parseEndpoint(Address);
       if (remote === null) return [];
       // The source port of an inbound connection is ephemeral.
       const port = Outbound ? remote.port : ownPort;
-      return [{ address: formatEndpoint({ ip: remote.ip, port }), isCallable: Outbound }];
+      return [{ address: formatEndpoint({ ip: remote.ip, port }), isDialable: Outbound }];
     });
     return { neighbours, port: report?.Router?.Port ?? ownPort };
   }
 }
 
-interface Fault {
-  /** What this router can't do and the running one can, as a sentence. */
+interface Blocker {
+  /** The reason why the new router cannot replace the running one. */
   readonly reason: string;
-  /** How long to try again. */
+  /** How long to keep retrying. */
   readonly limitMs: number;
 }
 
-/** @param accepted addresses that have accepted us; further ones are added. */
-async function findFault(
+/**
+ * Probes the neighbours, and returns the problem that blocks the take-over, or null.
+ * @param accepted The addresses that have already accepted a probe. This function adds to the set.
+ */
+async function probeNeighbours(
   neighbours: readonly Neighbour[],
   accepted: Set<string>,
   call: TakeOverDeps['call'],
-): Promise<Fault | null> {
+): Promise<Blocker | null> {
   const open = neighbours.filter(({ address }) => !accepted.has(address));
-  let refusal: Fault | null = null;
-  let silence: Fault | null = null;
-  const ask = async ({ address, isCallable }: Neighbour): Promise<void> => {
+  let refusal: Blocker | null = null;
+  let silence: Blocker | null = null;
+  const ask = async ({ address, isDialable }: Neighbour): Promise<void> => {
     const answer = await call(address);
-    const faultOf = (why: string, limitMs: number): Fault => ({
-      reason: `no connection with ${address}: ${why}`,
+    const faultOf = (why: string, limitMs: number): Blocker => ({
+      reason: `cannot connect to ${address}: ${why}`,
       limitMs,
     });
     if (answer.type === 'accepted') accepted.add(address);
     else if (answer.type === 'refused') refusal = faultOf(answer.reason, REFUSED_LIMIT_MS);
-    else if (isCallable) silence = faultOf('it does not answer', SILENT_LIMIT_MS);
+    else if (isDialable) silence = faultOf('no response', SILENT_LIMIT_MS);
   };
   await Promise.all(open.map(ask));
-  // One that does not answer may just have failed; all of them have not.
+  // A single silent neighbour may simply be down, so silence only counts if no neighbour
+  // accepted.
   const isCutOff = !neighbours.some(({ address }) => accepted.has(address));
   return refusal ?? (isCutOff ? silence : null);
 }
 
-/** @returns false if nothing listens, e.g. because the other router is already stopping. */
-async function askHandOver(running: RouterClient): Promise<boolean> {
+/**
+ * Requests the hand-over. Returns false if the connection is refused, for example because the old
+ * router is already stopping.
+ */
+async function requestHandOver(running: RouterClient): Promise<boolean> {
   try {
     await running.handOver();
     return true;

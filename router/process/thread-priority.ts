@@ -1,18 +1,21 @@
 /**
- * Raises the priority of the control thread, and of the router against other programs. The thread
- * has little to do, but heartbeats and API calls wait for it, and a data plane under load would
- * otherwise keep it from running. On a busy host a start takes a quarter of the time.
+ * Raises the scheduling priority of the control thread, and of the router relative to other
+ * processes. The control thread does little work, but heartbeats and API calls depend on it, and a
+ * busy data plane could otherwise starve it. On a loaded host, this also makes startup four times
+ * faster.
  */
 import type { Logger } from '../../core/log.js';
 import { preferThisSession, preferThisThread } from '../../sys/scheduling.js';
 
-/** Gives it three times the scheduler weight of the data plane's thread. */
+/**
+ * This nice value gives the control thread three times the scheduler weight of a data plane thread.
+ */
 const CONTROL_NICE = -15;
 const SESSION_NICE = -10;
 
-/** Without the necessary capability the priority stays as it is. */
+/** Raises the priorities. Without CAP_SYS_NICE, they are left unchanged. */
 export function preferControlThread(log: Logger): void {
   for (const code of [preferThisThread(CONTROL_NICE), preferThisSession(SESSION_NICE)]) {
-    if (code !== null) log.debug('priority of the control thread could not be raised', { code });
+    if (code !== null) log.debug('failed to raise the priority of the control thread', { code });
   }
 }

@@ -1,9 +1,12 @@
-/** Which of the ciphers that the user accepts this host can use. */
+/** Determines which of the configured ciphers this host supports. */
 import { WeaveError } from '../../core/errors.js';
 import type { Cipher } from '../../mesh/peer/negotiate-cipher.js';
 import { loadAegis } from '../../sys/crypto/load-aead.js';
 
-/** @throws {WeaveError} if there is none. */
+/**
+ * Returns the supported ciphers from `accepted`.
+ * @throws {WeaveError} If none is supported.
+ */
 export function usableCiphers(
   accepted: readonly Cipher[],
   hasAegis = loadAegis() !== null,
@@ -12,7 +15,6 @@ export function usableCiphers(
   if (usable.length > 0) return usable;
   throw new WeaveError(
     'cipher-unusable',
-    'aegis-256 needs a processor with AES instructions, and the package weave-net or its image; ' +
-      'add aes-256-gcm to --cipher',
+    'aegis-256 requires a CPU with AES instructions, and the weave-net package or container image; add aes-256-gcm to --cipher',
   );
 }

@@ -1,4 +1,4 @@
-/** The entry point of the report, the status pages, the metrics and the health probes. */
+/** The entry point for the report, the status output, the metrics and the health probes. */
 import type { Feature } from '../../api/feature.js';
 import type { Endpoint } from '../../api/find-endpoint.js';
 import { Reporter, type ReporterContext, type ReportSources } from './reporter.js';
@@ -14,7 +14,8 @@ export async function startReporting(
   sources: ReportSources,
 ): Promise<Reporting> {
   const reporter = new Reporter(context, sources);
-  // The status pages and the template engine load only now, after the peers have connected.
+  // Load the status renderers and the template engine lazily, so that they don't delay
+  // connecting to peers.
   const { endpointFinder, endpointRoute, reportRoutes } = await import('./routes.js');
   const findEndpoint = endpointFinder({
     report: reporter.report,

@@ -1,21 +1,21 @@
 /**
- * Prometheus metrics, made from the report at each scrape. Names, labels and scales of the original
- * are kept, since dashboards and alerts depend on them. Metrics of services that are off are
- * absent: `weave_ips` with the value 0, for example, would trigger an alert.
+ * Generates the Prometheus metrics from the report on each scrape. The names, labels and units of
+ * Weave Net 2 are preserved, because dashboards and alerts depend on them. Metrics of disabled
+ * services are omitted, since a value of 0 for `weave_ips`, for example, would trigger an alert.
  * Source: docs/reference/metrics.md 2, 4.
  */
 import type { Report, ReportExtras } from '../../api/report.js';
 import { counter, each, gauge, type MetricFamily, metricsText } from '../../core/metrics.js';
 
 export interface ProcessFigures {
-  /** Since the last reading, in seconds. */
+  /** The event loop delay since the last reading, in seconds. */
   readonly eventLoopDelay: { readonly median: number; readonly p99: number; readonly max: number };
   readonly cpuSeconds: { readonly user: number; readonly system: number };
   readonly residentBytes: number;
   readonly virtualBytes: number;
   readonly openFiles: number;
   readonly maxFiles: number;
-  /** Unix time. */
+  /** The process start time, in Unix seconds. */
   readonly startSeconds: number;
 }
 
@@ -28,30 +28,38 @@ interface Scrape {
 const PROCESS: readonly MetricFamily<Scrape>[] = [
   counter(
     'process_cpu_user_seconds_total',
-    'CPU time in user mode.',
+    'Total user CPU time spent, in seconds.',
     ({ process }) => process.cpuSeconds.user,
   ),
   counter(
     'process_cpu_system_seconds_total',
-    'CPU time in the kernel.',
+    'Total system CPU time spent, in seconds.',
     ({ process }) => process.cpuSeconds.system,
   ),
   counter(
     'process_cpu_seconds_total',
-    'CPU time.',
+    'Total user and system CPU time spent, in seconds.',
     ({ process: { cpuSeconds } }) => cpuSeconds.user + cpuSeconds.system,
   ),
   gauge(
     'process_resident_memory_bytes',
-    'Resident memory.',
+    'Resident memory size in bytes.',
     ({ process }) => process.residentBytes,
   ),
-  gauge('process_virtual_memory_bytes', 'Virtual memory.', ({ process }) => process.virtualBytes),
-  gauge('process_open_fds', 'Open files.', ({ process }) => process.openFiles),
-  gauge('process_max_fds', 'Limit of open files.', ({ process }) => process.maxFiles),
+  gauge(
+    'process_virtual_memory_bytes',
+    'Virtual memory size in bytes.',
+    ({ process }) => process.virtualBytes,
+  ),
+  gauge('process_open_fds', 'Number of open file descriptors.', ({ process }) => process.openFiles),
+  gauge(
+    'process_max_fds',
+    'Maximum number of open file descriptors.',
+    ({ process }) => process.maxFiles,
+  ),
   gauge(
     'process_start_time_seconds',
-    'Unix time of the start.',
+    'Start time of the process, in seconds since the Unix epoch.',
     ({ process }) => process.startSeconds,
   ),
   gauge(
@@ -62,17 +70,19 @@ const PROCESS: readonly MetricFamily<Scrape>[] = [
 ];
 
 const DAEMON: readonly MetricFamily<Scrape>[] = [
-  gauge('weave_build_info', 'Always 1; the version is a label.', ({ report }) =>
-    each('version', { [report.Version]: 1 }),
+  gauge(
+    'weave_build_info',
+    'Build information. The value is always 1, and the version is a label.',
+    ({ report }) => each('version', { [report.Version]: 1 }),
   ),
   gauge(
     'weave_ready',
-    'Whether this host carries traffic, as /readyz says.',
+    'Whether this host is ready to carry traffic, as reported by /readyz.',
     ({ report }) => report.Ready,
   ),
   gauge(
     'weave_warnings',
-    'Warnings at the end of weave status.',
+    'Number of active warnings shown by weave status.',
     ({ own }) => own.Warnings?.length ?? 0,
   ),
   counter('weave_api_rejections_total', 'Rejected API requests, by reason.', ({ own }) =>
@@ -84,15 +94,15 @@ const FAMILIES = [...PROCESS, ...DAEMON];
 
 /**
  * Renders all metrics in the Prometheus text format, version 0.0.4.
- * @param ofFeatures The metrics of the started features.
+ * @param featureMetrics The metrics of the started features.
  */
 export function routerMetrics(
   report: Report,
   process: ProcessFigures,
-  ofFeatures: readonly MetricFamily<Report>[] = [],
+  featureMetrics: readonly MetricFamily<Report>[] = [],
 ): Promise<string> {
   const own: Partial<ReportExtras> = report.WeaveNet ?? {};
-  const families = ofFeatures.map(
+  const families = featureMetrics.map(
     ([kind, name, help, read]): MetricFamily<Scrape> => [kind, name, help, () => read(report)],
   );
   const scrape = { report, own, process };

@@ -1,22 +1,28 @@
-/** What the router's process uses, for the metrics. */
+/** Measures the resource usage of the router process, for the metrics. */
 import { readdirSync, readFileSync } from 'node:fs';
 import { monitorEventLoopDelay } from 'node:perf_hooks';
 import type { ProcessFigures } from './metrics.js';
 
-/** Each sample wakes up the process, so they must be rare. Delays that matter are longer. */
+/**
+ * The sampling interval for event loop delay. It is coarse because each sample wakes the process,
+ * and only long delays matter.
+ */
 const RESOLUTION_MS = 250;
 
-/** Starts to measure. Each call of the function that it returns starts a new period for delays. */
+/**
+ * Starts measuring, and returns a function that reads the statistics. Each read resets the event
+ * loop delay histogram.
+ */
 export function measureProcess(): () => ProcessFigures {
   const delays = monitorEventLoopDelay({ resolution: RESOLUTION_MS });
   delays.enable();
-  // Samples include the interval of the timer.
+  // Each sample includes the timer interval, so subtract it.
   const seconds = (nanoseconds: number): number =>
     delays.count === 0 ? 0 : Math.max(0, nanoseconds / 1e9 - RESOLUTION_MS / 1e3);
   const startSeconds = Math.round(Date.now() / 1e3 - process.uptime());
   return () => {
     const { user, system } = process.cpuUsage();
-    const figures = {
+    const stats = {
       eventLoopDelay: {
         median: seconds(delays.percentile(50)),
         p99: seconds(delays.percentile(99)),
@@ -30,7 +36,7 @@ export function measureProcess(): () => ProcessFigures {
       startSeconds,
     };
     delays.reset();
-    return figures;
+    return stats;
   };
 }
 

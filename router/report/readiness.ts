@@ -1,8 +1,7 @@
 /**
- * Answers `/readyz` (can this router carry traffic?) and `/livez` (should this process keep
- * running?). An established connection proves that the data path works, since it depends on
- * heartbeats that are sent over it. Without any peer, a probe frame through the TAP device serves
- * as proof.
+ * Implements the `/readyz` and `/livez` health probes. An established connection proves that the
+ * data path works, because it depends on heartbeats sent over that path. A host without peers sends
+ * a probe frame through the TAP device instead.
  */
 import { codeOf, type FaultCode, faultOf } from '../../api/faults.js';
 import type { MeshStatus } from '../../mesh/status.js';
@@ -10,37 +9,45 @@ import { refusalOf } from '../peers/warnings.js';
 
 export interface ProbeResult {
   readonly ok: boolean;
-  /** One sentence. */
+  /** A one-line explanation of the result. */
   readonly text: string;
 }
 
 export interface ReadinessDeps {
-  /** All components are started. */
+  /** Returns whether all components have started. */
   readonly started: () => boolean;
   readonly mesh: () => Pick<MeshStatus, 'name' | 'peers' | 'connections'>;
   readonly loopAgeMs: () => number;
-  /** Why network policies do not hold, in a sentence; null: they do, or are not expected to. */
+  /**
+   * Returns the reason why network policies are not enforced, or null if they are enforced or
+   * disabled.
+   */
   readonly policyFault: () => string | null;
-  /** Why the programs of this host do not find the router, in a sentence; null: they do. */
+  /** Returns the reason why local clients cannot reach the API socket, or null if they can. */
   readonly socketFault: () => string | null;
-  /** `addresses conflict with HOST: …`, or null. */
+  /** Returns a description of an IP address conflict with another host, or null. */
   readonly addressFault: () => string | null;
-  /** Resolves to whether a frame came through the TAP device to the data plane. */
+  /** Returns whether a probe frame reaches the data plane through the TAP device. */
   readonly probeDevice: () => Promise<boolean>;
 }
 
-/** Each loop of the data plane runs at least once a second; after this long it counts as hung. */
+/**
+ * A data plane loop counts as hung after this time. Each loop normally runs at least once a second.
+ */
 export const MAX_LOOP_AGE_MS = 10_000;
 
-/** These routers run, so this one is cut off from its network, or does not encrypt as they do. */
-const OTHER_PASSWORD: ReadonlySet<FaultCode> = new Set([
+/**
+ * Errors that mean a peer is running but has different password settings, so that this host is
+ * isolated.
+ */
+const PASSWORD_MISMATCH: ReadonlySet<FaultCode> = new Set([
   ...(['wrong-password', 'password-only-ours', 'password-only-theirs'] as const),
 ]);
-const UNDECIDED = new Set(['pending', 'connecting', 'waiting']);
+const IN_PROGRESS = new Set(['pending', 'connecting', 'waiting']);
 
 export class Readiness {
   readonly #deps: ReadinessDeps;
-  /** Shared by concurrent requests. */
+  /** The probe in progress, which concurrent requests share. */
   #probe: Promise<boolean> | null = null;
 
   constructor(deps: ReadinessDeps) {
@@ -51,11 +58,13 @@ export class Readiness {
     const ageMs = this.#deps.loopAgeMs();
     if (ageMs < MAX_LOOP_AGE_MS) return { ok: true, text: 'ok' };
     const seconds = Math.round(ageMs / 1000);
-    const text = Number.isFinite(ageMs) ? `has not responded for ${seconds} s` : 'does not respond';
+    const text = Number.isFinite(ageMs)
+      ? `has not responded for ${seconds} s`
+      : 'is not responding';
     return { ok: false, text: `the data plane ${text}` };
   }
 
-  /** Whether it serves its own host. What other routers do changes nothing about that. */
+  /** Checks whether the router can serve its own host, regardless of the state of its peers. */
   serves(): ProbeResult {
     const live = this.live();
     if (!live.ok) return live;
@@ -79,7 +88,7 @@ export class Readiness {
       return { ok: true, text: `ok: receiving heartbeats over ${connections}` };
     }
     const others = peers.filter((peer) => peer.name !== name).length;
-    const undecided = connections.filter(({ state }) => UNDECIDED.has(state)).length;
+    const undecided = connections.filter(({ state }) => IN_PROGRESS.has(state)).length;
     if (others + undecided > 0) {
       return { ok: false, text: 'no heartbeat has been received over the data path from any peer' };
     }
@@ -87,14 +96,14 @@ export class Readiness {
     if (refusal !== null) return { ok: false, text: refusal.fault };
     for (const { outbound, lastError, address } of connections) {
       const code = codeOf(lastError?.code);
-      if (!outbound || code === null || !OTHER_PASSWORD.has(code)) continue;
-      return { ok: false, text: `no connection with ${address}: ${faultOf(code).text}` };
+      if (!outbound || code === null || !PASSWORD_MISMATCH.has(code)) continue;
+      return { ok: false, text: `cannot connect to ${address}: ${faultOf(code).text}` };
     }
     this.#probe ??= this.#deps.probeDevice().finally(() => {
       this.#probe = null;
     });
     if (await this.#probe)
-      return { ok: true, text: 'ok: no other peer; the probe frame passed the TAP device' };
-    return { ok: false, text: 'no other peer, and the probe frame did not pass the TAP device' };
+      return { ok: true, text: 'ok: no peers; the TAP device probe succeeded' };
+    return { ok: false, text: 'there are no peers, and the TAP device probe failed' };
   }
 }

@@ -1,7 +1,7 @@
 /**
- * Builds the report, from which status pages, templates and metrics are made. Keys and their order
- * are those of the original; everything new is in `WeaveNet`. Texts from peers pass through
- * `printable`, since the report is shown on terminals.
+ * Builds the report, from which the status output, templates and metrics are generated. The keys
+ * and their order match Weave Net 2, and all new keys are under `WeaveNet`. Strings from peers are
+ * sanitised with `printable`, because the report is shown in terminals.
  * Source: docs/reference/http-api.md 7 (connection states), 8.
  */
 import type { ReportSection } from '../../api/feature.js';
@@ -29,7 +29,7 @@ import {
 } from '../data-plane/report.js';
 
 export interface ReportInput extends DataPlaneReportInput {
-  /** The contributions of the started features. */
+  /** The report sections of the started features. */
   readonly sections?: readonly ReportSection[];
   readonly ready: boolean;
   readonly version: string;
@@ -41,7 +41,7 @@ export interface ReportInput extends DataPlaneReportInput {
   readonly health: readonly string[];
 }
 
-/** Go's zero time. */
+/** The zero value of Go's `time.Time`. */
 const NEVER = '0001-01-01T00:00:00Z';
 
 export function buildReport(input: ReportInput): Report {
@@ -67,7 +67,10 @@ function merged<Part extends keyof ReportSection>(
   return Object.assign({}, ...sections.map((section) => section[part]));
 }
 
-/** Routes are computed on access: large meshes have many, and most pages do not show them. */
+/**
+ * Builds the `Router` section. Routes are computed lazily, because large meshes have many and most
+ * views don't show them.
+ */
 function buildRouter(input: ReportInput): ReportRouter {
   const { mesh, dataPlane } = input;
   let unicast: ReportRouter['UnicastRoutes'] | undefined;
@@ -110,7 +113,9 @@ function buildRouter(input: ReportInput): ReportRouter {
   };
 }
 
-/** Connections of peers are computed on access, since most pages do not show them. */
+/**
+ * Builds a peer's entry. Its connections are computed lazily, because most views don't show them.
+ */
 function buildPeer(peer: PeerStatus): ReportPeer {
   let connections: ReportPeer['Connections'] | undefined;
   return {
@@ -132,7 +137,10 @@ function buildPeer(peer: PeerStatus): ReportPeer {
   };
 }
 
-/** The original also lists a route to itself, via the unknown peer. */
+/**
+ * Returns the unicast routes. As in Weave Net 2, they include a route to the local peer via the
+ * all-zero peer name.
+ */
 function unicastRoutes(mesh: MeshStatus): readonly { Dest: string; Via: string }[] {
   const routes = mesh.routes.unicast.map((route) => ({
     Dest: formatPeerName(route.dest),
@@ -144,7 +152,8 @@ function unicastRoutes(mesh: MeshStatus): readonly { Dest: string; Via: string }
 }
 
 /**
- * The centre of a star of n peers lists some n² neighbours, so each name is formatted only once.
+ * Returns the broadcast routes. Formatted names are cached, because the hub of a star of n peers
+ * lists about n² next hops.
  */
 function broadcastRoutes(mesh: MeshStatus): ReportRouter['BroadcastRoutes'] {
   const texts = new Map<PeerName, string>();
@@ -199,9 +208,9 @@ function connectionInfo(connection: ConnectionStatus, password: boolean): string
 }
 
 /**
- * In trusted subnets, data can be unencrypted although the control connection is encrypted. The
- * overlay reports this once it knows the MTU. Until then, the state of the control connection is
- * used.
+ * Returns whether a connection's data traffic is encrypted. In trusted subnets, data can be
+ * unencrypted even though the control connection is encrypted. The overlay reports this once it
+ * knows the MTU. Until then, the state of the control connection is used.
  */
 function isDataEncrypted(connection: ConnectionStatus): boolean {
   const { encrypted, mtu } = connection.attributes;
@@ -209,24 +218,24 @@ function isDataEncrypted(connection: ConnectionStatus): boolean {
   return mtu === undefined && connection.encrypted;
 }
 
-/** @returns e.g. `2026-11-22 20:31:05.966 +0000 UTC` */
+/** Formats a retry time like Go does, for example `2026-11-22 20:31:05.966 +0000 UTC`. */
 function retryText(at: number | null): string {
   if (at === null) return 'now';
   return new Date(at).toISOString().replace('T', ' ').replace('Z', ' +0000 UTC');
 }
 
-/** What is in the way of a direct link, and what would help. @param there nickname of the peer */
-function detourText(fault: DirectFault, there: string): string {
-  const changes = 'uses a new port for each destination; forward UDP and TCP port 6783 there';
+/** Explains why a direct connection to a peer failed, and how to fix it. */
+function relayReason(fault: DirectFault, peerNickname: string): string {
+  const changes = 'uses a different port for each destination; forward UDP and TCP port 6783';
   switch (fault) {
     case 'ports-here':
-      return `the NAT in front of this host ${changes}`;
+      return `the NAT in front of this host ${changes} on that NAT`;
     case 'ports-there':
-      return `the NAT in front of ${there} ${changes}`;
+      return `the NAT in front of ${peerNickname} ${changes} on that NAT`;
     case 'ports-both':
-      return `each NAT, here and in front of ${there}, ${changes}, on one of them`;
+      return `this host and ${peerNickname} are each behind a NAT that ${changes} on one of the NATs`;
     case 'silent':
-      return `no UDP datagram passes between this host and ${there} directly; forward UDP and TCP port 6783 to one of them`;
+      return `direct UDP traffic between this host and ${peerNickname} is blocked; forward UDP and TCP port 6783 to one of the two hosts`;
   }
 }
 
@@ -279,7 +288,7 @@ function buildExtras(input: ReportInput): ReportExtras {
     })),
     Detours: mesh.detours.map(({ peer, fault }) => ({
       Peer: formatPeerName(peer),
-      Reason: detourText(fault, names.get(peer) ?? formatPeerName(peer)),
+      Reason: relayReason(fault, names.get(peer) ?? formatPeerName(peer)),
     })),
     Members: null,
     Routers: [],

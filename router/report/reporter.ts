@@ -24,9 +24,12 @@ export interface ReporterContext {
 }
 
 export interface ReportSources {
-  /** All features. The list may still grow, and is read for each report. */
+  /** All features. The list is read for each report, because features may be added later. */
   readonly features: readonly Feature[];
-  /** Several report keys combine the status of the data plane with that of the mesh. */
+  /**
+   * The data plane. It is passed separately because several report keys combine its status with
+   * that of the mesh.
+   */
   readonly dataPlane: DataPlane;
   readonly peers: Peers;
   readonly workloads: Pick<Workloads, 'ipam' | 'attachments'>;
@@ -40,15 +43,20 @@ export class Reporter {
   readonly #context: ReporterContext;
   readonly #sources: ReportSources;
   readonly #measureProcess = measureProcess();
-  /** Concurrent callers share one report, because any user of this host may request it. */
+  /**
+   * Builds the report. Concurrent callers share one result, which limits the load that local users
+   * can cause.
+   */
   readonly report = singleFlight(() => this.#makeReport());
   /** Returns the metrics in the Prometheus text format, version 0.0.4. */
   readonly metrics = singleFlight(() => this.#makeMetrics());
-  /** Returns the metrics from a short-lived cache, for the listener that the network can reach. */
+  /**
+   * Returns the metrics from a short-lived cache, for the listener that is exposed to the network.
+   */
   readonly publicMetrics: () => Promise<string>;
-  /** The results of `/readyz` and `/livez`. */
+  /** The `/readyz` and `/livez` health probes. */
   readonly health: Readiness;
-  /** Returns false while the router is starting. Status pages then have status 503. */
+  /** Returns false while the router is starting. The status routes then respond with HTTP 503. */
   readonly ready: () => boolean;
 
   constructor(context: ReporterContext, sources: ReportSources) {
@@ -57,8 +65,8 @@ export class Reporter {
     this.#context = context;
     this.#sources = sources;
     this.ready = isReady;
-    // Warnings must reach the log even if no client asks for a report.
-    scheduler.every(REVIEW_INTERVAL_MS, 'the state of this router', () => this.#review());
+    // Check periodically, so that warnings are logged even if no client requests a report.
+    scheduler.every(REVIEW_INTERVAL_MS, 'router health', () => this.#review());
     this.publicMetrics = reused(() => this.metrics(), METRICS_VALID_MS, clock);
     this.health = new Readiness({
       started: isReady,

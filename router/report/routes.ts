@@ -1,6 +1,6 @@
 /**
- * The read-only routes: status pages, report, metrics, health probes and endpoint lookup. Where
- * Weave Net 2 has the same route, error messages and status codes are the same.
+ * The read-only routes: status, report, metrics, health probes and endpoint lookup. Routes that
+ * exist in Weave Net 2 keep their error messages and status codes.
  * Source: docs/reference/http-api.md 2, 3, 6, 7, 8; test/vectors/data/http-api-calls.json.
  */
 
@@ -43,20 +43,22 @@ const metricsRoute = (metrics: () => Promise<string>): Route => ({
     send(reply, 200, 'text/plain; version=0.0.4; charset=utf-8', await metrics()),
 });
 
-/** For health probes of orchestrators. The body contains the reason. */
+/**
+ * Returns the readiness and liveness routes. The response body contains the reason for the result.
+ */
 function healthRoutes({ health }: ReportControl): Route[] {
-  const answer = (reply: HttpResponse, { ok, text }: ProbeResult) =>
+  const respond = (reply: HttpResponse, { ok, text }: ProbeResult) =>
     sendText(reply, ok ? 200 : 503, `${text}\n`);
   return [
     {
       method: 'GET',
       path: ApiPath.ready,
-      handle: async (_request, reply) => answer(reply, await health.ready()),
+      handle: async (_request, reply) => respond(reply, await health.ready()),
     },
     {
       method: 'GET',
       path: ApiPath.live,
-      handle: async (_request, reply) => answer(reply, health.live()),
+      handle: async (_request, reply) => respond(reply, health.live()),
     },
   ];
 }
@@ -91,8 +93,11 @@ function statusRoutes(reporter: ReportControl): Route[] {
   ];
 }
 
-/** Those who ask at the same time get the same report, of which each text is made once. */
-function once<Text>(render: (report: Report) => Text): (report: Report) => Text {
+/**
+ * Memoises a renderer per report, so that concurrent requests that share a report render it only
+ * once.
+ */
+function memoisePerReport<Text>(render: (report: Report) => Text): (report: Report) => Text {
   const texts = new WeakMap<Report, { readonly text: Text }>();
   return (report) => {
     const made = texts.get(report) ?? { text: render(report) };
@@ -101,11 +106,14 @@ function once<Text>(render: (report: Report) => Text): (report: Report) => Text 
   };
 }
 
-const jsonOf = once((report) => reportJson(report, 4));
-const frontPage = once(statusPage);
-const pages = [...statusPages].map(([name, render]) => [name, once(render)] as const);
+const jsonOf = memoisePerReport((report) => reportJson(report, 4));
+const frontPage = memoisePerReport(statusPage);
+const pages = [...statusPages].map(([name, render]) => [name, memoisePerReport(render)] as const);
 
-/** JSON is sent only for exactly this header; otherwise a template is required. */
+/**
+ * Serves the report as JSON if the Accept header is exactly `application/json`. Otherwise a
+ * template is required.
+ */
 async function report(reporter: ReportControl, request: HttpRequest, reply: HttpResponse) {
   if (request.headers.accept === 'application/json') {
     return sendJsonText(reply, jsonOf(await reporter.report()));

@@ -1,9 +1,13 @@
 /**
- * Renders the text pages below /status from the report. They are identical to those of the
- * original, with three deliberate differences: at the end of a connection line, attributes are
- * separated by a space (`encrypted=true mtu=1414`); round trip, loss and what keeps a connection
- * off fastdp follow, and after the connections the peers without one; the status ends with hosts
- * and warnings. Source: docs/reference/http-api.md 7, docs/reference/cli.md 5 and 10.
+ * Renders the text views under /status from the report. They match Weave Net 2, with these
+ * deliberate differences:
+ *
+ * - Connection attributes are separated by spaces (`encrypted=true mtu=1414`).
+ * - Each connection also shows its RTT, its loss and the reason if it doesn't use fastdp.
+ * - Peers without a direct connection are listed after the connections.
+ * - The main view ends with the hosts and the warnings.
+ *
+ * Source: docs/reference/http-api.md 7, docs/reference/cli.md 5 and 10.
  */
 import { problemsIn } from '../../api/findings.js';
 import type {
@@ -17,7 +21,10 @@ import type {
 } from '../../api/report.js';
 import { multicastRows } from '../../multicast/index.js';
 
-/** Renderers by page name, the last segment of the path. They return null if the service is off. */
+/**
+ * The renderers by view name, which is the last path segment. A renderer returns null if its
+ * service is disabled.
+ */
 export const statusPages: ReadonlyMap<string, (report: Report) => string | null> = new Map([
   ['targets', targetsPage],
   ['connections', connectionsPage],
@@ -55,7 +62,7 @@ export function statusPage(report: Report): string {
   if (hosts.length > 0) blocks.push(hosts);
   const members = report.WeaveNet?.Members ?? null;
   if (members !== null) blocks.push([row('Fingerprint', members.Fingerprint)]);
-  // Last, where the reader of a terminal looks first.
+  // Print the warnings last, where they are most visible in a terminal.
   const warnings = report.WeaveNet == null ? [] : problemsIn(report);
   if (warnings.length > 0) blocks.push(warnings.map((warning) => row('Warning', warning)));
   return blocks.map(lines).join('\n');
@@ -68,19 +75,21 @@ function podsBlock({
   Runtime: runtime,
 }: ReportPodNetwork) {
   const interfaces =
-    runtime === '' ? 'come after the start of a pod' : `come before the containers (${runtime})`;
+    runtime === ''
+      ? 'added after the pod starts'
+      : `added before the containers start (${runtime})`;
   return [
     row('Service', 'pods'),
-    row('Network', role === 'only' ? 'of the cluster' : "second, beside the cluster's own"),
+    row('Network', role === 'only' ? 'primary pod network' : 'secondary pod network'),
     row('Connected', counted(pods, [[waiting, 'waiting']])),
     ...(role === 'only' ? [] : [row('Interfaces', interfaces)]),
   ];
 }
 
-/** Larger networks have them in `weave status dns`. */
+/** Maximum number of hosts listed. `weave status dns` shows them all. */
 const MAX_HOST_ROWS = 20;
 
-/** Addresses at which this host reaches others. */
+/** Returns the rows that list the overlay address and DNS name of each host. */
 function hostRows({ Router: router, WeaveNet: extras }: Report): string[] {
   const hosts = extras?.Hosts ?? [];
   const shown = hosts.slice(0, MAX_HOST_ROWS).map(({ Peer, Hostname, Address }) => {
@@ -119,7 +128,7 @@ function routerBlock(report: Report): string[] {
   ];
 }
 
-/** @returns e.g. `3 (2 established, 1 failed)`. Counts of zero are left out. */
+/** Formats a total with its non-zero parts, for example `3 (2 established, 1 failed)`. */
 function counted(total: number, counts: readonly (readonly [number, string])[]): string {
   const parts = counts.filter(([count]) => count > 0).map(([count, word]) => `${count} ${word}`);
   return parts.length === 0 ? `${total}` : `${total} (${parts.join(', ')})`;
@@ -164,8 +173,8 @@ function ipamBlock(ipam: ReportIpam, report: Report): string[] {
 }
 
 /**
- * @returns the summary of the allocator. For reports without one, it is derived as in the original;
- *   peers are reachable if they are in the topology.
+ * Returns the IPAM status line. If the report has no summary, the line is derived as in Weave Net
+ * 2, treating peers in the topology as reachable.
  */
 function ipamStatus(ipam: ReportIpam, report: Report): string {
   const own = report.WeaveNet?.Ipam?.Summary;
@@ -210,18 +219,21 @@ function targetsPage(report: Report): string {
   return lines(listOf(report.Router.Targets));
 }
 
-/** In a large network most peers are reached through others. */
+/** Maximum number of relayed peers listed. In a large network, most peers are relayed. */
 const MAX_RELAYED_ROWS = 20;
 
 const arrow = (outbound: boolean): string => (outbound ? '->' : '<-');
 
-/** An IPv4 address with a port has at most 21 characters, and the original has room for those. */
-const columnOf = (connections: readonly { readonly Address: string }[]): number =>
+/**
+ * Returns the width of the address column. The minimum is 21, as in Weave Net 2, which fits any
+ * IPv4 address and port.
+ */
+const addressColumnWidth = (connections: readonly { readonly Address: string }[]): number =>
   connections.reduce((width, { Address }) => Math.max(width, Address.length), 21);
 
 function connectionsPage(report: Report): string {
   const connections = listOf(report.Router.Connections);
-  const width = columnOf(connections);
+  const width = addressColumnWidth(connections);
   const rows = connections.map((connection, index) => {
     const attributes = Object.entries(connection.Attrs ?? {})
       .filter(([key]) => key !== 'name')
@@ -230,7 +242,7 @@ function connectionsPage(report: Report): string {
       .join(' ');
     const { Address: address, State: state, Info: info } = connection;
     const start = `${arrow(connection.Outbound)} ${address.padEnd(width)} ${state.padEnd(11)}`;
-    // Both lists have the same order.
+    // `WeaveNet.Connections` has the same order as `Router.Connections`.
     const extra = report.WeaveNet?.Connections[index];
     const fault = extra?.FastdpFault ?? null;
     const measured = roundTripText(extra?.RoundTrip ?? null);
@@ -240,7 +252,7 @@ function connectionsPage(report: Report): string {
   return lines([...rows, ...relayedRows(report)]);
 }
 
-/** Peers without a connection to this one. */
+/** Returns the rows for reachable peers that have no direct control connection to this host. */
 function relayedRows({ Router: router, WeaveNet: own }: Report): string[] {
   const isEstablished = (index: number): boolean =>
     router.Connections?.[index]?.State === 'established';
@@ -259,10 +271,10 @@ function relayedRows({ Router: router, WeaveNet: own }: Report): string[] {
     return `   ${who(Dest).padEnd(37)} ${how}`;
   });
   const rest = relayed.length - rows.length;
-  return rest === 0 ? rows : [...rows, `   and ${rest} more peers that others relay to`];
+  return rest === 0 ? rows : [...rows, `   and ${rest} more relayed peers`];
 }
 
-/** @returns e.g. ` rtt=0.31ms loss=0%`; nothing if it was not measured. */
+/** Formats a measurement as ` rtt=0.31ms loss=0%`, or returns an empty string if there is none. */
 function roundTripText(roundTrip: ReportRoundTrip | null): string {
   if (roundTrip === null) return '';
   const { Milliseconds: ms, LossPercent: loss } = roundTrip;
@@ -271,7 +283,9 @@ function roundTripText(roundTrip: ReportRoundTrip | null): string {
 
 function peersPage(report: Report): string {
   const peers = listOf(report.Router.Peers);
-  const width = Math.max(...peers.map(({ Connections }) => columnOf(listOf(Connections))));
+  const width = Math.max(
+    ...peers.map(({ Connections }) => addressColumnWidth(listOf(Connections))),
+  );
   const rows = peers.flatMap((peer) => [
     `${peer.Name}(${peer.NickName})`,
     ...listOf(peer.Connections).map((connection) => {
@@ -283,7 +297,7 @@ function peersPage(report: Report): string {
   return lines(rows);
 }
 
-/** This host first; hosts that were removed last. */
+/** Lists the members, with this host first and removed hosts last. */
 function membersPage({ Router: router, WeaveNet: extras }: Report): string | null {
   const members = extras?.Members ?? null;
   if (members === null) return null;
@@ -305,20 +319,23 @@ function membersPage({ Router: router, WeaveNet: extras }: Report): string | nul
   );
   return lines([
     ...order.map((host) => {
-      const way =
-        host.LetInBy === null ? 'started with the password' : `let in by ${who(host.LetInBy)}`;
-      const text = host.HasLeft ? `${way}, has left` : way;
+      const admission =
+        host.LetInBy === null ? 'joined with the password' : `admitted by ${who(host.LetInBy)}`;
+      const text = host.HasLeft ? `${admission}, has left` : admission;
       return line(host, host.Peer === router.Name ? 'this host' : text);
     }),
     ...members.Removed.map((host) => {
-      // It was let in again, or its place was taken.
+      // The peer name is in use again, by the readmitted host or by its replacement.
       const isBack = members.Hosts.some(({ Peer }) => Peer === host.Peer);
       return line(host, `${isBack ? 'former key, ' : ''}removed by ${who(host.RemovedBy)}`);
     }),
   ]);
 }
 
-/** Groups with their senders here and their listeners, then the hosts that get all. */
+/**
+ * Lists each multicast group with its local senders and its receivers, then the hosts that receive
+ * all groups.
+ */
 function multicastPage({ WeaveNet: extras }: Report): string {
   return lines(
     multicastRows(extras?.Multicast).flatMap(({ group, from, to }) => [
@@ -342,7 +359,7 @@ function dnsPage(report: Report): string | null {
   return lines(rows);
 }
 
-/** One line for each owner of ranges, this peer first. */
+/** Lists each peer that owns address ranges, with the local peer first. */
 function ipamPage(report: Report): string | null {
   const ipam = report.IPAM;
   if (ipam == null) return null;

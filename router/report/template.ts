@@ -1,9 +1,10 @@
 /**
- * Templates of `weave report -f`: the part of Go's syntax that scripts use, i.e. fields, `json`,
- * `len`, `range` and texts in quotes. Source: docs/reference/http-api.md 8 lists them.
+ * Evaluates the templates of `weave report -f`. It supports the subset of Go's template syntax that
+ * scripts use: fields, `json`, `len`, `range` and string literals. Source:
+ * docs/reference/http-api.md 8.
  *
- * Every user of the host may send templates, and the router does nothing else while one runs. A
- * template only reaches what is below the value in hand, so its length bounds the work.
+ * Any local user can submit a template, and evaluation blocks the event loop. A template can only
+ * access fields of the current value, so its length bounds the amount of work.
  */
 import { RequestError } from '../../core/errors.js';
 import { isMap, reportJson } from '../../core/exact-json.js';
@@ -14,61 +15,64 @@ const ACTION = /^\s*(?:(end)|("(?:[^"\\]|\\.)*")|(?:(json|len|range)\s+)?(\.|(?:
 
 interface Action {
   readonly verb: 'print' | 'json' | 'len' | 'range';
-  /** `.` or `.Router.Peers`. */
+  /** The field path, such as `.` or `.Router.Peers`. */
   readonly field: string;
-  /** Of `range`, up to its `end`. */
+  /** The nodes between a `range` and its `end`. */
   readonly body: Node[];
 }
 
 type Node = string | Action;
 
-/** @throws {RequestError} `template-invalid`, with what to use instead. */
+/**
+ * Evaluates a template against the report.
+ * @throws {RequestError} `template-invalid`, with a summary of the supported syntax.
+ */
 export function runTemplate(template: string, report: unknown): string {
   if (template.length > MAX_TEMPLATE_CHARS) {
-    throw refusal(`it is longer than ${MAX_TEMPLATE_CHARS} characters`);
+    throw templateError(`the template is longer than ${MAX_TEMPLATE_CHARS} characters`);
   }
   const output = { text: '' };
   run(parse(template), report, output);
   return output.text;
 }
 
-function refusal(why: string): RequestError {
+function templateError(why: string): RequestError {
   const known = '{{.A.B}}, {{json .A}}, {{len .A}}, {{range .A}}…{{end}} and {{"\\n"}}';
-  const text = `template: ${why}. Templates may have ${known}. For all else: weave report | jq .`;
+  const text = `template: ${why}. The supported syntax is ${known}. For anything else, use: weave report | jq .`;
   return new RequestError('template-invalid', text);
 }
 
 function parse(template: string): Node[] {
   const root: Node[] = [];
-  /** Innermost last. */
+  /** The stack of open blocks, with the innermost last. */
   const blocks = [root];
   const [first = '', ...rest] = template.split('{{');
   root.push(first);
   for (const piece of rest) {
     const end = piece.indexOf('}}');
-    if (end < 0) throw refusal(`{{${piece} has no }}`);
+    if (end < 0) throw templateError(`{{${piece} has no closing }}`);
     const found = ACTION.exec(piece.slice(0, end));
-    if (found === null) throw refusal(`{{${piece.slice(0, end)}}} is unknown`);
+    if (found === null) throw templateError(`unsupported action {{${piece.slice(0, end)}}}`);
     const [, isEnd, quoted, verb = 'print', field = ''] = found;
     if (isEnd !== undefined) blocks.pop();
-    else if (quoted !== undefined) blocks.at(-1)?.push(textIn(quoted));
+    else if (quoted !== undefined) blocks.at(-1)?.push(parseStringLiteral(quoted));
     else {
       const action = { verb: verb as Action['verb'], field, body: [] };
       blocks.at(-1)?.push(action);
       if (verb === 'range') blocks.push(action.body);
     }
-    if (blocks.length === 0) throw refusal('there is an {{end}} too many');
+    if (blocks.length === 0) throw templateError('unexpected {{end}}');
     blocks.at(-1)?.push(piece.slice(end + 2));
   }
-  if (blocks.length > 1) throw refusal('{{range}} has no {{end}}');
+  if (blocks.length > 1) throw templateError('{{range}} has no matching {{end}}');
   return root;
 }
 
-function textIn(quoted: string): string {
+function parseStringLiteral(quoted: string): string {
   try {
     return JSON.parse(quoted) as string;
   } catch {
-    throw refusal(`${quoted} is no text`);
+    throw templateError(`invalid string literal ${quoted}`);
   }
 }
 
@@ -83,7 +87,7 @@ function run(nodes: readonly Node[], value: unknown, output: { text: string }): 
       else if (node.verb === 'len') output.text += itemsOf(found, node.field).length;
       else output.text += plainText(found, node.field);
     }
-    if (output.text.length > MAX_OUTPUT_CHARS) throw refusal('its output is too long');
+    if (output.text.length > MAX_OUTPUT_CHARS) throw templateError('the output is too long');
   }
 }
 
@@ -91,27 +95,28 @@ function valueAt(value: unknown, field: string): unknown {
   let found = value;
   for (const name of field.split('.').filter((part) => part !== '')) {
     if (typeof found !== 'object' || found === null || !Object.hasOwn(found, name)) {
-      throw refusal(`there is no ${field}`);
+      throw templateError(`field ${field} does not exist`);
     }
     found = (found as Record<string, unknown>)[name];
   }
   return found;
 }
 
-/** An empty list may be null. */
+/** Returns the elements of a list or map. Null counts as an empty list. */
 function itemsOf(value: unknown, field: string): unknown[] {
   if (value === null || value === undefined) return [];
   if (Array.isArray(value)) return value;
   if (typeof value === 'object' && isMap(value)) return Object.values(value);
-  throw refusal(`${field} is no list`);
+  throw templateError(`${field} is not a list`);
 }
 
-/** As Go prints it. */
+/** Formats a value as Go's text/template does. */
 function plainText(value: unknown, field: string): string {
   if (value === null || value === undefined) return '<no value>';
   if (Array.isArray(value)) {
     return `[${value.map((item) => plainText(item, field)).join(' ')}]`;
   }
-  if (typeof value === 'object') throw refusal(`${field} has fields, use {{json ${field}}}`);
+  if (typeof value === 'object')
+    throw templateError(`${field} is an object; use {{json ${field}}}`);
   return String(value);
 }

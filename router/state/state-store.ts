@@ -1,6 +1,7 @@
 /**
- * Stores what the router needs at its next start: peer name, targets, the host's own addresses on
- * the overlay. A small JSON file, see durable-file.ts.
+ * Persists the state that the router needs on its next start, such as the peer name, the connection
+ * targets and the host's overlay addresses. The state is a small JSON file, written through
+ * durable-file.ts.
  */
 
 import { z } from 'zod';
@@ -39,7 +40,7 @@ export class StateStore implements StoredState<RouterState> {
   readonly #save: DelayedSave;
   #state: RouterState = EMPTY;
 
-  /** @param dbPrefix `--db-prefix`; the file is this plus `state.json`. */
+  /** Creates the store. The file path is `dbPrefix` followed by `state.json`. */
   constructor(
     options: { dbPrefix: string },
     deps: { readonly log: Logger; readonly health: Health },
@@ -64,9 +65,9 @@ export class StateStore implements StoredState<RouterState> {
   }
 
   /**
-   * Reads the file, or starts empty if there is none. Names and addresses that nobody can read, as
-   * after a change by hand, are left out with a warning.
-   * @throws {WeaveError} `state-newer` if a later version of the program wrote it.
+   * Reads the file, or starts with empty state if there is none. Invalid names and addresses, for
+   * example after a manual edit, are dropped with a warning.
+   * @throws {WeaveError} `state-newer` if a newer version wrote the file.
    */
   load(): RouterState {
     const stored = this.#file.load() ?? EMPTY;
@@ -84,29 +85,29 @@ export class StateStore implements StoredState<RouterState> {
       check();
       return true;
     } catch (error) {
-      const text = 'an entry of the stored state is invalid and left out';
+      const text = 'ignoring an invalid entry in the stored state';
       this.#log.warn(text, { file: this.path, error: errorText(error) });
       return false;
     }
   }
 
-  /** What `load` would return, for programs that must not change anything. */
+  /** Reads the state without side effects, for read-only commands. */
   peek(): RouterState {
     return this.#file.peek() ?? EMPTY;
   }
 
-  /** Is written shortly after; if the disk refuses it, as soon as that is possible. */
+  /** Updates the state and schedules a write. A failed write is retried until it succeeds. */
   update(change: Partial<RouterState>): void {
     this.#state = { ...this.#state, ...change };
     this.#save.touch();
   }
 
-  /** Writes pending changes now. */
+  /** Writes pending changes immediately. */
   async flush(): Promise<void> {
     await this.#save.flush();
   }
 
-  /** Why the last write failed; null: it did not. */
+  /** The error from the last write, or null if it succeeded. */
   get fault(): string | null {
     return this.#save.fault;
   }

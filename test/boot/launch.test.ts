@@ -63,7 +63,7 @@ test('the service is what its user has launched', async (t) => {
     systemctl daemon-reload; systemctl restart weave`);
   assert.match(
     await machine.ok('weave status'),
-    /port in \S+ has no effect, because WEAVE_PORT is/,
+    /port in \S+ has no effect because WEAVE_PORT overrides it/,
   );
   await machine.ok('rm -r /etc/systemd/system/weave.service.d; systemctl daemon-reload');
   await machine.ok('weave reset');

@@ -43,7 +43,7 @@ test('the unit starts, reloads, logs with priorities, is watched, and stops', as
   );
   await waitJournal(/configuration reloaded/);
   // The port needs another process, which takes over.
-  await waitJournal(/a new process takes over.*port/);
+  await waitJournal(/starting a new process to apply.*port/);
   await waitFor('the new port', DEADLINE_MS, async () => {
     return (await machine.sh('ss -Htln sport = :7000')).stdout.includes(':7000');
   });

@@ -1,16 +1,17 @@
 /**
- * Reads a bucket of a BoltDB file, the database format of the original. All offsets are checked, so
- * that a damaged file causes an error, never a wrong value or an endless loop.
+ * Reads a bucket from a BoltDB file, the database format of Weave Net 2. All offsets are checked,
+ * so that a corrupt file causes an error instead of an out-of-bounds read or an infinite loop.
  *
- *   file    pages of one size; pages 0 and 1 hold the two meta records, the newer valid one counts
+ *   file    fixed-size pages; pages 0 and 1 hold the meta records, and the newest valid one is used
  *   page    0 id u64 | 8 flags u16 | 10 count u16 | 12 overflow u32 (pages that follow) | 16 body
  *   meta    0 magic | 4 version | 8 page size | 12 flags | 16 root bucket | 32 free list u64
- *           40 pages u64 | 48 transaction u64 | 56 FNV-1a of the 56 bytes before, u64
- *   branch  element: 0 pos | 4 key size | 8 page u64        pos counts from the element
+ *           40 pages u64 | 48 transaction u64 | 56 FNV-1a of the preceding 56 bytes, u64
+ *   branch  element: 0 pos | 4 key size | 8 page u64        pos is relative to the element
  *   leaf    element: 0 flags | 4 pos | 8 key size | 12 value size; flag 1: the value is a bucket
- *   bucket  0 page of its root u64 | 8 sequence u64; root 0: its only page follows
+ *   bucket  0 root page u64 | 8 sequence u64; if the root is 0, an inline page follows
  *
- * All in the writer's byte order, which is little endian on every machine the original runs on.
+ * Integers are in host byte order, which is little-endian on the platforms that this import
+ * supports.
  * Source: boltdb/bolt, page.go, db.go, bucket.go (layout only).
  */
 import { fromUtf8 } from '../../../core/bytes.js';
@@ -24,12 +25,15 @@ const ELEMENT_BYTES = 16;
 const BUCKET_BYTES = 16;
 const FLAG = { branch: 1, leaf: 2, meta: 4 } as const;
 const BUCKET_ELEMENT = 1;
-/** A tree of this depth would be larger than any file that is read here. */
+/** The maximum tree depth. A valid tree this deep would exceed the file size limit. */
 const MAX_DEPTH = 16;
 const MIN_PAGE_BYTES = 1024;
 const MAX_PAGE_BYTES = 65_536;
 
-/** The file is not a database, has another version, or is damaged. */
+/**
+ * Creates the error for a file that is corrupt, is not a BoltDB database or has an unsupported
+ * version.
+ */
 const damaged = (what: string): DecodeError => new DecodeError('bolt-damaged', what);
 
 interface Meta {
@@ -45,10 +49,10 @@ interface Leaf {
 }
 
 /**
- * @param file consistent copy of the whole file
- * @returns values by key, as views of `file`; empty if there is no such bucket. Nested buckets are
- *   left out.
- * @throws {DecodeError} `bolt-damaged` with the reason
+ * Reads the key-value pairs of a top-level bucket. Nested buckets are skipped.
+ * @param file A consistent copy of the whole file.
+ * @returns The values by key, as views into `file`. The map is empty if the bucket does not exist.
+ * @throws {DecodeError} `bolt-damaged`
  */
 export function readBoltBucket(file: Uint8Array, name: string): Map<string, Uint8Array> {
   const reader = new BoltReader(file);
@@ -64,7 +68,7 @@ export function readBoltBucket(file: Uint8Array, name: string): Map<string, Uint
 class BoltReader {
   readonly meta: Meta;
   readonly #file: Uint8Array;
-  /** Visited pages. Visiting one twice means a loop. BOUNDED by the pages of the file. */
+  /** The visited pages, for detecting cycles. BOUNDED by the number of pages in the file. */
   readonly #seen = new Set<number>();
 
   constructor(file: Uint8Array) {
@@ -81,7 +85,7 @@ class BoltReader {
     return leaves;
   }
 
-  /** All leaves below a page. */
+  /** Returns all leaf elements in the tree rooted at a page. */
   elements(page: number): Map<string, Leaf> {
     const leaves = new Map<string, Leaf>();
     this.#walk(page, leaves, 0);
@@ -94,11 +98,12 @@ class BoltReader {
     if (page < 2 || page >= pages || start + pageBytes > this.#file.length) {
       throw damaged(`page ${page} is out of range`);
     }
-    if (depth > MAX_DEPTH || this.#seen.has(page)) throw damaged(`page ${page} occurs twice`);
+    if (depth > MAX_DEPTH || this.#seen.has(page))
+      throw damaged(`page ${page} is referenced twice`);
     this.#seen.add(page);
     const view = viewOf(this.#file);
     if (toIndex(view.getBigUint64(start, true)) !== page)
-      throw damaged(`page ${page} has the id of another page`);
+      throw damaged(`page ${page} has the wrong page ID`);
     const end = start + (view.getUint32(start + 12, true) + 1) * pageBytes;
     if (end > this.#file.length) throw damaged(`page ${page} is truncated`);
     this.#readPage(this.#file.subarray(start, end), leaves, depth);
@@ -118,20 +123,24 @@ class BoltReader {
         const keyAt = at + view.getUint32(at + 4, true);
         const valueAt = keyAt + view.getUint32(at + 8, true);
         const end = valueAt + view.getUint32(at + 12, true);
-        if (end > page.length) throw damaged('an element exceeds its page');
+        if (end > page.length) throw damaged('an element extends past the end of its page');
         const isBucket = (view.getUint32(at, true) & BUCKET_ELEMENT) !== 0;
         const value = page.subarray(valueAt, end);
         leaves.set(fromUtf8(page.subarray(keyAt, valueAt)), { isBucket, value });
-      } else throw damaged(`a page of unknown kind ${flags}`);
+      } else throw damaged(`unknown page type ${flags}`);
     }
   }
 }
 
-/** There are two records, so that one remains valid if power is lost while the other is written. */
+/**
+ * Returns the newest valid meta record. BoltDB keeps two, so that one survives a power loss during
+ * a write.
+ */
 function newestMeta(file: Uint8Array): Meta {
   const first = readMeta(file, 0);
   const metas: Meta[] = first === null ? [] : [first];
-  // The position of the second depends on the page size, which is unknown if the first is damaged.
+  // Try every page size, because the second record's offset is unknown if the first record is
+  // corrupt.
   for (let bytes = MIN_PAGE_BYTES; bytes <= MAX_PAGE_BYTES; bytes *= 2) {
     const meta = readMeta(file, bytes);
     if (meta !== null && meta.pageBytes === bytes) metas.push(meta);
@@ -158,7 +167,7 @@ function readMeta(file: Uint8Array, start: number): Meta | null {
   };
 }
 
-/** Source: draft-eastlake-fnv, 64 bits. */
+/** Computes the 64-bit FNV-1a hash. Source: draft-eastlake-fnv. */
 function fnv1a(bytes: Uint8Array): bigint {
   let hash = 0xcbf29ce484222325n;
   for (const byte of bytes) hash = BigInt.asUintN(64, (hash ^ BigInt(byte)) * 0x100000001b3n);
@@ -168,5 +177,5 @@ function fnv1a(bytes: Uint8Array): bigint {
 const viewOf = (bytes: Uint8Array): DataView =>
   new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
 
-/** Loses precision only for values far beyond any file, which are rejected anyway. */
+/** Converts a page number. Precision is lost only for values that fail the range checks anyway. */
 const toIndex = (value: bigint): number => Number(value);

@@ -1,6 +1,6 @@
 /**
- * Decodes the state of an original router from its database file. Source: docs/reference/ipam.md
- * 11.
+ * Decodes the state of a Weave Net 2 router from its database file.
+ * Source: docs/reference/ipam.md 11.
  *
  *   bucket `top`:  version | peername | ring | ownedAddresses | directPeers | flag:…
  */
@@ -17,22 +17,21 @@ import {
 import { readBoltBucket } from './bolt.js';
 
 const BUCKET = 'top';
-/** Major version. Minor versions are compatible. */
+/** The supported major version. All minor versions are compatible. */
 const VERSION = 1;
 
 export interface OriginalState {
   readonly peer: PeerName;
-  /** null: the allocator was off. */
+  /** The IPAM ring, or null if IPAM was disabled. */
   readonly ring: RingState | null;
   readonly owned: readonly OriginalHolder[];
-  /** Peers to connect to. */
+  /** The connection targets. */
   readonly targets: readonly string[];
 }
 
 /**
- * @param file the whole database
- * @returns null if no router has stored anything in it yet.
- * @throws {DecodeError} `bolt-damaged`, `migration-version`, `migration-mixed`, codes of gob
+ * Decodes a whole database file. Returns null if no router has stored its state in it.
+ * @throws {DecodeError} `bolt-damaged`, `migration-version`, `migration-mixed` or a gob error code.
  */
 export function readOriginalState(file: Uint8Array): OriginalState | null {
   const values = readBoltBucket(file, BUCKET);
@@ -50,7 +49,10 @@ export function readOriginalState(file: Uint8Array): OriginalState | null {
   const ring = decode('ring', decodeStoredRing);
   if (ring !== null && ring.peer !== peer) {
     const names = `${formatPeerName(ring.peer)} and ${formatPeerName(peer)}`;
-    throw new DecodeError('migration-mixed', `the database contains data of two peers, ${names}`);
+    throw new DecodeError(
+      'migration-mixed',
+      `the database contains data from two different peers, ${names}`,
+    );
   }
   return {
     peer,

@@ -1,10 +1,11 @@
 /**
- * Imports the database of the original at the first start: peer name, owners of ranges, holders of
- * addresses, and targets. The database is only read, so that users can go back to the original.
+ * Imports the Weave Net 2 database on first start: the peer name, the IPAM ring, the allocations
+ * and the connection targets. The database is never modified, so that users can roll back.
  *
  *   PREFIXdata.db | PREFIX-netdata.db ──> PREFIXipam.json, then PREFIXstate.json
  *
- * The second file marks the import as complete. If it is interrupted before, it is repeated.
+ * Writing state.json marks the import as complete. An interrupted import is repeated on the next
+ * start.
  */
 
 import { closeSync, existsSync, fstatSync, openSync, readFileSync } from 'node:fs';
@@ -22,21 +23,20 @@ import { IpamFileStore } from '../../../workloads/index.js';
 import type { StateStore } from '../state-store.js';
 import { type OriginalState, readOriginalState } from './decode-state.js';
 
-/** Real files have some hundred kilobytes. */
+/** The maximum database size. Real databases are a few hundred kilobytes. */
 const MAX_FILE_BYTES = 256 * 2 ** 20;
 
 export interface ImportOptions {
   readonly dbPrefix: string;
-  /** `--name`, which takes precedence. */
+  /** The value of `--name`. A database that belongs to another peer is not imported. */
   readonly name: PeerName | null;
-  /** `--ipalloc-range`; null: the allocator is off. */
+  /** The value of `--ipalloc-range`, or null if IPAM is disabled. */
   readonly universe: Cidr | null;
 }
 
 /**
- * Does nothing if this router has stored state already, or if there is no database.
- * @throws {WeaveError} `migration-damaged`, `migration-in-use`, `state-unwritable`, each with a
- *   text for the user
+ * Imports the database, unless there is none or this router already has stored state.
+ * @throws {WeaveError} `migration-damaged`, `migration-in-use` or `state-unwritable`.
  */
 export async function importOriginal(
   options: ImportOptions,
@@ -53,23 +53,23 @@ export async function importOriginal(
   const peer = formatPeerName(state.peer);
   if (name !== null && name !== state.peer) {
     const fields = { file: path, peer, name: formatPeerName(name) };
-    log.warn('not importing the database of Weave Net 2: it belongs to another peer', fields);
+    log.warn('not importing the Weave Net 2 database because it belongs to another peer', fields);
     return;
   }
   const addresses = await importAddresses(state, { dbPrefix, universe }, { random, log });
-  // Unless peers are given, this start continues with the targets of the original.
-  // The host goes on without an address of its own until a user gives it one, also after a reboot;
-  // those on a bridge that is still there are adopted (host/routes/exposures.ts).
+  // Unless peers are configured, this start uses the imported targets. The empty `exposures`
+  // list means that the host gets no overlay address automatically, even after a reboot. Addresses
+  // on an existing bridge are adopted (host/routes/exposures.ts).
   store.update({ peerName: peer, targets: [...state.targets], givenTargets: [], exposures: [] });
   await store.flush();
   if (store.fault !== null) {
     throw new WeaveError('state-unwritable', `cannot import ${path}: ${store.fault}`);
   }
   const fields = { file: path, peer, addresses, targets: state.targets.length };
-  log.info('imported the state of Weave Net 2', fields);
+  log.info('imported the Weave Net 2 database', fields);
 }
 
-/** @returns the number of imported addresses. */
+/** Imports the ring and the allocations, and returns the number of imported addresses. */
 async function importAddresses(
   { peer, ring, owned }: OriginalState,
   { dbPrefix, universe }: Pick<ImportOptions, 'dbPrefix' | 'universe'>,
@@ -78,7 +78,7 @@ async function importAddresses(
   if (ring === null || universe === null) return 0;
   const range = rangeOf(toIpv4Cidr(universe));
   if (ring.start !== range.start || ring.end !== range.end) {
-    log.warn('not importing addresses of Weave Net 2: its allocation range differs', {
+    log.warn('not importing Weave Net 2 addresses because the allocation range differs', {
       stored: formatRange({ start: ring.start, end: ring.end }),
       range: formatCidr(universe),
     });
@@ -96,9 +96,9 @@ async function importAddresses(
 function readState(path: string): OriginalState | null {
   const file = openSync(path, 'r');
   try {
-    // The original holds this lock while it runs and may change the file at any time.
+    // A running Weave Net 2 router holds this lock and may change the file at any time.
     if (!tryLock(file)) {
-      const text = `${path} is in use; stop the router of Weave Net 2 first`;
+      const text = `${path} is in use; stop the Weave Net 2 router first`;
       throw new WeaveError('migration-in-use', text);
     }
     if (fstatSync(file).size > MAX_FILE_BYTES) throw new Error('the file is too large');
@@ -107,8 +107,7 @@ function readState(path: string): OriginalState | null {
     if (errorCode(error) === 'migration-in-use') throw error;
     throw new WeaveError(
       'migration-damaged',
-      `cannot import ${path}, the database of Weave Net 2: ${errorText(error)}; ` +
-        'restore it, or move it away to start without its addresses',
+      `cannot import the Weave Net 2 database ${path}: ${errorText(error)}; restore it from a backup, or move it aside to start without its addresses`,
     );
   } finally {
     closeSync(file);

@@ -93,7 +93,10 @@ e2e('three running hosts, one of which dies', [], async (lab, t) => {
   await browser.waitFor('the uptimes of two hosts', `${uptimes}.length === 2`);
   assert.match(await browser.evaluate(`${uptimes}[1].textContent`), /^\d+ (s|min)$/);
   await h2.weaveOk('password', 'rotate');
-  await browser.waitFor('password', `/host1 has the .* new password/.test(${textOf('events')})`);
+  await browser.waitFor(
+    'password',
+    `/host1 received the new network password/.test(${textOf('events')})`,
+  );
   assert.deepEqual(browser.health, [], 'no error, and nothing that the policy refuses');
 });
 
@@ -256,6 +259,6 @@ test('a slow host among 300, and a short fault long ago, show without a click', 
   }
   const rows = await browser.evaluate<string[]>(inSight('#hosts tr'));
   assert.match(rows[0] ?? '', new RegExp(`^${slow}3.0.0relayed`));
-  assert.match(rows[1] ?? '', new RegExp(`^${away}connectedFaults in 1 of the last 60 minutes`));
+  assert.match(rows[1] ?? '', new RegExp(`^${away}connectedProblems in 1 of the last 60 minutes`));
   assert.equal((await browser.evaluate<string[]>(inSight('#hosts rect.fault'))).length, 1);
 });

@@ -156,7 +156,10 @@ e2e('an update with a wrong password ends at a node whose old pod goes on', [], 
     ...fasterClock(3),
   });
   assert.equal(await wrong.ended, 1);
-  assert.match(logOf(wrong), /the running router goes on: no connection with/);
+  assert.match(
+    logOf(wrong),
+    /take-over aborted, and the current router keeps running: cannot connect to/,
+  );
   assert.equal(node.readiness('wrong'), 'the router is starting');
   assert.ok(old.running());
   assert.equal(node.readiness('old'), 'ok');

@@ -74,10 +74,10 @@ e2eOnBothPaths('a LAN on two bridges is throttled and named', ['socat'], async (
   const told = (host: Host, ports: string): Promise<string> =>
     waitFor(`word about the loop on ${host.label}`, 20_000, async () => {
       const { stdout } = await host.weave('doctor');
-      return new RegExp(`frames loop through ${ports}: .* '(.*)'`).exec(stdout)?.[1];
+      return new RegExp(`forwarding loop through ${ports}: .* '(.*)'`).exec(stdout)?.[1];
     });
-  await told(h2, 'lan2 of this host and lan1 of host1');
-  const remedy = await told(h1, 'lan1 of this host and lan2 of host2');
+  await told(h2, 'lan2 on this host and lan1 on host1');
+  const remedy = await told(h1, 'lan1 on this host and lan2 on host2');
   const admitted = async (): Promise<number> => {
     const { stdout } = await lab.exec(h1.netns, [
       'cat',
@@ -101,7 +101,7 @@ e2eOnBothPaths('a LAN on two bridges is throttled and named', ['socat'], async (
   await lab.exec(h1.netns, ['sh', '-c', remedy]);
   for (const host of hosts) {
     await waitFor(`the end of the loop on ${host.label}`, 20_000, async () => {
-      return !(await host.weaveOk('status')).includes('frames loop');
+      return !(await host.weaveOk('status')).includes('forwarding loop');
     });
   }
 });

@@ -34,5 +34,5 @@ e2e('a machine that was copied while it ran changes its keys at once', [], async
   await waitFor('end', DEADLINE_MS, async () => /ended.*code=machine-copied/.test(log()));
   await waitFor('new connection', DEADLINE_MS, async () => added() > before);
   await waitFor('answer with new keys', DEADLINE_MS, () => w1.reaches(w2.address));
-  assert.match(log(), /this machine was cloned or suspended.*sign="the clock was set ahead"/);
+  assert.match(log(), /this machine was cloned or suspended.*sign="system clock jumped forward"/);
 });

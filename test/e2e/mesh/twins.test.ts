@@ -88,8 +88,10 @@ e2e(
       return cidrs.length === hosts.length ? cidrs : null;
     });
     assertDistinct([...exposed, ...[w1, w2, w3, later].map(({ cidr }) => cidr)]);
-    assert.match(logOf(h3), /this host is a copy of another one; it takes a new peer name/);
-    const sentence = new RegExp(`peer name ${name} of "host1" .* its name is ${own}`);
+    assert.match(logOf(h3), /probably from a cloned disk; switching to a new peer name/);
+    const sentence = new RegExp(
+      `peer name \\(${name}\\) as "host1" .* switched to the name ${own}`,
+    );
     assert.match(await h3.weaveOk('status'), sentence);
     for (const host of hosts) assert.deepEqual(await findings(host), []);
 

@@ -58,8 +58,8 @@ const MATRIX = [
   ['open', 'strict', 'direct'],
   ['random', 'open', 'direct'],
   ['server', 'strict', 'direct'],
-  ['random', 'strict', 'uses a new port for each destination'],
-  ['random', 'random', 'each NAT, here'],
+  ['random', 'strict', 'uses a different port for each destination'],
+  ['random', 'random', 'are each behind a NAT'],
 ] as const;
 
 for (const [left, right, expected] of MATRIX) {

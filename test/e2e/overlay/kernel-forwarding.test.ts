@@ -130,7 +130,7 @@ e2e('hosts with and without the kernel path form one network', [], async (lab) =
     await statusLine(h1, h3),
     /sleeve .*\(no fastdp: the other end does not offer it\)$/,
   );
-  assert.match(await statusLine(h4, h3), /sleeve .*\(no fastdp: switched off\)$/);
+  assert.match(await statusLine(h4, h3), /sleeve .*\(no fastdp: disabled by --no-fastdp\)$/);
   const workloads = await attachOneEach(hosts);
   const pairs = workloads.flatMap((from) =>
     workloads.filter((to) => to !== from).map((to) => [from, to] as const),

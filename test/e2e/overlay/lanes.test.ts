@@ -131,7 +131,10 @@ e2e(
     );
     await startMesh([h1, h2], { ...withLanes(2), env: fasterClock(10) });
     await waitLanes([h1, h2], 1);
-    assert.match(await h2.weaveOk('status'), /1 of 2 lanes run, .*6805: address already in use/);
+    assert.match(
+      await h2.weaveOk('status'),
+      /1 of 2 forwarding lanes are running, .*6805: address already in use/,
+    );
     const streams = await startStreams(plugWorkload(h1, 1), plugWorkload(h2, 2));
     const plane = async () => (await h2.report()).WeaveNet?.DataPlane;
     // Once in each data plane.
@@ -156,7 +159,10 @@ e2e('if the thread of a lane dies, the first data plane takes all flows', TOOLS,
   h2.router?.kill('SIGUSR2');
   await waitLanes([h1, h2], 0);
   await streams.moved();
-  assert.match(await h2.weaveOk('status'), /0 of 2 lanes run, .* a lane has stopped/);
+  assert.match(
+    await h2.weaveOk('status'),
+    /0 of 2 forwarding lanes are running, .* a lane has stopped/,
+  );
   assert.equal(await h2.stopRouter(), 0);
   await h2.startRouter({ ...withLanes(2), peers: [h1.address] });
   await waitLanes([h1, h2], 2);

@@ -104,7 +104,7 @@ e2e('the router starts whatever is in the places of its state', [], async (lab) 
   await h1.spawnRouter({ args: ['--db-prefix', prefix] }).ended;
   assert.match(
     logOf(h1),
-    /link-state\.json is a link to a file that does not exist: mount its disk/,
+    /link-state\.json is a symlink to a file that does not exist; mount its file system/,
   );
 });
 

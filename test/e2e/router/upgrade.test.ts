@@ -69,7 +69,7 @@ e2eOnEitherPath(
  */
 const WRONG: readonly (readonly [string, { password?: string; more?: string[] }, RegExp])[] = [
   ['password', { password: 'another password' }, /do the passwords of both ends differ/],
-  ['port', { more: ['--port=7000'] }, /the other hosts call port 6783/],
+  ['port', { more: ['--port=7000'] }, /the other hosts connect to port 6783/],
 ];
 
 e2e('a router with a wrong setting does not take over', [], async (lab) => {
@@ -91,7 +91,10 @@ e2e('a router with a wrong setting does not take over', [], async (lab) => {
     });
     assert.equal(await wrong.ended, 1, name);
     const log = readFileSync(wrong.logPath, 'utf8');
-    assert.match(log, /code=trial-failed error="the running router goes on: /);
+    assert.match(
+      log,
+      /code=trial-failed error="take-over aborted, and the current router keeps running: /,
+    );
     assert.match(log, reason);
     assert.ok(right?.running());
   }
@@ -121,7 +124,7 @@ e2e('a second router without --take-over is refused and disturbs nothing', [], a
     const answer = await h1.api('GET', '/readyz');
     return answer.status === 503 ? answer.body : null;
   });
-  assert.equal(refusal, 'no other peer, and the probe frame did not pass the TAP device\n');
+  assert.equal(refusal, 'there are no peers, and the TAP device probe failed\n');
   assert.equal(await h1.stopRouter(), 0);
   // With nobody to take over from, it is an ordinary start.
   await h1.startRouter({ password: PASSWORD, args: ['--take-over'] });

@@ -331,7 +331,7 @@ e2eOnOneStage<Stage>(
       assert.match((await h2.weave('doctor')).stdout, /rules: refused evil -> db tcp\/5432/);
       assert.match(
         (await h2.api('GET', '/overview')).body,
-        /refused by rules: evil -> db tcp\/5432/,
+        /denied by allow rules: evil -> db tcp\/5432/,
       );
     },
   },

@@ -15,7 +15,7 @@ const LIMIT_MS = 180_000;
 const HOLD_MS = 45_000;
 /** Each look at the log costs half a second of processor time. */
 const POLL_MS = 2_000;
-const FAULT = /^ERRO|waiting until=|not taking over yet/;
+const FAULT = /^ERRO|waiting until=|take-over delayed/;
 /** While the router of a node is replaced. */
 const PAUSE_MS = 3_000;
 /** While nothing happens to the two nodes. */

@@ -143,7 +143,7 @@ test('top shows rates, faults first, and fits the terminal', async (t) => {
   // 21 MB in two seconds.
   assert.match(lines[4] ?? '', /^192\.0\.2\.21:6783 +- +connected +0\.50 ms +0 % +84\.0 Mbit\/s /);
   assert.match(stdout, /… and 15 more\n/);
-  assert.match(stdout, /1000000 datagrams altered in transit/);
+  assert.match(stdout, /1000000 datagrams that failed authentication/);
   assert.ok(lines.length <= host.rows, 'it fits');
   const json = JSON.parse((await weave(['top', '--output=json'])).stdout);
   assert.equal(json.hosts.length, 20);

@@ -144,7 +144,10 @@ test('connect and forget change the targets', async (t) => {
   assert.deepEqual(await weave(['forget', 'c']), ok(''));
   const { code, stderr } = await weave(['forget', 'd', 'nobody']);
   assert.equal(code, 0);
-  assert.match(stderr, /^Note: nobody was no target; 'weave status targets' lists the names/);
+  assert.match(
+    stderr,
+    /^Note: nobody is not a connection target; 'weave status targets' lists the names/,
+  );
   assert.deepEqual(await weave(['connect', '--replace']), ok(''));
   assert.deepEqual(control.peers.targets, []);
 });
@@ -313,7 +316,7 @@ test('report prints JSON or a template', async (t) => {
   assert.deepEqual(await weave(['report', '--format={{json .Ready}}']), ok('true'));
   const broken = await weave(['report', '-f', '{{.Nope}}']);
   assert.deepEqual([broken.code, broken.stdout], [2, '']);
-  assert.match(broken.stderr, /^template: there is no \.Nope\. .* weave report \| jq/);
+  assert.match(broken.stderr, /^template: field \.Nope does not exist\. .* weave report \| jq/);
 });
 
 test('prime and rmpeer without an allocator', async (t) => {

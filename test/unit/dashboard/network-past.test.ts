@@ -103,7 +103,7 @@ test('a restart loses no event and repeats none; an update is one', () => {
 
 test('a new password is an event, also if it came while the router was off', () => {
   const events = new Events(NOTHING, 0);
-  const news = [`${nicknameOf(0)} has the network's new password`];
+  const news = [`${nicknameOf(0)} received the new network password`];
   assert.deepEqual(watcher(events)(1, {}, 2, { passwordId: 'a' }), []);
   assert.deepEqual(watcher(events)(1, {}, 2, { passwordId: 'b' }), news);
   assert.deepEqual(watcher(new Events(events.record, 0))(1, {}, 2, { passwordId: 'b' }), []);
@@ -114,7 +114,7 @@ test('a host is relayed if its connection fails, and not if it needs none', () =
   const see = watcher(new Events(NOTHING, 0));
   see(3);
   assert.deepEqual(see(3, { relayed: 1 }, 3, { detours: new Set() }), []);
-  assert.deepEqual(see(3, { relayed: 1 }, 3), [`${one} is relayed by other hosts`]);
+  assert.deepEqual(see(3, { relayed: 1 }, 3), [`${one} is relayed through other hosts`]);
   assert.deepEqual(see(3, { relayed: 1 }, 3, { detours: new Set() }), [], 'between attempts');
   assert.deepEqual(see(3), [`${one} is connected directly`]);
 });

@@ -17,6 +17,6 @@ test('a request to reload that comes during the start does not end the router', 
     log += text;
   });
   const [code, signal] = await once(router, 'close');
-  assert.match(log, /starting.*start failed/s);
+  assert.match(log, /starting.*failed to start the router/s);
   assert.deepEqual([code, signal], [1, null]);
 });

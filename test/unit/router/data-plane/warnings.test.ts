@@ -12,6 +12,6 @@ test('failed offloads are warnings, those switched off are not', () => {
   const dataPlane = { offloads: offloads.status(), contestedMacs: [] };
   reviewDataPlane(board, dataPlane, { peers: [] });
   assert.deepEqual(board.all, [
-    'the data plane is working without tap-join: a joined frame arrived changed',
+    'the data plane is running without tap-join: a joined frame arrived changed',
   ]);
 });

@@ -43,7 +43,7 @@ for (const host of ['127.0.0.1', '::1']) {
     if (!requireRealRoot(t) || !requireTool(t, 'setpriv')) return;
     const { control, counters, port } = await listen(t, host, callerOf);
     assert.match(await request(NOBODY, host, port, 'GET'), /^200 /);
-    assert.match(await request(NOBODY, host, port, 'POST'), /^403 only root may change the router/);
+    assert.match(await request(NOBODY, host, port, 'POST'), /^403 only root may make changes/);
     // Root within a user namespace of its own is not root of this host.
     const pretended = [...NOBODY, 'unshare', '--user', '--map-root-user'];
     if ((await run([...pretended, 'true'])).code === 0) {

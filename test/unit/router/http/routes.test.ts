@@ -67,7 +67,8 @@ test('responses to recorded requests are those of the original', async () => {
           };
     const { status, type, body } = await send({ method: call.method, url: call.path, ...form });
     // The original does not tell that there was no such target.
-    const isNamed = call.path === '/forget' && body === `${call.form?.['peer']} was no target\n`;
+    const isNamed =
+      call.path === '/forget' && body === `${call.form?.['peer']} is not a connection target\n`;
     const expected = isNamed ? [200, type, body] : [call.status, call.contentType, call.body];
     assert.deepEqual([status, type, body], expected, what);
   }
@@ -79,7 +80,7 @@ test('Docker clients learn that the router serves none', async () => {
   for (const url of ['/v1.41/containers/json', '/_ping', '/version', '/session', '/grpc']) {
     const { status, body } = await send({ method: 'GET', url });
     assert.equal(status, 404);
-    assert.match(JSON.parse(body).message, /'weave env' prints the address/);
+    assert.match(JSON.parse(body).message, /run 'weave env' to get the proxy's address/);
   }
 });
 
@@ -195,10 +196,7 @@ test('expose, hide and internal errors', async () => {
   const payload = JSON.stringify({ target: 'c', addresses: ['10.2.1.5/24'] });
   const headers = { 'content-type': 'application/json' };
   const internal = await send({ method: 'POST', url: '/attach', payload, headers });
-  assert.deepEqual(
-    [internal.status, internal.body],
-    [500, 'internal error; see the log of the router\n'],
-  );
+  assert.deepEqual([internal.status, internal.body], [500, 'internal error; see the router log\n']);
   assert.equal(counters.rejections()['failed'], 2);
 });
 
@@ -222,7 +220,10 @@ test('requests of web pages are refused', async () => {
   ]) {
     const { status, body } = await post(headers);
     assert.equal(status, 403, JSON.stringify(headers));
-    assert.match(body, /^(requests from web pages|use localhost) .*\n$/);
+    assert.match(
+      body,
+      /^(cross-origin requests from web pages|invalid Host header: use localhost) .*\n$/,
+    );
   }
   assert.deepEqual(fake.peers.targets, []);
   assert.deepEqual(counters.rejections(), { 'foreign-origin': 3, 'foreign-host': 2 });

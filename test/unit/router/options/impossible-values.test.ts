@@ -139,9 +139,9 @@ test('no two options name the same port or socket', () => {
   for (const words of groups) {
     for (const [index, word] of words.entries()) {
       for (const other of words.slice(index + 1)) {
-        assert.match(refusal(['--expect-npc', word, other]), /(7000|x\.sock) is also that of --/);
+        assert.match(refusal(['--expect-npc', word, other]), /(7000|x\.sock) is also used by --/);
       }
     }
   }
-  assert.match(refusal(['--port=6784']), /^--port: port 6784 is also that of --http-addr/);
+  assert.match(refusal(['--port=6784']), /^--port: port 6784 is also used by --http-addr/);
 });

@@ -14,7 +14,7 @@ test('a password behind a link to nowhere is not taken for none', (t) => {
   assert.deepEqual(readLocalFile(link), {
     ok: false,
     missing: false,
-    text: `${link} is a link to a file that does not exist`,
+    text: `${link} is a symlink to a file that does not exist`,
   });
   for (const path of [join(folder, 'none'), `${link}.old/x`]) {
     assert.deepEqual(readLocalFile(path), {

@@ -114,7 +114,7 @@ test('defaults', () => {
   });
   assert.ok(Object.isFrozen(config));
   assert.deepEqual([password, given], [null, '']);
-  assert.match(warnings.join(), /^no password is set: traffic is not encrypted/);
+  assert.match(warnings.join(), /^no password is set, so traffic is not encrypted/);
 });
 
 test('options of the name service', () => {
@@ -219,11 +219,11 @@ test('errors name the field as the user wrote it, and what is expected', () => {
   const lines = text.trimEnd().split('\n').sort();
   assert.deepEqual(lines, [
     '--conn-limit: expected a number from 0 to 100000, got "many"',
-    '--mtu: expected a value after it',
+    '--mtu: this option requires a value',
     'WEAVE_MTU: expected 0 or a number from 576 to 65535, got "12"',
     `conlimit in ${YAML}: unknown option; did you mean conn-limit?`,
-    `mtu in ${YAML}: expected text, a number, a boolean or a list`,
-    `password in ${YAML}: not allowed here; store the password in a file of its own and set ` +
+    `mtu in ${YAML}: expected a string, a number, a boolean or a list`,
+    `password in ${YAML}: not allowed in the configuration file; store the password in a separate file and set ` +
       'password-file',
     `port in ${YAML}: expected a number from 1 to 65534, got "lots"`,
   ]);
@@ -268,7 +268,7 @@ test('protocol 3 alone needs a password; a weak password causes a warning', () =
   assert.match(loaded(['--password=weave']).warnings.join(), /easy to guess/);
   const env = { WEAVE_PASSWORD: 'weave' };
   assert.match(loaded([], { env }).warnings.join(), /easy to guess/);
-  assert.match(loaded([`--password=${strong}`]).warnings.join(), /every user .* could read/);
+  assert.match(loaded([`--password=${strong}`]).warnings.join(), /visible to all local users/);
 });
 
 test('errors for an invalid file name the position', () => {
@@ -283,7 +283,7 @@ test('unsupported options cause a warning or an error, and are never ignored sil
   assert.deepEqual(warnings, [
     '--bufsz: the option has no effect; frames are read from a TAP device, without a capture buffer',
   ]);
-  assert.match(refused(['--awsvpc']), /^--awsvpc: managing routes of the cloud/);
+  assert.match(refused(['--awsvpc']), /^--awsvpc: managing AWS VPC routes/);
   assert.match(refused(['--token', 'x']), /^--token: the peer discovery service no longer exists/);
   const open = ['--http-addr=:6784', '--http-changes=any'];
   assert.match(loaded(open).warnings.join(), /anyone who can reach --http-addr controls/);
@@ -358,7 +358,7 @@ test('peers are checked before the start, wherever they come from', () => {
   ]);
   assert.match(
     refused(['host2,host3']),
-    /^peers: .*"host2,host3", should be .*; separate peers by/,
+    /^peers: .*"host2,host3", should be .*; separate peers with spaces/,
   );
   assert.match(
     refused([], file('peers: [host2 host3]')),
@@ -455,20 +455,23 @@ test('a password counts byte by byte, as in the original; only line breaks end o
 test('a password in another encoding is refused: all of its letters would be the same', () => {
   // What is left of "ключ" and of "шифр" in KOI8-R.
   const text = '\ufffd\ufffd\ufffd\ufffd';
-  assert.match(refused([`--password=${text}`]), /^--password: expected a password in UTF-8/);
+  assert.match(refused([`--password=${text}`]), /^--password: the password is not valid UTF-8/);
   const files = { '/p': `${text}\n` };
-  assert.match(refused(['--password-file=/p'], { files }), /^--password-file: .* in UTF-8/);
+  assert.match(refused(['--password-file=/p'], { files }), /^--password-file: .* not valid UTF-8/);
 });
 
 test('an empty or missing password file is an error', () => {
   const argv = ['--password-file=/p'];
   assert.match(refused(argv), /^--password-file: \/p does not exist/);
   assert.match(refused(argv, { files: { '/p': '\n' } }), /got 0 bytes/);
-  assert.match(refused(argv, { files: { '/p': 'a\nb\n' } }), /expected one line in \/p/);
+  assert.match(
+    refused(argv, { files: { '/p': 'a\nb\n' } }),
+    /expected \/p to contain only the password/,
+  );
   assert.match(refused(argv, { files: { '/p': 'x'.repeat(11_000) } }), /got 11000 bytes/);
-  assert.match(refused(argv, { files: { '/p': '  \n' } }), /got only blanks/);
+  assert.match(refused(argv, { files: { '/p': '  \n' } }), /got only whitespace/);
   const blank = loaded(argv, { files: { '/p': 'secret \r\n' } });
-  assert.match(blank.warnings.join(), /begins or ends with a blank/);
+  assert.match(blank.warnings.join(), /begins or ends with whitespace/);
   const { warnings } = loaded(argv, { files: { '/p': 'a' }, mode: 0o644 });
   assert.match(warnings.join(), /is readable by other users/);
 });

@@ -57,7 +57,7 @@ test('a password never gets there, and wrong options change nothing', () => {
   assert.match(save(null, ['--password=']), /^password-file: ""/);
   assert.match(save(null, ['--mtu=1']), /--mtu: expected/);
   const refused = save(null, ['--password=secret-of-ours-77']);
-  assert.match(refused, /--password: a password is not stored/);
+  assert.match(refused, /--password: passwords cannot be saved/);
   assert.doesNotMatch(refused, /secret-of-ours/);
 });
 
@@ -72,8 +72,14 @@ test('a setting without effect is named, with what overrides it', () => {
     });
     return request.kind === 'exit' ? request.stderr : '';
   };
-  assert.match(check([], { WEAVE_MTU: '1300' }), /mtu in \S+ has no effect, because WEAVE_MTU is/);
-  assert.match(check(['b']), /peers in \S+ has no effect, because other peers are given/);
+  assert.match(
+    check([], { WEAVE_MTU: '1300' }),
+    /mtu in \S+ has no effect because WEAVE_MTU overrides/,
+  );
+  assert.match(
+    check(['b']),
+    /peers in \S+ has no effect because the peers on the command line override it/,
+  );
   assert.doesNotMatch(check(['--mtu=1400', 'a']), /no effect/);
   assert.doesNotMatch(check(['--save-config', '--mtu=1300', 'b']), /no effect/);
 });

@@ -27,8 +27,8 @@ test('the first start fills the empty file, unless a network expects this host',
   assert.deepEqual(start(['host1'], made), made);
   assert.throws(
     () => start(['host1']),
-    /password of host1's network: run 'weave join-token' there/,
+    /password of host1's network; run 'weave join-token' on host1/,
   );
   writeFileSync(`${dbPrefix}${StateFile.members}`, '');
-  assert.throws(() => start([]), /password is empty; write the password of this host's network/);
+  assert.throws(() => start([]), /password is empty; write the network password/);
 });

@@ -98,7 +98,7 @@ test('addresses are released once no host sees the removed one, or the reason is
   assert.equal(addresses, 0);
   assert.match(
     faults.join(),
-    /^the addresses of .* become free once most other hosts can be reach/,
+    /^the addresses of .* will be released once most other hosts are reachable/,
   );
 });
 

@@ -81,7 +81,10 @@ test('the status says if the password file keeps a former password', async (t) =
   store.open(NAME)?.rotate();
   mkdirSync(`${passwordFile}.new`);
   store.update();
-  assert.match(health.all.join(), /^\/.*password has a former password.* restart the router$/);
+  assert.match(
+    health.all.join(),
+    /^\/.*password contains an old network password.* restart the router$/,
+  );
   await store.flush();
   rmSync(`${passwordFile}.new`, { recursive: true });
   start().open(NAME);
@@ -106,5 +109,5 @@ test('a network that is nearly full says so, and how to make room', (t) => {
   join(2, 8_999);
   assert.deepEqual(health.all, []);
   join(9_001, 1);
-  assert.match(health.all.join(), /has over 9000 members and room for 10000; remove/);
+  assert.match(health.all.join(), /has over 9000 members, and the limit is 10000; remove/);
 });

@@ -42,8 +42,8 @@ test('members and removed hosts are listed with their keys and by whom', () => {
     page.split('\n').map((line) => line.replace(/^\S+\((\S*)\) +/, '$1 ')),
     [
       `host1 key-${own} this host`,
-      'host5 key-5 let in by host1, has left',
-      'host7 key-7 started with the password',
+      'host5 key-5 admitted by host1, has left',
+      'host7 key-7 joined with the password',
       'host6 key-6 removed by host5',
       'host7 key-0 former key, removed by host1',
       '',
@@ -73,7 +73,10 @@ test('hosts whose workloads have other IPv6 addresses are named', () => {
     connection({ ipv6Range }),
   );
   reviewIpv6(board, range, mesh({ connections }));
-  assert.match(board.all.join(), /^workloads here .* fd00:1::\/96, but host2 has fd00:2::\/96: /);
+  assert.match(
+    board.all.join(),
+    /^IPv6 range mismatch: this host uses fd00:1::\/96, but host2 has fd00:2::\/96, /,
+  );
   reviewIpv6(board, null, mesh({ connections }));
   assert.deepEqual(board.all, []);
 });

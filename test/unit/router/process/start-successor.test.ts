@@ -53,7 +53,7 @@ test('another version is started once, with the arguments of this one', async (t
   const expected = ['secret', '--port', '7000', '--take-over'];
   assert.deepEqual(JSON.parse(readFileSync(seen, 'utf8')), expected);
   await waitFor('its end', DEADLINE_MS, () => successor.pid === null);
-  assert.match(errors.join(), /did not start; this one goes on/);
+  assert.match(errors.join(), /failed to start; the current process keeps running/);
   assert.equal(errors.length, 2, 'it was asked for twice, and may have missed what was new');
 });
 

@@ -114,7 +114,8 @@ for (const [name, answers, isReplaced] of [
     );
     await next.begin();
     if (isReplaced) await next.finish();
-    else await assert.rejects(next.finish(), { code: 'trial-failed', message: /no connection/ });
+    else
+      await assert.rejects(next.finish(), { code: 'trial-failed', message: /cannot connect to/ });
     assert.deepEqual(calls, isReplaced ? ['POST /hand-over'] : []);
     next.release();
   });
@@ -138,7 +139,7 @@ test('of peers that the running router was not given, one has to answer', async 
     },
   );
   await next.begin();
-  await assert.rejects(next.finish(), { message: /203\.0\.113\.9:6783: it does not answer/ });
+  await assert.rejects(next.finish(), { message: /203\.0\.113\.9:6783: no response/ });
   assert.ok(called.includes('203.0.113.9:6783'));
   assert.deepEqual(calls, []);
 });
@@ -169,7 +170,10 @@ test('a router whose rehearsal fails asks for nothing', async (t) => {
     { ...modules, rehearse: async () => 'no TAP device' },
   );
   await next.begin();
-  await assert.rejects(next.finish(), { code: 'trial-failed', message: /goes on: no TAP device/ });
+  await assert.rejects(next.finish(), {
+    code: 'trial-failed',
+    message: /keeps running: no TAP device/,
+  });
   assert.deepEqual(calls, []);
 });
 

@@ -62,7 +62,7 @@ test('a hardware address that two hosts have is a warning that names both', () =
   reviewDataPlane(board, { contestedMacs, offloads: [] }, mesh());
   assert.match(
     board.all.join(),
-    /^the hardware address 02:00:00:00:00:07 is in use on 82:\S+ and on 82:\S+\(host2\): two /,
+    /^duplicate MAC address 02:00:00:00:00:07 on 82:\S+ and 82:\S+\(host2\): either two /,
   );
 });
 
@@ -73,7 +73,7 @@ test('peers without a connection are listed after the connections, with who rela
   const page = statusPages.get('connections')?.(buildReport(input({ mesh: status }))) ?? '';
   const rows = page.trimEnd().split('\n');
   assert.match(rows[1] ?? '', /^ {3}82:00:00:00:00:65\(\) +relayed by 82:00:00:00:00:02\(host2\)$/);
-  assert.equal(rows.at(-1), '   and 5 more peers that others relay to');
+  assert.equal(rows.at(-1), '   and 5 more relayed peers');
   assert.equal(rows.length, 22);
 });
 

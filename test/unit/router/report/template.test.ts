@@ -42,16 +42,19 @@ test('the output of templates is that of the original', () => {
 
 test('others are refused, with what to use instead', () => {
   const wrong: readonly (readonly [string, RegExp])[] = [
-    ['x{{.Router.Nope}}', /^template: there is no \.Router\.Nope\. .* weave report \| jq \.$/],
-    ['{{.DNS.Domain}}', /there is no \.DNS\.Domain/],
-    ['{{', /\{\{ has no \}\}/],
-    ['{{if .Ready}}yes{{end}}', /\{\{if \.Ready\}\} is unknown/],
+    [
+      'x{{.Router.Nope}}',
+      /^template: field \.Router\.Nope does not exist\. .* weave report \| jq \.$/,
+    ],
+    ['{{.DNS.Domain}}', /field \.DNS\.Domain does not exist/],
+    ['{{', /\{\{ has no closing \}\}/],
+    ['{{if .Ready}}yes{{end}}', /unsupported action \{\{if \.Ready\}\}/],
     ['{{.Router}}', /use \{\{json \.Router\}\}/],
-    ['{{range .Version}}{{end}}', /\.Version is no list/],
-    ['{{len .Router}}', /\.Router is no list/],
-    ['{{range .Router.Peers}}', /no \{\{end\}\}/],
-    ['{{end}}', /too many/],
-    ['{{"\\q"}}', /is no text/],
+    ['{{range .Version}}{{end}}', /\.Version is not a list/],
+    ['{{len .Router}}', /\.Router is not a list/],
+    ['{{range .Router.Peers}}', /no matching \{\{end\}\}/],
+    ['{{end}}', /unexpected \{\{end\}\}/],
+    ['{{"\\q"}}', /invalid string literal/],
     ['x'.repeat(5000), /longer than/],
   ];
   for (const [template, message] of wrong) {

@@ -66,7 +66,7 @@ for (const suffix of ['data.db', '-netdata.db']) {
     assert.equal(snapshot?.localPeer, NAME);
     assert.equal(snapshot?.owned.length, 5);
     assert.equal(snapshot?.ring.entries.length, 2);
-    assert.deepEqual(rig.lines, ['imported the state of Weave Net 2']);
+    assert.deepEqual(rig.lines, ['imported the Weave Net 2 database']);
     assert.deepEqual(readFileSync(file), originalDatabase('small'));
     // What is ours by then counts.
     const store = rig.store();
@@ -100,7 +100,7 @@ test('databases of another peer or range are not imported, which is logged', asy
     writeFileSync(`${rig.prefix}data.db`, originalDatabase('small'));
     await rig.import(NAME, universe);
     assert.equal(rig.addresses().load(), null);
-    assert.equal(/its allocation range differs/.test(rig.lines.join()), universe !== null);
+    assert.equal(/the allocation range differs/.test(rig.lines.join()), universe !== null);
     assert.equal(rig.store().load().peerName, '02:00:00:00:00:0a');
   }
 });
@@ -121,7 +121,10 @@ test('a database that a running router has locked is refused', async (t) => {
     stdio: ['pipe', 'pipe', 'inherit'],
   });
   await once(holder.stdout, 'data');
-  await assert.rejects(rig.import(), { code: 'migration-in-use', message: /stop the router/ });
+  await assert.rejects(rig.import(), {
+    code: 'migration-in-use',
+    message: /stop the Weave Net 2 router/,
+  });
   holder.stdin.end();
   await once(holder, 'exit');
   await rig.import();
