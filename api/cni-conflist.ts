@@ -1,25 +1,32 @@
 /**
- * CNI configuration for the container runtime. Once it exists, the kubelet considers the network
- * ready, so it is written last.
+ * Names and contents of the CNI files installed on a host. The kubelet considers the network ready
+ * as soon as the conflist exists, so the conflist is written last.
  * Source: CNI specification 1.0.0 section 1; docs/reference/kubernetes.md 2.
  */
 export const CONFLIST_FILE = '10-weave.conflist';
-/** The same while the router can't serve pods. Runtimes do not read files with this ending. */
+/** Name of the conflist while the router cannot serve pods. Runtimes ignore this extension. */
 export const SUSPENDED_FILE = `${CONFLIST_FILE}.suspended`;
-/** Written by Weave Net before 1.9. If both exist, runtimes use the first by name. */
+/** Config file written by Weave Net before 1.9. Runtimes use the first file in name order. */
 export const OLD_CONFIG_FILE = '10-weave.conf';
 export const PLUGIN_NAMES = ['weave-net', 'weave-ipam'] as const;
-/** Both names are links to one file, named by its content; the original's by its version. */
+/**
+ * File name prefix of the plugin binary that both `PLUGIN_NAMES` link to. The suffix is a content
+ * hash, or the version in Weave Net 2.
+ */
 export const PLUGIN_FILE_PREFIX = 'weave-plugin-';
-/** Plugins that others maintain are links to such files, if they came with ours. */
+/** File name prefix of the bundled CNI reference plugins, such as portmap. */
 export const REFERENCE_PREFIX = 'weave-reference-';
 
-/** Of the C library, for hosts that have another one; beside the plugins, as a rule. */
+/**
+ * Directory for the bundled C library, which hosts with a different libc need. It is normally next
+ * to the plugins.
+ */
 export const LIBRARY_FOLDER = 'weave-c';
 
 export function conflist(options: { readonly hairpin: boolean }): string {
   const list = {
-    // The latest one that portmap knows on Ubuntu 22.04 and Debian 11. Any other refuses all pods.
+    // This is the newest version that portmap supports on Ubuntu 22.04 and Debian 11. With a newer
+    // one, every pod would fail to start.
     cniVersion: '0.4.0',
     name: 'weave',
     plugins: [

@@ -1,6 +1,6 @@
 /**
- * `POST /cni`: what the CNI plugin asks of the router, and the errors that container runtimes read.
- * Free of libraries, since the runtime starts the plugin for every call.
+ * Defines `POST /cni`, which the CNI plugin uses to call the router, and the CNI error codes. This
+ * file avoids third-party imports because the runtime starts a new plugin process for every call.
  * Source: CNI specification 1.1.0.
  */
 import { postEndpoint } from '../core/json-endpoint.js';
@@ -13,10 +13,12 @@ export const CniEndpoints = {
 export const SUPPORTED_VERSIONS = [
   ...['0.1.0', '0.2.0', '0.3.0', '0.3.1', '0.4.0', '1.0.0', '1.1.0'],
 ] as const;
-/** Assumed for a network configuration without `cniVersion`. */
+/** The CNI version assumed when a network configuration has no `cniVersion`. */
 export const DEFAULT_VERSION = '0.1.0';
 
-/** Codes 1 to 99 are defined by the specification, those from 100 on by this plugin. */
+/**
+ * CNI error codes. The specification defines 1 to 99; codes from 100 up are specific to Weave Net.
+ */
 export const CniCode = {
   incompatibleVersion: 1,
   unsupportedField: 2,
@@ -30,9 +32,9 @@ export const CniCode = {
   checkFailed: 101,
 } as const;
 
-/** Ends a call. The runtime shows message and details to its user. */
+/** A failed CNI call. The container runtime shows the message and details to the user. */
 export class CniError extends Error {
-  /** One of `CniCode`, or the code of another plugin. */
+  /** A `CniCode`, or the error code returned by a delegated plugin. */
   readonly code: number;
   readonly details: string;
 
@@ -47,34 +49,37 @@ export class CniError extends Error {
 export type CniPlugin = 'weave-net' | 'weave-ipam';
 export type CniCommand = 'ADD' | 'DEL' | 'CHECK' | 'STATUS' | 'GC';
 
-/** At most 128 characters: it must fit into an interface's alias together with other names. */
+/** Valid container IDs. The 128-character limit lets the ID fit in an interface alias. */
 export const CONTAINER_ID = /^[A-Za-z0-9][A-Za-z0-9_.-]{0,127}$/;
-/** What the kernel accepts, without anything that could be a path. */
+/** Valid interface names. The pattern excludes anything that could be interpreted as a path. */
 export const INTERFACE_NAME = /^[A-Za-z_][A-Za-z0-9_.-]{0,14}$/;
 export const MAX_NETNS_PATH_CHARS = 4096;
 
 export interface CniRequest {
   readonly plugin: CniPlugin;
   readonly command: CniCommand;
-  /** Matches `CONTAINER_ID`; empty for STATUS and GC. */
+  /** The container ID, matching `CONTAINER_ID`. Empty for STATUS and GC. */
   readonly containerId: string;
-  /** Path of the network namespace; empty if there is none any more. */
+  /** Path of the network namespace, or empty if the namespace no longer exists. */
   readonly netns: string;
-  /** Matches `INTERFACE_NAME`; empty for STATUS and GC. */
+  /** The interface name, matching `INTERFACE_NAME`. Empty for STATUS and GC. */
   readonly ifName: string;
-  /** The network configuration, as the plugin read it from its standard input. */
+  /** The network configuration that the plugin read from stdin. */
   readonly config: Readonly<Record<string, unknown>>;
-  /** The pod's UID, or `NAMESPACE/NAME`; absent outside Kubernetes. */
+  /** The pod's UID or `NAMESPACE/NAME`. Absent outside Kubernetes. */
   readonly pod?: string | undefined;
-  /** Wishes in `CNI_ARGS`; absent if there are none. */
+  /** The IP and MAC addresses requested in `CNI_ARGS`, if any. */
   readonly arguments?:
     | { readonly ip?: string | undefined; readonly mac?: string | undefined }
     | undefined;
-  /** Result of the IPAM plugin that the configuration names, if that is not ours. */
+  /** The result of the third-party IPAM plugin, if the configuration names one. */
   readonly ipamResult?: unknown;
 }
 
-/** Always comes with status 200; other statuses mean that the request itself was refused. */
+/**
+ * A CNI result or error, always sent with HTTP 200. Any other status means that the HTTP request
+ * itself was rejected.
+ */
 export type CniReply =
   | { readonly result: Readonly<Record<string, unknown>> | null }
   | { readonly error: { readonly code: number; readonly msg: string; readonly details: string } };
@@ -88,7 +93,7 @@ function parseArguments(args: string): ReadonlyMap<string, string> {
   return values;
 }
 
-/** @returns the address and the MAC that `CNI_ARGS` asks for; undefined if it asks for neither. */
+/** Returns the IP and MAC addresses requested in `CNI_ARGS`, or undefined if there are none. */
 export function wishesInArguments(args: string): CniRequest['arguments'] {
   const values = parseArguments(args);
   const [ip, mac] = [values.get('IP'), values.get('MAC')];
@@ -97,9 +102,8 @@ export function wishesInArguments(args: string): CniRequest['arguments'] {
 }
 
 /**
- * Which pod of Kubernetes an attachment is for, by what the kubelet tells the runtime.
- * @param args `CNI_ARGS`: `KEY=VALUE;KEY=VALUE`.
- * @returns undefined outside Kubernetes.
+ * Returns the pod's UID or `NAMESPACE/NAME` from `CNI_ARGS`, or undefined outside Kubernetes.
+ * @param args The value of `CNI_ARGS`, in the form `KEY=VALUE;KEY=VALUE`.
  */
 export function podOfArguments(args: string): string | undefined {
   const values = parseArguments(args);
@@ -108,24 +112,23 @@ export function podOfArguments(args: string): string | undefined {
   return uid || (name ? `${values.get('K8S_POD_NAMESPACE') ?? ''}/${name}` : undefined);
 }
 
-/**
- * @param type `ipam.type` of the network configuration.
- * @returns whether it names another plugin.
- */
+/** Reports whether `ipam.type` in a network configuration names a third-party IPAM plugin. */
 export const isForeignIpam = (type: unknown): type is string =>
   typeof type === 'string' && type !== '' && type !== 'weave-ipam';
 
-/** Start of the identifiers of all attachments. */
+/** Prefix of every CNI attachment ID. */
 export const ATTACHMENT_PREFIX = 'cni:';
 
-/** Start of all identifiers that belong to a network. */
+/** Returns the prefix shared by all attachment IDs of a CNI network. */
 export const networkPrefix = (network: string): string => `${ATTACHMENT_PREFIX}${network}:`;
 
-/** Identifies an attachment in the allocator, in the interface's alias and in the spool folder. */
+/**
+ * Builds the attachment ID that is used in IPAM, in the interface alias and in the spool directory.
+ */
 export const attachmentIdent = (network: string, containerId: string, ifName: string): string =>
   `${networkPrefix(network)}${containerId}:${ifName}`;
 
-/** @returns what an identifier was made of; null: it is that of something else. */
+/** Splits a CNI attachment ID into its parts. Returns null for any other kind of ID. */
 export function attachmentOf(
   ident: string,
 ): { readonly network: string; readonly containerId: string; readonly ifName: string } | null {

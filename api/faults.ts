@@ -1,6 +1,6 @@
 /**
- * What can be wrong on a host and between hosts, and what repairs it: one row for each code. `weave
- * doctor`, `weave status`, the status page and /readyz all take their sentences from here.
+ * Maps each fault code to a description and a suggested fix. `weave doctor`, `weave status`, the
+ * dashboard and /readyz all take their wording from this table.
  */
 
 import { formatEndpoint, type Ip, parseEndpoint } from '../core/ip.js';
@@ -9,70 +9,71 @@ import { hostOf } from '../core/target-address.js';
 import { DEFAULT_BRIDGE_NAME as BRIDGE } from './host-resources.js';
 import type { ReportConnection, ReportExtras } from './report.js';
 
-/** How far this host has come into a network. Who leaves one for a new host loses addresses. */
+/**
+ * Whether this host has never joined a network, has lost contact with its network, or is connected.
+ * Advice depends on this, because a host that switches networks loses its addresses.
+ */
 export type Standing = 'new' | 'cut off' | 'connected';
 
 /**
- * @param host or whatever else the fault is about
- * @param number port at which the host is called, or the figure that the fault is about
- * @returns a command, or a sentence with commands in quotes. Both work when they are pasted:
- *   test/support/remedies.ts has a row for each.
+ * Builds the suggested fix for a fault: a command, or a sentence with quoted commands. The commands
+ * must work when pasted, and test/support/remedies.ts checks each one.
+ * @param host The affected host, or another subject such as a sysctl key.
+ * @param number The host's port, or another relevant number such as an MTU.
  */
-type Remedy = (host: string, number: number, standing: Standing) => string;
+type FixBuilder = (host: string, number: number, standing: Standing) => string;
 
 export interface Fault {
-  /** A sentence without full stop. */
+  /** Description of the fault, without a trailing full stop. */
   readonly text: string;
-  readonly fix: Remedy;
+  readonly fix: FixBuilder;
 }
 
-/** It may also have been removed, and is in other hands now. */
-const letIn: Remedy = (host) =>
-  `if ${host} belongs to this network, run 'weave join-token' on this host; then run 'weave stop' and ` +
-  `the printed line on ${host}`;
+/**
+ * Suggests rejoining a host. The advice is conditional because the host may have been removed on
+ * purpose.
+ */
+const rejoinRemoteHost: FixBuilder = (host) =>
+  `if ${host} belongs to this network, run 'weave join-token' on this host; then run 'weave stop' and the printed command on ${host}`;
 
-/** One of the two was installed again, or the network was started with another password. */
-const comeTogether: Remedy = (host, port, standing) =>
+/** Suggests how to resolve a password mismatch, for example after one host was reinstalled. */
+const mergeNetworks: FixBuilder = (host, port, standing) =>
   ({
     new:
-      `run 'weave join-token' on ${host}; then run 'weave stop' and the printed line on this host. If ` +
-      `${host} runs Weave Net 2, run 'weave stop' and 'weave launch --password=PASSWORD ${host}' here instead`,
-    'cut off':
-      `run 'weave join-token' on the host whose network is to stay, this one or ${host}; then run ` +
-      "'weave stop' and the printed line on the other one",
-    connected:
-      `${letIn(host, port, standing)}. If it runs Weave Net 2, launch it with the password of this ` +
-      'network instead',
+      `run 'weave join-token' on ${host}; then run 'weave stop' and the printed command on this host. ` +
+      `If ${host} runs Weave Net 2, run 'weave stop' and 'weave launch --password=PASSWORD ${host}' here instead`,
+    'cut off': `run 'weave join-token' on the host whose network you want to keep (this host or ${host}); then run 'weave stop' and the printed command on the other host`,
+    connected: `${rejoinRemoteHost(host, port, standing)}. If it runs Weave Net 2, launch it with this network's password instead`,
   })[standing];
 
-const comeBack: Remedy = () =>
-  "run 'weave join-token' on another host; then run 'weave stop' and the printed line on this one";
+const rejoinThisHost: FixBuilder = () =>
+  "run 'weave join-token' on another host; then run 'weave stop' and the printed command on this host";
 
-/** @param host as the status shows it */
+/** Formats a quoted `weave forget` command, with the target written as `weave status` shows it. */
 const forget = (host: string, port: number): string =>
   `'weave forget ${port === BASE_PORT ? host : formatEndpoint({ ip: host as Ip, port })}'`;
 
-const checkRoute: Remedy = (host) => `check the route with 'ip route get ${host}'`;
+const checkRoute: FixBuilder = (host) => `check the route with 'ip route get ${host}'`;
 
-/** Those of connections have the code with which the connection failed. */
+/** All known faults. Connection faults are keyed by the connection's error code. */
 const FAULTS = {
   'no-tun': {
-    text: '/dev/net/tun is missing, which the router needs',
+    text: '/dev/net/tun is missing; the router requires it',
     fix: () => 'modprobe tun',
   },
   'no-router': { text: 'no router is running on this host', fix: () => 'weave launch' },
   'port-taken': {
     text: 'no router is running on this host, and another program is using port 6783',
     fix: () =>
-      "'ss -lntup sport = :6783' names it: stop it, or run 'weave launch --port PORT' on all hosts",
+      "find the process with 'ss -lntup sport = :6783' and stop it, or run 'weave launch --port PORT' on all hosts",
   },
-  'not-root': { text: "couldn't look", fix: () => 'sudo weave doctor' },
+  'not-root': { text: 'not checked', fix: () => 'sudo weave doctor' },
   'forwarding-off': {
-    text: 'off, so workloads reach no other networks through this host. That is no fault; to change it:',
+    text: 'IP forwarding is disabled, so workloads cannot reach other networks through this host. To enable it:',
     fix: (key) => `sysctl -w ${key}=1`,
   },
   'names-silent': {
-    text: "names of workloads can't be looked up",
+    text: 'workload names cannot be resolved',
     fix: () => "see 'weave status dns' and the router's log",
   },
   'path-mtu': {
@@ -81,137 +82,134 @@ const FAULTS = {
   },
   'tcp-econnrefused': {
     text: 'no router is running there',
-    // From outside, a host that was reset or installed again looks like one that was stopped.
+    // A host that was reset or reinstalled is indistinguishable from one whose router is stopped.
     fix: () =>
-      "run 'weave launch' on that host, or if it was reset or installed again, what 'weave join-token' " +
-      'prints here',
+      "run 'weave launch' on that host, or if it was reset or reinstalled, the command that 'weave join-token' prints here",
   },
   'tcp-etimedout': {
-    text: 'no answer',
+    text: 'connection timed out',
     fix: (_host, port) =>
-      `if it is up, open its firewall: 'ufw allow ${port}/tcp' and 'ufw allow ${port}/udp'`,
+      `if the host is up, open its firewall: 'ufw allow ${port}/tcp' and 'ufw allow ${port}/udp'`,
   },
   'tcp-ehostunreach': { text: 'no route to host', fix: checkRoute },
   unresolvable: {
-    text: "its name doesn't resolve",
-    fix: (host) => `correct it: 'weave forget ${host}', then 'weave connect RIGHT_HOST'`,
+    text: 'the hostname does not resolve',
+    fix: (host) =>
+      `correct the hostname: run 'weave forget ${host}', then 'weave connect RIGHT_HOST'`,
   },
   'not-weave': {
-    text: 'it closed the connection: no Weave router, or a different password',
+    text: 'the remote host closed the connection; it is not a Weave router or has a different password',
     fix: () => "run 'weave status' on that host",
   },
   lossy: {
     text: 'packet loss',
     fix: (host) =>
-      `'weave ping ${host} --sweep' shows if it depends on the packet size, 'ip -s link' if the ` +
-      'network card has errors',
+      `run 'weave ping ${host} --sweep' to see whether loss depends on packet size, and 'ip -s link' to check for NIC errors`,
   },
-  slow: { text: 'round trip', fix: (host) => `weave ping ${host}` },
+  slow: { text: 'round-trip time', fix: (host) => `weave ping ${host}` },
   'multicast-limit': {
-    text: 'above its limit were lost',
-    fix: () => 'have it send fewer, larger packets, or divide the work among several workloads',
+    text: 'frames were dropped by the multicast rate limit',
+    fix: () => 'send fewer, larger packets, or spread the traffic across several workloads',
   },
   'multicast-copies': {
-    text: 'copies for hosts that get every group were lost',
-    fix: () => "'weave status multicast' says which hosts, and why",
+    text: 'copies were dropped for hosts that receive all multicast groups',
+    fix: () => "run 'weave status multicast' to see which hosts, and why",
   },
   'other-program': {
-    text: 'another program is using its port',
-    fix: (_host, port) => `on that host, 'ss -lntp sport = :${port}' names it: stop it`,
+    text: 'another program is using the Weave port on that host',
+    fix: (_host, port) =>
+      `on that host, find the process with 'ss -lntp sport = :${port}' and stop it`,
   },
   'not-connected': {
-    text: "a Weave router responds; this host isn't connected to it",
+    text: 'a Weave router responds, but this host is not connected to it',
     fix: (host) => `weave connect ${host}`,
   },
   namesake: {
-    text: 'another host has that name',
+    text: 'another host has the same nickname',
     fix: (peer) =>
-      `if this one was installed again, run 'weave rmpeer ${peer}' five minutes after it was last seen`,
+      `if this host was reinstalled, run 'weave rmpeer ${peer}' five minutes after it was last seen`,
   },
   'data-path-lost': {
-    text: 'data no longer gets through',
+    text: 'the data path has stopped working',
     fix: (host) =>
-      `check the route with 'ip route get ${host}', and run 'weave doctor' there: it names a firewall that ` +
-      'was closed',
+      `check the route with 'ip route get ${host}', and run 'weave doctor' on that host to check its firewall`,
   },
   'no-datagrams': {
     text: 'no UDP datagrams get through',
     fix: (_host, port) => `open UDP port ${port} on both hosts: 'ufw allow ${port}/udp'`,
   },
   'addresses-first': {
-    text: 'no data yet: its addresses are compared with those of the others first',
-    fix: () => "'weave ipam check' says what it waits for, if that takes long",
+    text: 'traffic is held until the address conflict check completes',
+    fix: () => "if this takes long, run 'weave ipam check' to see what is pending",
   },
-  'wrong-password': { text: 'it has a different password', fix: comeTogether },
+  'wrong-password': { text: 'the peer has a different password', fix: mergeNetworks },
   'password-only-theirs': {
-    text: 'it has a password, but this host has none',
-    fix: comeTogether,
+    text: 'the peer has a password, but this host has none',
+    fix: mergeNetworks,
   },
   'password-only-ours': {
-    text: 'it has no password, but this host has one',
-    fix: letIn,
+    text: 'the peer has no password, but this host has one',
+    fix: rejoinRemoteHost,
   },
-  removed: { text: 'this host was removed from the network', fix: comeBack },
+  removed: { text: 'this host was removed from the network', fix: rejoinThisHost },
   'new-password': {
-    text: "the network has a new password, which this host hasn't heard of",
-    fix: comeBack,
+    text: 'the network password has changed, and this host missed the update',
+    fix: rejoinThisHost,
   },
   'missed-password': {
-    text: "it hasn't heard of the new password of this network",
-    fix: (host, port) => comeTogether(host, port, 'connected'),
+    text: 'the peer missed the latest change of the network password',
+    fix: (host, port) => mergeNetworks(host, port, 'connected'),
   },
   'original-over-ipv6': {
-    text: 'it runs Weave Net 2, whose data needs IPv4',
+    text: 'the peer runs Weave Net 2, which requires an IPv4 underlay',
     fix: (host, port) => `run ${forget(host, port)}, then 'weave connect IPV4_ADDRESS'`,
   },
   'name-collision': {
-    text: 'it runs Weave Net 2 with the peer name of another host, as copied disks have',
+    text: 'the peer runs Weave Net 2 and has the same peer name as another host, probably because of a cloned disk',
     fix: () =>
-      "on that host, run 'weave reset' and 'weave launch --name NAME', where NAME is like " +
-      '82:00:00:00:00:01, and no other host has it',
+      "on that host, run 'weave reset' and 'weave launch --name NAME', where NAME is a unique peer name such as 82:00:00:00:00:01",
   },
   'no-common-cipher': {
     text: 'the two hosts have no cipher in common',
-    fix: () => 'launch both with the same --cipher, or without it',
+    fix: () => 'launch both hosts with the same --cipher, or omit the option',
   },
   'version-mismatch': {
     text: 'the two hosts have no protocol version in common',
-    fix: () => 'launch both with the same --min-protocol-version, or without it',
+    fix: () => 'launch both hosts with the same --min-protocol-version, or omit the option',
   },
-  'connected-to-self': { text: 'its address leads back to this host', fix: checkRoute },
+  'connected-to-self': { text: 'the peer address points back to this host', fix: checkRoute },
 } as const satisfies Readonly<Record<string, Fault>>;
 
 export type FaultCode = keyof typeof FAULTS;
 export const FAULT_CODES = Object.keys(FAULTS) as readonly FaultCode[];
 
-/** Of the allocator, which has sentences with hosts and figures. */
-const ADDRESS_REMEDIES = {
+/** Suggested fixes for IPAM faults. The allocator supplies the descriptions itself. */
+const ADDRESS_FIXES = {
   'no-owners': () =>
     'start the missing hosts, or if there are fewer, launch with --ipalloc-init consensus=NUMBER',
-  'not-told': () => "run 'weave connect HOST', where HOST has addresses or may vote",
+  'not-told': () =>
+    "run 'weave connect HOST', where HOST owns addresses or takes part in the IPAM consensus",
   'cut-off': () =>
-    "if they run, 'ip -br link' shows the cable, 'ip route' the route, and 'weave doctor' the firewall",
-  'owner-gone': (host) => `if it is gone for good, run 'weave rmpeer ${host}' on any host`,
-  'none-free': () => 'detach workloads, or attach these to another subnet',
+    "if those hosts are running, check the link with 'ip -br link', the route with 'ip route', and the firewall with 'weave doctor'",
+  'owner-gone': (host) => `if the host is permanently gone, run 'weave rmpeer ${host}' on any host`,
+  'none-free': () => 'detach unused workloads, or attach the new ones to another subnet',
   'range-disputed': (host) =>
-    `on the one of the two that is to give its addresses up, this host or ${host}, run 'weave reset', and ` +
-    'launch it again',
+    `choose which host gives up its addresses (this host or ${host}), run 'weave reset' there, and launch it again`,
   'ranges-differ': (host) =>
-    `run 'weave join-token' on the host whose addresses are to stay, this one or ${host}; then run ` +
-    "'weave reset --force' and the printed line on the other one, and attach its workloads again",
-  'used-twice': () => 'detach one of the two and attach it again: it gets another address',
+    `run 'weave join-token' on the host whose addresses you want to keep (this host or ${host}); then run 'weave reset --force' and the printed command on the other host, and reattach its workloads`,
+  'used-twice': () => 'detach one of the two workloads and reattach it to give it a new address',
   stranger: (address) =>
-    `take ${address} from that workload, or attach it with 'weave attach ${address}/PREFIX WORKLOAD'`,
+    `remove ${address} from that workload, or attach the workload with 'weave attach ${address}/PREFIX WORKLOAD'`,
 } as const satisfies Readonly<Record<string, (subject: string) => string>>;
 
-export type AddressFaultCode = keyof typeof ADDRESS_REMEDIES;
+export type AddressFaultCode = keyof typeof ADDRESS_FIXES;
 
-/** @param code null: it ends by itself */
+/** Returns the suggested fix for an IPAM fault. A null code means that no action is needed. */
 export const repairAddresses = (code: AddressFaultCode | null, subject: string): string | null =>
-  code && ADDRESS_REMEDIES[code](subject);
+  code && ADDRESS_FIXES[code](subject);
 
-/** Codes that mean the same. */
-const SAME: readonly (readonly [RegExp, FaultCode])[] = [
+/** Maps equivalent error codes to a single fault code. */
+const CODE_ALIASES: readonly (readonly [RegExp, FaultCode])[] = [
   [/-timeout$/, 'tcp-etimedout'],
   [/^tcp-(enetunreach|ehostdown|enetdown)$/, 'tcp-ehostunreach'],
   [/^(EAI_\w+|ENOTFOUND)$|resol/, 'unresolvable'],
@@ -219,16 +217,19 @@ const SAME: readonly (readonly [RegExp, FaultCode])[] = [
 ];
 
 export function codeOf(error: string | null | undefined): FaultCode | null {
-  const known = SAME.find(([codes]) => codes.test(error ?? ''))?.[1] ?? error ?? '';
+  const known = CODE_ALIASES.find(([codes]) => codes.test(error ?? ''))?.[1] ?? error ?? '';
   return Object.hasOwn(FAULTS, known) ? (known as FaultCode) : null;
 }
 
 export const faultOf = (code: FaultCode): Fault => FAULTS[code];
 
-/** Why the whole network refuses a host, which explains all else that is wrong there. */
+/** Codes that mean that the whole network rejects this host, which explains any other fault. */
 const REFUSALS: readonly string[] = ['removed', 'new-password'] satisfies FaultCode[];
 
-/** @param connections of this host. @returns null: one is established, or none was refused so. */
+/**
+ * Explains why the network rejects this host. Returns null if any connection is established, or if
+ * none was rejected.
+ */
 export function explainRefusal(
   connections: readonly { readonly state: string; readonly code: string | null }[],
 ): { readonly fault: string; readonly fix: string } | null {
@@ -238,21 +239,24 @@ export function explainRefusal(
   return { fault: FAULTS[code].text, fix: FAULTS[code].fix('', 0, 'cut off') };
 }
 
-/** Of connections that carry no data, for a reason other than a closed port. */
+/** Codes that explain a pending connection. Without one, a blocked UDP port is assumed. */
 const WHILE_PENDING: ReadonlySet<string | null> = new Set<FaultCode>([
   'addresses-first',
   'data-path-lost',
 ]);
 
-/** @param extra of the same connection; undefined: Weave Net 2 reports none. */
+/**
+ * Describes why a connection is not working, and suggests a fix.
+ * @param extra The connection's entry in `WeaveNet.Connections`. Weave Net 2 routers have none.
+ */
 export function explainFault(
   { Address, State, Info, Outbound }: ReportConnection,
   extra: ReportExtras['Connections'][number] | undefined,
   standing: Standing,
 ): { readonly fault: string; readonly fix: string | null } {
   const error = extra?.ErrorCode ?? null;
-  const isHeard = standing === 'connected' && error === 'new-password';
-  const code = isHeard
+  const peerMissedUpdate = standing === 'connected' && error === 'new-password';
+  const code = peerMissedUpdate
     ? 'missed-password'
     : State === 'pending' && !WHILE_PENDING.has(error)
       ? 'no-datagrams'
@@ -260,19 +264,19 @@ export function explainFault(
   if (code === null) return { fault: Info.trim() || State, fix: null };
   const { text, fix } = faultOf(code);
   const reason = code === 'no-datagrams' ? (extra?.OverlayReason ?? null) : null;
-  // A name without an address is known only as it was written.
+  // Keep an unresolvable target exactly as the user typed it, so that `weave forget` matches it.
   const host = code === 'unresolvable' ? Address : hostOf(Address);
   const port = (Outbound && parseEndpoint(Address)?.port) || BASE_PORT;
-  // Of hosts that have never answered, only the user's own list of peers tells.
+  // A target that has never responded may just be a stale entry in the user's peer list.
   const isUnknown = Outbound && extra?.Peer === null && /^tcp-/.test(code);
-  const orForget = `; if no such host exists any more, run ${forget(host, port)} here`;
+  const orForget = `; if that host no longer exists, run ${forget(host, port)} here`;
   return {
     fault: `${text}${reason === null ? '' : ` (${reason})`}`,
     fix: `${fix(host, port, standing)}${isUnknown ? orForget : ''}`,
   };
 }
 
-/** @returns whether nothing has come from the other end so far, as behind a firewall. */
+/** Reports whether the remote host has not responded yet, which suggests a firewall. */
 export function isSilent(
   { State }: ReportConnection,
   extra: ReportExtras['Connections'][number] | undefined,
@@ -282,7 +286,7 @@ export function isSilent(
   return State !== 'established' && (State === 'pending' || isUnanswered);
 }
 
-/** @returns whether frames arrive, but none that the other end's kernel sends by itself. */
+/** Reports whether a connection works but its fastdp heartbeats do not arrive. */
 export function isKernelSilent(
   { State }: ReportConnection,
   extra: ReportExtras['Connections'][number] | undefined,

@@ -1,6 +1,6 @@
 /**
- * What people mean by a word, in all commands and routes: a host of the mesh, an address on the
- * overlay, a pod (`NAMESPACE/NAME`), a container or another workload, or a DNS name.
+ * Resolves a user-supplied name to a host, an overlay address, a pod (`NAMESPACE/NAME`), a
+ * container or other workload, or a DNS name. All commands and routes share this lookup.
  * Source: docs/reference/cli.md 5.
  */
 import { RequestError } from '../core/errors.js';
@@ -13,90 +13,99 @@ import { type AttachmentView, EXPOSED_TARGET } from './workloads.js';
 /** Resolves the name of a host, pod or other workload, or an address. */
 export const ENDPOINT_LOOKUP = getEndpoint<Endpoint, 'name'>('/endpoint', { query: ['name'] });
 
-/** From `GET /endpoint?name=WORD`. */
+/** The host or workload that a name resolves to, as returned by `GET /endpoint?name=NAME`. */
 export interface Endpoint {
-  /** For messages. */
+  /** Display name for use in messages. */
   readonly label: string;
-  /** On the overlay; null: the host itself is meant. */
+  /** The overlay address, or null if the name refers to a host. */
   readonly address: string | null;
-  /** Peer name of its host; null: not known yet. */
+  /** Peer name of the host, or null if it is not known yet. */
   readonly peer: string | null;
 }
 
 const IPV4 = /^\d{1,3}(\.\d{1,3}){3}$/;
 export const SHORT_ID_CHARS = 12;
-/** Docker also accepts shorter ones if they are unique. */
-const ID_START = /^[0-9a-f]{4,64}$/;
+/**
+ * Matches a container ID prefix. Docker itself also accepts shorter prefixes if they are unique.
+ */
+const ID_PREFIX = /^[0-9a-f]{4,64}$/;
 
-/** Names of Docker's containers have no slash. */
+/** Reports whether an attachment is a pod. Pod names contain a slash, and Docker names never do. */
 export const isPod = ({ container }: AttachmentView): boolean =>
   container?.name?.includes('/') === true;
 
-/** A pod, the start of a container's id, or the name under which another workload was attached. */
-export function shownName(one: AttachmentView): string {
-  const { target, container } = one;
+/**
+ * Returns a workload's display name: the pod name, the short container ID, or the attach target.
+ */
+export function shownName(item: AttachmentView): string {
+  const { target, container } = item;
   if (container === null) return target;
-  return isPod(one) ? String(container.name) : container.id.slice(0, SHORT_ID_CHARS);
+  return isPod(item) ? String(container.name) : container.id.slice(0, SHORT_ID_CHARS);
 }
 
 /**
- * @param word the name used for attach, that of a container or pod, or the start of its id.
- * @returns one for each interface: a container may be on several networks.
+ * Returns all attachments of a workload. A container on several networks has one per interface.
+ * @param nameOrId The attach target, a container or pod name, or a container ID prefix.
  */
 export function findAttachments(
   attachments: readonly AttachmentView[],
-  word: string,
+  nameOrId: string,
 ): readonly AttachmentView[] {
   const named = attachments.find(
-    ({ target, container }) => target === word || container?.name === word,
+    ({ target, container }) => target === nameOrId || container?.name === nameOrId,
   );
   const found =
     named ??
-    attachments.find(({ container }) => ID_START.test(word) && container?.id.startsWith(word));
+    attachments.find(
+      ({ container }) => ID_PREFIX.test(nameOrId) && container?.id.startsWith(nameOrId),
+    );
   if (found === undefined) return [];
-  return attachments.filter((one) => shownName(one) === shownName(found));
+  return attachments.filter((item) => shownName(item) === shownName(found));
 }
 
-/** What the router that is asked knows. */
+/** The router state that names are resolved against. */
 export interface Known {
   readonly report: Report;
   readonly attachments: readonly AttachmentView[];
-  /** Of a pod of the cluster, on whatever node. */
+  /** Returns the addresses of a pod on any node of the cluster. */
   readonly podAddresses: (name: string) => readonly string[];
 }
 
-/** @throws {RequestError} `endpoint-unknown` if nothing is called so, or several hosts are. */
-export function findEndpoint(word: string, known: Known): Endpoint {
+/**
+ * Resolves a name, trying hosts, overlay addresses, pods and other workloads in that order.
+ * @throws {RequestError} `endpoint-unknown` if nothing matches, or if several hosts match.
+ */
+export function findEndpoint(nameOrId: string, known: Known): Endpoint {
   const { report, attachments } = known;
   const found =
-    hostCalled(word, report) ??
-    workloadAt(word, report, attachments) ??
-    podCalled(word, known) ??
-    workloadCalled(word, report, attachments);
+    findHost(nameOrId, report) ??
+    findByAddress(nameOrId, report, attachments) ??
+    findPod(nameOrId, known) ??
+    findWorkload(nameOrId, report, attachments);
   if (found !== null) return found;
   throw new RequestError(
     'endpoint-unknown',
-    `no host, workload, pod or name is called "${word.slice(0, 300)}"; 'weave status peers', ` +
-      "'weave ps' and 'weave status dns' list them. Pods are written NAMESPACE/NAME",
+    `no host, workload, pod or DNS name matches "${nameOrId.slice(0, 300)}"; list them with 'weave status peers', 'weave ps' and 'weave status dns'. ` +
+      'Specify pods as NAMESPACE/NAME',
   );
 }
 
-function hostCalled(word: string, { Router: router, WeaveNet: own }: Report): Endpoint | null {
+function findHost(nameOrId: string, { Router: router, WeaveNet: own }: Report): Endpoint | null {
   const peers = router.Peers ?? [];
   const named = peers.filter(
-    ({ Name, NickName }) => Name === word.toLowerCase() || NickName === word,
+    ({ Name, NickName }) => Name === nameOrId.toLowerCase() || NickName === nameOrId,
   );
   if (named.length > 1) {
     const names = named.map(({ Name }) => Name).join(', ');
-    throw new RequestError('endpoint-unknown', `several hosts are called "${word}": ${names}`);
+    throw new RequestError('endpoint-unknown', `several hosts are named "${nameOrId}": ${names}`);
   }
-  const behind = own?.Connections.find(({ Address }) => hostOf(Address) === hostOf(word));
+  const behind = own?.Connections.find(({ Address }) => hostOf(Address) === hostOf(nameOrId));
   const peer = named[0]?.Name ?? behind?.Peer ?? null;
   return peer === null ? null : { label: hostLabel(peer, { Router: router }), address: null, peer };
 }
 
-/** Names that workloads register say where they are. */
-function workloadAt(
+/** Resolves an IPv4 overlay address, and labels it with its DNS name if it has one. */
+function findByAddress(
   address: string,
   { Router: router, DNS: dns }: Report,
   attachments: readonly AttachmentView[],
@@ -108,7 +117,7 @@ function workloadAt(
   if (here?.target === EXPOSED_TARGET) {
     return { label: `this host (${address})`, address: null, peer: router.Name };
   }
-  const entry = dns?.Entries?.find((one) => one.Address === address && one.Tombstone === 0);
+  const entry = dns?.Entries?.find((item) => item.Address === address && item.Tombstone === 0);
   const name = entry?.Hostname.replace(/\.$/, '');
   return {
     label: name === undefined ? address : `${name} (${address})`,
@@ -117,34 +126,36 @@ function workloadAt(
   };
 }
 
-/** One on the network of its node stands for the node. */
-function podCalled(word: string, { podAddresses, report, attachments }: Known): Endpoint | null {
-  const all = podAddresses(word);
-  const address = all.find((one) => IPV4.test(one)) ?? all[0];
+/** Resolves a pod name. A host-network pod resolves to its node. */
+function findPod(nameOrId: string, { podAddresses, report, attachments }: Known): Endpoint | null {
+  const all = podAddresses(nameOrId);
+  const address = all.find((item) => IPV4.test(item)) ?? all[0];
   if (address === undefined) return null;
-  const at = hostCalled(address, report) ?? workloadAt(address, report, attachments);
-  return { address, peer: null, ...at, label: `${word} (${address})` };
+  const at = findHost(address, report) ?? findByAddress(address, report, attachments);
+  return { address, peer: null, ...at, label: `${nameOrId} (${address})` };
 }
 
-function workloadCalled(
-  word: string,
+function findWorkload(
+  nameOrId: string,
   report: Report,
   attachments: readonly AttachmentView[],
 ): Endpoint | null {
   const domain = report.DNS?.Domain ?? '';
-  const names = [word, `${word}.`, `${word}.${domain}`].map((name) => name.toLowerCase());
+  const names = [nameOrId, `${nameOrId}.`, `${nameOrId}.${domain}`].map((name) =>
+    name.toLowerCase(),
+  );
   const entry = report.DNS?.Entries?.find(
     ({ Hostname, Address, Tombstone }) =>
       Tombstone === 0 && IPV4.test(Address) && names.includes(Hostname.toLowerCase()),
   );
-  const cidr = findAttachments(attachments, word)[0]?.cidrs.find((one) => !one.includes(':'));
+  const cidr = findAttachments(attachments, nameOrId)[0]?.cidrs.find((item) => !item.includes(':'));
   const address = entry?.Address ?? cidr?.replace(/\/.*$/, '');
   if (address === undefined) return null;
-  const at = workloadAt(address, report, attachments);
-  return at && { ...at, label: `${word} (${address})` };
+  const at = findByAddress(address, report, attachments);
+  return at && { ...at, label: `${nameOrId} (${address})` };
 }
 
-/** `host2`, or with its peer name if that is needed to tell it from others. */
+/** Returns a host's nickname, followed by its peer name if the nickname is ambiguous. */
 export function hostLabel(peer: string, { Router: router }: Pick<Report, 'Router'>): string {
   const peers = router.Peers ?? [];
   const nickname = peers.find(({ Name }) => Name === peer)?.NickName ?? '';

@@ -1,6 +1,6 @@
 /**
- * What is wrong in a network as one router reports it, for everything that prints it: `weave doctor`,
- * `weave status`, `weave launch`, the status page.
+ * Turns a router's report into diagnostic findings. `weave doctor`, `weave status`, `weave launch`
+ * and the dashboard all print these.
  */
 import { hostOf } from '../core/target-address.js';
 import {
@@ -16,11 +16,11 @@ import type { Report } from './report.js';
 
 export interface Finding {
   readonly about: string;
-  /** `unknown`: that could not be looked at. */
+  /** The severity. `unknown` means that the check could not be run. */
   readonly state: 'ok' | 'warning' | 'fault' | 'unknown';
-  /** A sentence without full stop. */
+  /** Description of the finding, without a trailing full stop. */
   readonly text: string;
-  /** A command, or a sentence with commands in quotes; null: nothing, or the text says it. */
+  /** A command, or a sentence with quoted commands. Null if there is no separate fix to suggest. */
   readonly fix: string | null;
 }
 
@@ -32,32 +32,32 @@ export const warning = finding('warning');
 export const fault = finding('fault');
 export const unknown = finding('unknown');
 
-/** What a row of the table of faults leaves open. */
-interface Particulars {
-  /** Of the sentence. */
+/** Values to substitute into an entry of the fault table. */
+interface FaultDetails {
+  /** Text to prepend to the fault description. `after` is appended. */
   readonly before?: string;
   readonly after?: string;
-  /** See `Remedy`. */
+  /** `host` and the following fields are passed to the fault's `fix` function. */
   readonly host?: string;
   readonly number?: number;
   readonly standing?: Standing;
 }
 
-/** A row of the table of faults: only these have remedies. */
+/** Builds a finding, including its suggested fix, from an entry of the fault table. */
 export function known(
   state: Finding['state'],
   about: string,
   code: FaultCode,
-  { before = '', after = '', host = '', number = 0, standing = 'new' }: Particulars = {},
+  { before = '', after = '', host = '', number = 0, standing = 'new' }: FaultDetails = {},
 ): Finding {
   const { text, fix } = faultOf(code);
   return { about, state, text: `${before}${text}${after}`, fix: fix(host, number, standing) };
 }
 
-/** Begins what findings about another host are about. */
+/** Prefix of `Finding.about` for findings about a connection to another host. */
 export const TO = 'to ';
 
-/** Why the whole network refuses this host; everything else follows from that. */
+/** Returns why the whole network rejects this host, or null if it does not. */
 export function refusalIn({ Router: router, WeaveNet: own }: Report) {
   const extras = own?.Connections ?? [];
   return explainRefusal(
@@ -68,7 +68,7 @@ export function refusalIn({ Router: router, WeaveNet: own }: Report) {
   );
 }
 
-/** No other host can be reached; everything else follows from that. */
+/** Reports whether this host is cut off from all other hosts, which explains most other faults. */
 export function isCutOff(report: Report): boolean {
   const [, ...others] = judgeHosts(report);
   const areAllFaulty = others.length > 0 && others.every(({ level }) => level === 'fault');
@@ -76,28 +76,29 @@ export function isCutOff(report: Report): boolean {
 }
 
 /**
- * One finding for all that are well, and one for each other host that is not.
- * @param refusals what this host itself refuses. They explain why a connection fails.
+ * Returns one finding that summarises the healthy hosts, and one for each unhealthy host.
+ * @param refusals Findings about this host's firewall. They replace the generic finding for a
+ *   connection that they explain.
  */
 export function aboutConnections(report: Report, refusals: readonly Finding[] = []): Finding[] {
   const refusal = refusalIn(report);
   if (refusal !== null) return [{ ...fault('hosts', refusal.fault), fix: refusal.fix }];
   const [, ...others] = judgeHosts(report);
   if (others.length === 0) {
-    return [ok('hosts', "this host is alone; 'weave join-token' prints how another one joins")];
+    return [ok('hosts', "no other hosts yet; run 'weave join-token' to add one")];
   }
-  const well = others.filter(({ level, state }) => level === 'ok' && state !== 'stopped').length;
+  const healthy = others.filter(({ level, state }) => level === 'ok' && state !== 'stopped').length;
   const relayed = others.filter(({ state }) => state === 'relayed').length;
   const how =
-    relayed === 0 ? '' : `, ${relayed} through others: 'weave status connections' says why`;
+    relayed === 0 ? '' : `, ${relayed} relayed; run 'weave status connections' to see why`;
   return [
-    ...(well === 0
+    ...(healthy === 0
       ? []
-      : [ok('hosts', `${well} of ${others.length} others are well connected${how}`)]),
+      : [ok('hosts', `${healthy} of ${others.length} other hosts are connected${how}`)]),
     ...others.flatMap(({ nickname, state, level, fault: text, fix, connection }) => {
-      // After an hour that is a fault.
+      // A cleanly stopped router is only reported as a fault after an hour.
       const isStopped = level === 'ok' && state === 'stopped';
-      if (isStopped) return [ok(`${TO}${nickname}`, 'its router was stopped there')];
+      if (isStopped) return [ok(`${TO}${nickname}`, 'the router on that host was stopped')];
       if (level === 'ok') return [];
       const address = report.Router.Connections?.[connection ?? -1]?.Address ?? '';
       const causes = refusals.filter(({ about }) => about === `${TO}${hostOf(address)}`);
@@ -106,7 +107,7 @@ export function aboutConnections(report: Report, refusals: readonly Finding[] = 
   ];
 }
 
-/** What the allocator has found. */
+/** Converts the allocator's problems to findings with suggested fixes. */
 export const aboutAddresses = (
   found: readonly { code: AddressFaultCode | null; text: string; subject: string }[],
 ): Finding[] =>
@@ -114,7 +115,10 @@ export const aboutAddresses = (
     return { ...fault('addresses', text), fix: repairAddresses(code, subject) };
   });
 
-/** Workloads that send more to groups than passes, each with the busiest group. */
+/**
+ * Returns a warning for each workload whose multicast traffic is being dropped, naming its busiest
+ * group.
+ */
 export function aboutMulticast({ WeaveNet: own }: Report): Finding[] {
   const streams = (own?.Multicast?.Groups ?? [])
     .flatMap(({ Group: group, Senders }) => Senders.map((sender) => ({ group, ...sender })))
@@ -122,7 +126,7 @@ export function aboutMulticast({ WeaveNet: own }: Report): Finding[] {
   const busiest = new Map(streams.toReversed().map((stream) => [stream.Workload, stream]));
   return [...busiest.values()].flatMap((stream) => {
     const { group, Workload: name, FramesPerSecond: rate, DroppedFrames, DroppedCopies } = stream;
-    const text = `sends ${rate} frames a second to ${group}`;
+    const text = `sends ${rate} frames per second to ${group}`;
     if (rate === 0) return [];
     if (DroppedFrames > 0) {
       return known('warning', name, 'multicast-limit', { before: `${text}; ${DroppedFrames} ` });
@@ -132,11 +136,11 @@ export function aboutMulticast({ WeaveNet: own }: Report): Finding[] {
   });
 }
 
-/** Without what it is about. */
+/** Formats a finding's description and fix as one line. */
 export const inOneLine = ({ text, fix }: Finding): string =>
   fix === null ? text : `${text}; ${fix}`;
 
-/** All that is not well, one line each. */
+/** Returns one line for each problem and warning in a report. */
 export function problemsIn(report: Report): string[] {
   const findings = [...aboutConnections(report), ...aboutMulticast(report)];
   const lines = findings.flatMap((finding) => {

@@ -1,6 +1,6 @@
 /**
- * What state each host of the network is in, as the router that was asked sees it. `weave doctor`,
- * `weave top`, the status page and the metrics all judge by this, so they can't disagree.
+ * Classifies the health of each host from one router's point of view. `weave doctor`, `weave top`,
+ * the dashboard and the metrics all use this classification, so they always agree.
  */
 import { formatDuration } from '../core/duration.js';
 import { hostOf } from '../core/target-address.js';
@@ -8,97 +8,106 @@ import { explainFault, faultOf, type Standing } from './faults.js';
 import type { Report, ReportConnection, ReportExtras } from './report.js';
 
 export const HOST_STATES = [
-  /** The host that was asked. */
+  /** The host that produced the report. */
   'self',
   'connected',
-  /** Connected, but in plain text. */
+  /** Connected without encryption. */
   'unencrypted',
-  /** Without a connection of our own: other hosts forward its frames. */
+  /** Not directly connected. Other hosts relay the traffic. */
   'relayed',
-  /** Connected, but packets take long. */
+  /** Connected, with high latency. */
   'slow',
-  /** Connected, but packets get lost. */
+  /** Connected, with packet loss. */
   'lossy',
-  /** The first attempt has no result yet. */
+  /** The first connection attempt is still in progress. */
   'connecting',
-  /** No router runs there: no fault if it was stopped in order less than an hour ago. */
+  /** The host's router is not running. This is not a fault within an hour of a clean shutdown. */
   'stopped',
   'unreachable',
 ] as const;
 export type HostState = (typeof HOST_STATES)[number];
 
-/** From good to bad. */
+/** Severity levels, from best to worst. */
 export const LEVELS = ['ok', 'warning', 'fault'] as const;
 export type Level = (typeof LEVELS)[number];
 
-interface Judgement {
+interface Assessment {
   readonly state: HostState;
   readonly level: Level;
-  /** What is wrong, a sentence without full stop; empty: nothing. */
+  /** Description of the problem without a trailing full stop, or empty if the host is healthy. */
   readonly fault: string;
-  /** A command, or what else to do. */
+  /** The suggested command or action, if any. */
   readonly fix: string | null;
 }
 
-export interface JudgedHost extends Judgement {
-  /** Peer name; null: no router has answered yet at the address of `connection`. */
+export interface JudgedHost extends Assessment {
+  /** The peer name, or null if no router has responded at the connection's address yet. */
   readonly name: string | null;
-  /** Without a name: the address. */
+  /** The host's nickname, or its address if the nickname is unknown. */
   readonly nickname: string;
-  /** Place in `Router.Connections` and `WeaveNet.Connections`; null: there is none. */
+  /**
+   * Index into `Router.Connections` and `WeaveNet.Connections`, or null if there is no connection.
+   */
   readonly connection: number | null;
 }
 
 type Extra = ReportExtras['Connections'][number];
 
-/** Probes lost that are no accident any more, and how many make a figure. */
+/** Minimum probe loss at which a connection is reported as lossy. */
 const LOSS_PERCENT = 5;
-/** Fewer lost probes are one interruption of some seconds. */
+/** Minimum number of lost probes. Fewer losses could be a single outage of a few seconds. */
 const MIN_LOST = 4;
 const MIN_PROBES = 10;
-/** Conversations suffer if each direction takes more than 150 ms. Source: ITU-T G.114. */
+/**
+ * RTT at which a connection is reported as slow. Voice calls degrade above a one-way delay of 150
+ * ms. Source: ITU-T G.114.
+ */
 const SLOW_MS = 300;
 
-/** `node-9` before `node-10`. */
+/** Compares names in natural order, so that `node-9` sorts before `node-10`. */
 export const { compare: compareNames } = new Intl.Collator('en', { numeric: true });
 
-const ok = (state: HostState): Judgement => ({ state, level: 'ok', fault: '', fix: null });
+const ok = (state: HostState): Assessment => ({ state, level: 'ok', fault: '', fix: null });
 
-/** This host first, then by nickname; addresses where no router has answered come last. */
+/**
+ * Returns the health of every host. The local host comes first, then peers by nickname, then
+ * targets that have never responded.
+ */
 export function judgeHosts(report: Report): JudgedHost[] {
   const { Router: router, WeaveNet: own } = report;
   const connections = new Connections(report);
-  // A router that has just started hasn't seen those that are off.
+  // After a restart, the nicknames of offline hosts are only available from the member list.
   const known = new Map(own?.Members?.Hosts.map(({ Peer, NickName }) => [Peer, NickName]));
   const routes = new Map((router.UnicastRoutes ?? []).map(({ Dest, Via }) => [Dest, Via]));
-  const judge = (name: string, nickname: string, absentSeconds: number | null): JudgedHost => {
+  const assess = (name: string, nickname: string, absentSeconds: number | null): JudgedHost => {
     const connection = connections.to(name);
     const address = () => (connection === null ? '' : connections.addressOf(connection));
     const host = { name, nickname: nickname || known.get(name) || address() || name, connection };
     if (name === router.Name) return { ...host, ...ok('self') };
-    const direct = connection === null ? null : connections.judge(connection);
+    const direct = connection === null ? null : connections.assess(connection);
     if (direct !== null && connections.isEstablished(connection)) return { ...host, ...direct };
-    // Through NAT, without a connection.
+    // The peer is a neighbour through NAT traversal, without a TCP connection.
     if (routes.get(name) === name) return { ...host, ...ok('connected') };
-    // Data passes: a missing direct connection is no fault, as behind NATs.
+    // Traffic is relayed. A missing direct connection is normal behind NAT, so it is not a fault.
     if (routes.has(name)) return { ...host, ...ok('relayed') };
-    return { ...host, ...judgeAbsence(direct, absentSeconds) };
+    return { ...host, ...assessUnreachable(direct, absentSeconds) };
   };
   const peers = router.Peers ?? [];
   const present = new Set(peers.map(({ Name }) => Name));
   const hosts = [
-    ...peers.map(({ Name, NickName }) => judge(Name, NickName, null)),
-    // The topology forgets at once who can't be reached. The owner of addresses isn't forgotten.
+    ...peers.map(({ Name, NickName }) => assess(Name, NickName, null)),
+    // Unreachable peers disappear from the topology immediately, but IPAM still lists them as range
+    // owners.
     ...(own?.Ipam?.Owners ?? [])
       .filter(({ Peer, Reachable }) => !Reachable && !present.has(Peer))
       .map(({ Peer, NickName, UnreachableSeconds, Stopped }) => {
-        const host = judge(Peer, NickName, UnreachableSeconds);
-        // Unless it answers, if only to refuse us.
+        const host = assess(Peer, NickName, UnreachableSeconds);
+        // Treat the host as stopped unless its router responds, even with a rejection.
         const isStopped = Stopped && (host.connection === null || host.state === 'stopped');
         return isStopped ? { ...host, ...ok('stopped') } : host;
       }),
   ]
-    // That was intended. It may still call.
+    // Skip hosts that were removed on purpose. They may still be trying to connect.
     .filter(({ connection }) => !connections.isRemoved(connection))
     .sort(
       (a, b) =>
@@ -106,22 +115,26 @@ export function judgeHosts(report: Report): JudgedHost[] {
         compareNames(a.nickname, b.nickname) ||
         compareNames(`${a.name}`, `${b.name}`),
     );
-  const namesakes = new Set(
+  const healthyNicknames = new Set(
     hosts.flatMap(({ level, nickname }) => (level === 'ok' ? nickname : [])),
   );
-  const withRemedy = (host: JudgedHost): JudgedHost => {
-    if (host.level !== 'fault' || host.fix !== null || !namesakes.has(host.nickname)) return host;
+  const withSuggestedFix = (host: JudgedHost): JudgedHost => {
+    if (host.level !== 'fault' || host.fix !== null || !healthyNicknames.has(host.nickname))
+      return host;
     const { text, fix } = faultOf('namesake');
     return { ...host, fault: `${host.fault}; ${text}`, fix: fix(host.name ?? '', 0, 'connected') };
   };
   return [
-    ...hosts.map(withRemedy),
-    ...connections.toStrangers(new Set(hosts.map(({ name }) => name))),
+    ...hosts.map(withSuggestedFix),
+    ...connections.assessUnknownTargets(new Set(hosts.map(({ name }) => name))),
   ];
 }
 
-/** @param seconds null: not known */
-function judgeAbsence(direct: Judgement | null, seconds: number | null): Judgement {
+/**
+ * Classifies a host that has no route.
+ * @param seconds How long the host has been unreachable, or null if unknown.
+ */
+function assessUnreachable(direct: Assessment | null, seconds: number | null): Assessment {
   if (direct?.state === 'stopped' && direct.level === 'ok') return direct;
   const since = seconds === null ? '' : ` for ${formatDuration(1000 * seconds)}`;
   const base = { state: 'unreachable', level: 'fault', fix: null } as const;
@@ -136,7 +149,7 @@ export function standingOf({ Router: router, WeaveNet: own }: Report): Standing 
   return (members ?? own?.Ipam?.Owners ?? []).length > 1 ? 'cut off' : 'new';
 }
 
-/** Those of the router that was asked. */
+/** Indexes and classifies the connections in a report. */
 class Connections {
   readonly #connections: readonly ReportConnection[];
   readonly #extras: readonly Extra[];
@@ -148,12 +161,12 @@ class Connections {
     const { Router: router, WeaveNet: own } = report;
     this.#connections = router.Connections ?? [];
     this.#hasPassword = router.Encryption;
-    // Both lists have the same order.
+    // `WeaveNet.Connections` has the same order as `Router.Connections`.
     this.#extras = own?.Connections ?? [];
     this.#standing = standingOf(report);
     for (const [index, { Peer }] of this.#extras.entries()) {
       if (Peer === null || Peer === undefined) continue;
-      // A failed attempt may lead to another address of a peer that is connected.
+      // Prefer the established connection. A peer may also have failed attempts at other addresses.
       if (!this.#byPeer.has(Peer) || this.isEstablished(index)) this.#byPeer.set(Peer, index);
     }
   }
@@ -170,21 +183,23 @@ class Connections {
     return index !== null && this.#connections[index]?.State === 'established';
   }
 
-  /** `weave remove` has shut out the other end. */
+  /** Reports whether the remote host was removed with `weave remove`. */
   isRemoved(index: number | null): boolean {
     return index !== null && this.#extras[index]?.ErrorCode === 'peer-removed';
   }
 
-  judge(index: number): Judgement {
+  assess(index: number): Assessment {
     const connection = this.#connections[index] as ReportConnection;
     const extra = this.#extras[index];
-    if (connection.State === 'established') return judgePath(connection, extra, this.#hasPassword);
+    if (connection.State === 'established')
+      return assessEstablished(connection, extra, this.#hasPassword);
     if (connection.State === 'stopped') {
-      // It runs again if it calls, even if the call fails.
+      // An inbound attempt from the host shows that it is running again, even if the attempt
+      // failed.
       const call = this.#connections.findIndex(
         ({ Outbound, Address }) => !Outbound && hostOf(Address) === hostOf(connection.Address),
       );
-      return call < 0 ? ok('stopped') : this.judge(call);
+      return call < 0 ? ok('stopped') : this.assess(call);
     }
     const { fault, fix } = explainFault(connection, extra, this.#standing);
     if (connection.State === 'connecting' || connection.State === 'waiting') {
@@ -195,45 +210,46 @@ class Connections {
   }
 
   /**
-   * With peers that are not among these hosts, or not known. Only those that this host calls:
-   * anybody may call it in vain, such as a host that was removed.
+   * Classifies outbound connections to peers that are unidentified or missing from `hosts`. Inbound
+   * attempts are ignored because any host, even a removed one, can make them.
    */
-  toStrangers(hosts: ReadonlySet<string | null>): JudgedHost[] {
+  assessUnknownTargets(hosts: ReadonlySet<string | null>): JudgedHost[] {
     return this.#connections.flatMap(({ Outbound, Address }, connection) => {
       const { Peer: name = null, NickName = '', ErrorCode } = this.#extras[connection] ?? {};
-      // One list of peers serves all hosts, so it may name this one.
+      // Hosts often share one peer list, so the list may include this host.
       if (name === null && ErrorCode === 'connected-to-self') return [];
       if (!Outbound || this.isRemoved(connection) || (name !== null && hosts.has(name))) return [];
-      return [{ name, nickname: NickName || Address, connection, ...this.judge(connection) }];
+      return [{ name, nickname: NickName || Address, connection, ...this.assess(connection) }];
     });
   }
 }
 
-/** A connection that carries data. */
-function judgePath(
+/** Classifies an established connection by its loss, latency and encryption. */
+function assessEstablished(
   { Address, Attrs }: ReportConnection,
   extra: Extra | undefined,
   hasPassword: boolean,
-): Judgement {
+): Assessment {
   const {
     Milliseconds: ms = null,
     LossPercent: loss = 0,
     Probes: probes = 0,
   } = extra?.RoundTrip ?? {};
-  const poor = (state: 'lossy' | 'slow', figure: string): Judgement => {
+  const degraded = (state: 'lossy' | 'slow', measurement: string): Assessment => {
     const { text, fix } = faultOf(state);
     const remedy = fix(hostOf(Address), 0, 'connected');
-    return { state, level: 'warning', fault: `${figure} ${text}`, fix: remedy };
+    return { state, level: 'warning', fault: `${measurement} ${text}`, fix: remedy };
   };
   const isCertain = probes >= MIN_PROBES && Math.round((probes * loss) / 100) >= MIN_LOST;
-  if (isCertain && loss >= LOSS_PERCENT) return poor('lossy', `${loss} %`);
-  if (ms !== null && ms >= SLOW_MS) return poor('slow', `${Math.round(ms)} ms`);
+  if (isCertain && loss >= LOSS_PERCENT) return degraded('lossy', `${loss} %`);
+  if (ms !== null && ms >= SLOW_MS) return degraded('slow', `${Math.round(ms)} ms`);
   return ok(isPlain(Attrs, hasPassword) ? 'unencrypted' : 'connected');
 }
 
 /**
- * Whether data passes unencrypted, as between trusted subnets. The overlay says so once it knows
- * the MTU; until then it is as the network has it.
+ * Reports whether a connection's traffic is unencrypted, as it is between trusted subnets. The
+ * overlay only reports this once it knows the MTU. Until then, a network with a password is assumed
+ * to be encrypted.
  */
 export const isPlain = (attributes: ReportConnection['Attrs'], hasPassword: boolean): boolean =>
   attributes?.['encrypted'] !== true && (attributes?.['mtu'] !== undefined || !hasPassword);

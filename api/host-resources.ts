@@ -1,73 +1,83 @@
 /**
- * Names of what a router creates on its host. `weave reset --force` removes all of it without a
- * router. Source: docs/reference/host-network.md 3.
+ * Names of the interfaces, tables and files that the router creates on its host. `weave reset
+ * --force` uses them to clean up when no router is running.
+ * Source: docs/reference/host-network.md 3.
  */
 export const DEFAULT_BRIDGE_NAME = 'weave';
-/** Every interface with this prefix belongs to Weave Net, of this version or of the original. */
+/** Name prefix of the interfaces that belong to Weave Net, including Weave Net 2. */
 export const INTERFACE_PREFIX = 'vethwe';
 /**
- * The router's nftables tables, families ip and ip6, on the host, and in each workload's namespace
- * the first.
+ * Name of the router's main nftables table. It exists in the ip and ip6 families on the host, and
+ * in the ip family in each workload's namespace.
  */
 export const NFT_TABLE = 'weave';
-/** Exists while the packet filter is being asked what it does with packets. Family ip. */
+/** Temporary nftables table (family ip) that exists while the firewall is being probed. */
 export const PROBE_TABLE = 'weave-probe';
-/** That of network policies, families inet and bridge. */
+/** The nftables table for Kubernetes network policies (families inet and bridge). */
 export const NPC_NFT_TABLE = 'weave-npc';
-/** What workloads may send, by port. Family bridge. */
+/** The nftables table that restricts what each bridge port may send (family bridge). */
 export const PORT_TABLE = 'weave-ports';
-/** Those of `weave allow`, while there are rules. Families inet and bridge. */
+/**
+ * The nftables table for `weave allow` (families inet and bridge). It exists only while there are
+ * rules.
+ */
 export const RULE_TABLE = 'weave-rules';
 
-/** Marks the router's rules for routing: `proto 87` in `ip rule`. */
+/**
+ * Protocol number that tags the router's policy routing rules. `ip rule` shows it as `proto 87`.
+ */
 export const ROUTING_PROTOCOL = 87;
-/** Its routing table, see host/linux/reply-routes.ts: "WN". */
+/** ID of the routing table for reply traffic ("WN" in ASCII). See host/linux/reply-routes.ts. */
 export const ANSWER_TABLE = 0x574e;
-/** Another one, see host/linux/underlay-routes.ts. */
+/** ID of the routing table for underlay traffic. See host/linux/underlay-routes.ts. */
 export const UNDERLAY_TABLE = 0x574f;
-/** That of `weave route`, see host/linux/lan-routes.ts. */
+/** ID of the routing table for `weave route`. See host/linux/lan-routes.ts. */
 export const LAN_TABLE = 0x5750;
 
-/** Where Docker finds the router as a plugin. */
+/** Unix sockets on which Docker discovers the network plugins. */
 export const PLUGIN_SOCKETS = {
   network: '/run/docker/plugins/weave.sock',
   mesh: '/run/docker/plugins/weavemesh.sock',
 } as const;
 
-/** Others of the same name start something else, like that of Weave Net 2. */
-export const isOwnUnit = (text: string): boolean =>
-  /^ExecStart=.*(\/weaver|\/router\/main\.js)\b/m.test(text);
+/** Reports whether a systemd unit file starts this router rather than, for example, Weave Net 2. */
+export const isOwnUnit = (unitFile: string): boolean =>
+  /^ExecStart=.*(\/weaver|\/router\/main\.js)\b/m.test(unitFile);
 
-/** Files of the stored state. Their paths start with `--db-prefix`. */
+/** Names of the router's state files. Each path is `--db-prefix` followed by the name. */
 export const StateFile = {
   lock: 'lock',
   router: 'state.json',
   addresses: 'ipam.json',
   addressJournal: 'ipam.journal',
   joinTokens: 'join-tokens.json',
-  /** The private key, 32 bytes: api/io/host-key-file.ts. */
+  /** The host's 32-byte private key. See api/io/host-key-file.ts. */
   hostKey: 'host-key',
-  /** Who belongs to the network, and its password: router/peers/members-store.ts. */
+  /** The member list and the network password. See router/peers/members-store.ts. */
   members: 'members.json',
-  /** Names, attachments, addresses of containers: workloads/registry/workload-store.ts. */
+  /** DNS names, attachments and container addresses. See workloads/registry/workload-store.ts. */
   workloads: 'workloads.json',
-  /** Written by the container on a Kubernetes node. */
+  /** Cluster state, written by the Weave Net container on a Kubernetes node. */
   cluster: 'cluster.json',
-  /** Addresses of the bridge on a Kubernetes node. */
+  /** The bridge's addresses on a Kubernetes node. */
   bridge: 'bridge.json',
-  /** A `FaultRecord`. */
+  /** A `FaultRecord` that explains why the router last exited. */
   fault: 'fault.json',
 } as const;
 
-/** Beside them, with copies: router/process/rehearsal.ts. */
+/**
+ * Directory that holds copies of the state files for a dry run. See router/process/rehearsal.ts.
+ */
 export const REHEARSAL_FOLDER = 'rehearsal';
 
 export interface FaultRecord {
-  /** Process id and start time. */
+  /** The router's PID and start time. */
   readonly process: string;
-  /** Why the router ended, if that process has ended. */
+  /** The reason for the router's exit. It only applies once that process is gone. */
   readonly fault: string;
 }
 
-/** The original's database, on hosts and on Kubernetes nodes. Same prefix. */
+/**
+ * Database files of Weave Net 2, on plain hosts and Kubernetes nodes. They also use `--db-prefix`.
+ */
 export const ORIGINAL_DATABASES = ['data.db', '-netdata.db'] as const;

@@ -1,9 +1,9 @@
 /**
- * Routes of the router's API. `:name` stands for one segment, percent-encoded.
- * Source: docs/reference/http-api.md 2 for those that the original had.
+ * URL paths of the router's API. `:name` is a placeholder for one percent-encoded segment.
+ * Source: docs/reference/http-api.md 2, for the paths inherited from Weave Net 2.
  */
 export const ApiPath = {
-  // Read-only; also on the status listener.
+  // These routes are read-only, and the status listener serves them too.
   status: '/status',
   statusPage: '/status/:page',
   report: '/report',
@@ -11,7 +11,7 @@ export const ApiPath = {
   ready: '/readyz',
   live: '/livez',
 
-  // The status page; on the status listener only.
+  // The dashboard is only served by the status listener.
   page: '/',
   pageScript: '/page/app.js',
   pageStyle: '/page/style.css',
@@ -21,7 +21,7 @@ export const ApiPath = {
   ownPeer: '/peer',
   peer: '/peer/:name',
 
-  /** Network policies of Kubernetes: the page of `weave status npc`. */
+  /** Kubernetes network policy status, as printed by `weave status npc`. */
   policies: '/npc',
 
   exposeCidr: '/expose/:ip/:length',
@@ -47,10 +47,10 @@ export const ApiPath = {
   handOver: '/hand-over',
 } as const;
 
-/** In answers of the control API over TCP: the path of the same router's Unix socket. */
+/** Response header that tells TCP clients the path of the router's Unix socket. */
 export const SOCKET_HEADER = 'Weave-Socket';
 
-/** @param values for the segments that start with a colon, in order. */
+/** Substitutes `values`, in order, for the `:name` placeholders in a path. */
 export function fillPath(path: string, ...values: readonly string[]): string {
   let next = 0;
   return path.replaceAll(/:[a-z]+/g, () => encodeURIComponent(values[next++] ?? ''));

@@ -1,28 +1,30 @@
-/** `POST /join-token`: lets new hosts join the network. The original has no such route. */
+/**
+ * `POST /join-token` issues a token with which new hosts can join. Weave Net 2 has no such route.
+ */
 import { postEndpoint } from '../core/json-endpoint.js';
 
 export const JOIN_TOKEN = postEndpoint<JoinTokenRequest, JoinTokenReply>('/join-token');
 
 export interface JoinTokenRequest {
-  /** How long the token is valid. */
+  /** Lifetime of the token. */
   readonly seconds: number;
-  /** How many hosts may join with it; null: any number. */
+  /** Maximum number of hosts that may use the token, or null for no limit. */
   readonly uses: number | null;
 }
 
 export interface JoinTokenReply {
-  /** For `weave join`. Secret. */
+  /** The secret token to pass to `weave join`. */
   readonly token: string;
-  /** RFC 3339. */
+  /** Expiry time in RFC 3339 format. */
   readonly expires: string;
-  /** On which the new host calls this one. */
+  /** The port that the new host should connect to. */
   readonly port: number;
 }
 
-/** A year. */
+/** Maximum token lifetime: one year. */
 export const MAX_TOKEN_SECONDS = 366 * 86_400;
 
-/** Options of `weaver` that a new host takes from the router that lets it join, and no others. */
+/** The only `weaver` options that a joining host accepts from the router that admits it. */
 export const SHARED_OPTIONS = [
   'port',
   'ipalloc-range',

@@ -1,31 +1,33 @@
-/** Sizes and times that the router's API and its clients agree on. */
+/** Size limits and timeouts shared by the router's API and its clients. */
 
-/** Of a request's body. */
+/** Maximum size of a request body. */
 export const MAX_BODY_BYTES = 256 * 1024;
-/** In one `attach`, `detach`, `expose` or `hide`. */
+/** Maximum number of addresses in one `attach`, `detach`, `expose` or `hide` request. */
 export const MAX_ADDRESSES_PER_REQUEST = 64;
-/** In one `attach`. */
+/** Maximum number of DNS names in one `attach` request. */
 export const MAX_NAMES_PER_REQUEST = 64;
-/** In one `connect` or `forget`. */
+/** Maximum number of peers in one `connect` or `forget` request. */
 export const MAX_PEERS_PER_REQUEST = 1000;
-/** Of what names a workload: a namespace, a path, a process or a container. */
+/** Maximum length of a workload reference (a namespace, path, PID or container). */
 export const MAX_TARGET_CHARS = 4096;
-/** Requests of one listener that wait for an address at the same time. Below the connections that a
- * listener accepts (core/io/listen.ts), so that others can still ask what they wait for. */
+/**
+ * Maximum number of requests per listener that may block waiting for an address. This is below the
+ * listener's connection limit (core/io/listen.ts), so that status requests still get through.
+ */
 export const MAX_WAITING_REQUESTS = 192;
 
-/** The report of a thousand peers is smaller. */
+/** Maximum size of a response. This is enough for the report of a network with 1,000 peers. */
 export const MAX_ANSWER_BYTES = 512 * 1024 * 1024;
 export const CONNECT_TIMEOUT_MS = 3_000;
-/** For answers that the router gives from memory. */
+/** Timeout for requests that the router serves from memory. */
 export const ANSWER_TIMEOUT_MS = 10_000;
-/** For requests that resolve names, ask peers or change interfaces of the host. */
+/** Timeout for requests that resolve names, query peers or reconfigure host interfaces. */
 export const CHANGE_TIMEOUT_MS = 60_000;
-/** Container runtimes give up on a CNI plugin after two to four minutes. */
+/** Timeout for CNI requests. Container runtimes give up on a plugin after two to four minutes. */
 export const CNI_TIMEOUT_MS = 100_000;
 
 /**
- * Metrics may be read by everybody who reaches the node, pods included. Making them takes some ten
- * milliseconds, so for so long all get the same.
+ * How long rendered metrics are cached. Rendering takes tens of milliseconds, and any client that
+ * can reach the node, including a pod, may scrape them.
  */
 export const METRICS_VALID_MS = 1000;

@@ -1,28 +1,28 @@
 /**
- * `POST /members`: changes who belongs to the network, and its password with that. The original has
- * no such route. The report says who is in it.
+ * `POST /members` changes the network's membership and rotates its password. The current members
+ * are listed in the report. Weave Net 2 has no such route.
  */
 import { postEndpoint } from '../core/json-endpoint.js';
 
 export const CHANGE_MEMBERS = postEndpoint<ChangeMembersRequest, ChangeMembersReply>('/members', {
-  disabledMessage: 'this network has no password, so no host can be kept out',
+  disabledMessage: 'this network has no password, so hosts cannot be excluded from it',
 });
 
 export interface ChangeMembersRequest {
-  /** Peer names of the hosts to remove; empty: all stay, and only the password changes. */
+  /** Peer names of the hosts to remove. If empty, only the password changes. */
   readonly remove: readonly string[];
-  /** Removed hosts that belong to the network again. */
+  /** Previously removed hosts to readmit. */
   readonly back?: readonly string[] | undefined;
 }
 
-/** Comes once all members that can be reached have the new password. */
+/** The reply to `POST /members`. It is sent once all reachable members have the new password. */
 export interface ChangeMembersReply {
-  /** Hosts that belong to the network now, this one included. */
+  /** Number of members after the change, including this host. */
   readonly members: number;
-  /** Names of those that get the new password once they are back. */
+  /** Names of the offline members, which receive the new password when they reconnect. */
   readonly awaited: readonly string[];
-  /** Addresses of the removed hosts that others can have now. */
+  /** Number of addresses reclaimed from the removed hosts. */
   readonly addresses: number;
-  /** Why not all of them, one sentence each. */
+  /** Reasons why some addresses could not be reclaimed, one sentence each. */
   readonly faults: readonly string[];
 }

@@ -1,4 +1,4 @@
-/** How `weave top` and the status page write what the overview holds. */
+/** Formatting helpers for the overview, shared by `weave top` and the dashboard. */
 import type { HostState } from './host-health.js';
 import type { NetworkEvent, Overview } from './overview.js';
 
@@ -14,26 +14,26 @@ export const STATE_TEXTS: Readonly<Record<HostState, string>> = {
   unreachable: 'unreachable',
 };
 
-/** @returns what follows the name of the host: `has joined`, or `: 12 % packet loss` */
+/** Formats the text that follows the host name in an event, such as `: 12 % packet loss`. */
 export const eventText = ({ level, text }: NetworkEvent): string =>
   level === 'ok' ? ` ${text}` : `: ${text}`;
 
 const SHOWN_NAMES = 3;
 
-/** @returns e.g. `node-4, node-17 and 2 more` */
+/** Formats a short list of hosts, such as `node-4, node-17 and 2 more`. */
 export function namesOf({ hosts }: Overview, indexes: readonly number[]): string {
   const names = indexes.slice(0, SHOWN_NAMES).map((index) => hosts[index]?.nickname ?? 'unknown');
   const more = indexes.length - names.length;
   return more === 0 ? names.join(', ') : `${names.join(', ')} and ${more} more`;
 }
 
-/** In bits per second. */
+/** Throughput in bits per second. */
 export interface Rates {
   readonly sent: number;
   readonly received: number;
 }
 
-/** @returns what passed between two looks, for each host with a connection, by its peer name */
+/** Computes the throughput to each connected host between two snapshots, keyed by peer name. */
 export function ratesBetween(
   before: Overview,
   now: Overview,
@@ -41,7 +41,7 @@ export function ratesBetween(
 ): ReadonlyMap<string | null, Rates> {
   const old = new Map(before.hosts.map(({ name, path }) => [name, path]));
   const rate = (bytes: number, earlier: number): number =>
-    // A router that started anew counts from 0.
+    // Clamp to zero because the counters reset when the router restarts.
     Math.round((8 * Math.max(0, bytes - earlier)) / Math.max(seconds, 0.001));
   return new Map(
     now.hosts.flatMap(({ name, path }) => {
@@ -59,5 +59,7 @@ export function rateText(bitsPerSecond: number): string {
   return `${(bitsPerSecond / 1e3).toFixed(bitsPerSecond < 1e4 ? 1 : 0)} kbit/s`;
 }
 
-/** Three digits: more would only flicker. */
+/**
+ * Formats a latency with about three significant digits, so that a live display does not flicker.
+ */
 export const timeText = (ms: number): string => `${ms.toFixed(ms < 10 ? 2 : ms < 100 ? 1 : 0)} ms`;

@@ -1,6 +1,7 @@
 /**
- * `GET /overview`: the network as one router sees it, short enough to be asked for every few
- * seconds. The status page and `weave top` show it. Hosts are numbered by their place in `hosts`.
+ * Types for `GET /overview`, a compact view of the network that is cheap enough to poll every few
+ * seconds. The dashboard and `weave top` display it. Hosts are referenced by their index in
+ * `hosts`.
  */
 import { getEndpoint } from '../core/json-endpoint.js';
 import type { HostState, Level } from './host-health.js';
@@ -13,120 +14,123 @@ export const OverviewEndpoints = {
 
 export interface Overview {
   readonly version: string;
-  /** Whether the network is well, in one sentence without full stop. */
+  /** One-line summary of the network's health, without a trailing full stop. */
   readonly summary: { readonly level: Level; readonly text: string };
-  /** What needs attention, worst first. */
+  /** Current problems, most severe first. */
   readonly problems: readonly OverviewProblem[];
-  /** The router that was asked comes first. */
+  /** All known hosts, starting with the local host. */
   readonly hosts: readonly OverviewHost[];
   /**
-   * Pairs of hosts with a connection, three numbers each: from, to, and one of `LinkState`. Those
-   * that work are left out if there are more than `MAX_LINKS`.
+   * Connections between hosts, as a flat list of triples: source index, destination index and
+   * `LinkState`. Healthy links are omitted if there are more than `MAX_LINKS`.
    */
   readonly links: readonly number[];
-  /** Hosts that were removed from the network lately: `NAME by NAME`. */
+  /** Recently removed hosts, each formatted as `NAME by NAME`. */
   readonly removed: readonly string[];
-  /** What has happened lately, newest first. */
+  /** Recent events, newest first. */
   readonly events: readonly NetworkEvent[];
   readonly workloads: readonly OverviewWorkload[];
   /** Multicast groups in use. */
   readonly groups: readonly OverviewGroup[];
   readonly drops: readonly OverviewDrop[];
-  /** Traffic between workloads, the busiest first; null: not sampled. */
+  /** Flows between workloads, busiest first, or null if flow sampling is disabled. */
   readonly flows: readonly OverviewFlow[] | null;
 }
 
 export const MAX_LINKS = 500;
 
 export const LinkState = {
-  /** Data passes both ways. */
+  /** Traffic flows in both directions. */
   works: 0,
-  /** Both ends try, but data does not pass both ways. */
+  /** Both hosts report the connection, but traffic does not flow in both directions yet. */
   pending: 1,
-  /** Only the first host says that it is connected. */
+  /** Only the source host reports the connection. */
   oneWay: 2,
 } as const;
 
 export interface OverviewProblem {
   readonly level: Level;
-  /** Hosts that have it, in one sentence without full stop. */
+  /** Indexes of the affected hosts. */
   readonly hosts: readonly number[];
   readonly text: string;
-  /** A command, or what else to do; null: nothing, or the text says it. */
+  /** The suggested command or action, or null if there is no separate fix. */
   readonly fix: string | null;
 }
 
 export interface OverviewHost {
-  /** Peer name; null: no router has answered yet at the address that is the nickname. */
+  /**
+   * The peer name, or null if no router has responded yet. `nickname` is then the target address.
+   */
   readonly name: string | null;
   readonly nickname: string;
   readonly state: HostState;
   readonly level: Level;
-  /** What is wrong, a sentence without full stop; empty: nothing. */
+  /** Description of the problem without a trailing full stop, or empty if the host is healthy. */
   readonly fault: string;
-  /** Its own address on the overlay, without prefix length; null: none is known. */
+  /** The host's overlay address without a prefix length, or null if unknown. */
   readonly address: string | null;
   readonly dnsName: string | null;
-  /** Of its key, for people to compare; null: it has none. */
+  /** Fingerprint of the host key, or null if the host has no key. */
   readonly fingerprint: string | null;
-  /** Of its router; null: not known. */
+  /** Version of the host's router, or null if unknown. */
   readonly version: string | null;
-  /** The same. */
+  /** Uptime of the host's router, or null if unknown. */
   readonly uptimeSeconds: number | null;
-  /** Of the range of the allocator, on this host; null: not known. */
+  /** Number of IPAM addresses allocated on the host, or null if unknown. */
   readonly addressesInUse: number | null;
-  /** How many hosts it is connected with. */
+  /** Number of hosts that this host is directly connected to. */
   readonly linkCount: number;
-  /** The connection with the router that was asked; null: there is none that works. */
+  /** The local router's connection to the host, or null if none is established. */
   readonly path: OverviewPath | null;
 }
 
 export interface OverviewPath {
-  /** `ip:port` in the network between the hosts. */
+  /** The peer's underlay address, as `ip:port`. */
   readonly underlay: string;
   readonly overlay: string | null;
   readonly encrypted: boolean;
-  /** Largest packet; null: not known yet. */
+  /** The overlay MTU, or null if it is not known yet. */
   readonly mtu: number | null;
   readonly milliseconds: number | null;
   readonly lossPercent: number | null;
-  /** Since the router started. */
+  /** Bytes sent to the host since the router started. */
   readonly bytesSent: number;
   readonly bytesReceived: number;
 }
 
 export interface OverviewWorkload {
-  /** In DNS, or as it was attached. */
+  /** The workload's DNS name, or its attach target. */
   readonly name: string;
   readonly address: string;
   readonly host: number | null;
 }
 
 export interface NetworkEvent {
-  /** Seconds since 1970. */
+  /** Time of the event, as a Unix timestamp. */
   readonly atSeconds: number;
   readonly level: Level;
-  /** Nickname. */
+  /** Nickname of the affected host. */
   readonly host: string;
-  /** See `eventText` in overview-texts.ts. */
+  /** Description of the event, without the host name. */
   readonly text: string;
 }
 
-/** `GET /history`. */
+/** The reply to `GET /history`. */
 export interface NetworkPast {
-  /** By peer name. */
+  /** Connection history, keyed by peer name. */
   readonly hosts: { readonly [peer: string]: HostHistory };
   /**
-   * What each other host has measured, by its peer name. In base64, as 300 hosts have up to 90,000:
+   * RTTs measured by each remote host, keyed by its peer name. A network of 300 hosts has up to
+   * 90,000 values, so each host's list is packed and encoded as base64:
    *
-   *   n × (peer u48 ‖ steps u8)        leastMs · step ^ steps
+   *   n × (peer u48 ‖ steps u8)        RTT = leastMs · step ^ steps
    */
   readonly roundTrips: { readonly [from: string]: string };
 }
 
 export const ROUND_TRIP = { leastMs: 0.1, step: 1.25 } as const;
 
-/** @returns milliseconds by peer name. */
+/** Decodes a packed RTT list into a map from peer name to milliseconds. */
 export function readRoundTrips(base64: string): ReadonlyMap<string, number> {
   const bytes = [...atob(base64)].map((char) => char.charCodeAt(0));
   const found = new Map<string, number>();
@@ -138,41 +142,46 @@ export function readRoundTrips(base64: string): ReadonlyMap<string, number> {
 }
 
 /**
- * The connection with a host during the last 60 minutes, as this router saw it: one value for each,
- * the present one last. null: not known, or nothing was sent that could tell.
+ * Per-minute statistics for the connection to a host over the last hour, oldest first. A value is
+ * null if there is no data for that minute.
  */
 export interface HostHistory {
-  /** The worst of each minute, as are the next two. */
+  /**
+   * Worst health level in each minute. The RTT and loss values are also the worst in each minute.
+   */
   readonly levels: readonly (Level | null)[];
   readonly milliseconds: readonly (number | null)[];
   readonly lossPercent: readonly (number | null)[];
-  /** Sent and received. */
+  /** Total bytes sent and received in each minute. */
   readonly bytes: readonly (number | null)[];
 }
 
-/** Between a workload of this host and one of another, in one direction. */
+/** One direction of traffic between a local workload and a remote workload. */
 export interface OverviewFlow {
-  /** Names of workloads, or addresses. */
+  /** Name or address of the source workload. */
   readonly from: string;
   readonly to: string;
-  /** E.g. `tcp/80`. */
+  /** Protocol and port, such as `tcp/80`. */
   readonly service: string;
   readonly bytesPerSecond: number;
 }
 
 export interface OverviewGroup {
-  /** IP address, or `every group`. */
+  /** The group's IP address, or `every group`. */
   readonly group: string;
-  /** Workloads of this host, with their rates. */
+  /** Local workloads that send to the group, with their rates. */
   readonly from: readonly string[];
-  /** Hosts, with the workloads of this one, or with the reason why they get every group. */
+  /**
+   * Hosts that receive the group, annotated with the local listeners or with the reason why the
+   * host receives all groups.
+   */
   readonly to: readonly string[];
 }
 
 export interface OverviewDrop {
-  /** A sentence without full stop. */
+  /** Description of the drop reason, without a trailing full stop. */
   readonly text: string;
   readonly count: number;
-  /** It happens in every healthy network. */
+  /** Whether these drops are expected in a healthy network. */
   readonly isNormal: boolean;
 }

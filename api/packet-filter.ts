@@ -1,4 +1,4 @@
-/** `POST /packet-filter`: what the packet filter of this host does with packets, as tried out. */
+/** `POST /packet-filter` sends probe packets to find out whether the host's firewall drops them. */
 import { postEndpoint } from '../core/json-endpoint.js';
 
 export const PacketFilterEndpoints = {
@@ -7,30 +7,30 @@ export const PacketFilterEndpoints = {
 };
 
 export interface PacketQuestion {
-  /** IP address; null: this host. */
+  /** Source IP address, or null for this host. */
   readonly from: string | null;
   readonly fromPort: number;
-  /** The same. */
+  /** Destination IP address, or null for this host. */
   readonly to: string | null;
   readonly toPort: number;
   readonly protocol: 'tcp' | 'udp';
 }
 
 export interface PacketRefusal {
-  /** What comes back is refused, not the packet itself. */
+  /** Whether the firewall dropped the reply rather than the original packet. */
   readonly isAnswer: boolean;
-  /** `FAMILY TABLE CHAIN`; null: something other than nftables refuses it. */
+  /** The chain that dropped the packet, as `FAMILY TABLE CHAIN`, or null if it was not nftables. */
   readonly chain: string | null;
-  /** As `nft` writes it; null: the policy of the chain. */
+  /** The matching rule in `nft` syntax, or null if the chain's default policy applied. */
   readonly rule: string | null;
-  /** The kernel knew already to which interface it leads. */
+  /** Whether the packet was dropped after routing, when its output interface was known. */
   readonly isRouted: boolean;
 }
 
 export interface PacketVerdict {
-  /** null: it passes. */
+  /** Where the packet was dropped, or null if it was accepted. */
   readonly refusal: PacketRefusal | null;
-  /** The sender's address as the receiver sees it; null: it gets nothing. */
+  /** The source address seen by the receiver, or null if the packet did not arrive. */
   readonly source: string | null;
 }
 
@@ -39,7 +39,7 @@ export interface PacketFilterRequest {
 }
 
 export interface PacketFilterReply {
-  /** In the order of the questions. */
+  /** One verdict per packet, in request order. */
   readonly verdicts: readonly PacketVerdict[];
 }
 

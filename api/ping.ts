@@ -1,4 +1,4 @@
-/** `GET /ping`: one probe to a neighbouring router, or to whoever uses an address. */
+/** `GET /ping` sends one probe to a neighbouring router or to an overlay address. */
 import { getEndpoint, type QueryValues } from '../core/json-endpoint.js';
 
 const QUERY = ['peer', 'address', 'bytes'] as const;
@@ -11,11 +11,11 @@ export const pingQuery = (target: PingTarget): PingQuery =>
   'peer' in target ? { peer: target.peer, bytes: String(target.packetBytes) } : target;
 
 export interface PingReply {
-  /** Round trip; null: no answer in time. */
+  /** The RTT, or null if the probe timed out. */
   readonly milliseconds: number | null;
-  /** Who answered for the address; null: nobody, or a router was asked. */
+  /** The MAC address that replied. Null if there was no reply, or if the target was a router. */
   readonly mac: string | null;
-  /** Peer name of the host that it is on; null: not known. */
+  /** Peer name of the host where the target is located, or null if unknown. */
   readonly peer: string | null;
 }
 
@@ -23,6 +23,6 @@ export type PingTarget =
   | { readonly peer: string; readonly packetBytes: number }
   | { readonly address: string };
 
-/** Of a packet as workloads send it, without its Ethernet header. */
+/** Minimum probe size, measured as an IP packet without the Ethernet header. */
 export const MIN_PING_BYTES = 46;
 export const MAX_PING_BYTES = 65_000;

@@ -2,7 +2,8 @@
 import { RequestError } from '../core/errors.js';
 import { getEndpoint } from '../core/json-endpoint.js';
 
-export const POLICIES_OFF = 'this router enforces no network policies of Kubernetes (--expect-npc)';
+export const POLICIES_OFF =
+  'Kubernetes network policies are not enabled on this router (see --expect-npc)';
 
 export const PolicyEndpoints = {
   /** The data behind `weave status npc`. Clients print it without interpreting it. */
@@ -19,16 +20,16 @@ export const PolicyEndpoints = {
 
 /** Reply of `/npc/explain`. */
 export interface ExplainReply {
-  /** null: this host can't tell. */
+  /** Whether the connection is allowed, or null if this host cannot determine that. */
   readonly allowed: boolean | null;
-  /** The verdict and the policies that decide it. */
+  /** Output lines that state the verdict and the policies that led to it. */
   readonly lines: readonly string[];
 }
 
 const PROTOCOLS = ['TCP', 'UDP', 'SCTP'] as const;
 
 export interface PortText {
-  /** null: `name` is that of a port of the destination. */
+  /** The port number, or null if `name` refers to a named port of the destination. */
   readonly number: number | null;
   readonly name: string;
   readonly protocol: (typeof PROTOCOLS)[number];
@@ -37,11 +38,13 @@ export interface PortText {
 export const invalidPort = (text: string): RequestError =>
   new RequestError(
     'port-invalid',
-    'expected PORT[/tcp|udp|sctp] or the name of a port of the destination, got ' +
-      `"${text.slice(0, 100)}"`,
+    `expected PORT[/tcp|udp|sctp] or a named port of the destination, got "${text.slice(0, 100)}"`,
   );
 
-/** @param text `80`, `80/udp` or `http`. @throws {RequestError} `port-invalid` */
+/**
+ * Parses a port such as `80`, `80/udp` or `http`.
+ * @throws {RequestError} `port-invalid` if it is malformed.
+ */
 export function parsePort(text: string): PortText {
   const [name = '', protocolName = 'tcp', ...more] = text.split('/');
   const protocol = PROTOCOLS.find((one) => one === protocolName.toUpperCase());

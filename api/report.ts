@@ -1,10 +1,11 @@
 /**
- * The router's report, `GET /report`: the original's keys, and ours below `WeaveNet`.
+ * Types for the router's report, `GET /report`. The top-level keys are those of Weave Net 2, and
+ * everything added in version 3 is under `WeaveNet`.
  * Source: docs/reference/http-api.md 8.
  */
 import type { ReportRules } from './rules.js';
 
-/** Empty lists appear as `null`, as in the original. Readers must accept both. */
+/** A list that is `null` when empty, as in Weave Net 2. Clients must accept both forms. */
 export type NullableList<T> = readonly T[] | null;
 
 export interface ReportPeerConnection {
@@ -18,7 +19,7 @@ export interface ReportPeerConnection {
 export interface ReportPeer {
   readonly Name: string;
   readonly NickName: string;
-  /** 64 bits, which a double cannot hold. */
+  /** A 64-bit value, which may not fit in a JavaScript number. */
   readonly UID: bigint | number;
   readonly ShortID: number;
   readonly Version: bigint | number;
@@ -31,7 +32,8 @@ export interface ReportConnection {
   readonly State: string;
   readonly Info: string;
   /**
-   * `name` is that of the overlay, which defines the others. null: no overlay was agreed on yet.
+   * Overlay-specific attributes, including the overlay's `name`. Null until an overlay has been
+   * negotiated.
    */
   readonly Attrs: Readonly<Record<string, string | number | boolean>> | null;
 }
@@ -101,7 +103,7 @@ export interface ReportDnsEntry {
   readonly ContainerID: string;
   readonly Address: string;
   readonly Version: number;
-  /** Unix time of the removal; 0 if the entry is valid. */
+  /** Unix time at which the entry was deleted, or 0 if it is live. */
   readonly Tombstone: number;
 }
 
@@ -113,9 +115,9 @@ export interface ReportDns {
   readonly Entries: NullableList<ReportDnsEntry>;
 }
 
-/** Name service: what the original did not report. Lists are never null. */
+/** DNS statistics added in version 3. Lists are never null. */
 export interface ReportDnsExtras {
-  /** Addresses on which DNS is served. */
+  /** The addresses that the DNS server listens on. */
   readonly Addresses: readonly string[];
   readonly LiveEntries: number;
   readonly Tombstones: number;
@@ -127,21 +129,24 @@ export interface ReportDnsExtras {
   readonly Forwarded: number;
   readonly Drops: Readonly<Record<string, number>>;
   readonly UpstreamFailures: Readonly<Record<string, number>>;
-  /** Events of the name table by stable name. */
+  /** Event counters of the name table, keyed by a stable name. */
   readonly Events: Readonly<Record<string, number>>;
-  /** Upper bounds in seconds. The counts have one more element, and are not cumulative. */
+  /**
+   * Upper bounds of the latency histogram's buckets, in seconds. `DurationCounts` has an extra
+   * overflow bucket and is not cumulative.
+   */
   readonly DurationBuckets: readonly number[];
   readonly DurationCounts: readonly number[];
   readonly DurationSum: number;
 }
 
-/** Allocator: what the original did not report. */
+/** IPAM state added in version 3. */
 export interface ReportIpamExtras {
-  /** As on the status page. */
+  /** One-line IPAM status, as shown by `weave status`. */
   readonly Summary: string;
-  /** Where workloads have their IPv6 addresses; null: they have none here. */
+  /** The IPv6 range for workloads, or null if they get no IPv6 addresses on this host. */
   readonly Ipv6Range: string | null;
-  /** This peer comes first. */
+  /** Peers that own address ranges, starting with the local peer. */
   readonly Owners: readonly {
     readonly Peer: string;
     readonly NickName: string;
@@ -149,10 +154,13 @@ export interface ReportIpamExtras {
     readonly Free: number;
     readonly Reachable: boolean;
     readonly UnreachableSeconds: number;
-    /** It is absent, and that is no fault: its router was stopped less than an hour ago. */
+    /**
+     * Whether the peer's router was stopped cleanly within the last hour, so its absence is
+     * expected.
+     */
     readonly Stopped: boolean;
   }[];
-  /** Ranges about whose owner peers disagree. */
+  /** Ranges whose ownership is disputed between peers. */
   readonly Conflicts: readonly {
     readonly Start: string;
     readonly Size: number;
@@ -167,34 +175,34 @@ export interface ReportIpamExtras {
     readonly Cidr: string;
     readonly Owner: string;
   }[];
-  /** In use here and at another peer. */
+  /** Addresses that are in use both on this host and on another peer. */
   readonly Duplicates: readonly {
     readonly Cidr: string;
     readonly Ident: string;
     readonly Peer: string;
-    /** What uses it there; empty: not known. */
+    /** ID of the workload that uses the address on the other peer, or empty if unknown. */
     readonly PeerIdent: string;
   }[];
-  /** Workloads that got other addresses in the last minutes: `NAME: ADDRESS -> ADDRESS`. */
+  /** Workloads that were renumbered in the last few minutes, as `NAME: ADDRESS -> ADDRESS`. */
   readonly Renumbered: readonly string[];
-  /** Why allocation is on hold although there are free addresses, or null. */
+  /** Why allocation is paused even though addresses are free, or null if it is not paused. */
   readonly Held: string | null;
   readonly RingEntries: number;
   readonly Saves: number;
   readonly SaveFailures: number;
-  /** Events of the allocator by stable name. */
+  /** IPAM event counters, keyed by a stable name. */
   readonly Counters: Readonly<Record<string, number>>;
 }
 
-/** What the packet filter lets workloads send; see docs/security.md. */
+/** State of port security, which restricts what workloads may send. See docs/security.md. */
 export interface ReportPorts {
-  /** `on`, or `failed`: the kernel refuses the rules. */
+  /** `on`, or `failed` if the kernel rejected the rules. */
   readonly State: string;
-  /** Pods of Kubernetes that may send with their own addresses only. */
+  /** Number of Kubernetes pods that are restricted to their own source addresses. */
   readonly Pods: number;
-  /** Of those, the ones that wait until their network policies are laid. */
+  /** Number of pods that are isolated until their network policies are applied. */
   readonly Closed: number;
-  /** Frames of each port that were dropped, by reason. */
+  /** Dropped frame counts, by bridge port and reason. */
   readonly Dropped: readonly {
     readonly Port: string;
     readonly Reason: 'unknown-source' | 'rate-limit' | 'multicast-limit' | 'closed' | 'ipv6-router';
@@ -202,66 +210,72 @@ export interface ReportPorts {
   }[];
 }
 
-/** What this host is for the pods of its Kubernetes cluster. */
+/** State of the Kubernetes pod network on this node. */
 export interface ReportPodNetwork {
-  /** `second`: the cluster has another network, and pods ask for this one. */
+  /** `second` if the cluster has another primary network and pods opt in to Weave Net. */
   readonly Role: 'only' | 'second';
-  /** That have an interface here. */
+  /** Number of local pods that have a Weave Net interface. */
   readonly Pods: number;
-  /** That ask for one and have none yet. */
+  /** Number of pods that have requested an interface and are still waiting for it. */
   readonly Waiting: number;
   /**
-   * Container runtime that tells when pods start, so that their interface comes before their
-   * containers; empty: none does. Only for a second network.
+   * The container runtime that reports pod starts, so that interfaces are added before containers
+   * run. Empty if there is none. Only used when Weave Net is a secondary network.
    */
   readonly Runtime: string;
 }
 
-/** Containers on the networks of the Docker plugin. */
+/** Containers attached through the Docker network plugin. */
 export interface ReportDocker {
   /** Names of the running containers. */
   readonly Containers: readonly string[];
-  /** Addresses kept for stopped containers. */
+  /** Number of addresses reserved for stopped containers. */
   readonly Reserved: number;
 }
 
-/** The way to a neighbour and back, as this router measures it. */
+/** RTT and packet loss to a neighbour, as measured by this router. */
 export interface ReportRoundTrip {
-  /** Median of the last answers; null: no answer lately. */
+  /** Median RTT of recent probes, or null if there have been no recent replies. */
   readonly Milliseconds: number | null;
-  /** Of the last probes, without an answer. */
+  /** Percentage of recent probes that got no reply. */
   readonly LossPercent: number;
-  /** How many probes that is: at most those of five minutes. */
+  /** Number of probes that `LossPercent` is based on. They span at most five minutes. */
   readonly Probes: number;
-  /** Since the connection began. */
+  /** Number of probes sent since the connection was established. */
   readonly TotalProbes: number;
   readonly TotalLost: number;
   /**
-   * `datagram`: by the other data plane. `control`: by an original router, over TCP, which adds its
-   * own time; the loss is that of one direction then.
+   * How the neighbour replies to probes. `datagram` means that its data plane replies. `control`
+   * means that a legacy peer replies over TCP, which inflates the RTT and only measures one-way
+   * loss.
    */
   readonly AnsweredBy: 'datagram' | 'control';
 }
 
-/** Fingerprints are those of the hosts' keys, for people to compare. */
+/** The network's members. Each is listed with its host key fingerprint for manual verification. */
 export interface ReportMembers {
-  /** Of this host. */
+  /** Fingerprint of the local host key. */
   readonly Fingerprint: string;
-  /** That has the newest password; null: it is in none. */
+  /** Path of the file that holds the current password, or null if it is not stored in a file. */
   readonly PasswordFile: string | null;
-  /** This one included, also those that are off. */
+  /** All members, including this host and offline hosts. */
   readonly Hosts: readonly {
     readonly Peer: string;
     readonly NickName: string;
     readonly Fingerprint: string;
-    /** Peer name of the host whose token it was; null: it came by the password. */
+    /**
+     * Peer name of the host that issued the join token, or null if this member joined by password.
+     */
     readonly LetInBy: string | null;
-    /** When it came, if that was less than a day ago and by no token of this host; else null. */
+    /**
+     * When the member joined. Null unless it joined within the last day without a token from this
+     * host.
+     */
     readonly NewSince: string | null;
-    /** `weave reset` there: the next change of members leaves it out. */
+    /** Whether the member has left with `weave reset`. The next membership change drops it. */
     readonly HasLeft: boolean;
   }[];
-  /** The last 256. */
+  /** The 256 most recently removed hosts. */
   readonly Removed: readonly {
     readonly Peer: string;
     readonly NickName: string;
@@ -270,96 +284,99 @@ export interface ReportMembers {
   }[];
 }
 
-/** Groups in use, but for those that need no report and go everywhere, e.g. that of mDNS. */
+/** Multicast groups in use, excluding groups that are always flooded, such as the mDNS group. */
 export interface ReportMulticast {
-  /** Those with listeners first, each by address. */
+  /** The groups, sorted by address, with groups that have listeners first. */
   readonly Groups: readonly {
-    /** IPv4 or IPv6. */
+    /** The group's IPv4 or IPv6 address. */
     readonly Group: string;
     readonly Listeners: readonly {
       readonly Peer: string;
       readonly NickName: string;
-      /** Names or MAC addresses; only of this host. */
+      /** Names or MAC addresses of the listening workloads. Only reported for the local host. */
       readonly Workloads: readonly string[];
     }[];
-    /** Only of this host. */
+    /** Local workloads that send to the group. */
     readonly Senders: readonly {
       readonly Workload: string;
       readonly FramesPerSecond: number;
       readonly Frames: number;
       readonly Bytes: number;
-      /** Sent to other hosts. */
+      /** Number of frame copies sent to other hosts. */
       readonly Copies: number;
-      /** Of these, for hosts that get every group and have not asked for this one. */
+      /** Number of copies sent to hosts that receive all groups but have not joined this one. */
       readonly UnaskedCopies: number;
-      /** Further ones of that kind, dropped as there were too many. */
+      /** Number of copies for such hosts that were dropped by the rate limit. */
       readonly DroppedCopies: number;
-      /** Frames of this workload, to any group, above its limit. */
+      /**
+       * Number of this workload's multicast frames, across all groups, that exceeded its rate
+       * limit.
+       */
       readonly DroppedFrames: number;
     }[];
   }[];
-  /** Hosts that get every group. */
+  /** Hosts that receive all multicast groups. */
   readonly Everything: readonly {
     readonly Peer: string;
     readonly NickName: string;
-    /** The end of a sentence, e.g. `it runs Weave Net 2`. */
+    /** Why the host receives all groups, for example because it runs Weave Net 2. */
     readonly Reason: string;
   }[];
 }
 
-/** What the original did not report. Lists are never null. */
+/** The `WeaveNet` section of the report, which was added in version 3. Lists are never null. */
 export interface ReportExtras {
-  /** Problems that an administrator should solve, one sentence each. */
+  /** Problems that need an administrator's attention, one sentence each. */
   readonly Warnings: readonly string[];
   readonly Connections: readonly {
     readonly Address: string;
     readonly Overlay: string | null;
     readonly OverlayReason: string | null;
-    /** Why the kernel does not forward its frames by itself; null: it does, or no frames pass. */
+    /** Why fastdp is not in use. Null if it is in use, or if the connection carries no traffic. */
     readonly FastdpFault: string | null;
     readonly ErrorCode: string | null;
     readonly ProtocolVersion: number | null;
-    /** Peer name of the other end, or of who answered there last; null: not known. */
+    /** Name of the remote peer, or of the last peer seen at this address. Null if unknown. */
     readonly Peer: string | null;
-    /** Of that peer; empty: not known. */
+    /** Nickname of the remote peer, or empty if unknown. */
     readonly NickName: string;
-    /** null: not measured yet. */
+    /** RTT and loss, or null if they have not been measured yet. */
     readonly RoundTrip: ReportRoundTrip | null;
   }[];
-  /** Peers behind relays to which no direct link could be made. */
+  /** Peers that are reached through a relay because no direct link could be established. */
   readonly Detours?: readonly { readonly Peer: string; readonly Reason: string }[];
-  /** Hosts that have a key; null: the network has no password. */
+  /** The network's members, or null if the network has no password. */
   readonly Members?: ReportMembers | null;
-  /** What each says of itself; those of Weave Net 2 are absent. */
+  /** The version and uptime announced by each router. Legacy peers are not listed. */
   readonly Routers?: readonly {
     readonly Peer: string;
     readonly Version: string;
     readonly UptimeSeconds: number;
   }[];
-  /** Events of the control plane by stable name. */
+  /** Control plane event counters, keyed by a stable name. */
   readonly Counters: Readonly<Record<string, number>>;
-  /** The largest flows between this host and others, from samples; null: off (--sample-flows). */
+  /** The largest sampled flows to and from this host, or null without `--sample-flows`. */
   readonly Flows?:
     | readonly {
         readonly Source: string;
         readonly Destination: string;
-        /** E.g. `tcp/80`, `icmp`. */
+        /** Protocol and port, such as `tcp/80` or `icmp`. */
         readonly Service: string;
         readonly BytesPerSecond: number;
       }[]
     | null;
-  /** Ports of this host's workloads; null before the host is set up. */
+  /** Port security state, or null until the host network has been set up. */
   readonly Ports: ReportPorts | null;
-  /** null: this host is no node of a cluster. */
+  /** Pod network state, or null if this host is not a Kubernetes node. */
   readonly PodNetwork?: ReportPodNetwork | null;
-  /** Whether virtual machines get addresses, or why not; null: none has asked for one. */
+  /** Status of the DHCP server for VMs, or null if no VM has requested an address. */
   readonly Dhcp?: string | null;
-  /** Those of `weave allow`; absent: there are none. */
+  /** The `weave allow` rules. Absent if there are none. */
   readonly Rules?: ReportRules;
   readonly Multicast?: ReportMulticast | undefined;
-  /** Refused API requests by stable reason. */
+  /** Counts of rejected API requests, keyed by reason. */
   readonly ApiRejections: Readonly<Record<string, number>>;
-  /** null: the data plane does not answer. */
+  /** Data plane statistics, or null if the data plane is not responding. */
   readonly DataPlane: {
     readonly FramesCaptured: number;
     readonly FramesInjected: number;
@@ -367,12 +384,17 @@ export interface ReportExtras {
     readonly DatagramsOpened: number;
     readonly KeyChanges: number;
     readonly MacMoves: number;
-    /** Frames whose source address was not learnt because their peer had too many new ones. */
+    /**
+     * Frames whose source MAC was not learnt because the sending peer introduced too many new MACs.
+     */
     readonly MacsNotLearnt: number;
-    /** ARP requests and neighbour solicitations that went to the owner of the address alone. */
+    /**
+     * ARP requests and neighbour solicitations that were unicast to the address's owner instead of
+     * flooded.
+     */
     readonly OwnersAsked: number;
     readonly MssClamped: number;
-    /** Offloads: work that the kernel does for many frames at once. */
+    /** The state of each kernel offload, such as GSO. */
     readonly Offloads: readonly {
       readonly Name: string;
       readonly Enabled: boolean;
@@ -390,40 +412,39 @@ export interface ReportExtras {
       readonly DatagramsReceived: number;
     }[];
   } | null;
-  /** Frames of unencrypted connections that the kernel forwards by itself. */
+  /** State of fastdp, which forwards the traffic of unencrypted connections in the kernel. */
   readonly Fastdp?: {
     readonly Enabled: boolean;
-    /** Why it does, or does not. */
+    /** Why fastdp is enabled or disabled. */
     readonly Reason: string;
-    /** Frames that came over VXLAN and were dropped, by reason. */
+    /** Counts of dropped incoming VXLAN frames, keyed by reason. */
     readonly Refused: Readonly<Record<string, number>>;
   } | null;
-  /** null: the name service is off. */
+  /** DNS statistics, or null if DNS is disabled. */
   readonly Dns?: ReportDnsExtras | null;
-  /** null: the allocator is off. */
+  /** IPAM state, or null if IPAM is disabled. */
   readonly Ipam: ReportIpamExtras | null;
-  /** null: no container engine is followed. */
+  /** Docker state, or null if the router is not watching a container engine. */
   readonly Docker?: ReportDocker | null;
-  /** Hosts with a name and an address on the overlay, this one included. */
+  /** Hosts that have an overlay address and a DNS name, including this host. */
   readonly Hosts?: readonly {
     readonly Peer: string;
-    /** With the final dot. */
+    /** Fully qualified name, with a trailing dot. */
     readonly Hostname: string;
     readonly Address: string;
   }[];
   readonly OwnAddress?: {
-    /** Of this host on the overlay; null: it has none. */
+    /** This host's overlay address, or null if it has none. */
     readonly Address: string | null;
-    /** It gets one by itself, perhaps as soon as another host can be reached. */
+    /** Whether an address will be assigned automatically, possibly once a peer is reachable. */
     readonly IsComing: boolean;
-    /** Why it gets none, in a sentence; null: it has one, or nobody wants one. */
+    /** Why no address can be assigned. Null if the host has an address or does not need one. */
     readonly Fault: string | null;
   };
-  /** The router's process. */
   readonly Process: { readonly Pid: number };
 }
 
-/** `GET /report`. Services that are off are `undefined`: absent in JSON, nil in templates. */
+/** The reply to `GET /report`. Disabled services are omitted from JSON and are nil in templates. */
 export interface Report {
   readonly Ready: boolean;
   readonly Version: string;

@@ -1,4 +1,7 @@
-/** Where clients look for the router. Source: docs/reference/cli.md 7 (WEAVE_HTTP_ADDR). */
+/**
+ * Determines the address at which clients contact the router.
+ * Source: docs/reference/cli.md 7 (WEAVE_HTTP_ADDR).
+ */
 import { DEFAULT_HTTP_ADDRESS, DEFAULT_SOCKET_PATH } from './defaults.js';
 
 export type Endpoint =
@@ -7,11 +10,14 @@ export type Endpoint =
       readonly kind: 'tcp';
       readonly host: string;
       readonly port: number;
-      /** Nobody named it, so it counts only if root listens there. */
+      /**
+       * Whether this is the default address. It is only used if root or the current user owns the
+       * listener.
+       */
       readonly isGuess?: true;
     };
 
-/** `host`, `:port`, `host:port` or an absolute path. */
+/** Parses `host`, `:port`, `host:port` or the absolute path of a Unix socket. */
 export function parseEndpoint(text: string): Endpoint {
   if (text.startsWith('/')) return { kind: 'unix', path: text };
   const [, host = '', port = ''] = /^(.*?)(?::(\d+))?$/.exec(text) ?? [];
@@ -25,9 +31,9 @@ export function parseEndpoint(text: string): Endpoint {
 }
 
 /**
- * In the order in which they are tried. An endpoint that the user named is the only one, because
- * another router may listen on the default one.
- * @param option of `--socket`, which also takes host:port.
+ * Returns the endpoints to try, in order. If the user specified an endpoint, the defaults are not
+ * tried, because a different router may be listening there.
+ * @param option The value of `--socket`, which may also be `host:port`.
  */
 export function endpointsToTry(
   option: string | null,

@@ -1,6 +1,6 @@
 /**
- * The client of the router's API: one method for each request that a program of ours makes. All
- * methods throw `Unreachable` and `RequestRefused`.
+ * Client for the router's HTTP API. Requests throw `Unreachable` if there is no response, and
+ * `RequestRefused` if the router returns an error.
  */
 
 import type { JsonEndpoint } from '../core/json-endpoint.js';
@@ -18,12 +18,15 @@ import {
 } from './transport.js';
 import { ALLOCATOR_OFF } from './workloads.js';
 
-const NAMES_OFF = 'the name service of this router is off (--no-dns)';
+const DNS_DISABLED = 'DNS is disabled on this router (--no-dns)';
 
-/** A DNS record of a container, or of an identifier like `weave:extern`. */
+/** A DNS record that belongs to a container, or to a pseudo-container such as `weave:extern`. */
 export interface NameRecord {
   readonly container: string;
-  /** Fully qualified, or below the router's domain; null: the container's own name. */
+  /**
+   * A fully qualified name, or one relative to the router's domain. Null means the container's own
+   * name.
+   */
   readonly name: string | null;
   readonly data:
     | { readonly address: string }
@@ -31,17 +34,20 @@ export interface NameRecord {
 }
 
 export interface WaitOptions {
-  /** null: as long as it takes. */
+  /** The request timeout, or null to wait indefinitely. */
   readonly timeoutMs: number | null;
 }
 
 const FOREVER: WaitOptions = { timeoutMs: null };
 
-/** How sure it is that a peer is dead. */
+/** Options that relax the checks that a peer is really gone. */
 export interface RemovePeerOptions {
-  /** Although this host can't know it: few others can be asked. */
+  /** Whether to remove the peer even if too few hosts are reachable to confirm that it is down. */
   readonly force: boolean;
-  /** It was deleted where hosts are managed: no need to wait until it has been away for long. */
+  /**
+   * Whether the orchestrator has deleted the host, in which case the usual waiting period is
+   * skipped.
+   */
   readonly isDeleted?: boolean;
 }
 
@@ -71,22 +77,23 @@ export class RouterClient {
     return parseReply(await this.#call({ method, path, ...payload, ...timeout }, disabledMessage));
   }
 
-  /** @returns whether a Weave router runs here, this version's or the original. */
+  /** Reports whether a Weave Net router of any version is running on this host. */
   async isRunning(): Promise<boolean> {
     const isStatus = (text: string): boolean => /^ *Service: router$/m.test(text);
     try {
       return isStatus(await this.statusPage(null));
     } catch (error) {
-      // A router that starts shows its status, too.
+      // A router that is still starting returns an error whose body is the status text.
       if (error instanceof RequestRefused) return isStatus(error.message);
       if (!(error instanceof Unreachable)) throw error;
-      // Only a router has the socket, and may be slow. On a port, other programs are silent, too.
+      // A timeout on the Unix socket means a slow router. A timeout on the TCP port could be any
+      // program.
       const isSocket = error.endpoints.some((endpoint) => endpoint.startsWith('/'));
       return error.reason === 'denied' || (error.reason === 'timeout' && isSocket);
     }
   }
 
-  /** @returns null if the router is ready, else the reason why not. */
+  /** Returns the reason why the router is not ready, or null if it is ready. */
   async notReady(): Promise<string | null> {
     try {
       await this.#get(ApiPath.ready);
@@ -98,14 +105,17 @@ export class RouterClient {
   }
 
   /**
-   * @param page `peers`, `connections` …; null: the overview.
-   * @returns the text for the terminal.
+   * Returns the text of `weave status`.
+   * @param page A view such as `peers` or `connections`, or null for the main status.
    */
   async statusPage(page: string | null): Promise<string> {
     return await this.#get(page === null ? ApiPath.status : fillPath(ApiPath.statusPage, page));
   }
 
-  /** Integers above 2^53, such as `UID`, are rounded; `reportText` has them exact. */
+  /**
+   * Fetches the report. Integers above 2^53, such as `UID`, lose precision; `reportText` preserves
+   * them.
+   */
   async report(): Promise<Report> {
     return parseReply(await this.reportText()) as Report;
   }
@@ -118,12 +128,15 @@ export class RouterClient {
     });
   }
 
-  /** @param template in Go's syntax, e.g. `{{.Router.Name}}`. */
+  /** Renders the report with a Go template, such as `{{.Router.Name}}`. */
   async renderReport(template: string): Promise<string> {
     return await this.#call({ method: 'GET', path: ApiPath.report, query: [['format', template]] });
   }
 
-  /** @param replace forget all other targets, also if `peers` is empty. */
+  /**
+   * Adds connection targets. With `replace`, all existing targets are dropped, even if `peers` is
+   * empty.
+   */
   async connect(
     peers: readonly string[],
     { replace }: { readonly replace: boolean },
@@ -132,24 +145,27 @@ export class RouterClient {
     await this.#change({ method: 'POST', path: ApiPath.connect, form });
   }
 
-  /** @returns a line for each that was no target; the original tells nothing. */
+  /**
+   * Removes connection targets. Returns one line for each peer that was not a target. Weave Net 2
+   * returns an empty string.
+   */
   async forget(peers: readonly string[]): Promise<string> {
     return await this.#change({ method: 'POST', path: ApiPath.forget, form: peerPairs(peers) });
   }
 
-  /** @returns the text for the terminal. */
+  /** Returns the text of `weave status npc`. */
   async policyStatus(): Promise<string> {
     return await this.#get(ApiPath.policies, POLICIES_OFF);
   }
 
-  /** Resolves once the allocator can give addresses. */
+  /** Waits until IPAM is ready to allocate addresses. */
   async waitForAllocator(): Promise<void> {
     await this.#call({ method: 'GET', path: ApiPath.ring, ...FOREVER }, ALLOCATOR_OFF);
   }
 
   /**
-   * Takes over the address ranges of a dead peer. Refused while it may be alive.
-   * @returns a line that says how many addresses came.
+   * Takes over the address ranges of a dead peer, and returns a line with the number of addresses.
+   * The router refuses if the peer may still be running.
    */
   async removePeer(name: string, options: RemovePeerOptions): Promise<string> {
     const query: Pairs = [
@@ -159,54 +175,54 @@ export class RouterClient {
     return await this.#change({ method: 'DELETE', path: fillPath(ApiPath.peer, name), query });
   }
 
-  /** Gives the router's own address ranges to another peer. */
+  /** Transfers this router's address ranges to another peer. */
   async leaveRing(): Promise<void> {
     await this.#change({ method: 'DELETE', path: ApiPath.ownPeer });
   }
 
-  /** @param checkAlive `container` is a container's id or name; nothing happens unless it runs. */
+  /** Adds a DNS record. With `checkAlive`, the record is only added if its container is running. */
   async addName(
     record: NameRecord,
     { checkAlive }: { readonly checkAlive: boolean },
   ): Promise<void> {
     const request = nameRequest('PUT', record);
     const alive: Pairs = checkAlive ? [['check-alive', 'true']] : [];
-    await this.#call({ ...request, query: [...request.query, ...alive] }, NAMES_OFF);
+    await this.#call({ ...request, query: [...request.query, ...alive] }, DNS_DISABLED);
   }
 
-  /** Idempotent. */
+  /** Removes a DNS record if it exists. */
   async removeName(record: NameRecord): Promise<void> {
-    await this.#call(nameRequest('DELETE', record), NAMES_OFF);
+    await this.#call(nameRequest('DELETE', record), DNS_DISABLED);
   }
 
-  /** With a final dot. */
+  /** Returns the router's DNS domain, with a trailing dot. */
   async dnsDomain(): Promise<string> {
-    return await this.#get(ApiPath.domain, NAMES_OFF);
+    return await this.#get(ApiPath.domain, DNS_DISABLED);
   }
 
   async dnsAddress(): Promise<string> {
-    return await this.#get(ApiPath.dnsAddress, NAMES_OFF);
+    return await this.#get(ApiPath.dnsAddress, DNS_DISABLED);
   }
 
-  /** `ADDRESS:PORT` */
+  /** Returns the DNS server's address as `ADDRESS:PORT`. */
   async dnsAddressAndPort(): Promise<string> {
-    return await this.#get(ApiPath.dnsAddressAndPort, NAMES_OFF);
+    return await this.#get(ApiPath.dnsAddressAndPort, DNS_DISABLED);
   }
 
   /**
-   * Removes bridge, interfaces and rules; `stop` must follow, which removes stored state.
-   * @returns how the paths of its files begin
+   * Removes the bridge, interfaces and firewall rules, and returns the path prefix of the state
+   * files. The caller must then call `stop`, which deletes those files.
    */
   async reset(): Promise<string> {
     return await this.#change({ method: 'POST', path: ApiPath.reset });
   }
 
-  /** Returns before the router has stopped. */
+  /** Asks the router to stop, without waiting for it to exit. */
   async stop(): Promise<void> {
     await this.#call({ method: 'POST', path: ApiPath.stop });
   }
 
-  /** Like `stop`, for a router that takes the place of the running one. */
+  /** Asks the router to stop so that a new router process can take over. */
   async handOver(): Promise<void> {
     await this.#call({ method: 'POST', path: ApiPath.handOver });
   }
@@ -219,10 +235,13 @@ export class RouterClient {
     return this.#call({ timeoutMs: CHANGE_TIMEOUT_MS, ...request }, absent);
   }
 
-  /** @param absent message for a route that the router does not have. */
+  /**
+   * Sends a request and returns the response body.
+   * @param absent The error message to use if the router does not have this route.
+   */
   async #call(
     request: ApiRequest,
-    absent = `not supported by the running version: ${request.method} ${request.path}`,
+    absent = `the running router does not support ${request.method} ${request.path}`,
   ): Promise<string> {
     const { status, body } = await this.#transport.send(request);
     if (status >= 200 && status < 300) return body;
@@ -232,12 +251,15 @@ export class RouterClient {
   }
 }
 
-/** @throws {RequestRefused} if something else listens at the address that the user gave. */
+/**
+ * Parses a JSON response.
+ * @throws {RequestRefused} If it is not JSON, which means that the server is not a Weave router.
+ */
 function parseReply(text: string) {
   try {
     return JSON.parse(text);
   } catch {
-    const reason = 'the answer is not that of a Weave router; is this its address?';
+    const reason = 'the response did not come from a Weave router; check the address';
     throw new RequestRefused(Refusal.badAnswer, reason);
   }
 }
@@ -259,6 +281,6 @@ function nameRequest(
   return { method, path: fillPath(ApiPath.namesOf, container), query: [...fqdn, ...record] };
 }
 
-/** @returns whether the component that would answer is switched off. */
+/** Reports whether a request failed because the feature is disabled on the router. */
 export const isAbsent = (error: unknown): error is RequestRefused =>
   error instanceof RequestRefused && error.status === Refusal.absent;

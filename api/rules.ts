@@ -21,31 +21,34 @@ export const LanRouteEndpoints = {
 /** Body of `POST /rules`. */
 export interface RuleRequest {
   readonly from: string;
-  /** `TO[:PORT]` */
+  /** The destination, as `TO[:PORT]`. */
   readonly to: string;
   readonly action: 'add' | 'remove';
-  /** Changes nothing, and tells what would happen. */
+  /** Whether to report the effect of the change without applying it. */
   readonly isDryRun?: boolean | undefined;
 }
 
 export interface RuleReply {
   readonly target: string;
-  /** All of the target, afterwards: `web -> db tcp/5432`. */
+  /** All rules for the target after the change, formatted like `web -> db tcp/5432`. */
   readonly rules: readonly string[];
-  /** Names in the rule that have no address at present. */
+  /** Names in the rule that do not currently resolve to an address. */
   readonly unknown: readonly string[];
-  /** Who has a TCP connection to the target that the change ends, as far as this host sees. */
+  /**
+   * Clients whose open TCP connections to the target the change would break, as far as this host
+   * knows.
+   */
   readonly cutOff: readonly string[];
-  /** Hosts that accept less after the change. */
+  /** Hosts to which the change restricts access. */
   readonly closedHosts: readonly { readonly name: string; readonly isThisHost: boolean }[];
 }
 
-/** In the report, while there are rules. */
+/** The `weave allow` section of the report. It is only present while there are rules. */
 export interface ReportRules {
   readonly Rules: readonly string[];
-  /** Hosts that don't enforce them, or not in full: `host4 (Weave Net 2)`. */
+  /** Hosts that do not fully enforce the rules, formatted like `host4 (Weave Net 2)`. */
   readonly Unenforced: readonly string[];
-  /** On this host in the last hour, newest first. Of a flood only a part is counted. */
+  /** Traffic denied on this host in the last hour, newest first. Floods are only partly counted. */
   readonly Refused: readonly { readonly Text: string; readonly Packets: number }[];
 }
 
@@ -55,12 +58,12 @@ export interface RouteRequest {
   readonly action: 'add' | 'remove';
 }
 
-/** A network that hosts offer. The replies of `/routes` are lists of these. */
+/** An external network that one or more hosts advertise, as listed by `/routes`. */
 export interface RouteView {
   readonly network: string;
-  /** Nicknames; the first one is in use. */
+  /** Nicknames of the gateway hosts. The first is the active gateway. */
   readonly gateways: readonly string[];
-  /** A sentence for each host that doesn't take the route. */
+  /** One explanation for each host that does not install the route. */
   readonly exceptions: readonly string[];
 }
 

@@ -1,18 +1,23 @@
-/** How clients exchange requests with the router, and what they report if that fails. */
+/**
+ * The transport interface between clients and the router, and the errors that requests can throw.
+ */
 import { WeaveError } from '../core/errors.js';
 
 export type Pairs = readonly (readonly [string, string])[];
 
 export interface ApiRequest {
   readonly method: 'GET' | 'POST' | 'PUT' | 'DELETE';
-  /** Percent-encoded, without a query. */
+  /** The percent-encoded path, without a query string. */
   readonly path: string;
   readonly query?: Pairs;
-  /** At most one of `form` and `json`. */
+  /** A form-encoded body. Mutually exclusive with `json`. */
   readonly form?: Pairs;
   readonly json?: unknown;
   readonly accept?: string;
-  /** For the whole answer once connected; null: unlimited, absent: `ANSWER_TIMEOUT_MS`. */
+  /**
+   * Time allowed for the complete response after connecting. Null means no limit, and the default
+   * is 10 seconds.
+   */
   readonly timeoutMs?: number | null;
 }
 
@@ -22,31 +27,37 @@ export interface ApiAnswer {
 }
 
 export interface Transport {
-  /** @throws {Unreachable} */
+  /**
+   * Sends a request and returns the response, whatever its status.
+   * @throws {Unreachable} If there is no response.
+   */
   send(request: ApiRequest): Promise<ApiAnswer>;
 }
 
 /**
- * `refused`: nobody listens, or the router ended before it answered. `denied`: this user may not
- * open the socket. `foreign`: what answers doesn't speak HTTP.
+ * Why a request got no response:
+ * - `refused`: nothing is listening, or the router exited before it responded.
+ * - `timeout`: the response did not arrive in time.
+ * - `denied`: the user may not open the socket.
+ * - `foreign`: the server does not speak HTTP.
  */
 export type FailureReason = 'refused' | 'timeout' | 'denied' | 'foreign';
 
 const TEXTS: Readonly<Record<FailureReason, (where: string) => string>> = {
   refused: (where) =>
-    `Weave Net is not running: nothing answers on ${where}. ` +
+    `Weave Net is not running: nothing is listening on ${where}. ` +
     "Have you launched it with 'weave launch'?",
   foreign: (where) =>
-    `Weave Net is not running: another program answers on ${where}. ` +
+    `Weave Net is not running: another program is listening on ${where}. ` +
     "Have you launched it with 'weave launch'?",
-  timeout: (where) => `Weave Net did not answer on ${where} in time`,
+  timeout: (where) => `timed out waiting for Weave Net on ${where}`,
   denied: (where) => `permission denied on the router's socket ${where}: run this command as root`,
 };
 
-/** No answer from any of the addresses that were tried. */
+/** Thrown when none of the endpoints responded. */
 export class Unreachable extends WeaveError {
   readonly reason: FailureReason;
-  /** As users write them, e.g. `127.0.0.1:6784`. */
+  /** The endpoints that were tried, such as `127.0.0.1:6784`. */
   readonly endpoints: readonly string[];
 
   constructor(reason: FailureReason, endpoints: readonly string[]) {
@@ -61,30 +72,30 @@ const REFUSED: ReadonlySet<string> = new Set([
   ...['ENOTFOUND', 'EAI_AGAIN'],
 ]);
 
-/** @param code of Node or the kernel. @returns null if the failure is of another kind. */
+/** Maps a Node.js or errno code to a failure reason. Returns null for unrelated errors. */
 export function failureReason(code: string): FailureReason | null {
   if (code === 'EACCES' || code === 'EPERM') return 'denied';
-  // EAGAIN: too many clients of a Unix socket are waiting to be accepted.
+  // EAGAIN means that the Unix socket's listen backlog is full.
   if (code === 'ETIMEDOUT' || code === 'EAGAIN') return 'timeout';
-  // Of Node's parser for HTTP.
+  // HPE_* codes come from the Node.js HTTP parser.
   if (code.startsWith('HPE_')) return 'foreign';
   return REFUSED.has(code) ? 'refused' : null;
 }
 
-/** Status by which the router refuses a request; the body is a line of text that says why. */
+/** HTTP status codes of the router's error responses. The body is a one-line explanation. */
 export const Refusal = {
   badInput: 400,
-  /** The component that would answer is switched off. */
+  /** The feature that serves this route is disabled. */
   absent: 404,
   conflict: 409,
-  /** Not sent: the client found that the answer is no valid one. */
+  /** Never sent by the router. The client uses it for an invalid response. */
   badAnswer: 502,
   unavailable: 503,
 } as const;
 
-/** The router answered, but did not do what it was asked for. */
+/** Thrown when the router returns an error response. */
 export class RequestRefused extends WeaveError {
-  /** HTTP status, see `Refusal`. */
+  /** The HTTP status code. */
   readonly status: number;
 
   constructor(status: number, message: string) {

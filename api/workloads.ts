@@ -1,129 +1,139 @@
 /**
- * JSON bodies of the routes for workloads and for this host's own addresses. The original has no
- * such routes. workloads/routes.ts checks the requests.
+ * JSON endpoints for attaching workloads and for the host's own overlay addresses. Requests are
+ * validated in workloads/routes.ts. Weave Net 2 has no such routes.
  */
 import { getEndpoint, postEndpoint } from '../core/json-endpoint.js';
 import type { Finding } from './findings.js';
 
-export const ALLOCATOR_OFF = 'the allocator of this router is off (--ipalloc-range is empty)';
+export const ALLOCATOR_OFF = 'IPAM is disabled on this router (--ipalloc-range is empty)';
 
 export const WorkloadEndpoints = {
-  /** Has no timeout, because it waits until the allocator has a free address. So does `expose`. */
+  /** `attach` and `expose` have no timeout because they block until an address is available. */
   attach: postEndpoint<AttachRequest, AddressesReply>('/attach', { timeoutMs: null }),
   detach: postEndpoint<DetachRequest, AddressesReply>('/detach'),
   attachments: getEndpoint<{ readonly attachments: readonly AttachmentView[] }>('/attachments'),
   expose: postEndpoint<ExposeRequest, AddressesReply>('/expose', { timeoutMs: null }),
   hide: postEndpoint<HideRequest, AddressesReply>('/hide'),
   exposures: getEndpoint<{ readonly exposures: readonly ExposureView[] }>('/exposures'),
-  /** Lists the pending requests and the problems of the allocator. */
+  /** Lists pending IPAM requests and problems. */
   ipamCheck: getEndpoint<{ readonly findings: readonly Finding[] }>('/ipam/check', {
     disabledMessage: ALLOCATOR_OFF,
   }),
 };
 
 /**
- * A requested address: exactly `10.2.1.5/24` (or `ip:10.2.1.5/24`), any free one of a subnet
- * (`net:10.2.1.0/24`), or any free one of the default subnet (`net:default`). It brings an IPv6
- * address. With an IPv6 address or subnet, of the network's IPv6 range, there is no IPv4 address.
+ * An address request: a specific address (`10.2.1.5/24` or `ip:10.2.1.5/24`), any free address in a
+ * subnet (`net:10.2.1.0/24`), or any free address in the default subnet (`net:default`). An IPv4
+ * address comes with a derived IPv6 address. Requesting an address or subnet in the network's IPv6
+ * range assigns no IPv4 address.
  */
 export type AddressText = string;
 
 const IPV4_CIDR = String.raw`\d{1,3}(?:\.\d{1,3}){3}\/\d{1,2}`;
 const IPV6_CIDR = String.raw`[\da-fA-F.]*:[\da-fA-F:.]*\/\d{1,3}`;
-/** What the text of a requested address looks like. Whether it is one, the router tells. */
+/** Matches the syntax of an address request. The router does the full validation. */
 export const ADDRESS_FORM = new RegExp(
   `^(?:net:default|(?:net:|ip:)?(?:${IPV4_CIDR}|${IPV6_CIDR}))$`,
 );
 
-/** What a container gets again when it starts anew: its engine writes the file anew, too. */
+/**
+ * Entries to restore in a container's /etc/hosts, which the engine regenerates on every restart.
+ */
 export interface HostsWishes {
-  /** Its own names lead to its addresses. */
+  /** Whether to map the container's own names to its overlay addresses. */
   readonly own: boolean;
-  /** Lines for other names, `ADDRESS<tab>NAME`. */
+  /** Additional entries, each formatted as `ADDRESS<tab>NAME`. */
   readonly others: readonly string[];
 }
 
-/** `POST /attach`. Answers 200 with `AddressesReply`, 400 with the field and what is expected. */
+/**
+ * Body of `POST /attach`. The response is an `AddressesReply`, or a 400 that names the invalid
+ * field.
+ */
 export interface AttachRequest {
-  /** Network namespace (name or path), process id or container id. */
+  /** The workload: a network namespace (name or path), a PID or a container ID. */
   readonly target: string;
-  /** Empty means `net:default`. */
+  /** The requested addresses. An empty list means `net:default`. */
   readonly addresses: readonly AddressText[];
   readonly options?:
     | {
-        /** Route multicast (224.0.0.0/4) through the overlay. Default: true. */
+        /** Whether to route multicast (224.0.0.0/4) through the overlay. Defaults to true. */
         readonly multicastRoute?: boolean | undefined;
         /**
-         * A network namespace gets a default route through this host, unless it has one, and its
-         * name server. Both follow what becomes of this host, which gets an address for it.
-         * Default: false.
+         * Whether to make this host the DNS server of a network namespace, and its default gateway
+         * unless it already has one. The host is given an overlay address for this, and both
+         * settings track changes to that address. Defaults to false.
          */
         readonly gateway?: boolean | undefined;
-        /** Exact addresses may be in use elsewhere, on purpose. Default: false. */
+        /**
+         * Whether the specified addresses may deliberately be in use elsewhere. Defaults to false.
+         */
         readonly anycast?: boolean | undefined;
         /**
-         * DNS names for all addresses: `web` or `web.weave.local`. Containers have a name without
-         * that; null: these addresses have none.
+         * DNS names for the addresses, such as `web` or `web.weave.local`. Containers are also
+         * registered under their own name. Null disables DNS registration for these addresses.
          */
         readonly names?: readonly string[] | null | undefined;
         /**
-         * What the client writes into a container's /etc/hosts afterwards. The router only does so
-         * again when the container starts anew. Default: null, nothing.
+         * The entries that the client writes to the container's /etc/hosts after attaching. The
+         * router restores them when the container restarts. Defaults to null, meaning no entries.
          */
         readonly hosts?: HostsWishes | null | undefined;
       }
     | undefined;
 }
 
-/** `POST /detach`. Answers like `POST /attach`. `net:` means all addresses of that subnet. */
+/** Body of `POST /detach`. Here, a `net:` request selects all addresses in that subnet. */
 export interface DetachRequest {
   readonly target: string;
   readonly addresses: readonly AddressText[];
 }
 
-/** `POST /expose`. Answers like `POST /attach`. */
+/** Body of `POST /expose`. The response is an `AddressesReply`. */
 export interface ExposeRequest {
   readonly addresses: readonly AddressText[];
-  /** Masquerade traffic to other networks as this host. Default: true. */
+  /** Whether to masquerade workload traffic to other networks. Defaults to true. */
   readonly masquerade?: boolean | undefined;
-  /** As for `POST /attach`. */
+  /** Whether the specified addresses may deliberately be in use elsewhere. */
   readonly anycast?: boolean | undefined;
 }
 
-/** `POST /hide`. Answers like `POST /attach`. */
+/** Body of `POST /hide`. The response is an `AddressesReply`. */
 export interface HideRequest {
   readonly addresses: readonly AddressText[];
 }
 
 export interface AddressesReply {
-  /** With prefix, in the order of the request. */
+  /** The addresses in CIDR notation, in request order. */
   readonly addresses: readonly string[];
-  /** Which workloads reach no other networks, and why; absent: they do. */
+  /** A warning that some workloads cannot reach other networks, with the reason. */
   readonly fault?: string;
 }
 
-/** `target` of the addresses of the host itself. */
+/** The pseudo-target that owns the host's own overlay addresses. */
 export const EXPOSED_TARGET = 'weave:expose';
 
-/** In the same place, what the names of hosts belong to. */
+/** The pseudo-container that owns the DNS records of hosts. */
 export const HOST_IDENT = 'weave:host';
 
-/** A workload with an interface on the bridge, from `GET /attachments`. */
+/** A workload that is attached to the bridge, as listed by `GET /attachments`. */
 export interface AttachmentView {
-  /** Network namespace (name or path), process id, container id, or name or MAC of a machine. */
+  /** A network namespace (name or path), PID, container ID, or VM name or MAC address. */
   readonly target: string;
-  /** null: not a container. `name` is null if no container engine knows it. */
+  /**
+   * The container, or null for other workloads. `name` is null if no engine knows the container.
+   */
   readonly container: { readonly id: string; readonly name: string | null } | null;
-  /** MAC of its interface `ethwe`, or of the bridge for `weave:expose`. */
+  /** MAC address of the workload's `ethwe` interface, or of the bridge for `weave:expose`. */
   readonly mac: string;
   readonly cidrs: readonly string[];
-  /** A virtual machine that is off; its addresses stay its own. */
+  /** Whether this is a powered-off VM. Its addresses remain reserved. */
   readonly isOff?: boolean;
 }
 
-/** An address of this host on the overlay, from `GET /exposures`. */
+/** One of this host's overlay addresses, as listed by `GET /exposures`. */
 export interface ExposureView {
   readonly cidr: string;
-  /** Traffic to other networks is masqueraded as this host. */
+  /** Whether workload traffic to other networks is masqueraded. */
   readonly masquerade: boolean;
 }

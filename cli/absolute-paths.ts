@@ -1,16 +1,16 @@
-/** Paths of files as the user wrote them: the router runs in another folder. */
+/** Makes file paths in options absolute, because the router has a different working directory. */
 import { isAbsolute, join } from 'node:path';
 
 const PATH_OPTION = /^--(?:config|password-file|db-prefix)(=|$)/;
 
-/** @param folder in which the user is. */
-export function withAbsolutePaths(options: readonly string[], folder: string): string[] {
+/** Resolves the values of path options against the user's working directory. */
+export function withAbsolutePaths(options: readonly string[], cwd: string): string[] {
   const absolute = (path: string): string =>
-    path === '' || isAbsolute(path) ? path : join(folder, path);
-  return options.map((word, i) => {
-    const [name = '', separator] = PATH_OPTION.exec(word) ?? [];
-    if (separator === '=') return name + absolute(word.slice(name.length));
+    path === '' || isAbsolute(path) ? path : join(cwd, path);
+  return options.map((arg, i) => {
+    const [name = '', separator] = PATH_OPTION.exec(arg) ?? [];
+    if (separator === '=') return name + absolute(arg.slice(name.length));
     const isValue = PATH_OPTION.exec(options[i - 1] ?? '')?.[1] === '';
-    return isValue ? absolute(word) : word;
+    return isValue ? absolute(arg) : arg;
   });
 }

@@ -1,22 +1,22 @@
 /**
- * Address arguments. They come first; the first word of another form ends the list. Without any,
- * the router allocates one from its default subnet. Source: docs/reference/cli.md 3.
+ * Parses the address arguments of a command. Addresses come first, and the first other argument
+ * ends the list. If there are none, the router allocates an address from its default subnet.
+ * Source: docs/reference/cli.md 3.
  */
 import { isIP } from 'node:net';
 import { ADDRESS_FORM, type AddressText } from '../api/workloads.js';
 import { UsageFailure } from './exit.js';
 
-/** For `--help` of commands that add addresses. */
+/** Help text for commands that add addresses. */
 export const ADDRESS_HELP = [
   'ADDRESS',
-  '10.2.1.5/24, or net:10.2.1.0/24 for any free one of that subnet (default: allocated); an IPv6 ' +
-    'address or subnet: no IPv4 address',
+  '10.2.1.5/24, or net:10.2.1.0/24 for any free address in that subnet (default: allocate one); an IPv6 address or subnet assigns IPv6 only',
 ] as const;
 
-/** For `--help` of commands that remove addresses. */
+/** Help text for commands that remove addresses. */
 export const REMOVAL_HELP = [
   'ADDRESS',
-  '10.2.1.5/24, or net:10.2.1.0/24 for all of that subnet (default: the default subnet)',
+  '10.2.1.5/24, or net:10.2.1.0/24 for all addresses in that subnet (default: the default subnet)',
 ] as const;
 
 export interface AddressArguments {
@@ -24,25 +24,31 @@ export interface AddressArguments {
   readonly rest: readonly string[];
 }
 
-/** @throws {UsageFailure} for an address behind other words, or without a prefix. */
-export function takeAddresses(words: readonly string[]): AddressArguments {
-  const end = words.findIndex((word) => !ADDRESS_FORM.test(word));
-  const addresses = end < 0 ? words : words.slice(0, end);
-  const rest = end < 0 ? [] : words.slice(end);
-  for (const word of rest) {
-    if (ADDRESS_FORM.test(word)) throw new UsageFailure(`${word}: addresses come first`);
-    const [, , address = ''] = /^(ip:|net:)?(.*)$/.exec(word) ?? [];
+/**
+ * Splits the leading addresses from the remaining arguments.
+ * @throws {UsageFailure} If an address follows another argument or has no prefix length.
+ */
+export function takeAddresses(args: readonly string[]): AddressArguments {
+  const end = args.findIndex((arg) => !ADDRESS_FORM.test(arg));
+  const addresses = end < 0 ? args : args.slice(0, end);
+  const rest = end < 0 ? [] : args.slice(end);
+  for (const arg of rest) {
+    if (ADDRESS_FORM.test(arg))
+      throw new UsageFailure(`${arg}: addresses must come before other arguments`);
+    const [, , address = ''] = /^(ip:|net:)?(.*)$/.exec(arg) ?? [];
     if (isIP(address) !== 0) {
-      const example = `${word}/${isIP(address) === 6 ? 120 : 24}`;
-      throw new UsageFailure(`${word}: expected an address with prefix, like ${example}`);
+      const example = `${arg}/${isIP(address) === 6 ? 120 : 24}`;
+      throw new UsageFailure(
+        `${arg}: expected an address with a prefix length, such as ${example}`,
+      );
     }
   }
   return { addresses, rest };
 }
 
-/** @returns the address of a text like 10.2.1.5/24. */
+/** Strips the prefix length from a CIDR such as 10.2.1.5/24. */
 export const withoutPrefix = (cidr: string): string => cidr.split('/')[0] as string;
 
-/** The original prints addresses without their prefix. */
+/** Formats addresses as Weave Net 2 prints them: space-separated, without prefix lengths. */
 export const withoutPrefixes = (cidrs: readonly string[]): string =>
   cidrs.map(withoutPrefix).join(' ');

@@ -1,4 +1,4 @@
-/** What each file in commands/ implements, and what it is given to work with. */
+/** Defines the interface that each command implements, and the context that it runs in. */
 import type { RouterClient } from '../api/router-client.js';
 import type { HostActions } from './host-actions.js';
 
@@ -8,31 +8,32 @@ export const linesOf = (lines: readonly string[]): string =>
 export interface CommandContext {
   readonly router: RouterClient;
   readonly host: HostActions;
-  /** Prints a result, which is complete with its newlines. */
+  /** Writes a result to stdout. No newline is appended. */
   readonly stdout: (text: string) => void;
-  /** Prints a line for people to stderr. */
+  /** Writes one line of human-readable text to stderr. */
   readonly note: (text: string) => void;
-  /** `--output json`. */
+  /** Whether `--output json` was given. */
   readonly json: boolean;
   readonly env: Readonly<Record<string, string | undefined>>;
-  /** `--socket` as given, for the command that starts a router. */
+  /** The value of `--socket`, which `weave launch` passes on to the router. */
   readonly socketOption: string | null;
 }
 
 export interface Command {
   readonly name: string;
-  /** For the list of commands: lower case, no full stop. */
+  /** One-line description for the command list, in lower case and without a full stop. */
   readonly summary: string;
-  /** One line per form, without `weave`. */
+  /** Usage lines, without the leading `weave`. */
   readonly usage: readonly string[];
-  /** Options and arguments with their meaning, for `weave COMMAND --help`. */
+  /** Options and arguments with their descriptions, for `weave COMMAND --help`. */
   readonly options?: readonly (readonly [option: string, meaning: string])[];
   /**
-   * @param words behind the command's name.
-   * @returns the exit code.
-   * @throws {CommandFailure} and what the clients in api/ throw; run.ts prints both.
+   * Runs the command and returns its exit code.
+   * @param args The arguments after the command name.
+   * @throws {CommandFailure} On failure. run.ts prints these, as well as errors from the API
+   *   client.
    */
-  run(words: readonly string[], context: CommandContext): Promise<number>;
+  run(args: readonly string[], context: CommandContext): Promise<number>;
 }
 
 /** The parts of a command that help and shell completion use. */

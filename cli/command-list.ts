@@ -52,13 +52,13 @@ export const EVERYDAY_COMMANDS: readonly Command[] = [
   reset,
 ];
 
-/** Other names of commands, which scripts use. */
+/** Alternative command names that existing scripts use. */
 export const ALIASES: ReadonlyMap<string, string> = new Map([
   ['setup-cni', 'setup'],
   ['--version', 'version'],
 ]);
 
-/** Commands that the original removed in 2.0; its texts still say so. */
+/** Commands that were removed in Weave Net 2.0. They still print an explanation. */
 export const REMOVED: ReadonlySet<string> = new Set([
   'run',
   'start',
@@ -72,11 +72,10 @@ export const REMOVED: ReadonlySet<string> = new Set([
 ]);
 
 const OWN_BRIDGE =
-  "Docker's bridges have the same addresses on every host, so they are not connected with each " +
-  "other; connect containers with 'docker network connect weave CONTAINER'. For another bridge, " +
-  `BRIDGE, whose addresses no other host has:
+  "Docker's bridges use the same addresses on every host, so they cannot be joined together; attach containers with 'docker network connect weave CONTAINER' instead. " +
+  `To attach another bridge, BRIDGE, whose addresses are unique across hosts, run:
   ip link add to-weave mtu 1376 type veth peer name from-weave mtu 1376
   ip link set to-weave master BRIDGE up; ip link set from-weave master weave up`;
 
-/** Commands of the original that do not exist here, with the reason. */
+/** Weave Net 2 commands that are no longer supported, with the message to print for each. */
 export const UNSUPPORTED: ReadonlyMap<string, string> = new Map([['attach-bridge', OWN_BRIDGE]]);

@@ -1,11 +1,11 @@
-/** Completion of commands and their options for shells, made from the same lists as `--help`. */
+/** Generates shell completion scripts from the same command descriptions as `--help`. */
 import type { CommandDescription, CommandGroup } from './command-interface.js';
 import { HELP_COMMAND } from './help.js';
 
 export const SHELLS = ['bash', 'zsh', 'fish'] as const;
 export type Shell = (typeof SHELLS)[number];
 
-/** Fixed words after a command: options with dashes, and names such as the pages of `status`. */
+/** Returns the literal arguments that can follow a command: its options and subcommands. */
 function wordsOf({
   options = [],
 }: CommandDescription): { word: string; meaning: string; takes: boolean }[] {
@@ -42,7 +42,7 @@ function bash(commands: readonly CommandDescription[]): string {
   );
 }
 
-/** Inside single quotes of a shell, and without the characters that zsh reads as separators. */
+/** Replaces characters that are unsafe inside single quotes, or that zsh treats as separators. */
 const quoted = (text: string): string => text.replaceAll("'", '’').replaceAll(/[[\]:]/g, ' ');
 
 function zsh(commands: readonly CommandDescription[]): string {
@@ -50,7 +50,7 @@ function zsh(commands: readonly CommandDescription[]): string {
     list.map(([word, meaning]) => `'${word}:${quoted(meaning)}'`).join(' ');
   const cases = commands.map((command) => {
     const words = wordsOf(command).map(({ word, meaning }) => [word, meaning] as const);
-    const help = ['--help', 'explain the command'] as const;
+    const help = ['--help', 'show help for the command'] as const;
     return `  ${command.name}) entries=(${describe([...words, help])}) ;;\n`;
   });
   return (

@@ -1,12 +1,17 @@
-/** After a start: where this host is on the overlay, and with which other host to try it. */
+/**
+ * Builds the message that is printed after launch: this host's overlay address, and a peer to ping.
+ */
 import type { CommandContext } from './command-interface.js';
 
 const TIMEOUT_MS = 10_000;
-/** Names of other hosts come with the first connection, or not at all. */
+/** How long to wait for other hosts' DNS names, which normally arrive with the first connection. */
 const OTHERS_TIMEOUT_MS = 3_000;
 const POLL_MS = 200;
 
-/** @returns a sentence or two; null: this host is not to get an address by itself. */
+/**
+ * Waits for this host's overlay address and describes it. Returns null if the host is not
+ * configured to get an address automatically.
+ */
 export async function describeThisHost({
   router,
   host,
@@ -29,7 +34,7 @@ export async function describeThisHost({
       const name = own === undefined ? '' : `, ${nameOf(own)}`;
       const text = `This host is ${address}${name}.`;
       if (other === undefined) return text;
-      // Only advice that works is any help.
+      // Only suggest pinging the name if it actually resolves on this host.
       if ((await host.resolve(nameOf(other))) === other.Address) {
         return `${text} Try: ping ${nameOf(other)}`;
       }
@@ -37,7 +42,7 @@ export async function describeThisHost({
     }
     if (isOver) {
       return address === null
-        ? "This host has no address on the overlay yet; 'weave status' shows it once there is one."
+        ? "This host has no overlay address yet; 'weave status' will show it once it is assigned."
         : `This host is ${address}.`;
     }
     await host.sleep(POLL_MS);

@@ -5,20 +5,20 @@ import { HostsFileError } from '../core/etc-hosts-of-container.js';
 
 export const EXIT = {
   ok: 0,
-  /** Wrong usage, and failures without a code of their own. */
+  /** A usage error, or a failure that has no more specific code. */
   failed: 1,
-  /** A value has the wrong form, or the router refused the request as invalid. */
+  /** A value is malformed, or the router rejected the request as invalid. */
   badInput: 2,
-  /** `launch`, while a router is running. */
+  /** `weave launch` found that a router is already running. */
   alreadyRunning: 3,
-  /** The component of the router that would answer is switched off. */
+  /** The required feature is disabled on the router. */
   absent: 4,
-  /** Nobody listens on the router's endpoints. */
+  /** Nothing is listening on the router's API endpoints. */
   refused: 7,
   timeout: 28,
 } as const;
 
-/** Ends a command with a message on stderr. */
+/** An error that ends a command with a message on stderr and the given exit code. */
 export class CommandFailure extends Error {
   readonly exitCode: number;
 
@@ -28,7 +28,7 @@ export class CommandFailure extends Error {
   }
 }
 
-/** The command line is not understood. The message says what was expected. */
+/** An invalid command line. The message says what was expected. */
 export class UsageFailure extends CommandFailure {
   constructor(message: string) {
     super(EXIT.failed, message);
@@ -46,10 +46,13 @@ const REFUSED_EXIT: ReadonlyMap<number, number> = new Map([
   [Refusal.absent, EXIT.absent],
 ]);
 
-/** @returns the failure that ends a command; null for a fault of this program. */
+/**
+ * Converts an expected error to a `CommandFailure`. Returns null for unexpected errors, which are
+ * bugs.
+ */
 export function commandFailure(error: unknown): CommandFailure | null {
   if (error instanceof CommandFailure) return error;
-  // What the parsers that we share with the router refuse.
+  // These errors come from the parsers that the CLI shares with the router.
   if (error instanceof RequestError || error instanceof DecodeError) {
     return new CommandFailure(EXIT.badInput, error.message);
   }
@@ -60,14 +63,14 @@ export function commandFailure(error: unknown): CommandFailure | null {
   if (error instanceof RequestRefused) {
     return new CommandFailure(REFUSED_EXIT.get(error.status) ?? EXIT.failed, error.message);
   }
-  // A disk that is full or read-only, a file that is a folder: Node names path and cause.
+  // For system errors such as a full disk, the Node.js message already includes the path and cause.
   if (error instanceof Error && 'syscall' in error) {
     return new CommandFailure(EXIT.failed, error.message);
   }
   return null;
 }
 
-/** `status` and `rmpeer` end with 1 if no router answers, like the original's. */
+/** Maps an unreachable router to exit code 1, as Weave Net 2 does for `status` and `rmpeer`. */
 export async function failUnreachable<T>(work: Promise<T>): Promise<T> {
   try {
     return await work;

@@ -1,4 +1,4 @@
-/** After a start with a peer: whether this host is a part of a network now, or what is wrong. */
+/** Waits for the router's first connection after `weave launch` or `weave join`. */
 
 import { aboutConnections } from '../api/findings.js';
 import { isPlain } from '../api/host-health.js';
@@ -8,8 +8,8 @@ import type { CommandContext } from './command-interface.js';
 const POLL_MS = 200;
 
 /**
- * Says with whom the host is connected.
- * @returns null, or what is wrong and what repairs it.
+ * Waits for a connection and prints the peer's name. Returns null on success, or the problems and
+ * suggested fixes on timeout.
  */
 export async function awaitConnection(
   { router, host, note }: CommandContext,
@@ -19,7 +19,7 @@ export async function awaitConnection(
   for (;;) {
     const isLate = host.nowMs() > deadlineMs;
     const report = await router.report().catch((error: unknown) => {
-      // On a copy of another host, the router starts again with a name of its own.
+      // On a cloned host, the router restarts with a new peer name and is briefly unreachable.
       if (error instanceof Unreachable && !isLate) return null;
       throw error;
     });
@@ -30,7 +30,7 @@ export async function awaitConnection(
       note(`Connected to ${name}, ${plain ? 'NOT encrypted' : 'encrypted'}.`);
       const renumbered = report.WeaveNet?.Ipam?.Renumbered ?? [];
       if (renumbered.length > 0) {
-        note('Other hosts had these addresses of workloads here, which have new ones:');
+        note('These workloads were given new addresses because theirs were in use on other hosts:');
         for (const line of renumbered) note(`  ${line}`);
       }
       return null;

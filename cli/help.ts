@@ -1,27 +1,26 @@
-/** What `weave help`, `weave help --all` and `weave COMMAND --help` print. */
+/** Formats the output of `weave help`, `weave help --all` and `weave COMMAND --help`. */
 import { helpTable } from '../core/help-table.js';
 import type { Command, CommandDescription, CommandGroup } from './command-interface.js';
 
-/** Before or behind any command. */
+/** Global options, which may appear before or after any command. */
 export const commandOptions = [
   [
     '--socket PATH',
-    "the router's control socket, or HOST:PORT (default: WEAVE_SOCKET, WEAVE_HTTP_ADDR, " +
-      '/run/weave/weave.sock, 127.0.0.1:6784, in this order)',
+    "the router's control socket, or HOST:PORT (default: WEAVE_SOCKET, WEAVE_HTTP_ADDR, /run/weave/weave.sock, 127.0.0.1:6784, in that order)",
   ],
-  ['--output text|json', 'format of results and errors (default: text)'],
+  ['--output text|json', 'output format for results and errors (default: text)'],
   ['--local', 'accepted for compatibility; has no effect'],
   [
     '-h, --help',
-    "explain a command; 'weave help' lists the everyday ones, and 'weave help --all' lists all",
+    "show help for a command; 'weave help' lists the everyday commands, and 'weave help --all' lists all",
   ],
 ] as const;
 
 export const HELP_COMMAND: CommandDescription = {
   name: 'help',
-  summary: 'list the everyday commands, or explain one command',
+  summary: 'list the everyday commands, or show help for one command',
   usage: ['help [--all | COMMAND]'],
-  options: [['--all', 'list all commands and the options that they share']],
+  options: [['--all', 'list all commands and global options']],
 };
 
 const USAGE = 'Usage: weave [OPTION...] COMMAND [ARGUMENT...]\n';
@@ -60,7 +59,7 @@ export function commandHelp({ usage, summary, options = [] }: CommandDescription
   return `${forms.join('')}\n${text}.\n${options.length > 0 ? `\n${helpTable(options)}` : ''}`;
 }
 
-/** For programs: one command, or all. */
+/** Returns machine-readable help for one command, or for all commands. */
 export function helpData(groups: readonly CommandGroup[], command: Command | undefined): unknown {
   const describe = ({ name, summary, usage, options = [] }: Command): object => ({
     name,

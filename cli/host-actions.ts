@@ -1,44 +1,47 @@
-/** What commands do on this host themselves: start the router, watch it, clean up after it. */
+/**
+ * Defines the side effects that commands have on the local host, such as starting the router and
+ * cleaning up after it. Tests substitute a fake implementation.
+ */
 import type { FaultCode } from '../api/faults.js';
 import type { NetworkSecrets } from '../api/join-exchange.js';
 import type { ContainerHosts } from '../core/etc-hosts-of-container.js';
 import type { Family } from '../core/ip.js';
 
 export interface LaunchRequest {
-  /** For `weaver`, without secrets. */
+  /** Command-line options for `weaver`. They never contain secrets. */
   readonly options: readonly string[];
   readonly password: string | null;
   readonly logFile: string;
-  /** A service also starts when the host boots. */
+  /** Whether to enable the systemd service at boot. */
   readonly isPermanent: boolean;
 }
 
 export interface Launched {
-  /** null if the service manager runs it. */
+  /** The router's PID, or null if systemd manages it. */
   readonly pid: number | null;
-  /** What the user would not expect. */
+  /** Warnings and notices to show to the user. */
   readonly notes?: readonly string[];
-  /** @returns null while it runs, else the last lines of its log. */
+  /** Returns the last lines of the log if the router has exited, or null while it is running. */
   exited(): { readonly log: string } | null;
 }
 
 export interface HostActions {
   readonly isRoot: boolean;
-  /** Somebody reads the messages. */
+  /** Whether stderr is a terminal. */
   readonly isTerminal: boolean;
-  /** The shell finds the command `weave`; else it runs from its source folder, as by npx. */
+  /** Whether `weave` is on the PATH, rather than being run from a source checkout. */
   readonly isInstalled: boolean;
-  /** Version of this program. */
+  /** The version of the CLI. */
   readonly version: string;
   /**
-   * @param folder where container runtimes look for plugins; null: the usual one.
-   * @returns what the user should know.
+   * Installs the CNI plugin and returns messages for the user.
+   * @param pluginDir The CNI plugin directory, or null for the default.
    */
   installCniPlugin(
-    folder: string | null,
+    pluginDir: string | null,
     options: { readonly hairpin: boolean },
   ): readonly string[];
-  /** What routers have left on this host, `KIND: NAME` each. */
+  /** Lists the resources left by previous routers, each as `KIND: NAME`. */
   findLeftovers(): readonly string[];
   /** Returns why a router cannot run here and how to fix that, or null if it can. */
   unmetRequirement(): string | null;
@@ -48,87 +51,105 @@ export interface HostActions {
     readonly stdout: string;
     readonly stderr: string;
   };
-  /** @throws {CommandFailure} if nothing could be started. */
+  /**
+   * Starts the router in the background.
+   * @throws {CommandFailure} If it could not be started.
+   */
   launch(request: LaunchRequest): Launched;
   /**
-   * For the service manager, this host has no router any more, also after a reboot.
-   * @returns the path of the network password, which stays for the next one; null: there is none.
+   * Removes the settings that `weave launch` saved. The password file is kept for the next launch.
+   * Returns its path, or null if there is none.
    */
   forgetLaunch(): string | null;
   isAlive(pid: number): boolean;
-  /** @returns whether this process is a router that runs as the same user. */
+  /** Reports whether the process is a router that belongs to the current user. */
   isRouter(pid: number): boolean;
-  /** Sends SIGKILL. */
+  /** Sends SIGKILL to the process. */
   kill(pid: number): void;
-  /** Removes what a router has left on this host. @returns a message for each failure. */
+  /** Removes everything that a router left on this host. Returns a message for each failure. */
   cleanUp(): readonly string[];
-  /** The same for its files alone. @param dbPrefix how their paths begin */
+  /** Deletes the state files with this path prefix. Returns a message for each failure. */
   removeFiles(dbPrefix: string): readonly string[];
   /**
-   * @param server of DNS, `ADDRESS:PORT`.
-   * @returns addresses; none for an unknown name.
-   * @throws {CommandFailure} if the server does not answer.
+   * Queries a DNS server and returns the name's addresses, or an empty list if the name is unknown.
+   * @param server The DNS server, as `ADDRESS:PORT`.
+   * @throws {CommandFailure} If the server does not respond.
    */
   lookUp(name: string, server: string): Promise<readonly string[]>;
-  /** @returns the IPv4 address that programs of this host find for the name, or null. */
+  /** Resolves a name to an IPv4 address with the system resolver. Returns null on failure. */
   resolve(name: string): Promise<string | null>;
-  /** @returns the IPv4 address of an interface of this host, or null. */
+  /** Returns the IPv4 address of a local interface, or null if it has none. */
   addressOn(interfaceName: string): string | null;
-  /** @returns the address at which other hosts most likely reach this one; null: unknown. */
+  /**
+   * Returns the address at which other hosts are most likely to reach this host, or null if
+   * unknown.
+   */
   ownAddress(): string | null;
   /**
-   * @param file null: from the terminal, or else a line of standard input.
-   * @throws {CommandFailure} if the file cannot be read.
+   * Reads a join token from a file, or from stdin if `file` is null.
+   * @throws {CommandFailure} If the file cannot be read.
    */
   readToken(file: string | null): Promise<string>;
   /**
-   * Has a router let this host into its network, and learns what a new host must know.
-   * @param peer `HOST[:PORT]` @param request what is going to be launched
-   * @throws {CommandFailure} with the reason; the options may be wrong, too.
+   * Redeems a join token at a router, and returns the network's password and settings.
+   * @param peer The router, as `HOST[:PORT]`.
+   * @param request The options that the local router will be launched with.
+   * @throws {CommandFailure} If the join fails or the options are invalid.
    */
   askToJoin(peer: string, token: string, request: LaunchRequest): Promise<NetworkSecrets>;
-  /** Only root can read the file. @throws {CommandFailure} */
+  /**
+   * Writes the password to a file that only root can read.
+   * @throws {CommandFailure} If the file cannot be written.
+   */
   savePassword(password: string, path: string): void;
-  /** @returns null if nobody is there to answer. */
+  /** Asks a yes/no question. Returns null if stdin is not a terminal. */
   confirm(question: string): Promise<boolean | null>;
-  /** What can be wrong with the host itself, for `weave doctor`. */
+  /** Read-only access to the host's state, for `weave doctor`. */
   readonly examine: HostSources;
-  /** @param peer `HOST[:PORT]` @returns why no router answers there; null: one does. */
+  /** Connects to `HOST[:PORT]`. Returns null if a router responds, and a fault code otherwise. */
   callPeer(peer: string): Promise<FaultCode | null>;
   /**
-   * @param dockerHost the variable DOCKER_HOST.
-   * @returns null if no engine of this host has the container.
+   * Finds a container's /etc/hosts. Returns null if no local engine has the container.
+   * @param dockerHost The value of DOCKER_HOST.
    */
   containerHosts(container: string, dockerHost: string | undefined): Promise<ContainerHosts | null>;
-  /** What helps to find a fault of this host, without secrets. */
+  /** Collects redacted diagnostic information for `weave bugreport`. */
   collect(): readonly (readonly [title: string, content: string])[];
-  /** @param file null: a new one here. @returns its path. @throws {CommandFailure} */
+  /**
+   * Writes a bug report and returns its path. If `file` is null, a name is generated.
+   * @throws {CommandFailure} If the file exists or cannot be written.
+   */
   saveReport(text: string, file: string | null): string;
-  /** Lines of the terminal that results are printed to; null: it is none. */
+  /** Returns the terminal's height in rows, or null if stdout is not a terminal. */
   terminalRows(): number | null;
   sleep(ms: number): Promise<void>;
-  /** @returns a function that cancels the work. */
+  /** Schedules `work` to run after a delay, and returns a function that cancels it. */
   after(ms: number, work: () => void): () => void;
   nowMs(): number;
 }
 
-/** What `weave doctor` can see on the host itself. Each throws if it can't look. */
+/** The host state that `weave doctor` inspects. Each method throws if the state cannot be read. */
 export interface HostSources {
-  /** `/dev/net/tun` exists. */
+  /** Reports whether `/dev/net/tun` exists. */
   hasTun(): boolean;
-  /** Why the last router ended; null: it was told to, or none has run. */
+  /** Returns why the last router exited, or null if it stopped cleanly or has never run. */
   lastFault(): string | null;
-  /** `mtu` is 0 without a bridge. */
+  /** Returns the state of the bridge. `mtu` is 0 if the bridge does not exist. */
   bridge(): { readonly exists: boolean; readonly isUp: boolean; readonly mtu: number };
-  /** A program listens on the port of the mesh, over TCP or UDP. */
+  /** Reports whether any process is listening on the mesh port, over TCP or UDP. */
   isMeshPortInUse(): boolean;
-  /** The sysctl that keeps this host from forwarding packets of workloads; null: none does. */
+  /**
+   * Returns the sysctl that disables forwarding for workloads, or null if forwarding is enabled.
+   */
   forwardingSwitch(): string | null;
   hasDefaultRoute(): boolean;
-  /** Interfaces that refuse packets whose answer would leave by another one (`rp_filter`). */
+  /**
+   * Reports whether strict reverse-path filtering (`rp_filter`) applies to the bridge or the
+   * uplink.
+   */
   hasStrictRoutes(): boolean;
-  /** TCP ports on which programs serve other hosts. */
+  /** Returns the TCP ports on which local services listen on all addresses. */
   servedPorts(family: Family): readonly number[];
-  /** The firewall program is switched on, and writes the rules of this family. */
+  /** Reports whether ufw is enabled for this address family. */
   hasUfw(family: Family): boolean;
 }

@@ -1,4 +1,4 @@
-/** A new token with the address at which other hosts can use it. */
+/** Issues join tokens and formats the command that redeems them. */
 
 import { JOIN_TOKEN, type JoinTokenRequest } from '../api/join-token-request.js';
 import { BASE_PORT } from '../core/ports.js';
@@ -6,7 +6,7 @@ import { withPort } from '../core/target-address.js';
 import type { CommandContext } from './command-interface.js';
 
 export interface IssuedToken {
-  /** `HOST[:PORT]` of this host as others know it. */
+  /** The `HOST[:PORT]` at which other hosts can reach this host. */
   readonly peer: string;
   readonly token: string;
   readonly expires: string;
@@ -22,8 +22,8 @@ export async function issueToken(
 }
 
 /**
- * For every shell: `echo` is a part of it, and so starts no process. Other users of the new host
- * could read a token among the arguments of one. Hosts that run from source join others that do.
+ * Formats the join command. The token is piped from `echo`, a shell builtin, so it never appears in
+ * the process list. If this host runs from source, the new host is assumed to do so too.
  */
 export const joinLine = ({ peer, token }: IssuedToken, { host }: CommandContext): string =>
   `echo ${token} | ${host.isInstalled ? 'weave' : 'npm start --'} join ${peer}`;

@@ -1,46 +1,51 @@
 /**
- * Settings of this host's router are in one file, whoever starts it: `weave launch` adds the
- * options that it is given, so that a reboot or a later `weave launch` starts the same router.
+ * Helpers for the router's config file. `weave launch` saves its options there, so that a reboot or
+ * a later `weave launch` starts the router with the same settings.
  */
 import { SHARED_OPTIONS } from '../api/join-token-request.js';
 import { CommandFailure, EXIT } from './exit.js';
 
-/** `ProtectHome` and `PrivateTmp` of the unit. */
+/** Matches paths that the unit's `ProtectHome` and `PrivateTmp` settings hide from the router. */
 const HIDDEN = /^(?:--?[\w-]+=)?(?:unix:\/\/)?\/(?:home|root|run\/user|tmp|var\/tmp)\//;
 
-/** @throws {CommandFailure} for options that the service can't follow. */
+/**
+ * Throws a `CommandFailure` if an option refers to a path that the systemd service cannot access.
+ */
 export function expectVisible(options: readonly string[]): void {
   const hidden = options.find((option) => HIDDEN.test(option));
   if (hidden === undefined) return;
   throw new CommandFailure(
     EXIT.badInput,
-    `the service can't access /home, /root and /tmp, where ${hidden} points; ` +
-      'put the files in /etc/weave',
+    `${hidden} is not accessible to the service, which cannot read /home, /root or /tmp; put the files in /etc/weave`,
   );
 }
 
-/** As router/options/save-settings.ts marks what it writes. */
+/** The marker that router/options/save-settings.ts appends to each line that it writes. */
 const MARK = /# set by weave launch$/;
 
-/** @returns the settings file after a reset; null: nothing of others is in it. */
-export function withoutLaunched(text: string): string | null {
-  const left = text.split('\n').filter((line) => !MARK.test(line));
+/**
+ * Removes the lines that `weave launch` wrote to the config file. Returns null if nothing remains.
+ */
+export function withoutLaunched(configText: string): string | null {
+  const left = configText.split('\n').filter((line) => !MARK.test(line));
   return left.every((line) => line.trim() === '') ? null : left.join('\n');
 }
 
-/** @returns settings that apply although this launch did not name them, for people. */
-export function otherSettings(text: string, options: readonly string[]): readonly string[] {
-  const given = options.map((word) => /^--?([\w-]+)/.exec(word)?.[1]);
+/**
+ * Returns the settings in the config file that were not given on this command line, for display.
+ */
+export function otherSettings(configText: string, options: readonly string[]): readonly string[] {
+  const given = options.map((arg) => /^--?([\w-]+)/.exec(arg)?.[1]);
   const isGiven = (name: string): boolean =>
     given.includes(name) || (name === 'password-file' && given.includes('password'));
-  const lines = text.split('\n').map((line) => line.replace(/\s+#.*$/, ''));
+  const lines = configText.split('\n').map((line) => line.replace(/\s+#.*$/, ''));
   return lines.flatMap((line) => {
     const [, name] = /^([\w-]+):/.exec(line) ?? [];
-    // The peers are shown by their connections.
+    // Skip the peer list, because the connections are reported separately.
     if (name === undefined || name === 'peers' || isGiven(name)) return [];
-    // Nobody chose them here: `weave join` took them from the network.
+    // Skip network-wide options, which `weave join` received from the network.
     if (SHARED_OPTIONS.some((shared) => shared === name)) return [];
     if (name !== 'password-file') return line;
-    return /: *(""|'')?$/.test(line) ? 'no password, so nothing is encrypted' : [];
+    return /: *(""|'')?$/.test(line) ? 'no password, so traffic is not encrypted' : [];
   });
 }

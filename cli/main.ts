@@ -1,15 +1,15 @@
-/** Connects the command line with this process and this host. */
+/** Runs the CLI with the real process, host and HTTP transport. */
 import { httpTransport } from '../api/io/http-transport.js';
 import { endpointsToTry } from '../api/router-address.js';
 import { createHostActions } from './io/host.js';
 import { run } from './run.js';
 
-// What is written for other programs is readable, whatever root's umask; secrets state their mode.
+// Make files world-readable regardless of root's umask. Files with secrets set their own mode.
 process.umask(0o022);
-// A reader that closes the pipe early, like `head`, is not an error.
+// Exit quietly if a reader such as `head` closes the pipe early.
 process.stdout.on('error', (error: NodeJS.ErrnoException) => {
   if (error.code === 'EPIPE') process.exit(0);
-  process.stderr.write(`weave: the result could not be written: ${error.message}\n`);
+  process.stderr.write(`weave: cannot write to standard output: ${error.message}\n`);
   process.exit(1);
 });
 

@@ -1,21 +1,22 @@
 /**
- * The way of a frame through the mesh, from the report of one router. It knows all connections, but
- * details only of its own. Source: docs/reference/wire-protocol.md 7.
+ * Computes a frame's path through the mesh from one router's report. The report has the whole
+ * topology, but only has link details for that router's own connections.
+ * Source: docs/reference/wire-protocol.md 7.
  */
 import { hostLabel } from '../api/find-endpoint.js';
 import { isPlain } from '../api/host-health.js';
 import type { Report, ReportPeer } from '../api/report.js';
 
-/** From one host to the next. */
+/** One hop between two adjacent hosts. */
 export interface Leg {
   readonly from: string;
   readonly to: string;
-  /** null: neither end is the router that was asked. */
+  /** Link details, or null if the local router is not at either end. */
   readonly details: LegDetails | null;
 }
 
 export interface LegDetails {
-  /** `fastdp` or `sleeve`. */
+  /** The overlay in use: `fastdp` or `sleeve`. */
   readonly overlay: string;
   readonly encrypted: boolean;
   readonly mtu: number | null;
@@ -23,7 +24,7 @@ export interface LegDetails {
   readonly lossPercent: number | null;
 }
 
-/** A link without a connection, between hosts that have keys. */
+/** Details of a link established by NAT traversal. Such links are always encrypted. */
 const THROUGH_NAT: LegDetails = {
   overlay: 'sleeve',
   encrypted: true,
@@ -32,7 +33,7 @@ const THROUGH_NAT: LegDetails = {
   lossPercent: null,
 };
 
-/** @returns peer names from the first to the last; null: there is no way. */
+/** Returns the peer names along the path, including both ends, or null if there is no route. */
 export function routeBetween(
   from: string,
   to: string,
@@ -41,7 +42,8 @@ export function routeBetween(
   const peers = new Map((router.Peers ?? []).map((peer) => [peer.Name, peer]));
   const hops = [from];
   for (let at = from; at !== to; ) {
-    // Each router decides for itself where a frame goes next.
+    // Use the local routing table for the local hop, and compute the other routers' choices from
+    // the topology.
     const own =
       at === router.Name ? router.UnicastRoutes?.find(({ Dest }) => Dest === to)?.Via : null;
     const next = own ?? nextHop(at, to, peers);
@@ -52,7 +54,7 @@ export function routeBetween(
   return hops;
 }
 
-/** Connections that both ends have, and that carry data. */
+/** Returns the neighbours of a peer whose connections are established according to both ends. */
 function neighboursOf(name: string, peers: ReadonlyMap<string, ReportPeer>): string[] {
   const works = (from: string, to: string): boolean =>
     peers.get(from)?.Connections?.some((one) => one.Name === to && one.Established) === true;
@@ -62,7 +64,10 @@ function neighboursOf(name: string, peers: ReadonlyMap<string, ReportPeer>): str
     .sort();
 }
 
-/** Breadth first, in the order of names, as all routers do. */
+/**
+ * Finds the next hop by breadth-first search in name order, which is how all routers compute
+ * routes.
+ */
 function nextHop(from: string, to: string, peers: ReadonlyMap<string, ReportPeer>): string | null {
   const firstHops = new Map([[from, from]]);
   for (let level = [from]; level.length > 0; ) {
@@ -89,7 +94,7 @@ export function legsOf(hops: readonly string[], report: Report): Leg[] {
   });
 }
 
-/** Of this router's connection to a neighbour; null: it has none that works. */
+/** Returns the details of the local link to a neighbour, or null if none is established. */
 export function detailsOf(neighbour: string, { Router, WeaveNet }: Report): LegDetails | null {
   const index = (WeaveNet?.Connections ?? []).findIndex(
     ({ Peer }, at) => Peer === neighbour && Router.Connections?.[at]?.State === 'established',
@@ -110,9 +115,10 @@ export function detailsOf(neighbour: string, { Router, WeaveNet }: Report): LegD
 }
 
 /**
- * E.g. `relayed by host2, sealed for host3`. Two hosts with keys seal their frames for each other
- * (fastdp/relayed-pairs.ts). That says nothing of who else uses the workload's MAC address, and
- * gets its frames. null: nobody relays.
+ * Describes the relays on a path, such as `relayed by host2, encrypted end to end to host3`.
+ * Returns null for a direct path. Hosts that both have keys encrypt relayed frames end to end
+ * (fastdp/relayed-pairs.ts). This does not rule out another host claiming the workload's MAC
+ * address and receiving its frames.
  */
 export function describeRelays(hops: readonly string[], report: Report): string | null {
   const relays = hops.slice(1, -1).map((peer) => hostLabel(peer, report));
@@ -121,19 +127,21 @@ export function describeRelays(hops: readonly string[], report: Report): string 
   const ends = [hops[0], hops.at(-1)] as [string, string];
   const keyless = ends.find((end) => members?.Hosts.every(({ Peer }) => Peer !== end) ?? true);
   const by = `relayed by ${relays.join(' and ')}`;
-  if (keyless === undefined) return `${by}, sealed for ${hostLabel(ends[1], report)}`;
-  const reason = members === null ? '' : `: ${hostLabel(keyless, report)} has no key of its own`;
-  return `${by}, which can read it${reason}`;
+  if (keyless === undefined) return `${by}, encrypted end to end to ${hostLabel(ends[1], report)}`;
+  const reason = members === null ? '' : `: ${hostLabel(keyless, report)} has no host key`;
+  return `${by}, which can read the traffic${reason}`;
 }
 
-/** E.g. `encrypted, sleeve (forwarded by the router), MTU 1412, 0.3 ms, 0 % loss`. */
+/**
+ * Formats a hop, such as `encrypted, sleeve (forwarded by the router), MTU 1412, 0.3 ms, 0 % loss`.
+ */
 export function describeLeg(details: LegDetails | null): string {
-  if (details === null) return 'details unknown here';
+  if (details === null) return 'details not available on this host';
   const { overlay, encrypted, mtu, milliseconds: ms, lossPercent: loss } = details;
   return [
     encrypted ? 'encrypted' : 'NOT encrypted',
     `${overlay} (forwarded by the ${overlay === 'fastdp' ? 'kernel' : 'router'})`,
     ...(mtu === null ? [] : [`MTU ${mtu}`]),
-    ...(loss === null ? [] : [ms === null ? 'no answer to probes' : `${ms} ms`, `${loss} % loss`]),
+    ...(loss === null ? [] : [ms === null ? 'no reply to probes' : `${ms} ms`, `${loss} % loss`]),
   ].join(', ');
 }

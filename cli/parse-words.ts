@@ -1,11 +1,11 @@
-/** Separates the options of a command from its other words. */
+/** Parses a command's options and positional arguments. */
 import { closestWord } from '../core/did-you-mean.js';
 import { UsageFailure } from './exit.js';
 
 export interface KnownOptions {
-  /** Options without a value. */
+  /** Options that take no value. */
   readonly switches?: readonly string[];
-  /** Options with a value; each may be given several times. */
+  /** Options that take a value. Each may be repeated. */
   readonly values?: readonly string[];
 }
 
@@ -16,20 +16,20 @@ export interface ParsedWords {
 }
 
 /**
- * `--x`, `--x=V`, `--x V`, `-x V`; `--` ends the options. Options of one letter have one dash.
- * yargs is loaded only if there is an option: it costs more than the rest of most commands.
- * @throws {UsageFailure} for an unknown option, a missing or a needless value.
+ * Parses `--x`, `--x=V`, `--x V` and `-x V`, up to `--`. yargs is only loaded if there is an
+ * option, because loading it takes longer than most commands do.
+ * @throws {UsageFailure} If an option is unknown, lacks its value, or has an unexpected value.
  */
 export async function parseWords(
-  words: readonly string[],
+  args: readonly string[],
   known: KnownOptions = {},
 ): Promise<ParsedWords> {
-  if (!words.some((word) => word.startsWith('-'))) {
-    return { positionals: words, switches: new Set(), values: new Map() };
+  if (!args.some((arg) => arg.startsWith('-'))) {
+    return { positionals: args, switches: new Set(), values: new Map() };
   }
   const { switches = [], values = [] } = known;
   const { default: yargs } = await import('yargs');
-  const parser = yargs([...words])
+  const parser = yargs([...args])
     .help(false)
     .version(false)
     .detectLocale(false)
@@ -46,9 +46,9 @@ export async function parseWords(
     .string(values)
     .requiresArg(values)
     .fail((message: string | null, error: Error | undefined) => {
-      throw new UsageFailure(explain(message ?? error?.message ?? 'wrong options'));
+      throw new UsageFailure(explain(message ?? error?.message ?? 'invalid options'));
     });
-  // Else `--force false` would take the next word for its value.
+  // Without this, yargs would parse `false` in `--force false` as the option's value.
   for (const name of switches) parser.nargs(name, 0);
   const { _: positionals, $0: _program, ...options } = parser.parseSync();
   const unknown = Object.keys(options).find((name) => ![...switches, ...values].includes(name));
@@ -68,7 +68,7 @@ export async function parseWords(
   };
 }
 
-/** The messages of yargs about one option, in the form that all commands use. */
+/** Rewrites a yargs error message in the style of the other usage errors. */
 function explain(message: string): string {
   const [, problem, name = ''] =
     /^(Not enough arguments following|Argument unexpected for): (.+)$/.exec(message) ?? [];
@@ -78,32 +78,35 @@ function explain(message: string): string {
 
 const withDashes = (name: string): string => (name.length === 1 ? `-${name}` : `--${name}`);
 
-/** @throws {UsageFailure} if there is a word. */
-export function expectNoWords(words: readonly string[]): void {
-  if (words.length > 0) throw new UsageFailure(`unexpected argument ${words[0]}`);
-}
-
-/** @param what for the message, e.g. `a name`. @throws {UsageFailure} */
-export function expectOneWord(words: readonly string[], what: string): string {
-  const [word] = words;
-  if (word === undefined) throw new UsageFailure(`expected ${what}`);
-  if (words.length > 1) throw new UsageFailure(`expected only ${what}, got ${words.join(' ')}`);
-  return word;
+/** Throws a `UsageFailure` if there are any arguments. */
+export function expectNoWords(args: readonly string[]): void {
+  if (args.length > 0) throw new UsageFailure(`unexpected argument ${args[0]}`);
 }
 
 /**
- * Of an option that is meant for the router.
- * @returns the last value; null if the option is not among the words.
+ * Returns the only argument, or throws a `UsageFailure` if there is not exactly one.
+ * @param description The expected argument for the error message, such as `a name`.
  */
-export function optionValue(name: string, words: readonly string[]): string | null {
-  const at = words.findLastIndex((word) => isOption(name, word));
-  if (at < 0) return null;
-  const word = words[at] as string;
-  return word.includes('=') ? word.slice(word.indexOf('=') + 1) : (words[at + 1] ?? '');
+export function expectOneWord(args: readonly string[], description: string): string {
+  const [arg] = args;
+  if (arg === undefined) throw new UsageFailure(`expected ${description}`);
+  if (args.length > 1)
+    throw new UsageFailure(`expected only ${description}, got ${args.join(' ')}`);
+  return arg;
 }
 
-export const withoutOption = (name: string, words: readonly string[]): string[] =>
-  words.filter((word, at) => !isOption(name, word) && words[at - 1] !== `--${name}`);
+/**
+ * Returns the last value of a router option in an argument list, or null if the option is absent.
+ */
+export function optionValue(name: string, args: readonly string[]): string | null {
+  const at = args.findLastIndex((arg) => isOption(name, arg));
+  if (at < 0) return null;
+  const arg = args[at] as string;
+  return arg.includes('=') ? arg.slice(arg.indexOf('=') + 1) : (args[at + 1] ?? '');
+}
 
-const isOption = (name: string, word: string): boolean =>
-  word === `--${name}` || word.startsWith(`--${name}=`);
+export const withoutOption = (name: string, args: readonly string[]): string[] =>
+  args.filter((arg, at) => !isOption(name, arg) && args[at - 1] !== `--${name}`);
+
+const isOption = (name: string, arg: string): boolean =>
+  arg === `--${name}` || arg.startsWith(`--${name}=`);

@@ -1,10 +1,11 @@
 /**
- * What files and programs of this host say may leave it only where it is known to be harmless. No
- * list has all forms of secrets, so everything else is replaced by HIDDEN.
+ * Redacts files and command output for `weave bugreport`. No denylist can cover every form of
+ * secret, so only content that is known to be safe is kept. Everything else is replaced by an
+ * ellipsis.
  */
 export const HIDDEN = '…';
 
-/** Settings that say how the network is built, not who may join it. */
+/** Config settings whose values are safe to include because they contain no credentials. */
 const SETTINGS = new Set(
   (
     'port host name nickname peers resume no-discovery no-port-mapping discovery eager ' +
@@ -19,7 +20,7 @@ const SETTINGS = new Set(
   ).split(' '),
 );
 
-/** Fields of the router's log that hold names, addresses and numbers. */
+/** Log fields that only contain names, addresses and numbers. */
 const FIELDS = new Set(
   (
     'address addresses allowed bridge chain cidr clash code connId container count device ' +
@@ -29,13 +30,16 @@ const FIELDS = new Set(
     'source stack state subnet table target type until version workloads'
   ).split(' '),
 );
-/** These hold sentences. */
+/** Log fields that contain free text. */
 const TEXTS = new Set('error errors reason why was fault problem remedy hint message'.split(' '));
 
-/** Names, numbers and paths with commas between them, or addresses with spaces. */
+/** Matches a comma-separated list of names, numbers and paths. */
 const NAMES = /^\[?[\w.:/[\]%-]*(?:,\s*[\w.:/[\]%-]+)*\]?$/;
 const ADDRESSES = /^[\da-f.:/ ]+$/;
-/** Of names. Keys and tokens are longer or mix the cases. */
+/**
+ * Matches one component of a name. Keys and tokens do not match because they are longer or
+ * mixed-case.
+ */
 const PART = /^(?:[a-z0-9]{0,20}|[A-Z0-9]{1,16}|[A-Z][a-z]{1,15})$/;
 const isName = (text: string): boolean =>
   (NAMES.test(text) || ADDRESSES.test(text)) &&
@@ -43,7 +47,9 @@ const isName = (text: string): boolean =>
 
 const nameOnly = (text: string): string => (isName(text) ? text : HIDDEN);
 
-/** Words of a sentence, codes of errors, numbers with their unit, addresses. */
+/**
+ * Patterns that are safe in free text: words, error codes, numbers with units, addresses and paths.
+ */
 const WORDS = [
   /[A-Z]?[a-z]+(?:['-][a-z]+)*|[A-Z]{1,16}/,
   /\d{1,9}(?:\.\d+)?[a-zA-Z%]{0,3}|v?\d+(?:\.\d+){1,3}(?:\/\d+)?(?::\d+)?/,
@@ -52,14 +58,14 @@ const WORDS = [
 ];
 const WORD = new RegExp(`^(?:${WORDS.map(({ source }) => source).join('|')})$`);
 
-/** @returns the sentence without words that none of our texts has. */
+/** Redacts every token in a message that does not match a safe pattern. */
 export const plainWords = (text: string): string =>
   text.replace(/[^\s"'`,;()]+/g, (token) => {
     const [, word = '', end = ''] = /^(.*?)([.:!?]*)$/.exec(token) ?? [];
     return word === '' || word === '-' || WORD.test(word) ? token : `${HIDDEN}${end}`;
   });
 
-/** @param text of the settings file. Comments are left out. */
+/** Redacts the config file and strips its comments. */
 export function harmlessSettings(text: string): string {
   let isKnown = false;
   const lines = text.split('\n').flatMap((line) => {
@@ -73,7 +79,7 @@ export function harmlessSettings(text: string): string {
       const isEmpty = value === '';
       return `${nameOnly(name)}:${isEmpty ? '' : ` ${isKnown ? nameOnly(shown) : HIDDEN}`}`;
     }
-    // Goes on with the value of the setting above.
+    // This line continues the value of the previous setting.
     return shown.trim() === '' ? [] : isKnown ? nameOnly(shown) : HIDDEN;
   });
   return lines.join('\n');
@@ -82,10 +88,13 @@ export function harmlessSettings(text: string): string {
 const LOG_LINE =
   /^((?:DEBU|INFO|WARN|ERRO): [\d/]+ [\d:.]+) (.*?)((?: \w+=(?:"(?:[^"\\]|\\.)*"|\S*))*)$/;
 const FIELD = / (\w+)=("(?:[^"\\]|\\.)*"|\S*)/g;
-/** Where a program has crashed. */
-const CALL = /^\s+at [\w.<>#* ]+\(?(?:file:\/\/|node:)?[\w./-]*:\d+:\d+\)?$/;
+/** Matches a line of a stack trace. */
+const STACK_FRAME = /^\s+at [\w.<>#* ]+\(?(?:file:\/\/|node:)?[\w./-]*:\d+:\d+\)?$/;
 
-/** @param text lines as core/io/log-lines.ts writes them; what others have written is counted. */
+/**
+ * Redacts a log in the format of core/io/log-lines.ts. Lines in other formats are counted and
+ * omitted.
+ */
 export function harmlessLog(text: string): string {
   let others = 0;
   const lines = text.split('\n').flatMap((line) => {
@@ -93,12 +102,12 @@ export function harmlessLog(text: string): string {
     if (shown === null && line.trim() !== '') others += 1;
     return shown ?? [];
   });
-  if (others > 0) lines.push(`(left out: ${others} lines of other programs)`);
+  if (others > 0) lines.push(`(omitted ${others} lines from other programs)`);
   return lines.join('\n');
 }
 
 function textLine(line: string): string | null {
-  if (CALL.test(line)) return line;
+  if (STACK_FRAME.test(line)) return line;
   const [, start, text = '', fields = ''] = LOG_LINE.exec(line) ?? [];
   if (start === undefined) return null;
   const shown = fields.replace(FIELD, (_, name: string, value: string) => {
@@ -127,8 +136,8 @@ function jsonLine(line: string): string | null {
 }
 
 /**
- * @param text what tools of the kernel print. Only a comment, an alias or a prefix for the log can
- *   be something that somebody has typed: of these, names of interfaces stay.
+ * Redacts the output of `ip` and `nft`. Only comments, aliases and log prefixes can contain
+ * user-supplied text, so aliases and quoted strings are removed unless they are interface names.
  */
 export const harmlessListing = (text: string, interfaces: readonly string[]): string =>
   text
@@ -137,7 +146,7 @@ export const harmlessListing = (text: string, interfaces: readonly string[]): st
       interfaces.includes(inner.replace(/\*$/, '')) ? whole : `"${HIDDEN}"`,
     );
 
-/** @param text of resolv.conf */
+/** Keeps only the well-formed resolver directives of resolv.conf. */
 export const harmlessResolvers = (text: string): string =>
   text
     .split('\n')

@@ -1,6 +1,7 @@
 /**
- * From words to an exit code: finds the command, takes out the options that all share, and turns
- * failures into messages. Source: docs/reference/cli.md 1, 2.
+ * Dispatches a command line: extracts the global options, runs the command, and converts failures
+ * to messages and exit codes.
+ * Source: docs/reference/cli.md 1, 2.
  */
 import { RouterClient } from '../api/router-client.js';
 import type { Transport } from '../api/transport.js';
@@ -21,7 +22,7 @@ import type { HostActions } from './host-actions.js';
 import { optionValue } from './parse-words.js';
 
 export interface RunModules {
-  /** @param endpoint the only one to use, or null for the usual ones. */
+  /** Creates a transport to the given endpoint, or to the default endpoints if it is null. */
   readonly connect: (endpoint: string | null) => Transport;
   readonly host: HostActions;
   readonly env: Readonly<Record<string, string | undefined>>;
@@ -29,24 +30,26 @@ export interface RunModules {
   readonly stderr: (text: string) => void;
 }
 
-interface Shared {
+interface GlobalArgs {
   readonly words: readonly string[];
   readonly socket: string | null;
   readonly json: boolean;
 }
 
-/** @returns the exit code. Throws only for a fault of this program. */
+/**
+ * Runs a command line and returns the exit code. Only throws for unexpected errors, which are bugs.
+ */
 export async function run(argv: readonly string[], modules: RunModules): Promise<number> {
-  let shared: Shared = { words: [], socket: null, json: false };
+  let globals: GlobalArgs = { words: [], socket: null, json: false };
   try {
-    shared = takeShared(argv);
-    return await runCommand(shared, modules);
+    globals = parseGlobalOptions(argv);
+    return await runCommand(globals, modules);
   } catch (error) {
     const failure = commandFailure(error);
     if (failure === null) throw error;
     const { exitCode, message } = failure;
-    const text = failure instanceof UsageFailure ? usageError(message, shared.words[0]) : message;
-    modules.stderr(`${shared.json ? JSON.stringify({ error: text, exitCode }) : text}\n`);
+    const text = failure instanceof UsageFailure ? usageError(message, globals.words[0]) : message;
+    modules.stderr(`${globals.json ? JSON.stringify({ error: text, exitCode }) : text}\n`);
     return exitCode;
   }
 }
@@ -61,15 +64,15 @@ function findCommand(word: string): Command | undefined {
   return COMMAND_GROUPS.flatMap(([, all]) => all).find((command) => command.name === name);
 }
 
-async function runCommand(shared: Shared, modules: RunModules): Promise<number> {
-  const [name = 'help', ...rest] = shared.words;
-  if (['help', '--help', '-h'].includes(name)) return printHelp(rest[0] ?? '', shared, modules);
+async function runCommand(globals: GlobalArgs, modules: RunModules): Promise<number> {
+  const [name = 'help', ...rest] = globals.words;
+  if (['help', '--help', '-h'].includes(name)) return printHelp(rest[0] ?? '', globals, modules);
   const command = findCommand(name);
   if (asksForHelp(name, rest)) {
     // `launch` prints its own help, because it appends the options of `weaver`.
     if (command?.name === 'launch')
-      return await command.run(['--help'], contextOf(shared, modules));
-    return printHelp(name, shared, modules);
+      return await command.run(['--help'], contextOf(globals, modules));
+    return printHelp(name, globals, modules);
   }
   if (name === 'completion') {
     const shell = SHELLS.find((one) => one === rest[0]);
@@ -86,7 +89,7 @@ async function runCommand(shared: Shared, modules: RunModules): Promise<number> 
   }
   const reason = UNSUPPORTED.get(name);
   if (reason !== undefined) throw new CommandFailure(EXIT.failed, `weave ${name}: ${reason}`);
-  // Starts like the original's text.
+  // The error message must start with the same text as in Weave Net 2.
   if (command === undefined) {
     const near = closestWord(
       name,
@@ -99,7 +102,7 @@ async function runCommand(shared: Shared, modules: RunModules): Promise<number> 
         : `did you mean 'weave ${near}'?`;
     throw new CommandFailure(EXIT.failed, `Unknown 'weave' command: ${name}; ${hint}`);
   }
-  return await command.run(rest, contextOf(shared, modules));
+  return await command.run(rest, contextOf(globals, modules));
 }
 
 /** Reports whether the arguments before `--` ask for the help of the named command. */
@@ -114,8 +117,11 @@ function asksForHelp(name: string, words: readonly string[]): boolean {
   return args.includes('-h') && (!takesName || words.length === 1);
 }
 
-/** @param topic the name of a command, or `--all`. Any other word selects the short help. */
-function printHelp(topic: string, { json }: Shared, { stdout }: RunModules): number {
+/**
+ * Prints the help.
+ * @param topic A command name, or `--all`. Any other value selects the short help.
+ */
+function printHelp(topic: string, { json }: GlobalArgs, { stdout }: RunModules): number {
   const command = findCommand(topic);
   if (json) stdout(`${JSON.stringify(helpData(COMMAND_GROUPS, command))}\n`);
   else if (command !== undefined) stdout(commandHelp(command));
@@ -124,7 +130,7 @@ function printHelp(topic: string, { json }: Shared, { stdout }: RunModules): num
   return EXIT.ok;
 }
 
-function contextOf({ words, socket, json }: Shared, modules: RunModules): CommandContext {
+function contextOf({ words, socket, json }: GlobalArgs, modules: RunModules): CommandContext {
   const { connect, env, host, stdout, stderr } = modules;
   return {
     router: new RouterClient(connect(socket ?? launchedEndpoint(words))),
@@ -137,14 +143,17 @@ function contextOf({ words, socket, json }: Shared, modules: RunModules): Comman
   };
 }
 
-/** `launch --http-addr` tells the new router to listen elsewhere, so it is awaited there. */
+/**
+ * Returns the value of `launch --http-addr`, so that the CLI waits for the new router at that
+ * address.
+ */
 function launchedEndpoint([name, ...words]: readonly string[]): string | null {
   const value = name === 'launch' ? optionValue('http-addr', words) : null;
   return value === '' ? null : value;
 }
 
-/** `--local`, `--socket` and `--output` may stand before or behind the command, up to `--`. */
-function takeShared(argv: readonly string[]): Shared {
+/** Extracts the global options. `--socket` and `--output` may appear anywhere before `--`. */
+function parseGlobalOptions(argv: readonly string[]): GlobalArgs {
   const words: string[] = [];
   let socket: string | null = null;
   let output = 'text';
@@ -154,7 +163,7 @@ function takeShared(argv: readonly string[]): Shared {
       words.push(...argv.slice(i));
       break;
     }
-    // The original ran in a container without it.
+    // Ignore --local, which told Weave Net 2 not to run the command in a container.
     if (word === '--local' && words.length === 0) continue;
     const match = /^--(socket|output)(?:=(.*))?$/.exec(word);
     if (match === null) {

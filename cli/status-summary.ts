@@ -25,7 +25,10 @@ interface Problem extends Pick<Finding, 'about' | 'text' | 'fix'> {
   readonly level: Level;
 }
 
-/** @param findings the results of `diagnoseServices`. */
+/**
+ * Formats the status summary for a terminal.
+ * @param findings The results of `diagnoseServices`.
+ */
 export function statusSummary(
   overview: Overview,
   report: Report,

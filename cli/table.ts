@@ -2,9 +2,9 @@
 import { printable } from '../core/text.js';
 
 /**
- * Aligns the cells in columns, and escapes control characters in them. A row with fewer cells than
- * there are titles ends in a message that may overflow its column.
- * @returns the title line and one line per row, without newlines.
+ * Aligns the cells in columns and escapes control characters. Returns the title line and one line
+ * per row, without newlines. If a row has fewer cells than there are titles, its last cell is a
+ * message that may overflow its column.
  */
 export function formatTable(
   titles: readonly string[],

@@ -1,24 +1,26 @@
-/** Requests that may wait for the allocator: after a while the user is told what they wait for. */
+/** Tells the user why a request is blocked when address allocation takes a long time. */
 
 import { inOneLine } from '../api/findings.js';
 import { RequestRefused, Unreachable } from '../api/transport.js';
 import { WorkloadEndpoints } from '../api/workloads.js';
 import type { CommandContext } from './command-interface.js';
 
-/** The first vote among peers usually takes less. */
+/** Delay before printing an explanation. The initial IPAM consensus usually finishes sooner. */
 const EXPLAIN_AFTER_MS = 3_000;
 
-/** @param request already sent; ending the command cancels it. */
+/**
+ * Awaits a request that is already in flight, and prints the pending IPAM problems if it is slow.
+ */
 export async function explainWait<T>(context: CommandContext, request: Promise<T>): Promise<T> {
   const explain = async (): Promise<void> => {
     const { findings } = await context.router.call(WorkloadEndpoints.ipamCheck, {});
     if (findings.length === 0) return;
-    context.note("Waiting for an address; 'weave ipam check' shows this at any time:");
+    context.note("Waiting for an address (run 'weave ipam check' to see this again):");
     for (const finding of findings) context.note(`  ${inOneLine(finding)}`);
   };
   const cancel = context.host.after(EXPLAIN_AFTER_MS, () => {
     explain().catch((error: unknown) => {
-      // The request itself will fail for the same reason.
+      // Ignore API errors here, because the main request will report the same error.
       if (!(error instanceof Unreachable || error instanceof RequestRefused)) throw error;
     });
   });

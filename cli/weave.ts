@@ -1,7 +1,8 @@
 #!/usr/bin/env node
-/** The command `weave`. See README.md in this folder. */
+/** Entry point of the `weave` command. See README.md in this directory. */
 import { hideArguments } from './io/hide-arguments.js';
 
 hideArguments();
-// Loads all other modules, some tenths of a second on a busy host.
+// Import the rest only after hiding the arguments, because loading can take a few hundred
+// milliseconds.
 await import('./main.js');

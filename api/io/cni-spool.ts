@@ -1,6 +1,6 @@
 /**
- * Spool folder for DEL requests that found no router: one file for each attachment. The plugin
- * writes a file, the router performs the request and removes the file.
+ * Queues CNI DEL requests on disk while the router is down. The plugin writes one file per
+ * attachment. The router later executes the request and deletes the file.
  */
 import { createHash } from 'node:crypto';
 import {
@@ -17,17 +17,17 @@ import { join } from 'node:path';
 import { errorCode } from '../../core/errors.js';
 import { syncToDisk } from '../../core/io/replace-file.js';
 
-const ENDING = '.json';
+const EXTENSION = '.json';
 
-/** Idempotent. */
+/** Creates the spool directory if it does not exist. */
 export function makeSpool(folder: string): void {
   mkdirSync(folder, { recursive: true, mode: 0o700 });
 }
 
 /**
- * On disk when it returns. Without the folder there is nothing to release: it is made with the
- * first pod, and an uninstallation removes it with all addresses.
- * @param key identifies the attachment; a later request replaces it.
+ * Writes a request to the spool and syncs it to disk. Does nothing if the directory is missing: it
+ * is created with the first pod and removed on uninstall, so there are no addresses to release.
+ * @param key The attachment ID. A later request with the same key replaces this one.
  */
 export function spoolRequest(folder: string, key: string, request: unknown): void {
   try {
@@ -38,17 +38,17 @@ export function spoolRequest(folder: string, key: string, request: unknown): voi
 }
 
 function store(folder: string, key: string, request: unknown): void {
-  const path = join(folder, createHash('sha256').update(key).digest('hex') + ENDING);
-  // Two plugins may write for the same attachment at once.
-  const fresh = `${path}.${process.pid}`;
-  const file = openSync(fresh, 'w', 0o600);
+  const path = join(folder, createHash('sha256').update(key).digest('hex') + EXTENSION);
+  // Include the PID because two plugin processes may write the same attachment concurrently.
+  const tempPath = `${path}.${process.pid}`;
+  const file = openSync(tempPath, 'w', 0o600);
   try {
     writeSync(file, JSON.stringify(request));
     syncToDisk(file);
   } finally {
     closeSync(file);
   }
-  renameSync(fresh, path);
+  renameSync(tempPath, path);
   const directory = openSync(folder, 'r');
   try {
     syncToDisk(directory);
@@ -57,11 +57,11 @@ function store(folder: string, key: string, request: unknown): void {
   }
 }
 
-/** @returns paths of the spooled requests; none if the folder does not exist. */
+/** Returns the paths of the spooled requests, or an empty list if the directory is missing. */
 export function listSpooled(folder: string): string[] {
   try {
     return readdirSync(folder)
-      .filter((name) => name.endsWith(ENDING))
+      .filter((name) => name.endsWith(EXTENSION))
       .map((name) => join(folder, name));
   } catch (error) {
     if (errorCode(error) === 'ENOENT') return [];
@@ -69,7 +69,7 @@ export function listSpooled(folder: string): string[] {
   }
 }
 
-/** @returns null if the file is gone or does not hold JSON. */
+/** Reads a spooled request. Returns null if the file is missing or is not valid JSON. */
 export function readSpooled(path: string): unknown {
   try {
     return JSON.parse(readFileSync(path, 'utf8'));
@@ -78,7 +78,7 @@ export function readSpooled(path: string): unknown {
   }
 }
 
-/** Idempotent. */
+/** Deletes a spooled request if it still exists. */
 export function removeSpooled(path: string): void {
   rmSync(path, { force: true });
 }

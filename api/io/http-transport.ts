@@ -1,4 +1,7 @@
-/** Requests over a daemon's socket or loopback TCP. Source: docs/reference/http-api.md 1. */
+/**
+ * Sends HTTP requests to a daemon over a Unix socket or loopback TCP.
+ * Source: docs/reference/http-api.md 1.
+ */
 import { request as httpRequest } from 'node:http';
 import { errorCode } from '../../core/errors.js';
 import { ANSWER_TIMEOUT_MS, CONNECT_TIMEOUT_MS, MAX_ANSWER_BYTES } from '../limits.js';
@@ -14,7 +17,7 @@ import {
 } from '../transport.js';
 import { isPortTrusted } from './port-owner.js';
 
-/** @param endpoints tried in this order until one answers. */
+/** Creates a transport that tries each endpoint in order until one accepts the connection. */
 export function httpTransport(endpoints: readonly Endpoint[]): Transport {
   return {
     send: async (request) => {
@@ -30,9 +33,9 @@ export function httpTransport(endpoints: readonly Endpoint[]): Transport {
         } catch (error) {
           const reason = failureReason(errorCode(error));
           if (reason === null) throw error;
-          // The request may have been carried out: it must not go to the next endpoint, too.
+          // The request may already have been executed, so do not retry it at the next endpoint.
           if (isConnected) throw new Unreachable(reason, [formatEndpoint(endpoint)]);
-          // An endpoint that may exist says more than one where nobody listens.
+          // A timeout or permission error is more informative than a refused connection.
           if (reason !== 'refused') worst = reason;
         }
       }
@@ -42,7 +45,7 @@ export function httpTransport(endpoints: readonly Endpoint[]): Transport {
 }
 
 function timedOut(): Error {
-  return Object.assign(new Error('no answer in time'), { code: 'ETIMEDOUT' });
+  return Object.assign(new Error('request timed out'), { code: 'ETIMEDOUT' });
 }
 
 function send(endpoint: Endpoint, request: ApiRequest, onConnect: () => void): Promise<ApiAnswer> {
@@ -55,7 +58,7 @@ function send(endpoint: Endpoint, request: ApiRequest, onConnect: () => void): P
   return new Promise((resolve, reject) => {
     const sent = httpRequest({
       ...target,
-      // A connection that is kept open would keep the process from ending.
+      // Disable keep-alive, because an idle connection would stop the process from exiting.
       agent: false,
       method: request.method,
       path: query === '' ? request.path : `${request.path}?${query}`,
@@ -72,8 +75,8 @@ function send(endpoint: Endpoint, request: ApiRequest, onConnect: () => void): P
       timer = undefined;
       if (ms === null) return;
       const own = setTimeout(() => {
-        // On a busy host this process may have been waiting for a processor, not for the answer:
-        // events that have arrived meanwhile come first.
+        // On a busy host, the timer may have fired because this process was starved of CPU. Handle
+        // pending I/O before declaring a timeout.
         setImmediate(() => {
           if (timer === own) sent.destroy(timedOut());
         });
@@ -91,7 +94,7 @@ function send(endpoint: Endpoint, request: ApiRequest, onConnect: () => void): P
       limit(null);
       reject(error);
     };
-    // One after another, if what answers doesn't speak HTTP.
+    // Use `on` rather than `once`, because a non-HTTP server can cause several errors.
     sent.on('error', fail);
     sent.once('response', (response) => {
       const chunks: Buffer[] = [];
@@ -99,7 +102,7 @@ function send(endpoint: Endpoint, request: ApiRequest, onConnect: () => void): P
       response.on('data', (chunk: Buffer) => {
         bytes += chunk.length;
         if (bytes > MAX_ANSWER_BYTES)
-          sent.destroy(new Error(`the answer is longer than ${MAX_ANSWER_BYTES} bytes`));
+          sent.destroy(new Error(`the response exceeds ${MAX_ANSWER_BYTES} bytes`));
         else chunks.push(chunk);
       });
       response.once('error', fail);

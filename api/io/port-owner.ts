@@ -1,14 +1,15 @@
 /**
- * Who listens on the port of the control API. While no router runs, any user of the host could, and
- * answer commands of root: which file a password goes to, or which words a shell evaluates.
+ * Checks which user is listening on the control API's TCP port. While the router is down, any local
+ * user could bind the port and send forged responses to commands run by root. Those responses could
+ * choose where a password is written, or what a shell evaluates.
  * Source: proc_pid_net(5), `/proc/net/tcp`.
  */
 import { readFileSync } from 'node:fs';
 
-/** @returns whether somebody listens there, and nobody else than root or this user. */
+/** Reports whether the port has listeners, and all of them belong to root or the current user. */
 export function isPortTrusted(port: number): boolean {
   const hex = port.toString(16).toUpperCase().padStart(4, '0');
-  // slot, own address, other address, state (0A: listens), three more, user
+  // Columns: slot, local address, remote address, state (0A is LISTEN), three skipped columns, UID.
   const line = new RegExp(`^ *\\d+: [0-9A-F]+:${hex} \\S+ 0A(?: +\\S+){3} +(\\d+) `, 'gm');
   const users = ['/proc/net/tcp', '/proc/net/tcp6'].flatMap((path) =>
     [...read(path).matchAll(line)].map(([, user]) => Number(user)),
@@ -20,7 +21,7 @@ function read(path: string): string {
   try {
     return readFileSync(path, 'latin1');
   } catch {
-    // Without IPv6 there is no second list.
+    // /proc/net/tcp6 does not exist if IPv6 is disabled.
     return '';
   }
 }

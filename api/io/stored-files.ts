@@ -1,12 +1,11 @@
-/** The files of routers on this host. */
+/** Lists and deletes the router's state files on this host. */
 import { existsSync, readdirSync, rmSync } from 'node:fs';
 import { ORIGINAL_DATABASES, REHEARSAL_FOLDER, StateFile } from '../host-resources.js';
 
 /**
- * @param dbPrefix `--db-prefix`
- * @returns paths of all that a router has stored, and the original's databases, which would be
- *   imported again. Copies that were set aside begin alike. Without the lock: another router may
- *   wait for it.
+ * Returns the paths of all state files and their backups. Weave Net 2 databases are included,
+ * because they would otherwise be imported again. The lock file is excluded, because another router
+ * may be waiting on it.
  */
 export function storedFiles(dbPrefix: string): string[] {
   const nameAt = dbPrefix.lastIndexOf('/') + 1;
@@ -21,7 +20,7 @@ export function storedFiles(dbPrefix: string): string[] {
     .map((name) => folder + name);
 }
 
-/** @returns a message for each that stays, as on a disk that is read-only. */
+/** Deletes all state files. Returns an error message for each file that could not be deleted. */
 export function removeStoredFiles(dbPrefix: string): string[] {
   const problems: string[] = [];
   for (const path of storedFiles(dbPrefix)) {

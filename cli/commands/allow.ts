@@ -1,4 +1,4 @@
-/** `weave allow`: who may reach what. */
+/** `weave allow` adds, removes and lists access rules. */
 
 import { judgeHosts } from '../../api/host-health.js';
 import type { Report } from '../../api/report.js';
@@ -7,9 +7,9 @@ import { type Command, type CommandContext, linesOf, printResult } from '../comm
 import { CommandFailure, EXIT, UsageFailure } from '../exit.js';
 import { parseWords } from '../parse-words.js';
 
-/** Other hosts hear of a change, and tell what they make of it. */
-const ANSWERS_MS = 1200;
-const NO_RULES = 'There are no rules: everybody reaches everybody.';
+/** How long to wait for other hosts to receive a change and report their status. */
+const PROPAGATION_DELAY_MS = 1200;
+const NO_RULES = 'There are no rules, so all traffic is allowed.';
 const indented = (lines: readonly string[]): string[] => lines.map((line) => `  ${line}`);
 const listed = (title: string, items: readonly string[]): string[] =>
   items.length === 0 ? [] : [`${title}: ${items.join(', ')}`];
@@ -19,15 +19,18 @@ export const allow: Command = {
   summary: 'restrict access to a workload or host, or list the rules',
   usage: ['allow', 'allow [--yes] FROM TO[:PORT]', 'allow [--yes] --remove FROM TO[:PORT]'],
   options: [
-    ['FROM', "a name of workloads or of a host, an address, a network, 'any' or 'nobody'"],
-    ['TO', 'a name, an address or a network; without a rule it accepts everything'],
-    ['PORT', '5432, 53/udp or 8000-8010; default: all ports and protocols'],
+    ['FROM', "a workload or host name, an address, a network, 'any' or 'nobody'"],
+    ['TO', 'a name, an address or a network; a destination without rules accepts all traffic'],
+    [
+      'PORT',
+      'a port or range, such as 5432, 53/udp or 8000-8010 (default: all ports and protocols)',
+    ],
     ['--remove', 'remove the rule'],
-    ['--yes', "don't ask before a host is closed"],
+    ['--yes', 'do not ask for confirmation before restricting access to a host'],
   ],
-  async run(words, context) {
-    const { positionals, switches } = await parseWords(words, { switches: ['remove', 'yes'] });
-    if (words.length === 0) return await listRules(context);
+  async run(args, context) {
+    const { positionals, switches } = await parseWords(args, { switches: ['remove', 'yes'] });
+    if (args.length === 0) return await listRules(context);
     const [from, to, ...others] = positionals;
     if (from === undefined || to === undefined || others.length > 0) {
       throw new UsageFailure('expected FROM TO[:PORT]');
@@ -36,7 +39,7 @@ export const allow: Command = {
     const isNew = !switches.has('remove');
     const request = { from, to, action: isNew ? 'add' : 'remove' } as const;
     if (!switches.has('yes')) {
-      await askFirst(
+      await confirmRestriction(
         await router.call(RuleEndpoints.change, { ...request, isDryRun: true }),
         context,
       );
@@ -45,11 +48,11 @@ export const allow: Command = {
     const { target, rules, unknown, cutOff } = reply;
     const report = await laterReport(context);
     const lines = [
-      rules.length === 0 ? `${target} has no rules now.` : `${target} now accepts only this:`,
+      rules.length === 0 ? `${target} has no rules now.` : `${target} now accepts only:`,
       ...indented(rules),
       ...listed('No workload or host has this name yet', isNew ? unknown : []),
-      ...listed('Connected now, and refused from here on', cutOff),
-      ...gapsIn(report),
+      ...listed('Currently connected, but denied from now on', cutOff),
+      ...enforcementGaps(report),
     ];
     const unenforced = report.WeaveNet?.Rules?.Unenforced ?? [];
     printResult(context, linesOf(lines), { ...reply, unenforced });
@@ -60,25 +63,28 @@ export const allow: Command = {
 export async function laterReport({ router, host }: CommandContext): Promise<Report> {
   const report = await router.report();
   if ((report.Router.Peers ?? []).length < 2) return report;
-  await host.sleep(ANSWERS_MS);
+  await host.sleep(PROPAGATION_DELAY_MS);
   return await router.report();
 }
 
-function gapsIn(report: Report): string[] {
+function enforcementGaps(report: Report): string[] {
   const absent = judgeHosts(report).filter(({ state }) =>
     ['stopped', 'unreachable'].includes(state),
   );
   return [
     ...listed('Not enforced on', report.WeaveNet?.Rules?.Unenforced ?? []),
     ...listed(
-      'Out of reach, and with the former rules until they return',
+      'Unreachable hosts, which keep the previous rules until they reconnect',
       absent.map(({ nickname }) => nickname),
     ),
   ];
 }
 
-/** Its administrator may be logged in over the overlay. */
-async function askFirst(
+/**
+ * Asks for confirmation before restricting a host, because an administrator may be logged in to it
+ * over the overlay.
+ */
+async function confirmRestriction(
   { closedHosts, cutOff }: RuleReply,
   context: CommandContext,
 ): Promise<void> {
@@ -86,12 +92,12 @@ async function askFirst(
   if (risky.length === 0) return;
   const names = risky.map(({ name }) => name).join(', ');
   context.note(
-    `This closes ${names} to the overlay, except for what rules allow. Other sessions end.`,
+    `This blocks all overlay traffic to ${names} that no rule allows, including existing sessions.`,
   );
-  for (const line of listed('Connected now', cutOff)) context.note(line);
-  const answer = await context.host.confirm(`Close ${names}?`);
+  for (const line of listed('Currently connected', cutOff)) context.note(line);
+  const answer = await context.host.confirm(`Restrict access to ${names}?`);
   if (answer === true) return;
-  const how = answer === null ? ': add --yes to do it without a terminal' : '';
+  const how = answer === null ? ': add --yes to confirm without a terminal' : '';
   throw new CommandFailure(EXIT.failed, `nothing was changed${how}`);
 }
 
@@ -101,8 +107,8 @@ async function listRules(context: CommandContext): Promise<number> {
   const unenforced = report.WeaveNet?.Rules?.Unenforced ?? [];
   const hasRules = rules.length > 0 || unenforced.length > 0;
   const lines = [
-    ...(hasRules ? [...rules, ...gapsIn(report)] : [NO_RULES]),
-    ...(refused.length === 0 ? [] : ['Refused on this host in the last hour:']),
+    ...(hasRules ? [...rules, ...enforcementGaps(report)] : [NO_RULES]),
+    ...(refused.length === 0 ? [] : ['Denied on this host in the last hour:']),
     ...indented(refused.map(refusedLine)),
   ];
   printResult(context, linesOf(lines), { rules, unenforced, refused });

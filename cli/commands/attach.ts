@@ -1,5 +1,6 @@
 /**
- * `weave attach` and `weave detach`: workloads on the overlay. Source: docs/reference/cli.md 3, 4.
+ * `weave attach` and `weave detach` connect workloads to the overlay and disconnect them.
+ * Source: docs/reference/cli.md 3, 4.
  */
 
 import { WorkloadEndpoints } from '../../api/workloads.js';
@@ -39,15 +40,18 @@ export const attach: Command = {
     ADDRESS_HELP,
     WORKLOAD_HELP,
     ['--name NAME', 'DNS name for the addresses; may be given several times'],
-    ['--anycast', 'other workloads may have the same address, on purpose'],
-    ['--no-gateway', 'do not give a network namespace a default route and a name server'],
+    ['--anycast', 'allow other workloads to use the same address'],
+    ['--no-gateway', 'do not configure a default route or DNS server in a network namespace'],
     ['--no-multicast-route', 'do not route multicast (224.0.0.0/4) through the overlay'],
-    ['--without-dns', 'no DNS names for the addresses'],
+    ['--without-dns', 'do not register DNS names for the addresses'],
     ['--rewrite-hosts', "write the addresses into the container's /etc/hosts"],
-    ['--add-host NAME:ADDRESS', 'add a line to that file; may be given several times'],
+    [
+      '--add-host NAME:ADDRESS',
+      "add an entry to the container's /etc/hosts; may be given several times",
+    ],
   ],
-  async run(words, context) {
-    const { addresses: wanted, rest } = takeAddresses(words);
+  async run(args, context) {
+    const { addresses: requested, rest } = takeAddresses(args);
     const { positionals, switches, values } = await parseWords(rest, {
       switches: ['anycast', 'no-gateway', 'no-multicast-route', 'without-dns', 'rewrite-hosts'],
       values: ['add-host', 'name'],
@@ -66,7 +70,7 @@ export const attach: Command = {
     };
     const request = context.router.call(WorkloadEndpoints.attach, {
       target,
-      addresses: wanted,
+      addresses: requested,
       options,
     });
     const { addresses, fault } = await explainWait(context, request);
@@ -78,25 +82,31 @@ export const attach: Command = {
   },
 };
 
-/** @param text `NAME:ADDRESS`. @returns a line of /etc/hosts. @throws {UsageFailure} */
+/**
+ * Converts `NAME:ADDRESS` to an /etc/hosts line.
+ * @throws {UsageFailure} If the value is malformed.
+ */
 function parseAddedHost(text: string): string {
   const [, name = '', address = ''] = /^([A-Za-z0-9_][A-Za-z0-9_.-]*):(.*)$/.exec(text) ?? [];
   if (toMachineIp(address) !== null) return `${address}\t${name}`;
-  throw new UsageFailure(`--add-host ${text}: expected NAME:ADDRESS, like db:10.2.1.5`);
+  throw new UsageFailure(`--add-host ${text}: expected NAME:ADDRESS, such as db:10.2.1.5`);
 }
 
-/** Before anything is changed. @throws {CommandFailure} */
+/**
+ * Locates the container's /etc/hosts. Call this before making any changes.
+ * @throws {CommandFailure} If the target is not a local container.
+ */
 async function findHosts(target: string, { host, env }: CommandContext): Promise<ContainerHosts> {
   const hosts = await host.containerHosts(target, env['DOCKER_HOST']);
   if (hosts !== null) return hosts;
   throw new CommandFailure(
     EXIT.badInput,
-    `${target}: not a container on this host. --rewrite-hosts and --add-host need the id or name ` +
-      'of a Docker or Podman container.',
+    `${target}: not a container on this host. ` +
+      '--rewrite-hosts and --add-host need the id or name of a Docker or Podman container.',
   );
 }
 
-/** Lines of earlier calls for addresses that the container no longer has. */
+/** Removes the detached addresses from the container's /etc/hosts. */
 async function cleanHosts(
   target: string,
   cidrs: readonly string[],
@@ -107,7 +117,9 @@ async function cleanHosts(
     const addresses = cidrs.map(withoutPrefix);
     hosts?.change((text) => removeFromHosts(text, { names: hosts.names, addresses }));
   } catch (error) {
-    note(`Warning: /etc/hosts of ${target} may still have the addresses: ${errorText(error)}`);
+    note(
+      `Warning: failed to remove the addresses from /etc/hosts in ${target}: ${errorText(error)}`,
+    );
   }
 }
 
@@ -116,12 +128,12 @@ export const detach: Command = {
   summary: 'disconnect a workload, or remove some of its addresses',
   usage: ['detach [ADDRESS...] WORKLOAD'],
   options: [REMOVAL_HELP, WORKLOAD_HELP],
-  async run(words, context) {
-    const { addresses: wanted, rest } = takeAddresses(words);
+  async run(args, context) {
+    const { addresses: requested, rest } = takeAddresses(args);
     const target = expectOneWord((await parseWords(rest)).positionals, WORKLOAD);
     const { addresses } = await context.router.call(WorkloadEndpoints.detach, {
       target,
-      addresses: wanted,
+      addresses: requested,
     });
     await cleanHosts(target, addresses, context);
     printResult(context, `${withoutPrefixes(addresses)}\n`, { addresses });

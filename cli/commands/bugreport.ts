@@ -1,4 +1,4 @@
-/** `weave bugreport`: one file with all that helps to find a fault, and without secrets. */
+/** `weave bugreport` collects diagnostic information in a single file, with secrets removed. */
 
 import { inOneLine } from '../../api/findings.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
@@ -11,24 +11,32 @@ import { STATUS_PAGES } from './status.js';
 
 export const bugreport: Command = {
   name: 'bugreport',
-  summary: 'collect status, log and network settings in one file, without secrets',
+  summary: 'collect status, logs and network settings in one file, with secrets removed',
   usage: ['bugreport [--file PATH]'],
-  options: [['--file PATH', 'where to write it; - is standard output (default: a new file here)']],
-  async run(words, context) {
-    const { positionals, values } = await parseWords(words, { values: ['file'] });
+  options: [
+    [
+      '--file PATH',
+      'output file, or - for standard output (default: a new file in the current directory)',
+    ],
+  ],
+  async run(args, context) {
+    const { positionals, values } = await parseWords(args, { values: ['file'] });
     expectNoWords(positionals);
     const { host } = context;
     if (!host.isRoot)
-      context.note('Some parts need root: run this command as root for a complete report.');
-    const all = [...(await ofRouter(context)), ...host.collect()];
+      context.note(
+        'Some information requires root: run this command as root for a complete report.',
+      );
+    const all = [...(await collectRouterSections(context)), ...host.collect()];
     const text = all.map(([title, content]) => `===== ${title}\n${content.trimEnd()}\n\n`).join('');
     const file = values.get('file')?.at(-1) ?? null;
     if (file === '-') context.stdout(text);
     else {
       const path = host.saveReport(text, file);
       const note =
-        `Written to ${path}. It contains no passwords, tokens or keys, but names and addresses of hosts ` +
-        'and workloads: read it before you publish it.\n';
+        `Written to ${path}. ` +
+        'It contains no passwords, tokens or keys, but it does include host and workload names and addresses. ' +
+        'Review it before you share it.\n';
       printResult(context, note, { path });
     }
     return EXIT.ok;
@@ -38,12 +46,12 @@ export const bugreport: Command = {
 type Section = readonly [title: string, content: string];
 
 /**
- * The commands that a helper would ask for first. Every user of this host may read what they print.
- * A part that fails says why.
+ * Collects the output of the main diagnostic commands, which any local user may read. If a command
+ * fails, its section contains the error.
  */
-async function ofRouter(context: CommandContext): Promise<Section[]> {
+async function collectRouterSections(context: CommandContext): Promise<Section[]> {
   const { router } = context;
-  // Only root can read why the last router ended.
+  // Redact the router's last exit reason, because only root can normally read it.
   const lastFault = (): string | null => {
     const fault = context.host.examine.lastFault();
     return fault && plainWords(fault);

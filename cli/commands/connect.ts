@@ -1,4 +1,4 @@
-/** `weave connect` and `weave forget`: the peers that this router keeps trying to reach. */
+/** `weave connect` and `weave forget` edit the list of peers that this router dials. */
 import { type Command, printResult } from '../command-interface.js';
 import { EXIT, UsageFailure } from '../exit.js';
 import { parseWords } from '../parse-words.js';
@@ -7,13 +7,13 @@ const PEER_HELP = ['PEER', 'HOST[:PORT]'] as const;
 
 export const connect: Command = {
   name: 'connect',
-  summary: 'connect to more peers',
+  summary: 'connect to additional peers',
   usage: ['connect [--replace] [PEER...]'],
-  options: [PEER_HELP, ['--replace', 'forget all peers given before']],
-  async run(words, context) {
-    const { positionals: peers, switches } = await parseWords(words, { switches: ['replace'] });
+  options: [PEER_HELP, ['--replace', 'replace the current list of peers']],
+  async run(args, context) {
+    const { positionals: peers, switches } = await parseWords(args, { switches: ['replace'] });
     const replace = switches.has('replace');
-    // Without peers, --replace empties the list.
+    // `--replace` with no peers clears the list.
     if (peers.length === 0 && !replace) throw new UsageFailure('expected a peer');
     await context.router.connect(peers, { replace });
     printResult(context, '', { connect: peers, replace });
@@ -23,13 +23,16 @@ export const connect: Command = {
 
 export const forget: Command = {
   name: 'forget',
-  summary: 'stop connecting to peers; existing connections stay',
+  summary: 'stop dialling peers; existing connections stay open',
   usage: ['forget PEER...'],
   options: [
-    ['PEER', "as given to launch or connect, or its address in 'weave status connections'"],
+    [
+      'PEER',
+      "the peer as given to launch or connect, or its address from 'weave status connections'",
+    ],
   ],
-  async run(words, context) {
-    const { positionals: peers } = await parseWords(words);
+  async run(args, context) {
+    const { positionals: peers } = await parseWords(args);
     if (peers.length === 0) throw new UsageFailure('expected a peer');
     const unknown = await context.router.forget(peers);
     if (unknown !== '') {

@@ -1,5 +1,5 @@
 /**
- * `weave dns-add`, `dns-remove`, `dns-lookup`, `dns-args`: names of workloads.
+ * `weave dns-add`, `dns-remove`, `dns-lookup` and `dns-args` manage and query workload DNS names.
  * Source: docs/reference/cli.md 3, 4; docs/reference/weavedns.md 10.
  */
 
@@ -11,23 +11,23 @@ import { type Command, type CommandContext, printResult } from '../command-inter
 import { CommandFailure, EXIT, UsageFailure } from '../exit.js';
 import { expectNoWords, expectOneWord, parseWords } from '../parse-words.js';
 
-/** Owner of records that belong to no container. */
+/** The pseudo-container that owns records that are not tied to a container. */
 const EXTERN = 'weave:extern';
 const IPV4 = /^\d{1,3}(\.\d{1,3}){3}$/;
 
 const isAddress = (word: string): boolean => IPV4.test(word) || word.includes(':');
 
-interface Subject {
+interface RecordArgs {
   readonly container: string | null;
   readonly addresses: readonly string[];
-  /** Instead of addresses. */
+  /** A CNAME or SRV record, given instead of addresses. */
   readonly record: { readonly type: 'CNAME' | 'SRV'; readonly data: string } | null;
   readonly name: string | null;
 }
 
-/** Addresses first, then the container; at least one of both. */
-async function parseSubject(words: readonly string[]): Promise<Subject> {
-  const { positionals, values } = await parseWords(words, { values: ['h', 'cname', 'srv'] });
+/** Parses the arguments of `dns-add` and `dns-remove`: addresses, then an optional container. */
+async function parseRecordArgs(args: readonly string[]): Promise<RecordArgs> {
+  const { positionals, values } = await parseWords(args, { values: ['h', 'cname', 'srv'] });
   const given = (option: string): readonly string[] => values.get(option) ?? [];
   const names = given('h');
   const records = [
@@ -43,7 +43,7 @@ async function parseSubject(words: readonly string[]): Promise<Subject> {
   const rest = end < 0 ? [] : positionals.slice(end);
   const [container = null] = rest;
   if (rest.length > 1) {
-    throw new UsageFailure(`${rest[1]}: expected addresses, then one container`);
+    throw new UsageFailure(`${rest[1]}: expected addresses followed by one container`);
   }
   if (record !== null && addresses.length > 0) {
     throw new UsageFailure('--cname and --srv cannot be combined with addresses');
@@ -52,57 +52,63 @@ async function parseSubject(words: readonly string[]): Promise<Subject> {
     throw new UsageFailure('expected an address or a container');
   }
   if (container === null && name === null) {
-    throw new UsageFailure('-h NAME is needed if no container is given');
+    throw new UsageFailure('-h NAME is required if no container is given');
   }
   return { container, addresses, record, name };
 }
 
-/** The given addresses, or all that the container has. */
-async function addressesOf(subject: Subject, context: CommandContext): Promise<readonly string[]> {
-  const { addresses, container } = subject;
+/** Returns the addresses that were given, or all of the container's addresses by default. */
+async function addressesOf(
+  recordArgs: RecordArgs,
+  context: CommandContext,
+): Promise<readonly string[]> {
+  const { addresses, container } = recordArgs;
   if (addresses.length > 0 || container === null) return addresses;
   const { attachments } = await context.router.call(WorkloadEndpoints.attachments, {});
   const found = findAttachments(attachments, container);
   const cidrs = found.flatMap((one) => one.cidrs);
   if (cidrs.length === 0) {
-    throw new CommandFailure(EXIT.failed, `${container} has no address on the bridge of this host`);
+    throw new CommandFailure(EXIT.failed, `${container} has no address on this host's bridge`);
   }
   return cidrs.map((cidr) => cidr.split('/')[0] as string);
 }
 
-async function recordsOf(subject: Subject, context: CommandContext): Promise<NameRecord[]> {
-  const { container, name, record } = subject;
+async function recordsOf(recordArgs: RecordArgs, context: CommandContext): Promise<NameRecord[]> {
+  const { container, name, record } = recordArgs;
   const owner = { container: container ?? EXTERN, name };
   if (record !== null) return [{ ...owner, data: record }];
-  const addresses = await addressesOf(subject, context);
+  const addresses = await addressesOf(recordArgs, context);
   return addresses.map((address) => ({ ...owner, data: { address } }));
 }
 
-const SUBJECT_HELP = [
-  ['ADDRESS', 'IPv4 or IPv6 address without prefix (default: all addresses of the container)'],
+const NAME_HELP = [
+  [
+    'ADDRESS',
+    'IPv4 or IPv6 address without a prefix length (default: all addresses of the container)',
+  ],
   ['CONTAINER', 'container or other attached workload that owns the record'],
   ['-h NAME', "DNS name, e.g. web.weave.local (default: the container's name)"],
 ] as const;
 const RECORD_HELP = [
-  ['--cname TARGET', 'an alias for another name'],
-  ["--srv 'PRIORITY WEIGHT PORT TARGET'", 'a service record'],
+  ['--cname TARGET', 'a CNAME record that points to TARGET'],
+  ["--srv 'PRIORITY WEIGHT PORT TARGET'", 'an SRV record'],
 ] as const;
 
 export const dnsAdd: Command = {
   name: 'dns-add',
-  summary: 'add a DNS name for addresses, an alias or a service',
+  summary: 'add an address, CNAME or SRV record to DNS',
   usage: [
     'dns-add [ADDRESS...] CONTAINER [-h NAME]',
     'dns-add ADDRESS... -h NAME',
     "dns-add --cname TARGET | --srv 'PRIORITY WEIGHT PORT TARGET' -h NAME [CONTAINER]",
   ],
-  options: [...SUBJECT_HELP, ...RECORD_HELP],
-  async run(words, context) {
-    const subject = await parseSubject(words);
-    const records = await recordsOf(subject, context);
-    const checkAlive = subject.container !== null && subject.record === null;
+  options: [...NAME_HELP, ...RECORD_HELP],
+  async run(args, context) {
+    const recordArgs = await parseRecordArgs(args);
+    const records = await recordsOf(recordArgs, context);
+    const checkAlive = recordArgs.container !== null && recordArgs.record === null;
     for (const record of records) await context.router.addName(record, { checkAlive });
-    printResult(context, '', { ...subject, changed: records.length });
+    printResult(context, '', { ...recordArgs, changed: records.length });
     return EXIT.ok;
   },
 };
@@ -115,12 +121,12 @@ export const dnsRemove: Command = {
     'dns-remove ADDRESS... -h NAME',
     "dns-remove --cname TARGET | --srv 'PRIORITY WEIGHT PORT TARGET' -h NAME [CONTAINER]",
   ],
-  options: [...SUBJECT_HELP, ...RECORD_HELP],
-  async run(words, context) {
-    const subject = await parseSubject(words);
-    const records = await recordsOf(subject, context);
+  options: [...NAME_HELP, ...RECORD_HELP],
+  async run(args, context) {
+    const recordArgs = await parseRecordArgs(args);
+    const records = await recordsOf(recordArgs, context);
     for (const record of records) await context.router.removeName(record);
-    printResult(context, '', { ...subject, changed: records.length });
+    printResult(context, '', { ...recordArgs, changed: records.length });
     return EXIT.ok;
   },
 };
@@ -129,8 +135,8 @@ export const dnsLookup: Command = {
   name: 'dns-lookup',
   summary: "look up a name in the router's DNS",
   usage: ['dns-lookup NAME'],
-  async run(words, context) {
-    const name = expectOneWord((await parseWords(words)).positionals, 'a name');
+  async run(args, context) {
+    const name = expectOneWord((await parseWords(args)).positionals, 'a name');
     parseHostName(name);
     const server = await context.router.dnsAddressAndPort();
     const addresses = await context.host.lookUp(name, server);
@@ -139,13 +145,13 @@ export const dnsLookup: Command = {
   },
 };
 
-/** Prints nothing if the name service is off, so that `docker run $(weave dns-args) …` works. */
+/** Prints nothing if DNS is disabled, so that `docker run $(weave dns-args) …` still works. */
 export const dnsArgs: Command = {
   name: 'dns-args',
   summary: "print the options that make 'docker run' use the router's DNS",
   usage: ['dns-args'],
-  async run(words, context) {
-    expectNoWords(words);
+  async run(args, context) {
+    expectNoWords(args);
     try {
       const search = await context.router.dnsDomain();
       const address = await context.router.dnsAddress();

@@ -1,4 +1,4 @@
-/** `weave doctor`: what is wrong with this host and its connections, and what repairs it. */
+/** `weave doctor` checks this host and its connections, and suggests a fix for each problem. */
 import type { Finding } from '../../api/findings.js';
 import { BASE_PORT } from '../../core/ports.js';
 import { parseTargetAddress, portNumber } from '../../core/target-address.js';
@@ -8,21 +8,21 @@ import { sourcesOf } from '../doctor/sources.js';
 import { EXIT, UsageFailure } from '../exit.js';
 import { parseWords } from '../parse-words.js';
 
-const MARKS = { ok: 'ok     ', warning: 'warning', fault: 'FAULT  ', unknown: 'UNKNOWN' } as const;
+const LABELS = { ok: 'ok     ', warning: 'warning', fault: 'FAULT  ', unknown: 'UNKNOWN' } as const;
 
 export const doctor: Command = {
   name: 'doctor',
-  summary: 'check this host and its connections, with a remedy for each fault',
+  summary: 'check this host and its connections, and suggest fixes',
   usage: ['doctor [HOST]'],
-  options: [['HOST', 'another host: also check whether a router responds there']],
-  async run(words, context) {
-    const { positionals } = await parseWords(words);
+  options: [['HOST', 'also check whether a router responds on this remote host']],
+  async run(args, context) {
+    const { positionals } = await parseWords(args);
     const [name = null, ...others] = positionals;
     if (others.length > 0)
       throw new UsageFailure(`expected one host, got ${positionals.join(' ')}`);
     if (name !== null) portNumber(parseTargetAddress(name), BASE_PORT);
     const findings = await diagnose(sourcesOf(context), name, context.host.isRoot);
-    const verdict = verdictOf(findings);
+    const verdict = summarise(findings);
     printResult(context, `${findings.map(line).join('')}\n${verdict ?? 'No faults found.'}\n`, {
       findings,
     });
@@ -30,11 +30,11 @@ export const doctor: Command = {
   },
 };
 
-/** @returns null: all was looked at, and is well. */
-function verdictOf(findings: readonly Finding[]): string | null {
+/** Counts the faults and skipped checks for the last line. Returns null if there are none. */
+function summarise(findings: readonly Finding[]): string | null {
   const parts = [
     ['fault', 'fault', 'faults'],
-    ['unknown', "check couldn't look", "checks couldn't look"],
+    ['unknown', 'check could not be run', 'checks could not be run'],
   ].flatMap(([state, one, several]) => {
     const count = findings.filter((finding) => finding.state === state).length;
     return count === 0 ? [] : [`${count} ${count === 1 ? one : several}`];
@@ -43,6 +43,6 @@ function verdictOf(findings: readonly Finding[]): string | null {
 }
 
 function line({ about, state, text, fix }: Finding): string {
-  const first = `${MARKS[state]}  ${about}: ${text}\n`;
+  const first = `${LABELS[state]}  ${about}: ${text}\n`;
   return fix === null ? first : `${first}         -> ${fix}\n`;
 }

@@ -1,5 +1,6 @@
 /**
- * `weave expose` and `weave hide`: this host on the overlay. Source: docs/reference/cli.md 3, 4.
+ * `weave expose` and `weave hide` add and remove this host's overlay addresses.
+ * Source: docs/reference/cli.md 3, 4.
  */
 
 import { isAbsent } from '../../api/router-client.js';
@@ -18,16 +19,16 @@ import { explainWait } from '../wait-for-address.js';
 
 export const expose: Command = {
   name: 'expose',
-  summary: 'give this host an overlay address; it becomes the gateway of its workloads',
+  summary: 'give this host an overlay address and make it the gateway for its workloads',
   usage: ['expose [ADDRESS...] [--without-masquerade] [--anycast] [-h FQDN]'],
   options: [
     ADDRESS_HELP,
     ['--without-masquerade', 'do not masquerade traffic from workloads to other networks'],
-    ['--anycast', 'other hosts or workloads may have the same address, on purpose'],
+    ['--anycast', 'allow other hosts or workloads to use the same address'],
     ['-h FQDN', 'DNS name for the addresses'],
   ],
-  async run(words, context) {
-    const { addresses: wanted, rest } = takeAddresses(words);
+  async run(args, context) {
+    const { addresses: requested, rest } = takeAddresses(args);
     const { positionals, switches, values } = await parseWords(rest, {
       switches: ['without-masquerade', 'anycast'],
       values: ['h'],
@@ -39,7 +40,7 @@ export const expose: Command = {
     const masquerade = !switches.has('without-masquerade');
     const anycast = switches.has('anycast') ? { anycast: true } : {};
     const request = context.router.call(WorkloadEndpoints.expose, {
-      addresses: wanted,
+      addresses: requested,
       masquerade,
       ...anycast,
     });
@@ -50,7 +51,9 @@ export const expose: Command = {
   },
 };
 
-/** The address is exposed by now, so a name service that is off gives only a warning. */
+/**
+ * Registers a DNS name. If DNS is disabled, it only warns, because the address is already exposed.
+ */
 async function addName(name: string, cidr: string, context: CommandContext): Promise<void> {
   const address = cidr.split('/')[0] as string;
   const record = { container: 'weave:expose', name, data: { address } };
@@ -58,20 +61,20 @@ async function addName(name: string, cidr: string, context: CommandContext): Pro
     await context.router.addName(record, { checkAlive: false });
   } catch (error) {
     if (!isAbsent(error)) throw error;
-    context.note('Warning: the name service of this router is off; -h has no effect');
+    context.note('Warning: DNS is disabled on this router; -h has no effect');
   }
 }
 
 export const hide: Command = {
   name: 'hide',
-  summary: 'remove addresses of this host from the overlay',
+  summary: "remove this host's overlay addresses",
   usage: ['hide [ADDRESS...]'],
   options: [REMOVAL_HELP],
-  async run(words, context) {
-    const { addresses: wanted, rest } = takeAddresses(words);
+  async run(args, context) {
+    const { addresses: requested, rest } = takeAddresses(args);
     expectNoWords(rest);
     const { addresses, fault } = await context.router.call(WorkloadEndpoints.hide, {
-      addresses: wanted,
+      addresses: requested,
     });
     printResult(context, `${withoutPrefixes(addresses)}\n`, { addresses });
     if (fault !== undefined) context.note(`Note: ${fault}`);

@@ -1,4 +1,4 @@
-/** `weave ipam check`, `weave prime` and `weave rmpeer`: the allocator of addresses. */
+/** The IPAM commands: `weave ipam check`, `weave prime` and `weave rmpeer`. */
 
 import { inOneLine } from '../../api/findings.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
@@ -9,16 +9,16 @@ import { explainWait } from '../wait-for-address.js';
 
 const OWNS_NOTHING =
   "owns no addresses, so there is nothing to do; 'weave status ipam' lists the owners";
-const ALL_WELL = 'No pending requests, no problems found.';
+const NO_PROBLEMS = 'No pending requests, no problems found.';
 
 export const ipam: Command = {
   name: 'ipam',
-  summary: 'show pending address requests and problems of the allocator',
+  summary: 'show pending address requests and IPAM problems',
   usage: ['ipam check'],
-  async run(words, context) {
-    if (words.length !== 1 || words[0] !== 'check') throw new UsageFailure("expected 'ipam check'");
+  async run(args, context) {
+    if (args.length !== 1 || args[0] !== 'check') throw new UsageFailure("expected 'ipam check'");
     const { findings } = await context.router.call(WorkloadEndpoints.ipamCheck, {});
-    const sentences = findings.length === 0 ? [ALL_WELL] : findings.map(inOneLine);
+    const sentences = findings.length === 0 ? [NO_PROBLEMS] : findings.map(inOneLine);
     printResult(context, sentences.map((sentence) => `${sentence}\n`).join(''), { findings });
     return EXIT.ok;
   },
@@ -28,8 +28,8 @@ export const prime: Command = {
   name: 'prime',
   summary: 'wait until addresses can be allocated',
   usage: ['prime'],
-  async run(words, context) {
-    expectNoWords(words);
+  async run(args, context) {
+    expectNoWords(args);
     await explainWait(context, context.router.waitForAllocator());
     printResult(context, '', { ready: true });
     return EXIT.ok;
@@ -38,14 +38,17 @@ export const prime: Command = {
 
 export const rmpeer: Command = {
   name: 'rmpeer',
-  summary: 'take over the addresses of peers that are gone for good',
+  summary: 'reclaim the addresses of peers that are permanently gone',
   usage: ['rmpeer [--force] PEER...'],
   options: [
     ['PEER', 'peer name or nickname'],
-    ['--force', "even if this host can't tell whether the peer is dead; read its refusal first"],
+    [
+      '--force',
+      'proceed even if this host cannot confirm that the peer is down; try without it first',
+    ],
   ],
-  async run(words, context) {
-    const { positionals: peers, switches } = await parseWords(words, { switches: ['force'] });
+  async run(args, context) {
+    const { positionals: peers, switches } = await parseWords(args, { switches: ['force'] });
     if (peers.length === 0) throw new UsageFailure('expected a peer');
     const failures = new Set<string>();
     for (const peer of peers) {

@@ -1,7 +1,7 @@
 /**
- * `weave join-token` and `weave join`: a new host joins with one line, which carries the address of
- * a router and a secret. See api/join-exchange.ts. The secret comes by standard input, as all users
- * of a host can see the arguments of commands.
+ * `weave join-token` prints a one-line command that contains a router's address and a token, and
+ * `weave join` uses them to join the network. See api/join-exchange.ts. The token is passed on
+ * stdin because command-line arguments are visible to all local users.
  */
 
 import { DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
@@ -20,7 +20,7 @@ import { expectNoRouter, expectRequirements, launchRequest, launchRouter } from 
 
 const DEFAULT_TTL = '1h';
 const DEFAULT_USES = '1';
-/** A first connection takes a second or two. */
+/** How long to wait for the first connection, which normally takes a second or two. */
 const CONNECT_TIMEOUT_MS = 15_000;
 
 export const joinToken: Command = {
@@ -28,16 +28,18 @@ export const joinToken: Command = {
   summary: 'print the command that adds another host to this network',
   usage: ['join-token [--ttl TIME] [--uses N]'],
   options: [
-    ['--ttl TIME', `how long it is valid, e.g. 30m or 7d (default: ${DEFAULT_TTL})`],
-    ['--uses N', `number of hosts that can use it (default: ${DEFAULT_USES})`],
+    ['--ttl TIME', `how long the token is valid, such as 30m or 7d (default: ${DEFAULT_TTL})`],
+    ['--uses N', `number of hosts that can use the token (default: ${DEFAULT_USES})`],
   ],
-  async run(words, context) {
-    const { positionals, values } = await parseWords(words, { values: ['ttl', 'uses'] });
+  async run(args, context) {
+    const { positionals, values } = await parseWords(args, { values: ['ttl', 'uses'] });
     if (positionals.length > 0) throw new UsageFailure(`unexpected argument ${positionals[0]}`);
     const ttl = values.get('ttl')?.at(-1) ?? DEFAULT_TTL;
     const milliseconds = parseDuration(ttl);
     if (!(milliseconds >= 1000 && milliseconds <= 1000 * MAX_TOKEN_SECONDS)) {
-      throw new UsageFailure(`--ttl: expected a time up to 365d, like 30m or 24h, got ${ttl}`);
+      throw new UsageFailure(
+        `--ttl: expected a duration of up to 365d, such as 30m or 24h, got ${ttl}`,
+      );
     }
     const uses = values.get('uses')?.at(-1) ?? DEFAULT_USES;
     if (!/^[1-9]\d{0,5}$/.test(uses)) {
@@ -49,8 +51,7 @@ export const joinToken: Command = {
     if (!context.json) {
       const hosts = uses === '1' ? 'one host' : `${uses} hosts`;
       context.note(
-        `Run this line as root on the other host. It is valid for ${ttl} and ${hosts}; ` +
-          'anyone who has it can join the network.',
+        `Run this command as root on the other host. It is valid for ${ttl} and ${hosts}; anyone who has it can join the network.`,
       );
     }
     return EXIT.ok;
@@ -65,19 +66,18 @@ export const join: Command = {
     ['PEER', 'HOST[:PORT] of the router that issued the token'],
     [
       'TOKEN',
-      "as printed there by 'weave join-token'; for a moment, other users of this host can read it " +
-        'among the arguments (default: from standard input, or asked for)',
+      "the token from 'weave join-token'; as an argument it is briefly visible to other local users (default: read from standard input)",
     ],
-    ['--token-file FILE', 'file that holds the token'],
+    ['--token-file FILE', 'read the token from this file'],
     [
       '--password-file FILE',
-      `where to store the password of the network (default: ${DEFAULT_PASSWORD_PATH})`,
+      `where to store the network password (default: ${DEFAULT_PASSWORD_PATH})`,
     ],
-    ['OPTION', "as for 'weave launch'"],
+    ['OPTION', "any option of 'weave launch'"],
   ],
-  async run([peer, ...words], context) {
+  async run([peer, ...args], context) {
     if (peer === undefined || peer.startsWith('-')) {
-      throw new UsageFailure("expected PEER, as 'weave join-token' prints it there");
+      throw new UsageFailure("expected PEER, as printed by 'weave join-token'");
     }
     portNumber(parseTargetAddress(peer), BASE_PORT);
     if (!context.host.isRoot) {
@@ -87,34 +87,39 @@ export const join: Command = {
       context,
       "Weave Net is already running on this host; run 'weave stop' first to join another network",
     );
-    // The token works only once, so it must not be spent on a host that cannot run a router.
+    // Check this first, so that a single-use token is not wasted on a host that cannot run a
+    // router.
     expectRequirements(context);
-    const hasToken = words[0]?.startsWith('-') === false;
-    const given = withoutOption('token-file', hasToken ? words.slice(1) : words);
+    const hasToken = args[0]?.startsWith('-') === false;
+    const given = withoutOption('token-file', hasToken ? args.slice(1) : args);
     const token = hasToken
-      ? (words[0] as string)
-      : await context.host.readToken(optionValue('token-file', words));
-    const exitCode = await launchJoined(await learnNetwork(peer, token, given, context), context);
+      ? (args[0] as string)
+      : await context.host.readToken(optionValue('token-file', args));
+    const exitCode = await launchJoined(await redeemToken(peer, token, given, context), context);
     const fault = exitCode === EXIT.ok ? await awaitConnection(context, CONNECT_TIMEOUT_MS) : null;
     if (fault === null) {
-      const isSeen = context.host.isTerminal && !context.json;
-      const thisHost = exitCode === EXIT.ok && isSeen ? await describeThisHost(context) : null;
+      const isInteractive = context.host.isTerminal && !context.json;
+      const thisHost =
+        exitCode === EXIT.ok && isInteractive ? await describeThisHost(context) : null;
       if (thisHost !== null) context.note(thisHost);
       return exitCode;
     }
-    // A router that runs alone has not joined anything.
+    // The join has not succeeded until the router is connected to a peer.
     const text = `the router is running, but not connected to ${peer} yet`;
     throw new CommandFailure(EXIT.timeout, `${text}\n${fault}`);
   },
 };
 
-/** If the router doesn't start, the token has been used all the same. */
-async function launchJoined(words: readonly string[], context: CommandContext): Promise<number> {
+/**
+ * Launches the router after a join. The token is already spent, so a failure explains how to retry
+ * without it.
+ */
+async function launchJoined(args: readonly string[], context: CommandContext): Promise<number> {
   const hint =
-    'The network has let this host in, so it needs no other token. Repair the fault, then run:\n\n' +
-    `    weave launch ${words.join(' ')}\n`;
+    'This host has joined the network and does not need another token. Fix the problem, then run:\n\n' +
+    `    weave launch ${args.join(' ')}\n`;
   try {
-    const exitCode = await launchRouter(words, context);
+    const exitCode = await launchRouter(args, context);
     if (exitCode !== EXIT.ok) context.note(hint);
     return exitCode;
   } catch (error) {
@@ -124,38 +129,38 @@ async function launchJoined(words: readonly string[], context: CommandContext): 
   }
 }
 
-/** @returns the words for `launch` that make this host a part of the network. */
-async function learnNetwork(
+/** Redeems the token, stores the network password, and returns the arguments for `weave launch`. */
+async function redeemToken(
   peer: string,
   token: string,
   given: readonly string[],
   context: CommandContext,
 ): Promise<string[]> {
   const { host, note } = context;
-  // The file is yet to be written.
+  // Leave out --password-file because that file does not exist yet.
   const known = [...withoutOption('password-file', given), peer];
   const request = launchRequest(known, { ...context, note: () => {} });
   const { password, options } = await host.askToJoin(peer, token, request);
-  // Whoever else has the token could answer in the router's place, and open this host by an option.
+  // Accept only allowlisted options. Otherwise a malicious router could send an option that exposes
+  // this host.
   const foreign = Object.keys(options).find((name) => !SHARED_OPTIONS.some((one) => one === name));
   if (foreign !== undefined) {
     throw new CommandFailure(
       EXIT.failed,
-      `${peer} tried to set --${excerpt(printable(foreign))} on this host, which this version doesn't ` +
-        'accept from other hosts; nothing was changed',
+      `${peer} tried to set --${excerpt(printable(foreign))} on this host, which this version does not accept from other hosts; nothing was changed`,
     );
   }
-  const words = Object.entries(options)
+  const args = Object.entries(options)
     .filter(([name]) => optionValue(name, given) === null)
     .map(([name, value]) => `--${name}=${value}`);
-  // Routers call others on their own port unless told otherwise.
+  // A router dials peers on its own port by default, so name the peer's port if --port was given.
   const needsPort = optionValue('port', given) !== null && parseTargetAddress(peer).port === null;
-  words.push(...given, needsPort ? withPort(peer, Number(options.port ?? BASE_PORT)) : peer);
-  // Else this host would use the one that it has, and be refused.
-  if (password === null) return ['--password=', ...words];
+  args.push(...given, needsPort ? withPort(peer, Number(options.port ?? BASE_PORT)) : peer);
+  // Clear any existing password, or the unencrypted network would reject this host.
+  if (password === null) return ['--password=', ...args];
   const givenPath = optionValue('password-file', given);
   const path = givenPath ?? DEFAULT_PASSWORD_PATH;
   host.savePassword(password, path);
-  note(`Stored the password of the network in ${path}, which only root can read.`);
-  return [...(givenPath === null ? [`--password-file=${path}`] : []), ...words];
+  note(`Stored the network password in ${path}, which only root can read.`);
+  return [...(givenPath === null ? [`--password-file=${path}`] : []), ...args];
 }

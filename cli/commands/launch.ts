@@ -1,7 +1,7 @@
 /**
- * `weave launch`: starts the router in the background and returns once it answers. Options are
- * those of `weaver`; the password never becomes an argument of it. Source: docs/reference/cli.md 4
- * "launch".
+ * `weave launch` starts the router in the background and returns once it responds. It accepts the
+ * options of `weaver`, but never passes the password as an argument.
+ * Source: docs/reference/cli.md 4 "launch".
  */
 import { DEFAULT_LOG_PATH } from '../../api/defaults.js';
 import { RequestRefused, Unreachable } from '../../api/transport.js';
@@ -15,7 +15,7 @@ import { issueToken, joinLine } from '../issue-token.js';
 
 const START_TIMEOUT_MS = 30_000;
 const POLL_MS = 100;
-/** While somebody looks on. */
+/** How long an interactive launch waits for the first connection. */
 const CONNECT_TIMEOUT_MS = 5_000;
 
 export interface RunningRouter {
@@ -24,7 +24,7 @@ export interface RunningRouter {
   readonly pid: number;
 }
 
-/** @returns null if no router answers. */
+/** Returns the identity of the running router, or null if none responds. */
 async function findRouter(context: CommandContext): Promise<RunningRouter | null> {
   const format = '{{.WeaveNet.Process.Pid}} {{.Router.Name}} {{.Router.NickName}}';
   try {
@@ -38,13 +38,13 @@ async function findRouter(context: CommandContext): Promise<RunningRouter | null
 }
 
 /**
- * For commands that end it. @returns null if no router answers.
- * @throws {CommandFailure} if it is the original's, which ends in another way.
+ * Finds the running router in order to stop it. Returns null if none responds.
+ * @throws {CommandFailure} If it is a Weave Net 2 router, which has to be stopped through Docker.
  */
 export async function findOwnRouter(context: CommandContext): Promise<RunningRouter | null> {
   const router = await findRouter(context);
   if (router !== null) return router;
-  // That of Weave Net 2 does not tell its process.
+  // A Weave Net 2 router does not report its PID, so check its version instead.
   const version = await context.router.renderReport('{{.Version}}').catch(() => null);
   if (version === null || Number.parseInt(version, 10) >= 3) return null;
   throw new CommandFailure(
@@ -53,7 +53,7 @@ export async function findOwnRouter(context: CommandContext): Promise<RunningRou
   );
 }
 
-/** @param running message if there is one. @throws {CommandFailure} */
+/** Throws a `CommandFailure` with the given message if a router is already running. */
 export async function expectNoRouter(
   { router }: Pick<CommandContext, 'router'>,
   running: string,
@@ -61,7 +61,9 @@ export async function expectNoRouter(
   if (await router.isRunning()) throw new CommandFailure(EXIT.alreadyRunning, running);
 }
 
-/** Fails before any file is written if this host cannot run a router. @throws {CommandFailure} */
+/**
+ * Throws a `CommandFailure` if this host cannot run a router. Call this before writing any files.
+ */
 export function expectRequirements({ host }: Pick<CommandContext, 'host'>): void {
   const unmet = host.unmetRequirement();
   if (unmet !== null) throw new CommandFailure(EXIT.failed, unmet);
@@ -73,16 +75,16 @@ export const launch: Command = {
   usage: ['launch [--password-file FILE] [--log-file FILE] [OPTION...] [PEER...]'],
   options: [
     ['PEER', 'HOST[:PORT] of a router to connect to'],
-    ['--password-file FILE', 'file that holds the network password'],
-    ['--log-file FILE', `log of the router (default: ${DEFAULT_LOG_PATH})`],
+    ['--password-file FILE', 'read the network password from this file'],
+    ['--log-file FILE', `router log file (default: ${DEFAULT_LOG_PATH})`],
     ['--take-over', 'replace the running router; traffic pauses for about a second'],
-    ['--no-restart', 'do not start the router again when the host boots'],
-    ['OPTION', "option of the router, see 'weaver --help'"],
+    ['--no-restart', 'do not start the router at boot'],
+    ['OPTION', "any router option; see 'weaver --help'"],
   ],
-  async run(words, context) {
-    const exitCode = await launchRouter(words, context);
-    const isSeen = context.host.isTerminal && !context.json && !words.includes('--help');
-    if (exitCode !== EXIT.ok || !isSeen) return exitCode;
+  async run(args, context) {
+    const exitCode = await launchRouter(args, context);
+    const isInteractive = context.host.isTerminal && !context.json && !args.includes('--help');
+    if (exitCode !== EXIT.ok || !isInteractive) return exitCode;
     const { Targets: targets } = (await context.router.report()).Router;
     const hasPeers = targets !== null && targets.length > 0;
     const fault = hasPeers ? await awaitConnection(context, CONNECT_TIMEOUT_MS) : null;
@@ -98,53 +100,54 @@ async function showJoinLine(context: CommandContext): Promise<void> {
   try {
     const issued = await issueToken({ seconds: 3600, uses: 1 }, context);
     context.note(
-      'To add another host to this network, run there as root within an hour:\n\n' +
+      'To add another host to this network, run this command on it as root within an hour:\n\n' +
         `    ${joinLine(issued, context)}\n`,
     );
   } catch (error) {
-    // The router runs all the same.
+    // The router is running, so failing to issue a token is not fatal.
     if (!(error instanceof RequestRefused)) throw error;
     context.note(`No join token available: ${error.message}`);
   }
 }
 
-/** @returns an exit code. */
+/** Validates the options, starts the router, and returns the exit code. */
 export async function launchRouter(
-  words: readonly string[],
+  args: readonly string[],
   context: CommandContext,
 ): Promise<number> {
   const { host } = context;
-  const request = launchRequest(words, context);
-  if (words.includes('--help')) {
-    // The router prints its own options.
+  const request = launchRequest(args, context);
+  if (args.includes('--help')) {
+    // Append the router's own option list to the help.
     context.stdout(`${commandHelp(launch)}\n${host.checkOptions(request).stdout}`);
     return EXIT.ok;
   }
-  // First, since other users cannot tell whether a router runs.
+  // Check for root first, because other users cannot tell whether a router is running.
   if (!host.isRoot) {
     throw new CommandFailure(EXIT.failed, "weave must be run as 'root' when run locally");
   }
-  if (!words.includes('--take-over')) {
+  if (!args.includes('--take-over')) {
     await expectNoRouter(context, 'Weave Net is already running');
   }
-  if (!words.includes('--check-config')) expectRequirements(context);
-  for (const text of variableNotes(context)) context.note(text);
+  if (!args.includes('--check-config')) expectRequirements(context);
+  for (const text of legacyEnvWarnings(context)) context.note(text);
   const check = host.checkOptions(request);
   if (check.stderr !== '') context.note(check.stderr.trimEnd());
-  if (check.exitCode !== 0 || words.includes('--check-config')) return check.exitCode;
+  if (check.exitCode !== 0 || args.includes('--check-config')) return check.exitCode;
   const router = await launchAndWait(request, context);
   const text = `${router.name}(${router.nickname}) pid ${router.pid}\n`;
   printResult(context, text, router);
   return EXIT.ok;
 }
 
-/** Variables of the original by which the user expects something that does not happen. */
-function variableNotes({ env, host }: CommandContext): readonly string[] {
+/**
+ * Returns warnings about Weave Net 2 environment variables that no longer have their old effect.
+ */
+function legacyEnvWarnings({ env, host }: CommandContext): readonly string[] {
   const notes: string[] = [];
   if ((env['WEAVE_DOCKER_ARGS'] ?? '') !== '') {
     notes.push(
-      "Warning: WEAVE_DOCKER_ARGS has no effect, as the router doesn't run in a container; limit its " +
-        "resources with 'systemctl edit weave'.",
+      "Warning: WEAVE_DOCKER_ARGS has no effect because the router does not run in a container; set resource limits with 'systemctl edit weave'.",
     );
   }
   const [, engine = null] = /^tcp:\/\/([\d.]+):/.exec(env['DOCKER_HOST'] ?? '') ?? [];
@@ -169,48 +172,49 @@ async function launchAndWait(request: LaunchRequest, context: CommandContext) {
       );
     }
     const router = await findRouter(context);
-    // Another router may answer meanwhile.
+    // Compare PIDs because a different router may respond in the meantime.
     if (router !== null && (launched.pid === null || launched.pid === router.pid)) return router;
     if (host.nowMs() > deadlineMs) {
       throw new CommandFailure(
         EXIT.timeout,
-        `the router did not answer within ${START_TIMEOUT_MS / 1000} s; see ${request.logFile}`,
+        `the router did not respond within ${START_TIMEOUT_MS / 1000} s; see ${request.logFile}`,
       );
     }
     await host.sleep(POLL_MS);
   }
 }
 
-/** Takes out the options of this command; `weaver` gets all others unchanged. */
-export function launchRequest(words: readonly string[], context: CommandContext): LaunchRequest {
+/** Extracts the options that `weave launch` handles itself. The rest are passed on to `weaver`. */
+export function launchRequest(args: readonly string[], context: CommandContext): LaunchRequest {
   const options: string[] = [];
   const given = context.env['WEAVE_PASSWORD'] ?? '';
-  // An option comes before the variable, as with the router itself.
-  const hasFile = words.some((word) => /^--?password-file(=|$)/.test(word));
+  // Options take precedence over WEAVE_PASSWORD, as they do in the router.
+  const hasFile = args.some((arg) => /^--?password-file(=|$)/.test(arg));
   let password = given === '' || hasFile ? null : given;
   let logFile = DEFAULT_LOG_PATH;
   let isPermanent = true;
-  for (let i = 0; i < words.length; i++) {
-    const word = words[i] as string;
-    const match = /^--?(password|log-file|iprange)(?:=([\s\S]*))?$/.exec(word);
-    if (word === '--no-restart') {
+  for (let i = 0; i < args.length; i++) {
+    const arg = args[i] as string;
+    const match = /^--?(password|log-file|iprange)(?:=([\s\S]*))?$/.exec(arg);
+    if (arg === '--no-restart') {
       isPermanent = false;
     } else if (match === null) {
-      // The original's command takes these with one dash, too.
-      options.push(word.replace(/^-(?=(port|tls|tlsverify|no-detect-tls)(=|$))/, '--'));
+      // Weave Net 2 also accepts these options with a single dash.
+      options.push(arg.replace(/^-(?=(port|tls|tlsverify|no-detect-tls)(=|$))/, '--'));
     } else {
-      const value = match[2] ?? words[++i];
+      const value = match[2] ?? args[++i];
       if (value === undefined) {
-        throw new CommandFailure(EXIT.badInput, `${word} needs a value`);
+        throw new CommandFailure(EXIT.badInput, `${arg} needs a value`);
       }
       if (match[1] === 'log-file') logFile = value;
       else if (match[1] === 'password') password = value;
-      // Its name before Weave Net 1.0.
+      // --iprange was the name of this option before Weave Net 1.0.
       else options.push(`--ipalloc-range=${value}`);
     }
   }
   if (context.socketOption !== null) options.unshift(`--socket=${context.socketOption}`);
   if (password !== '') return { options, password, logFile, isPermanent };
-  // An empty variable would leave the decision to the configuration.
+  // Pass an empty password as an option, because an empty variable would not override the config
+  // file.
   return { options: ['--password=', ...options], password: null, logFile, isPermanent };
 }

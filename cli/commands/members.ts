@@ -1,6 +1,6 @@
 /**
- * `weave remove` and `weave password rotate`: on any one host, for the whole network. Both give it a
- * new password, which a removed host can't learn.
+ * `weave remove` and `weave password rotate` can be run on any host and affect the whole network.
+ * Both generate a new network password, which removed hosts cannot obtain.
  */
 import { CHANGE_MEMBERS } from '../../api/members.js';
 import type { Report } from '../../api/report.js';
@@ -8,47 +8,48 @@ import { type Command, type CommandContext, printResult } from '../command-inter
 import { CommandFailure, EXIT, UsageFailure } from '../exit.js';
 import { parseWords } from '../parse-words.js';
 
-/** In one sentence. */
+/** Maximum number of host names to list in one message. */
 const MAX_NAMES = 20;
 
 interface KnownHost {
   readonly peer: string;
   readonly nickname: string;
-  /** On the overlay, and the name of that without the domain's final dot; empty: it has none. */
+  /** The host's overlay address, or empty if it has none. */
   readonly address: string;
   readonly hostname: string;
-  /** null: it has no key, as with Weave Net 2. */
+  /** Fingerprint of the host key, or null for a legacy peer, which has no key. */
   readonly fingerprint: string | null;
-  /** Peer name. */
+  /** Peer name of the host that issued this host's join token. */
   readonly letInBy: string | null;
-  /** See `ReportMembers`. */
+  /** When the host joined, if that was recently. See `ReportMembers`. */
   readonly newSince: string | null;
   readonly hasLeft: boolean;
 }
 
 export const remove: Command = {
   name: 'remove',
-  summary: 'shut hosts out of the network for good',
+  summary: 'permanently remove hosts from the network',
   usage: ['remove [--yes] [--keep-new] [--undo] HOST...'],
   options: [
-    ['HOST', 'name, address on the overlay, peer name or fingerprint, as in the status'],
-    ['--keep-new', 'hosts that joined less than a day ago are yours, and stay'],
-    ['--undo', 'let hosts in again that HOST has removed'],
-    ['--yes', "don't ask"],
+    ['HOST', "nickname, overlay address, peer name or fingerprint, as shown by 'weave status'"],
+    ['--keep-new', 'trust and keep the hosts that joined within the last day'],
+    ['--undo', 'readmit the hosts that HOST removed'],
+    ['--yes', 'do not ask for confirmation'],
   ],
-  async run(words, context) {
-    const { positionals, switches } = await parseWords(words, {
+  async run(args, context) {
+    const { positionals, switches } = await parseWords(args, {
       switches: ['yes', 'undo', 'keep-new'],
     });
     if (positionals.length === 0) throw new UsageFailure('expected a host');
     const report = await context.router.report();
     const hosts = hostsOf(report);
     const gone = switches.has('undo') ? removedHosts(report) : [];
-    // A host that came again has several keys.
+    // Deduplicate by peer name, because a host that has rejoined is listed once per key.
     const all = [...new Map([...gone, ...hosts].map((host) => [host.peer, host])).values()];
     const removed = [...new Set(positionals.map((word) => findHost(word, all)))];
     if (removed.some(({ peer }) => peer === report.Router.Name)) {
-      const text = "a host can't remove itself: do it on another one, or run 'weave reset' here";
+      const text =
+        "a host cannot remove itself; run this command on another host, or run 'weave reset' here";
       throw new CommandFailure(EXIT.failed, text);
     }
     const back = gone.filter(
@@ -58,32 +59,34 @@ export const remove: Command = {
     if (switches.has('undo') && back.length === 0) {
       throw new CommandFailure(
         EXIT.failed,
-        `${names} has removed no host. To let a removed host in again, run 'weave join-token'`,
+        `${names} has not removed any hosts. To readmit a removed host, run 'weave join-token'`,
       );
     }
-    const isLetIn = ({ letInBy, newSince }: KnownHost): boolean =>
+    const isSuspect = ({ letInBy, newSince }: KnownHost): boolean =>
       newSince !== null || removed.some(({ peer }) => peer === letInBy);
-    const guests = hosts.filter((host) => !removed.includes(host) && isLetIn(host));
-    context.note(
-      `Without a new join token, ${names} can't come back, even with a copy of its disk.`,
-    );
-    if (guests.length > 0 && !switches.has('keep-new')) {
-      const told = guests.map((host) => ({ ...host, nickname: withTime(host) }));
-      context.note(`These hosts may have joined with what was on ${names}: ${list(told)}.`);
-      const stay = switches.has('yes') ? null : await context.host.confirm('Are they yours?');
+    const recentHosts = hosts.filter((host) => !removed.includes(host) && isSuspect(host));
+    context.note(`Without a new join token, ${names} cannot rejoin, even from a copy of its disk.`);
+    if (recentHosts.length > 0 && !switches.has('keep-new')) {
+      const labelled = recentHosts.map((host) => ({ ...host, nickname: withTime(host) }));
+      context.note(
+        `These hosts may have joined using credentials from ${names}: ${list(labelled)}.`,
+      );
+      const stay = switches.has('yes')
+        ? null
+        : await context.host.confirm('Do you trust these hosts?');
       if (stay === null) {
-        const text = 'nothing was changed: add --keep-new if they are yours, or name them as well';
+        const text =
+          'nothing was changed: add --keep-new to keep these hosts, or list them to remove them too';
         throw new CommandFailure(EXIT.failed, text);
       }
-      if (!stay) removed.push(...guests.splice(0));
+      if (!stay) removed.push(...recentHosts.splice(0));
       names = list(removed);
     }
-    if (back.length > 0) context.note(`These hosts can come back: ${list(back)}.`);
-    noteOriginals(hosts, removed, report, context);
+    if (back.length > 0) context.note(`These hosts will be allowed to rejoin: ${list(back)}.`);
+    warnAboutLegacyPeers(hosts, removed, report, context);
     if (!switches.has('yes')) await confirm(`Remove ${names}?`, context);
-    const isOne = guests.length === 1;
-    const rest = `${list(guests)}, which may have joined with its help, ${isOne ? 'stays' : 'stay'}`;
-    const done = `Removed ${names}${guests.length === 0 ? '' : `; ${rest}`}`;
+    const rest = `kept ${list(recentHosts)}, which may have joined using credentials from the removed ${removed.length === 1 ? 'host' : 'hosts'}`;
+    const done = `Removed ${names}${recentHosts.length === 0 ? '' : `; ${rest}`}`;
     await change({ removed, back }, done, context);
     return EXIT.ok;
   },
@@ -91,30 +94,33 @@ export const remove: Command = {
 
 export const password: Command = {
   name: 'password',
-  summary: 'change the password of the network while it runs',
+  summary: 'change the network password without downtime',
   usage: ['password rotate [--yes]'],
   options: [
-    ['rotate', 'give all hosts a new one; connections go on, and older join tokens become void'],
-    ['--yes', "don't ask, even if hosts with Weave Net 2 get disconnected"],
+    [
+      'rotate',
+      'distribute a new password to all hosts; connections stay up, and existing join tokens are revoked',
+    ],
+    ['--yes', 'do not ask for confirmation, even if Weave Net 2 hosts will be disconnected'],
   ],
-  async run(words, context) {
-    const { positionals, switches } = await parseWords(words, { switches: ['yes'] });
+  async run(args, context) {
+    const { positionals, switches } = await parseWords(args, { switches: ['yes'] });
     if (positionals.join(' ') !== 'rotate') throw new UsageFailure("expected 'rotate'");
     const report = await context.router.report();
-    const hasOriginals = noteOriginals(hostsOf(report), [], report, context);
-    if (hasOriginals && !switches.has('yes')) await confirm('Change the password?', context);
+    const hasLegacyPeers = warnAboutLegacyPeers(hostsOf(report), [], report, context);
+    if (hasLegacyPeers && !switches.has('yes')) await confirm('Change the password?', context);
     await change({ removed: [], back: [] }, 'Done', context);
     return EXIT.ok;
   },
 };
 
-/** This one comes first. */
+/** Returns all members, followed by the peers that have no host key. */
 function hostsOf({ Router, WeaveNet }: Report): readonly KnownHost[] {
   const members = WeaveNet?.Members ?? null;
   if (members === null) {
     throw new CommandFailure(
       EXIT.failed,
-      "this network has no password, so it can't keep a host out; to add one, restart all hosts together",
+      'this network has no password, so hosts cannot be excluded from it; to set a password, restart all hosts together',
     );
   }
   const withKey = members.Hosts.map(
@@ -148,7 +154,7 @@ function overlayNameOf(peer: string, extras: Report['WeaveNet']) {
   return { address: Address, hostname: Hostname.replace(/\.$/, '') };
 }
 
-/** With who has removed them. */
+/** Returns the removed hosts, each with the peer that removed it. */
 const removedHosts = ({ WeaveNet }: Report): readonly (KnownHost & { removedBy: string })[] =>
   (WeaveNet?.Members?.Removed ?? []).map(({ Peer, NickName, Fingerprint, RemovedBy }) => ({
     peer: Peer,
@@ -174,12 +180,15 @@ function findHost(word: string, hosts: readonly KnownHost[]): KnownHost {
   const text =
     host === undefined
       ? `no host "${word}" in this network; 'weave status members' lists them`
-      : `several hosts are called ${word}; choose one: ${choice.join(', ')}`;
+      : `several hosts are named ${word}; choose one: ${choice.join(', ')}`;
   throw new CommandFailure(EXIT.failed, text);
 }
 
-/** They know no keys, only the password. @returns whether there are any. */
-function noteOriginals(
+/**
+ * Warns that legacy peers will be disconnected, because they cannot receive a new password. Returns
+ * whether there are any.
+ */
+function warnAboutLegacyPeers(
   hosts: readonly KnownHost[],
   removed: readonly KnownHost[],
   { WeaveNet }: Report,
@@ -190,8 +199,7 @@ function noteOriginals(
   const file = WeaveNet?.Members?.PasswordFile ?? null;
   const where = file === null ? '' : ` from ${file}`;
   note(
-    'These hosts with Weave Net 2 will be disconnected until you restart them with the new password' +
-      `${where}: ${list(left)}.`,
+    `These Weave Net 2 hosts will be disconnected until you restart them with the new password${where}: ${list(left)}.`,
   );
   return true;
 }
@@ -199,11 +207,15 @@ function noteOriginals(
 async function confirm(question: string, { host }: CommandContext): Promise<void> {
   const answer = await host.confirm(question);
   if (answer === true) return;
-  const reason = answer === null ? 'add --yes to do it without a terminal' : 'nothing was changed';
+  const reason =
+    answer === null ? 'add --yes to confirm without a terminal' : 'nothing was changed';
   throw new CommandFailure(EXIT.failed, reason);
 }
 
-/** @param done what has been done, without full stop */
+/**
+ * Sends the membership change to the router and prints the result.
+ * @param done The start of the result message, without a full stop.
+ */
 async function change(
   { removed, back }: Readonly<Record<'removed' | 'back', readonly KnownHost[]>>,
   done: string,
@@ -213,25 +225,25 @@ async function change(
   const request = { remove: namesOf(removed), back: namesOf(back) };
   const reply = await context.router.call(CHANGE_MEMBERS, request);
   const { members, awaited, addresses, faults } = reply;
-  const heard = members - awaited.length;
+  const updated = members - awaited.length;
   const isOne = awaited.length === 1;
-  const when = isOne ? 'it returns' : 'they return';
-  const rest = `${awaited.slice(0, MAX_NAMES).join(', ')} will get it when ${when}`;
+  const when = isOne ? 'it reconnects' : 'they reconnect';
+  const rest = `${awaited.slice(0, MAX_NAMES).join(', ')} will receive it when ${when}`;
   const all = members === 2 ? 'both' : `all ${members}`;
   const lines = [
     awaited.length === 0
       ? `${done}${members === 1 ? '' : `; ${all} hosts have the new password`}.`
-      : `${done}; ${heard} of ${members} hosts have the new password, and ${rest}.`,
-    ...(heard === 1 && members > 1
-      ? [`Keep this router running until ${isOne ? 'it' : 'one of them'} is back.`]
+      : `${done}; ${updated} of ${members} hosts have the new password, and ${rest}.`,
+    ...(updated === 1 && members > 1
+      ? [`Keep this router running until ${isOne ? 'that host' : 'one of those hosts'} reconnects.`]
       : []),
-    ...(addresses > 1 ? [`${addresses} addresses are free again.`] : []),
+    ...(addresses > 1 ? [`${addresses} addresses were reclaimed.`] : []),
     ...faults.map((fault) => `Warning: ${fault}`),
   ];
   printResult(context, lines.map((line) => `${line}\n`).join(''), reply);
 }
 
-/** e.g. `host9 (21:04)`: less than a day ago. */
+/** Formats a host's name with its join time if it joined recently, such as `host9 (21:04)`. */
 function withTime({ nickname, peer, newSince }: KnownHost): string {
   const name = nickname || peer;
   return newSince === null ? name : `${name} (${new Date(newSince).toTimeString().slice(0, 5)})`;

@@ -1,4 +1,4 @@
-/** `weave npc explain` and `weave status npc`: network policies on this host. */
+/** `weave npc explain` and `weave status npc` show the Kubernetes network policies on this host. */
 import { PolicyEndpoints } from '../../api/policies.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { EXIT, UsageFailure } from '../exit.js';
@@ -9,8 +9,8 @@ export const npc: Command = {
   summary: 'explain whether network policies allow a connection',
   usage: ['npc explain FROM TO [PORT[/tcp|udp|sctp]]'],
   options: [['FROM, TO', 'a pod (NAMESPACE/NAME), an address or another workload']],
-  async run(words, context) {
-    const [verb, from, to, port = '', ...others] = (await parseWords(words)).positionals;
+  async run(args, context) {
+    const [verb, from, to, port = '', ...others] = (await parseWords(args)).positionals;
     if (verb !== 'explain' || from === undefined || to === undefined || others.length > 0) {
       throw new UsageFailure("expected 'npc explain FROM TO [PORT]'");
     }
@@ -20,7 +20,7 @@ export const npc: Command = {
   },
 };
 
-/** The page, or with `--output json` the report that it shows. */
+/** Prints the network policy status, as text or as JSON. */
 export async function npcStatus({ router, json, stdout }: CommandContext): Promise<number> {
   if (json) stdout(`${JSON.stringify(await router.call(PolicyEndpoints.report, {}))}\n`);
   else stdout(await router.policyStatus());

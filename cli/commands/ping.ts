@@ -1,4 +1,4 @@
-/** `weave ping`: whether a host or a workload can be reached over the overlay, and how well. */
+/** `weave ping` measures latency and packet loss to a host or workload over the overlay. */
 import { ENDPOINT_LOOKUP, type Endpoint, hostLabel } from '../../api/find-endpoint.js';
 import {
   MAX_PING_BYTES,
@@ -17,30 +17,32 @@ const DEFAULT_COUNT = 4;
 const MAX_COUNT = 10_000;
 const DEFAULT_BYTES = 64;
 const SWEEP_COUNT = 5;
-/** What most ways take, the least that IPv6 needs, and the usual MTU of workloads. */
+/**
+ * Packet sizes for `--sweep`. 1280 is the IPv6 minimum MTU, and 1376 is the default workload MTU.
+ */
 const SWEEP_BYTES = [64, 512, 1024, 1280, 1376];
 const SWEEP_INTERVAL_MS = 20;
 
 export const ping: Command = {
   name: 'ping',
-  summary: 'measure latency, loss and packet size to a host or workload',
+  summary: 'measure latency, loss and path MTU to a host or workload',
   usage: ['ping [OPTION...] HOST', 'ping [OPTION...] ADDRESS|WORKLOAD|NAME'],
   options: [
     ['HOST', 'a peer, by nickname, peer name or IP address'],
-    ['ADDRESS', 'an overlay address, the name of a workload or a DNS name'],
+    ['ADDRESS', 'an overlay address, a workload name or a DNS name'],
     ['--count N', `number of probes (default: ${DEFAULT_COUNT})`],
-    ['--interval SECONDS', 'between probes (default: 1)'],
-    ['--size BYTES', `length of the packets (default: ${DEFAULT_BYTES}; hosts only)`],
+    ['--interval SECONDS', 'time between probes (default: 1)'],
+    ['--size BYTES', `packet size (default: ${DEFAULT_BYTES}; hosts only)`],
     ['--sweep', 'find the largest packet that gets through'],
   ],
-  async run(words, context) {
-    const { positionals, switches, values } = await parseWords(words, {
+  async run(args, context) {
+    const { positionals, switches, values } = await parseWords(args, {
       switches: ['sweep'],
       values: ['count', 'interval', 'size'],
     });
     const word = expectOneWord(positionals, 'a host, an address or a workload');
-    const number = (name: string, usual: number, least: number, most: number): number =>
-      numberOf(name, values.get(name)?.at(-1), usual, least, most);
+    const number = (name: string, defaultValue: number, least: number, most: number): number =>
+      parseNumberOption(name, values.get(name)?.at(-1), defaultValue, least, most);
     const count = Math.round(number('count', DEFAULT_COUNT, 1, MAX_COUNT));
     const intervalMs = 1000 * number('interval', 1, 0.01, 3600);
     const bytes = Math.round(number('size', DEFAULT_BYTES, MIN_PING_BYTES, MAX_PING_BYTES));
@@ -49,21 +51,24 @@ export const ping: Command = {
       router.report(),
       router.call(ENDPOINT_LOOKUP, { name: word }),
     ]);
-    const run = new Run(context, report, target);
+    const run = new PingSession(context, report, target);
     if (switches.has('sweep')) return await run.sweep();
     return await run.series(count, intervalMs, bytes);
   },
 };
 
-/** @throws {UsageFailure} */
-function numberOf(
+/**
+ * Parses a numeric option, or returns the default if the option was not given.
+ * @throws {UsageFailure} If the value is not a number within the range.
+ */
+function parseNumberOption(
   name: string,
   text: string | undefined,
-  usual: number,
+  defaultValue: number,
   least: number,
   most: number,
 ): number {
-  if (text === undefined) return usual;
+  if (text === undefined) return defaultValue;
   const value = text.trim() === '' ? Number.NaN : Number(text);
   if (value >= least && value <= most) return value;
   throw new UsageFailure(`--${name}: expected a number from ${least} to ${most}, got "${text}"`);
@@ -74,7 +79,7 @@ interface SweepResult {
   readonly answers: number;
 }
 
-class Run {
+class PingSession {
   readonly #context: CommandContext;
   readonly #report: Report;
   readonly #target: Endpoint;
@@ -90,20 +95,21 @@ class Run {
     const { address, label } = this.#target;
     let { peer } = this.#target;
     const probe: PingTarget =
-      address === null ? { peer: this.#neighbour(peer), packetBytes: bytes } : { address };
+      address === null ? { peer: this.#nextHop(peer), packetBytes: bytes } : { address };
     const times: (number | null)[] = [];
-    if (!json && peer !== null) stdout(`${this.#placeOf(peer)}\n`);
+    if (!json && peer !== null) stdout(`${this.#describeLocation(peer)}\n`);
     for (let index = 0; index < count; index++) {
       if (index > 0) await host.sleep(intervalMs);
       const reply = await router.call(PING, pingQuery(probe));
       times.push(reply.milliseconds);
-      if (!json && peer === null && reply.peer !== null) stdout(`${this.#placeOf(reply.peer)}\n`);
+      if (!json && peer === null && reply.peer !== null)
+        stdout(`${this.#describeLocation(reply.peer)}\n`);
       peer ??= reply.peer;
       if (!json) stdout(`${answerText(reply.milliseconds)}\n`);
     }
     const answered = times.filter((ms) => ms !== null).sort((a, b) => a - b);
     const lossPercent = Math.round((1000 * (count - answered.length)) / count) / 10;
-    const advice = answered.length === 0 ? await this.#explainSilence(peer) : null;
+    const advice = answered.length === 0 ? await this.#explainNoReply(peer) : null;
     const summary = {
       target: label,
       address,
@@ -126,7 +132,7 @@ class Run {
     return answered.length > 0 ? EXIT.ok : EXIT.failed;
   }
 
-  /** Between the hosts, where packets may be too large for the way. */
+  /** Probes the next hop with increasing packet sizes to detect path MTU problems. */
   async sweep(): Promise<number> {
     const { host, router, json, stdout } = this.#context;
     const { address } = this.#target;
@@ -136,11 +142,11 @@ class Run {
       const text = `no reply from ${this.#target.label}, so its host is unknown`;
       throw new CommandFailure(EXIT.failed, text);
     }
-    const neighbour = this.#neighbour(peer);
+    const neighbour = this.#nextHop(peer);
     const mtu = detailsOf(neighbour, this.#report)?.mtu ?? 0;
     const sizes = [...new Set([...SWEEP_BYTES, ...(mtu > 0 && mtu < 65_000 ? [mtu] : [])])];
     const results: SweepResult[] = [];
-    if (!json) stdout(`${this.#placeOf(peer)}\n`);
+    if (!json) stdout(`${this.#describeLocation(peer)}\n`);
     for (const bytes of sizes.sort((a, b) => a - b)) {
       let answers = 0;
       for (let index = 0; index < SWEEP_COUNT; index++) {
@@ -149,43 +155,46 @@ class Run {
           pingQuery({ peer: neighbour, packetBytes: bytes }),
         );
         if (milliseconds !== null) answers += 1;
-        // The rest would only take time.
+        // Skip the remaining probes of this size if the first two were lost.
         else if (index === 1 && answers === 0) break;
         await host.sleep(SWEEP_INTERVAL_MS);
       }
       results.push({ bytes, answers });
       if (!json) stdout(`${String(bytes).padStart(6)} bytes: ${sweepText(answers)}\n`);
     }
-    const verdict = verdictOf(results, mtu);
+    const verdict = summariseSweep(results, mtu);
     if (json) stdout(`${JSON.stringify({ peer, mtu, sizes: results, verdict })}\n`);
     else stdout(`${verdict}\n`);
     return results.some(({ answers }) => answers > 0) ? EXIT.ok : EXIT.failed;
   }
 
-  /** The router to which probes go. @throws {CommandFailure} if the peer can't be reached. */
-  #neighbour(peer: string | null): string {
+  /**
+   * Returns the next hop towards a peer, which is the router that probes are sent to.
+   * @throws {CommandFailure} If the peer is unreachable or is this host.
+   */
+  #nextHop(peer: string | null): string {
     const { Name: own } = this.#report.Router;
     if (peer === own) {
-      throw new CommandFailure(EXIT.badInput, `${this.#target.label} is this host itself`);
+      throw new CommandFailure(EXIT.badInput, `${this.#target.label} is this host`);
     }
     const hops = peer === null ? null : routeBetween(own, peer, this.#report);
     const next = hops?.[1];
     if (next !== undefined) return next;
     throw new CommandFailure(
       EXIT.failed,
-      `no route to ${this.#target.label}: ${this.#whyNot(peer)}`,
+      `no route to ${this.#target.label}: ${this.#unreachableReason(peer)}`,
     );
   }
 
-  #whyNot(peer: string | null): string {
+  #unreachableReason(peer: string | null): string {
     const { Router, WeaveNet } = this.#report;
     const index = WeaveNet?.Connections.findIndex(({ Peer }) => Peer === peer) ?? -1;
     const info = Router.Connections?.[index]?.Info.trim() ?? '';
-    const reason = info === '' ? 'no connection works' : info;
-    return `${reason}; run 'weave doctor' for a remedy`;
+    const reason = info === '' ? 'no working connection' : info;
+    return `${reason}; run 'weave doctor' for a suggested fix`;
   }
 
-  #placeOf(peer: string): string {
+  #describeLocation(peer: string): string {
     const { Name: own } = this.#report.Router;
     const { address, label } = this.#target;
     const name = hostLabel(peer, this.#report);
@@ -197,12 +206,12 @@ class Run {
     const way = describeLeg(detailsOf(next, this.#report));
     if (next === peer) return `${what}: ${way}`;
     const between = hops.slice(1, -1).map((hop) => hostLabel(hop, this.#report));
-    const limit = address === null ? `; measured up to ${between[0]}` : '';
+    const limit = address === null ? `; measured only as far as ${between[0]}` : '';
     return `${what}, through ${between.join(', ')}: ${way}${limit}`;
   }
 
-  /** Tells whether the host or the workload is at fault. */
-  async #explainSilence(peer: string | null): Promise<string> {
+  /** Explains why no probe was answered, by checking whether the workload's host responds. */
+  async #explainNoReply(peer: string | null): Promise<string> {
     const { address } = this.#target;
     if (address === null) return "no reply from the host; run 'weave doctor'";
     const registered = this.#report.DNS?.Entries?.find(
@@ -210,21 +219,21 @@ class Run {
     );
     const home = peer ?? registered?.Origin ?? null;
     if (home === null)
-      return "the address isn't in use, or its host is out of reach; see 'weave status'";
+      return "the address is not in use, or its host is unreachable; see 'weave status'";
     const name = hostLabel(home, this.#report);
     if (home === this.#report.Router.Name) {
-      return "it belongs to this host. Is the workload still running? 'weave ps' lists all";
+      return "the address belongs to this host; check with 'weave ps' that the workload is still running";
     }
     const next = routeBetween(this.#report.Router.Name, home, this.#report)?.[1];
     if (next === undefined)
-      return `it belongs to ${name}, which is out of reach: ${this.#whyNot(home)}`;
+      return `the address belongs to ${name}, which is unreachable: ${this.#unreachableReason(home)}`;
     const { milliseconds } = await this.#context.router.call(
       PING,
       pingQuery({ peer: next, packetBytes: 64 }),
     );
     return milliseconds === null
-      ? `it belongs to ${name}, which doesn't reply either; run 'weave doctor'`
-      : `it belongs to ${name}, which replies. Is the workload still running there? See 'weave ps'`;
+      ? `the address belongs to ${name}, which is not responding either; run 'weave doctor'`
+      : `the address belongs to ${name}, which is responding; run 'weave ps' there to check that the workload is still running`;
   }
 }
 
@@ -237,19 +246,19 @@ const sweepText = (answers: number): string =>
       ? 'lost'
       : `${SWEEP_COUNT - answers} of ${SWEEP_COUNT} lost`;
 
-function verdictOf(results: readonly SweepResult[], mtu: number): string {
+function summariseSweep(results: readonly SweepResult[], mtu: number): string {
   const passed = results.filter(({ answers }) => answers > 0).map(({ bytes }) => bytes);
   const most = Math.max(0, ...passed);
-  if (most === 0) return "Nothing gets through. Run 'weave doctor'.";
+  if (most === 0) return "No packets get through. Run 'weave doctor'.";
   const fitting = results.filter(({ bytes }) => mtu === 0 || bytes <= mtu);
   if (fitting.every(({ answers }) => answers === SWEEP_COUNT)) {
     return mtu === 0 || mtu >= 1376
-      ? 'Packets of all sizes that workloads use get through.'
+      ? 'All packet sizes up to the workload MTU get through.'
       : `Packets up to ${mtu} bytes get through. Larger ones are fragmented, which is slow.`;
   }
   const lost = fitting.filter(({ bytes, answers }) => answers === 0 && bytes > most);
   return lost.length > 0
-    ? `Packets above ${most} bytes are lost: the path MTU between the hosts has dropped. The router ` +
-        `adapts within seconds. If it doesn't, set 'mtu: ${most}' in /etc/weave/weave.yaml.`
+    ? `Packets above ${most} bytes are lost: the path MTU between the hosts has dropped. ` +
+        `The router should adapt within seconds. If it does not, set 'mtu: ${most}' in /etc/weave/weave.yaml.`
     : 'Some packets of every size are lost: the network between the hosts is overloaded or faulty.';
 }

@@ -1,4 +1,7 @@
-/** `weave ps [NAME...]`: attached workloads, this host first. Source: docs/reference/cli.md 5. */
+/**
+ * `weave ps [NAME...]` lists the attached workloads, starting with this host.
+ * Source: docs/reference/cli.md 5.
+ */
 
 import { findAttachments, isPod, SHORT_ID_CHARS, shownName } from '../../api/find-endpoint.js';
 import type { AttachmentView } from '../../api/workloads.js';
@@ -11,22 +14,29 @@ export const ps: Command = {
   name: 'ps',
   summary: 'list attached workloads with MAC and IP addresses',
   usage: ['ps [WORKLOAD...]'],
-  async run(words, context) {
-    const { positionals: names } = await parseWords(words);
+  async run(args, context) {
+    const { positionals: names } = await parseWords(args);
     const { attachments } = await context.router.call(WorkloadEndpoints.attachments, {});
-    const line = (one: AttachmentView, name = shownName(one)): string =>
-      [name, one.mac, ...one.cidrs, ...(one.isOff ? ['(off)'] : [])].join(' ');
+    const line = (attachment: AttachmentView, name = shownName(attachment)): string =>
+      [name, attachment.mac, ...attachment.cidrs, ...(attachment.isOff ? ['(off)'] : [])].join(' ');
     if (names.length === 0) {
-      printResult(context, attachments.map((one) => `${line(one)}\n`).join(''), attachments);
+      printResult(
+        context,
+        attachments.map((attachment) => `${line(attachment)}\n`).join(''),
+        attachments,
+      );
       return EXIT.ok;
     }
     const chosen = names.map((name) => findAttachments(attachments, name));
-    // The original prints an empty line for a workload that is not attached.
+    // Like Weave Net 2, print an empty line for a workload that is not attached.
     const text = chosen.map((found, i) => {
-      // Containers are listed as they were asked for.
+      // Show a container under the name or ID that the user gave.
       const given = (names[i] as string).slice(0, SHORT_ID_CHARS);
-      const isShort = (one: AttachmentView): boolean => one.container !== null && !isPod(one);
-      const lines = found.map((one) => line(one, isShort(one) ? given : undefined));
+      const isShort = (attachment: AttachmentView): boolean =>
+        attachment.container !== null && !isPod(attachment);
+      const lines = found.map((attachment) =>
+        line(attachment, isShort(attachment) ? given : undefined),
+      );
       return `${lines.join('\n')}\n`;
     });
     printResult(context, text.join(''), chosen.flat());

@@ -1,15 +1,18 @@
-/** `weave report [-f TEMPLATE]`. Source: docs/reference/cli.md 5, docs/reference/http-api.md 8. */
+/**
+ * `weave report [-f TEMPLATE]` prints the router's complete state.
+ * Source: docs/reference/cli.md 5, docs/reference/http-api.md 8.
+ */
 import type { Command } from '../command-interface.js';
 import { EXIT, UsageFailure } from '../exit.js';
 import { expectNoWords, parseWords } from '../parse-words.js';
 
 export const report: Command = {
   name: 'report',
-  summary: 'print the complete state of the router as JSON or through a template',
+  summary: "print the router's complete state as JSON, or format it with a template",
   usage: ['report [-f TEMPLATE]'],
-  options: [['-f TEMPLATE', "what to print, e.g. '{{.Router.Name}}' or '{{json .IPAM}}'"]],
-  async run(words, context) {
-    const { positionals, values } = await parseWords(words, { values: ['f', 'format'] });
+  options: [['-f TEMPLATE', "a Go template, such as '{{.Router.Name}}' or '{{json .IPAM}}'"]],
+  async run(args, context) {
+    const { positionals, values } = await parseWords(args, { values: ['f', 'format'] });
     expectNoWords(positionals);
     const [template, ...others] = [...(values.get('f') ?? []), ...(values.get('format') ?? [])];
     if (others.length > 0) throw new UsageFailure('expected only one template');

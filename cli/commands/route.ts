@@ -1,4 +1,4 @@
-/** `weave route`: networks behind hosts. */
+/** `weave route` advertises and lists external networks that are reachable through a host. */
 
 import type { RouteView } from '../../api/rules.js';
 import { LanRouteEndpoints } from '../../api/rules.js';
@@ -9,11 +9,11 @@ import { laterReport } from './allow.js';
 
 export const route: Command = {
   name: 'route',
-  summary: 'let all hosts and workloads reach a network through this host; list such routes',
+  summary: 'advertise an external network through this host, or list advertised routes',
   usage: ['route', 'route add NETWORK', 'route remove NETWORK'],
-  options: [['NETWORK', 'of IPv4, to which this host has a route, e.g. 192.168.1.0/24']],
-  async run(words, context) {
-    const [action, network, ...others] = (await parseWords(words)).positionals;
+  options: [['NETWORK', 'an IPv4 network that this host has a route to, such as 192.168.1.0/24']],
+  async run(args, context) {
+    const [action, network, ...others] = (await parseWords(args)).positionals;
     const { router } = context;
     if (action !== undefined) {
       if ((action !== 'add' && action !== 'remove') || network === undefined || others.length > 0) {
@@ -23,13 +23,13 @@ export const route: Command = {
       await laterReport(context);
     }
     const routes = await router.call(LanRouteEndpoints.list, {});
-    const lines = routes.length === 0 ? ['No host offers a network.'] : routes.flatMap(routeLines);
+    const lines = routes.length === 0 ? ['No routes are advertised.'] : routes.flatMap(routeLines);
     printResult(context, linesOf(lines), { routes });
     return EXIT.ok;
   },
 };
 
 const routeLines = ({ network, gateways, exceptions }: RouteView): string[] => [
-  `All hosts and their workloads reach ${network} through ${gateways.join(', or else ')}.`,
+  `All hosts and their workloads reach ${network} through ${gateways.join(', falling back to ')}.`,
   ...exceptions.map((text) => `${text}.`),
 ];

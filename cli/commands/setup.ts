@@ -1,21 +1,21 @@
-/** `weave setup`: the CNI plugin for container runtimes. Source: docs/reference/cli.md 4. */
+/** `weave setup` installs the CNI plugin on this host. Source: docs/reference/cli.md 4. */
 import { type Command, printResult } from '../command-interface.js';
 import { CommandFailure, EXIT } from '../exit.js';
 import { expectNoWords } from '../parse-words.js';
 
 export const setup: Command = {
   name: 'setup',
-  summary: 'install the CNI plugin for container runtimes of this host',
+  summary: "install the CNI plugin for this host's container runtimes",
   usage: ['setup'],
-  async run(words, context) {
-    expectNoWords(words);
+  async run(args, context) {
+    expectNoWords(args);
     const { host, env, note } = context;
     if (!host.isRoot) {
       throw new CommandFailure(EXIT.failed, "weave must be run as 'root' when run locally");
     }
     const hairpin = (env['HAIRPIN_MODE'] || 'true') === 'true';
-    const folder = env['WEAVE_CNI_PLUGIN_DIR'] || null;
-    const notes = host.installCniPlugin(folder, { hairpin });
+    const pluginDir = env['WEAVE_CNI_PLUGIN_DIR'] || null;
+    const notes = host.installCniPlugin(pluginDir, { hairpin });
     for (const text of notes) note(text);
     printResult(context, '', { notes });
     return EXIT.ok;

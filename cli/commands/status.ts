@@ -1,4 +1,4 @@
-/** `weave status [PAGE]`. Source: docs/reference/cli.md 5. */
+/** `weave status [VIEW]` prints the state of the network. Source: docs/reference/cli.md 5. */
 import { OverviewEndpoints } from '../../api/overview.js';
 import type { RouterClient } from '../../api/router-client.js';
 import { closestWord } from '../../core/did-you-mean.js';
@@ -11,7 +11,7 @@ import { expectNoWords, parseWords } from '../parse-words.js';
 import { statusSummary } from '../status-summary.js';
 import { npcStatus } from './npc.js';
 
-/** Pages, and the part of the report that holds the same data. */
+/** Maps each status view to the part of the report that holds the same data. */
 export const STATUS_PAGES: ReadonlyMap<string, string> = new Map([
   ['targets', '.Router.Targets'],
   ['connections', '.Router.Connections'],
@@ -24,7 +24,7 @@ export const STATUS_PAGES: ReadonlyMap<string, string> = new Map([
 
 export const status: Command = {
   name: 'status',
-  summary: 'show the health of the network, or the details of one part',
+  summary: 'show the health of the network, or details of one component',
   usage: [
     'status [--full]',
     'status targets | connections | peers | members | multicast | dns | ipam | npc',
@@ -32,24 +32,27 @@ export const status: Command = {
   options: [
     [
       '--full',
-      'all services, in the format of Weave Net 2 (default when output is not a terminal)',
+      'show all services in the Weave Net 2 format (default when output is not a terminal)',
     ],
-    ['targets', 'peers that the router was told to connect to'],
-    ['connections', 'connections to other peers, with the reason of failures'],
-    ['peers', 'all peers of the network and their connections'],
-    ['members', 'hosts that belong to the network, with their keys, and removed ones'],
-    ['multicast', 'groups with their senders and listeners, and hosts that get every group'],
-    ['dns', 'names of workloads'],
+    ['targets', 'peers that the router is configured to connect to'],
+    ['connections', 'connections to other peers, with the reason for any failure'],
+    ['peers', 'all peers in the network and their connections'],
+    ['members', 'current and removed members of the network, with their key fingerprints'],
+    [
+      'multicast',
+      'multicast groups with their senders and listeners, and hosts that receive all groups',
+    ],
+    ['dns', 'DNS records of workloads'],
     ['ipam', 'address ranges and their owners'],
     ['npc', 'network policies on this host'],
   ],
-  async run(words, context) {
-    const { positionals, switches } = await parseWords(words, { switches: ['full'] });
+  async run(args, context) {
+    const { positionals, switches } = await parseWords(args, { switches: ['full'] });
     const [page = null, ...others] = positionals;
     expectNoWords(others);
     if (page === 'npc') return await npcStatus(context);
     if (page !== null && !STATUS_PAGES.has(page)) {
-      // The original's text.
+      // The error message must start with the same text as in Weave Net 2.
       const near = closestWord(page, [...STATUS_PAGES.keys(), 'npc']);
       const hint = near === undefined ? '' : `; did you mean 'weave status ${near}'?`;
       throw new CommandFailure(EXIT.failed, `Invalid 'weave status' sub-command: ${page}${hint}`);
@@ -90,11 +93,15 @@ async function fetchSummary(context: CommandContext): Promise<string | null> {
   }
 }
 
-/** Taken from the router's text unparsed where possible, since it holds 64-bit integers. */
+/**
+ * Returns a status view as JSON. Avoids parsing the response where possible, to preserve 64-bit
+ * integers.
+ */
 async function jsonPage(page: string | null, router: RouterClient): Promise<string> {
   const part = (field: string): Promise<string> => router.renderReport(`{{json ${field}}}`);
   if (page === null) return await part('.');
-  // Refused for a part that is off, which a template can't tell from an empty one.
+  // This request fails if the feature is disabled. A template cannot distinguish disabled from
+  // empty.
   await router.statusPage(page);
   const text = await part(STATUS_PAGES.get(page) as string);
   if (text === 'null') return '[]';

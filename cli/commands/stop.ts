@@ -1,4 +1,4 @@
-/** `weave stop` and `weave reset`. Source: docs/reference/cli.md 4 "stop, reset". */
+/** Implements `weave stop` and `weave reset`. Source: docs/reference/cli.md 4 "stop, reset". */
 import { standingOf } from '../../api/host-health.js';
 import { errorText } from '../../core/errors.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
@@ -8,20 +8,20 @@ import { findOwnRouter, type RunningRouter } from './launch.js';
 
 const STOP_TIMEOUT_MS = 10_000;
 const POLL_MS = 50;
-/** Gives the router time to tell its neighbours who owns its addresses now. */
+/** Time for the router to announce the transfer of its address ranges to its neighbours. */
 const LEAVE_DELAY_MS = 500;
 
 export const stop: Command = {
   name: 'stop',
   summary: 'stop the router; workloads keep their interfaces',
   usage: ['stop'],
-  async run(words, context) {
-    expectNoWords(words);
+  async run(args, context) {
+    expectNoWords(args);
     const router = await findOwnRouter(context);
     if (router === null) {
       context.note('Weave is not running (ignore on Kubernetes).');
     } else {
-      await warnOfContainers(context);
+      await warnAboutContainers(context);
       await stopRouter(router, context);
     }
     printResult(context, '', { stopped: router !== null });
@@ -34,36 +34,38 @@ export const reset: Command = {
   summary: 'stop the router and remove everything it created on this host',
   usage: ['reset [--force]'],
   options: [['--force', 'clean up even if no router is running']],
-  async run(words, context) {
-    const { positionals, switches } = await parseWords(words, { switches: ['force'] });
+  async run(args, context) {
+    const { positionals, switches } = await parseWords(args, { switches: ['force'] });
     expectNoWords(positionals);
     const router = await findOwnRouter(context);
     const problems: string[] = [];
     if (router !== null) {
-      // Needs the connections that the reset closes.
+      // Hand over the address ranges first, because the reset closes all connections.
       await context.router.leaveRing();
       await context.host.sleep(LEAVE_DELAY_MS);
       const isCutOff = standingOf(await context.router.report()) === 'cut off';
       const dbPrefix = await context.router.reset();
       await stopRouter(router, context);
-      // It deletes them at its very end, when it can't tell any more what went wrong.
+      // The router deletes its files just before it exits and cannot report failures, so retry
+      // here.
       problems.push(...context.host.removeFiles(dbPrefix));
       if (isCutOff) {
         context.note(
-          'Warning: no other host could be told that this one has left. Its addresses become free by ' +
-            `'weave rmpeer ${router.name}' on one of them, five minutes after they saw it last.`,
+          'Warning: no other host could be notified that this host has left. ' +
+            `To free its addresses, run 'weave rmpeer ${router.name}' on another host, five minutes after this host was last seen.`,
         );
       }
     } else {
       if (!context.host.isRoot) {
         throw new CommandFailure(EXIT.failed, "weave must be run as 'root' when run locally");
       }
-      // As after an earlier reset, or before the first launch: scripts begin with a reset.
+      // Succeed without --force if the host is already clean, because scripts often start with a
+      // reset.
       if (!switches.has('force') && context.host.findLeftovers().length > 0) {
         throw new CommandFailure(
           EXIT.failed,
           'ERROR: weave is not running; unable to remove from cluster.\n' +
-            "Use 'weave reset --force' to clean up this host nevertheless.",
+            "Use 'weave reset --force' to clean up this host anyway.",
         );
       }
       problems.push(...context.host.cleanUp());
@@ -76,10 +78,10 @@ export const reset: Command = {
     }
     for (const problem of problems) context.note(`Warning: ${problem}`);
     if (password !== null) {
-      context.note(`The network password stays in ${password}, for the next 'weave launch'.`);
+      context.note(`The network password was kept in ${password} for the next 'weave launch'.`);
     }
     if (problems.length > 0) {
-      const text = "This host isn't clean yet. Remove the cause, then run 'weave reset --force'.";
+      const text = "Cleanup is incomplete. Fix the errors above, then run 'weave reset --force'.";
       throw new CommandFailure(EXIT.failed, text);
     }
     printResult(context, '', { reset: true });
@@ -87,20 +89,22 @@ export const reset: Command = {
   },
 };
 
-/** Engines call the router whenever such a container starts or stops. */
-async function warnOfContainers(context: CommandContext): Promise<void> {
+/**
+ * Warns about containers on plugin networks. Docker calls the router whenever one starts or stops.
+ */
+async function warnAboutContainers(context: CommandContext): Promise<void> {
   const containers = (await context.router.report()).WeaveNet?.Docker?.Containers ?? [];
   if (containers.length === 0) return;
   const are = containers.length === 1 ? 'is' : 'are';
   context.note(
-    `Warning: ${containers.join(', ')} ${are} on Docker networks of Weave Net. Until the router ` +
-      'runs again, Docker cannot start such containers, and takes long to stop them.',
+    `Warning: ${containers.join(', ')} ${are} attached to a Weave Net Docker network. ` +
+      'Until the router is running again, Docker cannot start such containers and is slow to stop them.',
   );
 }
 
 /**
- * Asks the router to stop, waits, and kills it after a while. While no router runs, any user may
- * listen on its port and name the process of somebody else, which is neither awaited nor killed.
+ * Asks the router to stop, and kills it if it does not exit in time. The PID is verified first,
+ * because any local user could bind the API port and report the PID of an unrelated process.
  */
 async function stopRouter(router: RunningRouter, context: CommandContext): Promise<void> {
   const { router: client, host } = context;

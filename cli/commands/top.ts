@@ -1,4 +1,6 @@
-/** `weave top`: the hosts with latency, loss and throughput, and what is dropped, live. */
+/**
+ * `weave top` shows a live view of each host's latency, loss and throughput, and of dropped frames.
+ */
 import { LEVELS } from '../../api/host-health.js';
 import {
   type Overview,
@@ -19,30 +21,30 @@ import { expectNoWords, parseWords } from '../parse-words.js';
 import { formatTable } from '../table.js';
 
 const DEFAULT_SECONDS = 2;
-/** Clears the terminal and goes to its first line. */
+/** ANSI sequence that moves the cursor to the top left and clears the screen. */
 const CLEAR = '\u001b[H\u001b[2J';
 const COLUMNS = ['HOST', 'ADDRESS', 'STATE', 'RTT', 'LOSS', 'SENT', 'RECEIVED'] as const;
 const FLOW_COLUMNS = ['FROM', 'TO', 'SERVICE', 'RATE'] as const;
-/** Besides connections: heading, drops and a line for what is left out. */
+/** Terminal lines reserved for the heading, the drop counts and the overflow line. */
 const OTHER_LINES = 9;
 const SHOWN_FLOWS = 8;
 
 export const top: Command = {
   name: 'top',
-  summary: 'show latency, loss and throughput of all connections, live',
+  summary: 'show live latency, loss and throughput for all connections',
   usage: ['top [--interval SECONDS] [--count N]'],
   options: [
-    ['--interval SECONDS', `between updates (default: ${DEFAULT_SECONDS})`],
-    ['--count N', 'stop after N updates (default: never; without a terminal, 1)'],
+    ['--interval SECONDS', `time between updates (default: ${DEFAULT_SECONDS})`],
+    ['--count N', 'exit after N updates (default: unlimited on a terminal, otherwise 1)'],
   ],
-  async run(words, { router, host, json, stdout }) {
-    const { positionals, values } = await parseWords(words, { values: ['interval', 'count'] });
+  async run(args, { router, host, json, stdout }) {
+    const { positionals, values } = await parseWords(args, { values: ['interval', 'count'] });
     expectNoWords(positionals);
-    const read = (name: string, usual: number, least: number): number => {
+    const read = (name: string, defaultValue: number, least: number): number => {
       const text = values.get(name)?.at(-1);
-      const value = text === undefined ? usual : Number(text || Number.NaN);
+      const value = text === undefined ? defaultValue : Number(text || Number.NaN);
       if (value >= least) return value;
-      throw new UsageFailure(`--${name}: expected a number from ${least}, got "${text}"`);
+      throw new UsageFailure(`--${name}: expected a number of at least ${least}, got "${text}"`);
     };
     const seconds = read('interval', DEFAULT_SECONDS, 0.2);
     const rows = host.terminalRows();
@@ -50,8 +52,8 @@ export const top: Command = {
     const count = read('count', isLive ? Number.POSITIVE_INFINITY : 1, 1);
     let before = await router.call(OverviewEndpoints.overview, {});
     let beforeMs = host.nowMs();
-    // Rates need two looks.
-    for (let look = 0; look < count; look++) {
+    // Each update computes rates from two consecutive snapshots.
+    for (let update = 0; update < count; update++) {
       await host.sleep(1000 * seconds);
       const now = await router.call(OverviewEndpoints.overview, {});
       const nowMs = host.nowMs();
@@ -67,15 +69,15 @@ export const top: Command = {
 type TopHost = OverviewHost & { readonly rates: Rates };
 
 interface TopView extends Pick<Overview, 'summary' | 'problems' | 'flows'> {
-  /** Without this one. */
+  /** All hosts except the local one. */
   readonly hosts: readonly TopHost[];
-  /** Since the last look. */
+  /** Drops since the previous update. */
   readonly drops: readonly { readonly text: string; readonly count: number }[];
 }
 
 const IDLE: Rates = { sent: 0, received: 0 };
 
-/** What is wrong comes first, then the busiest. */
+/** Computes the view from two snapshots. Hosts are sorted by severity, then by throughput. */
 function compare(before: Overview, now: Overview, seconds: number): TopView {
   const rates = ratesBetween(before, now, seconds);
   const weight = ({ level }: TopHost): number => -LEVELS.indexOf(level);
@@ -99,7 +101,7 @@ function compare(before: Overview, now: Overview, seconds: number): TopView {
 function render({ hosts: [self], problems }: Overview, view: TopView, rows: number): string {
   const { summary, hosts, drops } = view;
   const names = [self?.address, self?.dnsName].filter((name) => name != null);
-  // Those of other hosts stand in their rows.
+  // Only list local problems here. Problems with other hosts appear in their table rows.
   const own = problems.filter(({ hosts: [first] }) => first === 0).slice(0, 2);
   const flows = (view.flows ?? []).slice(0, SHOWN_FLOWS);
   const flowLines = view.flows === null ? 0 : flows.length + 2;
@@ -131,7 +133,7 @@ const flowCells = ({ from, to, service, bytesPerSecond }: OverviewFlow): string[
   ...[from, to, service, rateText(8 * bytesPerSecond)],
 ];
 
-/** Formats a table with an empty line above it. */
+/** Formats a table, preceded by an empty line. */
 function table(titles: readonly string[], rows: readonly (readonly string[])[]): string[] {
   return ['', ...formatTable(titles, rows)].map((line) => `${line}\n`);
 }

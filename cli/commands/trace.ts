@@ -1,4 +1,4 @@
-/** `weave trace SRC DST`: the path of a packet through the mesh, and whether policies allow it. */
+/** `weave trace SRC DST` shows a packet's path through the mesh, and whether policies allow it. */
 
 import { ENDPOINT_LOOKUP, type Endpoint, hostLabel } from '../../api/find-endpoint.js';
 import { type Finding, unknown } from '../../api/findings.js';
@@ -17,25 +17,24 @@ import { EXIT, UsageFailure } from '../exit.js';
 import { describeLeg, describeRelays, legsOf, routeBetween } from '../mesh-path.js';
 import { parseWords } from '../parse-words.js';
 
-/** If none is given. */
-const USUAL_PORT = 443;
+const DEFAULT_PORT = 443;
 
 export const trace: Command = {
   name: 'trace',
-  summary: 'show hosts, connections and policies on the path between two workloads or hosts',
+  summary: 'show the hosts, connections and policies on the path between two workloads or hosts',
   usage: ['trace SOURCE DESTINATION [PORT[/tcp|udp|sctp]]'],
   options: [
     [
       'SOURCE, DESTINATION',
-      'a host, an address on the overlay, a workload, a pod (NAMESPACE/NAME) or a DNS name',
+      'a host, an overlay address, a workload, a pod (NAMESPACE/NAME) or a DNS name',
     ],
   ],
-  async run(words, context) {
-    const [from, to, port = '', ...others] = (await parseWords(words)).positionals;
+  async run(args, context) {
+    const [from, to, port = '', ...others] = (await parseWords(args)).positionals;
     if (from === undefined || to === undefined || others.length > 0) {
       throw new UsageFailure('expected SOURCE DESTINATION [PORT]');
     }
-    const wanted = parsePort(port || `${USUAL_PORT}`);
+    const wanted = parsePort(port || `${DEFAULT_PORT}`);
     const { router } = context;
     const [report, { attachments }] = await Promise.all([
       router.report(),
@@ -51,7 +50,7 @@ export const trace: Command = {
     const relays = hops === null ? null : describeRelays(hops, report);
     const hasRules = report.WeaveNet?.Rules !== undefined && report.WeaveNet.PodNetwork == null;
     const policies = await explainPolicies(source, destination, port, hasRules, context);
-    const refusals = await askPacketFilter(
+    const refusals = await probeFirewall(
       { source, destination, port: wanted, report, attachments },
       context,
     );
@@ -62,8 +61,7 @@ export const trace: Command = {
       missing.length > 0
         ? `no reply from ${missing.map(({ label }) => label).join(' and ')}`
         : hops === null
-          ? `no route from ${name(source.peer)} to ${name(destination.peer)}; 'weave status peers' ` +
-            "shows all connections, 'weave doctor' explains missing ones"
+          ? `no route from ${name(source.peer)} to ${name(destination.peer)}; run 'weave status peers' to list connections, and 'weave doctor' to diagnose missing ones`
           : null;
     const line = ({ label, address, peer }: Endpoint): string =>
       address === null ? `${label}\n` : `${label} on ${name(peer)}\n`;
@@ -74,7 +72,7 @@ export const trace: Command = {
         return `  -> ${name(next)}: ${describeLeg(details)}${hint}\n`;
       }),
       ...(relays === null ? [] : [`  ${relays}\n`]),
-      ...(hops?.length === 1 ? ['  over the bridge of this host, not encrypted\n'] : []),
+      ...(hops?.length === 1 ? ['  via the local bridge, not encrypted\n'] : []),
       line(destination),
       ...(fault === null ? [] : [`FAULT: ${fault}\n`]),
       `Policies: ${policies.lines.join('\n  ')}\n`,
@@ -84,13 +82,16 @@ export const trace: Command = {
     ];
     const result = { source, destination, hops, legs, relays, fault, policies, refusals };
     printResult(context, text.join(''), result);
-    const isFree = fault === null && policies.allowed !== false;
+    const isAllowed = fault === null && policies.allowed !== false;
     const isRefused = refusals.some(({ state }) => state !== 'unknown');
-    return isFree && !isRefused ? EXIT.ok : EXIT.failed;
+    return isAllowed && !isRefused ? EXIT.ok : EXIT.failed;
   },
 };
 
-/** Who uses an address is asked on the network: that is right also for what nobody registered. */
+/**
+ * Resolves a name and finds its host. Addresses are located with a probe, which also works for
+ * unregistered workloads.
+ */
 async function locate(word: string, { router }: CommandContext): Promise<Endpoint> {
   const found = await router.call(ENDPOINT_LOOKUP, { name: word });
   if (found.peer !== null || found.address === null) return found;
@@ -98,8 +99,11 @@ async function locate(word: string, { router }: CommandContext): Promise<Endpoin
   return { ...found, peer };
 }
 
-/** What the packet filter of this host does, whichever end it is. */
-async function askPacketFilter(
+/**
+ * Checks whether the local firewall drops the packet, whether this host is the source or the
+ * destination.
+ */
+async function probeFirewall(
   {
     port,
     report,
@@ -123,20 +127,23 @@ async function askPacketFilter(
     });
     return aboutPackets([trial], verdicts, host.examine);
   } catch (error) {
-    // Only root may ask, and not every kernel tells.
+    // Probing the firewall requires root, and some kernels do not support it.
     if (error instanceof RequestRefused)
-      return [unknown('packet filter', `couldn't look, because ${error.message}`)];
+      return [unknown('packet filter', `not checked: ${error.message}`)];
     throw error;
   }
 }
 
 interface Policies {
-  /** null: not known here. */
+  /** Whether the connection is allowed, or null if this host cannot determine that. */
   readonly allowed: boolean | null;
   readonly lines: readonly string[];
 }
 
-/** The router knows all rules, or all pods of the cluster, and decides by addresses. */
+/**
+ * Asks the router whether the `weave allow` rules or Kubernetes network policies allow the
+ * connection.
+ */
 async function explainPolicies(
   source: Endpoint,
   destination: Endpoint,
@@ -151,11 +158,11 @@ async function explainPolicies(
       (await router.call(RuleEndpoints.explain, {
         from: from ?? '',
         to: to ?? '',
-        port: port || `${USUAL_PORT}`,
+        port: port || `${DEFAULT_PORT}`,
       }));
     if (byRules) return byRules;
     if (source.address === null || destination.address === null) {
-      return { allowed: null, lines: ['apply between workloads only'] };
+      return { allowed: null, lines: ['only apply between workloads'] };
     }
     return await router.call(PolicyEndpoints.explain, {
       from: source.address,

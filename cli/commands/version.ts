@@ -1,4 +1,7 @@
-/** `weave version`: of the running router, else of the installed program. */
+/**
+ * `weave version` prints the version of the running router, or the installed version if none is
+ * running.
+ */
 import { RequestRefused, Unreachable } from '../../api/transport.js';
 import { type Command, printResult } from '../command-interface.js';
 import { EXIT } from '../exit.js';
@@ -8,8 +11,8 @@ export const version: Command = {
   name: 'version',
   summary: 'show the version of the router',
   usage: ['version'],
-  async run(words, context) {
-    expectNoWords(words);
+  async run(args, context) {
+    expectNoWords(args);
     const text = await context.router.renderReport('{{ .Version }}').catch((error: unknown) => {
       if (error instanceof Unreachable || error instanceof RequestRefused) {
         return context.host.version;

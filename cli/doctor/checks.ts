@@ -1,4 +1,4 @@
-/** The checks of `weave doctor`. One whose source can't look throws, and counts as undecided. */
+/** Implements the `weave doctor` checks. A check that throws is reported as `UNKNOWN`. */
 import {
   aboutConnections,
   aboutMulticast,
@@ -21,44 +21,52 @@ import { CommandFailure } from '../exit.js';
 import { aboutPackets, trialsFor } from './firewall-checks.js';
 import type { Sources } from './sources.js';
 
-/** `weave allow` lists more. */
+/** Maximum number of denied connections to show. `weave allow` prints the full list. */
 const SHOWN_REFUSALS = 5;
 
-/** @param refused what the packet filter of this host refuses */
+/**
+ * A check that needs a running router.
+ * @param refused Findings about packets that the local firewall drops.
+ */
 type Check = (
-  see: Sources,
+  sources: Sources,
   report: Report,
   refused: Promise<readonly Finding[]>,
 ) => Promise<readonly Finding[]>;
 
-/** Why none runs. */
-function aboutMissingRouter(see: Sources): Finding {
-  if (see.isMeshPortInUse()) return known('fault', 'router', 'port-taken');
-  const last = see.lastFault();
-  const after = last === null ? '' : `; the last one stopped because: ${last}`;
+/** Explains why no router is running. */
+function explainMissingRouter(sources: Sources): Finding {
+  if (sources.isMeshPortInUse()) return known('fault', 'router', 'port-taken');
+  const last = sources.lastFault();
+  const after = last === null ? '' : `; the last router exited because: ${last}`;
   return known('fault', 'router', 'no-router', { after });
 }
 
-/** Of a host without a router. */
-function aboutLeftovers(see: Sources): Finding[] {
-  const kinds = [...new Set(see.leftovers().map((one) => one.replace(/:.*/s, '')))].join(', ');
-  // No remedy: a reset would cost all workloads their interfaces.
+/** Reports the resources that a previous router left on this host. */
+function checkLeftovers(sources: Sources): Finding[] {
+  const kinds = [...new Set(sources.leftovers().map((one) => one.replace(/:.*/s, '')))].join(', ');
+  // Do not suggest a reset, because it would remove every workload's interface.
   return kinds === ''
     ? []
-    : [ok('leftovers', `the next router uses what the last one has left: ${kinds}`)];
+    : [
+        ok(
+          'leftovers',
+          `the next router will reuse these resources from the previous run: ${kinds}`,
+        ),
+      ];
 }
 
-async function aboutRules(_see: Sources, { WeaveNet: own }: Report): Promise<Finding[]> {
+async function checkRules(_sources: Sources, { WeaveNet: own }: Report): Promise<Finding[]> {
   const { Unenforced: gaps = [], Refused: refused = [] } = own?.Rules ?? {};
   return [
     ...gaps.map((host) => warning('rules', `not enforced on ${host}`)),
-    ...refused.slice(0, SHOWN_REFUSALS).map((one) => ok('rules', `refused ${refusedLine(one)}`)),
+    ...refused.slice(0, SHOWN_REFUSALS).map((one) => ok('rules', `denied ${refusedLine(one)}`)),
   ];
 }
 
-async function aboutAllocator(see: Sources, report: Report): Promise<readonly Finding[]> {
+async function checkIpam(sources: Sources, report: Report): Promise<readonly Finding[]> {
   if (report.IPAM == null || isCutOff(report)) return [];
-  const faults = await see.allocator();
+  const faults = await sources.allocator();
   return faults.length > 0 ? faults : [ok('addresses', 'no pending requests, no conflicts')];
 }
 
@@ -66,59 +74,62 @@ async function aboutAllocator(see: Sources, report: Report): Promise<readonly Fi
  * Runs the checks that only read the router's state and that the overview does not cover.
  * `weave status` includes their results in its verdict.
  */
-export async function diagnoseServices(see: Sources, report: Report): Promise<Finding[]> {
-  return [...(await aboutRules(see, report)), ...(await aboutAllocator(see, report))];
+export async function diagnoseServices(sources: Sources, report: Report): Promise<Finding[]> {
+  return [...(await checkRules(sources, report)), ...(await checkIpam(sources, report))];
 }
 
-/** Of a host with a router, by what they are about. */
+/** The checks to run when a router is running, keyed by subject. */
 const CHECKS: Readonly<Record<string, Check>> = {
-  async bridge(see) {
-    const { exists, isUp } = see.bridge();
+  async bridge(sources) {
+    const { exists, isUp } = sources.bridge();
     if (exists && isUp) return [ok('bridge', 'the bridge is up')];
     return [
-      fault('bridge', `the bridge is ${exists ? 'down' : 'missing'}; the router repairs that`),
+      fault(
+        'bridge',
+        `the bridge is ${exists ? 'down' : 'missing'}; the router will repair it automatically`,
+      ),
     ];
   },
-  async 'packet filter'(_see, _report, refused) {
+  async 'packet filter'(_sources, _report, refused) {
     return (await refused).filter(({ about }) => !about.startsWith(TO));
   },
-  async router(see, report) {
+  async router(sources, report) {
     const { Name: name, NickName: nickname } = report.Router;
     const warnings = (report.WeaveNet?.Warnings ?? []).map((text) => warning('router', text));
-    const notReady = await see.notReady();
+    const notReady = await sources.notReady();
     if (notReady === null) return [ok('router', `${name}(${nickname}) is ready`), ...warnings];
-    // The check of addresses tells it with its remedy.
+    // Skip IPAM conflicts here, because the addresses check reports them with a fix.
     const isConflict = report.WeaveNet?.Ipam?.Summary.startsWith(notReady.trim()) ?? false;
     return isCutOff(report) || isConflict
       ? warnings
       : [fault('router', `not ready: ${notReady.trim()}`), ...warnings];
   },
-  async hosts(_see, report, refused) {
-    // If nobody knows, that is told above.
+  async hosts(_sources, report, refused) {
+    // If the firewall probe failed, the packet filter check has already reported that.
     return aboutConnections(report, await refused.catch(() => []));
   },
-  async 'packet sizes'(see, { Router: router }) {
-    const { mtu: size } = see.bridge();
+  async 'packet sizes'(sources, { Router: router }) {
+    const { mtu: size } = sources.bridge();
     return (router.Connections ?? []).flatMap(({ Address, State, Attrs }) => {
       const mtu = Number(Attrs?.['mtu'] ?? 0);
       if (State !== 'established' || mtu === 0 || mtu >= size) return [];
-      const after = ` ${mtu}. Those attached from now on get the MTU of the bridge, now ${size}`;
+      const after = ` ${mtu}. Newly attached workloads use the bridge MTU, which is currently ${size}`;
       return known('warning', `${TO}${Address}`, 'path-mtu', { after, number: mtu });
     });
   },
-  async forwarding(see) {
-    const off = see.hasDefaultRoute() ? see.forwardingSwitch() : null;
+  async forwarding(sources) {
+    const off = sources.hasDefaultRoute() ? sources.forwardingSwitch() : null;
     return off === null ? [] : [known('ok', 'forwarding', 'forwarding-off', { host: off })];
   },
-  async multicast(_see, report) {
+  async multicast(_sources, report) {
     return aboutMulticast(report);
   },
-  rules: aboutRules,
-  addresses: aboutAllocator,
-  async names(see, { DNS: dns }) {
+  rules: checkRules,
+  addresses: checkIpam,
+  async names(sources, { DNS: dns }) {
     if (dns == null) return [];
     try {
-      await see.askName(`doctor.${dns.Domain}`);
+      await sources.askName(`doctor.${dns.Domain}`);
       return [ok('names', `the DNS server at ${dns.Address} responds`)];
     } catch (error) {
       if (!(error instanceof CommandFailure)) throw error;
@@ -127,28 +138,35 @@ const CHECKS: Readonly<Record<string, Check>> = {
   },
 };
 
-/** The router tries it out. */
-async function askPacketFilter(see: Sources, report: Report): Promise<readonly Finding[]> {
-  const leadsOut = see.forwardingSwitch() === null && see.hasDefaultRoute();
-  const attachments = await see.attachments();
-  const trials = trialsFor({ report, attachments, servedPorts: see.servedPorts, leadsOut });
-  const verdicts = await see.askPacketFilter(trials.map(({ packet }) => packet));
-  return aboutPackets(trials, verdicts, see);
+/**
+ * Has the router send probe packets through the local firewall, and reports the ones that are
+ * dropped.
+ */
+async function askPacketFilter(sources: Sources, report: Report): Promise<readonly Finding[]> {
+  const leadsOut = sources.forwardingSwitch() === null && sources.hasDefaultRoute();
+  const attachments = await sources.attachments();
+  const probes = trialsFor({ report, attachments, servedPorts: sources.servedPorts, leadsOut });
+  const verdicts = await sources.askPacketFilter(probes.map(({ packet }) => packet));
+  return aboutPackets(probes, verdicts, sources);
 }
 
-/** The host that the user named. */
-async function aboutPeer(see: Sources, name: string, report: Report | null): Promise<Finding[]> {
+/** Checks the remote host given on the command line. */
+async function checkPeer(
+  sources: Sources,
+  name: string,
+  report: Report | null,
+): Promise<Finding[]> {
   const about = `host ${name}`;
   const target = parseTargetAddress(name);
-  const address = target.ip ?? (await see.resolve(target.host)) ?? target.host;
-  // No router answers on the overlay, to which names of hosts lead.
+  const address = target.ip ?? (await sources.resolve(target.host)) ?? target.host;
+  // Host names in the Weave domain resolve to overlay addresses, where routers do not accept peers.
   if (report?.WeaveNet?.Hosts?.some((host) => host.Address === address)) {
-    return [ok(about, 'it belongs to this network')];
+    return [ok(about, 'the host is a member of this network')];
   }
   const number = portNumber(target, report?.Router.Port ?? BASE_PORT);
-  const code = await see.callPeer(withPort(name, number));
+  const code = await sources.callPeer(withPort(name, number));
   if (code !== null) {
-    // `ip route get` takes no names.
+    // `ip route get` needs an IP address rather than a hostname.
     const host = code === 'tcp-ehostunreach' ? address : target.host;
     return [known('fault', about, code, { host, number, standing: 'connected' })];
   }
@@ -162,43 +180,46 @@ async function aboutPeer(see: Sources, name: string, report: Report | null): Pro
   ];
 }
 
-/** @param peer a host that the user named, `HOST[:PORT]` */
-export async function diagnose(see: Sources, peer: string | null, isRoot: boolean) {
+/**
+ * Runs all checks and returns their findings.
+ * @param peer An additional remote host to check, as `HOST[:PORT]`.
+ */
+export async function diagnose(sources: Sources, peer: string | null, isRoot: boolean) {
   const findings: Finding[] = [];
-  const blind = new Map<string, string[]>();
+  const skipped = new Map<string, string[]>();
   const run = async (about: string, check: () => Promise<readonly Finding[]>): Promise<void> => {
     try {
       findings.push(...(await check()));
     } catch (error) {
       const reason = errorText(error);
-      blind.set(reason, [...(blind.get(reason) ?? []), about]);
+      skipped.set(reason, [...(skipped.get(reason) ?? []), about]);
     }
   };
   let report: Report | null = null;
-  await run('kernel', async () => (see.hasTun() ? [] : [known('fault', 'kernel', 'no-tun')]));
+  await run('kernel', async () => (sources.hasTun() ? [] : [known('fault', 'kernel', 'no-tun')]));
   await run('router', async () => {
-    report = await see.report();
+    report = await sources.report();
     if (report !== null) return [];
-    if (isRoot) await run('leftovers', async () => aboutLeftovers(see));
-    return [aboutMissingRouter(see)];
+    if (isRoot) await run('leftovers', async () => checkLeftovers(sources));
+    return [explainMissingRouter(sources)];
   });
   if (report !== null) {
-    const refused = askPacketFilter(see, report);
+    const refused = askPacketFilter(sources, report);
     refused.catch(() => {});
     for (const [about, check] of Object.entries(CHECKS)) {
-      await run(about, () => check(see, report as unknown as Report, refused));
+      await run(about, () => check(sources, report as unknown as Report, refused));
     }
   }
-  if (peer !== null) await run(`host ${peer}`, () => aboutPeer(see, peer, report));
-  const blindness = [...blind].map(([reason, about]): Finding => {
-    const [what, why] = [about.join(', '), `, because ${reason}`];
+  if (peer !== null) await run(`host ${peer}`, () => checkPeer(sources, peer, report));
+  const skippedFindings = [...skipped].map(([reason, about]): Finding => {
+    const [what, why] = [about.join(', '), `: ${reason}`];
     return isRoot
-      ? unknown(what, `couldn't look${why}`)
+      ? unknown(what, `not checked${why}`)
       : known('unknown', what, 'not-root', { after: why });
   });
-  // Some are on the router's own board, too.
+  // Drop router warnings that duplicate a fault found by the checks.
   const lines = findings.flatMap((one) => (one.state === 'fault' ? [inOneLine(one)] : []));
   const isNew = ({ state, text }: Finding): boolean =>
     state !== 'warning' || !lines.some((line) => line.includes(text));
-  return [...findings.filter(isNew), ...blindness];
+  return [...findings.filter(isNew), ...skippedFindings];
 }

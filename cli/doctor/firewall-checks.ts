@@ -1,6 +1,7 @@
 /**
- * Packets that a host must let pass, and what `weave doctor` says about those that its packet
- * filter refuses. The router tries them out, see host/firewall/find-dropping-rule.ts.
+ * Defines the probe packets that a host's firewall must allow, and the findings that `weave doctor`
+ * prints when they are dropped. The router sends the probes; see
+ * host/firewall/find-dropping-rule.ts.
  */
 
 import { isKernelSilent, isSilent } from '../../api/faults.js';
@@ -24,67 +25,76 @@ import { MAX_LANES } from '../../core/limits.js';
 import { lanePort } from '../../core/ports.js';
 import type { HostSources } from '../host-actions.js';
 
-/** Of a rule that lets packets pass, and of the sentence about them. */
-interface Passage {
+/** A class of traffic, with the rule that allows it in the syntax of each firewall tool. */
+interface TrafficClass {
   readonly about: string;
-  /** `refuses …` */
+  /** Description of the traffic, for use in a finding. */
   readonly what: string;
   readonly ufw: string;
   readonly firewalld: string;
   readonly iptables: string;
   readonly nft: string;
-  /** The rule may be there on purpose. */
+  /** Whether the administrator may be blocking this traffic on purpose. */
   readonly mayBeIntended: boolean;
 }
 
 export interface Trial {
   readonly packet: PacketQuestion;
-  readonly passage: Passage;
-  /** What lets its answers pass, where these pass other rules. */
-  readonly answer: Passage | null;
+  readonly passage: TrafficClass;
+  /** The rule that allows the replies, if they need a separate one. */
+  readonly answer: TrafficClass | null;
 }
 
 export interface TrialFacts {
   readonly report: Report;
   readonly attachments: readonly AttachmentView[];
   readonly servedPorts: HostSources['servedPorts'];
-  /** This host forwards packets, and has a way to other networks. */
+  /** Whether this host forwards packets and has a default route. */
   readonly leadsOut: boolean;
 }
 
 const MAX_HOSTS = 4;
 const MAX_SERVICES = 16;
-/** Nobody has such an address, so that no rule names it. Source: RFC 5737, 3849. */
-const SOMEWHERE = { 4: '203.0.113.113', 6: '2001:db8::113' } as const;
+/** Documentation addresses, which no real firewall rule should match. Source: RFC 5737, 3849. */
+const EXTERNAL_ADDRESS = { 4: '203.0.113.113', 6: '2001:db8::113' } as const;
 const CLIENT_PORT = 49_152;
 const HTTPS = 443;
-/** `--add-port` would open the port to all networks of the host. */
+/** Trust the interface, because `--add-port` would open the port to all of the host's networks. */
 const TRUST_OVERLAY = '--zone=trusted --change-interface=weave';
 
-export function trialsFor(facts: TrialFacts): Trial[] {
-  return [...withOtherHosts(facts.report), ...FAMILIES.flatMap((one) => onOverlay(facts, one))];
+export function trialsFor(inputs: TrialFacts): Trial[] {
+  return [
+    ...underlayProbes(inputs.report),
+    ...FAMILIES.flatMap((one) => overlayProbes(inputs, one)),
+  ];
 }
 
-/** Each family has rules of its own. */
-function onOverlay({ attachments, servedPorts, leadsOut }: TrialFacts, family: Family): Trial[] {
+/**
+ * Builds the probes for overlay traffic. IPv4 and IPv6 are probed separately because their rules
+ * differ.
+ */
+function overlayProbes(
+  { attachments, servedPorts, leadsOut }: TrialFacts,
+  family: Family,
+): Trial[] {
   const exposed = ownCidr(attachments, family);
   const workload = attachments
     .filter(({ target }) => target !== EXPOSED_TARGET)
     .flatMap(({ cidrs }) => cidrs.find(isOf(family)) ?? [])[0];
   const inUse = attachments.flatMap(({ cidrs }) => cidrs.map(addressOf));
-  const trials: Trial[] = [];
+  const probes: Trial[] = [];
   const other = exposed === undefined ? null : unusedIn(exposed, inUse);
   if (exposed !== undefined && other !== null) {
     for (const toPort of servedPorts(family).slice(0, MAX_SERVICES)) {
-      trials.push(served({ ...client(other), to: addressOf(exposed), toPort }));
+      probes.push(serviceProbe({ ...client(other), to: addressOf(exposed), toPort }));
     }
-    if (leadsOut && family === 4) trials.push(toOtherNetworks(other));
+    if (leadsOut && family === 4) probes.push(forwardingProbe(other));
   }
   if (workload !== undefined) {
-    const from = unusedIn(workload, inUse) ?? SOMEWHERE[family];
-    trials.push(switched({ ...client(from), to: addressOf(workload), toPort: HTTPS }));
+    const from = unusedIn(workload, inUse) ?? EXTERNAL_ADDRESS[family];
+    probes.push(bridgedProbe({ ...client(from), to: addressOf(workload), toPort: HTTPS }));
   }
-  return trials;
+  return probes;
 }
 
 const client = (from: string) => ({ protocol: 'tcp', from, fromPort: CLIENT_PORT }) as const;
@@ -92,13 +102,13 @@ const client = (from: string) => ({ protocol: 'tcp', from, fromPort: CLIENT_PORT
 const familyIn = (text: string | null): Family => (text?.includes(':') ? 6 : 4);
 const isOf = (family: Family) => (cidr: string) => familyIn(cidr) === family;
 
-/** Of this host on the overlay. */
+/** Returns this host's overlay address in CIDR notation. */
 const ownCidr = (attachments: readonly AttachmentView[], family: Family): string | undefined =>
   attachments.find(({ target }) => target === EXPOSED_TARGET)?.cidrs.find(isOf(family));
 
 const addressOf = (cidr: string): string => cidr.replace(/\/.*$/, '');
 
-/** The last address of a network that no workload here has. */
+/** Returns the highest address in a subnet that no local workload uses. */
 function unusedIn(cidr: string, inUse: readonly string[]): string | null {
   const network = networkOf(parseCidr(cidr));
   const [first, last] = spanOf(network);
@@ -110,7 +120,7 @@ function unusedIn(cidr: string, inUse: readonly string[]): string | null {
   return null;
 }
 
-function withOtherHosts({ Router: { Connections, Port }, WeaveNet: own }: Report): Trial[] {
+function underlayProbes({ Router: { Connections, Port }, WeaveNet: own }: Report): Trial[] {
   const hostsWhere = (isAffected: typeof isSilent) => {
     const ends = (Connections ?? [])
       .filter((connection, index) => isAffected(connection, own?.Connections[index]))
@@ -122,17 +132,17 @@ function withOtherHosts({ Router: { Connections, Port }, WeaveNet: own }: Report
       (['tcp', 'udp'] as const).flatMap((protocol) => {
         const fromPort = protocol === 'udp' ? Port : CLIENT_PORT;
         return [
-          sent({ protocol, from: null, fromPort, to: host, toPort: port }),
-          received({ protocol, from: host, fromPort: port, to: null, toPort: Port }),
+          outboundProbe({ protocol, from: null, fromPort, to: host, toPort: port }),
+          inboundProbe({ protocol, from: host, fromPort: port, to: null, toPort: Port }),
         ];
       }),
     ),
     ...hostsWhere(isKernelSilent).map(({ ip: host }) => {
       const ends = { from: host, fromPort: CLIENT_PORT, to: null, toPort: Port + 1 };
-      const trial = received({ protocol: 'udp', ...ends });
-      const what = `${trial.passage.what}, so the kernel can't forward frames`;
-      const passage = { ...trial.passage, about: 'fastdp', what, mayBeIntended: true };
-      return { ...trial, passage };
+      const probe = inboundProbe({ protocol: 'udp', ...ends });
+      const what = `${probe.passage.what}, which disables the kernel fast path`;
+      const passage = { ...probe.passage, about: 'fastdp', what, mayBeIntended: true };
+      return { ...probe, passage };
     }),
     ...(Connections ?? [])
       .flatMap((connection) => blockedLanes(connection, Port))
@@ -140,20 +150,25 @@ function withOtherHosts({ Router: { Connections, Port }, WeaveNet: own }: Report
   ];
 }
 
-/** Tries the port of the first one. The remedy opens the ports of all. */
+/**
+ * Builds a probe for the first blocked lane's port. The suggested fix opens the ports of all lanes.
+ */
 function blockedLanes({ State, Address, Attrs }: ReportConnection, meshPort: number): Trial[] {
   const [, lane] = /^lane(\d)/.exec(`${Attrs?.['blocked']}`) ?? [];
   const from = parseEndpoint(Address)?.ip;
   if (State !== 'established' || lane === undefined || from === undefined) return [];
   const toPort = lanePort(meshPort, Number(lane));
   const packet = { protocol: 'udp', from, fromPort: toPort, to: null, toPort } as const;
-  const trial = received(packet, [lanePort(meshPort, 1), lanePort(meshPort, MAX_LANES)]);
-  const what = `${trial.passage.what}, which limits the speed of encrypted traffic`;
-  return [{ ...trial, passage: { ...trial.passage, about: 'lanes', what, mayBeIntended: true } }];
+  const probe = inboundProbe(packet, [lanePort(meshPort, 1), lanePort(meshPort, MAX_LANES)]);
+  const what = `${probe.passage.what}, which limits encrypted throughput`;
+  return [{ ...probe, passage: { ...probe.passage, about: 'lanes', what, mayBeIntended: true } }];
 }
 
-/** What other hosts send to this one. @param ports to open: one, or the first and the last. */
-const received = (packet: PacketQuestion, ports = [packet.toPort]): Trial => {
+/**
+ * Builds a probe for traffic from another host to this host.
+ * @param ports The port to open, or the first and last ports of a range.
+ */
+const inboundProbe = (packet: PacketQuestion, ports = [packet.toPort]): Trial => {
   const { protocol, from, toPort } = packet;
   const passage = {
     about: `to ${from}`,
@@ -167,8 +182,8 @@ const received = (packet: PacketQuestion, ports = [packet.toPort]): Trial => {
   return { packet, passage, answer: null };
 };
 
-/** What this host sends itself. */
-const sent = (packet: PacketQuestion): Trial => {
+/** Builds a probe for traffic that originates on this host. */
+const outboundProbe = (packet: PacketQuestion): Trial => {
   const { protocol, to, toPort } = packet;
   const passage = {
     about: `to ${to}`,
@@ -181,7 +196,7 @@ const sent = (packet: PacketQuestion): Trial => {
   };
   const answer = {
     ...passage,
-    what: `answers from ${protocol.toUpperCase()} port ${toPort} of ${to}`,
+    what: `replies from ${protocol.toUpperCase()} port ${toPort} of ${to}`,
     ufw: `allow proto ${protocol} from ${to} port ${toPort}`,
     iptables: `-p ${protocol} --sport ${toPort} -m conntrack --ctstate ESTABLISHED`,
     nft: `${protocol} sport ${toPort} ct state established`,
@@ -189,8 +204,8 @@ const sent = (packet: PacketQuestion): Trial => {
   return { packet, passage, answer };
 };
 
-/** What other hosts and workloads ask of this one. */
-const served = (packet: PacketQuestion): Trial => {
+/** Builds a probe for connections from the overlay to a service on this host. */
+const serviceProbe = (packet: PacketQuestion): Trial => {
   const { protocol, toPort } = packet;
   const passage = {
     about: 'services',
@@ -204,7 +219,7 @@ const served = (packet: PacketQuestion): Trial => {
   return { packet, passage, answer: null };
 };
 
-const switched = (packet: PacketQuestion): Trial => {
+const bridgedProbe = (packet: PacketQuestion): Trial => {
   const passage = {
     about: 'workloads',
     what: 'packets between workloads',
@@ -225,8 +240,9 @@ export interface Ends {
 }
 
 /**
- * @param ownName peer name of this host.
- * @returns what `weave trace` has this host try; null: the packet does not pass this host.
+ * Builds the firewall probe for `weave trace`. Returns null if the packet does not pass through
+ * this host.
+ * @param ownName The local peer name.
  */
 export function trialBetween(
   { source, destination, protocol, port }: Ends,
@@ -241,33 +257,34 @@ export function trialBetween(
   const to = destination.address ?? (isHere(destination) ? own : null);
   if (from === null || to === null || !(isHere(source) || isHere(destination))) return null;
   const packet = { protocol, from, fromPort: CLIENT_PORT, to, toPort: port };
-  if (from === own) return sent(packet);
-  return to === own ? served(packet) : switched(packet);
+  if (from === own) return outboundProbe(packet);
+  return to === own ? serviceProbe(packet) : bridgedProbe(packet);
 }
 
-const toOtherNetworks = (workload: string): Trial => {
+const forwardingProbe = (workload: string): Trial => {
   const common = { about: 'forwarding', firewalld: TRUST_OVERLAY, mayBeIntended: true };
   return {
-    packet: { ...client(workload), to: SOMEWHERE[4], toPort: HTTPS },
+    packet: { ...client(workload), to: EXTERNAL_ADDRESS[4], toPort: HTTPS },
     passage: {
       ...common,
-      what: 'packets of workloads to other networks',
+      what: 'packets from workloads to other networks',
       ufw: 'route allow in on weave',
       iptables: '-i weave',
       nft: 'iifname "weave"',
     },
     answer: {
       ...common,
-      what: 'answers of other networks to workloads',
+      what: 'replies from other networks to workloads',
       ufw: 'route allow out on weave',
-      // `iptables` can't list what `nft` writes for states of connections.
+      // Use iptables syntax here, because `iptables` cannot list conntrack matches created by
+      // `nft`.
       iptables: '-o weave -m conntrack --ctstate ESTABLISHED,RELATED',
       nft: 'oifname "weave" ct state established,related',
     },
   };
 };
 
-/** What our own tables refuse, they refuse on purpose: policies, the ports of routers. */
+/** Matches Weave Net's own chains. Their drops are intentional, so they are not reported. */
 const OWN_CHAINS = new RegExp(`^\\S+ (${NFT_TABLE}|${NPC_NFT_TABLE}|${RULE_TABLE}) `);
 
 const IPTABLES_TABLES: readonly string[] = ['filter', 'mangle', 'raw', 'security'];
@@ -275,27 +292,27 @@ const IPTABLES_TABLES: readonly string[] = ['filter', 'mangle', 'raw', 'security
 type Firewall = Pick<HostSources, 'hasUfw' | 'hasStrictRoutes'>;
 
 export function aboutPackets(
-  trials: readonly Trial[],
+  probes: readonly Trial[],
   verdicts: readonly PacketVerdict[],
   host: Firewall,
 ): Finding[] {
-  const told = new Set<string>();
-  return trials.flatMap(({ packet, passage, answer }, index) => {
+  const reported = new Set<string>();
+  return probes.flatMap(({ packet, passage, answer }, index) => {
     const refusal = verdicts[index]?.refusal ?? null;
     if (refusal === null || OWN_CHAINS.test(refusal.chain ?? '')) return [];
     const refused = refusal.isAnswer && answer !== null ? answer : passage;
-    const [by, fix] = causeOf(refused, refusal, host);
-    // One command often opens both families.
+    const [by, fix] = explainDrop(refused, refusal, host);
+    // Deduplicate findings, because one command often fixes both IPv4 and IPv6.
     const key = `${refused.what} ${fix}`;
-    if (told.has(key)) return [];
-    told.add(key);
+    if (reported.has(key)) return [];
+    reported.add(key);
     const over = familyIn(packet.from ?? packet.to) === 6 ? ' over IPv6' : '';
-    const intended = refused.mayBeIntended ? ', perhaps on purpose' : '';
+    const intended = refused.mayBeIntended ? ', possibly on purpose' : '';
     return [
       {
         about: refused.about,
         state: refused.mayBeIntended ? 'warning' : 'fault',
-        text: `this host refuses ${refused.what}${over}${intended}: ${by}`,
+        text: `this host blocks ${refused.what}${over}${intended}: ${by}`,
         fix,
       },
     ];
@@ -303,13 +320,13 @@ export function aboutPackets(
 }
 
 /**
- * The command that lets packets pass whatever refuses them. test/support/remedies.ts has a row for
- * each.
+ * Builds the command that allows the traffic, for each kind of firewall. test/support/remedies.ts
+ * checks each command.
  */
-const OPENINGS = {
+const ALLOW_COMMANDS = {
   'strict-routes': () => 'sysctl -w net.ipv4.conf.all.rp_filter=2',
   firewalld: ({ firewalld }) => `firewall-cmd --permanent ${firewalld} && firewall-cmd --reload`,
-  // A later rule would not help against one that refuses.
+  // Prepend the rule, because an earlier deny rule would otherwise match first.
   ufw: ({ ufw }, { rule }) =>
     `ufw ${rule === null || ufw.startsWith('route') ? '' : 'prepend '}${ufw}`,
   iptables({ iptables }, { chain }) {
@@ -318,13 +335,13 @@ const OPENINGS = {
     return `${family}tables -I ${place} ${iptables} -j ACCEPT`;
   },
   nft: ({ nft }, { chain }) => `nft 'insert rule ${chain} ${nft} accept'`,
-} as const satisfies Readonly<Record<string, (to: Passage, refusal: PacketRefusal) => string>>;
+} as const satisfies Readonly<Record<string, (to: TrafficClass, refusal: PacketRefusal) => string>>;
 
-export type Opening = keyof typeof OPENINGS;
+export type Opening = keyof typeof ALLOW_COMMANDS;
 
 const partsOf = (chain: string | null): readonly string[] => chain?.split(' ') ?? [];
 
-function openingFor({ chain }: PacketRefusal, host: Firewall): Opening | null {
+function detectFirewall({ chain }: PacketRefusal, host: Firewall): Opening | null {
   if (chain === null) return host.hasStrictRoutes() ? 'strict-routes' : null;
   const [family = '', table = ''] = partsOf(chain);
   if (table === 'firewalld') return 'firewalld';
@@ -332,24 +349,24 @@ function openingFor({ chain }: PacketRefusal, host: Firewall): Opening | null {
   return table === 'filter' && host.hasUfw(family === 'ip' ? 4 : 6) ? 'ufw' : 'iptables';
 }
 
-/** @returns what refuses it, and the command that lets it pass. */
-function causeOf(
-  passage: Passage,
+/** Returns a description of what dropped the packet, and the command that allows it. */
+function explainDrop(
+  passage: TrafficClass,
   refusal: PacketRefusal,
   host: Firewall,
 ): readonly [by: string, fix: string | null] {
   const { chain, rule, isRouted } = refusal;
-  const opening = openingFor(refusal, host);
-  // Before the kernel has chosen a route, no rule can name the interface to which it leads.
+  const firewall = detectFirewall(refusal, host);
+  // Rules cannot match the output interface before the routing decision, so remove that match.
   const reachable = (match: string): string =>
     isRouted ? match : match.replace(/ ?(-o weave|oifname "weave") ?/, ' ').trim();
   const { iptables, nft } = passage;
   const to = { ...passage, iptables: reachable(iptables), nft: reachable(nft) };
   const by =
     chain !== null
-      ? `${rule ?? 'the policy of the chain'} (${chain})`
-      : opening === 'strict-routes'
-        ? 'the strict reverse-path filter of the kernel'
+      ? `${rule ?? 'the chain policy'} (${chain})`
+      : firewall === 'strict-routes'
+        ? "the kernel's strict reverse-path filter"
         : 'something other than nftables, such as iptables-legacy';
-  return [by, opening && OPENINGS[opening](to, refusal)];
+  return [by, firewall && ALLOW_COMMANDS[firewall](to, refusal)];
 }

@@ -1,16 +1,16 @@
 /**
- * Everything that `weave doctor` looks at. A source that can't look throws: the checks that ask it
- * then say so, instead of finding nothing.
+ * The data sources of `weave doctor`. A source throws if its data is unavailable, so that a check
+ * is reported as skipped rather than passing by accident.
  */
 
 import { PacketFilterEndpoints, type PacketQuestion } from '../../api/packet-filter.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import type { CommandContext } from '../command-interface.js';
 
-function once<T>(look: () => Promise<T>): () => Promise<T> {
+function once<T>(load: () => Promise<T>): () => Promise<T> {
   let result: Promise<T> | null = null;
   return () => {
-    result ??= look();
+    result ??= load();
     return result;
   };
 }
@@ -18,20 +18,20 @@ function once<T>(look: () => Promise<T>): () => Promise<T> {
 export function sourcesOf({ host, router }: CommandContext) {
   return {
     ...host.examine,
-    /** null: no router runs. */
+    /** Returns the router's report, or null if no router is running. */
     report: once(async () => ((await router.isRunning()) ? await router.report() : null)),
-    /** null: ready. */
+    /** Returns the reason why the router is not ready, or null if it is ready. */
     notReady: once(() => router.notReady()),
     allocator: async () => (await router.call(WorkloadEndpoints.ipamCheck, {})).findings,
     attachments: async () => (await router.call(WorkloadEndpoints.attachments, {})).attachments,
     askPacketFilter: async (packets: readonly PacketQuestion[]) =>
       (await router.call(PacketFilterEndpoints.probe, { packets })).verdicts,
-    /** @throws {CommandFailure} if the name server does not answer. */
+    /** Queries the router's DNS server, and throws a `CommandFailure` if it does not respond. */
     askName: async (name: string) => host.lookUp(name, await router.dnsAddressAndPort()),
-    /** null: the name has no IPv4 address. */
+    /** Resolves a hostname to an IPv4 address, or null if it has none. */
     resolve: (name: string) => host.resolve(name),
     callPeer: (peer: string) => host.callPeer(peer),
-    /** What routers have left on this host, `KIND: NAME` each. */
+    /** Lists the resources left by previous routers, each as `KIND: NAME`. */
     leftovers: () => host.findLeftovers(),
   };
 }

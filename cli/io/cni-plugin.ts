@@ -1,6 +1,6 @@
 /**
- * Installs the CNI plugin for container runtimes of this host, as `weave setup` of the original does.
- * On Kubernetes nodes the pod of Weave Net installs a faster one.
+ * Installs the CNI plugin for this host's container runtimes, as `weave setup` does in Weave Net 2.
+ * On Kubernetes nodes, the Weave Net pod installs a faster plugin instead.
  * Source: docs/reference/cli.md 4 "setup", 7.
  */
 import { chmodSync, existsSync, mkdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
@@ -8,17 +8,17 @@ import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { CONFLIST_FILE, conflist, OLD_CONFIG_FILE, PLUGIN_NAMES } from '../../api/cni-conflist.js';
 
-/** dist/cni/plugin/weave-net.js */
+/** Path of the compiled plugin, dist/cni/plugin/weave-net.js. */
 const PLUGIN = fileURLToPath(new URL('../../cni/plugin/weave-net.js', import.meta.url));
 
-/** Container runtimes run it with a PATH of their own. */
+/** The plugin's wrapper script. It uses absolute paths because runtimes set their own PATH. */
 const SCRIPT = `#!/bin/sh
 # Written by weave setup.
 exec '${process.execPath}' '${PLUGIN}' "\${0##*/}"
 `;
 
-/** Where distributions have plugins that others maintain. */
-const OTHER_FOLDERS = ['/usr/lib/cni', '/usr/libexec/cni'];
+/** Directories in which distributions install the CNI reference plugins. */
+const DISTRO_PLUGIN_DIRS = ['/usr/lib/cni', '/usr/libexec/cni'];
 
 export interface CniFolders {
   readonly plugins: string;
@@ -30,30 +30,33 @@ export const CNI_FOLDERS: CniFolders = {
   configurations: '/etc/cni/net.d',
 };
 
-/** Idempotent; keeps a configuration that is there. @returns what the user should know. */
+/** Installs the plugin, and writes a conflist unless one exists. Returns messages for the user. */
 export function installCniPlugin(
   { plugins, configurations }: CniFolders,
   options: { readonly hairpin: boolean },
 ): readonly string[] {
   mkdirSync(plugins, { recursive: true });
   for (const name of PLUGIN_NAMES) replace(join(plugins, name), SCRIPT, 0o755);
-  const installed = `The CNI plugin weave-net is in ${plugins}`;
+  const installed = `Installed the weave-net CNI plugin in ${plugins}`;
   if (!existsSync(configurations)) {
-    return [`${installed}. There is no ${configurations}, so no configuration was written.`];
+    return [`${installed}. ${configurations} does not exist, so no configuration was written.`];
   }
   rmSync(join(configurations, OLD_CONFIG_FILE), { force: true });
   const path = join(configurations, CONFLIST_FILE);
   if (!existsSync(path)) replace(path, conflist(options), 0o644);
-  const notes = [`${installed}, its configuration is ${path}.`];
-  if (![plugins, ...OTHER_FOLDERS].some((folder) => existsSync(join(folder, 'portmap')))) {
+  const notes = [`${installed}; its configuration is ${path}.`];
+  if (![plugins, ...DISTRO_PLUGIN_DIRS].some((dir) => existsSync(join(dir, 'portmap')))) {
     notes.push(
-      `Warning: the configuration also needs the plugin portmap, which is not in ${plugins}.`,
+      `Warning: the configuration also requires the portmap plugin, which is missing from ${plugins}.`,
     );
   }
   return notes;
 }
 
-/** At once: a runtime may read it at any time. It reads no files with this ending. */
+/**
+ * Replaces a file atomically, because a runtime may read it at any time. Runtimes ignore `.new`
+ * files.
+ */
 function replace(path: string, text: string, mode: number): void {
   const temporary = `${path}.new`;
   rmSync(temporary, { force: true });

@@ -1,4 +1,4 @@
-/** What `weave bugreport` takes from this host. */
+/** Collects command output and files from this host for `weave bugreport`. */
 import { spawnSync } from 'node:child_process';
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { hostname } from 'node:os';
@@ -13,49 +13,48 @@ import {
 } from '../redact-bugreport.js';
 
 const COMMAND_TIMEOUT_MS = 10_000;
-/** Of one command or file; the end of a log is what matters. */
+/** Maximum length of one section. Longer content is truncated to its last lines. */
 const MAX_CHARS = 512 * 1024;
 
-type Show = (text: string, interfaces: readonly string[]) => string;
-/** The kernel or the distribution alone has written it. */
-const all: Show = (text) => text;
+type Redactor = (text: string, interfaces: readonly string[]) => string;
+/** Applies no redaction. Use it for output that only the kernel or the distribution generates. */
+const unredacted: Redactor = (text) => text;
 const UNIT = 'weave.service';
 const UNIT_STATE = 'ActiveState,SubState,Result,ExecMainStatus,NRestarts,ActiveEnterTimestamp';
 
 /**
- * All that the report has of this host, each with what may be shown of it. Programs' arguments and
- * environments are in none of them, nor the keys that `ip xfrm state` prints.
+ * The commands to run, each with its redaction function. None of them prints process arguments,
+ * environment variables or the keys that `ip xfrm state` would show.
  */
-const COMMANDS: readonly (readonly [argv: string, show: Show])[] = [
-  ['uname -a', all],
+const COMMANDS: readonly (readonly [argv: string, redact: Redactor])[] = [
+  ['uname -a', unredacted],
   ['ip -d -s link', harmlessListing],
   ['ip address', harmlessListing],
-  ['ip route show table all', all],
-  ['ip rule', all],
-  ['ip neighbour', all],
-  ['ip xfrm policy', all],
-  ['bridge fdb', all],
+  ['ip route show table all', unredacted],
+  ['ip rule', unredacted],
+  ['ip neighbour', unredacted],
+  ['ip xfrm policy', unredacted],
+  ['bridge fdb', unredacted],
   ['nft -t list ruleset', harmlessListing],
-  ['ss -lntu', all],
-  ['nstat -az', all],
-  [`systemctl show --property=${UNIT_STATE} ${UNIT}`, all],
+  ['ss -lntu', unredacted],
+  ['nstat -az', unredacted],
+  [`systemctl show --property=${UNIT_STATE} ${UNIT}`, unredacted],
   [`journalctl --no-pager --output=cat -n 2000 -u ${UNIT}`, harmlessLog],
 ];
-const FILES: readonly (readonly [path: string, show: Show])[] = [
+const FILES: readonly (readonly [path: string, redact: Redactor])[] = [
   [DEFAULT_CONFIG_PATH, harmlessSettings],
-  ['/etc/os-release', all],
+  ['/etc/os-release', unredacted],
   ['/etc/resolv.conf', harmlessResolvers],
-  ['/proc/meminfo', all],
-  ['/proc/loadavg', all],
-  ['/proc/sys/net/ipv4/ip_forward', all],
-  ['/proc/modules', all],
+  ['/proc/meminfo', unredacted],
+  ['/proc/loadavg', unredacted],
+  ['/proc/sys/net/ipv4/ip_forward', unredacted],
+  ['/proc/modules', unredacted],
   [DEFAULT_LOG_PATH, harmlessLog],
 ];
 
-/** @throws {Error} of the file system */
 const read = (path: string): string => readFileSync(path, 'utf8');
 
-/** @throws {Error} if there is no such program. */
+/** Runs a command and returns its stdout. Throws if the command cannot be run. */
 function output(command: string): string {
   const [program = '', ...args] = command.split(' ');
   const options = {
@@ -68,32 +67,42 @@ function output(command: string): string {
   return stdout;
 }
 
-/** @param host where it comes from, for tests. */
+/**
+ * Collects and redacts all sections.
+ * @param host Access to files and commands, which tests replace.
+ */
 export function collect(host = { read, output }): [title: string, content: string][] {
   const interfaces = readdirSync('/sys/class/net');
-  const section = (title: string, take: (from: string) => string, show: Show): [string, string] => {
+  const section = (
+    title: string,
+    take: (from: string) => string,
+    redact: Redactor,
+  ): [string, string] => {
     try {
-      return [title, show(lastLines(take(title), MAX_CHARS), interfaces)];
+      return [title, redact(lastLines(take(title), MAX_CHARS), interfaces)];
     } catch (error) {
       return [title, `(none: ${(error as NodeJS.ErrnoException).code})`];
     }
   };
   return [
-    ...COMMANDS.map(([command, show]) => section(command, host.output, show)),
-    ...FILES.map(([path, show]) => section(path, host.read, show)),
+    ...COMMANDS.map(([command, redact]) => section(command, host.output, redact)),
+    ...FILES.map(([path, redact]) => section(path, host.read, redact)),
   ];
 }
 
-/** Whole lines only: of a part nobody knows what it is. */
+/**
+ * Returns the end of a text, starting at a line boundary. A partial line could not be redacted
+ * reliably.
+ */
 export function lastLines(text: string, maxChars: number): string {
   if (text.length <= maxChars) return text;
   return text.slice(text.indexOf('\n', text.length - maxChars - 1) + 1);
 }
 
 /**
- * @param file null: a new one in the working directory.
- * @returns its path. Only this user can read it.
- * @throws {CommandFailure} if it exists or cannot be written.
+ * Writes the report with mode 0600 and returns its path.
+ * @param file The output path, or null to generate a name in the working directory.
+ * @throws {CommandFailure} If the file exists or cannot be written.
  */
 export function saveReport(text: string, file: string | null): string {
   const time = new Date().toISOString().replace(/[-:]|\..*/g, '');

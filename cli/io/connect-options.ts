@@ -1,5 +1,5 @@
 /**
- * For `net.connect` with a name that has several addresses. Node ends the attempt at the first when
- * it begins the next one, by default after 250 ms: too early for hosts that are far away.
+ * `net.connect` options for names with several addresses. By default, Node.js abandons each address
+ * after 250 ms, which is too short for distant hosts.
  */
 export const PATIENTLY = { autoSelectFamilyAttemptTimeout: 3_000 } as const;

@@ -1,9 +1,9 @@
-/** Environment of a router that `weave launch` starts. */
+/** Builds the environment for the router process that `weave launch` starts. */
 import type { LaunchRequest } from '../host-actions.js';
 
 /**
- * Contains the password, because only root and the process itself can read its environment. The
- * router removes it at once.
+ * Returns the router's environment. It carries the password, because only root and the process
+ * itself can read a process's environment. The router clears the variable on startup.
  */
 export function daemonEnvironment(request: LaunchRequest): NodeJS.ProcessEnv {
   const { WEAVE_PASSWORD: _given, ...env } = process.env;

@@ -1,4 +1,4 @@
-/** What `weave doctor` looks at on this host and on the way to another one. */
+/** Reads the host's state and probes remote routers for `weave doctor`. */
 
 import { existsSync, readFileSync } from 'node:fs';
 import { connect } from 'node:net';
@@ -21,8 +21,8 @@ const PEER_TIMEOUT_MS = 5000;
 
 const read = (path: string): string => readFileSync(path, 'utf8').trim();
 
-/** Its absence means something, unlike any other reason why it can't be read. */
-function readIfThere(path: string): string | null {
+/** Reads a file, or returns null if it does not exist. Any other error is thrown. */
+function readIfExists(path: string): string | null {
   try {
     return read(path);
   } catch (error) {
@@ -31,61 +31,68 @@ function readIfThere(path: string): string | null {
   }
 }
 
-/** Of this network namespace; a kernel without IPv6 lacks some. Source: proc_net(5). */
+/**
+ * Returns the socket tables of this network namespace. The IPv6 tables are missing if IPv6 is
+ * disabled.
+ * Source: proc_net(5).
+ */
 const socketsOf = (...protocols: readonly string[]): string =>
   protocols
-    .flatMap((name) => [read(`/proc/net/${name}`), readIfThere(`/proc/net/${name}6`) ?? ''])
+    .flatMap((name) => [read(`/proc/net/${name}`), readIfExists(`/proc/net/${name}6`) ?? ''])
     .join('\n');
 
 export const hostSources: HostSources = {
   hasTun: () => existsSync('/dev/net/tun'),
 
   lastFault() {
-    const text = readIfThere(`${DEFAULT_DB_PREFIX}${StateFile.fault}`);
+    const text = readIfExists(`${DEFAULT_DB_PREFIX}${StateFile.fault}`);
     if (text === null) return null;
     const { fault } = JSON.parse(text) as FaultRecord;
     return fault.replace(/\s+/g, ' ').slice(0, MAX_FAULT_CHARS);
   },
 
   bridge() {
-    const flags = readIfThere(`/sys/class/net/${BRIDGE}/flags`);
+    const flags = readIfExists(`/sys/class/net/${BRIDGE}/flags`);
     if (flags === null) {
-      // Without this folder, nothing is known of any interface.
+      // Throw if sysfs is unavailable, rather than wrongly reporting that the bridge is missing.
       read('/sys/class/net/lo/flags');
       return { exists: false, isUp: false, mtu: 0 };
     }
-    // IFF_UP; `operstate` also depends on the ports.
+    // Check IFF_UP, because `operstate` also depends on the state of the bridge's ports.
     const isUp = (Number(flags) & 1) === 1;
     return { exists: true, isUp, mtu: Number(read(`/sys/class/net/${BRIDGE}/mtu`)) };
   },
 
-  /** A TCP socket that listens has the state 0A, a UDP socket 07. */
+  /** Looks for state 0A (a listening TCP socket) or 07 (an unconnected UDP socket). */
   isMeshPortInUse() {
     const hex = BASE_PORT.toString(16).toUpperCase().padStart(4, '0');
     const local = new RegExp(`^ *\\d+: [0-9A-F]+:${hex} [0-9A-F]+:[0-9A-F]{4} (?:0A|07) `, 'm');
     return local.test(socketsOf('tcp', 'udp'));
   },
 
-  /** The bridge has a switch of its own, which some network managers set. */
+  /** Also checks the bridge's own forwarding sysctl, which some network managers change. */
   forwardingSwitch: () =>
     ['net.ipv4.ip_forward', `net.ipv4.conf.${BRIDGE}.forwarding`].find(
-      (key) => readIfThere(`/proc/sys/${key.replaceAll('.', '/')}`) === '0',
+      (key) => readIfExists(`/proc/sys/${key.replaceAll('.', '/')}`) === '0',
     ) ?? null,
 
   hasDefaultRoute: () => defaultRouteDevice(read('/proc/net/route')) !== null,
 
-  /** The stricter of the two settings counts, but 2 is the loose one. Source: ip-sysctl. */
+  /**
+   * The kernel uses the higher of the `all` and per-interface values: 1 is strict and 2 is loose.
+   * Source: ip-sysctl.
+   */
   hasStrictRoutes() {
     const settingOf = (name: string): number =>
-      Number(readIfThere(`/proc/sys/net/ipv4/conf/${name}/rp_filter`));
+      Number(readIfExists(`/proc/sys/net/ipv4/conf/${name}/rp_filter`));
     const outside = defaultRouteDevice(read('/proc/net/route')) ?? BRIDGE;
     const all = settingOf('all');
     return [BRIDGE, outside].some((name) => Math.max(all, settingOf(name)) === 1);
   },
 
-  /** Ports of sockets that listen everywhere. */
+  /** Returns the ports of TCP sockets that listen on the wildcard address. */
   servedPorts(family) {
-    // A socket on `::` serves IPv4, too.
+    // A socket bound to `::` also accepts IPv4 connections.
     const any = family === 6 ? '0{32}' : '0+';
     const listening = new RegExp(`^ *\\d+: ${any}:([0-9A-F]{4}) 0+:0000 0A `, 'gm');
     const ports = [...socketsOf('tcp').matchAll(listening)].map(([, port = '']) =>
@@ -95,13 +102,14 @@ export const hostSources: HostSources = {
   },
 
   hasUfw: (family) =>
-    /^ENABLED=yes/m.test(readIfThere('/etc/ufw/ufw.conf') ?? '') &&
-    (family === 4 || /^IPV6=yes/m.test(readIfThere('/etc/default/ufw') ?? '')),
+    /^ENABLED=yes/m.test(readIfExists('/etc/ufw/ufw.conf') ?? '') &&
+    (family === 4 || /^IPV6=yes/m.test(readIfExists('/etc/default/ufw') ?? '')),
 };
 
 /**
- * Calls the port of the mesh, where a router greets first. @param peer `HOST[:PORT]`
- * @returns null: a router answers.
+ * Connects to the mesh port and waits for the router's greeting. Returns null if a router responds,
+ * and a fault code otherwise.
+ * @param peer The remote host, as `HOST[:PORT]`.
  */
 export function callPeer(peer: string): Promise<FaultCode | null> {
   const { host, port } = parseTargetAddress(peer);

@@ -1,37 +1,43 @@
 /**
- * Hides secrets among the arguments of `weave` from the other users of this host, who see the
- * arguments of all processes. Imports nothing of ours, since what loads first takes time.
+ * Hides secrets in the arguments of `weave`, which all local users can read. This file imports no
+ * project modules, so that it runs as early as possible.
  *
- * Programs that wait for this one, such as sudo and npx, have the same words among their arguments
- * for as long, and can't know that one is a secret. So root overwrites it there as well.
+ * Parent processes such as sudo and npx have the same secrets in their own arguments while they
+ * wait for this process. When running as root, the secrets are overwritten in their memory too.
  * Source: proc(5), `/proc/pid/mem` and fields 4, 48 and 49 of `/proc/pid/stat`.
  */
 import { closeSync, openSync, readFileSync, readlinkSync, readSync, writeSync } from 'node:fs';
 
-/** Join tokens, and passwords that the program made. */
+/** Matches join tokens and generated passwords. */
 const SECRET = /weave\d?-[\w-]{32,}/g;
-/** These never use their arguments again. Others may start this program a second time. */
-const STARTERS = /\/(sudo|doas|su|env|timeout|node|busybox|(ba|da|z|k)?sh)$/;
+/**
+ * Parent programs that never reuse their arguments, so overwriting them is safe. Other parents
+ * might run this command again.
+ */
+const WRAPPERS = /\/(sudo|doas|su|env|timeout|node|busybox|(ba|da|z|k)?sh)$/;
 
 export function hideArguments(): void {
-  // The command of the packages has taken a token out of ours already.
-  const mayHaveSecret = process.argv.some((word) => word === 'join' || word.search(SECRET) >= 0);
+  // Always check `join`, because the packaged wrapper has already removed the token from `argv`.
+  const mayHaveSecret = process.argv.some((arg) => arg === 'join' || arg.search(SECRET) >= 0);
   process.title = 'weave';
   if (!mayHaveSecret) return;
   try {
     for (let pid = process.ppid; pid > 1; pid = hideSecretsOf(pid));
   } catch {
-    // Not root, or a kernel that protects processes from root.
+    // This is best effort. It fails without root, or if the kernel restricts access to
+    // /proc/pid/mem.
   }
 }
 
-/** @returns the parent of that process. @throws {Error} */
+/**
+ * Overwrites the secrets in a process's arguments if that is safe, and returns its parent's PID.
+ */
 function hideSecretsOf(pid: number): number {
   const stat = readFileSync(`/proc/${pid}/stat`, 'latin1');
-  // Behind the name, which may contain anything: from field 3 on.
+  // Skip the command name, which may contain any character. The remainder starts at field 3.
   const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ');
   const [parent, start, end] = [4, 48, 49].map((number) => Number(fields[number - 3]));
-  if (STARTERS.test(readlinkSync(`/proc/${pid}/exe`))) {
+  if (WRAPPERS.test(readlinkSync(`/proc/${pid}/exe`))) {
     overwriteSecrets(pid, start as number, end as number);
   }
   return parent as number;

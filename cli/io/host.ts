@@ -1,4 +1,4 @@
-/** Implements what commands do on this host. */
+/** Implements `HostActions` for the real host. */
 
 import { spawnSync } from 'node:child_process';
 import { lookup, Resolver } from 'node:dns/promises';
@@ -32,10 +32,10 @@ import { cleanUpHost, findLeftovers } from './run-clean-up.js';
 
 const DNS_TIMEOUT_MS = 2000;
 const DNS_TRIES = 2;
-/** The name does not exist, or has no address. */
+/** Resolver errors that mean that the name does not exist or has no address. */
 const DNS_NO_RESULT: ReadonlySet<string> = new Set(['ENOTFOUND', 'ENODATA']);
 
-/** dist/router/main.js */
+/** Path of the router's entry point, dist/router/main.js. */
 const WEAVER = fileURLToPath(new URL('../../router/main.js', import.meta.url));
 
 export function createHostActions(): HostActions {
@@ -44,13 +44,10 @@ export function createHostActions(): HostActions {
     isTerminal: process.stderr.isTTY === true,
     isInstalled: (process.env['PATH'] ?? '')
       .split(':')
-      .some((folder) => !folder.includes('node_modules') && existsSync(join(folder, 'weave'))),
+      .some((dir) => !dir.includes('node_modules') && existsSync(join(dir, 'weave'))),
     version: packageVersion(import.meta.url),
-    installCniPlugin: (folder, options) =>
-      installCniPlugin(
-        { ...CNI_FOLDERS, ...(folder === null ? {} : { plugins: folder }) },
-        options,
-      ),
+    installCniPlugin: (dir, options) =>
+      installCniPlugin({ ...CNI_FOLDERS, ...(dir === null ? {} : { plugins: dir }) }, options),
     findLeftovers,
     unmetRequirement: unmetRouterRequirement,
     checkOptions,
@@ -84,11 +81,13 @@ export function createHostActions(): HostActions {
     examine: hostSources,
     callPeer,
     containerHosts: (container, dockerHost = '') => {
-      // An engine on another host has none of our containers.
+      // Ignore a DOCKER_HOST that is not a Unix socket, because a remote engine has no local
+      // containers.
       const [, given] = /^unix:\/\/(.+)$/.exec(dockerHost) ?? [];
       const sockets = [...(given === undefined ? [] : [given]), ...DEFAULT_ENGINE_SOCKETS];
       return containerHosts(container, new Set(sockets), (socket, path) =>
-        // An engine that is stopped has left its socket.
+        // A stopped engine may leave its socket behind, so treat connection errors as
+        // "unavailable".
         httpTransport([{ kind: 'unix', path: socket }])
           .send({ method: 'GET', path })
           .catch(() => ({ status: Refusal.unavailable, body: '' })),
@@ -107,26 +106,33 @@ export function createHostActions(): HostActions {
 }
 
 function checkOptions(request: LaunchRequest): ReturnType<HostActions['checkOptions']> {
-  // Options that are kept in the configuration file override nothing there.
-  return askWeaver(
+  // Include --save-config if the options will be saved, so that they are checked as part of the
+  // config file rather than as overrides.
+  return runWeaver(
     keepsSettings(request) ? ['--check-config', '--save-config'] : ['--check-config'],
     request,
   );
 }
 
-/** @throws {CommandFailure} if an option is wrong. */
+/**
+ * Returns the peer name that the router will use with these options.
+ * @throws {CommandFailure} If an option is invalid.
+ */
 function futurePeerName(request: LaunchRequest): PeerName {
-  const { exitCode, stdout, stderr } = askWeaver(['--print-peer-name'], request);
+  const { exitCode, stdout, stderr } = runWeaver(['--print-peer-name'], request);
   if (exitCode !== 0) throw new CommandFailure(exitCode, stderr.trimEnd());
   return parsePeerName(stdout.trim());
 }
 
-/** @param what an option by which `weaver` tells something and ends. */
-function askWeaver(
-  what: readonly string[],
+/**
+ * Runs `weaver` synchronously and captures its output.
+ * @param modeOptions Options that make `weaver` print a result and exit.
+ */
+function runWeaver(
+  modeOptions: readonly string[],
   request: LaunchRequest,
 ): ReturnType<HostActions['checkOptions']> {
-  const result = spawnSync(process.execPath, [WEAVER, ...what, ...request.options], {
+  const result = spawnSync(process.execPath, [WEAVER, ...modeOptions, ...request.options], {
     encoding: 'utf8',
     env: daemonEnvironment(request),
   });
@@ -134,14 +140,17 @@ function askWeaver(
   return { exitCode: result.status ?? 1, stdout: result.stdout, stderr: result.stderr };
 }
 
-/** Node's own list lacks interfaces without carrier, such as `docker0` while no container runs. */
+/**
+ * Returns an interface's IPv4 address. Uses `ip` because Node.js omits interfaces without carrier,
+ * such as an idle `docker0`.
+ */
 function addressOn(name: string): string | null {
-  const words = ['-4', '-o', 'address', 'show', 'dev', name];
-  const { stdout } = spawnSync('ip', words, { encoding: 'utf8' });
+  const args = ['-4', '-o', 'address', 'show', 'dev', name];
+  const { stdout } = spawnSync('ip', args, { encoding: 'utf8' });
   return / inet ([\d.]+)\//.exec(stdout ?? '')?.[1] ?? null;
 }
 
-/** A zombie counts as ended. */
+/** Reports whether a process is running. Zombies count as exited. */
 function isAlive(pid: number): boolean {
   try {
     const stat = readFileSync(`/proc/${pid}/stat`, 'latin1');
@@ -151,7 +160,7 @@ function isAlive(pid: number): boolean {
   }
 }
 
-/** Checks the owner, and the title, which router/process/conceal-secrets.ts sets. */
+/** Checks the process's owner and its title, which router/process/conceal-secrets.ts sets. */
 function isRouter(pid: number): boolean {
   try {
     const title = readFileSync(`/proc/${pid}/cmdline`, 'latin1').split('\0')[0];
@@ -161,7 +170,7 @@ function isRouter(pid: number): boolean {
   }
 }
 
-/** Only `y` and `yes` mean yes. @returns null if no terminal is there to answer. */
+/** Asks a yes/no question that defaults to no. Returns null if stdin is not a terminal. */
 async function confirm(question: string): Promise<boolean | null> {
   if (process.stdin.isTTY !== true) return null;
   const terminal = createInterface({ input: process.stdin, output: process.stderr });
@@ -185,11 +194,11 @@ async function lookUp(name: string, server: string): Promise<readonly string[]> 
       const isSilent = code === 'ETIMEOUT' || code === 'ECONNREFUSED';
       throw new CommandFailure(
         isSilent ? EXIT.refused : EXIT.failed,
-        `no answer from the DNS server at ${server}: ${message}`,
+        `the query to the DNS server at ${server} failed: ${message}`,
       );
     }
   };
   const [v4, v6] = await Promise.all([ask('resolve4'), ask('resolve6')]);
-  // Scripts expect one address of each workload.
+  // Prefer IPv4, because scripts expect one address per workload.
   return v4.length > 0 ? v4 : v6;
 }

@@ -1,4 +1,4 @@
-/** What `weave join` and `weave join-token` do outside of this process. */
+/** Performs the network and file I/O for `weave join`. */
 
 import { randomBytes } from 'node:crypto';
 import { readFileSync, rmSync } from 'node:fs';
@@ -16,8 +16,8 @@ import { PATIENTLY } from './connect-options.js';
 
 const TIMEOUT_MS = 10_000;
 /**
- * @param file null: from the terminal, or else a line of standard input.
- * @throws {CommandFailure}
+ * Reads a join token from a file, or from stdin if `file` is null.
+ * @throws {CommandFailure} If the file cannot be read.
  */
 export async function readToken(file: string | null): Promise<string> {
   try {
@@ -31,9 +31,9 @@ export async function readToken(file: string | null): Promise<string> {
 }
 
 /**
- * A new host key belongs to the network from then on.
- * @param name that the router of this host will have
- * @throws {CommandFailure} if it doesn't let this host in, which changes nothing here
+ * Joins a network with a newly generated host key, and stores the key on success.
+ * @param name The peer name that the local router will use.
+ * @throws {CommandFailure} If the join is rejected, in which case nothing is changed on this host.
  */
 export async function askToJoin(
   peer: string,
@@ -44,30 +44,29 @@ export async function askToJoin(
   if (token === null) {
     throw new CommandFailure(
       EXIT.badInput,
-      `invalid join token: expected 'weave-' and ${TOKEN_LETTERS} characters, as printed by ` +
-        "'weave join-token'",
+      `invalid join token: expected 'weave-' and ${TOKEN_LETTERS} characters, as printed by 'weave join-token'`,
     );
   }
-  // Load the cryptography, which no other command needs.
+  // Load the crypto modules lazily, because no other command needs them.
   const { HostKey } = await import('../../core/crypto/host-key.js');
   const { storeHostKey } = await import('../../api/io/host-key-file.js');
   const seed = randomBytes(32);
-  const secrets = await callIssuer(peer, token, { name, hostKey: new HostKey(seed) });
+  const secrets = await runJoinExchange(peer, token, { name, hostKey: new HostKey(seed) });
   try {
-    // Those of another network.
+    // Delete the member list of any previous network.
     rmSync(`${dbPrefix}${StateFile.members}`, { force: true });
     storeHostKey(dbPrefix, seed);
   } catch (error) {
-    const text = `cannot store the key of this host: ${errorText(error)}`;
+    const text = `cannot store the host key: ${errorText(error)}`;
     throw new CommandFailure(
       EXIT.failed,
-      `${text}\nThe token is used up; the next try needs another`,
+      `${text}\nThe token has been used; you need a new token to try again`,
     );
   }
   return secrets;
 }
 
-async function callIssuer(
+async function runJoinExchange(
   peer: string,
   token: JoinToken,
   identity: JoinIdentity,
@@ -89,7 +88,11 @@ async function callIssuer(
       reject(new CommandFailure(exitCode, message));
     };
     const timer = setTimeout(
-      () => fail(`no answer from ${where}; is TCP port ${port} open there?`, EXIT.timeout),
+      () =>
+        fail(
+          `no response from ${where}; check that TCP port ${port} is open on that host`,
+          EXIT.timeout,
+        ),
       TIMEOUT_MS,
     );
     const advance = (chunk?: Uint8Array): void => {
@@ -108,7 +111,7 @@ async function callIssuer(
     socket.on('error', (error) => fail(`cannot reach ${where}: ${errorText(error)}`, EXIT.refused));
     socket.on('close', () => {
       clearTimeout(timer);
-      fail(`${where} closed the connection; its log says why`);
+      fail(`${where} closed the connection; check the router's log on that host`);
     });
   });
 }

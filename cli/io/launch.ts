@@ -1,6 +1,7 @@
 /**
- * Starts the router in the background: as the systemd unit `weave.service` if it is installed, else
- * as a detached process. Both find their settings in the configuration file.
+ * Starts the router in the background: as the systemd unit `weave.service` if it is installed, and
+ * otherwise as a detached process. In both cases the router reads its settings from the config
+ * file.
  * Source: docs/reference/cli.md 4 "launch", 9.
  */
 import { spawn, spawnSync } from 'node:child_process';
@@ -25,12 +26,15 @@ import { daemonEnvironment } from './daemon-environment.js';
 import { checkPasswordLine, savePassword } from './password-file.js';
 
 const UNIT = 'weave.service';
-/** systemd uses the first one. */
-const UNIT_FOLDERS = ['/etc/systemd/system', '/lib/systemd/system', '/usr/lib/systemd/system'];
-/** Size of the part of the log that is shown if the start fails. */
+/** Unit directories, in systemd's order of precedence. */
+const UNIT_DIRS = ['/etc/systemd/system', '/lib/systemd/system', '/usr/lib/systemd/system'];
+/** Number of bytes from the end of the log to show if startup fails. */
 const LOG_TAIL_BYTES = 4096;
 
-/** @throws {CommandFailure} if the unit of that name starts something else. */
+/**
+ * Reports whether the systemd unit is installed.
+ * @throws {CommandFailure} If a unit with the same name starts a different program.
+ */
 function serviceIsInstalled(): boolean {
   const path = findUnit();
   if (path === null) return false;
@@ -43,20 +47,23 @@ function serviceIsInstalled(): boolean {
 }
 
 function findUnit(): string | null {
-  if (!existsSync('/run/systemd/system') || !inFirstNamespace()) return null;
-  const files = UNIT_FOLDERS.map((folder) => `${folder}/${UNIT}`);
+  if (!existsSync('/run/systemd/system') || !inInitialNamespace()) return null;
+  const files = UNIT_DIRS.map((dir) => `${dir}/${UNIT}`);
   return files.find((file) => existsSync(file)) ?? null;
 }
 
 /**
- * Whether the router is that of this host, whose settings are kept. One in a network namespace of
- * its own, or with a configuration file of its own, gets its options as arguments.
+ * Reports whether the options are saved to the host's config file. A router in a separate network
+ * namespace, or with its own `--config`, receives its options as arguments instead.
  */
 export const keepsSettings = ({ options }: LaunchRequest): boolean =>
-  inFirstNamespace() && !options.some((word) => /^--config(=|$)/.test(word));
+  inInitialNamespace() && !options.some((arg) => /^--config(=|$)/.test(arg));
 
-/** systemd would start the router in the first network namespace, not in that of the caller. */
-function inFirstNamespace(): boolean {
+/**
+ * Reports whether this process is in the same network namespace as PID 1, where systemd would start
+ * the router.
+ */
+function inInitialNamespace(): boolean {
   try {
     return readlinkSync('/proc/self/ns/net') === readlinkSync('/proc/1/ns/net');
   } catch {
@@ -68,7 +75,7 @@ export function launchDaemon(request: LaunchRequest, program: string): Launched 
   let log: number;
   try {
     log = openSync(request.logFile, 'a+', 0o600);
-    // An existing file may be readable by others.
+    // Tighten the permissions in case the file already existed.
     fchmodSync(log, 0o600);
   } catch (error) {
     const text = error instanceof Error ? error.message : String(error);
@@ -100,7 +107,7 @@ export function launchDaemon(request: LaunchRequest, program: string): Launched 
   };
 }
 
-/** @returns the end of what was written since the start. */
+/** Returns the tail of the log, ignoring anything before offset `start`. */
 function tailOf(fd: number, start: number): string {
   const { size } = fstatSync(fd);
   const from = Math.max(start, size - LOG_TAIL_BYTES);
@@ -110,9 +117,10 @@ function tailOf(fd: number, start: number): string {
 }
 
 /**
- * @param request with absolute paths.
- * @param program `weaver`
- * @throws {CommandFailure}
+ * Saves the settings and starts the router.
+ * @param request The launch options. Paths must be absolute.
+ * @param program The path of `weaver`.
+ * @throws {CommandFailure} If the router cannot be started.
  */
 export function launch(request: LaunchRequest, program: string): Launched {
   const isService = serviceIsInstalled();
@@ -123,7 +131,7 @@ export function launch(request: LaunchRequest, program: string): Launched {
   }
   if (isService) expectVisible(request.options);
   if (request.password !== null) checkPasswordLine(request.password);
-  // A launch that fails must not change the password of the next start either.
+  // Snapshot both files, so that a failed launch does not change the settings or the password.
   const restore = rememberFiles([DEFAULT_CONFIG_PATH, DEFAULT_PASSWORD_PATH]);
   const notes: string[] = [];
   try {
@@ -131,7 +139,7 @@ export function launch(request: LaunchRequest, program: string): Launched {
   } catch (error) {
     restore();
     if (!(error instanceof CommandFailure)) throw error;
-    // As on hosts with a read-only /etc.
+    // The settings cannot be saved, for example because /etc is read-only. Start the router anyway.
     const given = [...request.options, ...(request.password === null ? [] : ['the password'])];
     const text = `Warning: not saved for the next start: ${given.join(' ')} (${error.message})`;
     return { ...launchDaemon(request, program), notes: [text] };
@@ -142,7 +150,7 @@ export function launch(request: LaunchRequest, program: string): Launched {
     const started = startService(request, restore);
     return { ...started, notes: [...notes, ...(started.notes ?? [])] };
   }
-  const forThisStart = request.options.filter((word) => /^--(take-over|resume)$/.test(word));
+  const forThisStart = request.options.filter((arg) => /^--(take-over|resume)$/.test(arg));
   let launched: Launched;
   try {
     launched = launchDaemon({ ...request, password: null, options: forThisStart }, program);
@@ -161,7 +169,7 @@ export function launch(request: LaunchRequest, program: string): Launched {
   };
 }
 
-/** @returns restores them as they are now. */
+/** Snapshots the files, and returns a function that restores them. */
 export function rememberFiles(paths: readonly string[]): () => void {
   const read = (path: string): Buffer | null => (existsSync(path) ? readFileSync(path) : null);
   const before = paths.map(read);
@@ -169,7 +177,7 @@ export function rememberFiles(paths: readonly string[]): () => void {
     for (const [i, path] of paths.entries()) {
       const content = before[i] ?? null;
       if (content === null) rmSync(path, { force: true });
-      // What is missing by now was a password.
+      // Recreate a deleted file with mode 0600, because it may hold the password.
       else if (read(path)?.equals(content) !== true) writeFileSync(path, content, { mode: 0o600 });
     }
   };
@@ -180,33 +188,33 @@ function readSettings(): string | null {
 }
 
 /**
- * Options and variables go into the configuration file, the password into one of its own.
- * @throws {CommandFailure}
+ * Saves the options and environment settings to the config file, and the password to its own file.
+ * @throws {CommandFailure} If they cannot be saved.
  */
 function save({ options, password }: LaunchRequest, program: string): void {
-  const words = ['--save-config', ...options];
+  const args = ['--save-config', ...options];
   if (password !== null) {
     savePassword(password, DEFAULT_PASSWORD_PATH);
-    words.splice(1, 0, `--password-file=${DEFAULT_PASSWORD_PATH}`);
+    args.splice(1, 0, `--password-file=${DEFAULT_PASSWORD_PATH}`);
   }
   const { WEAVE_PASSWORD: _given, ...env } = process.env;
-  const result = spawnSync(process.execPath, [program, ...words], { encoding: 'utf8', env });
+  const result = spawnSync(process.execPath, [program, ...args], { encoding: 'utf8', env });
   if (result.status === 0) return;
   const text = (result.error?.message ?? result.stderr).trim();
   throw new CommandFailure(EXIT.failed, text);
 }
 
 function startService(request: LaunchRequest, restore: () => void): Launched {
-  // With `--take-over`. To start it once more would change nothing until the next boot.
+  // With `--take-over` the unit is already active, so `start` would do nothing. Reload it instead.
   const isRunning = spawnSync('systemctl', ['is-active', '--quiet', UNIT]).status === 0;
   const start = isRunning ? 'reload' : 'start';
   const result = spawnSync('systemctl', [start, UNIT], { encoding: 'utf8' });
   if (result.status !== 0) {
-    // Otherwise it would be tried again and again, and at the next launch.
+    // Stop the unit, or systemd would keep trying to restart it.
     if (!isRunning) spawnSync('systemctl', ['stop', UNIT]);
     restore();
-    const words = ['--unit', UNIT, '--identifier=weave', '--lines=5', '--output=cat', '--no-pager'];
-    const log = spawnSync('journalctl', words, { encoding: 'utf8' }).stdout ?? '';
+    const args = ['--unit', UNIT, '--identifier=weave', '--lines=5', '--output=cat', '--no-pager'];
+    const log = spawnSync('journalctl', args, { encoding: 'utf8' }).stdout ?? '';
     const text = `${(result.stderr ?? '').trim()}\n${log}`.trimEnd();
     throw new CommandFailure(EXIT.failed, `systemctl ${start} ${UNIT} failed: ${text}`);
   }
@@ -214,15 +222,15 @@ function startService(request: LaunchRequest, restore: () => void): Launched {
   const verb = request.isPermanent ? 'enable' : 'disable';
   const enabled = spawnSync('systemctl', [verb, UNIT], { encoding: 'utf8' });
   if (enabled.status !== 0 && request.isPermanent) {
-    notes.push(`Warning: the router will not start when the host boots: ${enabled.stderr.trim()}`);
+    notes.push(`Warning: the router will not start at boot: ${enabled.stderr.trim()}`);
   }
   // The unit has Type=notify, so `systemctl start` has waited until the router was ready.
   return { pid: null, exited: () => null, notes };
 }
 
-/** See `HostActions`. What others have set stays. */
+/** Removes the settings that `weave launch` saved, and keeps any that were added by hand. */
 export function forgetLaunch(): string | null {
-  if (!inFirstNamespace()) return null;
+  if (!inInitialNamespace()) return null;
   const before = readSettings();
   const after = before === null ? null : withoutLaunched(before);
   if (after === null) rmSync(DEFAULT_CONFIG_PATH, { force: true });

@@ -1,14 +1,14 @@
-/** The address that `weave join-token` prints for this host. */
+/** Chooses the local address that `weave join-token` prints. */
 import { readFileSync } from 'node:fs';
 import { type NetworkInterfaceInfo, networkInterfaces } from 'node:os';
 import { type Ip, isLinkLocal, toIp } from '../../core/ip.js';
 import { stableIpv6Addresses } from '../../core/stable-ipv6.js';
 import { defaultRouteDevice, defaultRouteDevice6 } from './default-route.js';
 
-/** Interfaces whose addresses other hosts do not reach. */
+/** Interfaces whose addresses are not reachable from other hosts. */
 const LOCAL_INTERFACES = /^(weave|docker|veth|br-|cni|virbr|podman|lxc)/;
 
-/** As the kernel writes them in /proc/net. */
+/** The contents of the files with these names in /proc/net. */
 export interface NetworkTables {
   readonly route: string;
   readonly ipv6_route: string;
@@ -20,7 +20,7 @@ export function ownAddress(): Ip | null {
     try {
       return readFileSync(`/proc/net/${name}`, 'utf8');
     } catch {
-      // Any address is better than none.
+      // Continue without this table, and fall back to any usable address.
       return '';
     }
   };
@@ -29,9 +29,9 @@ export function ownAddress(): Ip | null {
 }
 
 /**
- * The address at which other hosts most likely reach this one: that of the default route, whatever
- * other networks there are, e.g. for storage or to the management controller of the machine. Of two
- * families IPv4, since some hosts have no other.
+ * Returns the address at which other hosts are most likely to reach this host. It prefers the
+ * interface of the default route over storage or management networks, and IPv4 over IPv6 because
+ * some hosts are IPv4-only.
  */
 export function chooseAddress(
   interfaces: NodeJS.Dict<NetworkInterfaceInfo[]>,
@@ -46,11 +46,11 @@ export function chooseAddress(
   const ipv6 = stableIpv6Addresses(tables.if_inet6).filter(
     ({ device }) => !LOCAL_INTERFACES.test(device),
   );
-  const way = defaultRouteDevice(tables.route);
-  const way6 = defaultRouteDevice6(tables.ipv6_route);
+  const defaultDevice = defaultRouteDevice(tables.route);
+  const defaultDevice6 = defaultRouteDevice6(tables.ipv6_route);
   const chosen =
-    ipv4.find(({ device }) => device === way) ??
-    ipv6.find(({ device }) => device === way6) ??
+    ipv4.find(({ device }) => device === defaultDevice) ??
+    ipv6.find(({ device }) => device === defaultDevice6) ??
     ipv4.find(({ ip }) => !isLinkLocal({ address: ip })) ??
     ipv6[0] ??
     ipv4[0];

@@ -1,15 +1,18 @@
-/** The file with the password of the network, which only root can read. */
+/** Writes the network password to a file that only root can read. */
 import { mkdirSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { errorText } from '../../core/errors.js';
 import { replaceFileSync } from '../../core/io/replace-file.js';
 import { CommandFailure, EXIT } from '../exit.js';
 
-/** @throws {CommandFailure} */
+/**
+ * Atomically writes the password file, creating its directory if necessary.
+ * @throws {CommandFailure} If the password is invalid or cannot be written.
+ */
 export function savePassword(password: string, path: string): void {
   checkPasswordLine(password);
   try {
-    // Others may read the settings beside it.
+    // The directory is world-readable because it also holds the config file.
     mkdirSync(dirname(path), { recursive: true, mode: 0o755 });
     replaceFileSync(path, `${password}\n`);
   } catch (error) {
@@ -18,15 +21,14 @@ export function savePassword(password: string, path: string): void {
 }
 
 /**
- * Line breaks at the end of a file don't belong to the password. Secrets of Kubernetes that were
- * made from a file often end with one.
- * @throws {CommandFailure}
+ * Rejects a password that contains a line break, because trailing line breaks are stripped when the
+ * file is read. Kubernetes Secrets that were created from a file often end with one.
+ * @throws {CommandFailure} If the password contains a line break.
  */
 export function checkPasswordLine(password: string): void {
   if (!/[\r\n]/.test(password)) return;
   throw new CommandFailure(
     EXIT.badInput,
-    "the network password contains a line break, perhaps at its end, which a password file can't " +
-      'hold; use a password without one on all hosts',
+    'the network password contains a line break (possibly at the end), which cannot be stored in a password file; use a password without line breaks on all hosts',
   );
 }

@@ -1,5 +1,5 @@
 /**
- * What routers have left on this host, where none runs that could tell or remove it.
+ * Finds and removes the resources that a router left behind, for use when no router is running.
  * Source: docs/reference/cli.md 4 "reset", docs/reference/host-network.md.
  */
 import { spawnSync } from 'node:child_process';
@@ -8,7 +8,7 @@ import { DEFAULT_DB_PREFIX } from '../../api/defaults.js';
 import { removeStoredFiles, storedFiles } from '../../api/io/stored-files.js';
 import { CommandFailure, EXIT } from '../exit.js';
 
-/** Has the list of all that a router can leave. */
+/** The cleanup helper, which knows every resource that a router can create. */
 const CLEAN_UP = fileURLToPath(new URL('../../router/clean-up-main.js', import.meta.url));
 
 function run(...options: string[]): { readonly lines: string[]; readonly fault: string | null } {
@@ -18,16 +18,19 @@ function run(...options: string[]): { readonly lines: string[]; readonly fault: 
   return { lines, fault: status === 0 ? null : (error?.message ?? stderr.trim()) };
 }
 
-/** @returns `KIND: NAME` of each thing, also of stored files. @throws {CommandFailure} */
+/**
+ * Lists the leftover resources and state files, each as `KIND: NAME`.
+ * @throws {CommandFailure} If the cleanup helper fails.
+ */
 export function findLeftovers(): string[] {
   const { lines, fault } = run();
   if (fault !== null) throw new CommandFailure(EXIT.failed, fault);
   return [...lines, ...storedFiles(DEFAULT_DB_PREFIX).map((path) => `stored state: ${path}`)];
 }
 
-/** @returns a message for each thing that could not be removed. */
+/** Removes all leftover resources and state files. Returns a message for each failure. */
 export function cleanUpHost(): string[] {
   const { lines, fault } = run('--remove');
-  const problems = fault === null ? [] : [`cannot clean this host: ${fault}`];
+  const problems = fault === null ? [] : [`cannot clean up this host: ${fault}`];
   return [...lines, ...problems, ...removeStoredFiles(DEFAULT_DB_PREFIX)];
 }
