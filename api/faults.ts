@@ -77,7 +77,7 @@ const FAULTS = {
     fix: () => "see 'weave status dns' and the router's log",
   },
   'path-mtu': {
-    text: 'workloads send packets that are larger than the path MTU of',
+    text: 'workloads send packets that are larger than the path MTU',
     fix: (_host, mtu) => `ip link set ${BRIDGE} mtu ${mtu}`,
   },
   'tcp-econnrefused': {

@@ -1,6 +1,6 @@
 /**
- * Client for the router's HTTP API. Requests throw `Unreachable` if there is no response, and
- * `RequestRefused` if the router returns an error.
+ * Client for the router's HTTP API. Requests throw `RouterUnreachableError` if there is no response, and
+ * `ApiResponseError` if the router returns an error.
  */
 
 import type { JsonEndpoint } from '../core/json-endpoint.js';
@@ -253,7 +253,7 @@ export class RouterClient {
 
 /**
  * Parses a JSON response.
- * @throws {RequestRefused} If it is not JSON, which means that the server is not a Weave router.
+ * @throws {ApiResponseError} If it is not JSON, which means that the server is not a Weave router.
  */
 function parseReply(text: string) {
   try {

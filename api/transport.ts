@@ -29,7 +29,7 @@ export interface ApiAnswer {
 export interface Transport {
   /**
    * Sends a request and returns the response, whatever its status.
-   * @throws {Unreachable} If there is no response.
+   * @throws {RouterUnreachableError} If there is no response.
    */
   send(request: ApiRequest): Promise<ApiAnswer>;
 }

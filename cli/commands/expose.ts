@@ -51,9 +51,7 @@ export const expose: Command = {
   },
 };
 
-/**
- * Registers a DNS name. If DNS is disabled, it only warns, because the address is already exposed.
- */
+/** Registers a DNS name for an exposed address, or prints a warning if DNS is disabled. */
 async function addName(name: string, cidr: string, context: CommandContext): Promise<void> {
   const address = cidr.split('/')[0] as string;
   const record = { container: 'weave:expose', name, data: { address } };

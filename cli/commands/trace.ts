@@ -99,10 +99,7 @@ async function locate(word: string, { router }: CommandContext): Promise<Endpoin
   return { ...found, peer };
 }
 
-/**
- * Checks whether the local firewall drops the packet, whether this host is the source or the
- * destination.
- */
+/** Checks whether the local firewall drops the packet. This host may be either endpoint. */
 async function probeFirewall(
   {
     port,

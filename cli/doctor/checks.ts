@@ -113,7 +113,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
     return (router.Connections ?? []).flatMap(({ Address, State, Attrs }) => {
       const mtu = Number(Attrs?.['mtu'] ?? 0);
       if (State !== 'established' || mtu === 0 || mtu >= size) return [];
-      const after = ` ${mtu}. Newly attached workloads use the bridge MTU, which is currently ${size}`;
+      const after = ` of ${mtu}. Newly attached workloads use the bridge MTU, which is currently ${size}`;
       return known('warning', `${TO}${Address}`, 'path-mtu', { after, number: mtu });
     });
   },

@@ -106,8 +106,8 @@ export function createHostActions(): HostActions {
 }
 
 function checkOptions(request: LaunchRequest): ReturnType<HostActions['checkOptions']> {
-  // Include --save-config if the options will be saved, so that they are checked as part of the
-  // config file rather than as overrides.
+  // Add --save-config if the options will be saved, to avoid warnings that they override the
+  // config file.
   return runWeaver(
     keepsSettings(request) ? ['--check-config', '--save-config'] : ['--check-config'],
     request,

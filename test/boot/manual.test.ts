@@ -91,13 +91,13 @@ const STORIES: Readonly<Record<string, Story>> = {
   },
   'ufw closes a service': async (p1) => {
     await p1.ok(`${serve('web', '8080')}; ufw allow 6783; ufw --force enable`);
-    await follow(p1, /refuses connections from the overlay to TCP port 8080/);
+    await follow(p1, /blocks connections from the overlay to TCP port 8080/);
     await sees(p1, 'weave doctor', WELL);
     await p1.ok('systemctl stop web; ufw --force reset');
   },
   'firewalld closes a service': async (p1, p2) => {
     await p2.ok(`${serve('web', '8080')}; systemctl start firewalld`);
-    await follow(p2, /refuses connections from the overlay to TCP port 8080/);
+    await follow(p2, /blocks connections from the overlay to TCP port 8080/);
     await sees(p2, 'weave doctor', WELL);
     await sees(p1, 'ip netns exec w busybox wget -O- http://p2:8080/', /404/);
     await p2.ok('systemctl stop web firewalld');

@@ -82,6 +82,6 @@ interop('an original that calls over IPv6 is refused, with the reason', async (_
   await h1.startRouter({ password: PASSWORD });
   await h3.startRouter({ password: PASSWORD, peers: [`[${h1.address}]`] });
   await waitFor('refusal', SETTLE_MS, async () =>
-    /Weave Net 2, whose data needs IPv4/.test(await h1.weaveOk('status', 'connections')),
+    /Weave Net 2, which requires an IPv4 underlay/.test(await h1.weaveOk('status', 'connections')),
   );
 });

@@ -229,7 +229,7 @@ interop('an original router is measured by what it answers anyway', async (lab) 
   assert.equal(measured?.AnsweredBy, 'control');
   assert.equal(measured?.LossPercent, 0);
   assert.match(await h2.weaveOk('ping', 'host1', '--count=2', '--interval=0.1'), / 0 % loss/);
-  assert.match(await h2.weaveOk('ping', 'host1', '--sweep'), /Packets of all sizes/);
+  assert.match(await h2.weaveOk('ping', 'host1', '--sweep'), /All packet sizes/);
 });
 
 interop('trusted subnets: the data path goes in the clear', async (lab) => {

@@ -34,7 +34,7 @@ e2e('an original relays sealed frames of every size', ['iptables', 'tcpdump'], a
   await waitFor('answer', 20_000, () => w1.reaches(w3.address));
   h1.block(h3);
   h3.block(h1);
-  await waitTrace([h1, h3], 'relayed by host2, sealed for host3');
+  await waitTrace([h1, h3], 'relayed by host2, encrypted end to end to host3');
   await waitFor('answer through the middle', 60_000, () => w1.reaches(w3.address));
   assert.equal(await countMarkers(h2, w1, w3), 0);
   for (const payloadBytes of [0, MTU - 28, 4_000]) {

@@ -101,7 +101,7 @@ const ownUplink = `sysctl -w net.ipv4.ip_forward=1
   ip route add default via 198.51.100.9 dev uplink table 100
   ip rule add iif weave lookup 100 priority 50; ip route add default dev eth0;`;
 const noUplink = 'ip rule delete priority 50; ip link delete uplink; ip route delete default';
-const toService = /refuses connections from the overlay to TCP port 8000/;
+const toService = /blocks connections from the overlay to TCP port 8000/;
 
 export type Remedy = FaultCode | AddressFaultCode | Opening | 'ip6tables' | 'no-such-host';
 
@@ -223,7 +223,7 @@ const REMEDIES: Readonly<Record<Remedy, Story | string>> = {
   stranger: 'it is for people who know their workloads',
   'strict-routes': {
     happen: ({ here }) => here.ok(`${ownUplink} sysctl -w net.ipv4.conf.all.rp_filter=1`),
-    told: /refuses .*strict reverse-path filter/,
+    told: /blocks .*strict reverse-path filter/,
     tidy: ({ here }) => here.ok(noUplink),
     isCheap: true,
   },
@@ -253,7 +253,7 @@ const REMEDIES: Readonly<Record<Remedy, Story | string>> = {
     happen: ({ here }) =>
       here.ok(`${ownUplink} nft 'table inet strict { chain pre {
         type filter hook prerouting priority 10; fib saddr . iif oif missing drop; }; }'`),
-    told: /refuses .*fib saddr/,
+    told: /blocks .*fib saddr/,
     tidy: ({ here }) => here.ok(`nft delete table inet strict; ${noUplink}`),
     isCheap: true,
   },
@@ -268,7 +268,7 @@ async function findingsOn(host: WholeHost, about = ''): Promise<readonly Finding
 async function isWell({ here, there }: Scene): Promise<boolean> {
   for (const host of [here, there]) {
     const findings = await findingsOn(host);
-    const isConnected = findings.some(({ text }) => text.startsWith('1 of 1 others'));
+    const isConnected = findings.some(({ text }) => text.startsWith('1 of 1 other hosts'));
     const problems = findings.filter(({ state }) => state !== 'ok');
     if (problems.length > 0 || !isConnected) {
       throw new Error(JSON.stringify(problems.length > 0 ? problems : findings));
@@ -281,14 +281,14 @@ async function isWell({ here, there }: Scene): Promise<boolean> {
 async function paste(fix: string, scene: Scene, story: Story): Promise<string> {
   const { here, there } = scene;
   const { on = 'here', isOtherCase = false } = story;
-  const join = /'(weave [^']+)' and the printed line on (th(?:is|e other)\b)?/.exec(fix);
+  const join = /'(weave [^']+)' and the printed command on (th(?:is|e other)\b)?/.exec(fix);
   if (join !== null) {
     const [old, newcomer] = join[2] === undefined ? [here, there] : [there, here];
     const line = await old.ok('weave join-token 2>/dev/null');
     await newcomer.ok(join[1] as string);
     return await newcomer.ok(line);
   }
-  const advice = fix.split('; if no such host exists')[isOtherCase ? 1 : 0] ?? '';
+  const advice = fix.split('; if that host no longer exists')[isOtherCase ? 1 : 0] ?? '';
   const quoted = [...advice.matchAll(/(?<=^|[ (])'([^']+)'/g)].map(([, one]) => one as string);
   const isCommand = /^(weave|ip|ufw|nft|sysctl|ip6?tables) /.test(fix);
   // Those with a word like HOST are for people.

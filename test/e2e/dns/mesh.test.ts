@@ -135,7 +135,7 @@ e2e('domain, TTL and listen address are choices; a host without IPv6 works', TOO
   const occupied = await h2.weave('dns-lookup', 'one');
   assert.deepEqual(
     [occupied.code, occupied.stderr],
-    [4, 'the name service of this router is off (--no-dns)\n'],
+    [4, 'DNS is disabled on this router (--no-dns)\n'],
   );
 });
 

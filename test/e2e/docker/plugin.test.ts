@@ -120,7 +120,7 @@ pluginTest(
     await waitForName(host, 'blue', '');
 
     const stopping = await host.weave('stop');
-    assert.match(stopping.stderr, /c1, c2, c3, c4 are on Docker networks of Weave Net/);
+    assert.match(stopping.stderr, /c1, c2, c3, c4 are attached to a Weave Net Docker network/);
   },
 );
 

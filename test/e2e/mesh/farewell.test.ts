@@ -32,7 +32,7 @@ e2e('a host that is stopped is no fault, one that is reset is forgotten', [], as
     // For a moment the others may still be a way to it.
     const findings = await waitFor('the finding', 10_000, async () => {
       const text = await doctorOn(host);
-      return /ok +to host3: its router was stopped there/.test(text) ? text : null;
+      return /ok +to host3: the router on that host was stopped/.test(text) ? text : null;
     });
     assert.doesNotMatch(findings, /FAULT.*(host3|address)/);
     assert.doesNotMatch(await host.weaveOk('top'), /DOWN/);

@@ -105,7 +105,7 @@ e2e('one line with a token makes another host a part of the network', [], async 
   const refused = await joinFrom(h3);
   assert.match(
     refused.stderr,
-    new RegExp(`${h1.address}\\]?:6783 refused to let this host join: .*used already`),
+    new RegExp(`${h1.address}\\]?:6783 refused to let this host join: .*already been used`),
   );
   assert.ok(!(await h1.weaveOk('status', 'connections')).includes(h3.address));
   await h2.weaveOk('stop');

@@ -85,11 +85,11 @@ e2e('a removed host gets in nowhere with a copy of its disk', [], async (lab) =>
   const restore = copyDisk(stolen);
   await off.stopRouter();
   const unsure = await h1.weave('remove', '--yes', stolen.nickname);
-  assert.match(unsure.stderr, /may have joined with what was on host3: host2 .*, host4 /);
+  assert.match(unsure.stderr, /may have joined using credentials from host3: host2 .*, host4 /);
   const said = await h1.weaveOk('remove', '--yes', '--keep-new', stolen.nickname);
   assert.match(
     said,
-    /^Removed host3; host2, host4, which .*, stay; 2 of 3 hosts have the .*, and host4 will get/,
+    /^Removed host3; kept host2, host4, which .*; 2 of 3 hosts have the .*, and host4 will receive/,
   );
   for (const host of [h1, h2]) await waitNeighbours(host, [h1, h2], DROP_DEADLINE_MS);
   assert.match(await h2.weaveOk('status', 'members'), /host3\) .* removed by host1$/m);
@@ -171,7 +171,7 @@ e2e(
     const disk = join(lab.folder, 'disk-of-the-member');
     cpSync(member.folder, disk, { recursive: true, filter: isState });
     const unsure = await h1.weave('remove', '--yes', stolen.nickname);
-    assert.match(unsure.stderr, /may have joined with what was on host4: .*host5 /);
+    assert.match(unsure.stderr, /may have joined using credentials from host4: .*host5 /);
     await h1.weaveOk('remove', '--yes', '--keep-new', stolen.nickname, second.nickname);
     const stay = [h1, h2, member];
     for (const host of stay) await waitNeighbours(host, stay);
@@ -238,7 +238,7 @@ e2e('an invented good-bye throws no host out with the next change', [], async (l
   await h2.weaveOk('forget', off.address);
   assert.match(
     await h1.weaveOk('password', 'rotate', '--yes'),
-    /host3 will get it when it returns/,
+    /host3 will receive it when it reconnects/,
   );
   await start(off, [h1]);
   for (const host of members) await waitNeighbours(host, members);

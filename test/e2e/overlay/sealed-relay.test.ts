@@ -31,12 +31,12 @@ async function capture(lab: Lab, lastArgs: readonly string[], verdict: string): 
 }
 
 e2e('a relay finds nothing of what two hosts with keys exchange', ['tcpdump'], async (lab) => {
-  assert.equal(await capture(lab, [], 'relayed by host2, sealed for host3'), 0);
+  assert.equal(await capture(lab, [], 'relayed by host2, encrypted end to end to host3'), 0);
 });
 
 e2e('it finds all of it if one end has no key, like Weave Net 2', ['tcpdump'], async (lab) => {
   const old = ['--max-protocol-version', '2'];
-  const count = await capture(lab, old, 'relayed by host2, which can read it');
+  const count = await capture(lab, old, 'relayed by host2, which can read the traffic');
   // In each question and answer, as it comes to the relay and as it leaves.
   assert.ok(count > 2 * PINGS, `found ${count} times`);
 });

@@ -94,7 +94,7 @@ e2e('networks that work badly, and a port that is taken, are named', [], async (
 
 /** Each on a host of its own, as it takes a while until a silent path counts as a fault. */
 const REFUSING = [
-  ['input', 'tcp sport 6783 drop', 'answers from TCP port 6783 of H1'],
+  ['input', 'tcp sport 6783 drop', 'replies from TCP port 6783 of H1'],
   ['input', 'udp dport 6783 drop', 'incoming UDP from H1 to port 6783'],
   ['output', 'udp dport 6783 drop', 'outgoing UDP to port 6783 of H1'],
 ] as const;
@@ -105,7 +105,7 @@ e2e('faults of hosts and of the network between them are named', [], async (lab)
   await expectFault(h2, /no router is running on this host/, /weave launch/);
   await h2.startRouter({ ...options, peers: [h1.address, 'no-such-host.invalid'] });
   await expectFault(h2, /no router is running there/, /weave launch/);
-  await expectFault(h2, /its name doesn't resolve/, /weave forget/);
+  await expectFault(h2, /the hostname does not resolve/, /weave forget/);
   const peer = await h2.weave('doctor', h1.address);
   assert.match(peer.stdout, /no router is running there/);
   const run = async (host: Host, ...argv: string[]): Promise<void> => {
@@ -123,7 +123,7 @@ e2e('faults of hosts and of the network between them are named', [], async (lab)
     await host.startRouter(options);
     await expectFault(
       host,
-      new RegExp(`refuses ${what.replace('H1', h1.address)}: ${rule} \\(inet t ${hook}\\)`),
+      new RegExp(`blocks ${what.replace('H1', h1.address)}: ${rule} \\(inet t ${hook}\\)`),
       /accept'$/,
     );
     if (rule.startsWith('udp')) assert.match(await metrics(host), /^weave_ready 0$/m);
@@ -156,17 +156,17 @@ e2e('rules that keep workloads from other networks are named', ['iptables-nft'],
   await h1.startRouter();
   await h1.weaveOk('expose', '10.2.1.100/24');
   const problems = async (): Promise<string> => (await h1.weave('doctor')).stdout;
-  assert.doesNotMatch(await problems(), /refuses/);
+  assert.doesNotMatch(await problems(), /blocks/);
   const office = ['!', '-s', '192.0.2.2'];
   await run('iptables-nft', '-A', 'DOCKER-USER', '-i', 'eth0', ...office, '-j', 'DROP');
   const found = await problems();
   assert.match(
     found,
-    /refuses answers .*ip saddr != 192\.0\.2\.2 .*drop \(ip filter DOCKER-USER\)/,
+    /blocks replies .*ip saddr != 192\.0\.2\.2 .*drop \(ip filter DOCKER-USER\)/,
   );
   const [, fix = ''] = /-> iptables (-I DOCKER-USER .*)/.exec(found) ?? [];
   await run('iptables-nft', ...fix.split(' '));
-  assert.doesNotMatch(await problems(), /refuses/);
+  assert.doesNotMatch(await problems(), /blocks/);
 });
 
 e2e('ufw closes services to the overlay, and is told to open them', ['ufw', 'dig'], async (lab) => {
@@ -187,14 +187,14 @@ e2e('ufw closes services to the overlay, and is told to open them', ['ufw', 'dig
   await h1.weaveOk('expose', '10.2.1.100/24');
   const workload = lab.addNetns('w');
   await h1.weaveOk('attach', '10.2.1.1/24', workload);
-  assert.doesNotMatch(await weave('doctor'), /refuses/);
+  assert.doesNotMatch(await weave('doctor'), /blocks/);
   await run('ufw', '--force', 'enable');
-  const closed = /refuses connections from the overlay to TCP port 8000 .*\n +-> (ufw [\w ]+)/;
+  const closed = /blocks connections from the overlay to TCP port 8000 .*\n +-> (ufw [\w ]+)/;
   const [, command = ''] = closed.exec(await weave('doctor')) ?? [];
   assert.match(await weave('trace', '10.2.1.1', '10.2.1.100', '8000'), closed);
   await run(...command.trim().split(' '));
   // ufw lays its chains anew, and the router puts its own rules back a moment later.
-  await waitFor('open ways', DEADLINE_MS, async () => !/refuses/.test(await weave('doctor')));
+  await waitFor('open ways', DEADLINE_MS, async () => !/blocks/.test(await weave('doctor')));
   assert.doesNotMatch(await weave('trace', '10.2.1.1', '10.2.1.100', '8000'), /FAULT/);
   // The router itself opens the way to its name server.
   await h1.weaveOk('dns-add', '10.1.0.1', '-h', 'one.weave.local');
@@ -223,14 +223,14 @@ e2e('why the last router ended is known, whatever keeps its log', ['unshare'], a
   const missing = 'no router is running on this host';
   assert.equal(await problem(), missing);
   await h1.spawnRouter({ args: [...args, '--prot=1'] }).ended;
-  assert.match(await problem(), /the last one stopped because: .*--prot/);
+  assert.match(await problem(), /the last router exited because: .*--prot/);
   await h1.spawnRouter({ args: [...args, '--host=192.0.2.77'] }).ended;
-  assert.match(await problem(), /the last one stopped because: .*192\.0\.2\.77/);
+  assert.match(await problem(), /the last router exited because: .*192\.0\.2\.77/);
   await h1.startRouter({ args });
   // A second one that is refused says nothing about the first.
   await lab.start(h1.netns, kind.argv(h1, { args }), { label: 'second' }).ended;
   await h1.stopRouter('SIGKILL');
-  assert.match(await problem(), /the last one stopped because: it was killed/);
+  assert.match(await problem(), /the last router exited because: it was killed/);
   await h1.startRouter({ args });
   await h1.stopRouter();
   assert.equal(await problem(), missing);

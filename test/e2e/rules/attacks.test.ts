@@ -100,7 +100,7 @@ e2eOnOneStage<Stage>(
       const text = await hosts[1].weaveOk('allow', 'web', `db:${DB}`);
       assert.equal(
         text,
-        `db now accepts only this:\n  web -> db tcp/${DB}\nConnected now, and refused from here on: evil (port ${DB})\n`,
+        `db now accepts only:\n  web -> db tcp/${DB}\nCurrently connected, but denied from now on: evil (port ${DB})\n`,
       );
       await changeRule(hosts[0], `web db:${DB}/udp`);
       for (const socket of db.accepted) socket.write('news ');
@@ -239,7 +239,7 @@ e2eOnOneStage<Stage>(
         assert.equal(asked.code, 1);
         assert.match(
           asked.stderr,
-          place === h3 ? /Connected now: host1 \(port 22\)/ : /closes host3/,
+          place === h3 ? /Currently connected: host1 \(port 22\)/ : /blocks all overlay traffic to host3/,
         );
       }
       session.destroy();
@@ -328,7 +328,7 @@ e2eOnOneStage<Stage>(
         /allowed by the rule web -> db tcp\/5432/,
       );
       assert.match((await h2.weave('trace', 'host1', 'db')).stdout, /tcp\/443 is refused/);
-      assert.match((await h2.weave('doctor')).stdout, /rules: refused evil -> db tcp\/5432/);
+      assert.match((await h2.weave('doctor')).stdout, /rules: denied evil -> db tcp\/5432/);
       assert.match(
         (await h2.api('GET', '/overview')).body,
         /denied by allow rules: evil -> db tcp\/5432/,

@@ -56,12 +56,12 @@ e2eOnBothPaths('all reach a LAN through one of its gateways', [], async (lab) =>
   assert.match(await refusal('0.0.0.0/0'), /default route/);
   assert.match(await refusal('10.0.0.0/8'), /overlaps with the overlay/);
   assert.match(await refusal('192.168.2.0/24'), /has no route to/);
-  assert.equal(await h3.weaveOk('route'), 'No host offers a network.\n');
+  assert.equal(await h3.weaveOk('route'), 'No routes are advertised.\n');
 
   await h1.weaveOk('route', 'add', LAN);
   await h2.weaveOk('route', 'add', LAN);
   const told =
-    `All hosts and their workloads reach ${LAN} through host1, or else host2.\n` +
+    `All hosts and their workloads reach ${LAN} through host1, falling back to host2.\n` +
     `host4 has its own route to ${LAN} and keeps it.\n`;
   await waitFor('the list', 5000, async () => (await h3.weaveOk('route')) === told);
   assert.equal(await print(web, printer), '192.168.1.1');
@@ -80,7 +80,7 @@ e2eOnBothPaths('all reach a LAN through one of its gateways', [], async (lab) =>
   assert.equal(await print(web, printer), '192.168.1.2');
   lab.ip(h2.netns, ['link set lan down']);
   await waitFor('its withdrawal', 10_000, async () =>
-    (await h3.weaveOk('route')).startsWith('No host'),
+    (await h3.weaveOk('route')).startsWith('No routes'),
   );
   assert.match(
     await h2.weaveOk('status'),

@@ -140,7 +140,7 @@ test('a list of peers may name this host: that is neither a fault nor another ho
     hosts.map(({ state }) => state),
     ['self'],
   );
-  assert.equal(judge(own).fault, 'its address leads back to this host');
+  assert.equal(judge(own).fault, 'the peer address points back to this host');
 });
 
 test('a member that is off has its nickname, even if this router has not seen it', () => {
@@ -205,7 +205,7 @@ test('a host that was installed again leaves its former self behind', () => {
   const [, first, second] = judgeHosts(reportOf([former, { nickname: 'two', ...established }]));
   assert.match(
     `${first?.fault} -> ${first?.fix}`,
-    /^unreachable for 1 min; another host has that name -> .*'weave rmpeer 82:00:/,
+    /^unreachable for 1 min; another host has the same nickname -> .*'weave rmpeer 82:00:/,
   );
   assert.deepEqual([second?.level, second?.fix], ['ok', null]);
   assert.equal(judgeHosts(reportOf([former, { nickname: 'x', ...established }]))[1]?.fix, null);
@@ -223,10 +223,10 @@ test('who is in a network stays there, and a host with another password comes to
   const stranger = { nickname: 'new', state: 'failed', isUnknown: true, address: '192.0.2.7:6783' };
   for (const code of ['wrong-password', 'password-only-theirs']) {
     const alone = judgeHosts(reportOf([{ ...stranger, code }]));
-    assert.match(`${alone[1]?.fix}`, /join-token' on 192\.0\.2\.7; .* line on this host\./);
+    assert.match(`${alone[1]?.fix}`, /join-token' on 192\.0\.2\.7; .* command on this host\./);
     const left = { nickname: 'two', absent: 9 };
     const cutOff = judgeHosts(reportOf([left, { ...left, nickname: 'x' }, { ...stranger, code }]));
-    assert.match(`${cutOff[3]?.fix}`, /whose network is to stay, this one or 192\.0\.2\.7; /);
+    assert.match(`${cutOff[3]?.fix}`, /whose network you want to keep \(this host or 192\.0\.2\.7\); /);
     const both = judgeHosts(
       reportOf([
         { nickname: 'two', ...established },
@@ -253,5 +253,5 @@ test('a host that was stopped and calls again with another password is a fault',
     Router: { ...Router, Connections: [...(Router.Connections ?? []), call] },
     WeaveNet: { ...WeaveNet, Connections: [...(WeaveNet?.Connections ?? []), extra] },
   } as Report);
-  assert.equal(host?.fault, 'unreachable for 5 s: it has a different password');
+  assert.equal(host?.fault, 'unreachable for 5 s: the peer has a different password');
 });

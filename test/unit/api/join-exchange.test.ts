@@ -104,11 +104,11 @@ test('a refused host learns why, and nothing else', () => {
   const because = (reason: JoinRefusal) => router({ find: () => reason });
   assert.throws(() => join(because(JoinRefusal.unknownToken)), refused(/not issued/));
   assert.throws(() => join(because(JoinRefusal.expired)), refused(/expired/));
-  assert.throws(() => join(because(JoinRefusal.usedUp)), refused(/used already/));
-  assert.throws(() => join(because(JoinRefusal.replaced)), refused(/token is void/));
+  assert.throws(() => join(because(JoinRefusal.usedUp)), refused(/already been used/));
+  assert.throws(() => join(because(JoinRefusal.replaced)), refused(/token is no longer valid/));
   // Used up between its first and its last message.
   const late = router({ letIn: () => JoinRefusal.usedUp });
-  assert.throws(() => join(late), refused(/used already/));
+  assert.throws(() => join(late), refused(/already been used/));
   assert.equal(late.result, 'refused');
 });
 

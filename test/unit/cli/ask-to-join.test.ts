@@ -45,7 +45,7 @@ test('a host that is let in has a new key, and forgets the members of its last n
 test('a host that is refused stays as it was', async (t) => {
   const { folder, ask } = await network(t, JoinRefusal.usedUp);
   writeFileSync(join(folder, 'members.json'), '');
-  await assert.rejects(ask(`${folder}/`), /used already/);
+  await assert.rejects(ask(`${folder}/`), /already been used/);
   assert.equal(existsSync(join(folder, 'host-key')), false);
   assert.equal(existsSync(join(folder, 'members.json')), true);
 });

@@ -69,7 +69,7 @@ test('a report of a host full of secrets has none of them, and all that helps', 
   assert.match(settings, /^cipher: aegis-128l$/m);
   const log = sections.get('/var/log/weave.log') ?? '';
   assert.ok(log.startsWith(GOOD_LOG.join('\n')), log.slice(0, 500));
-  assert.match(log, /left out: \d+ lines of other programs/);
+  assert.match(log, /omitted \d+ lines from other programs/);
   assert.match(sections.get('nft -t list ruleset') ?? '', /iifname "lo" drop comment "…"/);
   assert.match(sections.get('ip -d -s link') ?? '', /eth0: mtu 1500/);
   assert.equal(sections.get('/etc/resolv.conf'), 'nameserver 192.0.2.53');

@@ -96,7 +96,7 @@ test('what is no name or no address ends with 2 and what was wrong', async (t) =
   const unknown = await weave(['dns-add', 'red', '-h', 'x.weave.local']);
   assert.deepEqual(
     [unknown.code, unknown.stderr],
-    [1, 'red has no address on the bridge of this host\n'],
+    [1, "red has no address on this host's bridge\n"],
   );
 });
 
@@ -133,9 +133,9 @@ test('where the name service is off, verbs say so or do nothing', async (t) => {
   const add = await weave(['dns-add', 'blue', '-h', 'x.weave.local']);
   assert.deepEqual(
     [add.code, add.stderr],
-    [4, 'the name service of this router is off (--no-dns)\n'],
+    [4, 'DNS is disabled on this router (--no-dns)\n'],
   );
   const expose = await weave(['expose', '10.2.1.1/24', '-h', 'x.weave.local']);
   assert.deepEqual([expose.code, expose.stdout], [0, '10.2.1.1\n']);
-  assert.match(expose.stderr, /the name service of this router is off/);
+  assert.match(expose.stderr, /DNS is disabled on this router/);
 });

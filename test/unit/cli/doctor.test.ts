@@ -112,14 +112,14 @@ test('no source fails without a word: what it was needed for is not called fine'
       scenes.map((scene) => diagnose({ ...HEALTHY, ...scene, [name]: fail }, 'host9', true)),
     );
     const told = found.flat().filter(({ state }) => state === 'unknown');
-    assert.match(told[0]?.text ?? name, /^couldn't look, because \w+ is not permitted$/);
+    assert.match(told[0]?.text ?? name, /^not checked: \w+ is not permitted$/);
   }
 });
 
 test('faults of the host', async () => {
   assert.equal((await problemIn({ hasTun: () => false })).fix, 'modprobe tun');
   const down = { exists: true, isUp: false, mtu: 1376 };
-  assert.match((await problemIn({ bridge: () => down })).text, /down; the router repairs that/);
+  assert.match((await problemIn({ bridge: () => down })).text, /down; the router will repair it/);
   const none = { report: async () => null };
   const stopped = await problemIn({ ...none, lastFault: () => 'no space left' });
   assert.match(stopped.text, /no router is running on this host; .* no space left/);
@@ -161,7 +161,7 @@ test('connections that work badly', async () => {
 
 test('a host that reaches no other one has one fault, whatever follows from it', async () => {
   for (const [code, text] of [
-    ['wrong-password', 'it has a different password'],
+    ['wrong-password', 'the peer has a different password'],
     ['removed', 'this host was removed from the network'],
   ] as const) {
     const problem = await problemIn({
@@ -247,6 +247,6 @@ test('the command prints findings and ends with 1 if there is a fault', async (t
   assert.equal(blind.code, 1);
   assert.match(
     blind.stdout,
-    /UNKNOWN {2}bridge, packet sizes: couldn't look, because \/sys .*\n\n1 check couldn't look\.\n$/,
+    /UNKNOWN {2}bridge, packet sizes: not checked: \/sys .*\n\n1 check could not be run\.\n$/,
   );
 });

@@ -27,13 +27,13 @@ test('settings that a launch does not name are shown', () => {
   const joined = withSettings('', { settings: [setting('port', '6783')], peers: [] });
   assert.deepEqual(otherSettings(joined, []), []);
   const open = withSettings('', { settings: [setting('password', '')], peers: [] });
-  assert.deepEqual(otherSettings(open, ['192.0.2.1']), ['no password, so nothing is encrypted']);
+  assert.deepEqual(otherSettings(open, ['192.0.2.1']), ['no password, so traffic is not encrypted']);
   assert.deepEqual(otherSettings(open, ['--password=']), []);
 });
 
 test('files that the service does not see are refused', () => {
   for (const option of ['--password-file=/root/pw', '--tlscert=/home/me/cert.pem']) {
-    assert.throws(() => expectVisible([option]), /can't access \/home.* where --/);
+    assert.throws(() => expectVisible([option]), /: --.* cannot read \/home/);
   }
   expectVisible(['--password-file=/etc/weave/password', '--nickname=home']);
 });

@@ -228,7 +228,7 @@ test('reset cleans up through the router, or by force without it', async (t) => 
   assert.equal(host.cleanUps, 0);
   host.problems = ['read-only'];
   const incomplete = await weave(['reset']);
-  const unclean = "This host isn't clean yet. Remove the cause, then run 'weave reset --force'.\n";
+  const unclean = "Cleanup is incomplete. Fix the errors above, then run 'weave reset --force'.\n";
   const stays = 'Warning: /var/lib/weave/weave: read-only\n';
   assert.deepEqual(incomplete, { code: 1, stdout: '', stderr: stays + unclean });
   await stopRouter();
@@ -252,7 +252,7 @@ test('reset on a host that is cut off says how the others get its addresses', as
     WeaveNet: { ...own, Ipam: { Owners } },
   } as unknown as typeof control.reporter.base;
   const { code, stderr } = await weave(['reset']);
-  assert.match(stderr, /^Warning: no other host could be told .* 'weave rmpeer 82:00:00:00:00:01'/);
+  assert.match(stderr, /^Warning: no other host could be notified .* 'weave rmpeer 82:00:00:00:00:01'/);
   assert.equal(code, 0);
 });
 
@@ -263,7 +263,7 @@ test('reset says what a read-only disk keeps, and what it is', async (t) => {
     return null;
   };
   const { code, stderr } = await weave(['reset', '--force']);
-  assert.match(stderr, /^Warning: E[A-Z]+: .*'\/proc\/version'\nThis host isn't clean yet\./);
+  assert.match(stderr, /^Warning: E[A-Z]+: .*'\/proc\/version'\nCleanup is incomplete\./);
   assert.equal(code, 1);
 });
 
@@ -280,7 +280,7 @@ test('reset succeeds on a host that has nothing to lose', async (t) => {
   host.leftovers = [];
   assert.deepEqual(await weave(['reset']), { code: 0, stdout: '', stderr: '' });
   host.password = '/etc/weave/password';
-  const text = "The network password stays in /etc/weave/password, for the next 'weave launch'.\n";
+  const text = "The network password was kept in /etc/weave/password for the next 'weave launch'.\n";
   assert.deepEqual(await weave(['reset']), { code: 0, stdout: '', stderr: text });
 });
 

@@ -53,10 +53,10 @@ test('a host is removed by name, peer name or fingerprint, once the user agrees'
   const { code, stdout, stderr } = await weave(['remove', 'host2']);
   assert.equal(code, 0);
   assert.deepEqual(host.questions.slice(-1), ['Remove host2?']);
-  assert.match(stderr, /Without a new join token, host2 can't come back/);
+  assert.match(stderr, /Without a new join token, host2 cannot rejoin/);
   assert.equal(
     stdout,
-    'Removed host2; both hosts have the new password.\n1024 addresses are free again.\n',
+    'Removed host2; both hosts have the new password.\n1024 addresses were reclaimed.\n',
   );
   await weave(['remove', '--yes', 'key-3', name(2), 'host3']);
   assert.deepEqual(asked, [[name(2)], [name(3), name(2)]]);
@@ -71,19 +71,19 @@ test('hosts that may have joined with what a stolen one had stay only if the use
   control.reporter.base = { ...control.reporter.base, WeaveNet };
   const unsure = await weave(['remove', '--yes', 'host2']);
   assert.equal(unsure.code, EXIT.failed);
-  assert.match(unsure.stderr, /may have joined with what was on host2: host3, host4 \(21:04\)\./);
+  assert.match(unsure.stderr, /may have joined using credentials from host2: host3, host4 \(21:04\)\./);
   assert.match(
     unsure.stderr,
-    /nothing was changed: add --keep-new if they are yours, or name them/,
+    /nothing was changed: add --keep-new to keep these hosts, or list them/,
   );
   assert.deepEqual(asked, []);
   const { stdout } = await weave(['remove', '--yes', '--keep-new', 'host2']);
-  assert.match(stdout, /^Removed host2; host3, host4, which may have joined with its help, stay; /);
+  assert.match(stdout, /^Removed host2; kept host3, host4, which may have joined using credentials from the removed host; /);
   await weave(['remove', '--yes', 'host2', 'host3', 'host4']);
   assert.deepEqual(asked, [[name(2)], [name(2), name(3), name(4)]]);
   host.consent = true;
   await weave(['remove', 'host2']);
-  assert.deepEqual(host.questions, ['Are they yours?', 'Remove host2?']);
+  assert.deepEqual(host.questions, ['Do you trust these hosts?', 'Remove host2?']);
 });
 
 test('who will hear later is named, and what could not be released', async (t) => {
@@ -92,12 +92,12 @@ test('who will hear later is named, and what could not be released', async (t) =
   const { stdout } = await weave(['remove', '--yes', 'host2']);
   assert.match(
     stdout,
-    /18 of 20 hosts have the new password, and h4, h9 will get it when they return\./,
+    /18 of 20 hosts have the new password, and h4, h9 will receive it when they reconnect\./,
   );
   assert.match(stdout, /^Warning: the ranges are not taken over$/m);
   answer({ members: 2, awaited: ['host3'] });
   const alone = (await weave(['remove', '--yes', 'host2'])).stdout;
-  assert.match(alone, /host3 will get it when it returns\.\nKeep this router running/);
+  assert.match(alone, /host3 will receive it when it reconnects\.\nKeep this router running/);
 });
 
 test('what a hostile member did is undone when it is removed', async (t) => {
@@ -109,7 +109,7 @@ test('what a hostile member did is undone when it is removed', async (t) => {
   await weave(['remove', '--yes', 'host3']);
   assert.deepEqual(control.members.broughtBack, []);
   const { stderr } = await weave(['remove', '--yes', '--undo', 'host3']);
-  assert.match(stderr, /^These hosts can come back: host5\.$/m);
+  assert.match(stderr, /^These hosts will be allowed to rejoin: host5\.$/m);
   assert.deepEqual([control.members.broughtBack, asked.at(-1)], [[name(5)], [name(3)]]);
   // Another group has removed it already.
   await weave(['remove', '--yes', '--undo', 'host4']);
@@ -118,7 +118,7 @@ test('what a hostile member did is undone when it is removed', async (t) => {
   const { stderr: refusal } = await weave(['remove', '--yes', '--undo', 'host5']);
   assert.match(
     refusal,
-    /host5 has removed no host\. To let a removed host in again, run 'weave join-/,
+    /host5 has not removed any hosts\. To readmit a removed host, run 'weave join-/,
   );
   assert.equal(asked.length, 3);
 });
@@ -134,7 +134,7 @@ test('unknown and ambiguous names change nothing', async (t) => {
   const { stderr } = await weave(['remove', '--yes', 'localhost']);
   assert.match(
     stderr,
-    /several hosts are called localhost; choose one: .*00:02 \(10\.32\.0\.2\), /,
+    /several hosts are named localhost; choose one: .*00:02 \(10\.32\.0\.2\), /,
   );
   assert.deepEqual(asked, []);
   await weave(['remove', '--yes', 'localhost-2.weave.local']);

@@ -99,7 +99,7 @@ test('ping shows the way, each answer and what got lost', async (t) => {
     );
   }
   const far = await weave(['ping', 'host3']);
-  assert.match(far.stdout, /^host3, through host2: encrypted.*; measured up to host2\n/);
+  assert.match(far.stdout, /^host3, through host2: encrypted.*; measured only as far as host2\n/);
   control.peers.pings.clear();
   const silent = await weave(['ping', 'host2', '--output', 'json']);
   assert.equal(silent.code, 1);
@@ -112,9 +112,9 @@ test('ping of a workload tells whether it or its host is at fault', async (t) =>
   const { control, weave } = await mesh(t);
   const gone = await weave(['ping', 'web', '--count', '1']);
   assert.equal(gone.code, 1);
-  assert.match(gone.stdout, /no reply\n1 probe, 100 % loss\nit belongs to host3, which doesn't/);
+  assert.match(gone.stdout, /no reply\n1 probe, 100 % loss\nthe address belongs to host3, which is not responding/);
   control.peers.pings.set(`${H2} 64`, answer(0.3, H2));
-  assert.match((await weave(['ping', '10.32.0.9'])).stdout, /to host3, which replies. Is the work/);
+  assert.match((await weave(['ping', '10.32.0.9'])).stdout, /to host3, which is responding; run 'weave ps' there/);
   control.peers.pings.set('10.32.0.9', answer(0.9, H3));
   const { code, stdout } = await weave(['ping', 'web', '--count', '1']);
   assert.equal(code, 0);
@@ -132,7 +132,7 @@ test('the sweep finds the size above which packets get lost', async (t) => {
     control.peers.pings.set(`${H2} ${bytes}`, answer(0.3, H2));
   assert.match(
     (await weave(['ping', 'host2', '--sweep'])).stdout,
-    /Packets of all sizes that workloads use/,
+    /All packet sizes up to the workload MTU/,
   );
 });
 
@@ -140,8 +140,8 @@ test('what cannot be pinged is refused with the reason', async (t) => {
   const { control, weave } = await mesh(t);
   const none = await weave(['ping', 'nobody']);
   assert.equal(none.code, 2);
-  assert.match(none.stderr, /no host, workload, pod or name is called "nobody"/);
-  assert.match((await weave(['ping', 'host1'])).stderr, /this host itself/);
+  assert.match(none.stderr, /no host, workload, pod or DNS name matches "nobody"/);
+  assert.match((await weave(['ping', 'host1'])).stderr, /is this host\n/);
   assert.match((await weave(['ping', '--count', 'x', 'host2'])).stderr, /expected a number from 1/);
   const { Router, ...others } = meshReport();
   const Peers = Router.Peers?.map((peer) => ({ ...peer, Connections: [] })) ?? [];
@@ -160,12 +160,12 @@ test('trace says which end makes a relay able to read', async (t) => {
     WeaveNet: { ...report.WeaveNet, Members },
   } as unknown as Report;
   const { stdout } = await weave(['trace', 'host1', 'host3']);
-  assert.match(stdout, /^ {2}relayed by host2, which can read it: host3 has no key of its own$/m);
+  assert.match(stdout, /^ {2}relayed by host2, which can read the traffic: host3 has no host key$/m);
   control.reporter.base = {
     ...report,
     WeaveNet: { ...report.WeaveNet, Members: null },
   } as unknown as Report;
-  assert.match((await weave(['trace', 'host1', 'host3'])).stdout, /host2, which can read it\n/);
+  assert.match((await weave(['trace', 'host1', 'host3'])).stdout, /host2, which can read the traffic\n/);
   assert.doesNotMatch((await weave(['trace', 'host1', 'host2'])).stdout, /relayed/);
 });
 
@@ -179,9 +179,9 @@ test('trace names hosts, connections and policies', async (t) => {
   assert.match(lines[1] ?? '', /^ {2}-> host2: encrypted, sleeve .* 0\.3 ms, 0 % loss$/);
   assert.match(
     lines[2] ?? '',
-    /^ {2}-> host3: details unknown here \(run 'weave trace' on host3\)$/,
+    /^ {2}-> host3: details not available on this host \(run 'weave trace' on host3\)$/,
   );
-  assert.equal(lines[3], '  relayed by host2, sealed for host3');
+  assert.equal(lines[3], '  relayed by host2, encrypted end to end to host3');
   assert.equal(lines[4], 'web (10.32.0.9) on host3');
   const json = JSON.parse((await weave(['trace', 'host3', 'host1', '--output=json'])).stdout);
   assert.deepEqual(json.hops, [H3, H2, H1]);

@@ -200,7 +200,7 @@ test('address arguments', async (t) => {
     ['attach net:10.2.1.0/31 c1', 2, /^invalid subnet - smaller than minimum size 4/],
     ['attach net: c1', 1, /^weave attach: expected only a network namespace/],
     ['attach 10.2.1.5 c1', 1, /^weave attach: 10\.2\.1\.5: expected an address with prefix/],
-    ['attach c1 10.2.1.5/24', 1, /^weave attach: 10\.2\.1\.5\/24: addresses come first/],
+    ['attach c1 10.2.1.5/24', 1, /^weave attach: 10\.2\.1\.5\/24: addresses must come before other arguments/],
     ['attach 10.2.1.5/24', 1, /^weave attach: expected a network namespace/],
     ['attach 10.2.1.5/24 c1 c2', 1, /got c1 c2/],
     [
@@ -278,7 +278,7 @@ test('prime, rmpeer and ipam check', async (t) => {
     { code: null, text: 'it waits', subject: '' },
     { code: 'owner-gone', text: 'host9 is gone', subject: 'host9' },
   ];
-  const advice = "if it is gone for good, run 'weave rmpeer host9' on any host";
+  const advice = "if the host is permanently gone, run 'weave rmpeer host9' on any host";
   assert.deepEqual(await weave(['ipam', 'check']), ok(`it waits\nhost9 is gone; ${advice}\n`));
   const json = await weave(['ipam', 'check', '--output', 'json']);
   assert.equal(JSON.parse(json.stdout).findings[1].fix, advice);
@@ -299,7 +299,7 @@ test('expose and hide', async (t) => {
     'x.weave.local',
   ]);
   assert.equal(plain.code, 0);
-  assert.match(plain.stderr, /name service of this router is off/);
+  assert.match(plain.stderr, /DNS is disabled on this router/);
   assert.deepEqual(
     [...control.attachments.exposed.values()].map((one) => one.masquerade),
     [true, true, false],
@@ -323,7 +323,7 @@ test('prime and rmpeer without an allocator', async (t) => {
   const { weave } = await fixture(t);
   const prime = await weave(['prime']);
   assert.equal(prime.code, 4);
-  assert.match(prime.stderr, /allocator of this router is off/);
+  assert.match(prime.stderr, /IPAM is disabled on this router/);
   assert.equal((await weave(['rmpeer', 'host9'])).code, 1);
 });
 
@@ -437,7 +437,7 @@ test('without a router each verb says so, with the original’s codes', async (t
   for (const [words, code] of codes) {
     const outcome = await weave(words.split(' '));
     assert.deepEqual([outcome.code, outcome.stdout], [code, ''], words);
-    assert.match(outcome.stderr, /Weave Net is not running: nothing answers on SOCKET/, words);
+    assert.match(outcome.stderr, /Weave Net is not running: nothing is listening on SOCKET/, words);
   }
   assert.deepEqual(await weave(['version']), ok('weave 3.0.0\n'));
 });

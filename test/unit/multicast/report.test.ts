@@ -95,11 +95,11 @@ test('the doctor names workload, group and rate where frames are lost', () => {
     const findings = aboutMulticast(report);
     return findings.filter(({ about }) => about === 'camera').map(({ text }) => text);
   };
-  const sends = 'sends 25000 frames a second to 239.1.2.3';
+  const sends = 'sends 25000 frames per second to 239.1.2.3';
   const tooMany = [{ Port: 'vethwepl1', Reason: 'multicast-limit', Frames: 7 }] as const;
   assert.deepEqual(lossesIn({}), []);
-  assert.deepEqual(lossesIn({}, tooMany), [`${sends}; 7 above its limit were lost`]);
+  assert.deepEqual(lossesIn({}, tooMany), [`${sends}; 7 frames were dropped by the multicast rate limit`]);
   assert.deepEqual(lossesIn({ droppedCopies: 9 }), [
-    `${sends}, and 9 copies for hosts that get every group were lost`,
+    `${sends}, and 9 copies were dropped for hosts that receive all multicast groups`,
   ]);
 });

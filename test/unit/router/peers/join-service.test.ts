@@ -106,8 +106,8 @@ test('a token for one host lets one in, also if two call at once, and over a res
   const token = tokenOf(service);
   const [first, second] = [call(t, service, token), call(t, service, token)];
   assert.deepEqual(first.proceed(), SECRETS);
-  assert.throws(() => second.proceed(), /used already/);
-  assert.throws(() => call(t, start(), token).proceed(), /used already/);
+  assert.throws(() => second.proceed(), /already been used/);
+  assert.throws(() => call(t, start(), token).proceed(), /already been used/);
   assert.equal(members.list().length, 2);
 });
 
@@ -116,8 +116,8 @@ test('an expired token, and one from before the last removal, let nobody in', (t
   const [early, late] = [tokenOf(service), tokenOf(service)];
   const waiting = call(t, service, early);
   members.rotate();
-  assert.throws(() => waiting.proceed(), /the token is void/);
-  assert.throws(() => call(t, service, late).proceed(), /the token is void/);
+  assert.throws(() => waiting.proceed(), /the token is no longer valid/);
+  assert.throws(() => call(t, service, late).proceed(), /the token is no longer valid/);
   const last = tokenOf(service);
   time.wallMs += ONE.validMs;
   assert.throws(() => call(t, service, last).proceed(), /expired/);
@@ -129,7 +129,7 @@ test('a host that has moved to another network lets nobody into it by its old to
   const token = tokenOf(service);
   const text = formatNetworkPassword(systemRandom.bytes(16), systemRandom.bytes(32));
   const elsewhere = start(membersOf(text));
-  assert.throws(() => call(t, elsewhere, token).proceed(), /the token is void/);
+  assert.throws(() => call(t, elsewhere, token).proceed(), /the token is no longer valid/);
 });
 
 test('a copy of this host that joins by its token takes neither its name nor its key', (t) => {
