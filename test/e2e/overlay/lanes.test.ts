@@ -64,9 +64,7 @@ e2e('lanes share the flows, and their faults cost only speed', TOOLS, async (lab
     const blocked = /established .* sleeve .* blocked=lane1,lane2,lane3 /;
     assert.match(await h1.weaveOk('status', 'connections'), blocked);
     const { stdout } = await h2.weave('doctor');
-    const remedy = /lanes: this host blocks incoming UDP .* 6804, .*\n.*-> nft '(.*)'/.exec(
-      stdout,
-    );
+    const remedy = /lanes: this host blocks incoming UDP .* 6804, .*\n.*-> nft '(.*)'/.exec(stdout);
     lab.nft(h2.netns, remedy?.[1] ?? assert.fail(stdout));
     await waitLanes([h1, h2], 3);
   });

@@ -160,10 +160,7 @@ e2e('rules that keep workloads from other networks are named', ['iptables-nft'],
   const office = ['!', '-s', '192.0.2.2'];
   await run('iptables-nft', '-A', 'DOCKER-USER', '-i', 'eth0', ...office, '-j', 'DROP');
   const found = await problems();
-  assert.match(
-    found,
-    /blocks replies .*ip saddr != 192\.0\.2\.2 .*drop \(ip filter DOCKER-USER\)/,
-  );
+  assert.match(found, /blocks replies .*ip saddr != 192\.0\.2\.2 .*drop \(ip filter DOCKER-USER\)/);
   const [, fix = ''] = /-> iptables (-I DOCKER-USER .*)/.exec(found) ?? [];
   await run('iptables-nft', ...fix.split(' '));
   assert.doesNotMatch(await problems(), /blocks/);

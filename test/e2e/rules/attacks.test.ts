@@ -239,7 +239,9 @@ e2eOnOneStage<Stage>(
         assert.equal(asked.code, 1);
         assert.match(
           asked.stderr,
-          place === h3 ? /Currently connected: host1 \(port 22\)/ : /blocks all overlay traffic to host3/,
+          place === h3
+            ? /Currently connected: host1 \(port 22\)/
+            : /blocks all overlay traffic to host3/,
         );
       }
       session.destroy();

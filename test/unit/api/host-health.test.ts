@@ -226,7 +226,10 @@ test('who is in a network stays there, and a host with another password comes to
     assert.match(`${alone[1]?.fix}`, /join-token' on 192\.0\.2\.7; .* command on this host\./);
     const left = { nickname: 'two', absent: 9 };
     const cutOff = judgeHosts(reportOf([left, { ...left, nickname: 'x' }, { ...stranger, code }]));
-    assert.match(`${cutOff[3]?.fix}`, /whose network you want to keep \(this host or 192\.0\.2\.7\); /);
+    assert.match(
+      `${cutOff[3]?.fix}`,
+      /whose network you want to keep \(this host or 192\.0\.2\.7\); /,
+    );
     const both = judgeHosts(
       reportOf([
         { nickname: 'two', ...established },

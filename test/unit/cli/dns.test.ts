@@ -131,10 +131,7 @@ test('where the name service is off, verbs say so or do nothing', async (t) => {
   assert.deepEqual(await weave(['dns-args']), ok());
   assert.equal((await weave(['dns-lookup', 'x'])).code, 4);
   const add = await weave(['dns-add', 'blue', '-h', 'x.weave.local']);
-  assert.deepEqual(
-    [add.code, add.stderr],
-    [4, 'DNS is disabled on this router (--no-dns)\n'],
-  );
+  assert.deepEqual([add.code, add.stderr], [4, 'DNS is disabled on this router (--no-dns)\n']);
   const expose = await weave(['expose', '10.2.1.1/24', '-h', 'x.weave.local']);
   assert.deepEqual([expose.code, expose.stdout], [0, '10.2.1.1\n']);
   assert.match(expose.stderr, /DNS is disabled on this router/);

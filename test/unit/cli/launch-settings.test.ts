@@ -27,7 +27,9 @@ test('settings that a launch does not name are shown', () => {
   const joined = withSettings('', { settings: [setting('port', '6783')], peers: [] });
   assert.deepEqual(otherSettings(joined, []), []);
   const open = withSettings('', { settings: [setting('password', '')], peers: [] });
-  assert.deepEqual(otherSettings(open, ['192.0.2.1']), ['no password, so traffic is not encrypted']);
+  assert.deepEqual(otherSettings(open, ['192.0.2.1']), [
+    'no password, so traffic is not encrypted',
+  ]);
   assert.deepEqual(otherSettings(open, ['--password=']), []);
 });
 

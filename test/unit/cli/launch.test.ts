@@ -252,7 +252,10 @@ test('reset on a host that is cut off says how the others get its addresses', as
     WeaveNet: { ...own, Ipam: { Owners } },
   } as unknown as typeof control.reporter.base;
   const { code, stderr } = await weave(['reset']);
-  assert.match(stderr, /^Warning: no other host could be notified .* 'weave rmpeer 82:00:00:00:00:01'/);
+  assert.match(
+    stderr,
+    /^Warning: no other host could be notified .* 'weave rmpeer 82:00:00:00:00:01'/,
+  );
   assert.equal(code, 0);
 });
 
@@ -280,7 +283,8 @@ test('reset succeeds on a host that has nothing to lose', async (t) => {
   host.leftovers = [];
   assert.deepEqual(await weave(['reset']), { code: 0, stdout: '', stderr: '' });
   host.password = '/etc/weave/password';
-  const text = "The network password was kept in /etc/weave/password for the next 'weave launch'.\n";
+  const text =
+    "The network password was kept in /etc/weave/password for the next 'weave launch'.\n";
   assert.deepEqual(await weave(['reset']), { code: 0, stdout: '', stderr: text });
 });
 

@@ -71,14 +71,20 @@ test('hosts that may have joined with what a stolen one had stay only if the use
   control.reporter.base = { ...control.reporter.base, WeaveNet };
   const unsure = await weave(['remove', '--yes', 'host2']);
   assert.equal(unsure.code, EXIT.failed);
-  assert.match(unsure.stderr, /may have joined using credentials from host2: host3, host4 \(21:04\)\./);
+  assert.match(
+    unsure.stderr,
+    /may have joined using credentials from host2: host3, host4 \(21:04\)\./,
+  );
   assert.match(
     unsure.stderr,
     /nothing was changed: add --keep-new to keep these hosts, or list them/,
   );
   assert.deepEqual(asked, []);
   const { stdout } = await weave(['remove', '--yes', '--keep-new', 'host2']);
-  assert.match(stdout, /^Removed host2; kept host3, host4, which may have joined using credentials from the removed host; /);
+  assert.match(
+    stdout,
+    /^Removed host2; kept host3, host4, which may have joined using credentials from the removed host; /,
+  );
   await weave(['remove', '--yes', 'host2', 'host3', 'host4']);
   assert.deepEqual(asked, [[name(2)], [name(2), name(3), name(4)]]);
   host.consent = true;
@@ -132,10 +138,7 @@ test('unknown and ambiguous names change nothing', async (t) => {
   const WeaveNet = { Members: { ...Members, Hosts }, Hosts: named } as unknown as ReportExtras;
   control.reporter.base = { ...control.reporter.base, WeaveNet };
   const { stderr } = await weave(['remove', '--yes', 'localhost']);
-  assert.match(
-    stderr,
-    /several hosts are named localhost; choose one: .*00:02 \(10\.32\.0\.2\), /,
-  );
+  assert.match(stderr, /several hosts are named localhost; choose one: .*00:02 \(10\.32\.0\.2\), /);
   assert.deepEqual(asked, []);
   await weave(['remove', '--yes', 'localhost-2.weave.local']);
   await weave(['remove', '--yes', '10.32.0.2']);

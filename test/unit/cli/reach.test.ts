@@ -112,9 +112,15 @@ test('ping of a workload tells whether it or its host is at fault', async (t) =>
   const { control, weave } = await mesh(t);
   const gone = await weave(['ping', 'web', '--count', '1']);
   assert.equal(gone.code, 1);
-  assert.match(gone.stdout, /no reply\n1 probe, 100 % loss\nthe address belongs to host3, which is not responding/);
+  assert.match(
+    gone.stdout,
+    /no reply\n1 probe, 100 % loss\nthe address belongs to host3, which is not responding/,
+  );
   control.peers.pings.set(`${H2} 64`, answer(0.3, H2));
-  assert.match((await weave(['ping', '10.32.0.9'])).stdout, /to host3, which is responding; run 'weave ps' there/);
+  assert.match(
+    (await weave(['ping', '10.32.0.9'])).stdout,
+    /to host3, which is responding; run 'weave ps' there/,
+  );
   control.peers.pings.set('10.32.0.9', answer(0.9, H3));
   const { code, stdout } = await weave(['ping', 'web', '--count', '1']);
   assert.equal(code, 0);
@@ -160,12 +166,18 @@ test('trace says which end makes a relay able to read', async (t) => {
     WeaveNet: { ...report.WeaveNet, Members },
   } as unknown as Report;
   const { stdout } = await weave(['trace', 'host1', 'host3']);
-  assert.match(stdout, /^ {2}relayed by host2, which can read the traffic: host3 has no host key$/m);
+  assert.match(
+    stdout,
+    /^ {2}relayed by host2, which can read the traffic: host3 has no host key$/m,
+  );
   control.reporter.base = {
     ...report,
     WeaveNet: { ...report.WeaveNet, Members: null },
   } as unknown as Report;
-  assert.match((await weave(['trace', 'host1', 'host3'])).stdout, /host2, which can read the traffic\n/);
+  assert.match(
+    (await weave(['trace', 'host1', 'host3'])).stdout,
+    /host2, which can read the traffic\n/,
+  );
   assert.doesNotMatch((await weave(['trace', 'host1', 'host2'])).stdout, /relayed/);
 });
 

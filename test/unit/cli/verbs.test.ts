@@ -200,7 +200,11 @@ test('address arguments', async (t) => {
     ['attach net:10.2.1.0/31 c1', 2, /^invalid subnet - smaller than minimum size 4/],
     ['attach net: c1', 1, /^weave attach: expected only a network namespace/],
     ['attach 10.2.1.5 c1', 1, /^weave attach: 10\.2\.1\.5: expected an address with prefix/],
-    ['attach c1 10.2.1.5/24', 1, /^weave attach: 10\.2\.1\.5\/24: addresses must come before other arguments/],
+    [
+      'attach c1 10.2.1.5/24',
+      1,
+      /^weave attach: 10\.2\.1\.5\/24: addresses must come before other arguments/,
+    ],
     ['attach 10.2.1.5/24', 1, /^weave attach: expected a network namespace/],
     ['attach 10.2.1.5/24 c1 c2', 1, /got c1 c2/],
     [

@@ -98,7 +98,9 @@ test('the doctor names workload, group and rate where frames are lost', () => {
   const sends = 'sends 25000 frames per second to 239.1.2.3';
   const tooMany = [{ Port: 'vethwepl1', Reason: 'multicast-limit', Frames: 7 }] as const;
   assert.deepEqual(lossesIn({}), []);
-  assert.deepEqual(lossesIn({}, tooMany), [`${sends}; 7 frames were dropped by the multicast rate limit`]);
+  assert.deepEqual(lossesIn({}, tooMany), [
+    `${sends}; 7 frames were dropped by the multicast rate limit`,
+  ]);
   assert.deepEqual(lossesIn({ droppedCopies: 9 }), [
     `${sends}, and 9 copies were dropped for hosts that receive all multicast groups`,
   ]);
