@@ -104,7 +104,7 @@ test('each state of a host, its weight and its reason', () => {
     [refused, 'stopped', 'fault', /no router/],
     [{ state: 'stopped', code: 'peer-stopped' }, 'stopped', 'ok', /^$/],
     [{ state: 'stopped', code: 'peer-stopped', absent: 300 }, 'stopped', 'ok', /^$/],
-    [{ state: 'failed', code: 'tcp-etimedout' }, 'unreachable', 'fault', /^no answer$/],
+    [{ state: 'failed', code: 'tcp-etimedout' }, 'unreachable', 'fault', /^connection timed out$/],
     [{ state: 'pending' }, 'unreachable', 'fault', /no UDP/],
     [{}, 'unreachable', 'fault', /^unreachable$/],
     [{ absent: 300 }, 'unreachable', 'fault', /^unreachable for 5 min$/],
@@ -236,7 +236,7 @@ test('who is in a network stays there, and a host with another password comes to
         { ...stranger, code },
       ]),
     );
-    assert.match(`${both[2]?.fix}`, /join-token' on this host; .* line on 192\.0\.2\.7\./);
+    assert.match(`${both[2]?.fix}`, /join-token' on this host; .* command on 192\.0\.2\.7\./);
   }
 });
 

@@ -90,7 +90,10 @@ test('an answer that does not come in time is a failure of its own', async (t) =
     { target: 'a', addresses: [] },
     { timeoutMs: 1 },
   );
-  await assert.rejects(request, { reason: 'timeout', message: /did not answer on .* in time/ });
+  await assert.rejects(request, {
+    reason: 'timeout',
+    message: /timed out waiting for Weave Net on /,
+  });
 });
 
 test('a client that got no processor time still sees the connection that it has', async (t) => {
@@ -112,8 +115,14 @@ test('refusals carry the status and the reason', async (t) => {
   const client = new RouterClient(httpTransport([unix(path)]));
   const hide = client.call(WorkloadEndpoints.hide, { addresses: ['10.2.1.1/24'] });
   await assert.rejects(hide, { status: 400, message: 'no such address' });
-  await assert.rejects(client.dnsDomain(), { status: 404, message: /name service .* is off/ });
-  await assert.rejects(client.handOver(), { status: 404, message: /not supported .* \/hand-over/ });
+  await assert.rejects(client.dnsDomain(), {
+    status: 404,
+    message: /DNS is disabled on this router/,
+  });
+  await assert.rejects(client.handOver(), {
+    status: 404,
+    message: /does not support .* \/hand-over/,
+  });
 });
 
 test('an answer of another program is named as such', async (t) => {
@@ -122,7 +131,7 @@ test('an answer of another program is named as such', async (t) => {
   const client = new RouterClient(httpTransport([unix(path)]));
   await assert.rejects(client.call(WorkloadEndpoints.attachments, {}), {
     code: 'router-refused',
-    message: /not that of a/,
+    message: /did not come from a Weave router/,
   });
 });
 

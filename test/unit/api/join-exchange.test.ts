@@ -102,7 +102,7 @@ test('a refused host learns why, and nothing else', () => {
   const refused = (text: RegExp) => (error: unknown) =>
     error instanceof ProtocolError && text.test(error.message);
   const because = (reason: JoinRefusal) => router({ find: () => reason });
-  assert.throws(() => join(because(JoinRefusal.unknownToken)), refused(/not issued/));
+  assert.throws(() => join(because(JoinRefusal.unknownToken)), refused(/did not issue/));
   assert.throws(() => join(because(JoinRefusal.expired)), refused(/expired/));
   assert.throws(() => join(because(JoinRefusal.usedUp)), refused(/already been used/));
   assert.throws(() => join(because(JoinRefusal.replaced)), refused(/token is no longer valid/));

@@ -53,5 +53,8 @@ test('a host that is refused stays as it was', async (t) => {
 test('a host that cannot store its key says so, and that it needs another token', async (t) => {
   const { folder, ask } = await network(t);
   writeFileSync(join(folder, 'file'), '');
-  await assert.rejects(ask(`${folder}/file/`), { exitCode: 1, message: /another$/ });
+  await assert.rejects(ask(`${folder}/file/`), {
+    exitCode: 1,
+    message: /need a new token to try again$/,
+  });
 });

@@ -65,5 +65,5 @@ test('a host alone, one that gets no address, and one whose address does not com
   const alone = { own: '10.32.0.1', hosts: [named(1)] };
   assert.equal(await describe([alone]), 'This host is 10.32.0.1, p1.weave.local.');
   assert.equal(await describe([{ own: null }]), null);
-  assert.match((await describe([{ own: null, isComing: true }])) ?? '', /no address .* yet/);
+  assert.match((await describe([{ own: null, isComing: true }])) ?? '', /no overlay address yet/);
 });

@@ -125,7 +125,10 @@ test('faults of the host', async () => {
   assert.match(stopped.text, /no router is running on this host; .* no space left/);
   assert.equal(stopped.fix, 'weave launch');
   const taken = await problemIn({ ...none, isMeshPortInUse: () => true });
-  assert.match(`${taken.text} -> ${taken.fix}`, /another program is using port 6783 -> 'ss -lntup/);
+  assert.match(
+    `${taken.text} -> ${taken.fix}`,
+    /another program is using port 6783 -> find the process with 'ss -lntup/,
+  );
   const silent = new CommandFailure(7, 'no answer from the DNS server');
   assert.match((await problemIn({ askName: () => Promise.reject(silent) })).text, /: no answer/);
 });
@@ -182,7 +185,7 @@ test('each fault of a connection has its sentence and its remedy, for doctor and
   const silent = await problemIn({ report: async () => withConnection('', 'pending', 'no echo') });
   assert.match(`${silent.text} ${silent.fix}`, /get through \(no echo\) open UDP port 6783/);
   const named = await problemIn({ callPeer: async () => 'tcp-etimedout' }, '192.0.2.9:7000');
-  assert.match(`${named.text} ${named.fix}`, /^no answer .*'ufw allow 7000\/tcp'/);
+  assert.match(`${named.text} ${named.fix}`, /^connection timed out .*'ufw allow 7000\/tcp'/);
 });
 
 test('a HOST is called where routers answer, and its remedy takes an address', async () => {
@@ -233,7 +236,7 @@ test('the command prints findings and ends with 1 if there is a fault', async (t
   host.answer = 'tcp-etimedout';
   const faulty = await weave(['doctor', '192.0.2.9']);
   assert.equal(faulty.code, 1);
-  assert.match(faulty.stdout, /FAULT {4}host 192\.0\.2\.9: no answer\n +-> .*ufw allow/);
+  assert.match(faulty.stdout, /FAULT {4}host 192\.0\.2\.9: connection timed out\n +-> .*ufw allow/);
   const json = JSON.parse((await weave(['doctor', '--output=json'])).stdout);
   assert.equal(json.findings[0].state, 'ok');
   host.answer = null;

@@ -30,7 +30,7 @@ test('join-token names a wrong limit', async (t) => {
   const { weave } = await fixture(t);
   assert.match(
     (await weave(['join-token', '--ttl=soon'])).stderr,
-    /--ttl: expected a time up to 365d, .*got soon/,
+    /--ttl: expected a duration of up to 365d, .*got soon/,
   );
   assert.match((await weave(['join-token', '--uses=0'])).stderr, /--uses: expected a number/);
   assert.match((await weave(['join-token', '--ttl=5000d'])).stderr, /up to 365d, .*got 5000d/);

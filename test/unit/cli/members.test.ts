@@ -157,7 +157,7 @@ test('a host learns that it cannot remove itself before it is asked anything', a
     ...control.reporter.base,
     Router: { ...control.reporter.base.Router, Name: name(1) },
   };
-  assert.match((await weave(['remove', 'host1'])).stderr, /^a host can't remove itself/);
+  assert.match((await weave(['remove', 'host1'])).stderr, /^a host cannot remove itself/);
   assert.deepEqual([host.questions, asked], [[], []]);
 });
 

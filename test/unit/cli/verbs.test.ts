@@ -199,7 +199,11 @@ test('address arguments', async (t) => {
     ['attach net:10.2.1.1/24 c1', 2, /^invalid subnet - bits after network prefix are not/],
     ['attach net:10.2.1.0/31 c1', 2, /^invalid subnet - smaller than minimum size 4/],
     ['attach net: c1', 1, /^weave attach: expected only a network namespace/],
-    ['attach 10.2.1.5 c1', 1, /^weave attach: 10\.2\.1\.5: expected an address with prefix/],
+    [
+      'attach 10.2.1.5 c1',
+      1,
+      /^weave attach: 10\.2\.1\.5: expected an address with a prefix length/,
+    ],
     [
       'attach c1 10.2.1.5/24',
       1,

@@ -145,7 +145,7 @@ test('a token is not used up by a host that is refused because of a full disk', 
   const token = tokenOf(service);
   const obstacle = join(folder, 'join-tokens.json.new');
   mkdirSync(obstacle);
-  assert.throws(() => call(t, service, token).proceed(), /disk full/);
+  assert.throws(() => call(t, service, token).proceed(), /disk is full/);
   assert.equal(members.list().length, 1);
   rmSync(obstacle, { recursive: true });
   assert.deepEqual(call(t, service, token).proceed(), SECRETS);

@@ -91,7 +91,7 @@ test('a router that others refuse for its password is not alone, but cut off', a
   for (const error of ['wrong-password', 'password-only-theirs', 'password-only-ours']) {
     const { ok, text } = await readiness({ states: ['retrying'], error }).subject.ready();
     assert.deepEqual(
-      [ok, /connect to 192\.0\.2\.2:6783: it has (a|no) [a-z ]*password/.test(text)],
+      [ok, /connect to 192\.0\.2\.2:6783: the peer has (a|no) [a-z ]*password/.test(text)],
       [false, true],
     );
     assert.equal(await readyOf({ states: ['established'], error }), true);
