@@ -1,7 +1,8 @@
 /**
- * Address pools as container engines name them. The identifier of a pool contains everything about
- * it, in the form that Weave Net 2 used, so that nothing has to be stored for a pool and networks
- * of that version stay usable. Source: docs/reference/docker.md 1 "Routes".
+ * Creates and parses the address pools of the Docker IPAM driver. A pool ID encodes the whole pool,
+ * in the format that Weave Net 2 used. Pools therefore need no stored state, and networks that
+ * Weave Net 2 created keep working.
+ * Source: docs/reference/docker.md 1 "Routes".
  */
 import { errorText, RequestError } from '../core/errors.js';
 import { type Cidr, cidrContains, formatCidr } from '../core/ip.js';
@@ -9,18 +10,18 @@ import { toCidr } from '../core/ipv4.js';
 import { parseSubnet } from '../ipam/space/range.js';
 
 export interface AddressPool {
-  /** Gives its prefix length to all addresses. */
+  /** The network's subnet, which determines the prefix length of every address in the pool. */
   readonly subnet: Cidr;
-  /** Part of the subnet from which addresses are chosen (`--ip-range`). */
+  /** The part of the subnet from which addresses are allocated (`--ip-range`). */
   readonly range: Cidr;
 }
 
-/** Networks of Weave Net 1.x. */
-const OLDEST_ID = 'weavepool';
+/** The pool ID of networks that Weave Net 1.x created. */
+const V1_POOL_ID = 'weavepool';
 
 /**
- * @param subnet empty: the default subnet.
- * @param range empty: the whole subnet.
+ * Builds a pool from two CIDR strings. An empty `subnet` selects the default subnet, and an empty
+ * `range` selects the whole subnet.
  * @throws {RequestError} `pool-invalid`
  */
 export function makePool(subnet: string, range: string, defaultSubnet: Cidr): AddressPool {
@@ -36,9 +37,12 @@ export function makePool(subnet: string, range: string, defaultSubnet: Cidr): Ad
 export const poolId = ({ subnet, range }: AddressPool): string =>
   `weave-${formatCidr(subnet)}-${formatCidr(range)}`;
 
-/** @throws {RequestError} `pool-invalid` */
+/**
+ * Decodes a pool ID into its subnet and range.
+ * @throws {RequestError} `pool-invalid`
+ */
 export function parsePoolId(id: string, defaultSubnet: Cidr): AddressPool {
-  if (id === OLDEST_ID) return { subnet: defaultSubnet, range: defaultSubnet };
+  if (id === V1_POOL_ID) return { subnet: defaultSubnet, range: defaultSubnet };
   const [, subnet = '', range = ''] = /^weave-([\d./]+)-([\d./]+)$/.exec(id) ?? [];
   if (subnet !== '') return makePool(subnet, range, defaultSubnet);
   throw new RequestError('pool-invalid', `Unrecognized pool ID: ${id.slice(0, 100)}`);

@@ -1,11 +1,13 @@
 /**
- * The Docker API proxy. It changes requests for a new container, and passes all others as they are.
+ * The Docker API proxy. It rewrites requests that create a container, and relays all other requests
+ * to the engine.
  *
- *   client ── create container ──> changed ──> engine ──> connected with networks ──> answer
- *          └─ anything else ─────────────────> engine     builds, logs, attach: bytes both ways
+ *   client ── create container ──> rewrite ──> engine ──> connect to networks ──> response
+ *          └─ any other request ─────────────> engine     (builds, logs, attach: raw byte stream)
  *
- * The headers tell both ends that each connection carries one request, so no later one passes
- * unseen. Source: docs/reference/docker.md 3; Docker Engine API, "Attach to a container".
+ * The proxy sets `Connection: close`, so that a later request on the same connection cannot bypass
+ * it.
+ * Source: docs/reference/docker.md 3; Docker Engine API, "Attach to a container".
  */
 import {
   createServer as createHttpServer,
@@ -20,22 +22,25 @@ import type { Logger } from '../core/log.js';
 import { parseExactly, stringifyExactly } from './json-digits.js';
 import type { Json } from './proxy-rules.js';
 
-/** More than any description of a container has. */
+/** Maximum size of a buffered body. Real container specifications are far smaller. */
 const MAX_BODY_BYTES = 16 * 1024 * 1024;
 const MAX_HEAD_BYTES = 64 * 1024;
 const END_OF_HEAD = '\r\n\r\n';
 const CREATE = /^POST (?:\/v[\d.]+)?\/containers\/create[? ]/;
 
-/** @returns the request as the engine is to get it. @throws {WeaveError} */
+/**
+ * Rewrites a container creation request before it is sent to the engine.
+ * @throws {WeaveError} To reject the request.
+ */
 export type CreateHook = (body: Json, name: string) => Promise<PlannedContainer>;
 
 export interface PlannedContainer {
   readonly body: Json;
-  /** @throws {WeaveError}: the container is removed again. */
+  /** Runs after the engine has created the container. If it throws, the container is removed. */
   readonly afterCreate: (id: string) => Promise<void>;
 }
 
-interface Answer {
+interface EngineResponse {
   readonly status: number;
   readonly headers: IncomingMessage['headers'];
   readonly body: Buffer;
@@ -46,11 +51,16 @@ export class ApiProxy {
   readonly #beforeCreate: CreateHook;
   readonly #log: Logger;
   readonly #server = createServer({ allowHalfOpen: true }, (client) => this.#accept(client));
-  /** Gets connections from #server. */
-  readonly #creations = createHttpServer((request, response) => {
+  /**
+   * The HTTP server that parses creation requests. It does not listen; `#accept` passes it
+   * connections.
+   */
+  readonly #createServer = createHttpServer((request, response) => {
     void this.#create(request, response);
   });
-  /** BOUNDED by the clients, which are root. */
+  /**
+   * Open client connections. BOUNDED by the number of clients, which have root privileges anyway.
+   */
   readonly #clients = new Set<Socket>();
 
   constructor(engineSocket: string, beforeCreate: CreateHook, log: Logger) {
@@ -59,7 +69,10 @@ export class ApiProxy {
     this.#log = log;
   }
 
-  /** @throws {WeaveError} `listen-failed` */
+  /**
+   * Starts listening on a Unix socket.
+   * @throws {WeaveError} `listen-failed`
+   */
   async listen(path: string): Promise<void> {
     await bindServer(this.#server, { kind: 'unix', path });
   }
@@ -86,25 +99,27 @@ export class ApiProxy {
       const head = received.toString('latin1', 0, end);
       if (CREATE.test(head)) {
         client.unshift(received);
-        this.#creations.emit('connection', client);
+        this.#createServer.emit('connection', client);
       } else {
-        this.#relay(client, asOnlyRequest(head), received.subarray(end + END_OF_HEAD.length));
+        this.#relay(client, withoutKeepAlive(head), received.subarray(end + END_OF_HEAD.length));
       }
     };
     client.on('readable', take);
   }
 
-  /** Either side may end its own direction first. */
+  /** Relays bytes between the client and the engine. Either side may half-close the connection. */
   #relay(client: Socket, head: string, rest: Buffer): void {
     const engine = connect({ path: this.#engineSocket, allowHalfOpen: true });
     engine.on('error', (error) => {
-      if (engine.bytesRead === 0) client.end(this.#refusal(error));
+      if (engine.bytesRead === 0) client.end(this.#errorResponse(error));
       else client.destroy();
     });
-    // The engine will not take any more; a slow client has yet to get what waits for it.
+    // End the client's socket rather than destroying it, so that a slow client still receives the
+    // buffered data.
     engine.on('close', () => client.end());
     client.on('close', () => engine.destroy());
-    // By one call: the engine may have answered and closed before a second one.
+    // Use a single write, because the engine may respond and close the connection before a second
+    // write.
     engine.write(Buffer.concat([Buffer.from(head, 'latin1'), rest]));
     client.pipe(engine);
     engine.pipe(client);
@@ -116,45 +131,58 @@ export class ApiProxy {
       const given = await readBody(request);
       const body = parseObject(given);
       const name = new URL(request.url ?? '', 'http://localhost').searchParams.get('name') ?? '';
-      // What is no JSON is for the engine to refuse.
+      // Forward invalid JSON unchanged, and let the engine reject it.
       const planned = body === null ? null : await this.#beforeCreate(body, name);
       const sent = planned === null ? given : Buffer.from(stringifyExactly(planned.body));
-      const answer = await this.#ask('POST', request.url ?? '', sent);
-      const id = parseObject(answer.body)?.['Id'];
-      if (answer.status === 201 && planned !== null && typeof id === 'string') {
+      const engineResponse = await this.#callEngine('POST', request.url ?? '', sent);
+      const id = parseObject(engineResponse.body)?.['Id'];
+      if (engineResponse.status === 201 && planned !== null && typeof id === 'string') {
         await planned.afterCreate(id).catch(async (error: unknown) => {
-          await this.#ask('DELETE', `/containers/${id}?force=true`).catch(() => {});
+          await this.#callEngine('DELETE', `/containers/${id}?force=true`).catch(() => {});
           throw error;
         });
       }
-      response.writeHead(answer.status, {
-        'Content-Type': answer.headers['content-type'] ?? 'application/json',
-        'Content-Length': answer.body.length,
+      response.writeHead(engineResponse.status, {
+        'Content-Type': engineResponse.headers['content-type'] ?? 'application/json',
+        'Content-Length': engineResponse.body.length,
       });
-      response.end(answer.body);
+      response.end(engineResponse.body);
     } catch (error) {
-      response.socket?.end(this.#refusal(error));
+      response.socket?.end(this.#errorResponse(error));
     }
   }
 
-  #ask(method: string, path: string, body: Buffer = Buffer.alloc(0)): Promise<Answer> {
+  #callEngine(
+    method: string,
+    path: string,
+    body: Buffer = Buffer.alloc(0),
+  ): Promise<EngineResponse> {
     const headers = { 'Content-Type': 'application/json', 'Content-Length': body.length };
     return new Promise((resolve, reject) => {
       const socketPath = this.#engineSocket;
-      const call = httpRequest({ socketPath, agent: false, method, path, headers }, (answer) => {
-        const { statusCode: status = 502, headers: given } = answer;
-        readBody(answer).then((text) => resolve({ status, headers: given, body: text }), reject);
-      });
+      const call = httpRequest(
+        { socketPath, agent: false, method, path, headers },
+        (engineResponse) => {
+          const { statusCode: status = 502, headers: given } = engineResponse;
+          readBody(engineResponse).then(
+            (text) => resolve({ status, headers: given, body: text }),
+            reject,
+          );
+        },
+      );
       call.on('error', reject);
       call.end(body);
     });
   }
 
-  /** An answer in the engine's form, so that clients show the text. */
-  #refusal(error: unknown): string {
-    const isOurs = error instanceof WeaveError;
-    const reason = `${isOurs ? '' : 'cannot reach the container engine: '}${errorText(error)}`;
-    this.#log.warn('a request to the Docker API failed', { code: errorCode(error), error: reason });
+  /**
+   * Logs an error and formats it as a Docker API error response, so that clients display the
+   * message.
+   */
+  #errorResponse(error: unknown): string {
+    const isWeaveError = error instanceof WeaveError;
+    const reason = `${isWeaveError ? '' : 'cannot reach the container engine: '}${errorText(error)}`;
+    this.#log.warn('Docker API proxy request failed', { code: errorCode(error), error: reason });
     const status = error instanceof RequestError ? error.httpStatus : 500;
     const body = JSON.stringify({ message: `Weave Net: ${reason}` });
     return [
@@ -167,10 +195,11 @@ export class ApiProxy {
 }
 
 /**
- * Old clients send the path of the socket as their host, which no server accepts.
- * @param head request line and headers.
+ * Rewrites a request's headers to disable keep-alive. Also replaces the Host header, because old
+ * clients send the socket path there, which servers reject.
+ * @param head The request line and headers.
  */
-function asOnlyRequest(head: string): string {
+function withoutKeepAlive(head: string): string {
   const [first = '', ...headers] = head.split('\r\n');
   const kept = headers.filter((line) => !/^(host|connection|keep-alive):/i.test(line));
   const isUpgrade = kept.some((line) => /^upgrade:/i.test(line));
@@ -184,7 +213,7 @@ async function readBody(message: IncomingMessage): Promise<Buffer> {
   for await (const chunk of message as AsyncIterable<Buffer>) {
     bytes += chunk.length;
     if (bytes > MAX_BODY_BYTES) {
-      throw new RequestError('too-large', 'the description of a container is too long', 413);
+      throw new RequestError('too-large', 'the container specification is too large', 413);
     }
     chunks.push(chunk);
   }

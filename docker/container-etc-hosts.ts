@@ -1,14 +1,19 @@
 /**
- * Programs announce themselves by the address that their host's name leads to: `hostname -i`,
- * Java's `getLocalHost`. Docker writes the addresses of all networks into a container's /etc/hosts,
- * that of its bridge first, which exists on every host. So the API proxy gives endpoints an option,
- * with which the engine comes back at every start:
+ * Makes a container's hostname resolve to its overlay address.
  *
- *   engine: line for the bridge ──> CreateEndpoint: line removed ──> engine: our line ──> program
+ * Many applications advertise the address that their hostname resolves to (`hostname -i`, Java's
+ * `getLocalHost`). Docker lists its own bridge address first in the container's /etc/hosts, and
+ * other hosts cannot reach that address. The API proxy therefore sets an endpoint option, which the
+ * engine passes to the network driver on every container start:
+ *
+ *   engine adds bridge entry ──> CreateEndpoint removes it ──> engine adds overlay entry ──> start
  *
  * Source: docs/reference/docker.md 3; libnetwork, sandbox_dns_unix.go.
  */
-/** `NAME PATH`: the full name of the container, and its /etc/hosts as a file of this host. */
+/**
+ * The endpoint option. Its value is `NAME PATH`: the container's fully qualified hostname, and the
+ * path of its /etc/hosts file on the host.
+ */
 export const HOSTS_OPTION = 'works.weave.hosts';
 
 const VALUE = /^(\S+) (\/.*\/containers\/[0-9a-f]{64}\/hosts)$/;
@@ -20,25 +25,24 @@ export interface OwnName {
 
 export const formatHostsOption = ({ name, path }: OwnName): string => `${name} ${path}`;
 
-/** @returns null if the option is missing or of another form. */
+/** Parses the value of `HOSTS_OPTION`. Returns null if it is missing or malformed. */
 export function parseHostsOption(value: unknown): OwnName | null {
   const [, name, path] = VALUE.exec(typeof value === 'string' ? value : '') ?? [];
   return name === undefined || path === undefined ? null : { name, path };
 }
 
 /**
- * @param text of /etc/hosts.
- * @param isOurs whether an address is one of the overlay.
- * @returns the file without other addresses of this name.
+ * Returns the contents of an /etc/hosts file without the entries that map `name` to an address
+ * outside the overlay. Loopback entries are kept.
  */
 export function withoutOthers(
-  text: string,
+  hostsFile: string,
   name: string,
-  isOurs: (address: string) => boolean,
+  isOverlayAddress: (address: string) => boolean,
 ): string {
   const isKept = (line: string): boolean => {
     const [address = '', first] = line.split(/\s+/);
-    return first !== name || /^(127\.|::1$)/.test(address) || isOurs(address);
+    return first !== name || /^(127\.|::1$)/.test(address) || isOverlayAddress(address);
   };
-  return text.split('\n').filter(isKept).join('\n');
+  return hostsFile.split('\n').filter(isKept).join('\n');
 }

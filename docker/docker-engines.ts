@@ -1,6 +1,7 @@
 /**
- * What the plugin asks of the Docker engines of this host. Engines that are starting accept
- * connections but answer nothing, so all calls have a time limit. Source: Docker Engine API.
+ * A client for the Docker Engine API calls that the plugin makes. Every call has a timeout, because
+ * an engine that is starting accepts connections but does not respond.
+ * Source: Docker Engine API.
  */
 import { existsSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
@@ -10,16 +11,22 @@ import { engineCall } from '../workloads/registry/engine-api.js';
 import { isEngineAwake } from '../workloads/registry/engine-presence.js';
 
 const PING_TIMEOUT_MS = 1000;
-/** Creating and deleting networks includes calls of the plugin. */
+/**
+ * Timeout for creating or deleting a network. It is long because the engine calls the plugin during
+ * these requests.
+ */
 const CHANGE_TIMEOUT_MS = 60_000;
-/** How long an engine may take for a container that it is not starting. */
+/**
+ * Minimum time to wait for an inspect response before concluding that the container is being
+ * started.
+ */
 const MIN_INSPECT_MS = 150;
 const INSPECT_FACTOR = 5;
 
-/** Exist once an engine has run on the host, or since it runs. */
-const DOCKER_FOLDERS = ['/var/lib/docker', '/run/docker'];
-/** Status of a refusal to create what is there already. */
-const EXISTS = 409;
+/** Directories whose presence shows that a Docker engine has run on this host. */
+const DOCKER_DIRECTORIES = ['/var/lib/docker', '/run/docker'];
+/** The HTTP status that the engine returns if the object to create already exists. */
+const HTTP_CONFLICT = 409;
 
 const version = z.object({ Components: z.array(z.object({ Name: z.string() })).nullish() });
 const network = z.object({
@@ -28,7 +35,7 @@ const network = z.object({
   Driver: z.string(),
   Options: z.record(z.string(), z.string()).nullish(),
   IPAM: z.object({ Config: z.array(z.object({ Subnet: z.string().optional() })).nullish() }),
-  /** By id. Only running ones are listed, and only for a single network. */
+  /** Running containers by ID. The engine fills this in only when a single network is inspected. */
   Containers: z
     .record(z.string(), z.object({ Name: z.string(), EndpointID: z.string() }))
     .nullish(),
@@ -64,9 +71,9 @@ export interface NetworkPlan {
 }
 
 export interface EndpointWishes {
-  /** null: any. */
+  /** The IPv4 address to assign, or null to allocate one. */
   readonly address?: string | null;
-  /** For the driver, at every start of the container. */
+  /** Driver options, which the engine passes to the network driver on every container start. */
   readonly options?: Readonly<Record<string, string>>;
   readonly aliases?: readonly string[];
 }
@@ -74,37 +81,48 @@ export interface EndpointWishes {
 export interface ContainerCreation {
   readonly id: string;
   readonly name: string;
-  /** Its entry point. */
+  /** The path of the container's entry point. */
   readonly program: string;
   readonly env: readonly string[];
-  /** Its network in Docker. */
+  /** The container's Docker network mode. */
   readonly mode: string;
-  /** By itself, with the engine or whenever it ends. */
+  /** Whether the container has a restart policy, so that the engine starts it automatically. */
   readonly restarts: boolean;
 }
 
 export class DockerEngines {
   readonly #sockets: readonly string[];
-  /** Whether an engine is Docker, once it has answered. BOUNDED by the sockets. */
+  /**
+   * Whether each socket that has responded belongs to Docker rather than Podman. BOUNDED by the
+   * number of sockets.
+   */
   readonly #isDocker = new Map<string, boolean>();
 
-  /** @param sockets Unix sockets with Docker's API. Those of other engines are left alone. */
+  /**
+   * Creates a client for the given Unix sockets. Sockets that turn out to belong to Podman are
+   * ignored.
+   */
   constructor(sockets: readonly string[]) {
     this.#sockets = sockets;
   }
 
-  /** @returns whether this host has or had a Docker engine, which may still be starting. */
+  /**
+   * Reports whether Docker appears to be installed on this host. The engine may not be running yet.
+   */
   areExpected(): boolean {
-    const traces = [...DOCKER_FOLDERS, ...this.#sockets.filter((path) => path.includes('docker'))];
+    const traces = [
+      ...DOCKER_DIRECTORIES,
+      ...this.#sockets.filter((path) => path.includes('docker')),
+    ];
     return traces.some((path) => existsSync(path));
   }
 
-  /** @returns sockets of the Docker engines that answer. */
+  /** Returns the sockets of the Docker engines that are responding. */
   present(): Promise<readonly string[]> {
-    return this.#learnKinds(this.#sockets.filter((path) => isEngineAwake(path)));
+    return this.#detectDocker(this.#sockets.filter((path) => isEngineAwake(path)));
   }
 
-  async #learnKinds(sockets: readonly string[]): Promise<readonly string[]> {
+  async #detectDocker(sockets: readonly string[]): Promise<readonly string[]> {
     const found: string[] = [];
     for (const socket of sockets) {
       if (this.#isDocker.get(socket) === false) continue;
@@ -118,21 +136,27 @@ export class DockerEngines {
     return found;
   }
 
-  /** @throws {WeaveError} `container-engine-failed` */
+  /**
+   * Lists the networks that use one of the given drivers.
+   * @throws {WeaveError} `container-engine-failed`
+   */
   async networks(socket: string, drivers: readonly string[]): Promise<readonly DockerNetwork[]> {
     const all = z.array(network).parse(await get(socket, '/networks'));
     return all.filter(({ Driver }) => drivers.includes(Driver));
   }
 
-  /** @returns null if there is no such network. @throws {WeaveError} `container-engine-failed` */
+  /**
+   * Inspects a network. Returns null if it does not exist.
+   * @throws {WeaveError} `container-engine-failed`
+   */
   async network(socket: string, nameOrId: string): Promise<DockerNetwork | null> {
-    const answer = await get(socket, `/networks/${encodeURIComponent(nameOrId)}`);
-    return answer === null ? null : network.parse(answer);
+    const response = await get(socket, `/networks/${encodeURIComponent(nameOrId)}`);
+    return response === null ? null : network.parse(response);
   }
 
   /**
-   * Succeeds also if somebody else has just done it.
-   * @throws {WeaveError} `container-engine-failed` with the engine's reason.
+   * Creates a network. It is not an error if the network already exists.
+   * @throws {WeaveError} `container-engine-failed`, with the engine's error message.
    */
   async createNetwork(socket: string, plan: NetworkPlan): Promise<void> {
     const { name, driver, subnet, options } = plan;
@@ -143,10 +167,13 @@ export class DockerEngines {
       IPAM: { Driver: driver, Config: [{ Subnet: subnet }] },
       Options: options,
     };
-    await change(socket, 'POST', '/networks/create', json, EXISTS);
+    await change(socket, 'POST', '/networks/create', json, HTTP_CONFLICT);
   }
 
-  /** @throws {WeaveError} `container-engine-failed` */
+  /**
+   * Connects a container to a network.
+   * @throws {WeaveError} `container-engine-failed`
+   */
   async connect(
     socket: string,
     network: string,
@@ -163,25 +190,37 @@ export class DockerEngines {
     });
   }
 
-  /** @throws {WeaveError} `container-engine-failed` */
+  /**
+   * Forcibly disconnects a container from a network.
+   * @throws {WeaveError} `container-engine-failed`
+   */
   async disconnect(socket: string, network: string, container: string): Promise<void> {
     const json = { Container: container, Force: true };
     await change(socket, 'POST', `/networks/${network}/disconnect`, json);
   }
 
-  /** @returns the folder with the files of its containers. @throws {WeaveError}; {ZodError} */
+  /**
+   * Returns the engine's data directory, such as /var/lib/docker.
+   * @throws {WeaveError | ZodError} If the request fails or the response is malformed.
+   */
   async dataFolder(socket: string): Promise<string> {
     return information.parse(await get(socket, '/info')).DockerRootDir;
   }
 
-  /** @returns the full id; null: there is no such container. */
+  /**
+   * Resolves a container name or ID prefix to the full ID. Returns null if there is no such
+   * container.
+   */
   async idOf(socket: string, container: string): Promise<string | null> {
-    const answer = await get(socket, `/containers/${encodeURIComponent(container)}/json`);
-    const id = Object(answer).Id;
+    const response = await get(socket, `/containers/${encodeURIComponent(container)}/json`);
+    const id = Object(response).Id;
     return typeof id === 'string' ? id : null;
   }
 
-  /** Disconnects its containers first. @throws {WeaveError} `container-engine-failed` */
+  /**
+   * Disconnects all containers from a network and then deletes it.
+   * @throws {WeaveError} `container-engine-failed`
+   */
   async deleteNetwork(socket: string, id: string): Promise<void> {
     const present = await this.network(socket, id);
     if (present === null) return;
@@ -192,8 +231,7 @@ export class DockerEngines {
   }
 
   /**
-   * @param programs paths in containers.
-   * @returns containers that one of them is the entry point of, running or not, as they were made.
+   * Returns the running and stopped containers whose entry point is one of the given paths.
    * @throws {WeaveError} `container-engine-failed`
    */
   async startedBy(programs: readonly string[]): Promise<readonly ContainerCreation[]> {
@@ -220,12 +258,12 @@ export class DockerEngines {
     return found;
   }
 
-  /** @returns aliases of a container by the id of the network. */
+  /** Returns a container's network aliases, keyed by network ID. */
   async aliases(container: string): Promise<ReadonlyMap<string, readonly string[]>> {
     for (const socket of await this.present()) {
-      const answer = inspection.safeParse(await get(socket, `/containers/${container}/json`));
-      const networks = Object.values(answer.data?.NetworkSettings.Networks ?? {});
-      if (answer.success) {
+      const response = inspection.safeParse(await get(socket, `/containers/${container}/json`));
+      const networks = Object.values(response.data?.NetworkSettings.Networks ?? {});
+      if (response.success) {
         return new Map(networks.map(({ NetworkID, Aliases }) => [NetworkID, Aliases ?? []]));
       }
     }
@@ -233,38 +271,41 @@ export class DockerEngines {
   }
 
   /**
-   * An engine answers no questions about a container while it is starting it, but does about all
-   * others.
-   * @returns the containers that are being started; null: no Docker engine answers anything.
+   * Returns the subset of the given containers that an engine is currently starting, or null if no
+   * Docker engine responds. An engine locks a container while starting it, so an inspect request
+   * for that container stalls while other requests return promptly.
    */
   async findStarting(ids: readonly string[]): Promise<ReadonlySet<string> | null> {
-    const answering: string[] = [];
+    const responding: string[] = [];
     const startedMs = performance.now();
     await Promise.all(
       this.#sockets.map(async (socket) => {
         if (!isEngineAwake(socket)) return;
         const request = { path: '/_ping', timeoutMs: PING_TIMEOUT_MS };
-        if ((await engineCall(socket, request).catch(() => null)) !== null) answering.push(socket);
+        if ((await engineCall(socket, request).catch(() => null)) !== null) responding.push(socket);
       }),
     );
-    const patienceMs = Math.max(MIN_INSPECT_MS, INSPECT_FACTOR * (performance.now() - startedMs));
-    // Podman knows nothing of the containers of a Docker that is just starting.
-    if (answering.some((socket) => !this.#isDocker.has(socket))) await this.#learnKinds(answering);
-    const asked = answering.filter((socket) => this.#isDocker.get(socket) !== false);
-    if (asked.length === 0) return null;
+    const waitMs = Math.max(MIN_INSPECT_MS, INSPECT_FACTOR * (performance.now() - startedMs));
+    // Exclude Podman, whose prompt 404 says nothing about the containers of a Docker engine that is
+    // still starting.
+    if (responding.some((socket) => !this.#isDocker.has(socket)))
+      await this.#detectDocker(responding);
+    const dockerSockets = responding.filter((socket) => this.#isDocker.get(socket) !== false);
+    if (dockerSockets.length === 0) return null;
     const unanswered = new Set(ids);
     const inspect = async (id: string): Promise<void> => {
-      // The question is not taken back, which the engine would log as an error.
+      // Let a stalled request run to completion, because the engine logs cancelled requests as
+      // errors.
       const request = { path: `/containers/${id}/json`, timeoutMs: CHANGE_TIMEOUT_MS };
-      const replies = asked.map(async (socket) => {
+      const replies = dockerSockets.map(async (socket) => {
         const { status } = await engineCall(socket, request);
         if (status !== 200) throw failed(`${status}`);
       });
-      // Until the engine that has the container answers, or all have that don't.
+      // Wait until one engine returns the container, or until every engine has failed to.
       await Promise.any(replies).catch(() => {});
       unanswered.delete(id);
     };
-    await Promise.race([Promise.all(ids.map(inspect)), delay(patienceMs)]);
+    await Promise.race([Promise.all(ids.map(inspect)), delay(waitMs)]);
     return new Set(unanswered);
   }
 }

@@ -1,9 +1,9 @@
 /**
- * Connects container engines with the router: serves the Docker network plugin and the API proxy,
- * and tells the parts below what happens to containers.
+ * Integrates container engines with the router. It serves the Docker network plugin and the API
+ * proxy, and dispatches container events to the other modules in this directory.
  *
  *   engine ── plugin socket ──> network driver, IPAM driver ──> bridge, allocator
- *   book of workloads ── container started, renamed, removed ──> joined containers, leases
+ *   workload registry ── container started, renamed, removed ──> container setup, leases
  */
 
 import type { Env } from '../core/env.js';
@@ -42,7 +42,7 @@ export interface DockerServiceOptions {
   readonly config: DockerConfig;
   readonly bridge: string;
   readonly engineSockets: readonly string[];
-  /** How names are derived from containers; null: the name service is off. */
+  /** The rules for deriving DNS names from containers, or null if DNS is disabled. */
   readonly naming: ContainerNaming | null;
 }
 
@@ -52,11 +52,14 @@ export interface DockerServiceDeps {
   readonly connector: Connector;
   readonly workloads: BookRunner;
   readonly workloadStore: WorkloadStore;
-  /** The socket of the driver "weave", if it was opened before everything else. */
+  /**
+   * The socket of the "weave" driver, if it was opened early because the router is a managed
+   * plugin.
+   */
   readonly opened: PluginSocket | null;
-  /** null: off. */
+  /** The address allocator, or null if IPAM is disabled. */
   readonly ipam: AddressService | null;
-  /** null: off. */
+  /** The name service, or null if DNS is disabled. */
   readonly names: NameService | null;
   readonly env: Env;
 }
@@ -74,20 +77,19 @@ export class DockerService implements WorkloadListener {
   readonly #network: NetworkDriver;
   readonly #networks: EngineNetworks;
   readonly #joined: JoinedContainers;
-  readonly #former: OriginalContainers;
+  readonly #legacyContainers: OriginalContainers;
   readonly #reconnections: Reconnections;
   readonly #queue = new SerialQueue();
   #listening: PluginSocket[] = [];
   #proxy: ProxyService | null = null;
-  #endChecks = (): void => {};
-  #isEnding = false;
-  #isOffered = false;
+  #stopChecks = (): void => {};
+  #isStopping = false;
+  #hasTriedToServe = false;
   readonly counters: PluginCounters & Record<string, number> = {
     'docker-requests': 0,
     'docker-request-failures': 0,
   };
 
-  /** @throws {SysError} */
   constructor(options: DockerServiceOptions, deps: DockerServiceDeps) {
     this.#options = options;
     this.#deps = deps;
@@ -126,7 +128,7 @@ export class DockerService implements WorkloadListener {
       names,
       twins: hostModules.twins,
     });
-    this.#former = new OriginalContainers(config.proxy?.isDefault ?? true, {
+    this.#legacyContainers = new OriginalContainers(config.proxy?.isDefault ?? true, {
       engines,
       workloads,
       env,
@@ -151,61 +153,69 @@ export class DockerService implements WorkloadListener {
     });
   }
 
-  /** Once everything else works: engines may have waited for the plugin. */
+  /**
+   * Starts serving. Call this once the rest of the router is ready, because an engine may call the
+   * plugin immediately.
+   */
   async start(): Promise<void> {
     const { workloads } = this.#deps;
     const { scheduler } = this.#deps.env;
-    await this.#dropLost();
+    await this.#dropOrphanedLeases();
     const { managed } = this.#options.config;
     if (managed !== null || this.#engines.areExpected()) await this.#serveAll();
     workloads.subscribe(this);
     const stops = [
-      scheduler.every(CHECK_INTERVAL_MS, 'containers on Docker networks', async () => {
+      scheduler.every(CHECK_INTERVAL_MS, 'set up Docker containers', async () => {
         if (this.#networks.hasLost()) await this.#prepareNetworks();
         await this.#joined.settleAll();
       }),
-      scheduler.every(RETRY_INTERVAL_MS, 'containers off their Docker network', () =>
+      scheduler.every(RETRY_INTERVAL_MS, 'reconnect Docker containers', () =>
         this.#reconnections.retry(),
       ),
     ];
-    this.#endChecks = () => {
+    this.#stopChecks = () => {
       for (const stop of stops) stop();
     };
-    // The engine may already have been listed. Not awaited: it may call the plugin meanwhile.
+    // The containers may have been listed before we subscribed, so replay that event. Don't await
+    // it, because the engine may be blocked on a call to the plugin.
     void workloads.handleListed();
   }
 
   async stop(): Promise<void> {
-    this.#isEnding = true;
-    this.#endChecks();
+    this.#isStopping = true;
+    this.#stopChecks();
     await this.#proxy?.stop();
     this.#proxy = null;
     await Promise.all(this.#listening.splice(0).map((one) => one.close()));
   }
 
-  /** For `weave reset`: removes our networks from all engines, which need the plugin for it. */
+  /**
+   * Removes the plugin's networks from all engines and then stops, for `weave reset`. The engines
+   * need the plugin to be running in order to delete a network.
+   */
   async discard(): Promise<void> {
-    // They would create a network again.
-    this.#isEnding = true;
-    this.#endChecks();
+    // Stop the periodic checks first, or they would recreate the default network.
+    this.#isStopping = true;
+    this.#stopChecks();
     if (this.#isServing) await this.#networks.removeAll(await this.#engines.present());
     await this.stop();
   }
 
   /**
-   * A container on a Docker network gets another address, which only its engine can give it.
-   * @returns the new one; null: no engine gave it this one. @throws {WeaveError}
+   * Gives a container a new address by reconnecting it to its Docker network. Returns the new
+   * address, or null if `address` does not belong to a connected Docker container.
+   * @throws {WeaveError} If the container cannot be reconnected.
    */
   async renumber(address: Ip): Promise<string | null> {
     const { endpoint, container, isReleased } = this.#leases.at(address) ?? {};
-    // Its container is stopped, and would start with the address that another host has.
+    // Drop a stopped container's reservation, or it would restart with the conflicting address.
     if (isReleased === true) await this.#ipam.drop(address);
     if (endpoint == null || container == null) return null;
     const { network } = endpoint;
     for (const socket of await this.#engines.present()) {
       if ((await this.#engines.idOf(socket, container.id)) === null) continue;
       const aliases = (await this.#engines.aliases(container.id)).get(network) ?? [];
-      // Else the address would be kept for the container.
+      // Drop the lease after disconnecting, or the container would get the same address back.
       const release = (): Promise<void> => this.#ipam.drop(address);
       const plan = { engine: socket, container, network, aliases };
       await this.#reconnections.start(plan, release);
@@ -233,11 +243,11 @@ export class DockerService implements WorkloadListener {
     };
     if (kind === 'started') {
       void this.#joined.settleAll().catch((error) => this.#logFailure(error));
-      // Weave Net 2 attached its containers at each start, and they wait for it.
+      // Containers created by the Weave Net 2 proxy block on every start until they are attached.
       if (this.#deps.workloads.book.isDetached(id)) listAgain();
     } else if (kind === 'destroyed') {
       void this.#ipam.forget(id).catch((error) => this.#logFailure(error));
-      if (this.#former.hasRouter) listAgain();
+      if (this.#legacyContainers.hasRouter) listAgain();
     } else if (kind === 'renamed') {
       void this.#joined.settleAll(id).catch((error) => this.#logFailure(error));
       if (formerName === undefined) return;
@@ -245,18 +255,21 @@ export class DockerService implements WorkloadListener {
     }
   }
 
-  /** An engine was reached, perhaps after a time without events. */
+  /**
+   * Reconciles with the engines after their containers have been listed. Events may have been
+   * missed before that.
+   */
   async handleContainersListed(): Promise<void> {
     await this.#queue.run('engine', async () => {
       const sockets = await this.#engines.present();
-      // The plugin's sockets may belong to the next router by now.
-      if (this.#isEnding) return;
+      // During shutdown, the plugin's sockets may already belong to the next router process.
+      if (this.#isStopping) return;
       if (sockets.length > 0 && !this.#isServing) await this.#serveAll();
       else this.#proxy?.openToUsersOfEngine();
       if (this.#isServing) await this.#networks.prepare(sockets);
       await this.#releaseMissed();
-      // The containers of this version are more important.
-      await this.#former.follow().catch((error) => this.#logFailure(error));
+      // Only log a failure to adopt legacy containers, so that it does not affect other containers.
+      await this.#legacyContainers.follow().catch((error) => this.#logFailure(error));
     });
   }
 
@@ -264,8 +277,11 @@ export class DockerService implements WorkloadListener {
     return this.#listening.length > 0;
   }
 
-  /** Interfaces do not survive a restart of the host, and engines don't always tell. */
-  async #dropLost(): Promise<void> {
+  /**
+   * Frees externally allocated addresses whose interface no longer exists. Interfaces disappear on
+   * reboot, and engines don't always notify the plugin.
+   */
+  async #dropOrphanedLeases(): Promise<void> {
     for (const { cidr, endpoint, isForeign } of this.#leases.list()) {
       const isLost = endpoint !== null && !this.#links.exists(endpoint.id);
       if (isForeign && isLost) await this.#ipam.drop(cidr.address);
@@ -274,8 +290,8 @@ export class DockerService implements WorkloadListener {
 
   async #serveAll(): Promise<void> {
     const { meshSocket, globalSocket, proxy } = this.#options.config;
-    if (this.#isOffered) return;
-    this.#isOffered = true;
+    if (this.#hasTriedToServe) return;
+    this.#hasTriedToServe = true;
     const serve = (path: string, scope: 'local' | 'global') => () => this.#serve(path, scope);
     if (meshSocket !== null) {
       await offer('plugin-mesh-socket', serve(meshSocket, 'local'), this.#deps.env);
@@ -290,10 +306,10 @@ export class DockerService implements WorkloadListener {
   }
 
   async #startProxy(proxy: ProxyConfig, defaultSubnet: Cidr): Promise<void> {
-    if (this.#isEnding) return;
-    // It connects containers with networks of the plugin.
+    if (this.#isStopping) return;
+    // The proxy depends on the plugin, because it connects containers to the plugin's networks.
     if (!this.#isServing)
-      throw new WeaveError('plugin-missing', 'the Docker network plugin is off');
+      throw new WeaveError('plugin-missing', 'the Docker network plugin is not running');
     const { engineSockets, naming } = this.#options;
     const { names, workloads, env } = this.#deps;
     const [present] = await this.#engines.present();
@@ -317,7 +333,7 @@ export class DockerService implements WorkloadListener {
   }
 
   async #serve(path: string, scope: 'local' | 'global'): Promise<void> {
-    if (this.#isEnding) return;
+    if (this.#isStopping) return;
     const { log } = this.#deps.env;
     const ipam = scope === 'local' ? this.#ipam : null;
     const opened = scope === 'global' ? this.#deps.opened : null;
@@ -333,7 +349,10 @@ export class DockerService implements WorkloadListener {
     });
   }
 
-  /** Containers may have stopped or gone without the engine reaching this plugin. */
+  /**
+   * Releases the addresses of containers that were stopped or removed while the engine could not
+   * reach the plugin.
+   */
   async #releaseMissed(): Promise<void> {
     const { host, workloads } = this.#deps;
     const known = this.#leases.list().filter(({ container }) => container !== null);
@@ -363,14 +382,17 @@ export class DockerService implements WorkloadListener {
   }
 
   #logFailure(error: unknown): void {
-    this.#deps.env.log.warn('a container on a Docker network could not be set up completely', {
+    this.#deps.env.log.warn('failed to finish setting up a container on a Docker network', {
       code: errorCode(error),
       error: errorText(error),
     });
   }
 }
 
-/** The allocator may have lost what it had stored: others can have, or get, the address then. */
+/**
+ * Returns the stored leases that the allocator still has on record. If the allocator lost its
+ * state, the other addresses may have been allocated again.
+ */
 const heldLeases = (stored: readonly StoredLease[], ipam: AddressService | null) =>
   stored
     .map((lease) => ({ ...lease, cidr: parseCidr(lease.cidr) }))

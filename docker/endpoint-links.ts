@@ -1,4 +1,7 @@
-/** Interfaces for endpoints of container engines, which move them into their containers. */
+/**
+ * Creates and removes the veth pairs for Docker endpoints. The engine moves one end of each pair
+ * into the container.
+ */
 import { INTERFACE_PREFIX } from '../api/host-resources.js';
 import { parseCidr } from '../core/ip.js';
 import { parseMac } from '../core/mac.js';
@@ -9,11 +12,13 @@ import type { Attachment } from '../host/linux/link-state.js';
 import type { Connector } from '../workloads/registry/connect.js';
 import type { EndpointLinks } from './network-driver.js';
 
-/** Characters of an endpoint's id that fit into the name of an interface. */
+/** The number of characters of an endpoint ID that are used in an interface name. */
 const ID_CHARS = 8;
-/** Weave Net 2 used another prefix, and one more character. */
-const [PORT_PREFIX, ORIGINAL_PORT_PREFIX] = ENDPOINT_PORT_PREFIXES;
-const ORIGINAL_ID_CHARS = 9;
+/**
+ * Bridge port name prefixes. Weave Net 2 used a different prefix and one more character of the ID.
+ */
+const [PORT_PREFIX, LEGACY_PORT_PREFIX] = ENDPOINT_PORT_PREFIXES;
+const LEGACY_ID_CHARS = 9;
 
 type EndpointLinksDeps = Pick<HostModules, 'ip' | 'netns' | 'sysctl'> & {
   readonly connector: Connector;
@@ -30,8 +35,8 @@ export class KernelEndpointLinks implements EndpointLinks {
 
   async create(endpoint: string, mac: string | null, mtu: number | null): Promise<string> {
     const { ip, netns, connector } = this.#deps;
-    // More would not pass the bridge.
-    const isLess = mtu !== null && mtu < (ip.link(netns.host, this.#bridge)?.mtu ?? 0);
+    // Ignore an MTU above the bridge's, because the bridge would drop the larger frames.
+    const isBelowBridgeMtu = mtu !== null && mtu < (ip.link(netns.host, this.#bridge)?.mtu ?? 0);
     const { link } = await connector.attach({
       netns: netns.host,
       interfaceName: this.farEnd(endpoint),
@@ -43,7 +48,7 @@ export class KernelEndpointLinks implements EndpointLinks {
       pod: null,
       guardsMulticast: false,
       mac: mac === null ? null : parseMac(mac),
-      mtu: isLess ? mtu : null,
+      mtu: isBelowBridgeMtu ? mtu : null,
     });
     return link.mac;
   }
@@ -54,8 +59,8 @@ export class KernelEndpointLinks implements EndpointLinks {
 
   async remove(endpoint: string): Promise<void> {
     const { ip, netns, connector } = this.#deps;
-    const original = ORIGINAL_PORT_PREFIX + endpoint.slice(0, ORIGINAL_ID_CHARS);
-    for (const name of [portName(endpoint), original]) {
+    const legacyName = LEGACY_PORT_PREFIX + endpoint.slice(0, LEGACY_ID_CHARS);
+    for (const name of [portName(endpoint), legacyName]) {
       const port = ip.link(netns.host, name);
       if (port !== null) await connector.detach(port);
     }
@@ -66,7 +71,10 @@ export class KernelEndpointLinks implements EndpointLinks {
     return ip.link(netns.host, portName(endpoint)) !== null;
   }
 
-  /** What engines leave out once the interface is in its container. @param alias for `weave ps` */
+  /**
+   * Finishes configuring an interface after the engine has moved it into the container. Sets the
+   * port alias that `weave ps` reads, tunes the neighbour cache and announces the addresses.
+   */
   async complete(
     { portName, netnsPath, interfaceName, cidrs }: Attachment,
     alias: string,
@@ -83,6 +91,6 @@ export class KernelEndpointLinks implements EndpointLinks {
   }
 }
 
-/** The end on the bridge. */
+/** Returns the name of the bridge-side end of an endpoint's veth pair. */
 export const portName = (endpoint: string): string =>
   `${PORT_PREFIX}${endpoint.slice(0, ID_CHARS)}`;

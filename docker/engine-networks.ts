@@ -1,6 +1,6 @@
 /**
- * The networks that container engines have of this plugin. One of them, `weave`, exists on every
- * engine: it is made when an engine comes, and again after `docker system prune`.
+ * Tracks the Docker networks that use this plugin. It also creates the default network, `weave`,
+ * when an engine appears, and recreates it after `docker system prune`.
  */
 import type { Env } from '../core/env.js';
 import { errorCode, errorText } from '../core/errors.js';
@@ -14,21 +14,24 @@ import {
 import type { DockerConfig } from './options.js';
 
 const DEFAULT_NETWORK = 'weave';
-/** Drivers are named like their sockets. */
+/** Docker derives a driver's name from the name of its socket file. */
 export const LOCAL_DRIVER = 'weavemesh';
 const GLOBAL_DRIVER = 'weave';
-/** Until then an engine may still be about to remove a network. */
+/** How long an engine may take to finish deleting a network after it has notified the plugin. */
 const REMOVAL_MS = 1000;
 
 export interface EngineNetworksOptions {
   readonly managed: DockerConfig['managed'];
-  /** Of the network `weave`, `a.b.c.d/n`; null: there is none. */
+  /**
+   * The subnet of the `weave` network in CIDR notation, or null if that network should not be
+   * created.
+   */
   readonly defaultSubnet: string | null;
 }
 
 export interface EngineNetworksDeps {
   readonly engines: DockerEngines;
-  /** `list()` has changed. */
+  /** Called whenever the result of `list()` changes. */
   readonly onChange: () => void;
   readonly env: Env;
 }
@@ -36,9 +39,9 @@ export interface EngineNetworksDeps {
 export class EngineNetworks implements NetworkOptions {
   readonly #options: EngineNetworksOptions;
   readonly #deps: EngineNetworksDeps;
-  /** By id. BOUNDED by the engines' networks. */
+  /** Settings by network ID. BOUNDED by the number of networks in the engines. */
   readonly #networks: Map<string, NetworkSettings>;
-  /** When an engine last removed one. */
+  /** The time at which an engine last deleted a network. */
   #removedAtMs: number | null = null;
 
   constructor(
@@ -75,7 +78,7 @@ export class EngineNetworks implements NetworkOptions {
     if (this.#networks.delete(id)) this.#deps.onChange();
   }
 
-  /** @returns whether an engine has removed a network since the last call. */
+  /** Returns true once after a network deletion, when the engine has had time to complete it. */
   hasLost(): boolean {
     const { clock } = this.#deps.env;
     if (this.#removedAtMs === null || clock.nowMs() - this.#removedAtMs < REMOVAL_MS) return false;
@@ -83,20 +86,23 @@ export class EngineNetworks implements NetworkOptions {
     return true;
   }
 
-  /** Learns the networks made by earlier versions, and creates the one that always exists. */
+  /**
+   * Imports the settings of networks that earlier versions created, and creates the default network
+   * if it is missing.
+   */
   async prepare(sockets: readonly string[]): Promise<void> {
-    const faults: string[] = [];
+    const problems: string[] = [];
     for (const socket of sockets) {
       try {
-        for (const { Id, Options } of await this.#on(socket)) {
+        for (const { Id, Options } of await this.#listNetworks(socket)) {
           if (!this.#networks.has(Id)) this.set(Id, parseNetworkOptions(Options ?? {}));
         }
         await this.#createDefault(socket);
       } catch (error) {
-        faults.push(`the Docker network "weave" is not available: ${errorText(error)}`);
+        problems.push(`the Docker network "weave" is not available: ${errorText(error)}`);
       }
     }
-    this.#deps.env.health.set('Docker network "weave"', faults);
+    this.#deps.env.health.set('Docker network "weave"', problems);
   }
 
   async #createDefault(socket: string): Promise<void> {
@@ -114,23 +120,22 @@ export class EngineNetworks implements NetworkOptions {
     }
     const subnets = present.IPAM.Config?.map(({ Subnet }) => Subnet) ?? [];
     if (present.Driver === LOCAL_DRIVER && subnets.includes(subnet)) return;
-    const has = `driver ${present.Driver}, subnet ${subnets.join(' ')}`;
+    const has = `driver ${present.Driver} and subnet ${subnets.join(' ')}`;
     throw new Error(
-      `it exists already, but with ${has}; remove it with "docker network rm weave", ` +
-        'and the router creates it again',
+      `a network with that name already exists with ${has}; remove it with "docker network rm weave", and the router will recreate it`,
     );
   }
 
-  /** For `weave reset`. */
+  /** Deletes all of the plugin's networks, for `weave reset`. */
   async removeAll(sockets: readonly string[]): Promise<void> {
     const { engines } = this.#deps;
     const { log } = this.#deps.env;
     for (const socket of sockets) {
-      for (const { Id, Name } of await this.#on(socket)) {
+      for (const { Id, Name } of await this.#listNetworks(socket)) {
         try {
           await engines.deleteNetwork(socket, Id);
         } catch (error) {
-          log.warn('a Docker network could not be removed', {
+          log.warn('failed to remove a Docker network', {
             network: Name,
             code: errorCode(error),
             error: errorText(error),
@@ -140,7 +145,7 @@ export class EngineNetworks implements NetworkOptions {
     }
   }
 
-  async #on(socket: string): Promise<readonly DockerNetwork[]> {
+  async #listNetworks(socket: string): Promise<readonly DockerNetwork[]> {
     return await this.#deps.engines.networks(socket, [LOCAL_DRIVER, GLOBAL_DRIVER]);
   }
 }

@@ -20,7 +20,10 @@ export interface DockerFeatureConfig {
   readonly dns: { readonly naming: ContainerNaming } | null;
 }
 
-/** `start` is a second phase, because an engine calls the plugin as soon as its socket exists. */
+/**
+ * The Docker feature. `start` is a separate step, because an engine calls the plugin as soon as its
+ * socket exists.
+ */
 export interface Docker extends Feature, Pick<DockerService, 'start' | 'discard' | 'renumber'> {}
 
 export interface ManagedPluginSocket extends Feature {
@@ -42,7 +45,9 @@ export async function openManagedPluginSocket(
   return { socket, stop: () => socket.close() };
 }
 
-/** Imports the implementation early, so that doing so doesn't lengthen the pause of an upgrade. */
+/**
+ * Imports the implementation early, so that loading it doesn't add to the downtime of an upgrade.
+ */
 export async function preloadDocker({ engineSockets }: DockerFeatureConfig): Promise<void> {
   if (engineSockets.length > 0) await import('./docker-service.js');
 }

@@ -1,8 +1,8 @@
 /**
- * Gives container engines addresses from the router's allocator: the IPAM driver of the plugin.
+ * The plugin's IPAM driver, which gives container engines addresses from the router's allocator.
  *
- *   RequestAddress ─┬─ exact ───────────────────────────────> claim
- *                   └─ any ─ restarted container? ─ yes ─> the address it had
+ *   RequestAddress ─┬─ specific address ────────────────────> claim it
+ *                   └─ any ─ restarted container? ─ yes ─> reuse its previous address
  *                                                 └ no ──> allocate
  *
  * Source: docs/reference/docker.md 1 "Routes"; libnetwork, docs/ipam.md.
@@ -16,28 +16,31 @@ import type { IpamRunner } from '../ipam/io/runner.js';
 import { type AddressPool, makePool, parsePoolId, poolId } from './address-pool.js';
 import type { Lease, Leases } from './leases.js';
 
-/** The part of the allocator that is used here. Addresses are filed under their own text. */
+/**
+ * The subset of the allocator that the IPAM driver uses. Each address is recorded with the address
+ * itself as its owner ID.
+ */
 export interface EngineAddresses {
   readonly defaultSubnet: Cidr;
   readonly runner: Pick<IpamRunner, 'allocate' | 'claim' | 'explain' | 'free' | 'holderOf'>;
 }
 
-const HOLDER = { ident: ANONYMOUS_IDENT, watched: false };
+const ANONYMOUS_OWNER = { ident: ANONYMOUS_IDENT, watched: false };
 
 export interface IpamDriverDeps {
-  /** null: the allocator is off. */
+  /** The address allocator, or null if IPAM is disabled. */
   readonly addresses: EngineAddresses | null;
   readonly leases: Leases;
   /**
-   * @param ids of containers.
-   * @returns those that an engine is starting now; null: no engine can tell.
+   * Returns the subset of the given container IDs that an engine is currently starting, or null if
+   * no engine responds.
    */
   readonly findStarting: (ids: readonly string[]) => Promise<ReadonlySet<string> | null>;
-  /** @returns whether an interface of this host's workloads has the address. */
+  /** Reports whether the address is configured on a local workload's interface. */
   readonly isPresent: (address: Ip) => Promise<boolean>;
-  /** Aborted after this time. */
+  /** Returns a signal that aborts after the given time. */
   readonly after: (ms: number) => AbortSignal;
-  /** A container does not have this address any more. */
+  /** Called when a container stops using an address. */
   readonly onReleased: (lease: Lease) => void;
   readonly env: Env;
 }
@@ -55,16 +58,27 @@ export interface AddressRequest {
 }
 
 const GATEWAY = 'com.docker.network.gateway';
-/** Engines wait for half a minute, then report something less clear. */
+/**
+ * Timeout for an address request. It is shorter than the engine's 30 s timeout, so that the user
+ * sees our more specific error.
+ */
 const REQUEST_TIMEOUT_MS = 20_000;
-/** After this time, a network without free addresses takes those of stopped containers. */
+/**
+ * How long to search for a free address before reusing one that is reserved for a stopped
+ * container.
+ */
 const SEARCH_TIMEOUT_MS = 2_000;
-/** Containers about which an engine is asked when one starts; those that stopped last. */
-const MAX_ASKED = 64;
+/**
+ * Maximum number of stopped containers to inspect for each address request. The most recently
+ * stopped are chosen.
+ */
+const MAX_INSPECTED = 64;
 
 export class IpamDriver {
   readonly #deps: IpamDriverDeps;
-  /** Serialises requests for the same address. BOUNDED by the connections of the plugin. */
+  /**
+   * Serialises requests for the same address. BOUNDED by the number of connections to the plugin.
+   */
   readonly #queue = new SerialQueue();
 
   constructor(deps: IpamDriverDeps) {
@@ -74,47 +88,53 @@ export class IpamDriver {
   requestPool({ Pool, SubPool, V6 }: PoolRequest) {
     if (V6) {
       const text =
-        'create the network without --ipv6: containers get IPv6 addresses together with their IPv4 addresses';
+        "IPv6 pools are not supported; create the network without --ipv6, because each container's IPv6 address is derived from its IPv4 address";
       throw new RequestError('pool-invalid', text);
     }
     const pool = makePool(Pool, SubPool, this.#addresses.defaultSubnet);
     const subnet = formatCidr(pool.subnet);
-    // Containers have no gateway in the overlay. An engine would allocate an address for one unless
-    // it gets some address here.
+    // The overlay has no gateway. Return the subnet address as a placeholder, because the engine
+    // would otherwise allocate a gateway address.
     return { PoolID: poolId(pool), Pool: subnet, Data: { [GATEWAY]: subnet } };
   }
 
-  /** @returns `a.b.c.d/n`. @throws {RequestError} */
+  /**
+   * Allocates or claims an address, and returns it in CIDR notation.
+   * @throws {RequestError} If the address is invalid or in use, or if the request times out.
+   */
   async requestAddress({ PoolID, Address, Options }: AddressRequest): Promise<string> {
     const pool = parsePoolId(PoolID, this.#addresses.defaultSubnet);
     const signal = this.#deps.after(REQUEST_TIMEOUT_MS);
     if (Address === '') return formatCidr(await this.#useAny(pool, signal));
     const cidr = { address: parseIp(Address), prefixLength: pool.subnet.prefixLength };
     if (!cidrContains(pool.subnet, cidr.address)) {
-      const text = `${Address} is not in the subnet ${formatCidr(pool.subnet)} of the network`;
+      const text = `${Address} is outside the network's subnet ${formatCidr(pool.subnet)}`;
       throw new RequestError('address-outside', text);
     }
     const isGateway = Options['RequestAddressType'] === GATEWAY;
-    if (!isPretendedGateway(pool, cidr.address)) {
+    if (!isPlaceholderGateway(pool, cidr.address)) {
       await this.#queue.run(Address, () => this.#useExact(cidr, isGateway, signal));
     }
     return formatCidr(cidr);
   }
 
-  /** Idempotent. @throws {RequestError} */
+  /**
+   * Releases an address. Releasing it twice has no effect.
+   * @throws {RequestError} If the pool ID is invalid or IPAM is disabled.
+   */
   async releaseAddress({ PoolID, Address }: Omit<AddressRequest, 'Options'>): Promise<void> {
     const address = parseIp(Address);
-    // It is of no pool, and goes with its IPv4 address.
+    // A derived IPv6 address belongs to no pool, and is released with its IPv4 address.
     if (isIpv6(address)) return;
     const pool = parsePoolId(PoolID, this.#addresses.defaultSubnet);
-    if (!isPretendedGateway(pool, address)) await this.release(address);
+    if (!isPlaceholderGateway(pool, address)) await this.release(address);
   }
 
   async release(address: Ip): Promise<void> {
     const { leases, onReleased } = this.#deps;
     const lease = leases.at(address);
     if (lease === null) {
-      // Weave Net 2 allocated it, or what was stored of the leases is lost.
+      // There is no lease if Weave Net 2 allocated the address, or if the stored leases were lost.
       const { runner } = this.#addresses;
       if (runner.holderOf(address) === address) await this.#free(address);
       return;
@@ -124,38 +144,40 @@ export class IpamDriver {
     else leases.update(address, { isReleased: true, endpoint: null });
   }
 
-  /** The container is gone for good, or another one needs the address. */
+  /** Deletes the lease on an address and returns the address to the allocator. */
   async drop(address: Ip): Promise<void> {
     this.#deps.leases.drop(address);
     await this.#free(address);
   }
 
-  /** Its engine has removed a container: nothing is reserved for it any more. */
+  /** Frees all addresses that are reserved for a container, after the engine has removed it. */
   async forget(container: string): Promise<void> {
     const reserved = this.#deps.leases
       .list()
       .filter((lease) => lease.isReleased && lease.container?.id === container);
-    // At once: while the first is being stored, an engine may give the next to another container.
+    // Drop the leases concurrently. Otherwise the engine could reuse the second address while the
+    // first change is being saved.
     await Promise.all(reserved.map(({ cidr }) => this.drop(cidr.address)));
   }
 
   async #free(address: Ip): Promise<void> {
     const runner = this.#deps.addresses?.runner;
-    const holder = runner?.holderOf(address) ?? null;
-    if (holder !== null) await runner?.free(holder, address);
+    const owner = runner?.holderOf(address) ?? null;
+    if (owner !== null) await runner?.free(owner, address);
   }
 
   /**
-   * An address that the engine's own allocator chose, which knows nothing of other hosts.
-   * @throws {RequestError} if it is in use.
+   * Claims an address that another IPAM driver chose. Such a driver is unaware of other hosts, so
+   * the address may conflict.
+   * @throws {RequestError} If the address is in use.
    */
   async useForeign(cidr: Cidr): Promise<void> {
     const { addresses, leases, after } = this.#deps;
     const text = cidr.address;
     await this.#queue.run(text, async () => {
       if (addresses !== null) {
-        const holder = addresses.runner.holderOf(cidr.address);
-        if (holder !== null) throw inUse(cidr, holder);
+        const owner = addresses.runner.holderOf(cidr.address);
+        if (owner !== null) throw inUse(cidr, owner);
         await this.#claim(cidr, false, after(REQUEST_TIMEOUT_MS));
       }
       leases.use(cidr, { isForeign: true });
@@ -167,34 +189,38 @@ export class IpamDriver {
     if (addresses !== null) return addresses;
     throw new RequestError(
       'ipam-off',
-      'the allocator of the Weave Net router is off; start the router with --ipalloc-range',
+      'address allocation is disabled on the Weave Net router; start the router with --ipalloc-range',
     );
   }
 
   async #useExact(cidr: Cidr, isGateway: boolean, signal: AbortSignal): Promise<void> {
     const { leases, isPresent } = this.#deps;
     const { address } = cidr;
-    const holder = this.#addresses.runner.holderOf(address);
-    if (isGateway && holder === EXPOSE_IDENT) return;
+    const owner = this.#addresses.runner.holderOf(address);
+    if (isGateway && owner === EXPOSE_IDENT) return;
     const lease = leases.at(address);
-    if (holder !== null && lease?.isReleased !== true) {
-      // The release may have been lost while no router ran.
-      const mayBeStale = holder === address && !leases.isNew(address);
+    if (owner !== null && lease?.isReleased !== true) {
+      // The allocation may be stale, because a release is lost if it is sent while no router is
+      // running.
+      const mayBeStale = owner === address && !leases.isNew(address);
       if (!mayBeStale || (await isPresent(address))) {
-        throw inUse(cidr, lease?.container?.name ?? holder);
+        throw inUse(cidr, lease?.container?.name ?? owner);
       }
     }
-    // Asked again: its release may have come meanwhile.
+    // Check the owner again, because the address may have been released during the await above.
     const isFree = this.#addresses.runner.holderOf(address) === null;
     if (isFree) await this.#claim(cidr, true, signal);
     leases.use(cidr);
   }
 
-  /** @param optimistic do not wait for an owner that cannot be reached. */
+  /**
+   * Claims a specific address. If `optimistic` is set, the claim does not wait for an unreachable
+   * range owner.
+   */
   async #claim(cidr: Cidr, optimistic: boolean, signal: AbortSignal): Promise<void> {
-    const request = { ...HOLDER, cidr, optimistic };
+    const request = { ...ANONYMOUS_OWNER, cidr, optimistic };
     const options = { signal, isUnused: true };
-    await this.#inTime(signal, cidr, () => this.#addresses.runner.claim(request, options));
+    await this.#explainTimeout(signal, cidr, () => this.#addresses.runner.claim(request, options));
   }
 
   async #useAny(pool: AddressPool, signal: AbortSignal): Promise<Cidr> {
@@ -207,17 +233,19 @@ export class IpamDriver {
   }
 
   /**
-   * Engines don't say for which container they ask. It is one of those that they are starting. When
-   * several start at once, they may get each other's addresses.
+   * Finds the lease that is reserved for the container that is requesting an address. The request
+   * does not identify the container, so this looks for a stopped container that the engine is
+   * starting. Containers that start concurrently may swap addresses.
    */
   async #findPrevious(range: Cidr): Promise<Lease | null> {
     const { leases, findStarting } = this.#deps;
-    const stopped = leases.released(range).slice(-MAX_ASKED);
+    const stopped = leases.released(range).slice(-MAX_INSPECTED);
     const ids = stopped.flatMap(({ container }) => container?.id ?? []);
     if (ids.length === 0) return null;
-    // An engine that answers no questions is starting itself, and with it what ran before.
+    // If the engine does not respond, assume that it is starting up and restoring all of its
+    // containers.
     const starting = (await findStarting(ids)) ?? new Set(ids);
-    // Read again: another request may have taken some meanwhile.
+    // Read the leases again, because a concurrent request may have taken one.
     const left = leases.released(range);
     return left.find(({ container }) => starting.has(container?.id ?? '')) ?? null;
   }
@@ -226,7 +254,7 @@ export class IpamDriver {
     const { leases, after } = this.#deps;
     const { log } = this.#deps.env;
     const allocate = async (signal: AbortSignal): Promise<Cidr> => {
-      const request = { ...HOLDER, subnet: range };
+      const request = { ...ANONYMOUS_OWNER, subnet: range };
       return (await this.#addresses.runner.allocate(request, { signal })).cidr;
     };
     if (leases.released(range).length > 0) {
@@ -237,17 +265,17 @@ export class IpamDriver {
       }
       const [oldest] = leases.released(range);
       if (oldest !== undefined) {
-        log.info('no address is free; reusing that of a stopped container', {
+        log.info('no free addresses; reusing the address of a stopped container', {
           address: formatCidr(oldest.cidr),
           container: oldest.container?.name,
         });
         await this.drop(oldest.cidr.address);
       }
     }
-    return await this.#inTime(signal, range, () => allocate(signal));
+    return await this.#explainTimeout(signal, range, () => allocate(signal));
   }
 
-  async #inTime<T>(signal: AbortSignal, wanted: Cidr, work: () => Promise<T>): Promise<T> {
+  async #explainTimeout<T>(signal: AbortSignal, wanted: Cidr, work: () => Promise<T>): Promise<T> {
     try {
       return await work();
     } catch (error) {
@@ -256,18 +284,18 @@ export class IpamDriver {
         .explain()
         .map(({ text }) => text)
         .join('; ');
-      const text = `no address from ${formatCidr(wanted)} within ${REQUEST_TIMEOUT_MS / 1000} s`;
+      const text = `timed out after ${REQUEST_TIMEOUT_MS / 1000} s waiting for an address from ${formatCidr(wanted)}`;
       throw new RequestError('ipam-timeout', reasons === '' ? text : `${text}: ${reasons}`);
     }
   }
 }
 
-/** See `requestPool`. */
-const isPretendedGateway = ({ subnet }: AddressPool, address: Ip): boolean =>
+/** Reports whether an address is the placeholder gateway that `requestPool` returns. */
+const isPlaceholderGateway = ({ subnet }: AddressPool, address: Ip): boolean =>
   address === subnet.address;
 
-const inUse = (cidr: Cidr, holder: string): RequestError =>
+const inUse = (cidr: Cidr, owner: string): RequestError =>
   new RequestError(
     'address-in-use',
-    `address ${formatCidr(cidr)} is already in use on this host by ${holder}`,
+    `address ${formatCidr(cidr)} is already in use on this host by ${owner}`,
   );

@@ -1,6 +1,6 @@
 /**
- * What an engine does not do for the containers that it connects with our networks: settings of
- * their interface, an ARP announcement, DNS names.
+ * Finishes setting up containers that have joined one of the plugin's networks. It does what the
+ * engine does not: tuning the interface, sending a gratuitous ARP and registering DNS names.
  */
 import { isContainerId } from '../core/containers.js';
 import { parseHostName } from '../core/domain-name.js';
@@ -24,15 +24,15 @@ export interface JoinedContainersDeps {
   readonly workloads: Pick<BookRunner, 'expect' | 'containerState'> & {
     readonly book: Pick<BookRunner['book'], 'ports' | 'isAttached' | 'wishOf'>;
   };
-  /** null: off. */
+  /** The name service, or null if DNS is disabled. */
   readonly names: Pick<NameService, 'workloadAttached'> | null;
 }
 
 export class JoinedContainers {
   readonly #deps: JoinedContainersDeps;
-  /** Endpoints whose container is known and set up. BOUNDED by the endpoints. */
-  #settled = new Set<string>();
-  /** In the order of the events, as each call asks an engine for the present name. */
+  /** The IDs of endpoints whose container has been set up. BOUNDED by the number of endpoints. */
+  #configured = new Set<string>();
+  /** Serialises updates, so that a stale container name cannot overwrite a newer one. */
   readonly #queue = new SerialQueue();
 
   constructor(deps: JoinedContainersDeps) {
@@ -40,45 +40,46 @@ export class JoinedContainers {
   }
 
   /**
-   * Sets up containers that got an endpoint since the last call.
-   * @param renamed id of a container that is set up again, since it has another name.
+   * Sets up the containers that have joined a network since the last call.
+   * @param renamed The ID of a renamed container, which is set up again.
    */
   async settleAll(renamed: string | null = null): Promise<void> {
     await this.#queue.run('', async () => {
       const { engines, host } = this.#deps;
-      const fresh = this.#fresh(renamed);
-      const networks = new Set(fresh.flatMap(({ endpoint }) => endpoint?.network ?? []));
+      const pending = this.#pendingLeases(renamed);
+      const networks = new Set(pending.flatMap(({ endpoint }) => endpoint?.network ?? []));
       for (const socket of networks.size > 0 ? await engines.present() : []) {
         for (const network of networks) {
           const found = await engines.network(socket, network);
           const attachments = await host.attachments();
           for (const [id, { Name, EndpointID }] of Object.entries(found?.Containers ?? {})) {
-            const lease = fresh.find(({ endpoint }) => endpoint?.id === EndpointID);
-            // While a container is being connected, the engine puts something else here.
+            const lease = pending.find(({ endpoint }) => endpoint?.id === EndpointID);
+            // While a container is being connected, the engine lists a placeholder instead of its
+            // ID.
             if (lease === undefined || !isContainerId(id)) continue;
-            await this.#settle(lease, { id, name: Name, engine: socket }, attachments);
+            await this.#setUp(lease, { id, name: Name, engine: socket }, attachments);
           }
         }
       }
     });
   }
 
-  /** @returns those whose container has joined and is not set up. */
-  #fresh(renamed: string | null): Lease[] {
+  /** Returns the leases whose container has joined the network but has not been set up yet. */
+  #pendingLeases(renamed: string | null): Lease[] {
     const used = this.#deps.leases.list().filter(({ endpoint }) => endpoint !== null);
-    const before = this.#settled;
-    this.#settled = new Set(
+    const before = this.#configured;
+    this.#configured = new Set(
       used.flatMap(({ container, endpoint }) => {
         const isSettled = endpoint !== null && before.has(endpoint.id) && container?.id !== renamed;
         return isSettled ? endpoint.id : [];
       }),
     );
     return used.filter(({ endpoint }) => {
-      return endpoint !== null && endpoint.sandbox !== '' && !this.#settled.has(endpoint.id);
+      return endpoint !== null && endpoint.sandbox !== '' && !this.#configured.has(endpoint.id);
     });
   }
 
-  async #settle(
+  async #setUp(
     lease: Lease,
     container: LeasedContainer,
     attachments: readonly Attachment[],
@@ -88,51 +89,58 @@ export class JoinedContainers {
     if (endpoint === null) return;
     const port = portName(endpoint.id);
     const attachment = attachments.find(({ portName }) => portName === port);
-    // The engine is still about to move the interface, or to give it its addresses.
+    // The engine has not yet moved the interface into the container and configured it.
     if (attachment === undefined || !attachment.isUp) return;
     const isKnown = before?.id === container.id;
     if (!isKnown) leases.update(cidr.address, { container });
-    this.#tellPort(container.id, port, attachments);
+    this.#registerPort(container.id, port, attachments);
     await links.complete(attachment, container.id);
     const aliases = (await engines.aliases(container.id)).get(endpoint.network) ?? [];
-    this.#settled.add(endpoint.id);
+    this.#configured.add(endpoint.id);
     const chosen = aliases.filter((alias) => !container.id.startsWith(alias));
     const valid = [container.name, ...chosen].flatMap(validName);
-    // Another container may soon have the name that this one had before.
+    // Unregister a renamed container's old name, because another container may take it.
     const isRenamed = isKnown && before.name !== container.name;
     const former = isRenamed ? { container: before.name, given: validName(before.name) } : null;
-    const cidrs = this.#presentOn(attachment, [formatCidr(cidr)]);
+    const cidrs = this.#configuredCidrs(attachment, [formatCidr(cidr)]);
     await names?.workloadAttached(container.id, cidrs, valid, former);
     if (isRenamed) leases.update(cidr.address, { container });
   }
 
-  /** One that came before its host had IPv6 lacks those addresses. */
-  #presentOn({ cidrs }: Attachment, given: readonly string[]): readonly string[] {
+  /**
+   * Returns the given addresses and their derived IPv6 addresses, limited to those that are
+   * configured on the interface. A container that started before IPv6 was enabled has no IPv6
+   * addresses.
+   */
+  #configuredCidrs({ cidrs }: Attachment, given: readonly string[]): readonly string[] {
     return this.#deps.twins.completeTexts(given).filter((cidr) => cidrs.includes(cidr));
   }
 
-  /** At each start of a container its port is another one. That of `weave attach` counts as well. */
-  #tellPort(id: string, port: string, attachments: readonly Attachment[]): void {
+  /**
+   * Records a container's bridge port in the workload registry, because the port changes on every
+   * start. An existing port from `weave attach` is left in place.
+   */
+  #registerPort(id: string, port: string, attachments: readonly Attachment[]): void {
     const { workloads } = this.#deps;
-    const holders = workloads.book.ports();
-    const hasPort = attachments.some(({ portName }) => holders.get(portName) === id);
+    const owners = workloads.book.ports();
+    const hasPort = attachments.some(({ portName }) => owners.get(portName) === id);
     if (!hasPort || !workloads.book.isAttached(id)) workloads.expect(id, port);
   }
 
-  /** A container that `weave attach` attached has another name. */
+  /** Updates the DNS names of a renamed container that was attached with `weave attach`. */
   async rename(id: string, formerName: string): Promise<void> {
     const { names, workloads, host } = this.#deps;
     await this.#queue.run('', async () => {
-      const wish = workloads.book.wishOf(id);
-      if (wish === null || workloads.containerState(id) !== 'running') return;
+      const spec = workloads.book.wishOf(id);
+      if (spec === null || workloads.containerState(id) !== 'running') return;
       const ports = workloads.book.ports();
       const attachment = (await host.attachments()).find(
         ({ portName }) => ports.get(portName) === id,
       );
       if (attachment === undefined) return;
       const former = { container: formerName, given: [] };
-      const cidrs = this.#presentOn(attachment, wish.cidrs);
-      await names?.workloadAttached(id, cidrs, wish.names, former);
+      const cidrs = this.#configuredCidrs(attachment, spec.cidrs);
+      await names?.workloadAttached(id, cidrs, spec.names, former);
     });
   }
 }

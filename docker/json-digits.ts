@@ -1,12 +1,16 @@
 /**
- * JSON whose large numbers survive: JavaScript would round integers above 2^53, which other
- * programs then cannot read as integers any more. They stay texts with a mark in between.
+ * Parses and serialises JSON without rounding large numbers. JavaScript rounds integers above 2^53,
+ * and Docker may then reject them. Large numbers are therefore held as strings with a marker prefix
+ * until they are serialised.
  */
 const MARK = '\u0000#';
 const STRING_OR_LARGE_NUMBER = /"(?:[^"\\]|\\.)*"|-?\d{16,}(?:\.\d+)?(?:[eE][+-]?\d+)?/g;
 const MARKED = /"\\u0000#([^"]*)"/g;
 
-/** @throws {SyntaxError} */
+/**
+ * Parses JSON, keeping large numbers as marked strings.
+ * @throws {SyntaxError} If the text is not valid JSON.
+ */
 export function parseExactly(text: string): unknown {
   return JSON.parse(
     text.replace(STRING_OR_LARGE_NUMBER, (found) =>
@@ -15,6 +19,6 @@ export function parseExactly(text: string): unknown {
   );
 }
 
-/** @param value of `parseExactly`, perhaps changed. */
+/** Serialises a value from `parseLosslessJson`, turning marked strings back into numbers. */
 export const stringifyExactly = (value: unknown): string =>
   JSON.stringify(value).replace(MARKED, '$1');

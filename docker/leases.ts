@@ -1,52 +1,67 @@
 /**
- * The addresses that container engines have for their containers. An engine gives an address back
- * whenever a container stops, and asks for one when it starts again. The address stays reserved in
- * between, so that the container can get it again, for as long as the container exists.
+ * Tracks the addresses that are leased to Docker containers. An engine releases an address when a
+ * container stops, and requests one when it starts again. In between, the address stays reserved so
+ * that the container can get it back.
  *
  *             reuse
  *          ┌────────┐
  *   add ─> used ─> released ─> drop      container removed, or the address is needed
- *            └────────────────> drop     given back before any container was seen with it
+ *            └────────────────> drop     released before its container was identified
  */
 import type { Clock } from '../core/clock.js';
 import { type Cidr, cidrContains, type Ip } from '../core/ip.js';
 
-/** Engines need at most this long from an address to the interface that has it. */
+/**
+ * Maximum time that an engine is expected to take between requesting an address and configuring it
+ * on an interface.
+ */
 const SET_UP_MS = 60_000;
 
-/** An interface as the engine names it. */
+/** A Docker endpoint, which is a container's interface on one network. */
 export interface Endpoint {
   readonly id: string;
   readonly network: string;
-  /** Path of the container's network namespace, as the engine sees it; empty until it joins. */
+  /**
+   * The path of the container's network namespace as the engine sees it. Empty until the container
+   * joins.
+   */
   readonly sandbox: string;
-  /** The container's route for multicast leads over this interface. */
+  /** Whether the container's multicast route uses this interface. */
   readonly hasMulticastRoute: boolean;
 }
 
 export interface LeasedContainer {
-  /** Full id. */
+  /** The full container ID. */
   readonly id: string;
   readonly name: string;
-  /** Socket of its engine. */
+  /** The socket path of the container's engine. */
   readonly engine: string;
 }
 
 export interface Lease {
   readonly cidr: Cidr;
   readonly isReleased: boolean;
-  /** null: none yet, or the address belongs to the network itself. */
+  /**
+   * The endpoint that uses the address. Null if there is none yet, or if the address belongs to the
+   * network itself.
+   */
   readonly endpoint: Endpoint | null;
-  /** The container that has it, or had it last; null: not known. */
+  /** The container that uses or last used the address, or null if unknown. */
   readonly container: LeasedContainer | null;
-  /** The engine's own allocator chose it, and will not tell when it is free. */
+  /**
+   * Whether another IPAM driver chose the address. The engine sends this plugin no release for such
+   * an address.
+   */
   readonly isForeign: boolean;
-  /** When the engine last asked for it, as far as this run of the router knows. */
+  /**
+   * The time at which the engine last requested the address, or -Infinity if that was before this
+   * process started.
+   */
   readonly takenMs: number;
 }
 
 export class Leases {
-  /** In the order of their last change. BOUNDED by the address range. */
+  /** Leases by address, least recently changed first. BOUNDED by the size of the address range. */
   readonly #leases = new Map<Ip, Lease>();
   readonly #clock: Clock;
   readonly #onChange: () => void;
@@ -71,27 +86,29 @@ export class Leases {
     return this.list().find(({ endpoint }) => endpoint?.id === id) ?? null;
   }
 
-  /** Addresses that are reserved for stopped containers, the longest released first. */
+  /**
+   * Returns the leases in `range` that are reserved for stopped containers, oldest release first.
+   */
   released(range: Cidr): readonly Lease[] {
     return this.list().filter(
       ({ isReleased, cidr }) => isReleased && cidrContains(range, cidr.address),
     );
   }
 
-  /** @returns whether the container may still be waiting for the interface with this address. */
+  /** Reports whether the address was requested so recently that its interface may not exist yet. */
   isNew(address: Ip): boolean {
     const lease = this.at(address);
     return lease !== null && this.#clock.nowMs() - lease.takenMs < SET_UP_MS;
   }
 
-  /** A new address, or one that a container gets again. */
+  /** Marks an address as in use, creating its lease if necessary. */
   use(cidr: Cidr, { isForeign } = { isForeign: false }): void {
     const container = this.at(cidr.address)?.container ?? null;
     const takenMs = this.#clock.nowMs();
     this.#set({ cidr, isReleased: false, endpoint: null, container, isForeign, takenMs });
   }
 
-  /** @param change fields that have other values now. */
+  /** Updates the given fields of a lease, if the lease exists. */
   update(address: Ip, change: Partial<Omit<Lease, 'cidr'>>): void {
     const lease = this.at(address);
     if (lease !== null) this.#set({ ...lease, ...change });

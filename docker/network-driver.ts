@@ -1,9 +1,9 @@
 /**
- * Connects containers with the bridge on behalf of their engine: the network driver of the plugin.
+ * The plugin's network driver, which connects containers to the bridge on behalf of their engine.
  *
- *   CreateEndpoint: veth pair, near end on the bridge
- *   Join: the engine moves the far end into the container, with its address, and calls it ethwe0
- *   Leave, DeleteEndpoint: pair removed
+ *   CreateEndpoint          creates a veth pair and attaches one end to the bridge
+ *   Join                    the engine moves the other end into the container as ethwe0
+ *   Leave, DeleteEndpoint   removes the veth pair
  *
  * Source: docs/reference/docker.md 1 "Routes"; libnetwork, docs/remote.md.
  */
@@ -23,34 +23,38 @@ export interface NetworkDriverDeps {
   readonly links: EndpointLinks;
   readonly networks: NetworkOptions;
   readonly twins: Ipv6Twins;
-  /** Changes a file of this host in place. @throws {Error} of the file system */
+  /**
+   * Edits a file on the host in place.
+   * @throws {Error} If the file cannot be read or written.
+   */
   readonly editFile: (path: string, edit: (text: string) => string) => void;
   readonly env: Env;
 }
 
-/** Veth pairs between the bridge and containers. */
+/** Manages the veth pairs between the bridge and containers. */
 export interface EndpointLinks {
   /**
-   * @param mac `aa:bb:…` for the container's end; null: any.
-   * @param mtu at most that of the bridge; null: the same.
-   * @returns its MAC address. @throws {RequestError} `interface-foreign`
+   * Creates an endpoint's veth pair, and returns the MAC address of the container's end.
+   * @param mac The MAC address to use, or null for a random one.
+   * @param mtu The MTU, which is capped at the bridge's. Null selects the bridge's MTU.
+   * @throws {RequestError} `interface-foreign`
    */
   create(endpoint: string, mac: string | null, mtu: number | null): Promise<string>;
-  /** The name of the container's end, until the engine renames it. */
+  /** Returns the name that the container's end has until the engine renames it. */
   farEnd(endpoint: string): string;
-  /** Idempotent. */
+  /** Removes an endpoint's veth pair, if it exists. */
   remove(endpoint: string): Promise<void>;
 }
 
 export interface NetworkSettings {
   readonly hasMulticast: boolean;
-  /** null: that of the bridge. */
+  /** The network's MTU, or null to use the bridge's MTU. */
   readonly mtu: number | null;
 }
 
-/** What users have set for each network. */
+/** Stores the user's settings for each Docker network. */
 export interface NetworkOptions {
-  /** null: the network is not known. */
+  /** Returns a network's settings, or null if the network is unknown. */
   get(network: string): NetworkSettings | null;
   set(network: string, settings: NetworkSettings): void;
   delete(network: string): void;
@@ -68,19 +72,19 @@ export interface EndpointRequest {
 
 export interface InterfaceRequest {
   readonly Address: string;
-  /** Of a network with IPv6 and another IPAM driver. */
+  /** Set only if the network has IPv6 enabled and uses another IPAM driver. */
   readonly AddressIPv6: string;
   readonly MacAddress: string;
 }
 
 const USER_OPTIONS = 'com.docker.network.generic';
 export const MULTICAST_OPTION = 'works.weave.multicast';
-/** Docker's own drivers know it, too. */
+/** The same MTU option that Docker's built-in drivers accept. */
 const MTU_OPTION = 'com.docker.network.driver.mtu';
-/** Engines append a number. */
+/** The prefix of the interface name in the container. The engine appends a number. */
 const INTERFACE_PREFIX = 'ethwe';
-/** The route leads directly over the interface. */
-const CONNECTED = 1;
+/** The libnetwork route type for a directly connected route, which has no next hop. */
+const ROUTE_TYPE_CONNECTED = 1;
 const TRUE = /^(|1|t|true)$/i;
 const FALSE = /^(0|f|false)$/i;
 
@@ -91,13 +95,16 @@ export class NetworkDriver {
     this.#deps = deps;
   }
 
-  /** @throws {RequestError} `option-invalid` */
+  /**
+   * Validates and stores the options of a new network.
+   * @throws {RequestError} `option-invalid`
+   */
   createNetwork({ NetworkID, Options }: NetworkRequest): void {
     const given = Object(Options[USER_OPTIONS] ?? {}) as Readonly<Record<string, unknown>>;
     const settings = parseNetworkOptions(given);
     for (const option of Object.keys(given)) {
       if (option === MULTICAST_OPTION || option === MTU_OPTION) continue;
-      this.#deps.env.log.warn('unknown option of a Docker network has no effect', { option });
+      this.#deps.env.log.warn('ignoring an unknown Docker network option', { option });
     }
     this.#deps.networks.set(NetworkID, settings);
   }
@@ -107,9 +114,11 @@ export class NetworkDriver {
   }
 
   /**
-   * @param wanted null: the engine wants this driver to choose the address, too.
-   * @param options of the endpoint.
-   * @returns what is to be added to the engine's interface. @throws {RequestError}
+   * Creates an endpoint's veth pair, and returns the interface fields that the engine left for the
+   * driver to choose.
+   * @param wanted The addresses that the engine chose. Null is rejected, because it means that the
+   *   network has no IPAM driver.
+   * @throws {RequestError} If the address is in use or the interface cannot be created.
    */
   async createEndpoint(
     { NetworkID, EndpointID }: EndpointRequest,
@@ -128,19 +137,22 @@ export class NetworkDriver {
     try {
       const given = wanted.MacAddress === '' ? null : wanted.MacAddress;
       const mtu = networks.get(NetworkID)?.mtu ?? null;
-      const mac = await links.create(EndpointID, given ?? (cidr && macOf(cidr)), mtu);
+      const mac = await links.create(EndpointID, given ?? (cidr && deriveMac(cidr)), mtu);
       if (cidr !== null) {
         const endpoint = { id: EndpointID, network: NetworkID };
         leases.update(cidr.address, {
           endpoint: { ...endpoint, sandbox: '', hasMulticastRoute: false },
         });
-        this.#takeOwnName(options[HOSTS_OPTION]);
+        this.#fixEtcHosts(options[HOSTS_OPTION]);
       }
-      const twin = cidr && (mtu === null || mtu >= IPV6_MIN_MTU) ? twins.of(cidr) : null;
-      // Engines refuse to have their own choice confirmed.
+      const derivedIpv6 = cidr && (mtu === null || mtu >= IPV6_MIN_MTU) ? twins.of(cidr) : null;
+      // Return only the fields that the request left empty. The engine rejects a response that
+      // repeats its own values.
       return {
         ...(given === null ? { MacAddress: mac } : {}),
-        ...(twin === null || wanted.AddressIPv6 !== '' ? {} : { AddressIPv6: formatCidr(twin) }),
+        ...(derivedIpv6 === null || wanted.AddressIPv6 !== ''
+          ? {}
+          : { AddressIPv6: formatCidr(derivedIpv6) }),
       };
     } catch (error) {
       if (cidr !== null && !isAllocated) await ipam.release(cidr.address);
@@ -148,7 +160,7 @@ export class NetworkDriver {
     }
   }
 
-  /** Idempotent. */
+  /** Removes an endpoint, if it exists. */
   async deleteEndpoint(id: string): Promise<void> {
     const { leases, ipam, links } = this.#deps;
     await links.remove(id);
@@ -161,11 +173,12 @@ export class NetworkDriver {
   join({ NetworkID, EndpointID }: EndpointRequest, sandbox: string) {
     const { leases, links, networks } = this.#deps;
     const others = leases.list().flatMap(({ endpoint }) => endpoint ?? []);
-    // A container has only one such route: the engine would fail to add a second one.
+    // Return the multicast route only once per container, because the engine would fail to add a
+    // duplicate.
     const isTaken = others.some((one) => one.sandbox === sandbox && one.hasMulticastRoute);
     const hasMulticastRoute = (networks.get(NetworkID)?.hasMulticast ?? true) && !isTaken;
     this.#updateEndpoint(EndpointID, { sandbox, hasMulticastRoute });
-    const route = { Destination: '224.0.0.0/4', RouteType: CONNECTED, NextHop: '' };
+    const route = { Destination: '224.0.0.0/4', RouteType: ROUTE_TYPE_CONNECTED, NextHop: '' };
     return {
       InterfaceName: {
         SrcName: links.farEnd(EndpointID),
@@ -183,21 +196,29 @@ export class NetworkDriver {
     this.#updateEndpoint(id, { sandbox: '', hasMulticastRoute: false });
   }
 
-  /** The container runs in any case. */
-  #takeOwnName(option: unknown): void {
+  /**
+   * Removes the non-overlay entries for the container's hostname from its /etc/hosts. A failure is
+   * only logged, so that the container still starts.
+   */
+  #fixEtcHosts(option: unknown): void {
     const own = parseHostsOption(option);
     if (own === null) return;
     const { leases, editFile, twins } = this.#deps;
     const { log } = this.#deps.env;
     const leased = twins.complete(leases.list().map(({ cidr }) => cidr));
-    const ours = new Set<string>(leased.map(({ address }) => address));
+    const overlayAddresses = new Set<string>(leased.map(({ address }) => address));
     try {
-      editFile(own.path, (text) => withoutOthers(text, own.name, (address) => ours.has(address)));
+      editFile(own.path, (text) =>
+        withoutOthers(text, own.name, (address) => overlayAddresses.has(address)),
+      );
     } catch (error) {
-      log.warn('the name of a container leads to its address in Docker first', {
-        name: own.name,
-        error: errorText(error),
-      });
+      log.warn(
+        "failed to update a container's /etc/hosts; its hostname will resolve to its Docker bridge address first",
+        {
+          name: own.name,
+          error: errorText(error),
+        },
+      );
     }
   }
 
@@ -209,7 +230,10 @@ export class NetworkDriver {
   }
 }
 
-/** @throws {RequestError} `option-invalid` */
+/**
+ * Parses the driver options of `docker network create`.
+ * @throws {RequestError} `option-invalid`
+ */
 export const parseNetworkOptions = (given: Readonly<Record<string, unknown>>): NetworkSettings => ({
   hasMulticast: parseMulticast(given[MULTICAST_OPTION]),
   mtu: parseMtu(given[MTU_OPTION]),
@@ -217,7 +241,7 @@ export const parseNetworkOptions = (given: Readonly<Record<string, unknown>>): N
 
 function parseMtu(value: unknown): number | null {
   const text = String(value ?? 0);
-  // As for Docker's bridges.
+  // An MTU of 0 selects the default, as it does for Docker's bridge driver.
   if (text === '0') return null;
   const mtu = /^\d{1,5}$/.test(text) ? Number(text) : 0;
   if (mtu >= MIN_BRIDGE_MTU) return mtu;
@@ -229,7 +253,7 @@ function parseMtu(value: unknown): number | null {
 }
 
 /**
- * @param value of the option; an option without value is on.
+ * Parses the multicast option. An empty value means true.
  * @throws {RequestError} `option-invalid`
  */
 function parseMulticast(value: unknown): boolean {
@@ -244,9 +268,12 @@ function parseMulticast(value: unknown): boolean {
   );
 }
 
-/** The same for the same address, so that neighbours find a restarted container at once. */
-function macOf({ address }: Cidr): string {
+/**
+ * Derives a MAC address from an IPv4 address, so that ARP caches stay valid when a container
+ * restarts.
+ */
+function deriveMac({ address }: Cidr): string {
   const bytes = address.split('.').map(Number);
-  // 0e marks an address that was not assigned by a manufacturer.
+  // The first byte, 0x0e, makes this a locally administered unicast address.
   return [0x0e, 0x77, ...bytes].map((byte) => byte.toString(16).padStart(2, '0')).join(':');
 }

@@ -1,5 +1,6 @@
 /**
- * Options of the Docker plugin and of the Docker API proxy, and their configuration.
+ * Defines the command-line options of the Docker plugin and the Docker API proxy, and builds their
+ * configuration.
  * Source: docs/reference/docker.md 3.
  */
 import { PLUGIN_SOCKETS } from '../api/host-resources.js';
@@ -8,7 +9,10 @@ import { isSocketPath } from '../core/listen-address.js';
 import { flag, listOf, socketPath, text, type ValuesOf, value } from '../core/option-spec.js';
 import { isInterfaceName } from '../host/linux/interface-names.js';
 
-/** Beside the engine's own; the control socket has the name that the original's proxy had. */
+/**
+ * The proxy's default socket. Weave Net 2 used `weave.sock` for its proxy, but that name now
+ * belongs to the control socket.
+ */
 export const DEFAULT_PROXY_SOCKET = '/run/weave/docker.sock';
 
 const engineSockets = listOf('Unix sockets like unix:///var/run/docker.sock', (item) => {
@@ -29,38 +33,44 @@ const proxySocket = text(
 export const dockerOptions = {
   'docker-api': value(
     engineSockets,
-    'Unix sockets of container engines; empty = none',
+    'Unix sockets of container engines (empty to disable)',
     DEFAULT_ENGINE_SOCKETS.map((path) => `unix://${path}`).join(','),
   ),
   'docker-bridge': value(
     bridges,
-    "names of Docker's bridges, if they are not the usual",
+    "names of Docker's bridges, if they differ from the defaults",
     '',
     'DOCKER_BRIDGE',
   ),
   plugin: {
-    ...flag('network plugin for Docker, if there is an engine; --plugin=false = off'),
+    ...flag('serve the Docker network plugin if Docker is installed (--plugin=false to disable)'),
     default: 'true',
   },
-  // Engines look for plugins there; the names of the files are those of the drivers.
+  // Docker discovers plugins by their socket files, and names each driver after its file.
   'plugin-mesh-socket': value(
     socketPath,
-    'socket of the driver "weavemesh", which Docker names after the file; empty = off',
+    'socket of the "weavemesh" driver; Docker names the driver after this file (empty to disable)',
     PLUGIN_SOCKETS.mesh,
   ),
   'plugin-socket': value(
     socketPath,
-    'socket of the driver "weave", which needs Docker\'s cluster store; empty = off',
+    'socket of the "weave" driver, which requires a Docker cluster store (empty to disable)',
     PLUGIN_SOCKETS.network,
   ),
-  'plugin-v2': flag('run as a plugin managed by Docker, for swarm mode'),
-  'plugin-v2-multicast': flag('route multicast over the networks of that plugin'),
+  'plugin-v2': flag('run as a Docker managed plugin, for swarm mode'),
+  'plugin-v2-multicast': flag("enable multicast on the managed plugin's networks"),
   proxy: {
-    ...flag('Docker API proxy, if there is an engine; --proxy=false = off'),
+    ...flag('serve the Docker API proxy if Docker is installed (--proxy=false to disable)'),
     default: 'true',
   },
-  H: value(proxySocket, 'socket of the proxy', `unix://${DEFAULT_PROXY_SOCKET}`),
-  'no-default-ipalloc': flag('the proxy connects only containers with the variable WEAVE_CIDR'),
+  H: value(
+    proxySocket,
+    'socket on which the Docker API proxy listens',
+    `unix://${DEFAULT_PROXY_SOCKET}`,
+  ),
+  'no-default-ipalloc': flag(
+    'make the Docker API proxy attach only containers that set WEAVE_CIDR',
+  ),
 };
 
 type DockerValues = ValuesOf<typeof dockerOptions>;
@@ -70,19 +80,25 @@ export type ProxyConfig = NonNullable<DockerConfig['proxy']>;
 export function buildDockerConfig(values: DockerValues) {
   const socket = (path: string): string | null => (values.plugin && path !== '' ? path : null);
   return Object.freeze({
-    /** Driver for networks that the routers coordinate, with addresses; null: off. */
+    /** The socket of the local-scope network and IPAM driver, or null if it is disabled. */
     meshSocket: socket(values['plugin-mesh-socket']),
-    /** Driver for networks that the engine's cluster store coordinates; null: off. */
+    /**
+     * The socket of the global-scope network driver, which relies on Docker's cluster store, or
+     * null if it is disabled.
+     */
     globalSocket: socket(values['plugin-socket']),
-    /** null: off. */
+    /** The API proxy's settings, or null if the proxy is disabled. */
     proxy: values.proxy
       ? {
           socketPath: values.H,
-          /** Containers without the variable WEAVE_CIDR take part. */
+          /** Whether containers that don't set WEAVE_CIDR are attached. */
           isDefault: !values['no-default-ipalloc'],
         }
       : null,
-    /** The router runs as a plugin that the engine manages, without access to it; null: it doesn't. */
+    /**
+     * The settings for running as a Docker managed plugin, which has no access to the engine API.
+     * Null otherwise.
+     */
     managed: values['plugin-v2'] ? { hasMulticast: values['plugin-v2-multicast'] } : null,
   });
 }

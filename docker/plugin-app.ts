@@ -1,6 +1,6 @@
 /**
- * Answers the plugin protocol of container engines: POST requests with JSON. An
- * error is `{"Err": TEXT}` with status 400 or 500; engines show the text to the user.
+ * Implements the Docker plugin protocol, which consists of POST requests with JSON bodies. An error
+ * is returned as `{"Err": TEXT}` with status 400 or 500, and the engine shows the text to the user.
  * Source: docs/reference/docker.md 1 "Routes"; Docker Engine plugin API.
  */
 import type { RequestListener } from 'node:http';
@@ -13,13 +13,16 @@ import type { IpamDriver } from './ipam-driver.js';
 import type { NetworkDriver } from './network-driver.js';
 
 export interface PluginServerOptions {
-  /** `local`: we coordinate networks between hosts; `global`: the engine's cluster does. */
+  /**
+   * The driver's scope: `local` if the routers coordinate networks across hosts, `global` if
+   * Docker's cluster does.
+   */
   readonly scope: 'local' | 'global';
 }
 
 export interface PluginServerDeps {
   readonly network: NetworkDriver;
-  /** null: the engine allocates addresses itself. */
+  /** The IPAM driver, or null if the engine allocates addresses itself. */
   readonly ipam: IpamDriver | null;
   readonly counters: PluginCounters;
   readonly log: Logger;
@@ -32,7 +35,7 @@ export interface PluginCounters {
 
 const CONTENT_TYPE = 'application/vnd.docker.plugins.v1.2+json';
 
-/** Go's encoder writes null or leaves fields out for empty values. */
+/** An optional string. Go's JSON encoder may omit an empty value or write it as null. */
 const text = z
   .string()
   .max(4096)
@@ -44,9 +47,9 @@ const options = z
   .transform((value) => value ?? {});
 const id = (expected: string) =>
   z.string({ error: expected }).regex(/^[0-9A-Za-z]{9,128}$/, expected);
-const NetworkID = id('expected the id of a network');
-/** The names of interfaces are made of it. */
-const EndpointID = id('expected the id of an endpoint');
+const NetworkID = id('expected a network ID');
+/** Endpoint IDs are validated because they become part of interface names. */
+const EndpointID = id('expected an endpoint ID');
 
 const endpoint = z.object({ NetworkID, EndpointID });
 const createNetwork = z.object({ NetworkID, Options: options });
@@ -70,7 +73,7 @@ const requestAddress = address.extend({ Options: options });
 
 type Handler = (body: unknown) => object | null | Promise<object | null>;
 
-/** @param schema describes the body; `work` returns the answer. */
+/** Creates a handler that validates the request body against `schema` and passes it to `work`. */
 function handler<T>(schema: z.ZodType<T>, work: (body: T) => ReturnType<Handler>): Handler {
   return (body) => {
     const result = schema.safeParse(body ?? {});
@@ -115,7 +118,7 @@ function networkRoutes(network: NetworkDriver, scope: string): Record<string, Ha
       await network.deleteEndpoint(request.EndpointID);
       return {};
     }),
-    // Nodes that join or leave the engine's cluster; and ports that its own proxy publishes.
+    // Cluster discovery events and published ports need no action from this driver.
     '/NetworkDriver.DiscoverNew': () => ({}),
     '/NetworkDriver.DiscoverDelete': () => ({}),
     '/NetworkDriver.ProgramExternalConnectivity': () => ({}),
@@ -152,11 +155,14 @@ function parseBody(text: string): unknown {
   try {
     return JSON.parse(text);
   } catch (error) {
-    throw new RequestError('request-invalid', `the request is not JSON: ${errorText(error)}`);
+    throw new RequestError(
+      'request-invalid',
+      `the request body is not valid JSON: ${errorText(error)}`,
+    );
   }
 }
 
-/** Answers the requests of an engine. */
+/** Creates the HTTP request listener that serves the plugin protocol. */
 export function answerEngine(
   { scope }: PluginServerOptions,
   { network, ipam, counters, log }: PluginServerDeps,
@@ -187,8 +193,8 @@ export function answerEngine(
       counters['docker-request-failures'] += 1;
       const isExpected = error instanceof WeaveError;
       const fields = { request, code: errorCode(error), error: errorText(error) };
-      if (isExpected) log.warn('a request of the container engine was refused', fields);
-      else log.error('a request of the container engine failed', fields);
+      if (isExpected) log.warn('rejected a Docker plugin request', fields);
+      else log.error('Docker plugin request failed', fields);
       const answer = JSON.stringify({ Err: errorText(error) });
       send(response, isExpected ? 400 : 500, CONTENT_TYPE, answer);
     },

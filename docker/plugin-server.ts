@@ -1,4 +1,7 @@
-/** The sockets on which container engines find this router as a plugin; plugin-app.ts answers. */
+/**
+ * Listens on the Unix sockets through which Docker reaches the plugin. plugin-app.ts handles the
+ * requests.
+ */
 import { EventEmitter, once } from 'node:events';
 import type { RequestListener } from 'node:http';
 import { type Listening, listen } from '../core/io/listen.js';
@@ -10,8 +13,8 @@ import {
 } from './plugin-app.js';
 
 /**
- * A socket that engines can connect to before the plugin works. They wait for the answers, but not
- * for the socket.
+ * A plugin socket that accepts connections before the plugin is ready, and holds requests until
+ * `serve` is called. Docker tolerates a slow response, but not a missing socket.
  */
 export class PluginSocket {
   readonly #requests = new EventEmitter();
@@ -19,7 +22,10 @@ export class PluginSocket {
   #listening: Listening | null = null;
   #counters: PluginCounters | null = null;
 
-  /** @throws {WeaveError} `listen-failed` */
+  /**
+   * Opens the socket.
+   * @throws {WeaveError} `listen-failed`
+   */
   static async listen(path: string): Promise<PluginSocket> {
     const socket = new PluginSocket();
     const handle: RequestListener = async (request, response) => {

@@ -1,7 +1,7 @@
 /**
- * What the API proxy changes of a request for a new container: its name service, its host name, and
- * the Docker networks it is connected with, which the engine then sets up before the program of the
- * container runs. Unknown fields stay as they are.
+ * Decides how the API proxy rewrites a container creation request: its DNS settings, its hostname,
+ * and the Docker networks that it joins. The engine sets those networks up before the container's
+ * process starts. Unknown fields are preserved.
  * Source: docs/reference/docker.md 3 "Which containers", "Create".
  */
 
@@ -15,31 +15,37 @@ import type { ContainerNaming } from '../workloads/names/options.js';
 export type Json = Readonly<Record<string, unknown>>;
 
 export interface ProxyRules {
-  /** Containers without the variable WEAVE_CIDR take part. */
+  /** Whether containers that don't set WEAVE_CIDR are attached. */
   readonly isDefault: boolean;
   readonly defaultSubnet: Cidr;
-  /** null: names are left alone. */
+  /**
+   * The DNS settings to apply, or null to leave the container's DNS settings and hostname
+   * unchanged.
+   */
   readonly dns: {
     readonly address: string;
-    /** Without a final dot. */
+    /** The DNS domain, without a trailing dot. */
     readonly domain: string;
     readonly naming: ContainerNaming;
   } | null;
 }
 
-/** A Docker network that a new container is connected with. */
+/** A Docker network to which a new container is connected. */
 export interface Connection {
   readonly network: string;
-  /** null: the default one, which only `docker network prune` can have removed. */
+  /** The subnet to use if the network has to be created, or null for the default subnet. */
   readonly subnet: string | null;
-  /** null: any. */
+  /** The address to assign, or null to allocate one. */
   readonly address: string | null;
 }
 
 export interface CreatePlan {
   readonly body: Json;
   readonly connections: readonly Connection[];
-  /** Addresses that no Docker network can have; attached when the container has started. */
+  /**
+   * Addresses that cannot be assigned through a Docker network. They are attached after the
+   * container starts.
+   */
   readonly later: readonly string[];
 }
 
@@ -47,26 +53,31 @@ export interface CreatePlan {
 const MAX_HOST_NAME = 64;
 const VARIABLE = 'WEAVE_CIDR=';
 const DEFAULT_NETWORK = 'weave';
-/** Without a network of its own in Docker, a container can be connected with no other. */
+/**
+ * The network mode that disables networking. Docker cannot connect such a container to any network.
+ */
 const NO_NETWORK = 'none';
-/** Smaller ones have no addresses for workloads. */
+/** The longest prefix that leaves room for workload addresses. */
 const MAX_PREFIX = 30;
 
 /**
- * @param name of the container, empty if the engine is to choose one.
- * @returns null if the container is left alone. @throws {WeaveError} for a wrong WEAVE_CIDR
+ * Plans the changes to a container creation request. Returns null if the container should not be
+ * attached.
+ * @param name The container's name, or an empty string if the engine will generate one.
+ * @throws {WeaveError} If WEAVE_CIDR is invalid.
  */
 export function planCreate(body: Json, name: string, rules: ProxyRules): CreatePlan | null {
   const mode = text(object(body['HostConfig'])['NetworkMode']);
-  const words = wantedAddresses(texts(body['Env']), mode, rules.isDefault);
-  if (words === null) return null;
-  const { connections, later } = planConnections(words, mode, rules.defaultSubnet);
+  const addressArgs = wantedAddresses(texts(body['Env']), mode, rules.isDefault);
+  if (addressArgs === null) return null;
+  const { connections, later } = planConnections(addressArgs, mode, rules.defaultSubnet);
   return { body: withNames(body, name, rules), connections, later };
 }
 
 /**
- * @param env of the container. @param mode its network in Docker.
- * @returns as for `weave attach`; null: the container is left alone.
+ * Returns the address arguments in a container's WEAVE_CIDR, in the syntax of `weave attach`.
+ * Returns null if the container should not be attached.
+ * @param mode The container's Docker network mode.
  */
 export function wantedAddresses(
   env: readonly string[],
@@ -77,23 +88,23 @@ export function wantedAddresses(
   const given = env.findLast((line) => line.startsWith(VARIABLE));
   const value = given?.slice(VARIABLE.length).trim();
   if (value === NO_NETWORK || (value === undefined && !isDefault)) return null;
-  return (value ?? '').split(/\s+/).filter((word) => word !== '');
+  return (value ?? '').split(/\s+/).filter((arg) => arg !== '');
 }
 
-function planConnections(words: readonly string[], mode: string, defaultSubnet: Cidr) {
+function planConnections(addressArgs: readonly string[], mode: string, defaultSubnet: Cidr) {
   const connections: Connection[] = [];
   const subnets: Cidr[] = [];
   const later: string[] = [];
-  for (const argument of parseAddressArguments(words)) {
+  for (const argument of parseAddressArguments(addressArgs)) {
     const isAny = argument.kind === 'any';
     const subnet = isAny ? (argument.subnet ?? defaultSubnet) : networkOf(argument.cidr);
     const isDefault = formatCidr(subnet) === formatCidr(defaultSubnet);
     const shown = formatCidr(subnet);
     const network = isDefault ? DEFAULT_NETWORK : `weave-${shown.replace('/', '-')}`;
-    // Engines ask for IPv4 addresses, which bring the others.
+    // The plugin's networks must be IPv4. IPv6 addresses are derived from the IPv4 addresses.
     const isPossible =
       !isIpv6(subnet.address) && isSubnet(toIpv4Cidr(subnet)) && subnet.prefixLength <= MAX_PREFIX;
-    // Engines connect a container only with networks that don't overlap.
+    // Docker cannot connect a container to networks with overlapping subnets.
     const isFree = !subnets.some((other) => overlaps(subnet, other));
     if (mode === NO_NETWORK || !isPossible || !isFree) {
       later.push(isAny ? `net:${shown}` : formatCidr(argument.cidr));
@@ -123,8 +134,8 @@ function withNames(body: Json, name: string, rules: ProxyRules): Json {
 }
 
 /**
- * @param body of the request for a container. @param id the engine's default is its start.
- * @returns its full host name; null if the user gives this name an address.
+ * Returns the fully qualified hostname for a container creation request, or null if the user mapped
+ * that name with `--add-host`. As in Docker, the hostname defaults to the short container ID.
  */
 export function ownNameOf(body: Json, id: string): string | null {
   const host = text(body['Hostname']) || id.slice(0, 12);
@@ -136,7 +147,10 @@ export function ownNameOf(body: Json, id: string): string | null {
   return isGiven ? null : name;
 }
 
-/** @param hasName the search domain follows from the name of the host. */
+/**
+ * Adds the router's DNS server to a container's HostConfig. The search domain is set only if the
+ * container has no name, because the resolver otherwise derives it from the hostname.
+ */
 function withDns(hostConfig: Json, hasName: boolean, { dns }: ProxyRules): Json {
   if (dns === null) return hostConfig;
   const search = texts(hostConfig['DnsSearch']);

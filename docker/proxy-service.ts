@@ -1,7 +1,7 @@
 /**
- * Connects the Docker API proxy with router and engine: new containers join the networks that
- * WEAVE_CIDR asks for. The engine itself sets them up at every start, so neither proxy nor program
- * in the container has to wait.
+ * Runs the Docker API proxy, and connects new containers to the networks that WEAVE_CIDR requests.
+ * The engine sets those networks up on every start, so the container never has to wait for its
+ * interface.
  */
 
 import { chmodSync, chownSync, existsSync, statSync } from 'node:fs';
@@ -30,10 +30,10 @@ export interface ProxyServiceDeps {
   readonly engines: DockerEngines;
   readonly workloads: BookRunner;
   readonly defaultSubnet: Cidr;
-  /** null: off. */
+  /** The name service, or null if DNS is disabled. */
   readonly names: NameService | null;
   readonly naming: ContainerNaming | null;
-  /** Driver of networks made for WEAVE_CIDR. */
+  /** The network driver to use for networks that are created for WEAVE_CIDR. */
   readonly driver: string;
   readonly env: Env;
 }
@@ -56,12 +56,15 @@ export class ProxyService {
     this.#proxy = new ApiProxy(engineSocket, beforeCreate, deps.env.log);
   }
 
-  /** As clients write it. */
+  /** The proxy's address in `DOCKER_HOST` format. */
   get address(): string {
     return `unix://${this.#config.socketPath}`;
   }
 
-  /** @throws {WeaveError} `listen-failed` */
+  /**
+   * Starts listening.
+   * @throws {WeaveError} `listen-failed`
+   */
   async start(): Promise<void> {
     await this.#proxy.listen(this.#config.socketPath);
     this.openToUsersOfEngine();
@@ -73,8 +76,9 @@ export class ProxyService {
   }
 
   /**
-   * Who may use the engine may use the proxy, which can do the same. To be called again when the
-   * engine has started: at boot it comes after the router.
+   * Copies the owner and mode of the engine's socket to the proxy's socket, since both grant the
+   * same access. Call this again when the engine starts, because at boot it starts after the
+   * router.
    */
   openToUsersOfEngine(): void {
     if (!existsSync(this.#engineSocket)) return;
@@ -83,17 +87,20 @@ export class ProxyService {
     try {
       chownSync(path, uid, gid);
       chmodSync(path, mode & 0o777);
-      // The other sockets in it are closed to others by modes of their own.
+      // Making the directory traversable is safe, because its other sockets have restrictive modes.
       if (path === DEFAULT_PROXY_SOCKET) chmodSync(dirname(path), 0o711);
     } catch (error) {
       const fields = { socket: path, error: errorText(error) };
-      this.#deps.env.log.warn('only root can use the Docker API proxy', fields);
+      this.#deps.env.log.warn(
+        'failed to set permissions on the Docker API proxy socket; only root can use it',
+        fields,
+      );
     }
   }
 
   #rules(): ProxyRules {
     const { names, naming, defaultSubnet } = this.#deps;
-    // If the name server cannot be reached, containers are better off with that of the engine.
+    // If our DNS server is not listening, leave containers with Docker's default DNS settings.
     const address = names?.servedAddress() ?? null;
     const dns =
       names === null || naming === null || address === null

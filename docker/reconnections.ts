@@ -1,7 +1,8 @@
 /**
- * Containers that a Docker network gives another address: their engine disconnects and connects
- * them. If the second fails, as when no address is free, it is repeated until it succeeds, also by
- * the next router. Nobody else would connect them again.
+ * Gives a container a new address by disconnecting it from its Docker network and connecting it
+ * again. If connecting fails, for example because no address is free, it is retried until it
+ * succeeds. Pending reconnections are persisted across router restarts, because Docker would never
+ * retry them.
  */
 
 import type { Env } from '../core/env.js';
@@ -9,10 +10,10 @@ import { errorText } from '../core/errors.js';
 import type { DockerEngines } from './docker-engines.js';
 
 export interface Reconnection {
-  /** Its socket. */
+  /** The socket path of the container's engine. */
   readonly engine: string;
   readonly container: { readonly id: string; readonly name: string };
-  /** Id. */
+  /** The network ID. */
   readonly network: string;
   readonly aliases: readonly string[];
 }
@@ -21,19 +22,19 @@ export interface ReconnectionsDeps {
   readonly engines: Pick<DockerEngines, 'present' | 'idOf' | 'network' | 'connect' | 'disconnect'> &
     Pick<DockerEngines, 'aliases'>;
   readonly env: Env;
-  /** Resolves when `list()` is on disk. */
+  /** Persists the pending reconnections, and resolves when they are on disk. */
   readonly save: () => Promise<unknown>;
 }
 
 export class Reconnections {
-  /** → why it failed last. BOUNDED by the containers of this host. */
+  /** Pending reconnections, each with its last error. BOUNDED by the number of local containers. */
   readonly #waiting = new Map<Reconnection, string | null>();
-  /** Being disconnected or connected by `start`. BOUNDED likewise. */
-  readonly #underWay = new Set<Reconnection>();
+  /** Reconnections that `start` is still working on. BOUNDED by the number of local containers. */
+  readonly #inProgress = new Set<Reconnection>();
   readonly #deps: ReconnectionsDeps;
 
   constructor(stored: readonly Reconnection[], deps: ReconnectionsDeps) {
-    for (const one of stored) this.#waiting.set(one, null);
+    for (const reconnection of stored) this.#waiting.set(reconnection, null);
     this.#deps = deps;
   }
 
@@ -41,64 +42,70 @@ export class Reconnections {
     return [...this.#waiting.keys()];
   }
 
-  /** @param between while it is off the network. @throws {WeaveError} if it stays off. */
-  async start(one: Reconnection, between: () => Promise<void>): Promise<void> {
+  /**
+   * Disconnects a container, runs `between`, and connects the container again.
+   * @throws {WeaveError} If a step fails. A failed connect is retried later.
+   */
+  async start(reconnection: Reconnection, between: () => Promise<void>): Promise<void> {
     const { engines, save } = this.#deps;
-    this.#waiting.set(one, null);
-    this.#underWay.add(one);
+    this.#waiting.set(reconnection, null);
+    this.#inProgress.add(reconnection);
     await save();
     try {
-      await engines.disconnect(one.engine, one.network, one.container.id);
+      await engines.disconnect(
+        reconnection.engine,
+        reconnection.network,
+        reconnection.container.id,
+      );
       await between();
     } finally {
-      await this.#connect(one).finally(() => this.#underWay.delete(one));
+      await this.#connect(reconnection).finally(() => this.#inProgress.delete(reconnection));
     }
   }
 
-  /** To be called every few seconds. */
+  /** Retries the pending reconnections. Call this periodically. */
   async retry(): Promise<void> {
     const { engines } = this.#deps;
     if (this.#waiting.size === 0) return;
     const present = await engines.present();
-    for (const one of this.list()) {
-      if (!present.includes(one.engine) || this.#underWay.has(one)) continue;
-      const isGone = (await engines.idOf(one.engine, one.container.id)) === null;
-      if (isGone) await this.#settle(one);
-      else await this.#connect(one).catch(() => {});
+    for (const reconnection of this.list()) {
+      if (!present.includes(reconnection.engine) || this.#inProgress.has(reconnection)) continue;
+      const isGone = (await engines.idOf(reconnection.engine, reconnection.container.id)) === null;
+      if (isGone) await this.#finish(reconnection);
+      else await this.#connect(reconnection).catch(() => {});
     }
   }
 
-  async #connect(one: Reconnection): Promise<void> {
+  async #connect(reconnection: Reconnection): Promise<void> {
     const { engines } = this.#deps;
-    const { engine, container, network, aliases } = one;
+    const { engine, container, network, aliases } = reconnection;
     try {
-      // Users may have connected it, or removed the network.
+      // The user may have reconnected the container or deleted the network in the meantime.
       const isConnected = (await engines.aliases(container.id)).has(network);
       if (!isConnected && (await engines.network(engine, network)) !== null) {
         await engines.connect(engine, network, container.id, { aliases });
       }
-      await this.#settle(one);
+      await this.#finish(reconnection);
     } catch (error) {
-      this.#waiting.set(one, errorText(error));
-      this.#complain();
+      this.#waiting.set(reconnection, errorText(error));
+      this.#updateWarnings();
       throw error;
     }
   }
 
-  async #settle(one: Reconnection): Promise<void> {
-    this.#waiting.delete(one);
-    this.#complain();
+  async #finish(reconnection: Reconnection): Promise<void> {
+    this.#waiting.delete(reconnection);
+    this.#updateWarnings();
     await this.#deps.save();
   }
 
-  #complain(): void {
-    const failed = [...this.#waiting].filter(([, fault]) => fault !== null);
+  #updateWarnings(): void {
+    const failed = [...this.#waiting].filter(([, lastError]) => lastError !== null);
     this.#deps.env.health.set(
-      'containers off their Docker network',
+      'Docker reconnections',
       failed.map(
-        ([{ container }, fault]) =>
-          `the container ${container.name} is off its Docker network, as it could not get another ` +
-          `address, which is tried again: ${fault}`,
+        ([{ container }, lastError]) =>
+          `failed to reconnect container ${container.name} to its Docker network with a new address; retrying: ${lastError}`,
       ),
     );
   }

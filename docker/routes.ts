@@ -1,4 +1,7 @@
-/** The HTTP routes of Docker support. The plugin's own protocol is served by plugin-app.ts. */
+/**
+ * Defines the router's HTTP API routes for Docker support. plugin-app.ts serves the plugin
+ * protocol.
+ */
 import { ApiPath } from '../api/http-paths.js';
 import { type Route, sendText } from '../core/io/route-helpers.js';
 import type { DockerService } from './docker-service.js';

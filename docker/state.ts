@@ -1,8 +1,8 @@
-/** The section of `workloads.json` that belongs to Docker support. */
+/** Defines the Docker section of `workloads.json`. */
 import { z } from 'zod';
 import type { StoreSection } from '../workloads/registry/workload-store.js';
 
-/** See `Lease` in leases.ts. */
+/** The stored form of `Lease` in leases.ts. */
 const lease = z.object({
   cidr: z.string(),
   isReleased: z.boolean(),
@@ -20,9 +20,9 @@ const lease = z.object({
 const network = z.object({ hasMulticast: z.boolean(), mtu: z.number().nullable() });
 const schema = z.object({
   leases: z.array(lease),
-  /** Networks of Docker by id. */
+  /** The settings of each Docker network, keyed by network ID. */
   networks: z.array(z.tuple([z.string(), network])),
-  /** See reconnections.ts. */
+  /** Containers that are waiting to be reconnected to their network. See reconnections.ts. */
   reconnections: z.array(
     z.object({
       engine: z.string(),

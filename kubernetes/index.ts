@@ -56,7 +56,7 @@ export async function watchCluster(
   return { server: client.server, isSynced: () => follower.synced, stop: () => follower.stop() };
 }
 
-/** Asks the container runtime for its pods. Returns `namespace/name` by sandbox ID. */
+/** Queries the container runtime for its pods, and returns `namespace/name` keyed by sandbox ID. */
 export async function podNames(procPath: string): Promise<ReadonlyMap<string, string>> {
   const { findRuntime } = await import('./runtime/find-runtime.js');
   const { CriClient } = await import('./runtime/cri-client.js');
@@ -74,6 +74,6 @@ export async function uninstallNode(
   const { findHostFiles } = await import('./node/host-files.js');
   const host = await findHostFiles(config, processEnv, log);
   for (const fault of await host.remove()) {
-    log.warn('could not remove the packet-filter rules of a pod', { fault });
+    log.warn("failed to remove a pod's firewall rules", { fault });
   }
 }

@@ -1,6 +1,7 @@
 /**
- * `--kubernetes`: the environment variables of the original's manifest. Most become options of the
- * router; the others concern the set-up of the node (kubernetes/node/).
+ * Implements the `--kubernetes` option, which reads the same environment variables as the Weave Net
+ * 2 manifest. Most of them map to router options, and the rest configure node setup
+ * (kubernetes/node/).
  * Source: docs/reference/kubernetes.md 4, 5.
  */
 import { ConfigError } from '../core/errors.js';
@@ -11,7 +12,7 @@ import { canParse } from '../core/text.js';
 import type { IpamConfig } from '../workloads/addresses/options.js';
 
 export const kubernetesOptions = {
-  kubernetes: flag('set up this node of a Kubernetes cluster, as its environment variables say'),
+  kubernetes: flag('run as a Kubernetes node, configured by environment variables'),
 };
 
 export type Environment = Readonly<Record<string, string | undefined>>;
@@ -24,18 +25,23 @@ export interface PasswordSecret {
 
 export interface KubernetesConfig {
   readonly nodeName: string;
-  /** Address of the bridge with prefix; null: allocated. */
+  /** The bridge address in CIDR notation, or null to allocate one. */
   readonly exposeCidr: string | null;
   readonly hairpin: boolean;
-  /** Secret with the password of the mesh; null: only the environment can provide it. */
+  /**
+   * The Secret that holds the mesh password, or null if the password can only come from the
+   * environment.
+   */
   readonly passwordSecret: PasswordSecret | null;
-  /** The peers are the nodes of the cluster; false: they are given. */
+  /**
+   * Whether the router connects to the cluster's nodes. If false, its peers come from KUBE_PEERS.
+   */
   readonly followsNodes: boolean;
-  /** The cluster has another network; ours is for the pods that ask for it. */
+  /** Whether Weave Net is a second network, which only pods that request it are attached to. */
   readonly isSecond: boolean;
 }
 
-/** By option: the variable that sets it, and the value without that. */
+/** Maps each router option to the environment variable that sets it and to its default value. */
 export const VARIABLES = {
   nickname: ['HOSTNAME', ''],
   'host-root': ['HOST_ROOT', '/host'],
@@ -50,20 +56,31 @@ export const VARIABLES = {
   'no-masq-local': ['NO_MASQ_LOCAL', '1'],
 } as const;
 
-/** Unlike the usual range, it meets that of hardly any cluster. Source: RFC 2544. */
+/**
+ * The default range for a second network. It is reserved for benchmarking, so it rarely overlaps a
+ * cluster's ranges.
+ * Source: RFC 2544.
+ */
 const SECOND_RANGE = '198.18.0.0/16';
 const isSecond = (env: Environment): boolean => /^(1|true)$/i.test(env['SECOND_NETWORK'] ?? '');
 
-/** The cluster has its own names and containers, and the set-up of the node exposes its address. */
-const FIXED = {
+/**
+ * Options that `--kubernetes` implies. The cluster has its own DNS and container runtime, and node
+ * setup exposes the bridge address.
+ */
+const IMPLIED_OPTIONS = {
   'take-over': 'true',
   'no-dns': 'true',
   'no-expose': 'true',
   'docker-api': '',
 } as const;
 
-/** Hosts outside look up pods. Nobody asks this node, so that no rules lead to its name server. */
-const SECOND = {
+/**
+ * Overrides for a second network. DNS is enabled so that hosts outside the cluster can resolve pod
+ * names. It listens on loopback because no local client needs it, which avoids installing redirect
+ * rules.
+ */
+const SECOND_NETWORK_OPTIONS = {
   'no-dns': 'false',
   'dns-listen-address': '127.0.0.1:6787',
 } as const;
@@ -71,43 +88,51 @@ const SECOND = {
 const words = (text = ''): string[] => text.split(/\s+/).filter((word) => word !== '');
 
 /**
- * @param given on the command line, which takes precedence.
+ * Merges the settings from environment variables with those from the command line, which take
+ * precedence. If KUBE_PEERS is unset, the router reconnects to the peers from its previous run. If
+ * it is set but empty, this is the first node of a mesh.
  * @param parseArguments The router's command-line parser, which is applied to EXTRA_ARGS.
- * @returns the same with what the variables say. Without KUBE_PEERS, the router calls the peers of
- *   its last run; if it is set but empty, this is the first node of a mesh.
  */
 export function withManifest(
-  given: Settings,
+  commandLine: Settings,
   env: Environment,
   parseArguments: (argv: readonly string[]) => Settings,
 ): Settings {
   const extra = parseArguments(words(env['EXTRA_ARGS']));
-  const variables = Object.entries(VARIABLES).map(([option, [field, usual]]): Setting => {
-    const fallback = option === 'ipalloc-range' && isSecond(env) ? SECOND_RANGE : usual;
+  const variables = Object.entries(VARIABLES).map(([option, [field, defaultValue]]): Setting => {
+    const fallback = option === 'ipalloc-range' && isSecond(env) ? SECOND_RANGE : defaultValue;
     return { option, value: env[field] || fallback, field };
   });
   const root = variables.find(({ option }) => option === 'host-root')?.value;
-  const fixed = { ...FIXED, ...(isSecond(env) ? SECOND : {}), 'proc-path': `${root}/proc` };
+  const fixed = {
+    ...IMPLIED_OPTIONS,
+    ...(isSecond(env) ? SECOND_NETWORK_OPTIONS : {}),
+    'proc-path': `${root}/proc`,
+  };
   const settings = Object.entries(fixed).map(([option, value]): Setting => {
     return { option, value, field: '--kubernetes' };
   });
-  // The cluster runs without one, whatever this host has in its files.
+  // An empty WEAVE_PASSWORD means that the cluster is unencrypted, so ignore any password file on
+  // this host.
   if (env['WEAVE_PASSWORD'] === '') {
     settings.push({ option: 'password-file', value: '', field: 'WEAVE_PASSWORD' });
   }
-  const peers = [...extra.peers, ...given.peers, ...words(env['KUBE_PEERS'])];
+  const peers = [...extra.peers, ...commandLine.peers, ...words(env['KUBE_PEERS'])];
   if (env['KUBE_PEERS'] === undefined && peers.length === 0) {
     settings.push({ option: 'resume', value: 'true', field: 'KUBE_PEERS' });
   }
   return {
-    settings: [...settings, ...variables, ...extra.settings, ...given.settings],
+    settings: [...settings, ...variables, ...extra.settings, ...commandLine.settings],
     peers,
-    errors: [...extra.errors, ...given.errors],
-    unknownFlag: extra.unknownFlag ?? given.unknownFlag,
+    errors: [...extra.errors, ...commandLine.errors],
+    unknownFlag: extra.unknownFlag ?? commandLine.unknownFlag,
   };
 }
 
-/** @param errors what is wrong is added, with the name of the variable. */
+/**
+ * Builds the node configuration from environment variables. Each invalid variable adds an entry to
+ * `errors`.
+ */
 export function buildKubernetesConfig(
   env: Environment,
   ipam: Pick<IpamConfig, 'defaultSubnet'> | null,
@@ -125,8 +150,9 @@ export function buildKubernetesConfig(
   const [namespace = '', name = '', key = ''] = secret.split('/');
   const networkText = (cidr: Cidr): string => formatCidr(networkOf(cidr));
   const subnet = ipam && networkText(ipam.defaultSubnet);
-  // With another network the bridge could take the traffic for other machines beside this node.
-  const expected = 'an address of IPALLOC_RANGE with its length, like 10.32.0.1/12';
+  // Require an address in the pod subnet. Any other subnet could route traffic for neighbouring
+  // machines to the bridge.
+  const expected = 'an address in IPALLOC_RANGE with its prefix length, such as 10.32.0.1/12';
   const cidr = check('WEAVE_EXPOSE_IP', expected, (text) => {
     if (text === '' || !canParse(parseHostCidr)(text)) return text === '';
     return subnet === null || networkText(parseHostCidr(text)) === subnet;

@@ -1,13 +1,16 @@
 /**
- * Reads which packets our rules have dropped. The kernel keeps them until they are read, and throws
- * away what does not fit.
+ * Reads the packets that our nftables rules have dropped and logged through NFLOG. The kernel
+ * queues them until they are read, and discards them if the queue overflows.
  */
 
 import type { Env } from '../core/env.js';
 import { errorText } from '../core/errors.js';
 import { type LoggedPacket, PacketLog } from '../sys/netlink/packet-log.js';
 
-/** Of some fifteen packets each: a pod that floods others must not keep a processor busy here. */
+/**
+ * Maximum number of netlink datagrams to read per poll, at about fifteen packets each. This limits
+ * the CPU time that a flooding pod can consume.
+ */
 const MAX_DATAGRAMS = 500;
 
 export interface DropWatchDeps {
@@ -22,14 +25,20 @@ export class DropWatch {
   readonly #deps: DropWatchDeps;
   #packets: PacketLog | null = null;
 
-  /** @param copyBytes of each packet. */
+  /**
+   * Creates a reader for an NFLOG group. `copyBytes` is the number of bytes to capture from each
+   * packet.
+   */
   constructor(group: number, copyBytes: number, deps: DropWatchDeps) {
     this.#group = group;
     this.#copyBytes = copyBytes;
     this.#deps = deps;
   }
 
-  /** To be called every second, in the network namespace of the rules. */
+  /**
+   * Reads the queued packets. Call this at least once a second, in the network namespace that holds
+   * the rules.
+   */
   take(): void {
     this.#packets ??= this.#open();
     for (let count = 0; count < MAX_DATAGRAMS; count++) {
@@ -49,16 +58,19 @@ export class DropWatch {
     this.#packets = null;
   }
 
-  /** Another program may read them, such as a `weave-npc` of Weave Net 2 that is about to end. */
+  /**
+   * Binds to the NFLOG group, or returns null on failure. Another process may hold the group, such
+   * as a Weave Net 2 `weave-npc` that has not exited yet.
+   */
   #open(): PacketLog | null {
     let packets: PacketLog | null = null;
-    let fault: string | null = null;
+    let problem: string | null = null;
     try {
       packets = new PacketLog(this.#group, this.#copyBytes);
     } catch (error) {
-      fault = `connections that network policies drop are not logged: ${errorText(error)}`;
+      problem = `cannot log the connections that network policies drop: ${errorText(error)}`;
     }
-    this.#deps.env.health.set('log of dropped connections', fault);
+    this.#deps.env.health.set('drop log', problem);
     return packets;
   }
 }

@@ -1,6 +1,6 @@
 /**
- * Established connections pass all policies. A pod that gets the address of an earlier one would
- * inherit those that the kernel still tracks, so they are deleted before its port is opened.
+ * Flushes the conntrack entries of reused addresses. Established connections bypass all policies,
+ * so a new pod must not inherit those of an earlier pod with the same address.
  */
 
 import type { Env } from '../core/env.js';
@@ -16,19 +16,22 @@ export class InheritedConnections {
     this.#env = env;
   }
 
-  /** @param addresses of pods that had no connection yet. */
+  /**
+   * Deletes the conntrack entries for the given addresses, which must have no legitimate
+   * connections yet.
+   */
   end(addresses: ReadonlySet<Ip>): void {
-    let fault: string | null = null;
+    let problem: string | null = null;
     try {
       this.#conntrack ??= new Conntrack();
       const count = this.#conntrack.forget(addresses);
       if (count > 0) {
-        this.#env.log.info('connections of earlier pods ended with their addresses', { count });
+        this.#env.log.info('flushed stale conntrack entries for reused addresses', { count });
       }
     } catch (error) {
-      fault = `new pods may inherit connections of their address: ${errorText(error)}`;
+      problem = `failed to flush conntrack entries, so new pods may inherit old connections: ${errorText(error)}`;
     }
-    this.#env.health.set('connections of earlier pods', fault);
+    this.#env.health.set('conntrack flush', problem);
   }
 
   close(): void {

@@ -1,10 +1,14 @@
 /**
- * The flow of a dropped packet from its first bytes: IPv4 or IPv6 and the ports of TCP, UDP and
- * SCTP. Source: RFC 791, RFC 8200 section 4, RFC 9293, RFC 768, RFC 9260.
+ * Extracts the flow from the first bytes of a dropped packet: its IPv4 or IPv6 addresses, and its
+ * TCP, UDP or SCTP ports.
+ * Source: RFC 791, RFC 8200 section 4, RFC 9293, RFC 768, RFC 9260.
  */
 import { type Ip, ipFromBytes } from '../core/ip.js';
 
-/** Enough for the longest headers that are read: IPv4 with options, or IPv6 with a few more. */
+/**
+ * The number of bytes to capture per packet. This covers an IPv4 header with options, or an IPv6
+ * header with a few extension headers.
+ */
 export const PACKET_COPY_BYTES = 160;
 
 export type FlowProtocol = 'TCP' | 'UDP' | 'SCTP' | 'ICMP' | 'ICMPv6' | 'other';
@@ -13,10 +17,13 @@ export interface PacketFlow {
   readonly protocol: FlowProtocol;
   readonly source: Ip;
   readonly destination: Ip;
-  /** 0 where the protocol has none, or in later fragments. */
+  /** The source port, or 0 for non-first fragments and for protocols without ports. */
   readonly sourcePort: number;
   readonly destinationPort: number;
-  /** TCP: SYN without ACK. Others: true. */
+  /**
+   * Whether the packet could open a connection. For TCP, this means SYN without ACK; for other
+   * protocols it is always true.
+   */
   readonly opens: boolean;
 }
 
@@ -27,12 +34,15 @@ const PROTOCOLS: ReadonlyMap<number, FlowProtocol> = new Map([
   [58, 'ICMPv6'],
   [132, 'SCTP'],
 ]);
-/** Hop-by-hop, routing, destination options: each says its own length in units of 8 bytes. */
+/**
+ * The IPv6 hop-by-hop, routing and destination options headers, which all encode their length in
+ * units of 8 bytes.
+ */
 const EXTENSIONS: ReadonlySet<number> = new Set([0, 43, 60]);
 const FRAGMENT = 44;
 const MAX_EXTENSIONS = 8;
 
-/** @returns null for bytes that are no whole header. */
+/** Parses a packet's flow. Returns null if the IP header is truncated or invalid. */
 export function parseFlow(packet: Uint8Array): PacketFlow | null {
   const version = (packet[0] ?? 0) >> 4;
   if (version === 4) return parseIpv4Flow(packet);
@@ -44,12 +54,12 @@ function parseIpv4Flow(packet: Uint8Array): PacketFlow | null {
   const headerBytes = ((packet[0] ?? 0) & 15) * 4;
   if (headerBytes < 20 || packet.length < headerBytes) return null;
   const view = viewOf(packet);
-  const isLater = (view.getUint16(6) & 0x1fff) !== 0;
+  const isLaterFragment = (view.getUint16(6) & 0x1fff) !== 0;
   return flow(
     view.getUint8(9),
     ipFromBytes(packet.subarray(12, 16)),
     ipFromBytes(packet.subarray(16, 20)),
-    isLater ? new Uint8Array(0) : packet.subarray(headerBytes),
+    isLaterFragment ? new Uint8Array(0) : packet.subarray(headerBytes),
   );
 }
 
@@ -58,10 +68,10 @@ function parseIpv6Flow(packet: Uint8Array): PacketFlow | null {
   const view = viewOf(packet);
   let next = view.getUint8(6);
   let at = 40;
-  let isLater = false;
+  let isLaterFragment = false;
   for (let count = 0; count < MAX_EXTENSIONS && at + 8 <= packet.length; count++) {
     if (next === FRAGMENT) {
-      isLater ||= (view.getUint16(at + 2) & 0xfff8) !== 0;
+      isLaterFragment ||= (view.getUint16(at + 2) & 0xfff8) !== 0;
       next = view.getUint8(at);
       at += 8;
     } else if (EXTENSIONS.has(next)) {
@@ -69,7 +79,7 @@ function parseIpv6Flow(packet: Uint8Array): PacketFlow | null {
       at += (view.getUint8(at + 1) + 1) * 8;
     } else break;
   }
-  const rest = isLater || at > packet.length ? new Uint8Array(0) : packet.subarray(at);
+  const rest = isLaterFragment || at > packet.length ? new Uint8Array(0) : packet.subarray(at);
   return flow(
     next,
     ipFromBytes(packet.subarray(8, 24)),

@@ -1,7 +1,7 @@
 /**
- * Address and credentials of the API server, as the service account of a pod has them. Tests name
- * another server by KUBE_API, and by KUBE_CREDENTIALS the folder of an account, if it needs one.
- * Tokens rotate, so they are read again for each request.
+ * Finds the API server's address and the pod's service account credentials. Tests can override the
+ * address with KUBE_API and the credentials directory with KUBE_CREDENTIALS. Tokens rotate, so they
+ * are read again for each request.
  * Source: Kubernetes, "Accessing the API from a pod".
  */
 import { existsSync, readFileSync } from 'node:fs';
@@ -10,20 +10,29 @@ import { formatEndpoint, toIp } from '../../core/ip.js';
 
 export interface ApiAccess {
   readonly server: URL;
-  /** PEM; rotates like the token. undefined: the certificate authorities that Node trusts. */
+  /**
+   * Reads the current CA certificate in PEM format. Returns undefined to use Node's default trust
+   * store.
+   */
   readonly ca: () => string | undefined;
-  /** null: no token. @throws if its file can't be read. */
+  /**
+   * Reads the current bearer token, or returns null if none is configured. Throws if the token file
+   * is unreadable.
+   */
   readonly token: () => string | null;
 }
 
 /** The kubelet mounts `token` and `ca.crt` of the pod's service account here. */
-const ACCOUNT_FOLDER = '/var/run/secrets/kubernetes.io/serviceaccount';
+const SERVICE_ACCOUNT_DIRECTORY = '/var/run/secrets/kubernetes.io/serviceaccount';
 
-/** @throws {WeaveError} `api-access`; the message says what is missing. */
+/**
+ * Determines the API server's address and credentials from environment variables.
+ * @throws {WeaveError} `api-access` if the address is not set.
+ */
 export function findApiAccess(env: Readonly<Record<string, string | undefined>>): ApiAccess {
   const { KUBE_API, KUBE_CREDENTIALS, KUBERNETES_SERVICE_HOST: host = '' } = env;
   if (KUBE_API) {
-    const account = KUBE_CREDENTIALS ? accountIn(KUBE_CREDENTIALS) : null;
+    const account = KUBE_CREDENTIALS ? loadServiceAccount(KUBE_CREDENTIALS) : null;
     return {
       server: new URL(KUBE_API),
       ...(account ?? { ca: () => undefined, token: () => null }),
@@ -32,20 +41,20 @@ export function findApiAccess(env: Readonly<Record<string, string | undefined>>)
   if (host === '') {
     throw new WeaveError(
       'api-access',
-      'the API server is unknown: KUBERNETES_SERVICE_HOST is not set, as it is in each pod',
+      'cannot find the Kubernetes API server: KUBERNETES_SERVICE_HOST is not set (is this process running in a pod?)',
     );
   }
   const port = env['KUBERNETES_SERVICE_PORT'] ?? '443';
   const ip = toIp(host);
-  const place = ip === null ? `${host}:${port}` : formatEndpoint({ ip, port: Number(port) });
-  const server = new URL(`https://${place}`);
-  return { server, ...accountIn(ACCOUNT_FOLDER) };
+  const hostPort = ip === null ? `${host}:${port}` : formatEndpoint({ ip, port: Number(port) });
+  const server = new URL(`https://${hostPort}`);
+  return { server, ...loadServiceAccount(SERVICE_ACCOUNT_DIRECTORY) };
 }
 
-function accountIn(folder: string): Pick<ApiAccess, 'ca' | 'token'> {
+function loadServiceAccount(directory: string): Pick<ApiAccess, 'ca' | 'token'> {
   return {
-    ca: () => (existsSync(`${folder}/ca.crt`) ? read(`${folder}/ca.crt`) : undefined),
-    token: () => read(`${folder}/token`).trim(),
+    ca: () => (existsSync(`${directory}/ca.crt`) ? read(`${directory}/ca.crt`) : undefined),
+    token: () => read(`${directory}/token`).trim(),
   };
 }
 

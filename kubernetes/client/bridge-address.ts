@@ -1,6 +1,6 @@
 /**
- * Where a node tells the address of its bridge, from which processes on its host network reach the
- * pods of other nodes: an annotation of its own object, which the kubelet and this node's pod of
- * Weave Net alone may change (ValidatingAdmissionPolicy `weave-net-own-node`).
+ * The Node annotation in which a node publishes its bridge address. Host-network traffic to pods on
+ * other nodes has this source address. The ValidatingAdmissionPolicy `weave-net-own-node` prevents
+ * a Weave Net pod from changing another node's annotation.
  */
 export const BRIDGE_ADDRESS_ANNOTATION = 'weave-net/bridge-address';

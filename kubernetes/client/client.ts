@@ -1,5 +1,6 @@
 /**
- * Requests to the API server over HTTP or HTTPS, each with the current credentials.
+ * A minimal HTTP(S) client for the Kubernetes API server. Each request uses the current
+ * credentials.
  * Source: Kubernetes API concepts; API conventions, "Response Status Kind".
  */
 import { request as httpRequest, type IncomingMessage, Agent as PlainAgent } from 'node:http';
@@ -8,15 +9,15 @@ import { z } from 'zod';
 import { errorCode, WeaveError } from '../../core/errors.js';
 import { type ApiAccess, findApiAccess } from './access.js';
 
-/** Limit for a page or an event. etcd stores at most 1.5 MB per object. */
+/** Maximum size of a list page or a watch event. etcd stores at most 1.5 MB per object. */
 export const MAX_BODY_BYTES = 64 * 1024 * 1024;
 const CALL_TIMEOUT_MS = 30_000;
 
 const statusSchema = z.object({ code: z.number().optional(), message: z.string().optional() });
 
-/** The API server refused a request or ended a watch with an error. */
+/** An error response from the API server, or an ERROR event in a watch. */
 export class ApiFailure extends WeaveError {
-  /** HTTP status; 0 if there was none. */
+  /** The HTTP status code, or 0 if there was none. */
   readonly status: number;
 
   constructor(status: number, message: string) {
@@ -24,7 +25,7 @@ export class ApiFailure extends WeaveError {
     this.status = status;
   }
 
-  /** @param object of kind Status, from a watch. */
+  /** Converts the `Status` object of a watch ERROR event into an error. */
   static of(object: unknown): ApiFailure {
     const status = statusSchema.safeParse(object).data;
     return new ApiFailure(status?.code ?? 0, status?.message ?? 'the watch failed');
@@ -35,13 +36,15 @@ class StaleConnection extends Error {}
 
 export interface ApiCall {
   readonly method: 'GET' | 'POST' | 'PUT' | 'PATCH' | 'DELETE';
-  /** e.g. `/api/v1/pods`. */
+  /** The URL path, such as `/api/v1/pods`. */
   readonly path: string;
-  /** Permission that the request needs, for messages to the administrator, e.g. `list nodes`. */
+  /**
+   * The RBAC permission that the request needs, such as `list nodes`. It is used in error messages.
+   */
   readonly right: string;
   readonly query?: URLSearchParams;
   readonly body?: { readonly type: string; readonly value: unknown };
-  /** Until the end of the response. */
+  /** Timeout for the whole request, including reading the response body. */
   readonly timeoutMs?: number;
   readonly signal?: AbortSignal;
 }
@@ -50,36 +53,45 @@ export class ApiClient {
   readonly #access: ApiAccess;
   #agent: { readonly ca: string | undefined; readonly agent: PlainAgent | TlsAgent } | null = null;
 
-  /** @throws {WeaveError} `api-access`, see `findApiAccess`. */
+  /**
+   * Creates a client from environment variables.
+   * @throws {WeaveError} `api-access`; see `findApiAccess`.
+   */
   constructor(env: Readonly<Record<string, string | undefined>>) {
     this.#access = findApiAccess(env);
   }
 
-  /** Where it is, for people. */
+  /** The API server's URL, for display. */
   get server(): string {
     return this.#access.server.origin;
   }
 
-  /** @returns the parsed body. @throws {ApiFailure}, or an error of the connection. */
+  /**
+   * Sends a request and returns the parsed JSON body.
+   * @throws {ApiFailure} If the status is not 2xx. Connection errors are passed through.
+   */
   async json(call: ApiCall): Promise<unknown> {
-    return JSON.parse(await bodyOf(await this.open(call)));
+    return JSON.parse(await readBody(await this.open(call)));
   }
 
-  /** @returns a response with status 2xx, whose body the caller reads. @throws like `json`. */
+  /**
+   * Sends a request and returns the response, whose body the caller must read.
+   * @throws {ApiFailure} If the status is not 2xx. Connection errors are passed through.
+   */
   async open(call: ApiCall): Promise<IncomingMessage> {
     let response: IncomingMessage;
     try {
       response = await this.#send(call);
     } catch (error) {
-      // The server closed an idle connection at the moment when it was reused.
+      // Retry once if the server closed an idle keep-alive connection just as we reused it.
       if (!(error instanceof StaleConnection)) throw error;
       response = await this.#send(call);
     }
-    // Detects a server that has vanished; otherwise its watch would be silent for minutes.
+    // Enable TCP keepalive, or a watch on a dead server would hang for minutes.
     response.socket.setKeepAlive(true, 15_000);
     const status = response.statusCode ?? 0;
     if (status >= 200 && status < 300) return response;
-    throw new ApiFailure(status, failureText(status, call.right, await bodyOf(response)));
+    throw new ApiFailure(status, failureText(status, call.right, await readBody(response)));
   }
 
   #send(call: ApiCall): Promise<IncomingMessage> {
@@ -92,7 +104,7 @@ export class ApiClient {
     return new Promise((resolve, reject) => {
       const sent = request(new URL(`${base}${call.path}${query}`, server), {
         method: call.method,
-        agent: this.#agentNow(),
+        agent: this.#currentAgent(),
         ...(call.signal === undefined ? {} : { signal: call.signal }),
         headers: {
           Accept: 'application/json',
@@ -101,8 +113,9 @@ export class ApiClient {
           'Content-Length': Buffer.byteLength(body),
         },
       });
-      const late = (): unknown => sent.destroy(new Error('the API server did not answer in time'));
-      const timer = setTimeout(late, call.timeoutMs ?? CALL_TIMEOUT_MS);
+      const onTimeout = (): unknown =>
+        sent.destroy(new Error('the request to the API server timed out'));
+      const timer = setTimeout(onTimeout, call.timeoutMs ?? CALL_TIMEOUT_MS);
       sent.once('close', () => clearTimeout(timer));
       sent.once('response', resolve);
       sent.on('error', (error) => {
@@ -118,8 +131,11 @@ export class ApiClient {
     this.#agent = null;
   }
 
-  /** Replaced when the certificate authority changes. Open connections of the old one remain. */
-  #agentNow(): PlainAgent | TlsAgent {
+  /**
+   * Returns the HTTP agent, replacing it if the CA certificate has changed. The old agent's
+   * connections stay open.
+   */
+  #currentAgent(): PlainAgent | TlsAgent {
     const { server } = this.#access;
     const ca = server.protocol === 'https:' ? this.#access.ca() : undefined;
     if (this.#agent !== null && this.#agent.ca === ca) return this.#agent.agent;
@@ -137,22 +153,23 @@ function failureText(status: number, right: string, body: string): string {
   try {
     message = statusSchema.parse(JSON.parse(body)).message ?? '';
   } catch {
-    // Not from the API server but from a proxy; the status has to suffice.
+    // The body is not a Status object, so it probably came from a proxy. Report only the status
+    // code.
   }
   const hint =
     status === 403
-      ? `this service account is not allowed to ${right}; check its role`
+      ? `this service account is not allowed to ${right}; check its RBAC role`
       : `the API server returned status ${status} for "${right}"`;
   return message === '' ? hint : `${hint}: ${message}`;
 }
 
-async function bodyOf(response: IncomingMessage): Promise<string> {
+async function readBody(response: IncomingMessage): Promise<string> {
   const chunks: Buffer[] = [];
   let bytes = 0;
   for await (const chunk of response) {
     bytes += (chunk as Buffer).length;
     if (bytes > MAX_BODY_BYTES)
-      throw new Error(`the response is longer than ${MAX_BODY_BYTES} bytes`);
+      throw new Error(`the API server response exceeds ${MAX_BODY_BYTES} bytes`);
     chunks.push(chunk as Buffer);
   }
   return Buffer.concat(chunks).toString('utf8');

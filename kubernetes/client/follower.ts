@@ -1,6 +1,7 @@
 /**
- * Runs reflectors: sends one request at a time for each kind of objects, reads lists in pages and
- * watches as streams of lines. Source: Kubernetes API concepts.
+ * Performs the I/O for reflectors. For each resource kind it sends one request at a time, reading
+ * lists page by page and watches as newline-delimited JSON.
+ * Source: Kubernetes API concepts.
  */
 
 import type { IncomingMessage } from 'node:http';
@@ -14,7 +15,7 @@ import { Reflector, type ReflectorAction, type ReflectorSink, WATCH_SECONDS } fr
 
 const PAGE_SIZE = 500;
 const LIST_TIMEOUT_MS = 60_000;
-/** Limit for the reason of a failure in the log. */
+/** Maximum length of a failure reason in the log. */
 const MAX_REASON_CHARS = 200;
 
 const pageSchema = z.object({
@@ -24,11 +25,14 @@ const pageSchema = z.object({
 const eventSchema = z.object({ type: z.string(), object: z.unknown() });
 
 export interface FollowedKind {
-  /** e.g. `/api/v1/pods`. */
+  /** The resource's URL path, such as `/api/v1/pods`. */
   readonly path: string;
-  /** Of some objects only, e.g. `spec.nodeName=node-1`. Default: all. */
+  /** An optional field selector, such as `spec.nodeName=node-1`. */
   readonly fieldSelector?: string;
-  /** The cluster may not know the kind, and has none of it then. */
+  /**
+   * Whether the resource type may be missing from the cluster. A 404 is then treated as an empty
+   * list.
+   */
   readonly isOptional?: boolean;
   readonly sink: ReflectorSink;
 }
@@ -57,7 +61,7 @@ export class ApiFollower {
       `${path} ${fieldSelector}`;
     const byKey = new Map(kinds.map((kind) => [keyOf(kind), kind]));
     this.#loops = [...byKey].map(([key, kind]) => {
-      const sink = allOf(kinds.filter((one) => keyOf(one) === key).map((one) => one.sink));
+      const sink = combineSinks(kinds.filter((one) => keyOf(one) === key).map((one) => one.sink));
       const reflector = new Reflector({ sink, random }, env.clock.nowMs());
       return { kind, reflector };
     });
@@ -68,7 +72,7 @@ export class ApiFollower {
   }
 
   start(): void {
-    this.#running = Promise.all(this.#loops.map((loop) => this.#follow(loop)));
+    this.#running = Promise.all(this.#loops.map((loop) => this.#runLoop(loop)));
   }
 
   async stop(): Promise<void> {
@@ -80,7 +84,7 @@ export class ApiFollower {
     return this.#aborter.signal.aborted;
   }
 
-  async #follow({ kind, reflector }: Loop): Promise<void> {
+  async #runLoop({ kind, reflector }: Loop): Promise<void> {
     while (!this.#stopped) {
       const due = reflector.nextTimeout();
       if (due === null) throw new Error(`the reflector of ${kind.path} has no next step`);
@@ -96,7 +100,7 @@ export class ApiFollower {
           reflector.handleAbsence(this.#clock.nowMs());
           continue;
         }
-        reflector.handleFailure(reasonOf(error), this.#clock.nowMs());
+        reflector.handleFailure(failureReason(error), this.#clock.nowMs());
       }
     }
   }
@@ -114,7 +118,7 @@ export class ApiFollower {
         method: 'GET',
         path,
         query,
-        right: `list ${resourceOf(path)}`,
+        right: `list ${resourceName(path)}`,
         timeoutMs: LIST_TIMEOUT_MS,
         signal: this.#aborter.signal,
       });
@@ -135,7 +139,7 @@ export class ApiFollower {
       method: 'GET',
       path,
       query,
-      right: `watch ${resourceOf(path)}`,
+      right: `watch ${resourceName(path)}`,
       timeoutMs: (WATCH_SECONDS + 30) * 1000,
       signal: this.#aborter.signal,
     });
@@ -150,10 +154,11 @@ export class ApiFollower {
       const end = chunk.lastIndexOf(10);
       sinceLine = end < 0 ? sinceLine + chunk.length : chunk.length - end;
       if (sinceLine > MAX_BODY_BYTES)
-        response.destroy(new Error(`an event is longer than ${MAX_BODY_BYTES} bytes`));
+        response.destroy(new Error(`a watch event exceeds ${MAX_BODY_BYTES} bytes`));
     });
     const lines = createInterface({ input: response, crlfDelay: Number.POSITIVE_INFINITY });
-    // readline hides errors of its input, but a broken connection must count as a failure.
+    // readline swallows errors from its input stream, so capture them here to detect a broken
+    // connection.
     let failure: Error | null = null;
     response.on('error', (error) => {
       failure = error;
@@ -184,23 +189,26 @@ export class ApiFollower {
   }
 }
 
-/** One watch for several listeners. None of them knows what the others need of an object. */
-function allOf(sinks: readonly ReflectorSink[]): ReflectorSink {
+/**
+ * Combines several sinks so that they can share one watch. Shared objects are not trimmed, because
+ * each sink needs different fields.
+ */
+function combineSinks(sinks: readonly ReflectorSink[]): ReflectorSink {
   if (sinks.length === 1) return sinks[0] as ReflectorSink;
-  const each = (tell: (sink: ReflectorSink) => void): void => {
-    for (const sink of sinks) tell(sink);
+  const forEachSink = (notify: (sink: ReflectorSink) => void): void => {
+    for (const sink of sinks) notify(sink);
   };
   return {
-    replaceAll: (objects) => each((sink) => sink.replaceAll(objects)),
-    set: (object) => each((sink) => sink.set(object)),
-    remove: (object) => each((sink) => sink.remove(object)),
-    failing: (reason) => each((sink) => sink.failing(reason)),
+    replaceAll: (objects) => forEachSink((sink) => sink.replaceAll(objects)),
+    set: (object) => forEachSink((sink) => sink.set(object)),
+    remove: (object) => forEachSink((sink) => sink.remove(object)),
+    failing: (reason) => forEachSink((sink) => sink.failing(reason)),
   };
 }
 
-const resourceOf = (path: string): string => path.split('/').at(-1) ?? '';
+const resourceName = (path: string): string => path.split('/').at(-1) ?? '';
 
-function reasonOf(error: unknown): string {
+function failureReason(error: unknown): string {
   const code = (error as { code?: unknown } | null)?.code;
   const text = errorText(error);
   const isSystem = typeof code === 'string' && /^[A-Z]/.test(code) && !text.includes(code);

@@ -1,14 +1,15 @@
-/** Parts of API objects that several components read. */
+/** Schemas and helpers for Kubernetes object fields that several modules read. */
 import { z } from 'zod';
 
-/** The kubelet's own name for a pod that no API server gave it: an annotation. */
+/** The annotation on a mirror pod that holds the UID which the kubelet gave the static pod. */
 export const STATIC_POD_UID = 'kubernetes.io/config.mirror';
-/** How the API server makes UIDs; those of the kubelet are digests. */
+/** Matches a UID assigned by the API server. The kubelet uses hashes for static pods instead. */
 const API_UID = /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i;
 
 /**
- * By which the container runtime knows a pod. Whoever may create pods can write the annotation as
- * well, so it never stands for the UID, or for `NAMESPACE/NAME`, of another pod.
+ * Returns the UID by which the container runtime knows a pod. For a static pod, this is the value
+ * of the mirror annotation. Any user who can create pods can forge that annotation, so it is
+ * ignored if it looks like another pod's UID or `NAMESPACE/NAME`.
  */
 export function runtimeUidOf(uid: string, annotation: unknown): string {
   const isStatic =
@@ -16,7 +17,7 @@ export function runtimeUidOf(uid: string, annotation: unknown): string {
   return isStatic ? annotation : uid;
 }
 
-/** `status.conditions` */
+/** The schema of `status.conditions`. */
 export const conditions = z
   .array(
     z.object({

@@ -1,19 +1,19 @@
 /**
- * State machine that keeps up with one kind of Kubernetes objects: it lists all pages, then watches
- * for changes from there.
+ * The list-and-watch state machine for one kind of Kubernetes object. It lists all pages, and then
+ * watches for changes from the list's resource version.
  *
- *   waiting ──▶ listing ──▶ watching ──ended as asked──▶ watching on from there
+ *   waiting ──▶ listing ──▶ watching ──requested timeout──▶ resume watching
  *      ▲           │            │
  *      └──failure, with backoff─┘
  *
- * Any other end of a watch leads to a new list. No version tells whether something was missed: a
- * store that was restored from a backup uses the same numbers for other changes.
- * Until a list succeeds, the sink keeps its objects.
+ * If a watch ends for any other reason, the objects are listed again. Resuming would be unsafe,
+ * because an etcd restored from a backup reuses resource versions for different changes. The sink
+ * keeps its objects until a list succeeds.
  * Source: Kubernetes API concepts, "Efficient detection of changes".
  */
 import type { Timeout } from '../../core/clock.js';
 
-/** The part that all objects have in common. */
+/** The fields that all Kubernetes objects share. */
 export interface ApiObject {
   readonly metadata?: { readonly resourceVersion?: unknown };
 }
@@ -21,21 +21,21 @@ export interface ApiObject {
 export interface ListPage {
   readonly items: readonly unknown[];
   readonly resourceVersion: string;
-  /** Empty: this was the last page. */
+  /** The token for requesting the next page. Empty on the last page. */
   readonly continueToken: string;
 }
 
 export interface ReflectorSink {
   /**
-   * @returns what is needed of an object. A pod has tens of kilobytes, and a list of thousands is
-   *   in memory until its last page has come. Default: all of it.
+   * Strips a listed object down to the fields that the sink needs. This saves memory, because a pod
+   * can take tens of kilobytes and the whole list is buffered until its last page arrives.
    */
   trim?(object: unknown): unknown;
-  /** All objects of the kind at one moment. */
+  /** Replaces all objects with the result of a complete list. */
   replaceAll(objects: readonly unknown[]): void;
   set(object: unknown): void;
   remove(object: unknown): void;
-  /** The objects may be out of date. @param reason null: they are up to date again. */
+  /** Reports why the objects may be stale. A null reason means that they are up to date again. */
   failing(reason: string | null): void;
 }
 
@@ -43,33 +43,43 @@ export type ReflectorAction =
   | { readonly kind: 'list'; readonly continueToken: string }
   | { readonly kind: 'watch'; readonly resourceVersion: string };
 
-/** After this time the server ends a watch, as it was asked to. */
+/** The watch timeout that we request from the API server. */
 export const WATCH_SECONDS = 300;
 const FIRST_RETRY_MS = 200;
-const LAST_RETRY_MS = 30_000;
-/** Prevents a busy loop if the server ends each watch at once. */
+const MAX_RETRY_MS = 30_000;
+/**
+ * Delay before resuming a watch. It prevents a busy loop if the server ends every watch
+ * immediately.
+ */
 const REWATCH_MS = 100;
-/** A watch that lived so long was a healthy one. Clocks may differ by it, too. */
+/**
+ * A watch that lasts this long counts as healthy. This is also the tolerance for a watch that ends
+ * before its timeout.
+ */
 const HEALTHY_MS = 10_000;
-/** Until a kind that the API doesn't know is looked for again. */
-const ABSENCE_MS = 15_000;
-/** The list fails beyond this limit. Kubernetes supports up to 150 000 pods. */
+/** How long to wait before checking again for a resource type that the cluster does not have. */
+const MISSING_KIND_RETRY_MS = 15_000;
+/**
+ * Maximum number of objects in a list; a larger list fails. Kubernetes supports up to 150,000 pods.
+ */
 const MAX_OBJECTS = 500_000;
 
 type State =
   | { readonly kind: 'waiting'; readonly atMs: number; readonly next: ReflectorAction }
   | { readonly kind: 'listing' }
-  /** `openedMs` is null until the API has accepted it. */
+  /** `openedMs` is null until the API server has accepted the watch. */
   | { readonly kind: 'watching'; readonly openedMs: number | null };
 
 export class Reflector {
   readonly #sink: ReflectorSink;
-  /** 0 ≤ value < 1. */
+  /** Returns a random number in [0, 1). */
   readonly #random: () => number;
   #state: State;
   #pages: unknown[] = [];
   #version = '';
-  /** In a row: lists without an answer, and watches that did not last. */
+  /**
+   * The numbers of consecutive failed lists and short-lived watches, which determine the backoff.
+   */
   #failedLists = 0;
   #brokenWatches = 0;
   #isFailing = false;
@@ -84,7 +94,7 @@ export class Reflector {
     this.#state = { kind: 'waiting', atMs: nowMs, next: { kind: 'list', continueToken: '' } };
   }
 
-  /** A list has succeeded once. */
+  /** Whether at least one list has succeeded. */
   get synced(): boolean {
     return this.#synced;
   }
@@ -95,7 +105,8 @@ export class Reflector {
   }
 
   /**
-   * @returns the request to send now. The caller reports its outcome by one of the inputs below.
+   * Returns the next request to send, or null if none is due. The caller reports the outcome
+   * through one of the `handle` methods.
    */
   pollAction(nowMs: number): ReflectorAction | null {
     if (this.#state.kind !== 'waiting' || this.#state.atMs > nowMs) return null;
@@ -108,7 +119,7 @@ export class Reflector {
   handlePage(page: ListPage, nowMs: number): void {
     for (const item of page.items) this.#pages.push(this.#sink.trim?.(item) ?? item);
     if (this.#pages.length > MAX_OBJECTS) {
-      this.handleFailure(`more than ${MAX_OBJECTS} objects`, nowMs);
+      this.handleFailure(`the list has more than ${MAX_OBJECTS} objects`, nowMs);
       return;
     }
     if (page.continueToken !== '') {
@@ -125,26 +136,29 @@ export class Reflector {
     this.#sink.replaceAll(objects);
   }
 
-  /** The API doesn't know the kind, so there is no such object, until somebody adds it. */
+  /**
+   * Handles a resource type that the cluster does not have. It is treated as an empty list and
+   * polled until it is installed.
+   */
   handleAbsence(nowMs: number): void {
     this.#pages = [];
     this.#failedLists = 0;
     this.#brokenWatches = 0;
     this.#synced = true;
-    this.#listAt(nowMs + ABSENCE_MS);
+    this.#listAt(nowMs + MISSING_KIND_RETRY_MS);
     this.#sink.replaceAll([]);
     if (this.#isFailing) this.#sink.failing(null);
     this.#isFailing = false;
   }
 
-  /** The API has accepted the watch. */
+  /** Records that the API server has accepted the watch. */
   handleWatchOpen(nowMs: number): void {
     this.#state = { kind: 'watching', openedMs: nowMs };
     if (this.#isFailing) this.#sink.failing(null);
     this.#isFailing = false;
   }
 
-  /** An event of the watch, except ERROR, which is a failure. */
+  /** Applies a watch event. ERROR events must be passed to `handleFailure` instead. */
   handleEvent(type: string, object: unknown): void {
     const version = (object as ApiObject | null)?.metadata?.resourceVersion;
     if (typeof version === 'string' && version !== '') this.#version = version;
@@ -152,7 +166,7 @@ export class Reflector {
     else if (type === 'DELETED') this.#sink.remove(object);
   }
 
-  /** The API server closed the watch without an error. */
+  /** Handles a watch that the API server closed without an error. */
   handleWatchEnd(nowMs: number): void {
     if (this.#watchedMs(nowMs) < WATCH_SECONDS * 1000 - HEALTHY_MS) {
       this.handleFailure('the API server ended the watch early', nowMs);
@@ -162,21 +176,22 @@ export class Reflector {
     this.#watchAt(nowMs + REWATCH_MS);
   }
 
-  /** The current request has failed, or the watch broke off. */
+  /** Handles a failed request or a broken watch by scheduling a new list with backoff. */
   handleFailure(reason: string, nowMs: number): void {
     this.#pages = [];
     const isWatch = this.#state.kind === 'watching';
     if (this.#watchedMs(nowMs) >= HEALTHY_MS) this.#brokenWatches = 0;
     const before = isWatch ? this.#brokenWatches++ : this.#failedLists++;
-    const limitMs = Math.min(LAST_RETRY_MS, FIRST_RETRY_MS * 2 ** Math.min(before, 20));
+    const limitMs = Math.min(MAX_RETRY_MS, FIRST_RETRY_MS * 2 ** Math.min(before, 20));
     this.#listAt(nowMs + limitMs * (0.5 + this.#random() / 2));
-    // Load balancers cut connections, and versions grow old. The list shows whether more is wrong.
+    // Don't report the first broken watch. Load balancers drop connections and resource versions
+    // expire routinely, and the next list will reveal a real outage.
     if (isWatch && before === 0) return;
     this.#isFailing = true;
     this.#sink.failing(reason);
   }
 
-  /** @returns for how long the API has served the current watch. */
+  /** Returns how long the current watch has been open, or 0 if there is none. */
   #watchedMs(nowMs: number): number {
     const state = this.#state;
     return state.kind === 'watching' && state.openedMs !== null ? nowMs - state.openedMs : 0;

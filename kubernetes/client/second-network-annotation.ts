@@ -1,23 +1,21 @@
 /**
- * How pods ask for an interface on the second network, and how others learn what they got: by an
- * annotation of the pod, and by a condition in its status. The status can only be changed by who
- * runs the pod, while whoever may edit it could claim a foreign address in an annotation, and pass
- * network policies with it.
+ * Defines how a pod requests an interface on the second network, and how the result is published.
+ * The request is an annotation, and the result is a condition in the pod's status. The result is
+ * not an annotation, because any user who can edit the pod could then claim another pod's address
+ * and bypass network policies.
  */
 import { z } from 'zod';
 
-/**
- * The annotation, and the type of the condition. A pod may name it as one of its readiness gates.
- */
+/** The annotation key, which is also the condition type. A pod can use it as a readiness gate. */
 export const POD_NETWORK = 'weave.works/network';
-/** As policies and definitions for Multus name it. */
+/** The network's name in policies and in Multus network attachment definitions. */
 export const NETWORK_NAME = 'weave';
 
-/** In the form of `k8s.v1.cni.cncf.io/network-status`. */
+/** A pod's interface, in the format of `k8s.v1.cni.cncf.io/network-status`. */
 export interface PodInterface {
   readonly interface: string;
   readonly mac: string;
-  /** Without prefix. */
+  /** IP addresses without a prefix length. */
   readonly ips: readonly string[];
 }
 
@@ -41,20 +39,26 @@ export const connectedCondition = (interfaces: readonly PodInterface[]): PodCond
   ),
 });
 
-/** @param fault a sentence for the pod's owner. */
-export const refusedCondition = (fault: string): PodCondition => ({
+/**
+ * Builds the condition for a pod that could not be connected. `problem` is shown to the pod's
+ * owner.
+ */
+export const refusedCondition = (problem: string): PodCondition => ({
   type: POD_NETWORK,
   status: 'False',
   reason: 'NotConnected',
-  message: fault,
+  message: problem,
 });
 
-/** @returns none if the pod isn't connected, or the condition is malformed. */
+/**
+ * Returns the interfaces listed in a pod's condition. The result is empty if the pod is not
+ * connected or the condition is malformed.
+ */
 export function interfacesIn(conditions: readonly PodCondition[]): readonly PodInterface[] {
-  const told = conditions.find(({ type }) => type === POD_NETWORK);
-  if (told?.status !== 'True') return [];
+  const condition = conditions.find(({ type }) => type === POD_NETWORK);
+  if (condition?.status !== 'True') return [];
   try {
-    return interfacesSchema.parse(JSON.parse(told.message ?? ''));
+    return interfacesSchema.parse(JSON.parse(condition.message ?? ''));
   } catch {
     return [];
   }

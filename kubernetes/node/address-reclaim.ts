@@ -1,18 +1,20 @@
 /**
- * State machine that keeps this node in the cluster's record and recovers the addresses of deleted
- * nodes. However many nodes notice a deletion, exactly one of them takes the addresses over.
+ * The state machine that registers this node in the cluster record and reclaims the address ranges
+ * of deleted nodes. Exactly one node reclaims the ranges, no matter how many notice the deletion.
  *
- *   resting ──node deleted, or timer──▶ read ──▶ own entry missing ──▶ write it ──▶ read again
- *                                        │
- *                                        └─────▶ node of an entry missing ──▶ look up this node
- *                                                  ──▶ mark it as ours ──▶ router takes over
- *                                                  ──▶ write without it ──▶ read again
+ *   idle ──node deleted, or timer──▶ read ──▶ own entry missing ──▶ add it ──▶ read again
+ *                                     │
+ *                                     └─────▶ an entry's node is missing ──▶ confirm deletion
+ *                                               ──▶ write our marker ──▶ router reclaims ranges
+ *                                               ──▶ remove the entry ──▶ read again
  *
- * A write succeeds only if the record has not changed since it was read. So of several nodes one
- * succeeds, and the others see its marker, which is valid while its writer is in the record. The
- * router refuses while the peer is alive anywhere, and is asked again later. A node that is only
- * unreachable, or was deleted but still runs, keeps its addresses. Some minutes after a removal a
- * router looks once more, because others may have given the peer addresses since.
+ * Writes are conditional on the record's resource version, so only one node can set the marker.
+ * Other nodes respect the marker as long as its writer is in the record.
+ *
+ * The router refuses to reclaim from a peer that is still in the mesh, and the request is retried
+ * later. A node that is merely unreachable, or deleted but still running, therefore keeps its
+ * ranges. A removed peer is checked again after a few minutes, because it may have been given more
+ * ranges.
  * Source: docs/reference/kubernetes.md 7.
  */
 import type { Timeout } from '../../core/clock.js';
@@ -33,48 +35,60 @@ import {
 export interface StoredRecord {
   readonly annotations: Annotations;
   readonly resourceVersion: string;
-  /** Another one if the ConfigMap was deleted and made again. */
+  /** The ConfigMap's UID, which changes if the ConfigMap is deleted and recreated. */
   readonly uid: string;
 }
 
 export type AddressReclaimAction =
-  /** Answered by `handleRecord`. */
+  /** Read the record, and pass the result to `handleRecord`. */
   | { readonly kind: 'read' }
-  /** Answered by `handleRecord` or `handleConflict`. */
+  /** Write the record, and then call `handleRecord` or `handleConflict`. */
   | {
       readonly kind: 'write';
       readonly annotations: Annotations;
-      /** null: it does not exist yet. */
+      /** The version to replace, or null if the ConfigMap does not exist yet. */
       readonly resourceVersion: string | null;
     }
-  /** Answered by `handleNode`. */
+  /** Check whether the node exists, and pass the result to `handleNode`. */
   | { readonly kind: 'look-up'; readonly node: string }
-  /** Answered by `handleRemoved`. */
+  /** Reclaim the peer's ranges, and then call `handleRemoved`. */
   | { readonly kind: 'remove'; readonly peer: string; readonly node: string }
-  /** The same for what the peer got after that, usually nothing. Answered by `handleCleared`. */
+  /** Reclaim any ranges that the peer acquired after its removal, and then call `handleCleared`. */
   | { readonly kind: 'clear'; readonly peer: string };
 
 export interface AddressReclaimDeps {
-  /** 0 ≤ value < 1. */
+  /** Returns a random number in [0, 1). */
   readonly random: () => number;
-  /** Whether the kubelet of a node is well. Default true. */
+  /** Reports whether a node's Ready condition is true. By default, every node counts as ready. */
   readonly isReady?: (node: string) => boolean;
-  /** This node has a password, which the record remembers. Default false. */
+  /**
+   * Whether this node has a mesh password. If so, the record is marked as encrypted. Defaults to
+   * false.
+   */
   readonly isEncrypted?: boolean;
 }
 
-/** All nodes learn of a deletion at the same time, and should not all read at once. */
-const SPREAD_MS = 5_000;
-/** Finds deletions that were missed, and take-overs that another node did not finish. */
-const REVIEW_MS = 10 * 60_000;
-/** Until a router looks once more what a removed peer has. No longer than the shortest review. */
-const CLEAR_MS = REVIEW_MS / 2;
+/**
+ * Maximum random delay before reading the record. All nodes see a deletion at the same time, so
+ * their reads are spread out.
+ */
+const READ_JITTER_MS = 5_000;
+/**
+ * Interval of the periodic resync, which catches missed deletions and reclaims that another node
+ * did not finish.
+ */
+const RESYNC_MS = 10 * 60_000;
+/**
+ * Delay before a removed peer is checked for leftover ranges. It must not exceed the shortest
+ * resync interval.
+ */
+const RECHECK_DELAY_MS = RESYNC_MS / 2;
 const FIRST_RETRY_MS = 1_000;
-const LAST_RETRY_MS = 60_000;
+const MAX_RETRY_MS = 60_000;
 
 type State =
   | { readonly kind: 'resting'; readonly atMs: number }
-  /** The action has not been polled yet. */
+  /** The action is waiting to be returned by `pollAction`. */
   | { readonly kind: 'ready'; readonly action: AddressReclaimAction }
   | { readonly kind: 'busy'; readonly action: AddressReclaimAction };
 
@@ -84,22 +98,28 @@ export class AddressReclaim {
   readonly #isReady: (node: string) => boolean;
   readonly #isEncrypted: boolean;
   #state: State;
-  /** null: not known yet. */
+  /** The names of the cluster's nodes, or null until they have been listed. */
   #nodes: ReadonlySet<string> | null = null;
   #stored: StoredRecord | null = null;
   #record: ClusterRecord = { peers: [], takers: new Map(), former: new Map(), isEncrypted: false };
-  /** A node that the API server has confirmed to be deleted. */
+  /** The node whose deletion the API server has just confirmed. */
   #confirmed: string | null = null;
-  /** Peer whose addresses our router has taken over, but which may still be in the record. */
+  /** The peer whose ranges the local router has reclaimed. It may still be listed in the record. */
   #removed: string | null = null;
-  /** When the router last refused to take over from a peer. BOUNDED by the record. */
+  /**
+   * The time at which the router last refused to reclaim each peer's ranges. BOUNDED by the size of
+   * the record.
+   */
   readonly #refusedMs = new Map<string, number>();
-  /** When to look what the former peers of the record have. BOUNDED as those. */
+  /**
+   * The time at which to check each former peer for leftover ranges. BOUNDED by the size of the
+   * record.
+   */
   readonly #clearAtMs = new Map<string, number>();
   #failures = 0;
   #listedIn: string | null = null;
   #problem: string | null = null;
-  #clash: string | null = null;
+  #nameConflict: string | null = null;
 
   constructor(self: ClusterPeer, deps: AddressReclaimDeps, nowMs: number) {
     this.self = self;
@@ -109,33 +129,41 @@ export class AddressReclaim {
     this.#state = { kind: 'resting', atMs: nowMs + this.#random() * FIRST_RETRY_MS };
   }
 
-  /** Unique id of the record in which this node was last seen; null: not yet. */
+  /**
+   * The UID of the record in which this node was last seen, or null if it has not been seen yet.
+   */
   get listedIn(): string | null {
     return this.#listedIn;
   }
 
-  /** What prevents progress, for the log; null: nothing. */
+  /** The problem that is currently blocking progress, or null if there is none. */
   get problem(): string | null {
     return this.#problem;
   }
 
-  /** Why pods of this node would get addresses that others have; null: they do not. */
+  /**
+   * A description of a peer name conflict that would cause duplicate pod addresses, or null if
+   * there is none.
+   */
   get clash(): string | null {
-    return this.#clash;
+    return this.#nameConflict;
   }
 
-  /** As this node has last read or written it. */
+  /** The record as this node last read or wrote it. */
   get record(): ClusterRecord {
     return this.#record;
   }
 
-  /** @param nodes names of all nodes of the cluster. */
+  /**
+   * Updates the set of all node names, and schedules a read of the record if a node has
+   * disappeared.
+   */
   handleNodes(nodes: ReadonlySet<string>, nowMs: number): void {
     const before = this.#nodes;
     this.#nodes = nodes;
     const hasLeft = before === null || [...before].some((node) => !nodes.has(node));
     if (!hasLeft || this.#state.kind !== 'resting') return;
-    const atMs = nowMs + this.#random() * SPREAD_MS;
+    const atMs = nowMs + this.#random() * READ_JITTER_MS;
     this.#state = { kind: 'resting', atMs: Math.min(atMs, this.#state.atMs) };
   }
 
@@ -150,7 +178,10 @@ export class AddressReclaim {
     this.#state = { kind: 'ready', action: { kind: 'read' } };
   }
 
-  /** @returns the next action. The caller reports its outcome by one of the inputs below. */
+  /**
+   * Returns the next action, or null if there is none. The caller reports the outcome through one
+   * of the `handle` methods.
+   */
   pollAction(): AddressReclaimAction | null {
     if (this.#state.kind !== 'ready') return null;
     const { action } = this.#state;
@@ -158,20 +189,23 @@ export class AddressReclaim {
     return action;
   }
 
-  /** @param stored null: it does not exist yet. */
+  /** Handles the result of a read or write. `stored` is null if the ConfigMap does not exist. */
   handleRecord(stored: StoredRecord | null, nowMs: number): void {
     this.#stored = stored;
     this.#confirmed = null;
     try {
       this.#record = readRecord(stored?.annotations ?? {});
     } catch {
-      this.#rest('the list of peers in the ConfigMap is damaged; delete the ConfigMap', nowMs);
+      this.#idle(
+        'the peer list in the weave-net ConfigMap is corrupt; delete the ConfigMap',
+        nowMs,
+      );
       return;
     }
     this.#decide(nowMs);
   }
 
-  /** The record has changed since it was read. */
+  /** Handles a write that failed because the record changed after it was read. */
   handleConflict(nowMs: number): void {
     const waitMs = FIRST_RETRY_MS * (0.5 + this.#random() / 2);
     this.#state = { kind: 'resting', atMs: nowMs + waitMs };
@@ -180,15 +214,17 @@ export class AddressReclaim {
   handleNode(exists: boolean, nowMs: number): void {
     const { action } = this.#state as { action: AddressReclaimAction };
     if (action.kind !== 'look-up') return;
-    // The list of nodes is out of date. Wait until it has caught up.
-    if (exists) this.#rest(null, nowMs, this.#hasBegun(action.node) ? LAST_RETRY_MS : REVIEW_MS);
+    // If the node exists, our node list is stale. Wait for the list to catch up.
+    if (exists) this.#idle(null, nowMs, this.#hasBegun(action.node) ? MAX_RETRY_MS : RESYNC_MS);
     else {
       this.#confirmed = action.node;
       this.#decide(nowMs);
     }
   }
 
-  /** The router has taken the addresses over. */
+  /**
+   * Records that the router has reclaimed the peer's ranges, and removes the peer from the record.
+   */
   handleRemoved(): void {
     const { action } = this.#state as { action: AddressReclaimAction };
     if (action.kind !== 'remove') return;
@@ -198,24 +234,25 @@ export class AddressReclaim {
     this.#problem = null;
   }
 
-  /** Our router owns all that the peer had. */
+  /** Records that a former peer has no ranges left, and drops it from the list of former peers. */
   handleCleared(): void {
     const { action } = this.#state as { action: AddressReclaimAction };
     if (action.kind === 'clear') this.#write(withoutFormer(this.#record, action.peer));
   }
 
-  /** @param reason a sentence. */
+  /** Handles a failed action by scheduling a retry. `reason` is reported as the current problem. */
   handleFailure(reason: string, nowMs: number): void {
     const { action } = this.#state as { action: AddressReclaimAction };
     if (action.kind === 'clear') {
-      // Mostly it is alive, although nobody lists it.
-      this.#clearAtMs.set(action.peer, nowMs + CLEAR_MS);
+      // This usually means that the peer is still running, although it is no longer in the record.
+      this.#clearAtMs.set(action.peer, nowMs + RECHECK_DELAY_MS);
       this.#decide(nowMs);
       return;
     }
-    // One that was deleted and goes on running must not keep the others from their turn.
+    // Move this peer to the back of the queue, so that a deleted node that is still running cannot
+    // block other reclaims.
     if (action.kind === 'remove') this.#refusedMs.set(action.peer, nowMs);
-    const limitMs = Math.min(LAST_RETRY_MS, FIRST_RETRY_MS * 2 ** Math.min(this.#failures, 20));
+    const limitMs = Math.min(MAX_RETRY_MS, FIRST_RETRY_MS * 2 ** Math.min(this.#failures, 20));
     this.#failures += 1;
     this.#problem = reason;
     this.#state = { kind: 'resting', atMs: nowMs + limitMs * (0.5 + this.#random() / 2) };
@@ -224,34 +261,34 @@ export class AddressReclaim {
   #decide(nowMs: number): void {
     const nodes = this.#nodes;
     const self = this.self;
-    this.#clash = null;
+    this.#nameConflict = null;
     const own = this.#record.peers.find(({ peer }) => peer === self.peer);
     if (own?.node === self.node) this.#listedIn = this.#stored?.uid ?? null;
     if (nodes === null) {
-      this.#rest('the nodes of the cluster are not known yet', nowMs);
+      this.#idle("the cluster's nodes have not been listed yet", nowMs);
     } else if (!nodes.has(self.node)) {
-      // Other nodes would take over our addresses.
-      this.#rest(
+      // Don't register under a node name that doesn't exist, because other nodes would reclaim our
+      // ranges.
+      this.#idle(
         `the cluster has no node "${self.node}"; HOSTNAME must be the name of this node`,
         nowMs,
       );
     } else if (own !== undefined && own.node !== self.node && nodes.has(own.node)) {
       const text = `node "${own.node}" has the same peer name ${self.peer}`;
       if (this.#isReady(own.node)) {
-        this.#clash =
-          `${text}, probably from a copied disk; give this node another /etc/machine-id, delete ` +
-          'its /var/lib/weave and reboot it';
+        this.#nameConflict = `${text}, probably because the disk was cloned; give this node a new /etc/machine-id, delete its /var/lib/weave and reboot it`;
       }
       const renamed = `${text}; if that is this node's former name, delete the node "${own.node}"`;
-      // A node that has gone counts as ready for some time yet.
-      const pauseMs = this.#clash === null ? REVIEW_MS : LAST_RETRY_MS;
-      this.#rest(this.#clash ?? renamed, nowMs, pauseMs);
+      // Check a conflict again soon, because a node that has shut down stays Ready for a while.
+      const pauseMs = this.#nameConflict === null ? RESYNC_MS : MAX_RETRY_MS;
+      this.#idle(this.#nameConflict ?? renamed, nowMs, pauseMs);
     } else if (own?.node !== self.node || (this.#isEncrypted && !this.#record.isEncrypted)) {
       const isEncrypted = this.#isEncrypted || this.#record.isEncrypted;
       this.#write({ ...withPeer(this.#record, self), isEncrypted });
     } else {
-      const returned = this.#returned(nodes);
-      // We have its addresses already if only the last write has failed.
+      const returned = this.#findReappeared(nodes);
+      // If we already reclaimed the ranges and only the final write failed, remove the entry.
+      // Otherwise just withdraw our marker.
       const without = returned?.peer === this.#removed ? withoutPeer : withoutTaker;
       if (returned !== undefined) this.#write(without(this.#record, returned.peer));
       else this.#removeNext(gonePeers(this.#record, self, nodes), nowMs);
@@ -259,42 +296,54 @@ export class AddressReclaim {
   }
 
   #removeNext(gone: readonly ClusterPeer[], nowMs: number): void {
-    const living = new Set(this.#record.peers.map(({ peer }) => peer));
-    /** Another node takes the addresses of this one's old name, or leaves them to us. */
+    const listedPeers = new Set(this.#record.peers.map(({ peer }) => peer));
+    /**
+     * Whether another node holds the marker for this node's previous peer name. If so, we check
+     * again sooner.
+     */
     let isAwaited = false;
-    for (const peer of this.#refusedMs.keys()) if (!living.has(peer)) this.#refusedMs.delete(peer);
+    for (const peer of this.#refusedMs.keys())
+      if (!listedPeers.has(peer)) this.#refusedMs.delete(peer);
     const refusedMs = ({ peer }: ClusterPeer): number => this.#refusedMs.get(peer) ?? 0;
     for (const { peer, node } of [...gone].sort((a, b) => refusedMs(a) - refusedMs(b))) {
-      const taker = this.#record.takers.get(peer);
-      const isOurs = taker === this.self.peer;
-      if (!isOurs && taker !== undefined && living.has(taker) && taker !== peer) {
+      const reclaimer = this.#record.takers.get(peer);
+      const hasOurMarker = reclaimer === this.self.peer;
+      if (
+        !hasOurMarker &&
+        reclaimer !== undefined &&
+        listedPeers.has(reclaimer) &&
+        reclaimer !== peer
+      ) {
         isAwaited ||= node === this.self.node;
         continue;
       }
       const action: AddressReclaimAction =
-        isOurs && this.#removed === peer
-          ? this.#writing(withoutPeer(this.#record, peer))
+        hasOurMarker && this.#removed === peer
+          ? this.#writeAction(withoutPeer(this.#record, peer))
           : node !== this.self.node && this.#confirmed !== node
             ? { kind: 'look-up', node }
-            : isOurs
+            : hasOurMarker
               ? { kind: 'remove', peer, node }
-              : this.#writing(withTaker(this.#record, peer, this.self.peer));
+              : this.#writeAction(withTaker(this.#record, peer, this.self.peer));
       this.#state = { kind: 'ready', action };
       return;
     }
     this.#removed = null;
     const former = this.#nextFormer(nowMs);
     if (former !== null) this.#state = { kind: 'ready', action: { kind: 'clear', peer: former } };
-    else this.#rest(null, nowMs, isAwaited ? LAST_RETRY_MS : REVIEW_MS);
+    else this.#idle(null, nowMs, isAwaited ? MAX_RETRY_MS : RESYNC_MS);
   }
 
-  /** Its node is not in the cluster, or runs another peer now. */
+  /**
+   * Returns a former peer that is due to be checked for leftover ranges. Its node must have been
+   * deleted, or be running a different peer.
+   */
   #nextFormer(nowMs: number): string | null {
     const { former, peers } = this.#record;
     for (const peer of this.#clearAtMs.keys()) if (!former.has(peer)) this.#clearAtMs.delete(peer);
     const inUse = new Set(peers.map(({ node }) => node));
     for (const [peer, node] of former) {
-      const atMs = this.#clearAtMs.get(peer) ?? nowMs + CLEAR_MS;
+      const atMs = this.#clearAtMs.get(peer) ?? nowMs + RECHECK_DELAY_MS;
       this.#clearAtMs.set(peer, atMs);
       if (nowMs >= atMs && (inUse.has(node) || this.#nodes?.has(node) === false)) return peer;
     }
@@ -302,10 +351,10 @@ export class AddressReclaim {
   }
 
   #write(record: ClusterRecord): void {
-    this.#state = { kind: 'ready', action: this.#writing(record) };
+    this.#state = { kind: 'ready', action: this.#writeAction(record) };
   }
 
-  #writing(record: ClusterRecord): AddressReclaimAction {
+  #writeAction(record: ClusterRecord): AddressReclaimAction {
     const annotations = writeRecord(this.#stored?.annotations ?? {}, record);
     const resourceVersion = this.#stored?.resourceVersion ?? null;
     return { kind: 'write', annotations, resourceVersion };
@@ -317,20 +366,21 @@ export class AddressReclaim {
   }
 
   /**
-   * A peer whose addresses we were about to take when its node came back. It may be another machine
-   * of that name, and only that one knows; our marker would keep it from them.
+   * Returns a peer that we had marked for reclaiming, but whose node has reappeared. The node may
+   * be a new machine with the same name. Only that machine can tell, and our marker would stop it
+   * from reclaiming the ranges.
    */
-  #returned(nodes: ReadonlySet<string>): ClusterPeer | undefined {
+  #findReappeared(nodes: ReadonlySet<string>): ClusterPeer | undefined {
     return this.#record.peers.find(({ peer, node }) => {
-      const isOurs = this.#record.takers.get(peer) === this.self.peer;
-      return isOurs && node !== this.self.node && nodes.has(node);
+      const hasOurMarker = this.#record.takers.get(peer) === this.self.peer;
+      return hasOurMarker && node !== this.self.node && nodes.has(node);
     });
   }
 
-  #rest(problem: string | null, nowMs: number, pauseMs = REVIEW_MS): void {
+  #idle(problem: string | null, nowMs: number, pauseMs = RESYNC_MS): void {
     this.#problem = problem;
     this.#failures = 0;
-    // If the nodes are not known yet, `handleNodes` ends the rest earlier.
+    // If the nodes have not been listed yet, `handleNodes` shortens this wait.
     this.#state = { kind: 'resting', atMs: nowMs + pauseMs * (0.5 + this.#random() / 2) };
   }
 }

@@ -1,6 +1,7 @@
 /**
- * Single requests to the API server: the record of peers, a node, and this node's status. Source:
- * docs/reference/kubernetes.md 4, 7.
+ * Wraps the individual API server requests that a node makes: for the cluster record, the password
+ * Secret, other nodes and its own status.
+ * Source: docs/reference/kubernetes.md 4, 7.
  */
 import { z } from 'zod';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../client/bridge-address.js';
@@ -17,9 +18,12 @@ const CONFIG_MAPS_PATH = `/api/v1/namespaces/${NAMESPACE}/configmaps`;
 const CONFIG_MAP_PATH = `${CONFIG_MAPS_PATH}/${CONFIG_MAP}`;
 const JSON_TYPE = 'application/json';
 
-/** Of the pods of the DaemonSet. */
+/** The label selector for the DaemonSet's pods. */
 const POD_LABEL = 'name=weave-net';
-/** Asked while the kubelet waits for this container to end. */
+/**
+ * Timeout for listing pods. It is short because the request is made while the kubelet waits for
+ * this container to exit.
+ */
 const PODS_TIMEOUT_MS = 1_000;
 
 const podsSchema = z.looseObject({
@@ -48,7 +52,7 @@ const secretPath = (namespace: string, name: string): string =>
 
 export class ClusterApi {
   readonly #client: ApiClient;
-  /** As last read or written. */
+  /** The ConfigMap as it was last read or written. */
   #configMap: ConfigMap | null = null;
   #secret: z.infer<typeof secretSchema> | null = null;
 
@@ -57,8 +61,8 @@ export class ClusterApi {
   }
 
   /**
-   * Clears the condition NetworkUnavailable, and tells the address of the bridge.
-   * @throws {ApiFailure}, or an error of the connection.
+   * Clears the node's NetworkUnavailable condition and publishes its bridge address.
+   * @throws {ApiFailure} If the request is rejected. Connection errors are passed through.
    */
   async networkAvailable(nodeName: string, bridgeAddress: string): Promise<void> {
     const now = new Date().toISOString().replace(/\.\d+Z$/, 'Z');
@@ -84,7 +88,10 @@ export class ClusterApi {
     });
   }
 
-  /** Asks the API server, because the list of nodes may be out of date. */
+  /**
+   * Checks directly with the API server whether a node exists, because the cached node list may be
+   * stale.
+   */
   async nodeExists(name: string): Promise<boolean> {
     const path = `${NODES_PATH}/${encodeURIComponent(name)}`;
     const found = await orNull(404, () =>
@@ -93,7 +100,10 @@ export class ClusterApi {
     return found !== null;
   }
 
-  /** @returns what no other cluster has, also after a restore; null: it does not tell. */
+  /**
+   * Returns the UID of the kube-system namespace, or null if it is not found. The UID identifies
+   * the cluster and survives a restore from backup.
+   */
   async clusterId(): Promise<string | null> {
     const path = `/api/v1/namespaces/${NAMESPACE}`;
     const right = 'get namespaces';
@@ -101,7 +111,10 @@ export class ClusterApi {
     return found === null ? null : namespaceSchema.parse(found).metadata.uid;
   }
 
-  /** @returns none before Kubernetes 1.33, which doesn't tell them. */
+  /**
+   * Returns the cluster's Service CIDRs. The result is empty before Kubernetes 1.33, which has no
+   * ServiceCIDR API.
+   */
   async serviceRanges(): Promise<readonly string[]> {
     const path = '/apis/networking.k8s.io/v1/servicecidrs';
     const right = 'list servicecidrs';
@@ -110,7 +123,9 @@ export class ClusterApi {
     return items.flatMap(({ spec }) => spec.cidrs);
   }
 
-  /** Whether the pod of this node is being deleted, and there is another one already. */
+  /**
+   * Reports whether this node's Weave Net pod is terminating and a replacement pod already exists.
+   */
   async isReplaced(nodeName: string): Promise<boolean> {
     const value = await this.#client.json({
       method: 'GET',
@@ -127,19 +142,19 @@ export class ClusterApi {
     return leaving.length > 0 && leaving.length < items.length;
   }
 
-  /** @returns null if it does not exist. */
+  /** Reads the cluster record. Returns null if its ConfigMap does not exist. */
   async readRecord(): Promise<StoredRecord | null> {
     const right = `get configmaps/${CONFIG_MAP} in ${NAMESPACE}`;
     const path = CONFIG_MAP_PATH;
     const value = await orNull(404, () => this.#client.json({ method: 'GET', path, right }));
     this.#configMap = null;
-    return value === null ? null : this.#note(value);
+    return value === null ? null : this.#cacheConfigMap(value);
   }
 
-  /** @returns null if the record has changed since it was read. */
+  /** Writes the cluster record. Returns null if the record has changed since it was read. */
   async writeRecord(annotations: Annotations): Promise<StoredRecord | null> {
     const value = await this.#write(annotations);
-    return value === null ? null : this.#note(value);
+    return value === null ? null : this.#cacheConfigMap(value);
   }
 
   async #write(annotations: Annotations): Promise<unknown | null> {
@@ -160,11 +175,14 @@ export class ClusterApi {
       right,
       body: { type: JSON_TYPE, value },
     } as const;
-    // The whole ConfigMap may have been deleted, too.
+    // A 404 is also a conflict: it means that the ConfigMap was deleted after we read it.
     return await orNull(409, () => orNull(404, () => this.#client.json(call)));
   }
 
-  /** @returns null if there is no such secret; a password of null if it has no such key. */
+  /**
+   * Reads the mesh password. Returns null if the Secret does not exist. The `password` field is
+   * null if the key is missing or empty.
+   */
   async readPassword(secret: PasswordSecret): Promise<StoredPassword | null> {
     const data = await this.#readSecret(secret);
     if (data === null) return null;
@@ -173,8 +191,9 @@ export class ClusterApi {
   }
 
   /**
-   * @param isOld whether a newer password has replaced this one.
-   * @returns `current` also for an empty text, which turns encryption off; null: no secret.
+   * Classifies the password in the Secret, or returns null if the Secret does not exist. An empty
+   * string counts as `current`, because it deliberately disables encryption.
+   * @param isOld Reports whether a password has been superseded by a newer one.
    */
   async passwordState(
     secret: PasswordSecret,
@@ -196,7 +215,10 @@ export class ClusterApi {
     return this.#secret.data ?? {};
   }
 
-  /** After one of the above. @returns false if somebody else has written since. */
+  /**
+   * Writes the password to the Secret, which must have been read first. Returns false if the Secret
+   * has changed since that read.
+   */
   async writePassword({ namespace, name, key }: PasswordSecret, password: string) {
     const old = this.#secret;
     const data = { ...old?.data, [key]: Buffer.from(password, 'utf8').toString('base64') };
@@ -209,7 +231,7 @@ export class ClusterApi {
     return (await orNull(409, () => this.#client.json(call))) !== null;
   }
 
-  #note(value: unknown): StoredRecord {
+  #cacheConfigMap(value: unknown): StoredRecord {
     this.#configMap = configMapSchema.parse(value);
     const { resourceVersion, uid, annotations } = this.#configMap.metadata;
     return { resourceVersion, uid, annotations: annotations ?? {} };

@@ -1,11 +1,11 @@
 /**
- * Connects this node with its cluster: watches the nodes, tells the router which peers to connect
- * to, maintains the record of peers, and recovers the addresses of deleted nodes.
+ * Keeps the router in step with the cluster. It watches the nodes, updates the router's connection
+ * targets, maintains the cluster record, and reclaims the address ranges of deleted nodes.
  *
- * Load on the API server, per node: one list and a watch that is renewed every five minutes; one
- * read of the record every ten minutes, and within five seconds after a node was deleted. For each
- * deleted node, one of the others sends four more requests, and another one some minutes later.
- * Failed requests are retried with a backoff from one second to one minute.
+ * Each node puts this load on the API server: one list, one watch that is renewed every five
+ * minutes, and a read of the record every five to ten minutes and within five seconds of a node
+ * deletion. For each deleted node, one surviving node sends four more requests, and a fifth a few
+ * minutes later. Failed requests are retried with a backoff from one second to one minute.
  */
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
@@ -18,31 +18,43 @@ import type { RouterMembers, RouterPeers } from './router-interface.js';
 
 export interface ClusterMemberOptions {
   readonly nodeName: string;
-  /** The router connects to the nodes of the cluster; false: its peers are given. */
+  /**
+   * Whether the router connects to the cluster's nodes. If false, its peers are configured
+   * explicitly.
+   */
   readonly followsNodes: boolean;
-  /** Others that the router calls, e.g. nodes of another cluster on the same network. */
+  /**
+   * Additional peers for the router to dial, such as the nodes of another cluster on the same
+   * network.
+   */
   readonly otherPeers: readonly string[];
 }
 
 export interface ClusterMemberDeps {
   readonly api: ClusterApi;
-  /** The cluster has recorded the node under this peer name. @param record its unique id. */
+  /**
+   * Called when this node appears in the cluster record under the given peer name. `record` is the
+   * record's UID.
+   */
   readonly onListed: (peer: string, record: string) => void;
   readonly env: Pick<Env, 'clock' | 'random' | 'log'>;
 }
 
-/** Collects the changes while a cluster starts, when nodes appear one by one. */
+/**
+ * Debounce delay for updating the router's targets, because nodes appear one by one while a cluster
+ * starts.
+ */
 const TARGETS_DELAY_MS = 1_000;
-const TARGETS_SPREAD_MS = 4_000;
+const TARGETS_JITTER_MS = 4_000;
 const TARGETS_RETRY_MS = 10_000;
 
 export class ClusterMember {
   readonly #options: ClusterMemberOptions;
   readonly #deps: ClusterMemberDeps;
   readonly #nodes: NodeList;
-  /** To be followed from before the first call of `peers` on. */
+  /** The resource kinds to watch. The watch must be started before `peers` is called. */
   readonly kinds: readonly FollowedKind[];
-  /** null: no router runs. */
+  /** The running router, or null if it is stopped. */
   #router: RouterPeers | null = null;
   #reclaim: AddressReclaim | null = null;
   #deleted: DeletedNodes | null = null;
@@ -60,30 +72,33 @@ export class ClusterMember {
     this.#nodes = new NodeList({
       changed: () => this.#nodesChanged(),
       failing: (reason) => {
-        if (reason === null) log.info('watching the nodes of the cluster');
-        else log.warn('list of nodes may be out of date', { error: reason });
+        if (reason === null) log.info("watching the cluster's nodes");
+        else log.warn('failed to watch nodes; the node list may be stale', { error: reason });
       },
     });
     this.kinds = [{ path: NODES_PATH, sink: this.#nodes }];
   }
 
-  /** @returns null if the cluster has recorded the node, else the reason why not. */
+  /** Returns the reason why this node is not in the cluster record yet, or null if it is. */
   notListed(): string | null {
     if (this.#listedIn !== null) return null;
-    return this.#reclaim?.problem ?? 'not written yet';
+    return this.#reclaim?.problem ?? 'the entry has not been written yet';
   }
 
-  /** Why pods of this node would get addresses that others have; null: they do not. */
+  /**
+   * Describes a peer name conflict that would cause duplicate pod addresses, or returns null if
+   * there is none.
+   */
   clash(): string | null {
     return this.#reclaim?.clash ?? null;
   }
 
-  /** What the object of this node says; undefined: there is none. */
+  /** Returns the state of this node's Node object, or undefined if there is none. */
   ownNode(): NodeState | undefined {
     return this.#nodes.stateOf(this.#options.nodeName);
   }
 
-  /** @returns null if the nodes are still unknown after the timeout. */
+  /** Waits for the node list and returns the addresses to dial. Returns null on timeout. */
   async peers(timeoutMs: number): Promise<readonly string[] | null> {
     if (!this.#nodes.isComplete) {
       await new Promise<void>((resolve) => {
@@ -100,12 +115,12 @@ export class ClusterMember {
     return peers;
   }
 
-  /** Nodes that the router of this one cannot call. */
+  /** Returns the nodes that the local router cannot dial. */
   unreachable(): readonly string[] {
     return this.#nodes.unreachable(this.#options.nodeName);
   }
 
-  /** See `NodeList.ranges`. */
+  /** Returns the address ranges that the nodes report. See `NodeList.ranges`. */
   ranges(): ReturnType<NodeList['ranges']> {
     return this.#nodes.ranges();
   }
@@ -114,15 +129,18 @@ export class ClusterMember {
     return this.#nodes.names.size;
   }
 
-  /** Of all nodes, also those whose addresses are not known yet. */
+  /**
+   * Returns the number of routers in the cluster, including nodes whose addresses are not known
+   * yet.
+   */
   routerCount(): number {
     return this.#nodes.routerCount(this.#options.nodeName);
   }
 
   /**
-   * A router has started.
-   * @param peer its name, MAC form.
-   * @param isEncrypted it has a password, which the record remembers.
+   * Starts maintaining the cluster record for a router that has just started.
+   * @param peer The router's peer name, formatted as a MAC address.
+   * @param isEncrypted Whether the router has a password. If so, the record is marked as encrypted.
    */
   join(peer: string, router: RouterPeers, isEncrypted: boolean): void {
     const { clock } = this.#deps.env;
@@ -136,7 +154,7 @@ export class ClusterMember {
     this.#nodesChanged();
   }
 
-  /** It has stopped. */
+  /** Stops maintaining the cluster record, after the router has stopped. */
   leave(): void {
     this.#router = null;
     this.#reclaim = null;
@@ -145,13 +163,16 @@ export class ClusterMember {
     this.#targetsTimer = undefined;
   }
 
-  /** @returns the node on which this peer runs; null: it is in no node that exists. */
+  /**
+   * Returns the name of the node on which a peer runs, or null if the peer belongs to no existing
+   * node.
+   */
   nodeOf(peer: string): string | null {
     const found = this.#reclaim?.record.peers.find((one) => one.peer === peer);
     return found !== undefined && this.#nodes.names.has(found.node) ? found.node : null;
   }
 
-  /** Removes the hosts of deleted nodes from the network, if that is up to this node. */
+  /** Removes the peers of deleted nodes from the mesh, if this node is responsible for doing so. */
   async removeGone(members: RouterMembers): Promise<void> {
     const { api } = this.#deps;
     const { clock, log } = this.#deps.env;
@@ -164,13 +185,13 @@ export class ClusterMember {
       isMember: (peer: string) => members.isMember(peer),
     };
     const due = gone.due(view, clock.nowMs());
-    // The list may be out of date.
+    // Confirm each deletion with the API server, because the node list may be stale.
     const exist = await Promise.all(due.map(({ node }) => api.nodeExists(node)));
     const removed = due.filter((_, index) => exist[index] === false);
     if (removed.length === 0) return;
     gone.handleRemoved(clock.nowMs());
     const nodes = removed.map(({ node }) => node).join(' ');
-    log.info('removing deleted nodes from the network, which gets a new password', { nodes });
+    log.info('removing deleted nodes from the network and rotating the password', { nodes });
     await members.change({ remove: removed.map(({ peer }) => peer), back: [] });
   }
 
@@ -179,11 +200,13 @@ export class ClusterMember {
     for (const resolve of this.#onComplete.splice(0)) resolve();
     if (this.#reclaim === null) return;
     this.#reclaim.handleNodes(this.#nodes.names, this.#deps.env.clock.nowMs());
-    this.#arm();
-    this.#targetsLater(TARGETS_DELAY_MS + this.#deps.env.random.float() * TARGETS_SPREAD_MS);
+    this.#armTimer();
+    this.#scheduleTargetUpdate(
+      TARGETS_DELAY_MS + this.#deps.env.random.float() * TARGETS_JITTER_MS,
+    );
   }
 
-  #targetsLater(delayMs: number): void {
+  #scheduleTargetUpdate(delayMs: number): void {
     if (!this.#options.followsNodes || this.#targetsTimer !== undefined) return;
     this.#targetsTimer = setTimeout(() => {
       this.#targetsTimer = undefined;
@@ -199,14 +222,14 @@ export class ClusterMember {
     try {
       await this.#router.connect([...peers, ...this.#options.otherPeers], true);
       this.#targets = targets;
-      log.info('peers updated from the list of nodes', { count: peers.length });
+      log.info('updated peers from the node list', { count: peers.length });
     } catch (error) {
-      log.warn('could not update the peers of the router', { error: errorText(error) });
-      this.#targetsLater(TARGETS_RETRY_MS);
+      log.warn("failed to update the router's peers; retrying", { error: errorText(error) });
+      this.#scheduleTargetUpdate(TARGETS_RETRY_MS);
     }
   }
 
-  #arm(): void {
+  #armTimer(): void {
     clearTimeout(this.#timer);
     const due = this.#reclaim?.nextTimeout() ?? null;
     if (due === null) return;
@@ -227,7 +250,7 @@ export class ClusterMember {
       try {
         await this.#perform(reclaim, action, router);
       } catch (error) {
-        this.#deps.env.log.debug('membership step failed', {
+        this.#deps.env.log.debug('cluster record operation failed', {
           step: action.kind,
           code: errorCode(error),
         });
@@ -235,7 +258,7 @@ export class ClusterMember {
       }
     }
     this.#report(reclaim);
-    this.#arm();
+    this.#armTimer();
   }
 
   async #perform(
@@ -260,14 +283,16 @@ export class ClusterMember {
         return;
       case 'remove': {
         const { peer, node } = action;
-        // Our marker in the record keeps all others from the same.
+        // Forcing is safe, because our marker in the record stops other nodes from reclaiming the
+        // same ranges.
         const { addresses } = await router.removePeer(peer, { force: true, isDeleted: true });
-        log.info('recovered the addresses of a deleted node', { node, peer, addresses });
+        log.info('reclaimed the addresses of a deleted node', { node, peer, addresses });
         reclaim.handleRemoved();
         return;
       }
       case 'clear':
-        // Others may do the same at this moment, so the routers have to agree.
+        // Don't force this removal. No marker protects it, so the routers must agree on which of
+        // them takes the ranges.
         await router.removePeer(action.peer, { force: false, isDeleted: true });
         reclaim.handleCleared();
     }
@@ -278,7 +303,7 @@ export class ClusterMember {
     const { log } = this.#deps.env;
     const { problem } = reclaim;
     if (problem !== this.#lastProblem && problem !== null) {
-      log.warn('problem with the record of peers', { reason: problem });
+      log.warn('failed to reconcile the cluster record', { reason: problem });
     }
     this.#lastProblem = problem;
     const { listedIn, self } = reclaim;

@@ -1,40 +1,45 @@
 /**
- * The record that all nodes of a cluster share, in annotations of one ConfigMap: which peer runs on
- * which node, and which peer is taking over the addresses of a deleted one. The format is that of
- * Weave Net 2, so that nodes of both versions can share it. Source: docs/reference/kubernetes.md 7.
+ * Reads and writes the cluster record, which all nodes share through the annotations of one
+ * ConfigMap. It lists which peer runs on which node, and which peer is reclaiming a deleted peer's
+ * address ranges. The format is that of Weave Net 2, so nodes of both versions can share it.
+ * Source: docs/reference/kubernetes.md 7.
  */
 import { z } from 'zod';
 
 const PREFIX = 'kube-peers.weave.works/';
 const PEERS = `${PREFIX}peers`;
-/** Unknown to Weave Net 2, which leaves them alone. */
+/** Annotations added in version 3. Weave Net 2 ignores and preserves them. */
 const ENCRYPTED = 'weave-net/encrypted';
 const FORMER = 'weave-net/former';
-/** Former peers that are remembered. */
+/** Maximum number of former peers that the record keeps. */
 const MAX_FORMER = 256;
 
 export interface ClusterPeer {
-  /** MAC form. */
+  /** The peer name, formatted as a MAC address. */
   readonly peer: string;
   readonly node: string;
 }
 
 export interface ClusterRecord {
   readonly peers: readonly ClusterPeer[];
-  /** For each deleted peer, the peer that is taking over its addresses. */
+  /** Maps each deleted peer to the peer that is reclaiming its address ranges. */
   readonly takers: ReadonlyMap<string, string>;
   /**
-   * Nodes of peers that were removed a moment ago, oldest first. A host that was down meanwhile may
-   * know of more that such a peer owned, or it came back and got addresses again.
+   * Maps recently removed peers to their node names, oldest first. These peers are checked again
+   * later, because a host that was down may know of more ranges that they owned, or they may have
+   * returned and acquired new ranges.
    */
   readonly former: ReadonlyMap<string, string>;
-  /** Its nodes have had a password. */
+  /** Whether any node in the cluster has used a mesh password. */
   readonly isEncrypted: boolean;
 }
 
 export type Annotations = Readonly<Record<string, string>>;
 
-/** Checked, because a name becomes part of an annotation's key and must not match another key. */
+/**
+ * Peer names are validated because they become part of an annotation key, and must not collide with
+ * other keys.
+ */
 const peerName = z.string().regex(/^[0-9a-f]{2}(:[0-9a-f]{2}){5}$/i);
 const peersSchema = z.object({
   Peers: z.array(z.object({ PeerName: peerName, NodeName: z.string() })).nullish(),
@@ -42,23 +47,29 @@ const peersSchema = z.object({
 
 const formerSchema = z.record(peerName, z.string());
 
-/** Only these characters are allowed in the key of an annotation. */
-const keyOf = (peer: string): string => PREFIX + peer.replace(/[^A-Za-z0-9\-_./]/g, '_');
+/**
+ * Returns the annotation key for a peer's reclaim marker, replacing characters that are not allowed
+ * in a key.
+ */
+const markerKey = (peer: string): string => PREFIX + peer.replace(/[^A-Za-z0-9\-_./]/g, '_');
 
-/** @throws {SyntaxError | z.ZodError} if the list of peers is damaged. */
+/**
+ * Parses the cluster record from the ConfigMap's annotations.
+ * @throws {SyntaxError | z.ZodError} If the peer list is corrupt.
+ */
 export function readRecord(annotations: Annotations): ClusterRecord {
   const text = annotations[PEERS] ?? '{"Peers":[]}';
   const { Peers } = peersSchema.parse(JSON.parse(text));
   const peers = (Peers ?? []).map(({ PeerName, NodeName }) => ({ peer: PeerName, node: NodeName }));
   const takers = new Map<string, string>();
   for (const { peer } of peers) {
-    const taker = annotations[keyOf(peer)];
-    if (taker !== undefined) takers.set(peer, taker);
+    const reclaimer = annotations[markerKey(peer)];
+    if (reclaimer !== undefined) takers.set(peer, reclaimer);
   }
   const former = new Map(
     Object.entries(formerSchema.parse(JSON.parse(annotations[FORMER] ?? '{}'))),
   );
-  // Weave Net 2 leaves it there when the peer comes back.
+  // Weave Net 2 does not remove a returning peer from the list of former peers, so do that here.
   for (const { peer } of peers) former.delete(peer);
   return {
     peers,
@@ -68,13 +79,19 @@ export function readRecord(annotations: Annotations): ClusterRecord {
   };
 }
 
-/** Removes markers of peers that are not in the record. Keeps annotations of other programs. */
+/**
+ * Encodes the cluster record as annotations. Stale reclaim markers are dropped, and unrelated
+ * annotations are kept.
+ */
 export function writeRecord(annotations: Annotations, record: ClusterRecord): Annotations {
   const kept = Object.entries(annotations).filter(
     ([key]) => !key.startsWith(PREFIX) && key !== FORMER,
   );
   const list = record.peers.map(({ peer, node }) => ({ PeerName: peer, NodeName: node }));
-  const markers = [...record.takers].map(([peer, taker]): [string, string] => [keyOf(peer), taker]);
+  const markers = [...record.takers].map(([peer, reclaimer]): [string, string] => [
+    markerKey(peer),
+    reclaimer,
+  ]);
   const encrypted = record.isEncrypted ? [[ENCRYPTED, 'true'] as const] : [];
   const peers = [PEERS, JSON.stringify({ Peers: list })] as const;
   const latest = Object.fromEntries([...record.former].slice(-MAX_FORMER));
@@ -88,34 +105,46 @@ export const withPeer = (record: ClusterRecord, { peer, node }: ClusterPeer): Cl
   former: new Map([...record.former].filter(([one]) => one !== peer)),
 });
 
-export const withTaker = (record: ClusterRecord, gone: string, taker: string): ClusterRecord => ({
+export const withTaker = (
+  record: ClusterRecord,
+  removedPeer: string,
+  reclaimer: string,
+): ClusterRecord => ({
   ...record,
-  takers: new Map([...record.takers, [gone, taker]]),
+  takers: new Map([...record.takers, [removedPeer, reclaimer]]),
 });
 
-/** Also removes its markers, so that others can finish its take-overs. */
-export function withoutPeer(record: ClusterRecord, gone: string): ClusterRecord {
-  const peers = record.peers.filter(({ peer }) => peer !== gone);
-  const takers = [...record.takers].filter(([peer, taker]) => peer !== gone && taker !== gone);
-  const left = record.peers.filter(({ peer }) => peer === gone);
+/**
+ * Moves a peer to the list of former peers. Its reclaim markers are removed too, so that other
+ * nodes can finish the reclaims that it started.
+ */
+export function withoutPeer(record: ClusterRecord, removedPeer: string): ClusterRecord {
+  const peers = record.peers.filter(({ peer }) => peer !== removedPeer);
+  const takers = [...record.takers].filter(
+    ([peer, reclaimer]) => peer !== removedPeer && reclaimer !== removedPeer,
+  );
+  const left = record.peers.filter(({ peer }) => peer === removedPeer);
   const former = [...record.former, ...left.map(({ peer, node }) => [peer, node] as const)];
   return { ...record, peers, takers: new Map(takers), former: new Map(former) };
 }
 
-/** What it had after its removal has been taken over, too. */
-export function withoutFormer(record: ClusterRecord, gone: string): ClusterRecord {
-  return { ...record, former: new Map([...record.former].filter(([peer]) => peer !== gone)) };
+/** Drops a former peer from the record, once its leftover ranges have been reclaimed. */
+export function withoutFormer(record: ClusterRecord, removedPeer: string): ClusterRecord {
+  return {
+    ...record,
+    former: new Map([...record.former].filter(([peer]) => peer !== removedPeer)),
+  };
 }
 
-/** Somebody else may take its addresses. */
-export function withoutTaker(record: ClusterRecord, gone: string): ClusterRecord {
-  const takers = [...record.takers].filter(([peer]) => peer !== gone);
+/** Removes the reclaim marker for a peer, so that another node can reclaim its ranges. */
+export function withoutTaker(record: ClusterRecord, removedPeer: string): ClusterRecord {
+  const takers = [...record.takers].filter(([peer]) => peer !== removedPeer);
   return { ...record, takers: new Map(takers) };
 }
 
 /**
- * Peers whose addresses are no longer in use, because their node was deleted or has another peer
- * name now. Only the node itself can tell the latter.
+ * Returns the peers whose ranges can be reclaimed: peers on deleted nodes, and previous peer names
+ * of this node. Only a node itself can tell that its peer name has changed.
  */
 export function gonePeers(
   record: ClusterRecord,

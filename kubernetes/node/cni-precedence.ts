@@ -1,15 +1,16 @@
 /**
- * Which CNI configuration a container runtime uses: the first file by name that has plugins. One
- * that another network plugin left behind may come before ours, and pods would get its network
- * while ours looks ready. CRI-O skips files that are invalid; containerd stops there and has no
- * network at all. Source: CNI specification 1.1.0 section 1; containerd; CRI-O.
+ * Works out which CNI configuration the container runtime will use. Runtimes choose the first valid
+ * file in name order. A file left behind by another network plugin may sort before ours, in which
+ * case pods would silently join the wrong network. CRI-O skips invalid files, whereas containerd
+ * stops at the first one and then has no network.
+ * Source: CNI specification 1.1.0 section 1; containerd; CRI-O.
  */
 import { z } from 'zod';
 import { CONFLIST_FILE, PLUGIN_NAMES } from '../../api/cni-conflist.js';
 
 const CONFIG_NAME = /\.(conf|conflist|json)$/;
-/** Plugins that hand a pod on to those of other configurations, and so to ours. */
-const DISPATCHERS = /^(multus|genie|danm)/;
+/** Meta-plugins that delegate to other CNI configurations, including ours. */
+const META_PLUGINS = /^(multus|genie|danm)/;
 
 const configSchema = z.looseObject({
   type: z.string().optional(),
@@ -21,19 +22,26 @@ export interface ConfigFile {
   readonly text: string;
 }
 
-/** @returns the file that keeps pods from our network; null: there is none. */
+/**
+ * Returns the name of the configuration file that takes precedence over ours, or null if there is
+ * none.
+ */
 export function overrulingConfig(files: readonly ConfigFile[]): string | null {
   for (const { name, text } of filesBefore(files)) {
     const type = firstPlugin(text);
     if (type === null) continue;
-    // Others may also run our plugin, e.g. in a chain.
-    const isOurs = DISPATCHERS.test(type) || PLUGIN_NAMES.some((plugin) => text.includes(plugin));
-    return isOurs ? null : name;
+    // Another configuration is harmless if it invokes our plugin, for example as part of a chain.
+    const invokesWeave =
+      META_PLUGINS.test(type) || PLUGIN_NAMES.some((plugin) => text.includes(plugin));
+    return invokesWeave ? null : name;
   }
   return null;
 }
 
-/** @returns the first one that containerd refuses, with all that come after it; null: none. */
+/**
+ * Returns the name of the first invalid file that sorts before ours, or null if there is none. Such
+ * a file stops containerd from loading any later file.
+ */
 export const invalidConfig = (files: readonly ConfigFile[]): string | null =>
   filesBefore(files).find(({ text }) => firstPlugin(text) === null)?.name ?? null;
 
@@ -42,33 +50,35 @@ const filesBefore = (files: readonly ConfigFile[]): ConfigFile[] =>
     .filter(({ name }) => CONFIG_NAME.test(name) && name < CONFLIST_FILE)
     .sort((a, b) => (a.name < b.name ? -1 : 1));
 
-/** Whether pods get their networks from Multus, which also has others than the first. */
+/** Reports whether any CNI configuration uses Multus, which can give pods additional networks. */
 export const usesMultus = (files: readonly ConfigFile[]): boolean =>
   files.some(({ name, text }) => CONFIG_NAME.test(name) && /^multus/.test(firstPlugin(text) ?? ''));
 
 /**
- * Cilium puts the configurations of others out of use, that of Multus among them, unless it is told
- * not to. Source: cilium daemon/cmd/cni/config.go.
- * @returns a sentence; null: it hasn't.
+ * Returns a warning if Cilium has disabled the Multus configuration, or null otherwise. By default,
+ * Cilium renames all other CNI configuration files.
+ * Source: cilium daemon/cmd/cni/config.go.
  */
 export function multusFault(files: readonly ConfigFile[]): string | null {
   const wasMultus = ({ name, text }: ConfigFile): boolean =>
     name.endsWith('.cilium_bak') && /^multus/.test(firstPlugin(text) ?? '');
   if (usesMultus(files) || !files.some(wasMultus)) return null;
-  return (
-    'pods get no network from Multus, because Cilium has taken its configuration out of use: install ' +
-    'Cilium with cni.exclusive=false'
-  );
+  return 'Multus cannot attach pods because Cilium has disabled its CNI configuration; install Cilium with cni.exclusive=false';
 }
 
-/** Whether a runtime would use another file if ours were not there. */
+/**
+ * Reports whether the runtime would fall back to another CNI configuration if ours were removed.
+ */
 export const hasOtherConfig = (files: readonly ConfigFile[]): boolean =>
   files.some(
     ({ name, text }) =>
       CONFIG_NAME.test(name) && name !== CONFLIST_FILE && firstPlugin(text) !== null,
   );
 
-/** @returns null if a runtime skips the file or refuses it. */
+/**
+ * Returns the type of the first plugin in a CNI configuration, or null if the configuration is
+ * invalid.
+ */
 function firstPlugin(text: string): string | null {
   try {
     const { type, plugins } = configSchema.parse(JSON.parse(text));

@@ -1,6 +1,6 @@
 /**
- * Runs programs as the host would: with its files and libraries, though from this container. The
- * host's processes are mounted, and the root of the first one is that of the host.
+ * Runs commands from this container with the host's binaries and libraries. The host's /proc is
+ * mounted in the container, so commands can chroot into the root directory of PID 1.
  */
 import { spawn } from 'node:child_process';
 import { existsSync } from 'node:fs';
@@ -10,7 +10,7 @@ import { WeaveError } from '../../core/errors.js';
 
 const TIMEOUT_MS = 30_000;
 const PATH = '/usr/sbin:/usr/bin:/sbin:/bin';
-/** Of what a program says; the rules of kube-proxy take some megabytes. */
+/** Maximum amount of output to capture. A dump of kube-proxy's rules can take several megabytes. */
 const MAX_CHARS = 64 * 1024 * 1024;
 const MAX_ERROR_CHARS = 500;
 
@@ -20,22 +20,23 @@ export interface HostCommandInput {
 }
 
 export class HostCommands {
-  /** That of the host, as seen from here. */
+  /** The path of the host's root directory inside this container. */
   readonly root: string;
 
-  /** @param procPath the host's /proc as mounted here. */
+  /** Creates a runner. `procPath` is the mount point of the host's /proc in this container. */
   constructor(procPath: string) {
     this.root = join(procPath, '1/root');
   }
 
-  /** False if the container has no access to the host's processes. */
+  /** Whether the container has access to the host's root directory. */
   get canRun(): boolean {
     return existsSync(this.root);
   }
 
   /**
-   * Runs a program that has no path on the host, by a file descriptor.
-   * @throws {WeaveError} `host-command-failed` with what the program said.
+   * Runs a binary from this container in the host's root. The binary has no path there, so it is
+   * passed as a file descriptor.
+   * @throws {WeaveError} `host-command-failed`, with the command's output.
    */
   async runFile(path: string, input: HostCommandInput): Promise<void> {
     const file = await open(path, 'r');
@@ -46,7 +47,10 @@ export class HostCommands {
     }
   }
 
-  /** @returns its output. @throws {WeaveError} `host-command-failed` with what it said. */
+  /**
+   * Runs a command on the host, and returns its combined stdout and stderr.
+   * @throws {WeaveError} `host-command-failed`, with the command's output.
+   */
   run(argv: readonly string[], input: HostCommandInput = {}): Promise<string> {
     return this.#run(argv, input, 'ignore');
   }
@@ -63,20 +67,20 @@ export class HostCommands {
         timeout: TIMEOUT_MS,
         killSignal: 'SIGKILL',
       });
-      // It may end without reading.
+      // Ignore EPIPE, because the command may exit without reading its input.
       child.stdin?.on('error', () => {}).end(stdin);
-      let said = '';
+      let output = '';
       for (const stream of [child.stdout, child.stderr]) {
         stream?.setEncoding('utf8').on('data', (text: string) => {
-          said = (said + text).slice(0, MAX_CHARS);
+          output = (output + text).slice(0, MAX_CHARS);
         });
       }
       const fail = (text: string): void => reject(new WeaveError('host-command-failed', text));
       child.once('error', (error) => fail(error.message));
       child.once('close', (code, signal) => {
-        const words = [signal ?? `exit code ${code}`, said.trim().slice(0, MAX_ERROR_CHARS)];
-        if (code === 0) resolve(said);
-        else fail(words.filter(Boolean).join(': '));
+        const parts = [signal ?? `exit code ${code}`, output.trim().slice(0, MAX_ERROR_CHARS)];
+        if (code === 0) resolve(output);
+        else fail(parts.filter(Boolean).join(': '));
       });
     });
   }

@@ -1,4 +1,7 @@
-/** What a node's set-up changes on the host: CNI plugins, their configuration, stored state. */
+/**
+ * Manages what node setup changes on the host: the CNI plugins, their configuration and the
+ * router's stored state.
+ */
 import { existsSync, readFileSync } from 'node:fs';
 import { mkdir, readdir, readFile, rename, rm, writeFile } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
@@ -41,11 +44,14 @@ import { detachAll } from './runtime-attachments.js';
 import { findRuntimeFolders, type RuntimeFolders } from './runtime-folders.js';
 
 const DEFAULT_PLUGIN = '/usr/local/lib/weave-net/weave-net';
-/** Of the CNI plugin, beside the router's state. */
-const SPOOL_FOLDER = 'cni';
+/** The CNI plugin's spool directory, which is next to the router's state files. */
+const SPOOL_DIRECTORY = 'cni';
 
 const bridgeSchema = z.array(z.string());
-/** Under which peer name, in which record of which cluster; null: not known yet. */
+/**
+ * How this node is registered: its peer name, the UID of the cluster record, and the cluster ID
+ * (null until it is known).
+ */
 const listedSchema = z.object({
   peer: z.string(),
   record: z.string(),
@@ -54,22 +60,22 @@ const listedSchema = z.object({
 export type ListedAs = z.infer<typeof listedSchema>;
 
 export interface HostFilesOptions {
-  /** Where directories of the host are mounted. */
+  /** The directory under which the host's directories are mounted in this container. */
   readonly hostRoot: string;
   readonly runtime: RuntimeFolders;
-  /** The plugin's executable in the image. */
+  /** The path of the CNI plugin binary in the image. */
   readonly pluginPath: string;
   /** The router's `--db-prefix`. */
   readonly dbPrefix: string;
-  /** A folder of the host that is empty after it has booted. */
+  /** A host directory that is emptied on reboot. */
   readonly runFolder: string;
-  /** Pods can reach themselves through a service. */
+  /** Whether hairpin mode is enabled, which lets a pod reach itself through a Service. */
   readonly hairpin: boolean;
   readonly log: Logger;
 }
 
-/** As the manifest mounts them. */
-const mountedFolders = (hostRoot: string): RuntimeFolders => ({
+/** Returns the CNI directories that the manifest mounts. */
+const mountedDirectories = (hostRoot: string): RuntimeFolders => ({
   plugins: join(hostRoot, 'opt/cni/bin'),
   configurations: join(hostRoot, 'etc/cni/net.d'),
 });
@@ -83,29 +89,33 @@ function withRoutes(work: (netlink: RouteNetlink) => void): void {
   }
 }
 
-/** Of the host's ends of pods, also with the original. */
+/** The name prefix of a pod's host-side veth, both in this version and in Weave Net 2. */
 const POD_PREFIX = `${INTERFACE_PREFIX}pl`;
 
-/** @param prefix default: of any, which tells whether a router has been here since the boot. */
+/**
+ * Reports whether any interface name starts with `prefix`. The default matches all Weave Net
+ * interfaces, and so shows whether a router has run since boot.
+ */
 function hasInterfaces(prefix = INTERFACE_PREFIX): boolean {
   const lines = readFileSync('/proc/thread-self/net/dev', 'utf8').split('\n');
   return lines.some((line) => line.trimStart().startsWith(prefix));
 }
 
-/** With the folders of the container runtime. */
+/** Creates a `HostFiles` that uses the container runtime's actual CNI directories. */
 export async function findHostFiles(
   { hostRoot: mounted, procPath, dbPrefix, socketPath, kubernetes }: NodeConfig,
   env: Environment,
   log: Logger,
 ): Promise<HostFiles> {
-  // Folders of the other network aren't mounted, and rarely needed: see `installForMultus`.
+  // A second-network pod does not mount the CNI directories, so reach them through /proc. Only
+  // `installForMultus` writes to them.
   const hostRoot = kubernetes?.isSecond ? join(procPath, '1/root') : mounted;
   return new HostFiles({
     hostRoot,
     dbPrefix,
     log,
     hairpin: kubernetes?.hairpin ?? true,
-    runtime: await findRuntimeFolders(mountedFolders(hostRoot), procPath, log, sleep),
+    runtime: await findRuntimeFolders(mountedDirectories(hostRoot), procPath, log, sleep),
     pluginPath: env['WEAVE_PLUGIN'] || DEFAULT_PLUGIN,
     runFolder: dirname(socketPath ?? DEFAULT_SOCKET_PATH),
   });
@@ -115,7 +125,7 @@ export class HostFiles {
   readonly #options: HostFilesOptions;
   readonly #host: HostCommands;
   readonly #plugins: PluginFolder;
-  readonly #configFolder: string;
+  readonly #configDirectory: string;
   readonly #listed: DurableFile<ListedAs>;
   readonly #bridge: DurableFile<readonly string[]>;
 
@@ -123,83 +133,92 @@ export class HostFiles {
     this.#options = options;
     const { hostRoot, runtime, pluginPath, dbPrefix } = options;
     this.#host = new HostCommands(join(hostRoot, 'proc'));
-    const usual = mountedFolders(hostRoot).plugins;
+    const usual = mountedDirectories(hostRoot).plugins;
     this.#plugins = new PluginFolder(runtime.plugins, usual, pluginPath, this.#host);
-    this.#configFolder = runtime.configurations;
+    this.#configDirectory = runtime.configurations;
     const path = `${dbPrefix}${StateFile.cluster}`;
     this.#listed = new DurableFile({ path, content: listedSchema }, options);
     const bridge = `${dbPrefix}${StateFile.bridge}`;
     this.#bridge = new DurableFile({ path: bridge, content: bridgeSchema }, options);
   }
 
-  /** Idempotent. @throws {WeaveError} `plugin-not-executable` */
+  /**
+   * Installs the CNI plugins. This is idempotent.
+   * @throws {WeaveError} `plugin-not-executable`
+   */
   async installPlugin(): Promise<void> {
-    // Earlier versions have pods without it.
-    makeSpool(join(dirname(this.#options.dbPrefix), SPOOL_FOLDER));
+    // Create the spool directory now, because pods that an earlier version attached may already
+    // exist.
+    makeSpool(join(dirname(this.#options.dbPrefix), SPOOL_DIRECTORY));
     await this.#plugins.install();
   }
 
   /**
-   * For a second network: definitions for Multus name our plugin. Idempotent.
-   * @returns why pods get nothing from Multus, which is there; null: they do, or it isn't.
+   * Installs the CNI plugin if the node uses Multus, whose network attachment definitions refer to
+   * it. This is idempotent. Returns a warning if Multus is installed but disabled, or null
+   * otherwise.
    */
   async installForMultus(): Promise<string | null> {
     const files = await this.#configs();
     if (!usesMultus(files)) return multusFault(files);
-    makeSpool(join(dirname(this.#options.dbPrefix), SPOOL_FOLDER));
+    makeSpool(join(dirname(this.#options.dbPrefix), SPOOL_DIRECTORY));
     await this.#plugins.install({ withReference: false });
     return null;
   }
 
   get #conflistPath(): string {
-    return join(this.#configFolder, CONFLIST_FILE);
+    return join(this.#configDirectory, CONFLIST_FILE);
   }
 
   get #suspendedPath(): string {
-    return join(this.#configFolder, SUSPENDED_FILE);
+    return join(this.#configDirectory, SUSPENDED_FILE);
   }
 
-  /** Exists from the set-up of the node until the host goes down. */
+  /** The path of a marker file that exists from the end of node setup until the next reboot. */
   get #configuredPath(): string {
     return join(this.#options.runFolder, 'configured');
   }
 
   /**
-   * After a boot, takes the configuration of the last run away from the runtime until the node is
-   * set up. Otherwise the kubelet would start pods before the router can give them a network; each
-   * would fail and be tried again.
-   * @returns whether it did.
+   * Renames the previous CNI configuration after a reboot, so that the runtime ignores it until
+   * setup is complete. Otherwise the kubelet would start pods before the router is ready, and they
+   * would fail. Returns whether the file was renamed.
    */
   async suspendConflist(): Promise<boolean> {
     const hasBooted = existsSync(this.#listed.path) && !existsSync(this.#configuredPath);
     if (!hasBooted || !existsSync(this.#conflistPath)) return false;
-    // Somebody has only emptied the folder: there are pods, and their addresses are in use.
+    // If interfaces exist, the host has not rebooted. The run directory was merely cleaned, and
+    // pods are still running.
     if (hasInterfaces()) return false;
-    // The runtime would take the next one, e.g. that of Podman, and pods would get its network.
+    // Without our file, the runtime would fall back to another one, such as Podman's, and pods
+    // would join the wrong network.
     if (hasOtherConfig(await this.#configs())) return false;
     await rename(this.#conflistPath, this.#suspendedPath);
     return true;
   }
 
   /**
-   * Pods would lose their network, and nobody would enforce its policies any more.
+   * Checks that Weave Net is not already the node's primary network. Switching it to second-network
+   * mode would leave pods without connectivity and policy enforcement.
    * @throws {WeaveError} `is-only-network`
    */
   expectOtherNetwork(): void {
     if (!existsSync(this.#conflistPath) && !existsSync(this.#suspendedPath)) return;
     throw new WeaveError(
       'is-only-network',
-      `Weave Net is the network of this cluster already, as ${CONFLIST_FILE} shows, and can't be the ` +
-        'second one, too: remove it first as docs/kubernetes.md says, or apply its former manifests',
+      `cannot run as a second network because Weave Net is already this cluster's primary network (found ${CONFLIST_FILE}); uninstall it first as described in docs/kubernetes.md, or reapply the previous manifests`,
     );
   }
 
-  /** Keeps an existing file. @returns whether a file was written. */
+  /**
+   * Writes the CNI configuration, unless an existing or suspended file can be used. Returns whether
+   * a new file was written.
+   */
   async writeConflist(): Promise<boolean> {
-    await rm(join(this.#configFolder, OLD_CONFIG_FILE), { force: true });
+    await rm(join(this.#configDirectory, OLD_CONFIG_FILE), { force: true });
     const isNew = !existsSync(this.#conflistPath) && !existsSync(this.#suspendedPath);
     if (isNew) {
-      await mkdir(this.#configFolder, { recursive: true, mode: 0o755 });
+      await mkdir(this.#configDirectory, { recursive: true, mode: 0o755 });
       await replaceFile(this.#conflistPath, Buffer.from(conflist(this.#options)), 0o644);
     } else if (!existsSync(this.#conflistPath)) {
       await rename(this.#suspendedPath, this.#conflistPath);
@@ -209,27 +228,28 @@ export class HostFiles {
     return isNew;
   }
 
-  /** @returns why new pods do not get our network; null: they do, or the node is not set up yet. */
+  /**
+   * Returns the reason why new pods would not use Weave Net. Returns null if they would, or if the
+   * node is not set up yet.
+   */
   async overruled(): Promise<string | null> {
     if (!existsSync(this.#configuredPath)) return null;
     if (!existsSync(this.#conflistPath)) {
-      return `${CONFLIST_FILE} was deleted; a restart of this node's pod of Weave Net writes it again`;
+      return `${CONFLIST_FILE} was deleted; restart this node's Weave Net pod to recreate it`;
     }
     const found = overrulingConfig(await this.#configs());
     if (found === null) return null;
-    return (
-      `the container runtime uses ${found}, which another network plugin left in the folder of ` +
-      `${CONFLIST_FILE}; remove it, and delete the pods that were started meanwhile`
-    );
+    return `the container runtime uses ${found} from another network plugin instead of ${CONFLIST_FILE}; remove that file, and delete the pods that were started with it`;
   }
 
   /**
-   * What new pods need and somebody has deleted since the set-up. The configuration does not count
-   * if there are others: then it was perhaps deleted on purpose, for another network.
+   * Returns the CNI files that have been deleted since setup. A missing configuration is not
+   * reported if another one exists, because the administrator may be switching to another network.
    */
   async missing(): Promise<readonly string[]> {
     if (!existsSync(this.#configuredPath)) {
-      // Whoever removes Weave Net begins with the configuration; others have only cleaned /run.
+      // Uninstalling deletes the configuration first. If it still exists, /run was merely cleaned,
+      // so recreate the marker.
       if (existsSync(this.#conflistPath)) await this.#markConfigured();
       return [];
     }
@@ -237,7 +257,7 @@ export class HostFiles {
     return [...this.#plugins.missing(), ...(isGone ? [CONFLIST_FILE] : [])];
   }
 
-  /** Puts back what is missing. */
+  /** Restores the files that `missing` reports. */
   async restore(): Promise<void> {
     await this.installPlugin();
     if ((await this.missing()).length > 0) await this.writeConflist();
@@ -248,7 +268,10 @@ export class HostFiles {
     await writeFile(this.#configuredPath, '');
   }
 
-  /** @returns the name of an invalid file that comes before ours; null: there is none. */
+  /**
+   * Returns the name of an invalid CNI configuration that sorts before ours, or null if there is
+   * none.
+   */
   async invalidConfig(): Promise<string | null> {
     return invalidConfig(await this.#configs());
   }
@@ -256,13 +279,16 @@ export class HostFiles {
   async #configs(): Promise<readonly ConfigFile[]> {
     const read = async (name: string): Promise<ConfigFile> => ({
       name,
-      text: await readFile(join(this.#configFolder, name), 'utf8').catch(() => ''),
+      text: await readFile(join(this.#configDirectory, name), 'utf8').catch(() => ''),
     });
-    const names = existsSync(this.#configFolder) ? await readdir(this.#configFolder) : [];
+    const names = existsSync(this.#configDirectory) ? await readdir(this.#configDirectory) : [];
     return await Promise.all(names.map(read));
   }
 
-  /** @returns how the cluster recorded this node; null: it never did. */
+  /**
+   * Returns this node's stored registration in the cluster record, or null if it was never
+   * registered.
+   */
   async listed(): Promise<ListedAs | null> {
     return this.#listed.load();
   }
@@ -283,40 +309,44 @@ export class HostFiles {
     return hasInterfaces(POD_PREFIX);
   }
 
-  /** Whether there is a database of the original that would be imported, and no pod needs it. */
+  /**
+   * Reports whether a Weave Net 2 database is waiting to be imported, and no running pod depends on
+   * it.
+   */
   hasUnusedOriginal(): boolean {
     const { dbPrefix } = this.#options;
-    const hasOriginal = ORIGINAL_DATABASES.some((suffix) => existsSync(dbPrefix + suffix));
-    return hasOriginal && !existsSync(dbPrefix + StateFile.router) && !this.hasPods();
+    const hasLegacyDatabase = ORIGINAL_DATABASES.some((suffix) => existsSync(dbPrefix + suffix));
+    return hasLegacyDatabase && !existsSync(dbPrefix + StateFile.router) && !this.hasPods();
   }
 
   /**
-   * Deletes all that a router has stored, also the original's, but not
-   * requests of the plugin that wait for one, nor the lock, which one that is ending may have. How
-   * the cluster recorded this node comes last: it tells that the rest is invalid.
+   * Deletes the router's stored state, including Weave Net 2's. The CNI spool is kept, and so is
+   * the lock file, which an exiting router may still hold. The registration is deleted last, so
+   * that an interrupted cleanup is detected and repeated.
    */
   async forgetState(): Promise<void> {
     const kept = [StateFile.lock, StateFile.cluster];
     const prefix = basename(this.#options.dbPrefix);
-    await this.#removeState([SPOOL_FOLDER, ...kept.map((name) => prefix + name)]);
+    await this.#removeState([SPOOL_DIRECTORY, ...kept.map((name) => prefix + name)]);
     await rm(this.#listed.path, { force: true });
   }
 
-  /** Takes the addresses off the bridge, if there is one. The kernel's own IPv6 address stays. */
+  /** Removes all addresses from the bridge, except its IPv6 link-local address. */
   clearBridge(): void {
     withRoutes((netlink) => {
       const bridge = netlink.links().find(({ name }) => name === DEFAULT_BRIDGE_NAME)?.index;
-      const isKernels = (one: Cidr): boolean => isIpv6(one.address) && isLinkLocal(one);
+      const isAutoconfigured = (one: Cidr): boolean => isIpv6(one.address) && isLinkLocal(one);
       const next = () =>
-        netlink.addresses().find((one) => one.device === bridge && !isKernels(one));
-      // One by one, since others may go with the first.
+        netlink.addresses().find((one) => one.device === bridge && !isAutoconfigured(one));
+      // List the addresses again after each deletion, because deleting a primary address also
+      // deletes its secondaries.
       for (let one = next(); one !== undefined; one = next()) {
         netlink.deleteAddress(one.device, one);
       }
     });
   }
 
-  /** Removes the bridge, and the interfaces of pods. */
+  /** Deletes the bridge and all pod interfaces. */
   removeInterfaces(): void {
     withRoutes((netlink) => {
       const next = () =>
@@ -328,29 +358,31 @@ export class HostFiles {
   }
 
   /**
-   * Removes the configuration first, so that no pod starts without the plugin.
-   * @returns a sentence for each pod whose rules may have stayed.
+   * Uninstalls Weave Net from the node. The configuration is removed first, so that no pod starts
+   * without the plugin. Returns an error message for each pod whose firewall rules could not be
+   * removed.
    */
   async remove(): Promise<string[]> {
-    const configuration = cniConfiguration(this.#configFolder);
+    const configuration = cniConfiguration(this.#configDirectory);
     const isConfigured = existsSync(this.#configuredPath) || configuration.find().length > 0;
     configuration.remove();
-    // Rules of a network beside ours are not for us to remove.
-    const faults = isConfigured ? await detachAll(this.#host, this.#plugins.folder) : [];
+    // If Weave Net was only a second network, the pods' rules belong to the primary network and
+    // must stay.
+    const errors = isConfigured ? await detachAll(this.#host, this.#plugins.folder) : [];
     await rm(this.#configuredPath, { force: true });
     this.#plugins.remove();
     await this.#removeState([]);
-    return faults;
+    return errors;
   }
 
-  /** @param kept names of entries. */
+  /** Deletes the router's files from the state directory, except those named in `kept`. */
   async #removeState(kept: readonly string[]): Promise<void> {
     const { dbPrefix } = this.#options;
     const folder = dirname(dbPrefix);
     const entries = existsSync(folder) ? await readdir(folder) : [];
     for (const entry of entries) {
-      const isOurs = entry === SPOOL_FOLDER || entry.startsWith(basename(dbPrefix));
-      if (!isOurs || kept.includes(entry)) continue;
+      const isWeaveFile = entry === SPOOL_DIRECTORY || entry.startsWith(basename(dbPrefix));
+      if (!isWeaveFile || kept.includes(entry)) continue;
       await rm(join(folder, entry), { recursive: true, force: true });
     }
   }

@@ -1,8 +1,8 @@
 /**
- * `weaver --kubernetes`: what a node of a cluster needs beside its router.
+ * Implements `weaver --kubernetes`: the life cycle of a cluster node around its router.
  *
- *   prepare  stand by? ─▶ password ─▶ is the stored state from here? ─▶ peers ─▶ the router starts
- *   start    record of peers, set-up ─▶ upkeep                                ◀─ it has started
+ *   prepare  standby? ─▶ password ─▶ validate stored state ─▶ find peers ─▶ (the router starts)
+ *   start    register in the cluster record ─▶ set up the node ─▶ periodic maintenance
  */
 
 import { readlinkSync } from 'node:fs';
@@ -49,23 +49,29 @@ import { Upkeep } from './upkeep.js';
 const STARTING = 'the router is starting';
 const READY_INTERVAL_MS = 5_000;
 const MEMBERS_INTERVAL_MS = 10_000;
-const UPKEEP_INTERVAL_MS = 30_000;
+const MAINTENANCE_INTERVAL_MS = 30_000;
 const STANDBY_POLL_MS = 1_000;
-/** After this time the router starts without the list of nodes. */
+/** How long to wait for the node list before starting the router without it. */
 const PEERS_TIMEOUT_MS = 10_000;
-/** The manifests give a pod 30 seconds to end, of which the router needs some itself. */
+/**
+ * How long a terminating pod keeps routing while it waits for its replacement. The grace period in
+ * the manifests is 30 s, and the router needs part of that to shut down.
+ */
 export const SUCCESSOR_LIMIT_MS = 20_000;
-/** In one line of the log. */
+/** Maximum number of node names in one log line. */
 const MAX_NAMED_NODES = 20;
 
 export interface NodeDeps {
   readonly processEnv: Environment;
-  /** A node is prepared before the router exists, so it gets the scheduler only in `start`. */
+  /**
+   * The environment without a scheduler. The scheduler belongs to the router, so it is passed to
+   * `start` later.
+   */
   readonly env: Omit<Env, 'scheduler'>;
 }
 
-/** What `prepareNode` has found and made. */
-interface Parts extends NodeDeps {
+/** The components and values that `prepareNode` creates for a `KubernetesNode`. */
+interface NodeComponents extends NodeDeps {
   readonly config: NodeConfig;
   readonly kubernetes: KubernetesConfig;
   readonly client: ApiClient;
@@ -74,18 +80,21 @@ interface Parts extends NodeDeps {
   readonly member: ClusterMember;
   readonly readyFile: ReadyFile;
   readonly passwords: PasswordContext;
-  /** null: ours is the cluster's only network. */
+  /** The second-network controller, or null if Weave Net is the cluster's primary network. */
   readonly second: SecondNetwork | null;
-  /** Secret; empty: none. */
+  /** The mesh password, or an empty string if encryption is disabled. Must not be logged. */
   readonly password: string;
   /**
-   * What the manifests leave open: the password, the peers, and how many hosts divide the range.
-   * Secret.
+   * Environment variables for the settings that are discovered at run time: the password, the peers
+   * and the initial IPAM peer count. Must not be logged.
    */
   readonly variables: Environment;
 }
 
-/** Resolves when a router may start. @throws {WeaveError} `api-access` */
+/**
+ * Prepares the node, and resolves when the router may start.
+ * @throws {WeaveError} `api-access`
+ */
 export async function prepareNode(
   config: NodeConfig,
   kubernetes: KubernetesConfig,
@@ -93,25 +102,26 @@ export async function prepareNode(
 ): Promise<KubernetesNode> {
   const { log } = env;
   const { nodeName, followsNodes, passwordSecret } = kubernetes;
-  // The router of another pod, if there is one.
+  // A client for the router of another pod on this node, which exists during a rolling update.
   const socket = { kind: 'unix', path: config.socketPath ?? DEFAULT_SOCKET_PATH } as const;
   const running = new RouterClient(httpTransport([socket]));
   const readyFile = new ReadyFile();
   const wasReady = readyFile.isReady;
-  // The router of this pod has just failed, so every moment counts.
+  // If this pod was ready, its router has just crashed. Skip the slow checks to restart it quickly.
   const isRestart = wasReady && !readyFile.isStandby;
   if (readyFile.isStandby) await standBy(running, { config, readyFile, env });
   readyFile.write(STARTING);
   await raiseCpuShare(config.procPath, log);
-  // A router that starts again doesn't wait for the container runtime, which may hang.
+  // Don't await this yet, so that a restart is not blocked by a hung container runtime.
   const host = findHostFiles(config, processEnv, log);
-  // Either shows it, if a volume is another one than before.
+  // Check both the state lock and the control socket, because the other pod may mount a different
+  // volume for one of them.
   const lock = new StateLock(config, env);
   const isServed = async (): Promise<boolean> => !lock.isFree() || (await running.isRunning());
   const isFirst = !isRestart && !(await isServed());
   if (kubernetes.isSecond) (await host).expectOtherNetwork();
   else if (isFirst && (await (await host).suspendConflist())) {
-    log.info('this host has booted; new pods wait until its router is ready');
+    log.info('the host has rebooted; holding new pods until the router is ready');
   }
   const client = new ApiClient(processEnv);
   const api = new ClusterApi(client);
@@ -123,12 +133,12 @@ export async function prepareNode(
       env,
       onListed: (peer, record) => {
         origin.note(peer, record).catch((error: unknown) => {
-          log.warn('could not store the peer name of this node', { error: errorText(error) });
+          log.warn("failed to store this node's peer name", { error: errorText(error) });
         });
       },
     },
   );
-  // The router will do that itself.
+  // Watch the nodes temporarily. The router starts its own watch once it is running.
   const follower = new ApiFollower(client, member.kinds, env);
   follower.start();
   const nodes = () => member.peers(PEERS_TIMEOUT_MS);
@@ -136,24 +146,31 @@ export async function prepareNode(
   const password = processEnv['WEAVE_PASSWORD'] ?? (await providePassword(passwords, wasReady));
   if (!isRestart && !(await isServed())) await origin.check();
   if (!isRestart) {
-    const isBeside = await isServed();
-    await until('this node can have a router', { log, sleep }, async () => {
-      const isKnown = (await nodes()) !== null;
-      const fault = startFault({ isBeside, isKnown, config, processEnv, nodeName, member });
-      if (fault !== null) readyFile.write(fault);
-      return fault;
+    const hasOtherRouter = await isServed();
+    await until('this node can run a router', { log, sleep }, async () => {
+      const hasNodeList = (await nodes()) !== null;
+      const problem = findStartupProblem({
+        hasOtherRouter,
+        hasNodeList,
+        config,
+        processEnv,
+        nodeName,
+        member,
+      });
+      if (problem !== null) readyFile.write(problem);
+      return problem;
     });
   }
-  const isAsked = followsNodes && !isRestart;
-  const peers = isAsked ? await nodes() : null;
-  if (isAsked && peers === null) {
-    log.warn('list of nodes not available; connecting to the peers of the last run');
+  const needsNodeList = followsNodes && !isRestart;
+  const peers = needsNodeList ? await nodes() : null;
+  if (needsNodeList && peers === null) {
+    log.warn('the node list is unavailable; connecting to the peers from the previous run');
   }
-  tellUnreachable(member, log);
+  logUnreachableNodes(member, log);
   await follower.stop();
   if (kubernetes.isSecond && !isRestart && config.ipam !== null) {
-    const told = await api.serviceRanges().catch(() => []);
-    const services = [...told, processEnv['KUBERNETES_SERVICE_HOST'] ?? ''];
+    const serviceCidrs = await api.serviceRanges().catch(() => []);
+    const services = [...serviceCidrs, processEnv['KUBERNETES_SERVICE_HOST'] ?? ''];
     checkRange(config.ipam.universe, { ...member.ranges(), services });
   }
   const second = kubernetes.isSecond
@@ -165,48 +182,51 @@ export async function prepareNode(
     variables['KUBE_PEERS'] = peers.join(' ');
     variables['IPALLOC_INIT'] = processEnv['IPALLOC_INIT'] || `consensus=${member.routerCount()}`;
   }
-  const made = { client, host, api, member, readyFile, passwords, second, password, variables };
-  return new KubernetesNode({ config, kubernetes, processEnv, env, ...made });
+  const created = { client, host, api, member, readyFile, passwords, second, password, variables };
+  return new KubernetesNode({ config, kubernetes, processEnv, env, ...created });
 }
 
-/** Without them, no pod could get an interface. */
-function hostFault(procPath: string): string | null {
+/**
+ * Returns an error message if the host's processes are not visible, or null if they are. The router
+ * needs them to reach pod network namespaces.
+ */
+function checkHostProc(procPath: string): string | null {
   try {
     readlinkSync(`${procPath}/1/ns/net`);
     return null;
   } catch (error) {
-    return `the processes of the node are not visible in ${procPath}: ${errorText(error)}`;
+    return `the node's processes are not visible in ${procPath}: ${errorText(error)}`;
   }
 }
 
-/** @returns what must be put right before a router starts here, in a sentence; null: nothing. */
-function startFault({
-  isBeside,
-  isKnown,
+/**
+ * Returns the problem that prevents a router from starting on this node, or null if there is none.
+ */
+function findStartupProblem({
+  hasOtherRouter,
+  hasNodeList,
   config,
   processEnv,
   nodeName,
   member,
-}: Pick<Parts, 'config' | 'processEnv' | 'member'> & {
-  /** The router of another pod serves this node. */
-  readonly isBeside: boolean;
-  /** The API server has told which nodes there are. */
-  readonly isKnown: boolean;
+}: Pick<NodeComponents, 'config' | 'processEnv' | 'member'> & {
+  /** Whether another pod's router is currently serving this node. */
+  readonly hasOtherRouter: boolean;
+  /** Whether the API server has returned the node list. */
+  readonly hasNodeList: boolean;
   readonly nodeName: string;
 }): string | null {
-  const fault = hostFault(config.procPath);
-  if (fault !== null) return fault;
-  // Without the API server a node goes on with what it has, and that is the running router.
-  if (!isKnown) return isBeside ? 'the API server does not answer' : null;
+  const problem = checkHostProc(config.procPath);
+  if (problem !== null) return problem;
+  // While the API server is down, don't replace a running router. If none is running, start from
+  // the stored state.
+  if (!hasNodeList) return hasOtherRouter ? 'the API server is not responding' : null;
   const node = member.ownNode();
-  // The others would take over its addresses, as those of a deleted node.
+  // Other nodes would treat this one as deleted and reclaim its addresses.
   if (node === undefined) return `the cluster has no node "${nodeName}"`;
   const own = ownAddresses();
   if (node.internal.length > 0 && !node.internal.some((address) => own.includes(address))) {
-    return (
-      `this pod is not in the network of the node "${nodeName}", whose address is ` +
-      `${node.internal.join(' and ')}; it needs "hostNetwork: true" and HOSTNAME from spec.nodeName`
-    );
+    return `this pod is not on the host network of node "${nodeName}" (${node.internal.join(' and ')}); set "hostNetwork: true", and set HOSTNAME from spec.nodeName`;
   }
   return config.kubernetes?.isSecond
     ? null
@@ -214,18 +234,18 @@ function startFault({
 }
 
 /**
- * Resolves when the router that has taken over has failed. If this process ended, the kubelet would
- * start another one, which would take over again.
+ * Waits as a standby, and resolves if the router that took over fails. Exiting is not an option,
+ * because the kubelet would restart this container and it would take over again.
  */
 async function standBy(
   running: RouterClient,
-  { config, readyFile, env }: Pick<Parts, 'config' | 'readyFile' | 'env'>,
+  { config, readyFile, env }: Pick<NodeComponents, 'config' | 'readyFile' | 'env'>,
 ): Promise<void> {
   const { clock, log } = env;
-  log.info('another router has taken over; waiting as its standby');
+  log.info('another router has taken over; waiting on standby');
   const lock = new StateLock(config, env);
   const state = async (): Promise<SuccessorState> => {
-    // Its kernel releases it, however it ended.
+    // The kernel releases the lock whenever the other router exits, even if it crashes.
     if (lock.isFree()) return 'ended';
     if (!(await running.isRunning())) return 'silent';
     return (await running.notReady().catch(errorText)) === null ? 'ready' : 'not-ready';
@@ -236,16 +256,15 @@ async function standBy(
     readyFile.standBy();
     await sleep(STANDBY_POLL_MS);
   }
-  log.warn('this router starts again and takes over', { reason });
+  log.warn('leaving standby to take over again', { reason });
 }
 
-function tellUnreachable(member: ClusterMember, log: Logger): void {
+function logUnreachableNodes(member: ClusterMember, log: Logger): void {
   const nodes = member.unreachable();
   if (nodes.length === 0) return;
   const text =
-    'this node cannot call these, which have no address yet, its own, or only one of the other ' +
-    'family (IPv4 or IPv6)';
-  log.warn(`${text}; the option --node-ip of kubelets sets them`, {
+    'cannot connect to nodes that have no address, the same address as this node, or no address in the same IP family';
+  log.warn(`${text}; set their addresses with the kubelet's --node-ip option`, {
     nodes: nodes.slice(0, MAX_NAMED_NODES).join(' '),
     count: nodes.length,
   });
@@ -253,12 +272,12 @@ function tellUnreachable(member: ClusterMember, log: Logger): void {
 
 interface NodeStartDeps {
   readonly cni: PodConnections;
-  /** The peer name of the router. */
+  /** The router's peer name. */
   readonly name: PeerName;
   readonly env: Env;
 }
 
-interface SetUpParts {
+interface SetUpContext {
   readonly router: NodeRouter;
   readonly notReady: () => Promise<string | null>;
   readonly pause: (ms: number) => Promise<void>;
@@ -267,39 +286,39 @@ interface SetUpParts {
 }
 
 export class KubernetesNode {
-  readonly #parts: Parts;
-  /** null: the router is starting. */
+  readonly #components: NodeComponents;
+  /** The running router, or null while it is starting. */
   #router: NodeRouter | null = null;
   #isSetUp = false;
   #isLeaving = false;
-  /** Of all that belongs to the router that runs now. */
-  #end = new AbortController();
+  /** Cancels all work that belongs to the current router instance. */
+  #abort = new AbortController();
 
-  /** @param parts from `prepareNode`. */
-  constructor(parts: Parts) {
-    this.#parts = parts;
+  /** Use `prepareNode` to create an instance. */
+  constructor(components: NodeComponents) {
+    this.#components = components;
   }
 
   get client(): ApiClient {
-    return this.#parts.client;
+    return this.#components.client;
   }
 
-  /** The router follows them while it runs. */
+  /** The resource kinds to watch while the router is running. */
   get kinds(): readonly FollowedKind[] {
-    const { member, second } = this.#parts;
+    const { member, second } = this.#components;
     return [...member.kinds, ...(second?.kinds ?? [])];
   }
 
   get variables(): Environment {
-    return this.#parts.variables;
+    return this.#components.variables;
   }
 
   /**
-   * In which its pods get addresses: those of the node's own, and that of the services. Both until
-   * the node is known, and on a second network, which has little to do with those.
+   * The IP families in which pods get addresses: those of the node's addresses and of the Service
+   * network. Both families are used until the node is known, and always on a second network.
    */
   get podFamilies(): readonly Family[] {
-    const { member, processEnv, second } = this.#parts;
+    const { member, processEnv, second } = this.#components;
     if (second !== null) return FAMILIES;
     const ofNode = member.ownNode()?.families ?? [];
     const service = toIp(processEnv['KUBERNETES_SERVICE_HOST'] ?? '');
@@ -311,36 +330,41 @@ export class KubernetesNode {
     );
   }
 
-  /** @param peer MAC form. @returns the node of the cluster that it is; null: it is none. */
+  /**
+   * Returns the name of the node on which a peer runs, or null if the peer is not a cluster node.
+   */
   nodeOf(peer: string): string | null {
-    return this.#parts.member.nodeOf(peer);
+    return this.#components.member.nodeOf(peer);
   }
 
-  /** Returns the feature that reports `PodNetwork`, which is available before `start`. */
+  /** Returns the feature that adds `PodNetwork` to the report. It can be used before `start`. */
   podNetwork(pods: PodConnections): Feature {
     return { report: () => ({ extras: { PodNetwork: this.#reportPods(pods) } }) };
   }
 
   #reportPods(pods: PodConnections): ReportPodNetwork {
-    const { second } = this.#parts;
+    const { second } = this.#components;
     const connected = new Set(pods.connectedPods().map(({ containerId }) => containerId)).size;
     if (second === null) return { Role: 'only', Pods: connected, Waiting: 0, Runtime: '' };
     return { Role: 'second', Pods: connected, Waiting: second.waiting, Runtime: second.runtime };
   }
 
   /**
-   * Joins the cluster and sets up the node, once the router has started. It is called again if the
-   * router restarts under another peer name.
-   * @returns The feature that ends this work when the router stops.
+   * Joins the cluster and sets up the node after the router has started. It is called again if the
+   * router restarts under another peer name. Returns a feature whose `stop` cancels this work.
    */
   start(router: NodeRouter, { cni: pods, name, env: { scheduler } }: NodeStartDeps): Feature {
     this.#router = router;
-    this.#end = new AbortController();
-    const { signal } = this.#end;
-    this.#parts.member.join(formatPeerName(name), router.peers, this.#parts.password !== '');
-    scheduler.every(READY_INTERVAL_MS, 'readiness', () => this.#tellReadiness());
-    scheduler.every(MEMBERS_INTERVAL_MS, 'members of the network', () =>
-      this.#reviewMembers(router),
+    this.#abort = new AbortController();
+    const { signal } = this.#abort;
+    this.#components.member.join(
+      formatPeerName(name),
+      router.peers,
+      this.#components.password !== '',
+    );
+    scheduler.every(READY_INTERVAL_MS, 'readiness', () => this.#updateReadiness());
+    scheduler.every(MEMBERS_INTERVAL_MS, 'reconcile membership', () =>
+      this.#reconcileMembers(router),
     );
     this.#setUp(router, pods, scheduler, signal).catch((error: unknown) => {
       if (!signal.aborted) throw error;
@@ -349,55 +373,60 @@ export class KubernetesNode {
   }
 
   #stop(): void {
-    this.#end.abort();
-    this.#parts.second?.end();
-    this.#parts.member.leave();
+    this.#abort.abort();
+    this.#components.second?.end();
+    this.#components.member.leave();
     this.#router = null;
     this.#isSetUp = false;
   }
 
-  /** A router of another pod takes over. The next process of this pod stands by. */
+  /**
+   * Prepares for another pod's router to take over. This pod's next process will start on standby.
+   */
   handOver(): void {
-    this.#parts.second?.close();
-    this.#parts.readyFile.standBy();
+    this.#components.second?.close();
+    this.#components.readyFile.standBy();
   }
 
   /**
-   * This process is told to end. Resolves when it should: the controller of the DaemonSet deletes a
-   * pod that isn't ready as soon as its replacement exists, which hasn't started then. So the
-   * router goes on until that one takes over, or for SUCCESSOR_LIMIT_MS.
+   * Delays shutdown by `SUCCESSOR_LIMIT_MS` if this pod is being replaced. The DaemonSet controller
+   * deletes an unready pod as soon as its replacement is created, before that pod has started. The
+   * router therefore keeps running to give its successor time to take over.
    */
   async untilReplaced(): Promise<void> {
-    const { api, kubernetes, env } = this.#parts;
+    const { api, kubernetes, env } = this.#components;
     const { log } = env;
     if (this.#isLeaving) return;
     this.#isLeaving = true;
-    // Without an answer it ends, as when its pod is deleted for good.
+    // If the API server does not respond, shut down immediately, as for a permanent deletion.
     if (!(await api.isReplaced(kubernetes.nodeName).catch(() => false))) return;
-    log.info('this pod is being replaced; its router goes on until the new one is up');
+    log.info('this pod is being replaced; routing continues until the new pod is up');
     await sleep(SUCCESSOR_LIMIT_MS);
   }
 
-  /** Those whose nodes are gone leave, and this one comes back if it was left out. */
-  async #reviewMembers(router: NodeRouter): Promise<void> {
-    const { member, passwords, env } = this.#parts;
+  /**
+   * Removes deleted nodes from the mesh. Also restarts the router if it has been locked out and a
+   * new password is available.
+   */
+  async #reconcileMembers(router: NodeRouter): Promise<void> {
+    const { member, passwords, env } = this.#components;
     const { log } = env;
     const { members } = router;
     if (members === null) return;
     await member.removeGone(members);
     if (!(await mayReturn(members, passwords))) return;
     log.warn(
-      'the others refuse this node, and the mesh has a new password; starting again with it',
+      'peers are rejecting this node and the mesh password has changed; restarting with the new password',
     );
-    // The kubelet starts the container again, which reads the secret.
+    // The kubelet restarts the container, which then reads the new password from the Secret.
     router.stop();
   }
 
-  async #tellReadiness(): Promise<void> {
-    const { readyFile } = this.#parts;
+  async #updateReadiness(): Promise<void> {
+    const { readyFile } = this.#components;
     const health = this.#router?.reporter.health;
-    // The controller replaces pods that aren't ready. So once this one serves its node, what is
-    // wrong with others must not count: they would take it with them.
+    // After setup, ignore problems that other hosts can cause. The controller replaces unready
+    // pods, so one broken node could otherwise take down all the others.
     const state = this.#isSetUp ? health?.serves() : await health?.ready();
     const { ok, text } = state ?? { ok: false, text: STARTING };
     if (readyFile.isStandby) return;
@@ -411,7 +440,7 @@ export class KubernetesNode {
     scheduler: Scheduler,
     signal: AbortSignal,
   ): Promise<void> {
-    const { second, member, passwords, env } = this.#parts;
+    const { second, member, passwords, env } = this.#components;
     const { health, log } = env;
     const pause = (ms: number): Promise<void> => sleep(ms, undefined, { signal });
     const notReady = async (): Promise<string | null> => {
@@ -421,24 +450,25 @@ export class KubernetesNode {
     if (second === null) await this.#setUpPrimary({ router, notReady, pause, scheduler, signal });
     else {
       await setUpSecondNetwork({ router: { notReady }, cluster: member, log, sleep: pause });
-      const host = await this.#parts.host;
+      const host = await this.#components.host;
       const install = async (): Promise<void> =>
         health.set('Multus', await host.installForMultus());
-      scheduler.every(UPKEEP_INTERVAL_MS, 'CNI plugin for Multus', install, true);
+      scheduler.every(MAINTENANCE_INTERVAL_MS, 'CNI plugin for Multus', install, true);
       second.begin(pods, router.names, scheduler);
     }
     this.#isSetUp = true;
-    await this.#tellReadiness();
-    // One whose password the others refuse never gets here, and must not store it.
+    await this.#updateReadiness();
+    // A node whose password is rejected never becomes ready, so it cannot get here and write that
+    // password to the Secret.
     await watchPassword(router.members, passwords, () => member.nodeCount(), pause);
   }
 
-  /** Ours is the cluster's network. */
-  async #setUpPrimary({ router, notReady, pause, scheduler, signal }: SetUpParts): Promise<void> {
-    const { kubernetes, api, member, env } = this.#parts;
+  /** Sets up the node with Weave Net as the cluster's primary network. */
+  async #setUpPrimary({ router, notReady, pause, scheduler, signal }: SetUpContext): Promise<void> {
+    const { kubernetes, api, member, env } = this.#components;
     const { log } = env;
     const { nodeName } = kubernetes;
-    const host = await this.#parts.host;
+    const host = await this.#components.host;
     const networkAvailable = (address: string) => api.networkAvailable(nodeName, address);
     const exposed = await setUpNode(kubernetes, {
       router: {
@@ -463,7 +493,7 @@ export class KubernetesNode {
       log,
       sleep: pause,
     });
-    const upkeep = new Upkeep({
+    const maintenance = new Upkeep({
       host,
       router: {
         notReady,
@@ -479,9 +509,9 @@ export class KubernetesNode {
       exposed,
       env,
     });
-    for (const [name, check] of Object.entries(upkeep.checks)) {
-      scheduler.every(UPKEEP_INTERVAL_MS, name, check);
-      // At once, as the next set-up has to know what this one has given to the bridge.
+    for (const [name, check] of Object.entries(maintenance.checks)) {
+      scheduler.every(MAINTENANCE_INTERVAL_MS, name, check);
+      // Run each check once now, so that the bridge addresses are recorded before any restart.
       await check().catch(() => {});
     }
   }

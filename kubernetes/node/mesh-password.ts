@@ -1,45 +1,48 @@
 /**
- * Which password the routers of a cluster share. The manifest brings an empty secret; the first
- * node fills it, and the others take what is there. So a cluster has a password without anybody
- * having to choose one, and no node needs the right to create secrets, which would be that to every
- * account.
+ * Chooses the mesh password that a cluster's routers share. The manifest creates an empty Secret,
+ * the first node fills it, and the other nodes read it. The administrator does not have to choose a
+ * password, and nodes don't need permission to create Secrets, which would let them impersonate any
+ * service account.
  *
- * A cluster whose nodes are in its record but whose secret is empty has been running without a
- * password, as with Weave Net 2. Its nodes would lose each other one by one if some had one, so it
- * stays as it is, with a warning, until somebody sets the password for all. The record also tells
- * if they had one: then the product was removed and is installed again, with a new secret.
+ * An empty Secret is not filled in two cases:
  *
- * Or the nodes run, and somebody has replaced the secret by that of the manifest, as `kubectl
- * replace`, `helm upgrade --force` and Argo CD's `Replace=true` do. With another password the next
- * node that starts would be cut off from them. So it waits, and one of them stores theirs again.
+ * - The cluster record lists nodes and is not marked as encrypted. The cluster has been running
+ *   without a password, as Weave Net 2 could. Adding one node by node would partition the mesh, so
+ *   the router only logs a warning.
+ * - Routers are running with a password. The Secret was then reset from the manifest, as by
+ *   `kubectl replace`, `helm upgrade --force` or Argo CD's `Replace=true`. A new password would cut
+ *   this node off, so it waits for a running node to restore the Secret.
  */
 import { WeaveError } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 
 export interface StoredPassword {
-  /** null: the secret is empty. */
+  /** The password, or null if the Secret is empty. */
   readonly password: string | null;
 }
 
 export interface PasswordDeps {
-  /** @returns null if the secret does not exist. */
+  /** Reads the Secret. Returns null if it does not exist. */
   readonly read: () => Promise<StoredPassword | null>;
-  /** @returns false if somebody else has written since it was read. */
+  /**
+   * Writes the password to the Secret. Returns false if the Secret has changed since it was read.
+   */
   readonly write: (password: string) => Promise<boolean>;
-  /** Whether nodes are in the cluster's record that have never had a password. */
+  /** Reports whether the cluster record lists nodes that have never used a password. */
   readonly runsWithout: () => Promise<boolean>;
-  /** Whether routers of the cluster run now, with a password. */
+  /** Reports whether any of the cluster's routers is currently running with a password. */
   readonly runsWith: () => Promise<boolean>;
-  /** 32 bytes that nobody can guess, as text. */
+  /** Generates a password from 32 cryptographically random bytes. */
   readonly generate: () => string;
 }
 
 export type PasswordSource = 'stored' | 'generated' | 'none';
 
 /**
- * @returns an empty password for a cluster that runs without one.
+ * Reads the mesh password from the Secret, generating it if necessary. The password is empty if the
+ * cluster runs unencrypted.
  * @throws {WeaveError} `password-secret-missing`, `password-secret-invalid`,
- *   `password-secret-emptied`, or what the API server says: try again.
+ *   `password-secret-emptied`, or an API server error. The caller should retry.
  */
 export async function findPassword(
   deps: PasswordDeps,
@@ -49,8 +52,7 @@ export async function findPassword(
     if (stored === null) {
       throw new WeaveError(
         'password-secret-missing',
-        'the secret that holds the password of the mesh does not exist: apply the manifest again, ' +
-          'or create the secret',
+        'the mesh password Secret does not exist; apply the manifest again, or create the Secret',
       );
     }
     if (stored.password !== null) {
@@ -61,8 +63,7 @@ export async function findPassword(
     if (await deps.runsWith()) {
       throw new WeaveError(
         'password-secret-emptied',
-        'the secret that holds the password of the mesh was emptied, while other routers ' +
-          'have one: they will store it again',
+        'the mesh password Secret was emptied while other routers are using a password; waiting for one of them to restore it',
       );
     }
     const password = deps.generate();
@@ -71,53 +72,59 @@ export async function findPassword(
 }
 
 /**
- * The router gets it in a variable, which ends at a zero byte: random bytes that begin with one
- * would be no password at all.
+ * Checks that the password is UTF-8 text without NUL bytes. It reaches the router in an environment
+ * variable, where a NUL byte would truncate it.
  * @throws {WeaveError} `password-secret-invalid`
  */
 function checkText(password: string): void {
   if (!/[\0\ufffd]/.test(password)) return;
   throw new WeaveError(
     'password-secret-invalid',
-    'the secret that holds the password of the mesh is no text in UTF-8, but random bytes or text in ' +
-      'another encoding: store a text, such as the output of "openssl rand -base64 24"',
+    'the mesh password Secret is not valid UTF-8 text; store a text password, such as the output of "openssl rand -base64 24"',
   );
 }
 
-/** `old`: it has a password that a newer one has replaced. */
+/**
+ * The state of the password Secret. `old` means that it holds a password that has since been
+ * rotated.
+ */
 export type SecretState = 'current' | 'old' | 'empty';
 
 export interface PasswordKeeperDeps {
-  /** @returns null if there is no secret. */
+  /** Reads the state of the Secret. Returns null if it does not exist. */
   readonly look: () => Promise<SecretState | null>;
-  /** @returns false if somebody else has written since. */
+  /**
+   * Writes the current password to the Secret. Returns false if the Secret has changed since it was
+   * read.
+   */
   readonly store: () => Promise<boolean>;
-  /** How many look. */
+  /** Returns the number of nodes that poll the Secret. */
   readonly nodes: () => number;
-  /** 0 ≤ value < 1. */
+  /** Returns a random number in [0, 1). */
   readonly random: () => number;
   readonly log: Logger;
   readonly sleep: (ms: number) => Promise<void>;
 }
 
-/** One of all nodes looks so often. */
-const LOOK_MS = 10_000;
+/** Average interval between polls of the Secret across the whole cluster. */
+const POLL_INTERVAL_MS = 10_000;
 
-/** Keeps the newest password in the secret. Goes on until the program ends. */
+/** Keeps the current password in the Secret. Runs until `sleep` rejects. */
 export async function keepPassword(deps: PasswordKeeperDeps): Promise<never> {
   const { look, store, nodes, random, log, sleep } = deps;
-  // Each looks once soon after its start, as nobody stores what he has not seen there.
-  for (let [wasStored, looking] = [false, 1]; ; looking = Math.max(1, nodes())) {
-    // Nodes that have started together do not pause together.
-    await sleep(LOOK_MS * looking * 2 * random());
+  // Poll once soon after startup, because a node refills an empty Secret only if it has seen the
+  // password there before.
+  for (let [wasStored, pollers] = [false, 1]; ; pollers = Math.max(1, nodes())) {
+    // Add jitter so that nodes that started together don't poll together.
+    await sleep(POLL_INTERVAL_MS * pollers * 2 * random());
     try {
       const state = await look();
       wasStored ||= state === 'current';
       if ((state === 'old' || (state === 'empty' && wasStored)) && (await store())) {
-        log.info('stored the newest password of the mesh in its secret', { before: state });
+        log.info('stored the current mesh password in its Secret', { before: state });
       }
     } catch {
-      // The absence of the API server is told elsewhere, and there is time.
+      // Try again at the next poll. An API server outage is reported elsewhere.
     }
   }
 }

@@ -1,6 +1,7 @@
 /**
- * The nodes of the cluster, and the addresses at which their routers are reached: InternalIP before
- * ExternalIP, and IPv4 before IPv6. Source: docs/reference/kubernetes.md 6.
+ * Tracks the cluster's nodes and the addresses at which their routers can be reached. InternalIP is
+ * preferred to ExternalIP, and IPv4 to IPv6.
+ * Source: docs/reference/kubernetes.md 6.
  */
 import { z } from 'zod';
 import { FAMILIES, type Family, familyOf, type Ip, isIpv6, toIp } from '../../core/ip.js';
@@ -25,61 +26,73 @@ const nodeSchema = z.object({
 
 type NodeObject = z.infer<typeof nodeSchema>;
 
-/** In the kubelet's words; older ones say the second. */
+/** Matches the kubelet's message for a missing CNI network. Older kubelets use the second form. */
 const NO_NETWORK = /NetworkPluginNotReady|network plugin is not ready/;
-const SYSTEM_LABEL = 'kubernetes.io/os';
-/** Of nodes that are services of a cloud, such as AWS Fargate. The manifest names them, too. */
+const OS_LABEL = 'kubernetes.io/os';
+/**
+ * Labels that identify virtual nodes, such as those of AWS Fargate. The manifest excludes the same
+ * nodes.
+ */
 const VIRTUAL_LABELS = [
   ['type', 'virtual-kubelet'],
   ['eks.amazonaws.com/compute-type', 'fargate'],
 ] as const;
 
 interface KnownNode {
-  /** The best one first; empty until the cloud has told them. */
+  /** The node's addresses in order of preference. Empty until the cloud provider has set them. */
   readonly addresses: readonly Ip[];
-  /** Windows and virtual nodes have none. */
+  /** Whether the node runs a router. Windows and virtual nodes don't. */
   readonly hasRouter: boolean;
   readonly state: NodeState;
 }
 
-/** What else an object says. Its changes are not announced: a kubelet reports every few seconds. */
+/**
+ * Other fields of a Node object. Watch events that change only these fields don't trigger
+ * `changed`, because kubelets update their status frequently.
+ */
 export interface NodeState {
-  /** Those of its addresses, which its pods get, too; empty: not known. */
+  /** The IP families of the node's addresses, which its pods also use. Empty if unknown. */
   readonly families: readonly Family[];
-  /** Addresses that the host itself has; empty: not known. */
+  /** The node's InternalIP addresses. Empty if unknown. */
   readonly internal: readonly Ip[];
-  /** Its kubelet is well. */
+  /** Whether the node's Ready condition is true. */
   readonly isReady: boolean;
-  /** What the condition NetworkUnavailable says; null: the node has a network. */
+  /**
+   * The reason and message of the NetworkUnavailable condition, or null if that condition is not
+   * true.
+   */
   readonly denial: string | null;
-  /** What the container runtime lacks for pods, in the kubelet's words; null: nothing. */
+  /** The kubelet's message if the container runtime has no CNI network, or null otherwise. */
   readonly runtimeFault: string | null;
-  /** Address of the bridge, as told to policy controllers; null: none. */
+  /**
+   * The bridge address that the node has published for policy enforcement, or null if there is
+   * none.
+   */
   readonly bridgeAddress: string | null;
-  /** Ranges for its pods that the cluster gave it. Some network plugins have others. */
+  /** The pod CIDRs that Kubernetes assigned to the node. Some network plugins ignore them. */
   readonly podCidrs: readonly string[];
 }
 
 export interface NodeListEvents {
-  /** A name or an address has changed. */
+  /** Called when a node is added or removed, or its addresses change. */
   changed(): void;
-  /** The list may be out of date. @param reason null: it is up to date again. */
+  /** Reports why the list may be stale. A null reason means that it is up to date again. */
   failing(reason: string | null): void;
 }
 
 export class NodeList implements ReflectorSink {
   readonly #events: NodeListEvents;
-  /** By name. BOUNDED by the reflector. */
+  /** Nodes by name. BOUNDED by the reflector's object limit. */
   #nodes = new Map<string, KnownNode>();
   #isComplete = false;
-  /** Objects without a name. */
+  /** The number of objects that were ignored because they were malformed. */
   skipped = 0;
 
   constructor(events: NodeListEvents) {
     this.#events = events;
   }
 
-  /** Whether all nodes have been read once. */
+  /** Whether the initial list of nodes has been received. */
   get isComplete(): boolean {
     return this.#isComplete;
   }
@@ -88,12 +101,12 @@ export class NodeList implements ReflectorSink {
     return new Set(this.#nodes.keys());
   }
 
-  /** @returns undefined if there is no such node. */
+  /** Returns a node's state, or undefined if there is no such node. */
   stateOf(name: string): NodeState | undefined {
     return this.#nodes.get(name)?.state;
   }
 
-  /** @returns addresses of all nodes, and ranges that the cluster gave them for their pods. */
+  /** Returns the addresses and pod CIDRs of all nodes. */
   ranges(): { readonly nodes: readonly string[]; readonly pods: readonly string[] } {
     const all = [...this.#nodes.values()];
     return {
@@ -102,7 +115,7 @@ export class NodeList implements ReflectorSink {
     };
   }
 
-  /** @returns whom to connect to, without this node; IPv6 addresses in brackets. */
+  /** Returns the addresses of the other nodes' routers. IPv6 addresses are enclosed in brackets. */
   peers(ownName: string): readonly string[] {
     return this.#others(ownName)
       .flatMap(({ address }) => address ?? [])
@@ -110,23 +123,24 @@ export class NodeList implements ReflectorSink {
       .sort();
   }
 
-  /** @returns the names of those to which the router of this node cannot connect. */
+  /** Returns the names of the nodes that have no address which this node can dial. */
   unreachable(ownName: string): readonly string[] {
     const others = this.#others(ownName).filter(({ address }) => address === null);
     return others.map(({ name }) => name).sort();
   }
 
   /**
-   * How many nodes have a router, with this one. Also those that it can't call: each would otherwise
-   * take itself for the only one.
+   * Returns the number of nodes that run a router, including this one. Unreachable nodes count too;
+   * otherwise each side would assume that it is alone.
    */
   routerCount(ownName: string): number {
     return this.#others(ownName).length + 1;
   }
 
   /**
-   * One with the address of this node can't be called there: with several network cards, kubelets
-   * may choose that of VirtualBox's NAT, for instance, which all machines have.
+   * Returns the other nodes that run a router, each with the address to dial. Addresses that this
+   * node also has are skipped. For example, kubelets in VirtualBox may all report the same NAT
+   * address.
    */
   #others(ownName: string): { readonly name: string; readonly address: Ip | null }[] {
     const own = this.#nodes.get(ownName)?.addresses ?? [];
@@ -141,15 +155,15 @@ export class NodeList implements ReflectorSink {
   replaceAll(objects: readonly unknown[]): void {
     const before = JSON.stringify([...this.#nodes].sort());
     this.#nodes = new Map();
-    for (const object of objects) this.#take(object);
+    for (const object of objects) this.#upsert(object);
     const isFirst = !this.#isComplete;
     this.#isComplete = true;
     if (isFirst || before !== JSON.stringify([...this.#nodes].sort())) this.#events.changed();
   }
 
-  /** Nodes update their status every few seconds, but only a new address matters here. */
+  /** Adds or updates a node. Routine status updates don't trigger `changed`. */
   set(object: unknown): void {
-    if (this.#take(object)) this.#events.changed();
+    if (this.#upsert(object)) this.#events.changed();
   }
 
   remove(object: unknown): void {
@@ -162,43 +176,53 @@ export class NodeList implements ReflectorSink {
     this.#events.failing(reason);
   }
 
-  /** @returns whether the node is new or has another address. */
-  #take(object: unknown): boolean {
+  /**
+   * Stores a node, and returns whether it is new or its addresses or router eligibility have
+   * changed.
+   */
+  #upsert(object: unknown): boolean {
     const parsed = nodeSchema.safeParse(object);
     if (!parsed.success) {
       this.skipped += 1;
       return false;
     }
     const { metadata } = parsed.data;
-    const internal = addressesIn(parsed.data, 'InternalIP');
-    const external = addressesIn(parsed.data, 'ExternalIP');
+    const internal = nodeAddresses(parsed.data, 'InternalIP');
+    const external = nodeAddresses(parsed.data, 'ExternalIP');
     const addresses = [...internal, ...external];
     const labels = metadata.labels ?? {};
     const isVirtual = VIRTUAL_LABELS.some(([name, value]) => labels[name] === value);
-    const hasRouter = (labels[SYSTEM_LABEL] ?? 'linux') === 'linux' && !isVirtual;
+    const hasRouter = (labels[OS_LABEL] ?? 'linux') === 'linux' && !isVirtual;
     const known = this.#nodes.get(metadata.name);
     const families = (internal.length === 0 ? external : internal).map(familyOf);
-    const state = { ...stateIn(parsed.data), families, internal };
+    const state = { ...parseNodeState(parsed.data), families, internal };
     this.#nodes.set(metadata.name, { addresses, hasRouter, state });
     return known?.addresses.join() !== addresses.join() || known.hasRouter !== hasRouter;
   }
 }
 
-/** The first of a kind and family is the node's own. Behind it may be one that moves. */
-function addressesIn({ status }: NodeObject, type: 'InternalIP' | 'ExternalIP'): readonly Ip[] {
-  const told = (status?.addresses ?? []).filter((one) => one.type === type);
-  const ips = told.flatMap(({ address }) => toIp(address) ?? []);
+/**
+ * Returns the first address of the given type in each IP family. Later addresses are ignored
+ * because they may be floating IPs.
+ */
+function nodeAddresses({ status }: NodeObject, type: 'InternalIP' | 'ExternalIP'): readonly Ip[] {
+  const reported = (status?.addresses ?? []).filter((one) => one.type === type);
+  const ips = reported.flatMap(({ address }) => toIp(address) ?? []);
   return FAMILIES.flatMap((family) => ips.find((ip) => familyOf(ip) === family) ?? []);
 }
 
-function stateIn({ metadata, spec, status }: NodeObject): Omit<NodeState, 'families' | 'internal'> {
+function parseNodeState({
+  metadata,
+  spec,
+  status,
+}: NodeObject): Omit<NodeState, 'families' | 'internal'> {
   const conditions = status?.conditions ?? [];
-  const holds = (wanted: string) =>
+  const findTrueCondition = (wanted: string) =>
     conditions.find(({ type, status }) => type === wanted && status === 'True');
-  const denial = holds('NetworkUnavailable');
+  const denial = findTrueCondition('NetworkUnavailable');
   const kubelet = conditions.find(({ type }) => type === 'Ready')?.message ?? '';
   return {
-    isReady: holds('Ready') !== undefined,
+    isReady: findTrueCondition('Ready') !== undefined,
     denial: denial ? [denial.reason, denial.message].filter(Boolean).join(': ') : null,
     runtimeFault: NO_NETWORK.test(kubelet) ? kubelet : null,
     bridgeAddress: metadata.annotations?.[BRIDGE_ADDRESS_ANNOTATION] ?? null,

@@ -1,6 +1,6 @@
 /**
- * The CNI plugins in the folder where the container runtime looks for them: ours, and those that
- * others maintain and every network needs.
+ * Installs binaries in the container runtime's CNI plugin directory: the Weave Net plugin, and the
+ * reference plugins that it depends on.
  */
 import { createHash } from 'node:crypto';
 import { existsSync } from 'node:fs';
@@ -14,74 +14,85 @@ import type { HostCommands } from './host-commands.js';
 import { useOwnLibraries } from './own-libraries.js';
 
 const DIGEST_CHARS = 16;
-/** Ends the name of a plugin that uses libraries of ours. */
-const OWN_LIBRARIES = '-libc';
+/** The file name suffix of a plugin binary that has been patched to use the bundled glibc. */
+const BUNDLED_LIBC_SUFFIX = '-libc';
 
 export class PluginFolder {
   readonly folder: string;
-  readonly #usual: string;
+  readonly #cniBinDirectory: string;
   readonly #pluginPath: string;
   readonly #host: HostCommands;
 
   /**
-   * @param folder where the runtime of the host looks for plugins, as mounted here.
-   * @param usual the host's `/opt/cni/bin`, as mounted here. Mostly the same.
-   * @param pluginPath our plugin in the image. The folder `reference` beside it has the others.
+   * Creates an installer. All paths are as seen from this container.
+   * @param folder The directory in which the runtime looks for plugins.
+   * @param cniBinDirectory The host's `/opt/cni/bin`, which is usually the same directory.
+   * @param pluginPath The plugin binary in the image. The reference plugins are in `reference/`
+   *   next to it.
    */
-  constructor(folder: string, usual: string, pluginPath: string, host: HostCommands) {
+  constructor(folder: string, cniBinDirectory: string, pluginPath: string, host: HostCommands) {
     this.folder = folder;
-    this.#usual = usual;
+    this.#cniBinDirectory = cniBinDirectory;
     this.#pluginPath = pluginPath;
     this.#host = host;
   }
 
   /**
-   * Copies the plugin unless the host has the same one, whose name contains its digest, and links
-   * the plugins' names to it. Plugins that are running continue with the old file. One that cannot
-   * run there is not installed: no pod would start.
-   * @param withReference also those that every network needs, if the host lacks them.
+   * Copies the plugin binary to the host under a name that contains its digest, and points the
+   * plugin symlinks at it. Running plugin processes keep using the old file. A binary that cannot
+   * run on the host is not installed, because no pod could start.
+   * @param withReference Whether to also install any missing reference plugins.
    * @throws {WeaveError} `plugin-not-executable`
    */
   async install({ withReference } = { withReference: true }): Promise<void> {
     await mkdir(this.folder, { recursive: true, mode: 0o755 });
-    const fileName = await this.#copy(`${PLUGIN_FILE_PREFIX}${await digestOf(this.#pluginPath)}`);
+    const fileName = await this.#copy(
+      `${PLUGIN_FILE_PREFIX}${await shortDigest(this.#pluginPath)}`,
+    );
     for (const name of PLUGIN_NAMES) await this.#link(name, fileName);
-    // Also those of earlier versions and of the original.
+    // Delete the binaries of all other versions, including Weave Net 2.
     for (const name of await this.#filesWith(PLUGIN_FILE_PREFIX)) {
       if (name !== fileName) await rm(join(this.folder, name), { force: true });
     }
     if (withReference) await this.#installReferencePlugins();
   }
 
-  /** @returns names of our plugins that a runtime would not find. */
+  /** Returns the Weave Net plugin names that are missing from the directory. */
   missing(): readonly string[] {
     return PLUGIN_NAMES.filter((name) => !existsSync(join(this.folder, name)));
   }
 
-  /** @returns the name of the file, which tells whether it uses libraries of ours. */
+  /**
+   * Copies the plugin binary, and returns its file name. The name has a suffix if the binary needs
+   * the bundled glibc.
+   */
   async #copy(name: string): Promise<string> {
     if (existsSync(join(this.folder, name))) return name;
     const content = await readFile(this.#pluginPath);
-    const fault = await this.#faultOf(this.#pluginPath);
-    if (fault === null) {
+    const runError = await this.#testRun(this.#pluginPath);
+    if (runError === null) {
       await replaceFile(join(this.folder, name), content, 0o755);
       return name;
     }
-    // Also if the host has it already: somebody may have deleted the libraries.
-    const isAdapted = await useOwnLibraries(content, this.#usual);
-    const path = join(this.folder, `${name}${OWN_LIBRARIES}`);
+    // Install the libraries even if the patched binary already exists, because they may have been
+    // deleted.
+    const isAdapted = await useOwnLibraries(content, this.#cniBinDirectory);
+    const path = join(this.folder, `${name}${BUNDLED_LIBC_SUFFIX}`);
     if (isAdapted && !existsSync(path)) await replaceFile(path, content, 0o755);
-    const rest = isAdapted ? await this.#faultOf(path) : 'there are none';
-    if (rest === null) return basename(path);
+    const bundledError = isAdapted ? await this.#testRun(path) : 'not available';
+    if (bundledError === null) return basename(path);
     await rm(path, { force: true });
     throw new WeaveError(
       'plugin-not-executable',
-      `the CNI plugin does not run on this node (${fault}), nor with libraries of its own (${rest})`,
+      `the CNI plugin does not run on this node, either with the host's libraries (${runError}) or with the bundled libraries (${bundledError})`,
     );
   }
 
-  /** @returns why the host can not run a plugin; null: it can, or nobody can tell. */
-  async #faultOf(path: string): Promise<string | null> {
+  /**
+   * Test-runs a plugin on the host, and returns the error message if it fails. Returns null if it
+   * works, or if host commands cannot be run.
+   */
+  async #testRun(path: string): Promise<string | null> {
     if (!this.#host.canRun) return null;
     try {
       await this.#host.runFile(path, { env: { CNI_COMMAND: 'VERSION' } });
@@ -92,15 +103,15 @@ export class PluginFolder {
   }
 
   /**
-   * The container runtime and our configuration need plugins that others maintain, and some
-   * distributions leave them to whoever brings the network. Those of the host come first.
+   * Installs the reference CNI plugins that the runtime and our configuration need, because some
+   * distributions don't ship them. Plugins that the host already has are not replaced.
    */
   async #installReferencePlugins(): Promise<void> {
     const source = join(dirname(this.#pluginPath), 'reference');
     for (const name of existsSync(source) ? await readdir(source) : []) {
       const target = await readlink(join(this.folder, name)).catch(() => null);
-      const isOurs = target?.startsWith(REFERENCE_PREFIX) ?? false;
-      if (!isOurs && existsSync(join(this.folder, name))) continue;
+      const isBundled = target?.startsWith(REFERENCE_PREFIX) ?? false;
+      if (!isBundled && existsSync(join(this.folder, name))) continue;
       const fileName = `${REFERENCE_PREFIX}${name}`;
       const [path, content] = [join(this.folder, fileName), await readFile(join(source, name))];
       const installed = await readFile(path).catch(() => null);
@@ -123,12 +134,15 @@ export class PluginFolder {
   }
 
   remove(): void {
-    for (const folder of [this.folder, this.#usual]) cniPlugins(folder).remove();
+    for (const folder of [this.folder, this.#cniBinDirectory]) cniPlugins(folder).remove();
   }
 }
 
-/** @returns the start of its SHA-256: from the file beside it that the image has, or computed. */
-async function digestOf(path: string): Promise<string> {
+/**
+ * Returns a prefix of a file's SHA-256 digest. The digest is read from the image's `.sha256` file
+ * if that exists.
+ */
+async function shortDigest(path: string): Promise<string> {
   const listed = await readFile(`${path}.sha256`, 'utf8').catch(() => null);
   const digest =
     listed ??

@@ -1,4 +1,4 @@
-/** The password of the mesh, on its way between the secret of the cluster and this node's router. */
+/** Keeps the mesh password in sync between the cluster's Secret and this node's router. */
 
 import { existsSync, readFileSync } from 'node:fs';
 import { connect } from 'node:net';
@@ -16,30 +16,33 @@ import { findPassword, keepPassword } from './mesh-password.js';
 import type { RouterMembers } from './router-interface.js';
 
 /**
- * In the memory of the pod, as the kubelet keeps secrets. The pods that found a cluster have no
- * variable with the password, and must be able to start again while the API server is down.
+ * A copy of the password in the pod's memory-backed volume. The first pods of a cluster start
+ * before the Secret is filled, so they have no password in their environment. The copy lets them
+ * restart while the API server is down.
  */
-const KEPT_PATH = '/run/ready/password';
+const CACHE_PATH = '/run/ready/password';
 const RETRY_MS = 2_000;
-/** So long a node waits for another one to store the password again. */
-const KEEPER_LIMIT_MS = 300_000;
-const CONNECT_LIMIT_MS = 1_000;
-/** Enough to find one that runs. */
-const MAX_CALLED = 20;
+/** How long to wait for another node to restore the password Secret. */
+const RESTORE_TIMEOUT_MS = 300_000;
+const CONNECT_TIMEOUT_MS = 1_000;
+/** Maximum number of nodes to probe when checking whether any router is running. */
+const MAX_PROBED_NODES = 20;
 
 export interface PasswordContext {
   readonly secret: PasswordSecret | null;
   readonly api: ClusterApi;
-  /** Addresses of the other nodes. */
+  /** Returns the addresses of the other nodes, or null if they are unknown. */
   readonly nodes: () => Promise<readonly string[] | null>;
-  /** That of another pod of this node, during an update. */
+  /** A client for the router of another pod on this node, which exists during a rolling update. */
   readonly running: RouterClient;
   readonly log: Logger;
 }
 
 /**
- * Waits for the API server. @param wasReady a router of this pod was, so its password is right.
- * @returns empty: no encryption.
+ * Returns the mesh password, retrying until the API server provides it. An empty string disables
+ * encryption.
+ * @param wasReady Whether this pod's router was ready before, in which case its cached password is
+ *   reused.
  */
 export async function providePassword(
   context: PasswordContext,
@@ -47,10 +50,12 @@ export async function providePassword(
 ): Promise<string> {
   const { secret, api, log } = context;
   if (secret === null) {
-    log.warn('this node has no password: its traffic is not encrypted, and others can join');
+    log.warn(
+      'this node has no password; its traffic is unencrypted and any host can join the network',
+    );
     return '';
   }
-  if (wasReady && existsSync(KEPT_PATH)) return readFileSync(KEPT_PATH, 'utf8');
+  if (wasReady && existsSync(CACHE_PATH)) return readFileSync(CACHE_PATH, 'utf8');
   const record = async () => readRecord((await api.readRecord())?.annotations ?? {});
   const startedMs = performance.now();
   for (let last = ''; ; await sleep(RETRY_MS)) {
@@ -63,26 +68,29 @@ export async function providePassword(
           return peers.length > 0 && !isEncrypted;
         },
         runsWith: async () =>
-          performance.now() - startedMs < KEEPER_LIMIT_MS &&
+          performance.now() - startedMs < RESTORE_TIMEOUT_MS &&
           (await record()).isEncrypted &&
           (await anyRouterRuns(context)),
         generate: () => Buffer.from(systemRandom.bytes(32)).toString('base64url'),
       });
       if (source === 'none') {
-        log.warn('the nodes of this cluster have no password; see docs/migration.md to set one');
-      } else log.info('the password of the mesh comes from its secret', { source });
-      // Without the file it is asked for again.
-      await replaceFile(KEPT_PATH, Buffer.from(password), 0o600).catch(() => {});
+        log.warn('this cluster has no mesh password; see docs/migration.md to set one');
+      } else log.info('using the mesh password from the Secret', { source });
+      // Caching is best-effort. Without the file, the next start reads the Secret again.
+      await replaceFile(CACHE_PATH, Buffer.from(password), 0o600).catch(() => {});
       return password;
     } catch (error) {
       const fields = { code: errorCode(error), error: errorText(error) };
-      if (fields.error !== last) log.warn('waiting for the password of the mesh', fields);
+      if (fields.error !== last) log.warn('waiting for the mesh password', fields);
       last = fields.error;
     }
   }
 }
 
-/** Goes on until `sleep` rejects. @param count how many nodes look. */
+/**
+ * Keeps the router's current password in the Secret until `sleep` rejects. `count` returns the
+ * number of nodes that poll the Secret.
+ */
 export async function watchPassword(
   members: RouterMembers | null,
   { secret, api, log }: PasswordContext,
@@ -102,8 +110,8 @@ export async function watchPassword(
 }
 
 /**
- * Whether the others refuse this node, and the secret has a password that it doesn't know yet: it
- * was removed by mistake, or was off for long.
+ * Reports whether peers are rejecting this node and the Secret holds a password that it does not
+ * know yet. This happens if the node was removed by mistake or was offline for a long time.
  */
 export async function mayReturn(
   members: RouterMembers,
@@ -116,13 +124,13 @@ export async function mayReturn(
 
 async function anyRouterRuns({ nodes, running }: PasswordContext): Promise<boolean> {
   if (await running.isRunning()) return true;
-  const calls = ((await nodes()) ?? []).slice(0, MAX_CALLED).map(answers);
-  return (await Promise.all(calls)).includes(true);
+  const probes = ((await nodes()) ?? []).slice(0, MAX_PROBED_NODES).map(acceptsConnections);
+  return (await Promise.all(probes)).includes(true);
 }
 
-function answers(host: string): Promise<boolean> {
+function acceptsConnections(host: string): Promise<boolean> {
   return new Promise((resolve) => {
-    const socket = connect({ host, port: BASE_PORT, timeout: CONNECT_LIMIT_MS });
+    const socket = connect({ host, port: BASE_PORT, timeout: CONNECT_TIMEOUT_MS });
     const end = (isUp: boolean): void => {
       socket.destroy();
       resolve(isUp);

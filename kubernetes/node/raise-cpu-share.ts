@@ -1,8 +1,7 @@
 /**
- * Gives the router as much of busy processors as a pod that has asked for one. It asks for little,
- * since that is what it needs as a rule, and every node must have room for it. But a request is
- * also what a container gets when pods keep all processors busy: then the whole network of the node
- * would depend on a twentieth of one.
+ * Raises the router's CPU weight to that of a pod that requests a whole CPU. The manifest requests
+ * very little CPU so that the pod fits on every node. However, the request also sets the pod's
+ * share under contention, which would limit the node's entire network to a twentieth of a CPU.
  */
 import { execFile } from 'node:child_process';
 import { readFile, writeFile } from 'node:fs/promises';
@@ -15,10 +14,14 @@ import { shareFiles } from './cpu-share.js';
 const SHARES = 1024;
 const TIMEOUT_MS = 10_000;
 
-/** Nothing depends on it. @param procPath the host's /proc as mounted here. */
+/**
+ * Raises this pod's CPU weight. A failure is only logged. `procPath` is the mount point of the
+ * host's /proc.
+ */
 export async function raiseCpuShare(procPath: string, log: Logger): Promise<void> {
   try {
-    // Seen from inside, the container's group is the root of all.
+    // Enter the host's cgroup namespace, because inside the container our own cgroup appears as the
+    // root.
     const argv = [`--cgroup=${procPath}/1/ns/cgroup`, 'cat', '/proc/self/cgroup'];
     const { stdout } = await promisify(execFile)('nsenter', argv, { timeout: TIMEOUT_MS });
     for (const { path, value } of shareFiles(stdout, SHARES)) {
@@ -26,6 +29,6 @@ export async function raiseCpuShare(procPath: string, log: Logger): Promise<void
       if (Number(await readFile(file, 'utf8')) < value) await writeFile(file, `${value}`);
     }
   } catch (error) {
-    log.info('could not raise the CPU weight of this pod', { error: errorText(error) });
+    log.info("failed to raise this pod's CPU weight", { error: errorText(error) });
   }
 }

@@ -1,20 +1,24 @@
 /**
- * Tells the kubelet whether this pod is ready, by a file that only its containers have. During an
- * update two pods share the host's network: a probe that asked an address would learn about either
- * of them, and a wrong new pod would make the old one look broken, which the controller deletes.
+ * Reports this pod's readiness to the kubelet through a file that is private to the pod. A network
+ * probe would not work: during an update, two pods share the host's network. A broken new pod could
+ * then make the old one look unready, and the controller would delete it.
  *
- * The file has three lines: until when it is true, as the uptime of the host in seconds, so that a
- * router that hangs isn't ready; `ok`, or what is missing; `standby` once another router has taken
- * over. The pod's next process reads it: the volume outlives the container.
+ * The file has three lines:
+ *
+ * 1. The expiry time, as host uptime in seconds, so that a hung router becomes unready.
+ * 2. `ok`, or the reason why the pod is not ready.
+ * 3. `standby` if another router has taken over.
+ *
+ * The volume outlives the container, so the pod's next process can read the file.
  */
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
 
-/** Mounted by the manifests, whose probe reads the file. */
+/** The file that the readiness probe in the manifests reads. */
 const PATH = '/run/ready/weave';
 const READY = 'ok';
 const STANDBY = 'standby';
-/** Several times as long as the interval at which it is written. */
+/** How long the file's contents stay valid. This spans several write intervals. */
 const VALID_S = 20;
 
 export const READY_INTERVAL_MS = 5_000;
@@ -26,38 +30,44 @@ export class ReadyFile {
 
   constructor(path = PATH) {
     this.#path = path;
-    const [, state = '', standby] = textOf(path).split('\n');
+    const [, state = '', standby] = readOrEmpty(path).split('\n');
     this.#state = state;
     this.#isStandby = standby === STANDBY;
   }
 
-  /** What this process has written, or at first the one before it. */
+  /**
+   * Whether the pod is ready. Until the first write, this is the state that the previous process
+   * left.
+   */
   get isReady(): boolean {
     return this.#state === READY;
   }
 
-  /** A router of another pod has taken over from this one. */
+  /** Whether another pod's router has taken over from this one. */
   get isStandby(): boolean {
     return this.#isStandby;
   }
 
-  /** @param fault in a sentence, which `kubectl describe pod` shows; null: ready. */
-  write(fault: string | null): void {
-    this.#state = fault ?? READY;
+  /** Sets the readiness state. `problem` is shown by `kubectl describe pod`; null means ready. */
+  write(problem: string | null): void {
+    this.#state = problem ?? READY;
     this.#isStandby = false;
     this.refresh();
   }
 
   /**
-   * The pod stays as ready as it is: the controller would delete it, and a new one that fails had
-   * nobody to fall back to.
+   * Marks the pod as on standby without changing its readiness. The controller would delete an
+   * unready pod, leaving no fallback if the new pod fails.
    */
   standBy(): void {
     this.#isStandby = true;
     this.refresh();
   }
 
-  /** Never throws: what can't be written now is written the next time. */
+  /**
+   * Rewrites the file with a new expiry time. Write errors are ignored, because the next refresh
+   * retries.
+   */
   refresh(): void {
     const validUntil = Math.floor(uptimeSeconds()) + VALID_S;
     const lines = [validUntil, this.#state.replaceAll('\n', ' '), this.#isStandby ? STANDBY : ''];
@@ -65,12 +75,12 @@ export class ReadyFile {
       mkdirSync(dirname(this.#path), { recursive: true });
       writeFileSync(this.#path, `${lines.join('\n')}\n`);
     } catch {
-      // An empty file means "not ready", too.
+      // The probe treats a missing, empty or expired file as "not ready".
     }
   }
 }
 
-function textOf(path: string): string {
+function readOrEmpty(path: string): string {
   try {
     return readFileSync(path, 'utf8');
   } catch {

@@ -1,33 +1,41 @@
 /**
- * Decides which hosts leave the network because their nodes have left the cluster. Each removal
- * changes the password for all, so a single node does it, for several at once, and rarely.
+ * Decides when to remove the peers of deleted nodes from the mesh. Each removal rotates the
+ * password for all hosts, so a single node performs removals, in infrequent batches.
  */
 import type { ClusterRecord } from './cluster-record.js';
 
-/** An administrator may have deleted a node by mistake, and registers it again. */
-const ABSENT_MS = 60_000;
-const PAUSE_MS = 10 * 60_000;
+/**
+ * Grace period before a deleted node is removed, in case it was deleted by mistake and is
+ * registered again.
+ */
+const GRACE_PERIOD_MS = 60_000;
+const MIN_REMOVAL_INTERVAL_MS = 10 * 60_000;
 
 export interface ClusterView {
   readonly record: ClusterRecord;
-  /** Names of all nodes. */
+  /** The names of all nodes in the cluster. */
   readonly nodes: ReadonlySet<string>;
-  /** Its kubelet is well, so its router sees the API server, too. */
+  /**
+   * Reports whether a node is Ready, which suggests that its router can also reach the API server.
+   */
   readonly isReady: (node: string) => boolean;
-  /** Whether a peer belongs to the network. */
+  /** Reports whether a peer is a member of the mesh. */
   readonly isMember: (peer: string) => boolean;
 }
 
 export interface GoneMember {
-  /** MAC form. */
+  /** The peer name, formatted as a MAC address. */
   readonly peer: string;
   readonly node: string;
 }
 
 export class DeletedNodes {
-  /** Our peer name. */
+  /** The local peer name. */
   readonly #self: string;
-  /** By peer, as the record forgets them. BOUNDED by the members of the network. */
+  /**
+   * Deleted nodes by peer name. They are kept here because the cluster record drops them. BOUNDED
+   * by the number of mesh members.
+   */
   readonly #gone = new Map<string, { readonly node: string; readonly sinceMs: number }>();
   #lastMs = Number.NEGATIVE_INFINITY;
 
@@ -35,7 +43,10 @@ export class DeletedNodes {
     this.#self = self;
   }
 
-  /** @returns those that this node has to remove now. */
+  /**
+   * Returns the members that this node should remove now. Only the Ready node with the lowest peer
+   * name removes any.
+   */
   due({ record, nodes, isReady, isMember }: ClusterView, nowMs: number): readonly GoneMember[] {
     const known = [
       ...record.peers.map(({ peer, node }) => [peer, node] as const),
@@ -48,11 +59,11 @@ export class DeletedNodes {
     for (const [peer, { node }] of this.#gone) {
       if (nodes.has(node) || !isMember(peer)) this.#gone.delete(peer);
     }
-    const able = record.peers.filter(({ node }) => nodes.has(node) && isReady(node));
-    const [first] = able.map(({ peer }) => peer).sort();
-    if (first !== this.#self || nowMs - this.#lastMs < PAUSE_MS) return [];
+    const readyPeers = record.peers.filter(({ node }) => nodes.has(node) && isReady(node));
+    const [first] = readyPeers.map(({ peer }) => peer).sort();
+    if (first !== this.#self || nowMs - this.#lastMs < MIN_REMOVAL_INTERVAL_MS) return [];
     return [...this.#gone]
-      .filter(([, { sinceMs }]) => nowMs - sinceMs >= ABSENT_MS)
+      .filter(([, { sinceMs }]) => nowMs - sinceMs >= GRACE_PERIOD_MS)
       .map(([peer, { node }]) => ({ peer, node }));
   }
 

@@ -1,4 +1,4 @@
-/** What a Kubernetes node needs from the router: some of its configuration and of its services. */
+/** Declares the router configuration and services that a Kubernetes node depends on. */
 import type { ChangeMembersReply, ChangeMembersRequest } from '../../api/members.js';
 import type { Report } from '../../api/report.js';
 import type { RemovalOptions } from '../../ipam/interfaces.js';
@@ -28,7 +28,10 @@ export interface NodeRouter {
   readonly names: NamesControl | null;
   readonly reporter: {
     report(): Promise<Report>;
-    /** `ready` is the result of `/readyz`. `serves` ignores faults that other hosts can cause. */
+    /**
+     * Health probes. `ready` returns the result of `/readyz`, and `serves` ignores problems that
+     * other hosts can cause.
+     */
     readonly health: { ready(): Promise<ProbeResult>; serves(): ProbeResult };
   };
   /** Starts a clean shutdown of the process. */
@@ -43,18 +46,23 @@ interface ProbeResult {
 export interface RouterPeers {
   /** Adds or replaces the connection targets. Returns an error message for each invalid one. */
   connect(peers: readonly string[], replace: boolean): Promise<readonly string[]>;
-  /** Takes over the address space of a peer that is gone permanently. */
+  /** Takes over the address ranges of a peer that has been permanently removed. */
   removePeer(peer: string, options: RemovalOptions): Promise<{ readonly addresses: number }>;
 }
 
 export interface RouterMembers {
   change(request: ChangeMembersRequest): Promise<ChangeMembersReply>;
-  /** @param peer A peer name in MAC form. */
+  /**
+   * Reports whether a peer is a member of the mesh. The peer name is formatted as a MAC address.
+   */
   isMember(peer: string): boolean;
-  /** Whether the other peers refuse this host, because it was removed or missed a new password. */
+  /**
+   * Reports whether other peers reject this host, because it was removed or missed a password
+   * rotation.
+   */
   isLeftOut(): boolean;
   /** Returns the current network password. */
   password(): string;
-  /** Whether this is the current password or an earlier one. */
+  /** Reports whether `password` is the current network password or an earlier one. */
   knows(password: string): boolean;
 }

@@ -1,8 +1,8 @@
 /**
- * The pods that the container runtime has attached to our network, when that is removed. libcni
- * keeps the configuration and the wishes of each. Once ours is gone, no runtime calls the plugins
- * after it for those pods again, and their rules would stay: portmap's send a port of the host to a
- * pod that no longer exists, also when another pod has that port under the next network.
+ * Detaches all pods when Weave Net is uninstalled, using the configuration and arguments that
+ * libcni caches for each attachment. Once our CNI configuration is gone, the runtime never calls
+ * the chained plugins for those pods again, so their rules would leak. A stale portmap rule would
+ * keep forwarding a host port to a pod that no longer exists.
  * Source: containernetworking/cni, libcni/api.go.
  */
 import { readdir, readFile, rm } from 'node:fs/promises';
@@ -12,17 +12,17 @@ import { PLUGIN_NAMES } from '../../api/cni-conflist.js';
 import { errorText } from '../../core/errors.js';
 import type { HostCommands } from './host-commands.js';
 
-/** Of libcni, on the host. */
-const CACHE_FOLDER = 'var/lib/cni/results';
+/** libcni's result cache, relative to the host's root directory. */
+const CACHE_DIRECTORY = 'var/lib/cni/results';
 const PORTMAP_CHAIN = 'CNI-HOSTPORT-';
-/** Of its newer versions, where there is no iptables. */
+/** The nftables table that newer versions of portmap use on hosts without iptables. */
 const PORTMAP_TABLE = 'cni_hostport';
 const FAMILIES = [
   ['iptables', 'ip'],
   ['ip6tables', 'ip6'],
 ] as const;
-/** Plugins that ours or others call look for them there, too. */
-const USUAL_FOLDERS = '/opt/cni/bin:/usr/lib/cni';
+/** The CNI_PATH in which plugins look for other plugins that they delegate to. */
+const DEFAULT_CNI_PATH = '/opt/cni/bin:/usr/lib/cni';
 
 const pluginSchema = z.looseObject({
   type: z.string(),
@@ -44,20 +44,19 @@ const cacheSchema = z.object({
 });
 
 /**
- * Has the plugins of our network give up all pods.
- * @param pluginFolder of the runtime, as mounted here.
- * @returns a sentence for each failure.
+ * Runs CNI DEL for every pod on the Weave network, and returns an error message for each failure.
+ * @param pluginDirectory The runtime's CNI plugin directory, as mounted in this container.
  */
-export async function detachAll(host: HostCommands, pluginFolder: string): Promise<string[]> {
+export async function detachAll(host: HostCommands, pluginDirectory: string): Promise<string[]> {
   if (!host.canRun) return [];
-  const folder = join(host.root, CACHE_FOLDER);
-  const faults: string[] = [];
-  for (const name of await readdir(folder).catch(() => [])) {
-    const path = join(folder, name);
+  const directory = join(host.root, CACHE_DIRECTORY);
+  const errors: string[] = [];
+  for (const name of await readdir(directory).catch(() => [])) {
+    const path = join(directory, name);
     try {
-      if (await detach(await readFile(path, 'utf8'), host, pluginFolder)) await rm(path);
+      if (await detach(await readFile(path, 'utf8'), host, pluginDirectory)) await rm(path);
     } catch (error) {
-      faults.push(`${name}: ${errorText(error)}`);
+      errors.push(`${name}: ${errorText(error)}`);
     }
   }
   for (const [tool, family] of FAMILIES) {
@@ -65,20 +64,20 @@ export async function detachAll(host: HostCommands, pluginFolder: string): Promi
       await removePortmapChains(tool, host);
       await removePortmapTable(family, host);
     } catch (error) {
-      faults.push(`portmap: ${errorText(error)}`);
+      errors.push(`portmap: ${errorText(error)}`);
     }
   }
-  return faults;
+  return errors;
 }
 
-/** @returns false for a pod of another network. */
-async function detach(text: string, host: HostCommands, pluginFolder: string): Promise<boolean> {
-  const kept = cacheSchema.safeParse(JSON.parse(text));
-  if (!kept.success) return false;
-  const { config, containerId, ifName, netns, cniArgs, capabilityArgs, result } = kept.data;
+/** Runs CNI DEL for one cached attachment. Returns false if it belongs to another network. */
+async function detach(text: string, host: HostCommands, pluginDirectory: string): Promise<boolean> {
+  const cached = cacheSchema.safeParse(JSON.parse(text));
+  if (!cached.success) return false;
+  const { config, containerId, ifName, netns, cniArgs, capabilityArgs, result } = cached.data;
   const list = listSchema.safeParse(JSON.parse(Buffer.from(config, 'base64').toString('utf8')));
-  const isOurs = list.data?.plugins.some(({ type }) => type === PLUGIN_NAMES[0]);
-  if (list.data === undefined || isOurs !== true) return false;
+  const usesWeave = list.data?.plugins.some(({ type }) => type === PLUGIN_NAMES[0]);
+  if (list.data === undefined || usesWeave !== true) return false;
   const { cniVersion, name, plugins } = list.data;
   const env = {
     CNI_COMMAND: 'DEL',
@@ -86,20 +85,25 @@ async function detach(text: string, host: HostCommands, pluginFolder: string): P
     CNI_IFNAME: ifName,
     CNI_NETNS: netns,
     CNI_ARGS: (cniArgs ?? []).map((pair) => pair.join('=')).join(';'),
-    CNI_PATH: USUAL_FOLDERS,
+    CNI_PATH: DEFAULT_CNI_PATH,
   };
   for (const { capabilities, ...plugin } of plugins.toReversed()) {
-    const wishes = Object.entries(capabilityArgs ?? {}).filter(([one]) => capabilities[one]);
-    const runtimeConfig = Object.fromEntries(wishes);
+    const capabilityValues = Object.entries(capabilityArgs ?? {}).filter(
+      ([one]) => capabilities[one],
+    );
+    const runtimeConfig = Object.fromEntries(capabilityValues);
     const stdin = { ...plugin, cniVersion, name, runtimeConfig, prevResult: result };
-    await host.runFile(join(pluginFolder, plugin.type), { env, stdin: JSON.stringify(stdin) });
+    await host.runFile(join(pluginDirectory, plugin.type), { env, stdin: JSON.stringify(stdin) });
   }
   return true;
 }
 
-/** portmap leaves the chains that all its pods share. They go unless some pod has a port. */
+/**
+ * Deletes the shared iptables chains that portmap leaves behind, unless a pod still has a host
+ * port.
+ */
 async function removePortmapChains(tool: string, host: HostCommands): Promise<void> {
-  // Without the tool, portmap has made none.
+  // If the iptables tools are not installed, portmap cannot have created any chains.
   const saved = await host.run([`${tool}-save`, '-t', 'nat']).catch(() => '');
   const lines = saved.split('\n').filter((line) => line.includes(PORTMAP_CHAIN));
   const chains = lines.flatMap((line) => /^:(\S+)/.exec(line)?.[1] ?? []);

@@ -1,7 +1,9 @@
 /**
- * Where the container runtime of this node looks for CNI plugins and their configuration. The
- * manifest mounts the usual folders, but containerd has others as Debian and MicroK8s install it:
- * all would look well, and no pod would start. Source: the answer of containerd's `cri` plugin.
+ * Finds the directories in which this node's container runtime looks for CNI plugins and
+ * configuration. The manifest mounts the default directories, but containerd uses different ones on
+ * Debian and MicroK8s. Installing to the wrong place would appear to succeed, yet no pod would
+ * start.
+ * Source: the status response of containerd's `cri` plugin.
  */
 import { statSync } from 'node:fs';
 import { fromUtf8 } from '../../core/bytes.js';
@@ -15,16 +17,20 @@ export interface RuntimeFolders {
   readonly configurations: string;
 }
 
-/** containerd may just start again, as in an upgrade. Elsewhere nobody would find the plugins. */
+/**
+ * How many times to query the runtime, which may be restarting. Giving up too early could install
+ * the plugins in the wrong directory.
+ */
 const ATTEMPTS = 10;
 const RETRY_MS = 1_000;
-/** The answer contains JSON. */
+/** Extracts the CNI directories from the JSON that is embedded in the status response. */
 const CNI_SETTINGS = /"PluginDirs":(\[[^\]]*\]),"PluginConfDir":("[^"]*")/;
 
 /**
- * @param mounted as the manifest mounts them.
- * @param procPath the host's /proc as mounted here.
- * @returns the mounted ones if the runtime uses them, or does not tell.
+ * Asks the container runtime for its CNI directories. Returns `mounted` if the runtime uses those
+ * or does not report any.
+ * @param mounted The directories that the manifest mounts.
+ * @param procPath The mount point of the host's /proc.
  */
 export async function findRuntimeFolders(
   mounted: RuntimeFolders,
@@ -36,49 +42,52 @@ export async function findRuntimeFolders(
     const runtime = findRuntime(procPath);
     if (runtime === null) return mounted;
     const { root, socketPath } = runtime;
-    const status = await retried(() => new CriClient(socketPath).status(), sleep);
+    const status = await withRetries(() => new CriClient(socketPath).status(), sleep);
     const settings = CNI_SETTINGS.exec(fromUtf8(status));
     if (settings === null) return mounted;
     const plugins = JSON.parse(settings[1] ?? '') as readonly string[];
-    const folders = {
+    const directories = {
       plugins: choose(mounted.plugins, root, plugins),
       configurations: choose(mounted.configurations, root, [JSON.parse(settings[2] ?? '')]),
     };
-    for (const [what, folder] of Object.entries(folders)) {
-      if (folder.startsWith(root)) {
-        const path = folder.slice(root.length);
-        log.info('the container runtime uses other CNI folders than usual', { what, path });
+    for (const [what, directory] of Object.entries(directories)) {
+      if (directory.startsWith(root)) {
+        const path = directory.slice(root.length);
+        log.info('the container runtime uses a non-default CNI directory', { what, path });
       }
     }
-    return folders;
+    return directories;
   } catch (error) {
-    log.info('could not find out which CNI folders the container runtime uses', {
+    log.info("failed to determine the container runtime's CNI directories; using the defaults", {
       error: errorText(error),
     });
     return mounted;
   }
 }
 
-/** @returns the first of the runtime's folders, unless one of them is mounted. */
-function choose(mounted: string, root: string, folders: readonly string[]): string {
-  const found = folders.map((folder) => within(root, folder));
-  const isMounted = found.some((folder) => idOf(folder) === idOf(mounted));
+/**
+ * Returns `mounted` if it is one of the runtime's directories, and otherwise the first of those
+ * directories.
+ */
+function choose(mounted: string, root: string, directories: readonly string[]): string {
+  const found = directories.map((directory) => within(root, directory));
+  const isMounted = found.some((directory) => fileIdentity(directory) === fileIdentity(mounted));
   return isMounted ? mounted : (found[0] ?? mounted);
 }
 
-/** Two paths of a folder have the same. */
-function idOf(path: string): string {
+/** Returns a directory's device and inode numbers, which are the same for every path to it. */
+function fileIdentity(path: string): string {
   const found = statSync(path, { throwIfNoEntry: false });
   return found === undefined ? path : `${found.dev}:${found.ino}`;
 }
 
-async function retried(
-  ask: () => Promise<Uint8Array>,
+async function withRetries(
+  query: () => Promise<Uint8Array>,
   sleep: (ms: number) => Promise<void>,
 ): Promise<Uint8Array> {
   for (let attempt = 1; ; attempt++) {
     try {
-      return await ask();
+      return await query();
     } catch (error) {
       if (attempt === ATTEMPTS) throw error;
       await sleep(RETRY_MS);

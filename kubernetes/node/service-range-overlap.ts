@@ -1,30 +1,26 @@
-/** Notices that the cluster's services have addresses in the range of pods. */
+/** Detects an overlap between the cluster's Service addresses and the pod address range. */
 import { cidrContains, formatCidr, type Ip, isIpv6, networkOf, toIp } from '../../core/ip.js';
 import { Ipv6Twins } from '../../core/ipv6-twins.js';
 import type { IpamConfig } from '../../workloads/addresses/options.js';
 
 /**
- * Some distributions have their services where the pods of Weave Net are by default. A pod takes
- * such a service for a neighbour, and nobody answers, unless the node itself has the address: in
- * kube-proxy's mode `ipvs` it has those of all services.
- * @param service address of the service `kubernetes`, as a pod's environment has it.
- * @param ipam null: the router gives no addresses.
- * @param own addresses of the node, also of interfaces that are down.
- * @returns what is wrong and what to do; null: nothing.
+ * Returns an error message if the `kubernetes` Service's address is in the pod subnet, or null
+ * otherwise. Some distributions put their Services in Weave Net's default range. Pods then treat a
+ * Service as on-link, and their ARP requests go unanswered. The overlap is harmless if the node
+ * itself has the address, as with kube-proxy in `ipvs` mode.
+ * @param service The address of the `kubernetes` Service, from the pod's environment.
+ * @param ipam The IPAM configuration, or null if IPAM is disabled.
+ * @param nodeAddresses The node's addresses, including those on interfaces that are down.
  */
 export function serviceFault(
   service: string | undefined,
   ipam: Pick<IpamConfig, 'defaultSubnet' | 'ipv6Range' | 'allowOverlap'> | null,
-  own: readonly Ip[],
+  nodeAddresses: readonly Ip[],
 ): string | null {
   const address = toIp(service ?? '');
   if (address === null || ipam === null || ipam.allowOverlap) return null;
   const networks = new Ipv6Twins(ipam.ipv6Range).complete([networkOf(ipam.defaultSubnet)]);
   const network = networks.find((one) => cidrContains(one, address));
-  if (network === undefined || own.includes(address)) return null;
-  return (
-    `pods could not reach services: "kubernetes" has the address ${address}, which lies in the ` +
-    `network of the pods, ${formatCidr(network)}; set ` +
-    `${isIpv6(address) ? 'IPALLOC_RANGE6' : 'IPALLOC_RANGE'} to another one, the same on all nodes`
-  );
+  if (network === undefined || nodeAddresses.includes(address)) return null;
+  return `pods would be unable to reach Services because the "kubernetes" Service address ${address} is inside the pod network ${formatCidr(network)}; set ${isIpv6(address) ? 'IPALLOC_RANGE6' : 'IPALLOC_RANGE'} to a different range on all nodes`;
 }

@@ -1,10 +1,10 @@
 /**
- * Makes a node usable for pods. Each step starts only after the one before: the router is ready and
- * enforces network policies, the cluster has recorded it, the bridge has an address, the CNI plugin
- * and its configuration are installed, and the node's condition says that it has a network.
+ * Sets up a node for pods. The steps run in order: wait until the router is ready and enforcing
+ * network policies, register in the cluster record, give the bridge an address, install the CNI
+ * plugin and its configuration, and clear the node's NetworkUnavailable condition.
  *
- * A failed step is retried until it succeeds. Meanwhile running pods keep their network, and new
- * ones wait.
+ * A failed step is retried until it succeeds. Meanwhile, running pods keep their network and new
+ * pods wait.
  */
 import type { ReportIpam } from '../../api/report.js';
 import { errorCode, errorText } from '../../core/errors.js';
@@ -12,31 +12,43 @@ import type { Logger } from '../../core/log.js';
 
 export interface SetUpOptions {
   readonly nodeName: string;
-  /** Address of the bridge with prefix; null: allocated. */
+  /** The bridge address in CIDR notation, or null to allocate one. */
   readonly exposeCidr: string | null;
 }
 
 export interface SetUpDeps {
   readonly router: {
-    /** @returns null if it is ready and enforces network policies, else the reason why not. */
+    /**
+     * Returns the reason why the router is not ready or not yet enforcing network policies, or null
+     * once it is.
+     */
     notReady(): Promise<string | null>;
-    /** Idempotent. @param cidr null: allocate one. @returns the addresses. */
+    /**
+     * Gives the bridge an address, allocating one if `cidr` is null, and returns its addresses.
+     * This is idempotent.
+     */
     expose(cidr: string | null): Promise<readonly string[]>;
   };
   readonly host: {
-    /** Idempotent. */
+    /** Installs the CNI plugin. This is idempotent. */
     installPlugin(): Promise<void>;
-    /** Keeps an existing file. @returns whether a file was written. */
+    /**
+     * Writes the CNI configuration unless it already exists. Returns whether a new file was
+     * written.
+     */
     writeConflist(): Promise<boolean>;
-    /** @returns null if new pods get our network, else the reason why not. */
+    /** Returns the reason why new pods would not use Weave Net, or null if they would. */
     overruled(): Promise<string | null>;
   };
   readonly cluster: {
-    /** @returns null if the node is recorded or need not be, else the reason why not. */
+    /** Returns the reason why this node is not in the cluster record yet, or null if it is. */
     notListed(): string | null;
-    /** @returns null unless another node takes itself for the same peer. */
+    /**
+     * Describes a conflict with another node that has the same peer name, or returns null if there
+     * is none.
+     */
     clash(): string | null;
-    /** Clears the condition NetworkUnavailable, and tells the address of the bridge. */
+    /** Clears the node's NetworkUnavailable condition and publishes its bridge address. */
     networkAvailable(bridgeAddress: string): Promise<void>;
   };
   readonly log: Logger;
@@ -44,36 +56,42 @@ export interface SetUpDeps {
 }
 
 const FIRST_WAIT_MS = 250;
-/** Limits the load on the API server to two requests a minute from each node. */
+/** Maximum retry delay. It limits a failing node to two API server requests per minute. */
 const MAX_WAIT_MS = 30_000;
 const CONDITION_WAIT_MS = 500;
-/** The node also works without the API server, so it does not wait longer for that. */
-const PATIENT_ATTEMPTS = 60;
+/**
+ * How many times to check for this node's entry in the cluster record. Setup then continues,
+ * because the node can work without the API server.
+ */
+const REGISTRATION_ATTEMPTS = 60;
 
-/** @returns the addresses of the bridge, with prefix. */
+/** Runs all setup steps, and returns the bridge's addresses in CIDR notation. */
 export async function setUpNode(
   options: SetUpOptions,
   deps: SetUpDeps,
 ): Promise<readonly string[]> {
   const { router, host, cluster, log } = deps;
   await untilMember(deps);
-  const exposed = await retried('give the bridge an address', deps, () =>
+  const exposed = await retryStep('give the bridge an address', deps, () =>
     router.expose(options.exposeCidr),
   );
-  log.info('bridge has an address', { addresses: exposed.join(' ') });
+  log.info('assigned an address to the bridge', { addresses: exposed.join(' ') });
   const [bridgeAddress = ''] = exposed[0]?.split('/') ?? [];
-  await retried('install the CNI plugin', deps, () => host.installPlugin());
-  const isNew = await retried('write the CNI configuration', deps, () => host.writeConflist());
+  await retryStep('install the CNI plugin', deps, () => host.installPlugin());
+  const isNew = await retryStep('write the CNI configuration', deps, () => host.writeConflist());
   log.info('CNI plugin installed', { configuration: isNew ? 'written' : 'kept' });
-  await until('new pods get this network', deps, () => host.overruled());
-  await retried('clear the condition NetworkUnavailable', deps, () =>
+  await until('new pods use Weave Net', deps, () => host.overruled());
+  await retryStep('clear the NetworkUnavailable condition', deps, () =>
     cluster.networkAvailable(bridgeAddress),
   );
-  log.info('node has a network', { node: options.nodeName });
+  log.info('node network is ready', { node: options.nodeName });
   return exposed;
 }
 
-/** A second network changes nothing of the node. Resolves when its pods may get addresses. */
+/**
+ * Resolves when pods may get addresses on the second network. This mode changes nothing on the
+ * node.
+ */
 export async function setUpSecondNetwork(
   deps: Pick<SetUpDeps, 'log' | 'sleep'> & {
     readonly router: Pick<SetUpDeps['router'], 'notReady'>;
@@ -81,39 +99,38 @@ export async function setUpSecondNetwork(
   },
 ): Promise<void> {
   await untilMember(deps);
-  deps.log.info('pods can get an interface on the second network');
+  deps.log.info('the second network is ready for pods');
 }
 
 /**
- * The first nodes of a cluster agree on who gives out which addresses, and more than half of all
- * have to take part. Where machines have gone and left their Node objects, that never happens.
- * @returns why there are no addresses yet, and what to do; null: it has another reason.
+ * Explains that address allocation is waiting for a quorum, or returns null if it is not. The
+ * initial split of the range needs a majority of all nodes, which may never be reached if Node
+ * objects remain for machines that no longer exist.
  */
 export function missingRouters(ipam: ReportIpam | null): string | null {
   const election = ipam?.Paxos ?? null;
   if (election === null || election.KnownNodes >= election.Quorum) return null;
-  return (
-    `there are no addresses until Weave Net runs on ${election.Quorum} nodes, more than half of ` +
-    `all; it runs on ${election.KnownNodes}. If the others do not exist any more, delete them ` +
-    '("kubectl delete node"), and then this pod'
-  );
+  return `cannot allocate addresses until Weave Net runs on ${election.Quorum} nodes, a majority of the cluster; it runs on ${election.KnownNodes}. If the other nodes no longer exist, delete them with "kubectl delete node", and then delete this pod`;
 }
 
-/** Before that the router must give no addresses to pods. */
+/** Waits until it is safe for the router to allocate addresses to pods. */
 async function untilMember(deps: Parameters<typeof setUpSecondNetwork>[0]): Promise<void> {
   const { router, cluster } = deps;
   await until('the router is ready', deps, () => router.notReady());
-  // Addresses of an unrecorded node could not be recovered after its deletion.
-  await until('the cluster has recorded this node', deps, async () => cluster.notListed(), {
-    attempts: PATIENT_ATTEMPTS,
+  // If a node is not in the record, its addresses cannot be reclaimed when it is deleted.
+  await until('this node is in the cluster record', deps, async () => cluster.notListed(), {
+    attempts: REGISTRATION_ATTEMPTS,
   });
-  // Both would give the same addresses to their pods.
-  await until('this node has a peer name of its own', deps, async () => cluster.clash());
+  // Two nodes with the same peer name would allocate the same addresses to their pods.
+  await until('this node has a unique peer name', deps, async () => cluster.clash());
 }
 
-/** Logs each new reason once. @param probe resolves to null once the condition is met. */
+/**
+ * Polls until `probe` returns null, or until the attempts run out. Any other result is the reason
+ * for waiting, and is logged when it changes.
+ */
 export async function until(
-  what: string,
+  description: string,
   { log, sleep }: Pick<SetUpDeps, 'log' | 'sleep'>,
   probe: () => Promise<string | null>,
   { attempts }: { readonly attempts: number } = { attempts: Number.POSITIVE_INFINITY },
@@ -122,14 +139,14 @@ export async function until(
   for (let attempt = 0; attempt < attempts; attempt++) {
     const reason = await probe().catch(errorText);
     if (reason === null) return;
-    if (reason !== last) log.info('waiting', { until: what, reason });
+    if (reason !== last) log.info('waiting', { until: description, reason });
     last = reason;
     await sleep(CONDITION_WAIT_MS);
   }
 }
 
-async function retried<T>(
-  what: string,
+async function retryStep<T>(
+  description: string,
   { log, sleep }: SetUpDeps,
   step: () => Promise<T>,
 ): Promise<T> {
@@ -139,8 +156,8 @@ async function retried<T>(
       return await step();
     } catch (error) {
       const text = errorText(error);
-      const fields = { step: what, code: errorCode(error), error: text };
-      if (text !== last) log.warn('set-up step failed; retrying', fields);
+      const fields = { step: description, code: errorCode(error), error: text };
+      if (text !== last) log.warn('node setup step failed; retrying', fields);
       last = text;
       await sleep(waitMs);
     }

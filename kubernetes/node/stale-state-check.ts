@@ -1,6 +1,6 @@
 /**
- * Whether the state on this node's disk is that of this node in this cluster. If not, the addresses
- * in it belong to others by now, and would be in use twice.
+ * Checks whether the state on disk still belongs to this node in this cluster. If it does not, its
+ * address ranges may have new owners, and using them would allocate addresses twice.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { errorText } from '../../core/errors.js';
@@ -10,9 +10,9 @@ import type { ClusterApi } from './cluster-api.js';
 import { readRecord } from './cluster-record.js';
 import type { HostFiles } from './host-files.js';
 
-/** So long a node without pods waits for the API server. */
-const ANSWER_LIMIT_MS = 120_000;
-const ANSWER_RETRY_MS = 1_000;
+/** How long a node without running pods waits for the API server. */
+const API_TIMEOUT_MS = 120_000;
+const API_RETRY_MS = 1_000;
 const FORBIDDEN = 403;
 
 export interface StoredOriginDeps {
@@ -24,56 +24,64 @@ export interface StoredOriginDeps {
 export class StoredOrigin {
   readonly #nodeName: string;
   readonly #deps: StoredOriginDeps;
-  /** Where the state is from, if the API server didn't tell in time whether from here. */
-  #doubtfulCluster: string | null = null;
+  /**
+   * The cluster ID from the stored state, kept if the API server could not confirm it in time. Null
+   * otherwise.
+   */
+  #unverifiedCluster: string | null = null;
 
   constructor(nodeName: string, deps: StoredOriginDeps) {
     this.#nodeName = nodeName;
     this.#deps = deps;
   }
 
-  /** Deletes what is from elsewhere. To be called while no router runs on this host. */
+  /**
+   * Deletes the stored state if it is stale. No router may be running on this host during the call.
+   */
   async check(): Promise<void> {
     const { log } = this.#deps;
     const host = await this.#deps.host;
-    const limitMs = host.hasPods() ? 0 : ANSWER_LIMIT_MS;
+    const limitMs = host.hasPods() ? 0 : API_TIMEOUT_MS;
     const untilMs = performance.now() + limitMs;
     try {
-      if (await this.#answerOf(() => this.#hasMoved(), untilMs)) {
-        log.warn('this node was in another cluster; removing what is left of its network');
-        // The state comes last: a clean-up that is interrupted begins again.
+      if (await this.#retryUntil(() => this.#hasMoved(), untilMs)) {
+        log.warn(
+          'this node previously belonged to another cluster; removing its old network state',
+        );
+        // Delete the state last, so that an interrupted cleanup is repeated on the next start.
         host.removeInterfaces();
         await host.forgetState();
       }
     } catch (error) {
-      this.#doubtfulCluster = (await host.listed())?.cluster ?? null;
+      this.#unverifiedCluster = (await host.listed())?.cluster ?? null;
       const fields = { error: errorText(error) };
-      log.warn('could not check whether this node was in another cluster', fields);
+      log.warn('failed to check whether this node belonged to another cluster', fields);
     }
     try {
-      if (!(await this.#answerOf(() => this.#isRemoved(), untilMs))) return;
-      // Also the address of the bridge: others may have given it to a pod since.
+      if (!(await this.#retryUntil(() => this.#isRemoved(), untilMs))) return;
+      // Remove the bridge address too, because another node may have allocated it to a pod.
       host.clearBridge();
       await host.forgetState();
       log.warn('this node was removed from the cluster; starting with new addresses');
     } catch (error) {
       const fields = { error: errorText(error) };
-      log.warn('could not check whether this node was removed from the cluster', fields);
+      log.warn('failed to check whether this node was removed from the cluster', fields);
     }
   }
 
-  /** The cluster has recorded this node. @param record its unique id. */
+  /** Stores this node's registration in the cluster record. `record` is the record's UID. */
   async note(peer: string, record: string): Promise<void> {
     const { api } = this.#deps;
     const host = await this.#deps.host;
-    // At once, since after the deletion of this node its state must not be used again.
-    await host.noteListed({ peer, record, cluster: this.#doubtfulCluster });
-    if (this.#doubtfulCluster !== null) return;
+    // Store the registration before fetching the cluster ID, so that a later deletion of this node
+    // is always detected.
+    await host.noteListed({ peer, record, cluster: this.#unverifiedCluster });
+    if (this.#unverifiedCluster !== null) return;
     const cluster = await api.clusterId().catch(() => null);
     await host.noteListed({ peer, record, cluster });
   }
 
-  /** As by `kubeadm reset` and a join of another cluster. */
+  /** Reports whether the node has moved to another cluster, for example after `kubeadm reset`. */
   async #hasMoved(): Promise<boolean> {
     const { api } = this.#deps;
     const host = await this.#deps.host;
@@ -82,38 +90,42 @@ export class StoredOrigin {
       const cluster = listed.cluster === null ? null : await api.clusterId();
       return cluster !== null && cluster !== listed.cluster;
     }
-    // The original has entered all nodes of its cluster in the record.
+    // Weave Net 2 stored no cluster ID, but it listed every node in the cluster record.
     if (!host.hasUnusedOriginal()) return false;
     const { peers } = readRecord((await api.readRecord())?.annotations ?? {});
     return !peers.some(({ node }) => node === this.#nodeName);
   }
 
-  /** Others have taken over its addresses, so it must start like a new one. */
+  /**
+   * Reports whether this node was removed from the cluster record, which means that its ranges have
+   * been reclaimed.
+   */
   async #isRemoved(): Promise<boolean> {
     const { api } = this.#deps;
     const host = await this.#deps.host;
     const listed = await host.listed();
     if (listed === null) return false;
     const stored = await api.readRecord();
-    // A record that somebody deleted fills again slowly, and tells nothing about who is missing.
+    // A recreated record fills up gradually, so a missing entry in it proves nothing.
     if (stored === null || listed.record !== stored.uid) return false;
     const { peers } = readRecord(stored.annotations);
     return !peers.some(({ peer }) => peer === listed.peer);
   }
 
   /**
-   * After a boot this process may start before kube-proxy: there is no way to the API server yet.
-   * Pods that are running need their network at once.
+   * Retries an API request until `untilMs`. After a reboot, the API server may be unreachable until
+   * kube-proxy has started. A 403 response is not retried.
    */
-  async #answerOf<T>(ask: () => Promise<T>, untilMs: number): Promise<T> {
-    for (let isTold = false; ; await sleep(ANSWER_RETRY_MS)) {
+  async #retryUntil<T>(request: () => Promise<T>, untilMs: number): Promise<T> {
+    for (let hasLogged = false; ; await sleep(API_RETRY_MS)) {
       try {
-        return await ask();
+        return await request();
       } catch (error) {
         const isForbidden = error instanceof ApiFailure && error.status === FORBIDDEN;
         if (isForbidden || performance.now() >= untilMs) throw error;
-        if (!isTold) this.#deps.log.info('waiting for the API server', { error: errorText(error) });
-        isTold = true;
+        if (!hasLogged)
+          this.#deps.log.info('waiting for the API server', { error: errorText(error) });
+        hasLogged = true;
       }
     }
   }

@@ -1,50 +1,62 @@
 /**
- * Decides whether a pod whose router has handed over should start it again. Until the kubelet ends
- * this pod, it is what the node falls back to if the new one fails: a broken image must not cost a
- * node its network.
+ * Decides whether a pod that has handed over to a new router should restart its own. Until the
+ * kubelet terminates it, the old pod is the node's fallback, so a broken image does not take down
+ * the node's network.
  */
 
-/** What the router that runs now says when it is asked. `ended`: there is none. */
+/** The observed state of the router that took over. `ended` means that no router is running. */
 export type SuccessorState = 'ended' | 'silent' | 'not-ready' | 'ready';
 
-/** Longer than a restart after a crash. */
-const END_MS = 2_000;
-/** It may be busy. */
-const SILENCE_MS = 15_000;
-/** Longer than it takes to connect, also while all nodes are busy. */
-const READY_MS = 60_000;
+/** How long the new router may be absent. This is longer than a restart after a crash. */
+const ABSENT_TIMEOUT_MS = 2_000;
+/** How long the new router may be unresponsive, since it may just be busy. */
+const UNRESPONSIVE_TIMEOUT_MS = 15_000;
+/**
+ * How long the new router may take to become ready. This allows for slow connections in a busy
+ * cluster.
+ */
+const READY_TIMEOUT_MS = 60_000;
 
 export class Standby {
   /**
-   * The first time without an answer since the last one; null: it answers. Not the last answer:
-   * this container may have been paused since.
+   * The time of the first unanswered probe in the current run, or null if the router is responding.
+   * Measuring from the last response would be wrong if this container was paused in between.
    */
   #silentSinceMs: number | null;
   #endedSinceMs: number | null = null;
   readonly #readyByMs: number;
-  /** It may go on, then, while it answers. */
+  /**
+   * Whether the readiness deadline no longer applies, so that the new router only has to keep
+   * responding.
+   */
   #wasReady: boolean;
 
   /**
-   * @param isReady this pod was ready until then. If not, its router would be no better, as while
-   *   the API server is down, and the two would take over from each other.
-   * @param nowMs when the other router took over.
+   * Starts monitoring the new router.
+   * @param isReady Whether this pod was ready before the handover. If not, its router would do no
+   *   better, and the readiness deadline is skipped so that the two don't keep swapping.
+   * @param nowMs The time at which the new router took over.
    */
   constructor(isReady: boolean, nowMs: number) {
     this.#wasReady = !isReady;
     this.#silentSinceMs = nowMs;
-    this.#readyByMs = nowMs + READY_MS;
+    this.#readyByMs = nowMs + READY_TIMEOUT_MS;
   }
 
-  /** @returns why to start again, as a sentence for the log; null: the other router may go on. */
+  /**
+   * Handles a probe result. Returns the reason for restarting this pod's router, or null to stay on
+   * standby.
+   */
   handleAnswer(state: SuccessorState, nowMs: number): string | null {
     this.#endedSinceMs = state === 'ended' ? (this.#endedSinceMs ?? nowMs) : null;
     this.#silentSinceMs = state === 'silent' ? (this.#silentSinceMs ?? nowMs) : null;
     if (state === 'ready') this.#wasReady = true;
-    if (nowMs - (this.#endedSinceMs ?? nowMs) >= END_MS) return 'the other router has ended';
+    if (nowMs - (this.#endedSinceMs ?? nowMs) >= ABSENT_TIMEOUT_MS)
+      return 'the other router has exited';
     const silentMs = nowMs - (this.#silentSinceMs ?? nowMs);
-    if (silentMs >= SILENCE_MS) return 'the other router does not answer';
-    // Once it was ready, what disturbs it later disturbs this one, too.
+    if (silentMs >= UNRESPONSIVE_TIMEOUT_MS) return 'the other router is not responding';
+    // Once the new router has been ready, ignore later readiness failures, because they would
+    // affect this router too.
     if (!this.#wasReady && nowMs >= this.#readyByMs) {
       return 'the other router has not become ready since it took over';
     }

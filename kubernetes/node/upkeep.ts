@@ -1,17 +1,16 @@
 /**
- * What may go wrong on a node after its set-up, each looked at every half minute.
+ * Periodic checks, run every 30 s, for problems that can appear after node setup:
  *
- * - Other software may delete the CNI plugin or its configuration, e.g. an update of the node, or
- *   bring a configuration that comes before ours. Then pods get no network or another one.
- * - containerd no longer watches the folder of configurations once it was deleted and made again,
- *   and reads no file at all while one before ours is invalid.
- * - Cloud controllers mark a node as without a network until it has a route of theirs, which our
- *   network doesn't need. They may do so when we have cleared the condition already. The object of
- *   a node that was deleted and made again also lacks the address of its bridge. Source:
- *   kubernetes/kubernetes, issue 118934; hcloud-cloud-controller-manager, issue 52.
- * - After a change of the pods' network the bridge keeps its former address, the gateway of older
- *   pods. It has to go with the last of them: as long as it is there, this node looks for the whole
- *   former network on the overlay, and somebody else may have those addresses.
+ * - Other software, such as a node upgrade, may delete the CNI plugin or its configuration, or add a
+ *   configuration that takes precedence. Pods then get no network or the wrong one.
+ * - containerd stops watching the configuration directory if it is deleted and recreated. It also
+ *   loads no configuration while an invalid file sorts before ours.
+ * - A cloud controller may set NetworkUnavailable again until it has created a cloud route, which
+ *   Weave Net doesn't need. A recreated Node object also lacks the bridge address annotation.
+ *   Source: kubernetes/kubernetes, issue 118934; hcloud-cloud-controller-manager, issue 52.
+ * - After the pod network changes, the bridge keeps its old address as the gateway for older pods.
+ *   The address must be removed with the last such pod, because it routes the whole old subnet to
+ *   the overlay, and that subnet may be reused elsewhere.
  */
 
 import type { Env } from '../../core/env.js';
@@ -21,91 +20,99 @@ import type { NodeState } from './node-list.js';
 
 export interface UpkeepDeps {
   readonly host: {
-    /** @returns what has been deleted since the set-up. */
+    /** Returns the CNI files that have been deleted since setup. */
     missing(): Promise<readonly string[]>;
-    /** Puts it back. */
+    /** Restores the missing CNI files. */
     restore(): Promise<void>;
-    /** @returns why new pods don't get our network; null: they do, or the node isn't set up. */
+    /**
+     * Returns the reason why new pods would not use Weave Net. Returns null if they would, or if
+     * the node is not set up yet.
+     */
     overruled(): Promise<string | null>;
-    /** @returns the name of an invalid configuration that comes before ours, or null. */
+    /**
+     * Returns the name of an invalid CNI configuration that sorts before ours, or null if there is
+     * none.
+     */
     invalidConfig(): Promise<string | null>;
-    /** `a.b.c.d/n` that this set-up and earlier ones have given to the bridge, as noted. */
+    /** Returns the stored CIDRs that this run and earlier runs assigned to the bridge. */
     bridgeAddresses(): Promise<readonly string[]>;
     noteBridgeAddresses(addresses: readonly string[]): Promise<void>;
   };
   readonly router: {
-    /** @returns null if the router is ready, else the reason why not. */
+    /** Returns the reason why the router is not ready, or null if it is. */
     notReady(): Promise<string | null>;
-    /** `a.b.c.d/n` of all workloads of this node. */
+    /** Returns the addresses of all local workloads in CIDR notation. */
     workloadAddresses(): Promise<readonly string[]>;
     hide(cidr: string): Promise<void>;
   };
   readonly cluster: {
-    /** What the object of this node says; undefined: there is none. */
+    /** Returns the state of this node's Node object, or undefined if there is none. */
     node(): NodeState | undefined;
-    /** Clears the condition NetworkUnavailable, and tells the address of the bridge. */
+    /** Clears the node's NetworkUnavailable condition and publishes its bridge address. */
     networkAvailable(bridgeAddress: string): Promise<void>;
   };
-  /** `a.b.c.d/n` that the set-up has just given to the bridge. */
+  /** The CIDRs that setup has just assigned to the bridge. */
   readonly exposed: readonly string[];
   readonly env: Pick<Env, 'health' | 'log'>;
 }
 
 export class Upkeep {
   readonly #deps: UpkeepDeps;
-  #missingBefore = '';
-  #denialBefore: string | null = null;
-  #wasIdle = false;
+  #previouslyMissing = '';
+  #previousReason: string | null = null;
+  #wasRuntimeFailing = false;
 
   constructor(deps: UpkeepDeps) {
     this.#deps = deps;
   }
 
-  /** By name; each may reject. */
+  /** The checks to schedule, keyed by task name. Any of them may reject. */
   readonly checks: Readonly<Record<string, () => Promise<void>>> = {
-    'network of new pods': () => this.#checkFiles(),
-    'network of the container runtime': () => this.#checkRuntime(),
-    'object of this node': () => this.#checkObject(),
-    'former addresses of the bridge': () => this.#checkAddresses(),
+    'check CNI files': () => this.#checkFiles(),
+    'check the container runtime': () => this.#checkRuntime(),
+    'check the Node object': () => this.#checkObject(),
+    'remove old bridge addresses': () => this.#checkAddresses(),
   };
 
   async #checkFiles(): Promise<void> {
     const { host, env } = this.#deps;
-    let fault: string | null;
+    let problem: string | null;
     try {
       const missing = (await host.missing()).join(', ');
-      // An administrator who removes Weave Net from the node deletes one after the other.
-      if (missing !== '' && missing === this.#missingBefore) {
+      // Restore files only if two consecutive checks agree, so as not to interfere with a manual
+      // uninstall in progress.
+      if (missing !== '' && missing === this.#previouslyMissing) {
         await host.restore();
-        env.log.warn('restored files that new pods need; other software had deleted them', {
+        env.log.warn('restored CNI files that other software had deleted', {
           missing,
         });
       }
-      this.#missingBefore = missing;
-      fault = await host.overruled();
+      this.#previouslyMissing = missing;
+      problem = await host.overruled();
     } catch (error) {
-      fault = `what they need is not in place and cannot be restored: ${errorText(error)}`;
+      problem = `failed to restore the missing CNI files: ${errorText(error)}`;
     }
-    env.health.set('network of new pods', fault && `new pods do not get this network: ${fault}`);
+    env.health.set('network of new pods', problem && `new pods will not use Weave Net: ${problem}`);
   }
 
   async #checkRuntime(): Promise<void> {
     const { cluster, host, env } = this.#deps;
     const reason = cluster.node()?.runtimeFault ?? null;
-    // The runtime may just have started, and the kubelet tells the API within ten seconds.
-    const isLasting = reason !== null && this.#wasIdle;
-    this.#wasIdle = reason !== null;
-    if (!isLasting) {
+    // Warn only on the second consecutive failure. The runtime may have just started, and the
+    // kubelet takes up to ten seconds to report that.
+    const isPersistent = reason !== null && this.#wasRuntimeFailing;
+    this.#wasRuntimeFailing = reason !== null;
+    if (!isPersistent) {
       env.health.set('container runtime', null);
       return;
     }
     const invalid = await host.invalidConfig();
     const remedy =
       invalid === null
-        ? 'restart it, e.g. "systemctl restart containerd"'
-        : `remove the invalid ${invalid} from the folder of 10-weave.conflist`;
+        ? 'restart the runtime, for example with "systemctl restart containerd"'
+        : `remove the invalid file ${invalid} from the directory that contains 10-weave.conflist`;
     const what =
-      'no pods start, because the container runtime does not use the network of this node';
+      "pods cannot start because the container runtime has not loaded this node's network configuration";
     env.health.set('container runtime', `${what} (${reason}); ${remedy}`);
   }
 
@@ -114,30 +121,31 @@ export class Upkeep {
     const node = cluster.node();
     if (node === undefined) return;
     const [address = ''] = exposed[0]?.split('/') ?? [];
-    const isTold = node.bridgeAddress === address;
-    const reason = node.denial ?? (isTold ? null : 'the address of its bridge is missing');
+    const isPublished = node.bridgeAddress === address;
+    const reason = node.denial ?? (isPublished ? null : 'the bridge address annotation is missing');
     if (reason === null || (await router.notReady()) !== null) return;
     await cluster.networkAvailable(address);
-    if (reason === this.#denialBefore) return;
-    this.#denialBefore = reason;
-    const remedy = 'if this goes on, give the cloud controller --configure-cloud-routes=false';
-    env.log.warn('the node was marked as without a network; cleared', { reason, remedy });
+    if (reason === this.#previousReason) return;
+    this.#previousReason = reason;
+    const remedy =
+      'if this keeps happening, run the cloud controller with --configure-cloud-routes=false';
+    env.log.warn("restored the node's network status after it was reset", { reason, remedy });
   }
 
   async #checkAddresses(): Promise<void> {
     const { host, router, exposed, env } = this.#deps;
-    const noted = await host.bridgeAddresses();
-    const former = noted.filter((one) => !exposed.includes(one));
+    const stored = await host.bridgeAddresses();
+    const former = stored.filter((one) => !exposed.includes(one));
     const inUse = former.length === 0 ? [] : (await router.workloadAddresses()).map(networkText);
     const left = former.filter((one) => inUse.includes(networkText(one)));
     for (const address of former.filter((one) => !left.includes(one))) {
       await router.hide(address);
-      env.log.info('no pod is left in a former network; the bridge gave up its address', {
+      env.log.info('removed an old bridge address because no pods remain in its subnet', {
         address,
       });
     }
     const now = [...exposed, ...left];
-    if (now.join() !== noted.join()) await host.noteBridgeAddresses(now);
+    if (now.join() !== stored.join()) await host.noteBridgeAddresses(now);
   }
 }
 

@@ -1,4 +1,7 @@
-/** Asks the container runtime by gRPC, as the kubelet does. Source: gRPC over HTTP/2. */
+/**
+ * A minimal gRPC client for the Container Runtime Interface (CRI).
+ * Source: gRPC over HTTP/2.
+ */
 import { connect } from 'node:http2';
 import { createConnection } from 'node:net';
 import { ByteReader, ByteWriter } from '../../core/bytes.js';
@@ -14,10 +17,13 @@ import {
 import type { Sandbox } from './sandbox.js';
 
 const TIMEOUT_MS = 10_000;
-/** Of an answer; a node has some hundred pods. */
-const MAX_ANSWER_BYTES = 16 * 1024 * 1024;
+/** Maximum response size. It is ample for the few hundred pods that a node can run. */
+const MAX_RESPONSE_BYTES = 16 * 1024 * 1024;
 
-/** Each call may reject with what the connection or the runtime says. */
+/**
+ * Queries the container runtime over its CRI socket. Calls reject on connection errors and gRPC
+ * errors.
+ */
 export class CriClient {
   readonly #socketPath: string;
 
@@ -25,17 +31,22 @@ export class CriClient {
     this.#socketPath = socketPath;
   }
 
-  /** Pods that run now. Those whose network is being made are not among them yet. */
+  /**
+   * Lists the running pod sandboxes. A sandbox is not included while its network is being set up.
+   */
   async sandboxes(): Promise<readonly Omit<Sandbox, 'netns'>[]> {
     return decodeSandboxes(await this.#call('ListPodSandbox', runningSandboxes()));
   }
 
-  /** @returns as `Sandbox.netns`. */
+  /**
+   * Returns the host path of a sandbox's network namespace, or null if it uses the host network or
+   * the path is not reported.
+   */
   async netnsOf(sandboxId: string): Promise<string | null> {
     return decodeNetns(await this.#call('PodSandboxStatus', sandboxStatus(sandboxId)));
   }
 
-  /** @returns the runtime's status with its settings, a message that contains JSON. */
+  /** Returns the runtime's raw status response, which embeds its configuration as JSON. */
   status(): Promise<Uint8Array> {
     return this.#call('Status', runtimeStatus());
   }
@@ -46,10 +57,10 @@ export class CriClient {
         createConnection: () => createConnection(this.#socketPath),
       });
       const fail = (text: string): void => {
-        reject(new WeaveError('runtime-failed', `the container runtime: ${text}`));
+        reject(new WeaveError('runtime-failed', `container runtime request failed: ${text}`));
         session.destroy();
       };
-      const timer = setTimeout(() => fail(`no answer to ${method} in time`), TIMEOUT_MS);
+      const timer = setTimeout(() => fail(`${method} timed out`), TIMEOUT_MS);
       session.once('close', () => clearTimeout(timer));
       session.once('error', reject);
       const call = session.request({
@@ -59,33 +70,35 @@ export class CriClient {
         te: 'trailers',
       });
       let status = '0';
-      const note = (headers: Readonly<Record<string, unknown>>): void => {
+      const readStatus = (headers: Readonly<Record<string, unknown>>): void => {
         if (headers['grpc-status'] === undefined) return;
         const text = decodeURIComponent(String(headers['grpc-message'] ?? ''));
         status = headers['grpc-status'] === '0' ? '0' : text || `code ${headers['grpc-status']}`;
       };
-      call.on('response', note).on('trailers', note);
+      call.on('response', readStatus).on('trailers', readStatus);
       call.once('error', reject);
       const parts: Buffer[] = [];
       let length = 0;
       call.on('data', (part: Buffer) => {
         length += part.length;
-        if (length > MAX_ANSWER_BYTES) fail(`the answer to ${method} is too long`);
+        if (length > MAX_RESPONSE_BYTES) fail(`the ${method} response is too large`);
         else parts.push(part);
       });
       call.once('end', () => {
         session.close();
-        const answer = Buffer.concat(parts);
+        const response = Buffer.concat(parts);
         if (status !== '0') fail(status);
-        // So it is if the connection ends.
-        else if (answer.length < PREFIX_BYTES) fail(`the answer to ${method} is empty`);
+        // The response is empty if the connection closed early.
+        else if (response.length < PREFIX_BYTES) fail(`the ${method} response is empty`);
         else
-          resolve(answer.subarray(PREFIX_BYTES, PREFIX_BYTES + new ByteReader(answer, 1).u32be()));
+          resolve(
+            response.subarray(PREFIX_BYTES, PREFIX_BYTES + new ByteReader(response, 1).u32be()),
+          );
       });
       call.end(new ByteWriter().u8(0).u32be(message.length).bytes(message).finish());
     });
   }
 }
 
-/** Of each message: whether it is compressed, and its length. */
+/** The size of the gRPC message prefix: a compression flag (1 byte) and a length (4 bytes). */
 const PREFIX_BYTES = 5;

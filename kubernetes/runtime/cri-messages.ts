@@ -1,7 +1,8 @@
 /**
- * Messages of the Container Runtime Interface, by which the kubelet talks to the runtime, as far as
- * they tell which pods run on a node and where their network namespaces are.
- * Source: kubernetes/cri-api pkg/apis/runtime/v1/api.proto; `info` as containerd and CRI-O fill it.
+ * Encodes and decodes the Container Runtime Interface (CRI) messages that are needed to list a
+ * node's pods and find their network namespaces.
+ * Source: kubernetes/cri-api pkg/apis/runtime/v1/api.proto; the `info` field as containerd and
+ * CRI-O populate it.
  */
 import { z } from 'zod';
 import { encodeMessage, Message } from './protobuf.js';
@@ -9,11 +10,14 @@ import type { Sandbox } from './sandbox.js';
 
 export const RUNTIME_SERVICE = 'runtime.v1.RuntimeService';
 
-/** The state of a running sandbox is 0, so the filter is an empty message. */
+/**
+ * Encodes a ListPodSandbox request for running sandboxes. SANDBOX_READY is 0, so the state filter
+ * is an empty message.
+ */
 export const runningSandboxes = (): Uint8Array =>
   encodeMessage([1, encodeMessage([2, new Uint8Array()])]);
 
-/** Without their network namespaces. */
+/** Decodes a ListPodSandbox response, which does not include network namespaces. */
 export const decodeSandboxes = (bytes: Uint8Array): readonly Omit<Sandbox, 'netns'>[] =>
   new Message(bytes).messages(1).map((sandbox) => {
     const metadata = sandbox.message(2);
@@ -26,7 +30,7 @@ export const decodeSandboxes = (bytes: Uint8Array): readonly Omit<Sandbox, 'netn
     };
   });
 
-/** With `info`. */
+/** Encodes a verbose PodSandboxStatus request, so that the response includes `info`. */
 export const sandboxStatus = (id: string): Uint8Array => encodeMessage([1, id], [2, true]);
 
 const infoSchema = z.object({
@@ -38,7 +42,8 @@ const infoSchema = z.object({
 });
 
 /**
- * @returns the path on the host; null: the pod uses the host's network, or the runtime hides it.
+ * Extracts the network namespace path from a PodSandboxStatus response. Returns null if the pod
+ * uses the host network or the runtime omits the path.
  */
 export function decodeNetns(bytes: Uint8Array): string | null {
   const text = new Message(bytes).map(2).get('info') ?? '{}';
@@ -47,5 +52,5 @@ export function decodeNetns(bytes: Uint8Array): string | null {
   return namespaces.find(({ type }) => type === 'network')?.path || null;
 }
 
-/** With `info`. */
+/** Encodes a verbose Status request, so that the response includes `info`. */
 export const runtimeStatus = (): Uint8Array => encodeMessage([1, true]);

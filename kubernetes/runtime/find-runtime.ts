@@ -1,30 +1,33 @@
-/** Where the container runtime of this node listens, seen from a container that it has started. */
+/** Locates the socket of the container runtime that started this container. */
 import { existsSync, readFileSync, readlinkSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import { WeaveError } from '../../core/errors.js';
 
 const MAX_LINKS = 40;
-/** Of the container runtime interface. That of Docker knows nothing of CNI. */
+/**
+ * The containerd namespace that the CRI plugin uses. Containers in other namespaces, such as
+ * Docker's, don't use CNI.
+ */
 const NAMESPACE = 'k8s.io';
 const CRIO_SOCKET = '/run/crio/crio.sock';
 
 export interface Runtime {
-  /** Its files, as mounted here. */
+  /** The path of the runtime's root directory, as seen from this container. */
   readonly root: string;
-  /** Of its socket, for this process. */
+  /** The path of the runtime's socket, as seen from this container. */
   readonly socketPath: string;
 }
 
 /**
- * containerd starts a shim for each pod, which is an ancestor of this process.
- * @param procPath the host's /proc as mounted here.
- * @returns null: another runtime has started it.
+ * Finds containerd through the shim process that is an ancestor of this process, or else CRI-O by
+ * its socket. Returns null for any other runtime.
+ * @param procPath The mount point of the host's /proc.
  */
 export function findRuntime(procPath: string): Runtime | null {
-  for (let pid = readlinkSync(join(procPath, 'self')); Number(pid) > 1; pid = parentOf(pid)) {
-    const words = readFileSync(join(procPath, pid, 'cmdline'), 'utf8').split('\0');
-    if (!basename(words[0] ?? '').startsWith('containerd-shim')) continue;
-    const after = (option: string): string => words[words.indexOf(option) + 1] ?? '';
+  for (let pid = readlinkSync(join(procPath, 'self')); Number(pid) > 1; pid = parentPid(pid)) {
+    const argv = readFileSync(join(procPath, pid, 'cmdline'), 'utf8').split('\0');
+    if (!basename(argv[0] ?? '').startsWith('containerd-shim')) continue;
+    const after = (option: string): string => argv[argv.indexOf(option) + 1] ?? '';
     if (after('-namespace') !== NAMESPACE) return null;
     const root = join(procPath, pid, 'root');
     return { root, socketPath: within(root, after('-address')) };
@@ -33,26 +36,30 @@ export function findRuntime(procPath: string): Runtime | null {
   const socketPath = join(root, CRIO_SOCKET);
   return existsSync(socketPath) ? { root, socketPath } : null;
 
-  function parentOf(pid: string): string {
+  function parentPid(pid: string): string {
     const stat = readFileSync(join(procPath, pid, 'stat'), 'utf8');
     return stat.slice(stat.lastIndexOf(')')).split(' ')[2] ?? '';
   }
 }
 
-/** @returns the path from here. Links of the host, as /var/run, would lead to our own files. */
+/**
+ * Resolves `path` as if chrooted into `root`. Otherwise absolute symlinks on the host, such as
+ * /var/run, would point into this container.
+ */
 export function within(root: string, path: string): string {
   let [at, rest] = ['/', path.split('/')];
   for (let links = 0; rest.length > 0; ) {
     const [name = '', ...next] = rest;
-    const target = name === '..' ? null : linkOf(join(root, at, name));
+    const target = name === '..' ? null : readLinkOrNull(join(root, at, name));
     if (target === null) [at, rest] = [join(at, name), next];
-    else if (++links > MAX_LINKS) throw new WeaveError('too-many-links', `links of ${path}`);
+    else if (++links > MAX_LINKS)
+      throw new WeaveError('too-many-links', `too many levels of symbolic links in ${path}`);
     else [at, rest] = [target.startsWith('/') ? '/' : at, [...target.split('/'), ...next]];
   }
   return join(root, at);
 }
 
-function linkOf(path: string): string | null {
+function readLinkOrNull(path: string): string | null {
   try {
     return readlinkSync(path);
   } catch {

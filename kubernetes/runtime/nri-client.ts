@@ -1,6 +1,6 @@
 /**
- * Stays connected with the Node Resource Interface of the container runtime, where there is one.
- * Its socket is made anew at each start of the runtime.
+ * Maintains a connection to the container runtime's Node Resource Interface (NRI), if it has one.
+ * The runtime recreates its socket when it restarts, so the client reconnects with backoff.
  */
 
 import { connect, type Socket } from 'node:net';
@@ -10,21 +10,22 @@ import { type NriAction, NriSession } from './nri-session.js';
 import type { Sandbox } from './sandbox.js';
 
 const FIRST_RETRY_MS = 200;
-const LAST_RETRY_MS = 10_000;
+const MAX_RETRY_MS = 10_000;
 
 export interface NriListener {
-  /** All pods of the node, after each connection. */
+  /** Called with all of the node's pods after each connection is established. */
   handlePods(pods: readonly Sandbox[]): void;
   /**
-   * A pod has its network, and is about to get a container, which waits for the answer. Called for
-   * the pod and for each container, which is not created, for now, if this rejects.
+   * Called when a pod sandbox starts, and again before each of its containers is created. The
+   * runtime waits for the result. A rejection fails the container's creation, which the kubelet
+   * retries.
    */
   handleRun(pod: Sandbox): Promise<void>;
   handleStop(pod: Sandbox): void;
 }
 
 export interface NriClientOptions {
-  /** Under which the runtime's log has this program. */
+  /** The plugin name that appears in the runtime's log. */
   readonly name: string;
   readonly socketPath: string;
 }
@@ -37,10 +38,10 @@ export class NriClient {
   #timer: NodeJS.Timeout | undefined;
   #retryMs = FIRST_RETRY_MS;
   #isStopped = false;
-  /** Name and version of the runtime that calls this plugin; null: none does. */
+  /** The name and version of the connected runtime, or null while disconnected. */
   runtime: string | null = null;
-  /** Why none does, for people. */
-  fault = 'not tried yet';
+  /** A human-readable reason why the client is disconnected. */
+  fault = 'not connected yet';
 
   constructor(options: NriClientOptions, env: Pick<Env, 'clock' | 'log'>, listener: NriListener) {
     this.#options = options;
@@ -68,18 +69,19 @@ export class NriClient {
     };
     socket.once('connect', () =>
       drive((nowMs) => {
-        this.fault = 'the runtime has closed the connection';
+        this.fault = 'the runtime closed the connection';
         session = new NriSession(this.#options.name, nowMs);
       }),
     );
     socket.on('data', (bytes) => drive((nowMs) => session?.handleBytes(bytes, nowMs)));
     socket.on('error', (error) => {
-      this.fault = errorCode(error) === 'ENOENT' ? 'the runtime has none' : errorText(error);
+      this.fault =
+        errorCode(error) === 'ENOENT' ? 'the runtime has no NRI socket' : errorText(error);
     });
     socket.once('close', () => this.#handleClosed());
   }
 
-  /** The runtime asks this plugin nothing more. */
+  /** Disconnects from the runtime and stops reconnecting. */
   stop(): void {
     this.#isStopped = true;
     clearTimeout(this.#timer);
@@ -96,7 +98,7 @@ export class NriClient {
         socket.write(action.bytes);
         return;
       case 'pods':
-        this.#env.log.info('the container runtime tells when pods start', {
+        this.#env.log.info('connected to the container runtime over NRI', {
           runtime: action.runtime,
         });
         this.runtime = action.runtime;
@@ -125,12 +127,12 @@ export class NriClient {
     clearTimeout(this.#timer);
     if (this.#isStopped) return;
     if (this.runtime !== null) {
-      this.#env.log.info('the container runtime has ended its connection', {
+      this.#env.log.info('lost the NRI connection to the container runtime', {
         reason: this.fault,
       });
     }
     this.runtime = null;
     this.#timer = setTimeout(() => this.start(), this.#retryMs);
-    this.#retryMs = Math.min(this.#retryMs * 2, LAST_RETRY_MS);
+    this.#retryMs = Math.min(this.#retryMs * 2, MAX_RETRY_MS);
   }
 }

@@ -1,6 +1,7 @@
 /**
- * Messages of the Node Resource Interface, by which a container runtime asks its plugins while pods
- * start and end. Its API is not declared stable; unknown fields are ignored on both sides.
+ * Encodes and decodes messages of the Node Resource Interface (NRI), through which a container
+ * runtime notifies plugins of pod life-cycle events. The API is not yet stable, so both sides
+ * ignore unknown fields.
  * Source: containerd/nri pkg/api/api.proto, 0.8 to 0.12; google.rpc.Status; ttrpc request.proto.
  */
 import { encodeMessage, Message } from './protobuf.js';
@@ -9,15 +10,18 @@ import type { Sandbox } from './sandbox.js';
 const RUNTIME_SERVICE = 'nri.pkg.api.v1alpha1.Runtime';
 const HOST_NETWORK_TYPE = 'network';
 /**
- * `keep_connected`: a runtime with NRI 0.12.4 or later doesn't throw out a plugin that was late.
+ * Sets `keep_connected`, so that a runtime with NRI 0.12.4 or later does not disconnect the plugin
+ * after a timeout.
  */
 const FAILURE_POLICY = encodeMessage([2, true]);
 
-/** By the number in `StateChange`; its bit in the mask is one less. */
+/**
+ * The event numbers in `StateChange`. Event n corresponds to bit n - 1 of the subscription mask.
+ */
 export const PodEvent = { run: 1, stop: 2, remove: 3, create: 4 } as const;
 const EVENT_MASK = Object.values(PodEvent).reduce((mask, event) => mask | (1 << (event - 1)), 0);
 
-/** Codes of gRPC. */
+/** gRPC status codes. */
 export const RpcCode = { invalidArgument: 3, failedPrecondition: 9, unimplemented: 12 } as const;
 
 export interface RpcCall {
@@ -25,7 +29,7 @@ export interface RpcCall {
   readonly payload: Uint8Array;
 }
 
-/** @returns null if the other side has refused, else the payload. */
+/** Decodes a ttrpc response into its payload and its error message, which is null on success. */
 export function decodeReply(data: Uint8Array): {
   readonly refusal: string | null;
   readonly payload: Uint8Array;
@@ -47,13 +51,20 @@ export const encodeReply = (payload: Uint8Array): Uint8Array => encodeMessage([2
 export const encodeRefusal = (code: number, text: string): Uint8Array =>
   encodeMessage([1, encodeMessage([1, code], [2, text])]);
 
-/** @param name letters, digits and `-_.+`. @param index two digits; lower ones are called first. */
+/**
+ * Encodes a RegisterPlugin request.
+ * @param name The plugin name, consisting of letters, digits and `-_.+`.
+ * @param index Two digits. Plugins with lower indexes are called first.
+ */
 export function encodeRegistration(name: string, index: string): Uint8Array {
   const payload = encodeMessage([1, name], [2, index]);
   return encodeMessage([1, RUNTIME_SERVICE], [2, 'RegisterPlugin'], [3, payload]);
 }
 
-/** What the runtime says of itself. @returns its limit for an answer; 0: not told. */
+/**
+ * Decodes a Configure request into the runtime's name and version, and its request timeout (0 if
+ * unspecified).
+ */
 export function decodeConfigure(payload: Uint8Array) {
   const request = new Message(payload);
   return { runtime: `${request.text(2)} ${request.text(3)}`.trim(), limitMs: request.number(5) };
@@ -62,20 +73,23 @@ export function decodeConfigure(payload: Uint8Array) {
 export const encodeConfigured = (): Uint8Array =>
   encodeMessage([2, EVENT_MASK], [3, FAILURE_POLICY]);
 
-/** A part of the list of all pods. */
+/** Decodes a Synchronize request, which carries one chunk of the pod list. */
 export function decodeSynchronize(payload: Uint8Array) {
   const request = new Message(payload);
-  return { pods: request.messages(1).map(sandboxOf), isMore: request.number(3) !== 0 };
+  return { pods: request.messages(1).map(decodeSandbox), isMore: request.number(3) !== 0 };
 }
 
-/** Without `more` the runtime would take the plugin for one that can't read lists in parts. */
+/**
+ * Encodes a Synchronize response. It must echo `more`, or the runtime assumes that the plugin
+ * cannot handle chunked lists.
+ */
 export const encodeSynchronized = (isMore: boolean): Uint8Array => encodeMessage([2, isMore]);
 
-/** @returns the pod that a call is about. @param field of the call's message. */
+/** Decodes the pod sandbox in the given field of a request. */
 export const decodePod = (payload: Uint8Array, field: number): Sandbox =>
-  sandboxOf(new Message(payload).message(field));
+  decodeSandbox(new Message(payload).message(field));
 
-function sandboxOf(pod: Message): Sandbox {
+function decodeSandbox(pod: Message): Sandbox {
   const namespaces = pod.message(8).messages(5);
   const network = namespaces.find((one) => one.text(1) === HOST_NETWORK_TYPE);
   return {

@@ -1,12 +1,12 @@
 /**
- * State machine of one connection to the Node Resource Interface, as a plugin:
+ * The plugin-side state machine for one Node Resource Interface (NRI) connection:
  *
- *   register ──▶ Configure: which events ──▶ Synchronize: all pods, in parts ──▶ events
+ *   register ──▶ Configure (subscribe to events) ──▶ Synchronize (list pods in chunks) ──▶ events
  *
- * The runtime holds a pod until the plugin has answered, and its other pods, too. A plugin that
- * takes too long is thrown out, and an error in answer to "run" can keep the runtime from starting
- * again (containerd, issue 13609). So each call is answered in time, whatever happens here, and
- * only the creation of a container may be refused, which the kubelet tries again.
+ * The runtime blocks all pod operations while it waits for a response, and disconnects a plugin
+ * that is too slow. An error in response to RunPodSandbox can even prevent containerd from
+ * restarting (containerd, issue 13609). Every call is therefore answered before its deadline, and
+ * only CreateContainer may fail, because the kubelet retries it.
  * Source: containerd/nri pkg/adaptation/plugin.go.
  */
 import type { Timeout } from '../../core/clock.js';
@@ -29,21 +29,26 @@ import { Message } from './protobuf.js';
 import type { Sandbox } from './sandbox.js';
 import { encodeTtrpc, MessageType, TtrpcReader } from './ttrpc.js';
 
-/** Byte streams by who calls. */
+/** The IDs of the two multiplexed streams, named after the side that sends the requests. */
 const FROM_RUNTIME = 1;
 const FROM_PLUGIN = 2;
 const REGISTRATION = 1;
-/** After all others, so that they have made their changes. */
+/**
+ * The plugin index. It is high so that this plugin runs after the others have made their changes.
+ */
 const INDEX = '90';
-/** The runtime waits as long. */
+/** Registration timeout, which matches the runtime's own. */
 const REGISTRATION_MS = 5_000;
-/** It sends its pods once none of them is about to start. */
+/** Timeout for receiving the pod list. The runtime sends it only when no pod is being started. */
 const SYNCHRONIZATION_MS = 60_000;
-/** Of runtimes that do not tell it. */
-const USUAL_LIMIT_MS = 2_000;
-/** Leaves time for the way back on a busy node. */
-const USED_SHARE = 0.7;
-/** The runtime sends one event after the other. */
+/** The request timeout to assume if the runtime does not specify one. */
+const DEFAULT_TIMEOUT_MS = 2_000;
+/**
+ * The fraction of the runtime's timeout that we use. The rest is a margin for delivering the
+ * response on a busy node.
+ */
+const TIMEOUT_FRACTION = 0.7;
+/** Maximum number of unanswered calls. The runtime normally sends one event at a time. */
 const MAX_OPEN_CALLS = 64;
 
 const EVENTS: Readonly<Record<string, number>> = {
@@ -55,12 +60,18 @@ const EVENTS: Readonly<Record<string, number>> = {
 
 export type NriAction =
   | { readonly type: 'write'; readonly bytes: Uint8Array }
-  /** All pods of the node. Events follow. @param runtime its name and version. */
+  /**
+   * The complete list of the node's pods, which precedes all events. `runtime` is the runtime's
+   * name and version.
+   */
   | { readonly type: 'pods'; readonly pods: readonly Sandbox[]; readonly runtime: string }
-  /** To be answered by `answer`. `create` is one of its containers. */
+  /**
+   * A pod is starting (`run`), or one of its containers is being created (`create`). Respond by
+   * calling `answer`.
+   */
   | { readonly type: 'run' | 'create'; readonly pod: Sandbox; readonly call: number }
   | { readonly type: 'stop'; readonly pod: Sandbox }
-  /** The connection is of no use any more. */
+  /** The session has ended, and the connection should be closed. */
   | { readonly type: 'closed'; readonly reason: string };
 
 interface OpenCall {
@@ -71,17 +82,17 @@ interface OpenCall {
 export class NriSession {
   readonly #reader = new TtrpcReader([FROM_RUNTIME, FROM_PLUGIN]);
   readonly #actions: NriAction[] = [];
-  /** BOUNDED by MAX_OPEN_CALLS. */
+  /** Unanswered calls by call ID. BOUNDED by MAX_OPEN_CALLS. */
   readonly #open = new Map<number, OpenCall>();
-  /** Of a list that goes on. BOUNDED by the pods of a node. */
+  /** The pods received so far during synchronisation. BOUNDED by the number of pods on the node. */
   #pods: Sandbox[] = [];
   #runtime = '';
-  #limitMs = USUAL_LIMIT_MS * USED_SHARE;
-  /** null: events come. */
+  #limitMs = DEFAULT_TIMEOUT_MS * TIMEOUT_FRACTION;
+  /** The deadline for the current handshake step, or null once the handshake is complete. */
   #readyByMs: number | null;
   #isClosed = false;
 
-  /** @param name under which the runtime's log has this plugin. */
+  /** Starts the session by registering the plugin under the given name. */
   constructor(name: string, nowMs: number) {
     this.#readyByMs = nowMs + REGISTRATION_MS;
     const data = encodeRegistration(name, INDEX);
@@ -101,10 +112,11 @@ export class NriSession {
 
   handleTimeout(nowMs: number): void {
     if (this.#readyByMs !== null && nowMs >= this.#readyByMs) {
-      this.#close('the runtime did not answer in time');
+      this.#close('timed out waiting for the runtime');
     }
     for (const [call, { untilMs }] of this.#open) {
-      if (untilMs <= nowMs) this.answer(call, 'it waits for its interface on the second network');
+      if (untilMs <= nowMs)
+        this.answer(call, 'the pod is still waiting for its interface on the second network');
     }
   }
 
@@ -123,8 +135,9 @@ export class NriSession {
   }
 
   /**
-   * No effect if the time is over.
-   * @param refusal why a container must not be created; others are never refused. null: go on.
+   * Responds to a `run` or `create` call. This has no effect if the call has already timed out.
+   * @param refusal An error message, or null for success. It is ignored for calls other than
+   *   `create`.
    */
   answer(call: number, refusal: string | null): void {
     const open = this.#open.get(call);
@@ -141,7 +154,7 @@ export class NriSession {
 
   #handleReply(data: Uint8Array): void {
     const { refusal } = decodeReply(data);
-    if (refusal !== null) this.#close(`the runtime refuses this plugin: ${refusal}`);
+    if (refusal !== null) this.#close(`the runtime rejected this plugin: ${refusal}`);
   }
 
   #handleCall(call: number, data: Uint8Array, nowMs: number): void {
@@ -150,7 +163,7 @@ export class NriSession {
       case 'Configure': {
         const { runtime, limitMs } = decodeConfigure(payload);
         this.#runtime = runtime;
-        this.#limitMs = (limitMs || USUAL_LIMIT_MS) * USED_SHARE;
+        this.#limitMs = (limitMs || DEFAULT_TIMEOUT_MS) * TIMEOUT_FRACTION;
         this.#readyByMs = nowMs + SYNCHRONIZATION_MS;
         this.#reply(call, encodeReply(encodeConfigured()));
         return;
@@ -160,10 +173,10 @@ export class NriSession {
         return;
       case 'Shutdown':
         this.#reply(call, encodeReply(new Uint8Array()));
-        this.#close('the runtime ends');
+        this.#close('the runtime is shutting down');
         return;
       case 'StateChange': {
-        // Runtimes before NRI 0.12.
+        // Runtimes older than NRI 0.12 deliver events through StateChange.
         const event = new Message(payload).number(1);
         this.#handleEvent(call, event, () => decodePod(payload, 2), nowMs);
         return;

@@ -1,7 +1,7 @@
 /**
- * The wire format of Protocol Buffers, as far as the interfaces of container runtimes need it:
- * texts, numbers, messages, lists and maps by their field numbers. A schema compiler and its
- * library would be larger than the few messages read and written here.
+ * A minimal Protocol Buffers codec for the container runtime interfaces. It reads and writes
+ * strings, integers, nested messages, repeated fields and maps by field number. Generated code and
+ * its library would be much larger than the few messages that we need.
  * Source: protobuf.dev, "Encoding".
  */
 import { fromUtf8 } from '../../core/bytes.js';
@@ -14,7 +14,10 @@ const FIXED32 = 5;
 
 type Value = string | number | boolean | Uint8Array;
 
-/** @param fields number and value; what equals the default (empty, 0, false) is left out. */
+/**
+ * Encodes a message from [field number, value] pairs. Empty strings, zero and false are omitted, as
+ * in proto3.
+ */
 export function encodeMessage(...fields: readonly (readonly [number, Value])[]): Uint8Array {
   const parts = fields.flatMap(([field, value]) => {
     if (typeof value === 'number' || typeof value === 'boolean') {
@@ -27,7 +30,7 @@ export function encodeMessage(...fields: readonly (readonly [number, Value])[]):
   return Buffer.concat(parts);
 }
 
-/** @param value not negative, and exact as a number. */
+/** Encodes a non-negative safe integer as a varint. */
 function varint(value: number): Uint8Array {
   const bytes: number[] = [];
   let rest = value;
@@ -35,30 +38,34 @@ function varint(value: number): Uint8Array {
   return Uint8Array.from([...bytes, rest]);
 }
 
-/** A received message. Unknown fields are ignored; views lead into the input. */
+/** A decoded protobuf message. Byte fields are views into the input buffer, not copies. */
 export class Message {
   readonly #fields = new Map<number, (number | Uint8Array)[]>();
 
-  /** @throws {DecodeError} `protobuf-invalid` */
+  /**
+   * Decodes a message.
+   * @throws {DecodeError} `protobuf-invalid`
+   */
   constructor(bytes: Uint8Array) {
     let at = 0;
     const number = (): number => {
       let value = 0;
-      // Negative numbers have ten bytes, and mean nothing here.
+      // A varint has at most ten bytes. Negative values are not decoded correctly, but no field
+      // that we read uses them.
       for (let scale = 1; scale < 2 ** 70; scale *= 128) {
         const byte = bytes[at++];
         if (byte === undefined) break;
         value += (byte & 127) * scale;
         if (byte < 128) return value;
       }
-      throw new DecodeError('protobuf-invalid', `a number is cut off at byte ${at}`);
+      throw new DecodeError('protobuf-invalid', `truncated protobuf varint at byte ${at}`);
     };
     const take = (count: number): Uint8Array => {
       at += count;
       if (at <= bytes.length) return bytes.subarray(at - count, at);
       throw new DecodeError(
         'protobuf-invalid',
-        `a field is longer than its message, ${count} bytes`,
+        `a protobuf field of ${count} bytes extends past the end of its message`,
       );
     };
     while (at < bytes.length) {
@@ -77,12 +84,14 @@ export class Message {
     }
   }
 
-  /** Of a repeated field. */
+  /** Returns all values of a repeated length-delimited field. */
   list(field: number): readonly Uint8Array[] {
     return (this.#fields.get(field) ?? []).filter((value) => typeof value !== 'number');
   }
 
-  /** Empty if the field is absent; the last one counts. */
+  /**
+   * Returns the last value of a length-delimited field, or an empty array if the field is absent.
+   */
   bytes(field: number): Uint8Array {
     return this.list(field).at(-1) ?? new Uint8Array();
   }
@@ -91,7 +100,7 @@ export class Message {
     return fromUtf8(this.bytes(field));
   }
 
-  /** 0 if the field is absent. */
+  /** Returns the value of a varint field, or 0 if the field is absent. */
   number(field: number): number {
     const value = this.#fields.get(field)?.at(-1);
     return typeof value === 'number' ? value : 0;
@@ -105,7 +114,7 @@ export class Message {
     return this.list(field).map((bytes) => new Message(bytes));
   }
 
-  /** Of texts. */
+  /** Returns the value of a `map<string, string>` field. */
   map(field: number): ReadonlyMap<string, string> {
     return new Map(this.messages(field).map((entry) => [entry.text(1), entry.text(2)]));
   }

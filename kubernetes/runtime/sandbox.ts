@@ -1,14 +1,15 @@
-/**
- * A pod as its container runtime knows it. The runtime calls what holds its namespaces a sandbox.
- */
+/** A pod sandbox, which is the container runtime's object for a pod and its namespaces. */
 export interface Sandbox {
-  /** Another one when the runtime makes the pod anew. */
+  /** The sandbox ID, which changes when the runtime recreates the pod. */
   readonly id: string;
-  /** As the kubelet has it; that of a static pod differs from the UID in the API. */
+  /**
+   * The pod's UID according to the kubelet. For a static pod, it differs from the UID in the API
+   * server.
+   */
   readonly uid: string;
   readonly namespace: string;
   readonly name: string;
   readonly annotations: ReadonlyMap<string, string>;
-  /** Path of its network namespace on the host; null: it uses that of the host. */
+  /** The host path of the pod's network namespace, or null if the pod uses the host network. */
   readonly netns: string | null;
 }

@@ -1,18 +1,20 @@
 /**
- * How a container runtime and its NRI plugins exchange messages: over one socket go two byte
- * streams in frames, and each of them has calls in ttrpc. Pure: bytes in, bytes out.
+ * Implements the framing between a container runtime and its NRI plugins, without any I/O. One
+ * socket multiplexes two byte streams, and each stream carries ttrpc messages.
  *
  *   frame    stream (4 bytes), length (4), data                    a message may span frames
  *   message  length (4), call (4, odd), type (1), flags (1), data
  *
- * Source: containerd/nri pkg/net/multiplex; containerd/ttrpc PROTOCOL.md.
  */
 import { ByteReader, ByteWriter } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
 
 const FRAME_HEADER_BYTES = 8;
 const MESSAGE_HEADER_BYTES = 10;
-/** The reference reader fails on a frame that exceeds its buffer. */
+/**
+ * Maximum size of a frame that we send. The reference implementation fails on a frame that is
+ * larger than its read buffer.
+ */
 const MAX_SENT_FRAME_BYTES = 4096;
 const MAX_DATA_BYTES = 4 * 1024 * 1024;
 const MAX_FRAME_BYTES = MESSAGE_HEADER_BYTES + MAX_DATA_BYTES;
@@ -20,7 +22,7 @@ const MAX_FRAME_BYTES = MESSAGE_HEADER_BYTES + MAX_DATA_BYTES;
 export const MessageType = { request: 1, response: 2 } as const;
 
 export interface TtrpcMessage {
-  /** Which of the two byte streams. */
+  /** The ID of the multiplexed stream that carries the message. */
   readonly stream: number;
   readonly call: number;
   readonly type: number;
@@ -38,22 +40,27 @@ export function encodeTtrpc({ stream, call, type, data }: TtrpcMessage): Uint8Ar
   return frames.finish();
 }
 
-/** Puts messages together again. A reader that has thrown is unusable. */
+/** Reassembles ttrpc messages from socket data. The reader must be discarded after it throws. */
 export class TtrpcReader {
-  readonly #frames = new Pieces(FRAME_HEADER_BYTES, MAX_FRAME_BYTES, (header) =>
+  readonly #frames = new RecordSplitter(FRAME_HEADER_BYTES, MAX_FRAME_BYTES, (header) =>
     new ByteReader(header, 4).u32be(),
   );
-  /** By stream. BOUNDED by `streams`. */
-  readonly #messages: ReadonlyMap<number, Pieces>;
+  /** A message splitter for each stream ID. BOUNDED by the constructor's `streams`. */
+  readonly #messages: ReadonlyMap<number, RecordSplitter>;
 
-  /** @param streams ids of those to read; others are ignored. */
+  /** Creates a reader for the given stream IDs. Frames on other streams are ignored. */
   constructor(streams: readonly number[]) {
-    const make = (): Pieces =>
-      new Pieces(MESSAGE_HEADER_BYTES, MAX_DATA_BYTES, (header) => new ByteReader(header).u32be());
+    const make = (): RecordSplitter =>
+      new RecordSplitter(MESSAGE_HEADER_BYTES, MAX_DATA_BYTES, (header) =>
+        new ByteReader(header).u32be(),
+      );
     this.#messages = new Map(streams.map((stream) => [stream, make()]));
   }
 
-  /** @throws {DecodeError} `ttrpc-too-long` */
+  /**
+   * Consumes socket data, and returns the messages that it completes.
+   * @throws {DecodeError} `ttrpc-too-long`
+   */
   read(bytes: Uint8Array): readonly TtrpcMessage[] {
     return this.#frames.read(bytes).flatMap((frame) => {
       const stream = new ByteReader(frame).u32be();
@@ -67,44 +74,50 @@ export class TtrpcReader {
   }
 }
 
-/** Cuts a stream into pieces, each with a header that has the length of the rest. */
-class Pieces {
+/**
+ * Splits a byte stream into records, each of which has a fixed-size header that contains the
+ * payload length.
+ */
+class RecordSplitter {
   readonly #headerBytes: number;
   readonly #maxBytes: number;
   readonly #lengthIn: (header: Uint8Array) => number;
-  /** What has come of the next piece. BOUNDED by #maxBytes and one more part. */
+  /** The buffered bytes of the incomplete record. BOUNDED by #maxBytes plus one chunk. */
   #parts: Uint8Array[] = [];
-  #present = 0;
-  /** That are needed before anything can be done. */
-  #wanted: number;
+  #bufferedBytes = 0;
+  /** The number of buffered bytes that are needed before parsing can continue. */
+  #neededBytes: number;
 
   constructor(headerBytes: number, maxBytes: number, lengthIn: (header: Uint8Array) => number) {
     this.#headerBytes = headerBytes;
     this.#maxBytes = maxBytes;
     this.#lengthIn = lengthIn;
-    this.#wanted = headerBytes;
+    this.#neededBytes = headerBytes;
   }
 
   read(bytes: Uint8Array): Uint8Array[] {
     this.#parts.push(bytes);
-    this.#present += bytes.length;
-    if (this.#present < this.#wanted) return [];
-    const pieces: Uint8Array[] = [];
+    this.#bufferedBytes += bytes.length;
+    if (this.#bufferedBytes < this.#neededBytes) return [];
+    const records: Uint8Array[] = [];
     let rest: Uint8Array = Buffer.concat(this.#parts);
-    this.#wanted = this.#headerBytes;
+    this.#neededBytes = this.#headerBytes;
     while (rest.length >= this.#headerBytes) {
       const length = this.#lengthIn(rest);
       if (length > this.#maxBytes) {
-        throw new DecodeError('ttrpc-too-long', `${length} bytes announced`);
+        throw new DecodeError(
+          'ttrpc-too-long',
+          `ttrpc length of ${length} bytes exceeds the limit`,
+        );
       }
-      this.#wanted = this.#headerBytes + length;
-      if (rest.length < this.#wanted) break;
-      pieces.push(rest.subarray(0, this.#wanted));
-      rest = rest.subarray(this.#wanted);
-      this.#wanted = this.#headerBytes;
+      this.#neededBytes = this.#headerBytes + length;
+      if (rest.length < this.#neededBytes) break;
+      records.push(rest.subarray(0, this.#neededBytes));
+      rest = rest.subarray(this.#neededBytes);
+      this.#neededBytes = this.#headerBytes;
     }
     this.#parts = [rest];
-    this.#present = rest.length;
-    return pieces;
+    this.#bufferedBytes = rest.length;
+    return records;
   }
 }

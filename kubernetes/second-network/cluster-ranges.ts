@@ -1,12 +1,15 @@
 /**
- * The second network must not have addresses of the cluster: nodes would send what is for others
- * there. Routes of the host are compared by the router itself.
+ * Checks that the second network's range does not overlap the cluster's own addresses, which would
+ * misroute cluster traffic to the overlay. The router separately checks the range against the
+ * host's routes.
  */
 import { WeaveError } from '../../core/errors.js';
 import { type Cidr, formatCidr, overlaps, parseCidr } from '../../core/ip.js';
 import { canParse } from '../../core/text.js';
 
-/** `ADDRESS/LENGTH`, or an address. What is none is ignored. */
+/**
+ * The addresses that the cluster uses, as CIDRs or single addresses. Invalid entries are ignored.
+ */
 export interface ClusterRanges {
   readonly nodes: readonly string[];
   readonly pods: readonly string[];
@@ -14,12 +17,15 @@ export interface ClusterRanges {
 }
 
 const OWNERS: { readonly [K in keyof ClusterRanges]: string } = {
-  nodes: 'a node of the cluster has',
-  pods: 'pods of the cluster get their addresses from',
-  services: 'services of the cluster get their addresses from',
+  nodes: 'the node address',
+  pods: "the cluster's pod range",
+  services: "the cluster's Service range",
 };
 
-/** @throws {WeaveError} `range-taken` */
+/**
+ * Checks that `range` does not overlap any node address, pod range or Service range.
+ * @throws {WeaveError} `range-taken`
+ */
 export function checkRange(range: Cidr, ranges: ClusterRanges): void {
   for (const [kind, owner] of Object.entries(OWNERS)) {
     const taken = ranges[kind as keyof ClusterRanges].find((text) => {
@@ -29,8 +35,7 @@ export function checkRange(range: Cidr, ranges: ClusterRanges): void {
     if (taken === undefined) continue;
     throw new WeaveError(
       'range-taken',
-      `IPALLOC_RANGE ${formatCidr(range)} can't be the second network: ${owner} ${taken}. Choose ` +
-        'another one, the same on all nodes',
+      `cannot use IPALLOC_RANGE ${formatCidr(range)} for the second network because it overlaps ${owner} ${taken}; choose a different range on all nodes`,
     );
   }
 }

@@ -1,6 +1,6 @@
 /**
- * Gives pods their interface on the second network, and takes it away, by the verbs of CNI. Whoever
- * notices a pod first may ask, and others may ask again.
+ * Adds and removes a pod's interface on the second network through the CNI service. Several code
+ * paths can discover the same pod, so both operations are idempotent.
  */
 import { attachmentIdent, CniError, type CniReply } from '../../api/cni.js';
 import type { CniService } from '../../cni/cni-service.js';
@@ -11,15 +11,16 @@ import type { Sandbox } from '../runtime/sandbox.js';
 import type { Wish } from './parse-annotation.js';
 
 /**
- * `eth0`, the default route and the pod's resolver stay as they are. Few other networks have
- * multicast, so that programs which don't choose an interface find it here.
+ * The CNI configuration for the second interface. It leaves `eth0`, the default route and DNS
+ * unchanged. It adds a multicast route, because few primary networks support multicast and many
+ * applications don't choose an interface.
  */
 const CONFIG = {
   cniVersion: '1.1.0',
   name: NETWORK_NAME,
   ipam: { routes: [{ dst: MULTICAST_NETWORK }] },
 };
-/** As Multus names them. */
+/** Interfaces are named net1, net2 and so on, as in Multus. */
 const NAME_PREFIX = 'net';
 
 export type PodConnections = Pick<
@@ -29,30 +30,36 @@ export type PodConnections = Pick<
 
 export class PodConnector {
   readonly #cni: PodConnections;
-  /** By sandbox. BOUNDED by the pods that start at once. */
-  readonly #turns = new SerialQueue();
+  /**
+   * Serialises the operations on each sandbox. BOUNDED by the number of pods that start
+   * concurrently.
+   */
+  readonly #queue = new SerialQueue();
 
   constructor(cni: PodConnections) {
     this.#cni = cni;
   }
 
   /**
-   * Idempotent.
-   * @returns what the pod has, also if others have connected it.
-   * @throws {CniError} with a sentence for the pod's owner.
+   * Attaches a pod unless it is already attached, and returns its interfaces on the second network.
+   * @throws {CniError} With a message for the pod's owner.
    */
-  connect(sandbox: Sandbox, wish: Wish, signal: AbortSignal): Promise<readonly PodInterface[]> {
-    return this.#turns.run(sandbox.id, async () => {
+  connect(
+    sandbox: Sandbox,
+    requested: Wish,
+    signal: AbortSignal,
+  ): Promise<readonly PodInterface[]> {
+    return this.#queue.run(sandbox.id, async () => {
       const present = this.#interfacesOf(sandbox.id);
       if (present.length > 0) return present;
       const { id: containerId, netns, uid: pod } = sandbox;
       if (netns === null) {
-        throw new CniError(0, 'a pod on the host network can have no interface of its own');
+        throw new CniError(0, 'a pod on the host network cannot have its own interface');
       }
-      const { ip, mac, interfaceName } = wish;
+      const { ip, mac, interfaceName } = requested;
       const ifName = interfaceName ?? this.#freeName(netns);
-      const asked = { ...(ip === null ? {} : { ip }), ...(mac === null ? {} : { mac }) };
-      const request = { containerId, netns, ifName, pod, config: CONFIG, arguments: asked };
+      const cniArguments = { ...(ip === null ? {} : { ip }), ...(mac === null ? {} : { mac }) };
+      const request = { containerId, netns, ifName, pod, config: CONFIG, arguments: cniArguments };
       const reply = await this.#cni.run(
         { plugin: 'weave-net', command: 'ADD', ...request },
         signal,
@@ -62,9 +69,9 @@ export class PodConnector {
     });
   }
 
-  /** Everything that the pod has on our network. Idempotent. */
+  /** Removes all of a pod's interfaces on the second network. This is idempotent. */
   disconnect(sandboxId: string): Promise<void> {
-    return this.#turns.run(sandboxId, async () => {
+    return this.#queue.run(sandboxId, async () => {
       for (const { interface: name, network } of this.#interfacesOf(sandboxId)) {
         await this.#cni.discard(attachmentIdent(network, sandboxId, name));
       }

@@ -1,19 +1,19 @@
 /**
- * Does the work for all items, so many at once.
- * @throws the first failure, once all have ended.
+ * Runs `work` on every item, with at most `limit` calls in progress at a time.
+ * @throws The first error, after all items have been processed.
  */
 export async function inParallel<T>(
   items: readonly T[],
   limit: number,
   work: (item: T) => Promise<void>,
 ): Promise<void> {
-  const left = [...items];
-  const faults: unknown[] = [];
+  const queue = [...items];
+  const errors: unknown[] = [];
   const run = async (): Promise<void> => {
-    for (let item = left.shift(); item !== undefined; item = left.shift()) {
-      await work(item).catch((error: unknown) => faults.push(error));
+    for (let item = queue.shift(); item !== undefined; item = queue.shift()) {
+      await work(item).catch((error: unknown) => errors.push(error));
     }
   };
   await Promise.all(Array.from({ length: limit }, run));
-  if (faults.length > 0) throw faults[0];
+  if (errors.length > 0) throw errors[0];
 }

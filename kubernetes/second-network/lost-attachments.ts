@@ -1,22 +1,27 @@
 /**
- * Which addresses of pods to release although nobody has told their end: those without an interface
- * whose pod the runtime doesn't have. A pod that starts is not in its list yet, hence the delay.
+ * Finds leaked pod addresses, for which no CNI DEL arrived. An address has leaked if it has no
+ * interface and the runtime does not list its pod. A grace period applies, because a pod that is
+ * starting is not listed yet.
  */
 import { attachmentOf } from '../../api/cni.js';
 
-const ABSENT_MS = 60_000;
+const GRACE_PERIOD_MS = 60_000;
 
 export class LostAttachments {
-  /** By identifier, since when. BOUNDED by the addresses of this host. */
+  /**
+   * The time at which each attachment was first seen without its pod. BOUNDED by the number of
+   * local addresses.
+   */
   #since = new Map<string, number>();
 
   /**
-   * @param lost identifiers of attachments without an interface.
-   * @param running ids of the pods that run.
+   * Returns the attachments whose grace period has expired.
+   * @param lost The IDs of the attachments that have no interface.
+   * @param running The IDs of the running pod sandboxes.
    */
   due(lost: readonly string[], running: ReadonlySet<string>, nowMs: number): readonly string[] {
     const gone = lost.filter((ident) => !running.has(attachmentOf(ident)?.containerId ?? ''));
     this.#since = new Map(gone.map((ident) => [ident, this.#since.get(ident) ?? nowMs]));
-    return gone.filter((ident) => nowMs - (this.#since.get(ident) ?? nowMs) >= ABSENT_MS);
+    return gone.filter((ident) => nowMs - (this.#since.get(ident) ?? nowMs) >= GRACE_PERIOD_MS);
   }
 }

@@ -1,4 +1,4 @@
-/** The pods of this node, as the API server has them. */
+/** A cache of this node's pods, fed by a watch on the API server. */
 import { z } from 'zod';
 import { conditions, runtimeUidOf, STATIC_POD_UID } from '../client/object-parts.js';
 import type { ReflectorSink } from '../client/reflector.js';
@@ -28,30 +28,32 @@ export interface NodePod {
   readonly namespace: string;
   readonly name: string;
   readonly uid: string;
-  /** By which the container runtime knows it; differs from `uid` for static pods. */
+  /**
+   * The UID by which the container runtime knows the pod. It differs from `uid` for static pods.
+   */
   readonly runtimeUid: string;
-  /** What it asks of the second network. */
+  /** The value of the pod's second-network annotation, if any. */
   readonly annotation: string | undefined;
   readonly hostNetwork: boolean;
-  /** Its containers have ended, or are about to. */
+  /** Whether the pod has finished or is being deleted. */
   readonly isEnding: boolean;
-  /** Some container has run. */
+  /** Whether the pod is in the Running phase. */
   readonly hasStarted: boolean;
   readonly isReady: boolean;
   readonly labels: ReadonlyMap<string, string>;
-  /** What its status says about the second network; null: nothing. */
+  /** The second-network condition in the pod's status, or null if there is none. */
   readonly condition: PodCondition | null;
 }
 
 export interface NodePodsEvents {
   changed(): void;
-  /** The list may be out of date. @param reason null: it is up to date again. */
+  /** Reports why the pod list may be stale. A null reason means that it is up to date again. */
   failing(reason: string | null): void;
 }
 
 export class NodePods implements ReflectorSink {
   readonly #events: NodePodsEvents;
-  /** By uid. BOUNDED by the pods of a node. */
+  /** Pods by UID. BOUNDED by the number of pods on the node. */
   #pods = new Map<string, NodePod>();
   #isComplete = false;
 
@@ -63,12 +65,12 @@ export class NodePods implements ReflectorSink {
     return [...this.#pods.values()];
   }
 
-  /** Whether all have been read once. */
+  /** Whether the initial list of pods has been received. */
   get isComplete(): boolean {
     return this.#isComplete;
   }
 
-  /** @param runtimeUid as the container runtime has it. */
+  /** Looks up a pod by the UID that the container runtime uses for it. */
   find(runtimeUid: string): NodePod | undefined {
     return this.all.find((pod) => pod.runtimeUid === runtimeUid);
   }
@@ -79,13 +81,13 @@ export class NodePods implements ReflectorSink {
 
   replaceAll(objects: readonly unknown[]): void {
     this.#pods = new Map();
-    for (const object of objects) this.#take(object);
+    for (const object of objects) this.#upsert(object);
     this.#isComplete = true;
     this.#events.changed();
   }
 
   set(object: unknown): void {
-    this.#take(object);
+    this.#upsert(object);
     this.#events.changed();
   }
 
@@ -99,7 +101,7 @@ export class NodePods implements ReflectorSink {
     this.#events.failing(reason);
   }
 
-  #take(object: unknown): void {
+  #upsert(object: unknown): void {
     const { data } = podSchema.safeParse(object);
     if (data === undefined) return;
     const { metadata, spec, status } = data;

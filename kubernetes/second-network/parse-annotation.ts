@@ -1,13 +1,13 @@
 /**
- * What a pod asks for by its annotation: `true`, or any of an address, a MAC address and the name
- * of the interface, e.g. `198.18.0.7, 02:00:00:00:00:07, lan0`.
+ * Parses a pod's second-network annotation. The value is `true`, or any combination of an IP
+ * address, a MAC address and an interface name, such as `198.18.0.7, 02:00:00:00:00:07, lan0`.
  */
 import { INTERFACE_NAME } from '../../api/cni.js';
 import { RequestError } from '../../core/errors.js';
 import { toIp } from '../../core/ip.js';
 import { clip } from '../../core/text.js';
 
-/** null: any. */
+/** The interface that a pod requests. A null field is chosen automatically. */
 export interface Wish {
   readonly ip: string | null;
   readonly mac: string | null;
@@ -17,28 +17,32 @@ export interface Wish {
 const MAC = /^[0-9a-f]{2}(:[0-9a-f]{2}){5}$/i;
 
 /**
- * @param text the annotation's value; undefined: the pod has none.
- * @returns null if it asks for nothing. @throws {RequestError} `annotation-invalid`
+ * Parses the annotation's value. Returns null if the annotation is missing, empty or disabled.
+ * @throws {RequestError} `annotation-invalid`
  */
-export function parseWish(text: string | undefined): Wish | null {
-  const words = (text ?? '').split(/[\s,]+/).filter((word) => word !== '');
-  if (words.length === 0 || /^(false|no|off)$/i.test(words.join())) return null;
+export function parseWish(annotation: string | undefined): Wish | null {
+  const tokens = (annotation ?? '').split(/[\s,]+/).filter((token) => token !== '');
+  if (tokens.length === 0 || /^(false|no|off)$/i.test(tokens.join())) return null;
   const found = new Map<keyof Wish, string>();
-  for (const word of words) {
-    if (/^true$/i.test(word)) continue;
-    const field = fieldOf(word);
+  for (const token of tokens) {
+    if (/^true$/i.test(token)) continue;
+    const field = classifyToken(token);
     if (field === null || found.has(field)) {
-      const expected = 'expected "true", or an address, a MAC address and the name of an interface';
-      throw new RequestError('annotation-invalid', `${expected}, got "${clip(text ?? '', 100)}"`);
+      const expected =
+        'expected "true", or an IP address, a MAC address or an interface name (at most one of each)';
+      throw new RequestError(
+        'annotation-invalid',
+        `${expected}, got "${clip(annotation ?? '', 100)}"`,
+      );
     }
-    found.set(field, word);
+    found.set(field, token);
   }
   const of = (field: keyof Wish): string | null => found.get(field) ?? null;
   return { ip: of('ip'), mac: of('mac'), interfaceName: of('interfaceName') };
 }
 
-function fieldOf(word: string): keyof Wish | null {
-  if (toIp(word) !== null) return 'ip';
-  if (MAC.test(word)) return 'mac';
-  return INTERFACE_NAME.test(word) && word !== 'lo' ? 'interfaceName' : null;
+function classifyToken(token: string): keyof Wish | null {
+  if (toIp(token) !== null) return 'ip';
+  if (MAC.test(token)) return 'mac';
+  return INTERFACE_NAME.test(token) && token !== 'lo' ? 'interfaceName' : null;
 }

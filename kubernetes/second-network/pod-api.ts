@@ -1,10 +1,13 @@
-/** What the second network tells the API server about pods of this node. */
+/** Writes pod status conditions and events for the second network to the API server. */
 
 import type { ApiClient } from '../client/client.js';
 import type { PodCondition } from '../client/second-network-annotation.js';
 import type { NodePod } from './node-pods.js';
 
-/** To the API server at once. A node may start a hundred pods after a boot. */
+/**
+ * Maximum number of concurrent requests to the API server. A node may start a hundred pods after a
+ * reboot.
+ */
 export const MAX_CALLS = 8;
 const COMPONENT = 'weave-net';
 const NOT_FOUND = 404;
@@ -19,7 +22,10 @@ export class PodApi {
     this.#nodeName = nodeName;
   }
 
-  /** Without effect if there is another pod of that name now. @throws {ApiFailure} */
+  /**
+   * Sets a condition in a pod's status. This has no effect if the pod was deleted or replaced.
+   * @throws {ApiFailure} If the API server rejects the request for another reason.
+   */
   async setCondition({ namespace, name, uid }: NodePod, condition: PodCondition): Promise<void> {
     const lastTransitionTime = now();
     const conditions = [{ ...condition, lastTransitionTime }];
@@ -38,7 +44,10 @@ export class PodApi {
     });
   }
 
-  /** For the owner of the pod: `kubectl describe pod` shows it. @throws {ApiFailure} */
+  /**
+   * Records an event for a pod, which `kubectl describe pod` shows.
+   * @throws {ApiFailure} If the API server rejects the request.
+   */
   async addEvent(pod: NodePod, type: 'Normal' | 'Warning', reason: string, message: string) {
     const { namespace, name, uid } = pod;
     const time = now();

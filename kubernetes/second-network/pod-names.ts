@@ -1,45 +1,48 @@
 /**
- * Names of pods for hosts and virtual machines on the network, in its own name service:
- * `POD.NAMESPACE.weave.local`.
+ * Registers pods in Weave Net's DNS as `POD.NAMESPACE.weave.local`, so that hosts and VMs on the
+ * network can resolve them.
  */
 import { parseAddress } from '../../dns/record-data.js';
 import type { NamesControl } from '../../workloads/names/names-control.js';
 import type { ConnectedNodePod } from './pod-tasks.js';
 
-/** Of identifiers in the table of names, where others have ids of containers. */
+/** The prefix that distinguishes pod UIDs from container IDs in the name table. */
 const PREFIX = 'pod:';
 
 export class PodNames {
   readonly #names: Pick<NamesControl, 'domain' | 'add' | 'remove' | 'list'>;
-  /** By uid, name and addresses. BOUNDED by the pods of a node. */
-  readonly #given = new Map<string, string>();
+  /**
+   * The addresses that are registered for each pod UID. BOUNDED by the number of pods on the node.
+   */
+  readonly #registered = new Map<string, string>();
 
-  /** @param names may have those of an earlier run. */
+  /** Adopts any pod records that a previous run left in the name table. */
   constructor(names: Pick<NamesControl, 'domain' | 'add' | 'remove' | 'list'>) {
     this.#names = names;
     for (const { containerId } of names.list()) {
-      if (containerId.startsWith(PREFIX)) this.#given.set(containerId.slice(PREFIX.length), '');
+      if (containerId.startsWith(PREFIX))
+        this.#registered.set(containerId.slice(PREFIX.length), '');
     }
   }
 
   async update(pods: readonly ConnectedNodePod[]): Promise<void> {
     const wanted = new Map(pods.map((one) => [one.pod.uid, one]));
-    for (const uid of this.#given.keys()) {
+    for (const uid of this.#registered.keys()) {
       if (wanted.has(uid)) continue;
       await this.#names.remove({ containerId: PREFIX + uid });
-      this.#given.delete(uid);
+      this.#registered.delete(uid);
     }
     for (const [uid, { pod, interfaces }] of wanted) {
       const ips = interfaces.flatMap((one) => one.ips);
       const text = ips.join();
-      if (this.#given.get(uid) === text) continue;
+      if (this.#registered.get(uid) === text) continue;
       await this.#names.remove({ containerId: PREFIX + uid });
       const hostname = `${pod.name}.${pod.namespace}.${this.#names.domain}`;
       for (const data of ips) {
         const record = parseAddress(data);
         await this.#names.add(PREFIX + uid, record, hostname, { checkAlive: false });
       }
-      this.#given.set(uid, text);
+      this.#registered.set(uid, text);
     }
   }
 }

@@ -1,7 +1,7 @@
 /**
- * State machine that compares what pods ask for with what they have: which of them to connect, and
- * whose status to write. Whoever has connected a pod, the container runtime's call, Multus or a
- * look at the pods that run, this finds it and tells the cluster.
+ * Compares the interfaces that pods request with those that exist, to decide which pods to attach
+ * and which statuses to update. It publishes an interface regardless of whether NRI, Multus or
+ * reconciliation created it. This module does no I/O.
  */
 import { errorText } from '../../core/errors.js';
 import {
@@ -14,15 +14,17 @@ import type { NodePod } from './node-pods.js';
 import { parseWish, type Wish } from './parse-annotation.js';
 
 const FIRST_RETRY_MS = 1_000;
-const LAST_RETRY_MS = 30_000;
-/** The API server tells a changed status within moments. */
-const ECHO_MS = 10_000;
-const LOST = 'its interface on the second network is gone';
+const MAX_RETRY_MS = 30_000;
+/** How long to wait for our own status update to appear in the watch before writing it again. */
+const WATCH_LAG_MS = 10_000;
+const LOST = "the pod's interface on the second network is gone";
 
-/** An interface with the pod that it was filed for: its runtime's UID, or `NAMESPACE/NAME`. */
+/**
+ * An interface and its owning pod, which is identified by its runtime UID or by `NAMESPACE/NAME`.
+ */
 export type FiledInterface = PodInterface & { readonly pod: string };
 
-/** A pod of this node with what it has on the second network. */
+/** A local pod together with its interfaces on the second network. */
 export interface ConnectedNodePod {
   readonly pod: NodePod;
   readonly interfaces: readonly PodInterface[];
@@ -30,7 +32,7 @@ export interface ConnectedNodePod {
 
 export interface PodTasks {
   readonly connected: readonly ConnectedNodePod[];
-  /** How many ask for an interface and have none. */
+  /** The number of pods that have requested an interface but don't have one. */
   readonly waiting: number;
   readonly connect: readonly { readonly pod: NodePod; readonly wish: Wish }[];
   readonly tell: readonly { readonly pod: NodePod; readonly condition: PodCondition }[];
@@ -43,19 +45,27 @@ interface Failure {
 }
 
 export class PodReview {
-  /** By uid. BOUNDED by the pods of a node. */
+  /** The last attach failure for each pod UID. BOUNDED by the number of pods on the node. */
   readonly #failures = new Map<string, Failure>();
-  /** What was last written, until the API server tells it. BOUNDED likewise. */
-  readonly #told = new Map<string, { readonly text: string; readonly untilMs: number }>();
+  /**
+   * The last condition written for each pod UID, used to suppress duplicate writes. BOUNDED by the
+   * number of pods on the node.
+   */
+  readonly #written = new Map<string, { readonly text: string; readonly untilMs: number }>();
 
-  /** @param filed all interfaces of this node's pods. */
-  due(pods: readonly NodePod[], filed: readonly FiledInterface[], nowMs: number): PodTasks {
-    const living = new Set(pods.map(({ uid }) => uid));
-    for (const known of [this.#failures, this.#told]) {
-      for (const uid of known.keys()) if (!living.has(uid)) known.delete(uid);
+  /** Returns the work that is due, given the local pods and all of their existing interfaces. */
+  due(
+    pods: readonly NodePod[],
+    ownedInterfaces: readonly FiledInterface[],
+    nowMs: number,
+  ): PodTasks {
+    const currentUids = new Set(pods.map(({ uid }) => uid));
+    for (const known of [this.#failures, this.#written]) {
+      for (const uid of known.keys()) if (!currentUids.has(uid)) known.delete(uid);
     }
-    // Where ports have no rules, it isn't known whose they are.
-    const isCertain = filed.every(({ pod }) => pod !== '');
+    // Without port security, an interface's pod may be unknown. In that case, don't report any
+    // interface as lost.
+    const isCertain = ownedInterfaces.every(({ pod }) => pod !== '');
     const connect: PodTasks['connect'][number][] = [];
     const tell: PodTasks['tell'][number][] = [];
     const connected: ConnectedNodePod[] = [];
@@ -63,8 +73,8 @@ export class PodReview {
     for (const pod of pods) {
       if (pod.isEnding) continue;
       const names = [pod.runtimeUid, `${pod.namespace}/${pod.name}`];
-      const own = filed.filter((one) => names.includes(one.pod));
-      const [wish, fault] = own.length > 0 ? [null, null] : wishOf(pod);
+      const own = ownedInterfaces.filter((one) => names.includes(one.pod));
+      const [wish, fault] = own.length > 0 ? [null, null] : validateRequest(pod);
       if (own.length > 0) {
         this.#failures.delete(pod.uid);
         connected.push({ pod, interfaces: own });
@@ -75,40 +85,45 @@ export class PodReview {
       const isLost = isCertain && wish === null && pod.condition?.status === 'True';
       const why = fault ?? (isLost ? LOST : (failure?.fault ?? null));
       const condition = own.length > 0 ? connectedCondition(own) : why && refusedCondition(why);
-      if (condition && this.#isNews(pod, condition, nowMs)) tell.push({ pod, condition });
+      if (condition && this.#needsUpdate(pod, condition, nowMs)) tell.push({ pod, condition });
     }
     return { connected, waiting, connect, tell };
   }
 
-  /** @returns whether the pod's owner doesn't know it yet. */
+  /**
+   * Records a failed attach and backs off. Returns whether the error differs from the previous one.
+   */
   handleFailure(uid: string, fault: string, nowMs: number): boolean {
     const before = this.#failures.get(uid);
-    const waitMs = Math.min((before?.waitMs ?? FIRST_RETRY_MS / 2) * 2, LAST_RETRY_MS);
+    const waitMs = Math.min((before?.waitMs ?? FIRST_RETRY_MS / 2) * 2, MAX_RETRY_MS);
     this.#failures.set(uid, { fault, waitMs, untilMs: nowMs + waitMs });
     return before?.fault !== fault;
   }
 
-  /** The API server has taken a pod's status. */
+  /** Records that the API server has accepted a pod's status update. */
   handleTold(uid: string, condition: PodCondition, nowMs: number): void {
-    this.#told.set(uid, { text: textOf(condition), untilMs: nowMs + ECHO_MS });
+    this.#written.set(uid, { text: conditionKey(condition), untilMs: nowMs + WATCH_LAG_MS });
   }
 
-  #isNews({ uid, condition: present }: NodePod, wanted: PodCondition, nowMs: number): boolean {
-    const text = textOf(wanted);
-    if (present !== null && textOf(present) === text) return false;
-    const told = this.#told.get(uid);
-    return told?.text !== text || nowMs >= told.untilMs;
+  #needsUpdate({ uid, condition: present }: NodePod, wanted: PodCondition, nowMs: number): boolean {
+    const text = conditionKey(wanted);
+    if (present !== null && conditionKey(present) === text) return false;
+    const written = this.#written.get(uid);
+    return written?.text !== text || nowMs >= written.untilMs;
   }
 }
 
-const textOf = ({ status, message }: PodCondition): string => `${status} ${message ?? ''}`;
+const conditionKey = ({ status, message }: PodCondition): string => `${status} ${message ?? ''}`;
 
-/** @returns what it asks for and doesn't have; and what is wrong with that. */
-function wishOf({ annotation, hostNetwork }: NodePod): readonly [Wish | null, string | null] {
+/** Returns a pod's interface request and a validation error. At most one of the two is non-null. */
+function validateRequest({
+  annotation,
+  hostNetwork,
+}: NodePod): readonly [Wish | null, string | null] {
   try {
     const wish = parseWish(annotation);
     if (wish === null || !hostNetwork) return [wish, null];
-    return [null, 'a pod on the host network can have no interface of its own'];
+    return [null, 'a pod on the host network cannot have its own interface'];
   } catch (error) {
     return [null, errorText(error)];
   }

@@ -1,14 +1,13 @@
 /**
- * A network for pods beside that of the cluster: those with an annotation get an interface on ours.
- * Nothing of the other network is touched, neither files nor rules nor the object of this node.
+ * Runs Weave Net as a second pod network: each annotated pod gets an additional interface. The
+ * primary network's files and rules, and the Node object, are left unchanged.
  *
- *   container runtime (NRI) ── a pod starts ──┐
- *   Multus ── CNI plugin ─────────────────────┤▶ CNI verbs ─▶ port ─▶ review ─▶ status of the pod
- *   API server ── pods without interface ─────┘                ▲
- *                        └────── every half second ────────────┘
+ *   container runtime (NRI) ── pod starts ──┐
+ *   Multus ── CNI plugin ───────────────────┼▶ CNI ADD ─▶ bridge port ─▶ reconcile ─▶ pod status
+ *   reconcile ── pod has no interface ──────┘
  *
- * The review alone would do; the runtime's call makes the interface come before the first
- * container.
+ * Reconciliation runs up to twice a second, and would be sufficient on its own. NRI ensures that
+ * the interface exists before the pod's first container starts.
  */
 
 import { join } from 'node:path';
@@ -37,17 +36,20 @@ import { PodReview, type PodTasks } from './pod-tasks.js';
 import { NamedServices, slicesOf } from './service-slices.js';
 import { SliceWriter } from './slice-writer.js';
 
-const REVIEW_INTERVAL_MS = 500;
-/** Without a change, and after a failure. Somebody may have removed an interface. */
-const QUIET_MS = 5_000;
+const RECONCILE_INTERVAL_MS = 500;
+/**
+ * Reconciliation interval when nothing has changed, or after a failure. It catches interfaces that
+ * other software removed.
+ */
+const IDLE_INTERVAL_MS = 5_000;
 const SWEEP_INTERVAL_MS = 20_000;
 const NRI_SOCKET = '1/root/run/nri/nri.sock';
-/** Under which the runtime's log has this program. */
+/** The NRI plugin name that appears in the runtime's log. */
 const PLUGIN_NAME = 'weave-net';
 
 export interface SecondNetworkOptions {
   readonly nodeName: string;
-  /** The host's /proc as mounted here. */
+  /** The mount point of the host's /proc. */
   readonly procPath: string;
 }
 
@@ -61,23 +63,26 @@ export class SecondNetwork implements NriListener {
   readonly #deps: SecondNetworkDeps;
   readonly #api: PodApi;
   readonly #nri: NriClient;
-  readonly #review = new PodReview();
+  readonly #reconciler = new PodReview();
   readonly #lost = new LostAttachments();
   readonly pods: NodePods;
-  /** To be followed while the router runs. */
+  /** The resource kinds to watch while the router is running. */
   readonly kinds: readonly FollowedKind[];
   readonly #services: NamedServices;
   readonly #slices: SliceWriter;
   #cni: PodConnections | null = null;
   #names: PodNames | null = null;
   #connector: PodConnector | null = null;
-  /** Pods by uid. BOUNDED by the pods of a node. */
+  /** The UIDs of the pods that are being attached. BOUNDED by the number of pods on the node. */
   readonly #connecting = new Set<string>();
-  /** One after the other: a hundred pods may get an interface at once. */
+  /** Sends Kubernetes events one at a time, because a hundred pods may be attached at once. */
   readonly #events = new SerialQueue();
-  /** Pods whose start waits for the router. BOUNDED by the pods that start meanwhile. */
+  /**
+   * Callbacks that resume the pods which are waiting for the router. BOUNDED by the number of pods
+   * that start before it is ready.
+   */
   #waiting: (() => void)[] = [];
-  #lookAtMs = Number.NEGATIVE_INFINITY;
+  #reconcileAtMs = Number.NEGATIVE_INFINITY;
   #waitingPods = 0;
 
   constructor(options: SecondNetworkOptions, deps: SecondNetworkDeps) {
@@ -91,17 +96,17 @@ export class SecondNetwork implements NriListener {
       this,
     );
     this.pods = new NodePods({
-      changed: () => this.#lookSoon(),
+      changed: () => this.#scheduleReconcile(),
       failing: (reason) => {
-        const text = `the list of this node's pods may be out of date: ${reason}`;
-        deps.env.health.set('pods of this node', reason && text);
+        const text = `the list of this node's pods may be stale: ${reason}`;
+        deps.env.health.set('local pods', reason && text);
       },
     });
     this.#slices = new SliceWriter(deps.client, nodeName);
     this.#services = new NamedServices(
-      () => this.#lookSoon(),
+      () => this.#scheduleReconcile(),
       (reason) => {
-        const text = `names of pods in the cluster may be out of date: ${reason}`;
+        const text = `pod names in cluster DNS may be stale: ${reason}`;
         deps.env.health.set('services', reason && text);
       },
     );
@@ -112,49 +117,53 @@ export class SecondNetwork implements NriListener {
     ];
   }
 
-  /** From now on the container runtime tells when pods start. They wait for `begin`. */
+  /**
+   * Connects to the container runtime over NRI. Annotated pods that start from now on wait until
+   * `begin` is called.
+   */
   listen(): void {
     this.#nri.start();
   }
 
-  /** The router gives addresses. */
+  /** Starts attaching pods. Call this once the router can allocate addresses. */
   begin(cni: PodConnections, names: NamesControl | null, scheduler: Scheduler): void {
     this.#cni = cni;
     this.#names = names === null ? null : new PodNames(names);
     this.#connector = new PodConnector(cni);
     for (const go of this.#waiting.splice(0)) go();
-    this.#lookSoon();
-    scheduler.every(REVIEW_INTERVAL_MS, 'interfaces of pods', () => this.#look());
-    scheduler.every(SWEEP_INTERVAL_MS, 'addresses of former pods', () => this.#sweep());
+    this.#scheduleReconcile();
+    scheduler.every(RECONCILE_INTERVAL_MS, 'reconcile pod interfaces', () => this.#reconcile());
+    scheduler.every(SWEEP_INTERVAL_MS, 'release leaked pod addresses', () => this.#sweep());
   }
 
-  /** The router stops, and may start again. */
+  /** Stops attaching pods when the router stops. `begin` may be called again later. */
   end(): void {
     this.#cni = null;
     this.#connector = null;
   }
 
-  /** Another process takes over. */
+  /** Stops attaching pods and disconnects from NRI, so that another process can take over. */
   close(): void {
     this.end();
     this.#nri.stop();
   }
 
   /**
-   * The container runtime that tells when pods start; empty: none does, and they are found later.
+   * The name and version of the runtime that is connected over NRI. Empty if there is none, in
+   * which case pods are attached after they start.
    */
   get runtime(): string {
     return this.#nri.runtime ?? '';
   }
 
-  /** Pods that ask for an interface and have none yet. */
+  /** The number of pods that have requested an interface but don't have one yet. */
   get waiting(): number {
     return this.#waitingPods;
   }
 
   handlePods(): void {
-    // The review finds those without an interface.
-    this.#lookSoon();
+    // Reconciliation finds the pods that lack an interface, so the list itself is not needed.
+    this.#scheduleReconcile();
   }
 
   async handleRun(sandbox: Sandbox): Promise<void> {
@@ -166,46 +175,50 @@ export class SecondNetwork implements NriListener {
     }
     const signal = AbortSignal.timeout(CNI_TIMEOUT_MS);
     await this.#connector?.connect(sandbox, wish, signal);
-    this.#lookSoon();
+    this.#scheduleReconcile();
   }
 
   handleStop(sandbox: Sandbox): void {
     this.#connector?.disconnect(sandbox.id).catch((error: unknown) => {
-      // It goes with the pod's network namespace, and its address by the sweep.
+      // Nothing leaks: the interface is deleted with the pod's network namespace, and `#sweep`
+      // releases the address.
       const fields = { pod: `${sandbox.namespace}/${sandbox.name}`, error: errorText(error) };
-      this.#deps.env.log.warn('could not disconnect a pod that ends', fields);
+      this.#deps.env.log.warn('failed to detach a terminating pod', fields);
     });
   }
 
-  #lookSoon(): void {
-    this.#lookAtMs = Number.NEGATIVE_INFINITY;
+  #scheduleReconcile(): void {
+    this.#reconcileAtMs = Number.NEGATIVE_INFINITY;
   }
 
-  async #look(): Promise<void> {
+  async #reconcile(): Promise<void> {
     const { clock, health } = this.#deps.env;
     const nowMs = clock.nowMs();
-    if (nowMs < this.#lookAtMs || this.#cni === null || !this.pods.isComplete) return;
-    const filed = await this.#filed(this.#cni.connectedPods());
-    const tasks = this.#review.due(this.pods.all, filed, nowMs);
+    if (nowMs < this.#reconcileAtMs || this.#cni === null || !this.pods.isComplete) return;
+    const ownedInterfaces = await this.#resolveOwners(this.#cni.connectedPods());
+    const tasks = this.#reconciler.due(this.pods.all, ownedInterfaces, nowMs);
     this.#waitingPods = tasks.waiting;
-    this.#lookAtMs = nowMs + (tasks.waiting > 0 ? 0 : QUIET_MS);
+    this.#reconcileAtMs = nowMs + (tasks.waiting > 0 ? 0 : IDLE_INTERVAL_MS);
     const results = await Promise.allSettled([
       this.#connectAll(tasks.connect),
-      this.#tellAll(tasks.tell),
+      this.#writeConditions(tasks.tell),
       this.#names?.update(tasks.connected),
-      this.#nameInCluster(tasks.connected),
+      this.#writeEndpointSlices(tasks.connected),
     ]);
-    const faults = results.flatMap((one) => (one.status === 'rejected' ? [one.reason] : []));
-    const text = 'pods on the second network, or their names, are not up to date';
+    const errors = results.flatMap((one) => (one.status === 'rejected' ? [one.reason] : []));
+    const text = 'failed to update pod interfaces or names on the second network';
     health.set(
       'second network',
-      faults.map((fault) => `${text}: ${errorText(fault)}`),
+      errors.map((problem) => `${text}: ${errorText(problem)}`),
     );
-    if (faults.length > 0) this.#lookAtMs = nowMs + QUIET_MS;
+    if (errors.length > 0) this.#reconcileAtMs = nowMs + IDLE_INTERVAL_MS;
   }
 
-  /** Where ports have no rules, only the container runtime knows whose they are. */
-  async #filed(connected: readonly ConnectedPod[]): Promise<readonly ConnectedPod[]> {
+  /**
+   * Fills in the owning pod of each interface. Without port security, only the container runtime
+   * has that information.
+   */
+  async #resolveOwners(connected: readonly ConnectedPod[]): Promise<readonly ConnectedPod[]> {
     if (connected.every(({ pod }) => pod !== '')) return connected;
     const sandboxes = await this.#findRuntime().sandboxes();
     const owners = new Map(sandboxes.map(({ id, uid }) => [id, uid]));
@@ -215,13 +228,16 @@ export class SecondNetwork implements NriListener {
     }));
   }
 
-  async #nameInCluster(pods: PodTasks['connected']): Promise<void> {
+  async #writeEndpointSlices(pods: PodTasks['connected']): Promise<void> {
     const services = this.#services.all;
     const node = await this.#slices.node();
     await this.#slices.write(slicesOf(services, pods, node));
   }
 
-  /** Ends when all have begun: an address may be waited for, which must not delay other pods. */
+  /**
+   * Starts attaching the given pods without waiting for them, so that one slow allocation does not
+   * delay the others.
+   */
   async #connectAll(tasks: PodTasks['connect']): Promise<void> {
     const due = tasks.filter(({ pod }) => !this.#connecting.has(pod.uid));
     if (due.length === 0) return;
@@ -229,7 +245,7 @@ export class SecondNetwork implements NriListener {
     const running = new Map((await runtime.sandboxes()).map((one) => [one.uid, one]));
     for (const { pod, wish } of due) {
       const found = running.get(pod.runtimeUid);
-      // Else the runtime is still making its own network.
+      // If the sandbox is not listed, the runtime is still setting up its primary network.
       if (found !== undefined) void this.#connect(pod, wish, found, runtime);
     }
   }
@@ -247,11 +263,11 @@ export class SecondNetwork implements NriListener {
       const sandbox = { ...found, netns: await runtime.netnsOf(found.id) };
       const signal = AbortSignal.timeout(CNI_TIMEOUT_MS);
       const interfaces = (await this.#connector?.connect(sandbox, wish, signal)) ?? [];
-      if (pod.hasStarted && interfaces.length > 0) this.#tellLate(pod, interfaces);
+      if (pod.hasStarted && interfaces.length > 0) this.#recordLateAttach(pod, interfaces);
     } catch (error) {
-      const fault = errorText(error);
-      if (this.#review.handleFailure(pod.uid, fault, clock.nowMs())) {
-        log.warn('a pod gets no interface', { pod: name, error: fault });
+      const problem = errorText(error);
+      if (this.#reconciler.handleFailure(pod.uid, problem, clock.nowMs())) {
+        log.warn('failed to attach a pod to the second network', { pod: name, error: problem });
       }
     }
     this.#connecting.delete(pod.uid);
@@ -259,37 +275,44 @@ export class SecondNetwork implements NriListener {
 
   #findRuntime(): CriClient {
     const runtime = findRuntime(this.#options.procPath);
-    const fault = 'pods get no interface: the container runtime of this node was not found';
-    this.#deps.env.health.set('container runtime of pods', runtime === null ? fault : null);
-    if (runtime === null) throw new Error(fault);
+    const problem =
+      "cannot attach pods to the second network: this node's container runtime was not found";
+    this.#deps.env.health.set('pod runtime', runtime === null ? problem : null);
+    if (runtime === null) throw new Error(problem);
     return new CriClient(runtime.socketPath);
   }
 
-  async #tellAll(tasks: PodTasks['tell']): Promise<void> {
+  async #writeConditions(tasks: PodTasks['tell']): Promise<void> {
     await inParallel(tasks, MAX_CALLS, async ({ pod, condition }) => {
       await this.#api.setCondition(pod, condition);
       const { status, message } = condition;
-      if (status === 'False') this.#tell(pod, 'Warning', 'NetworkFailed', message ?? '');
-      this.#review.handleTold(pod.uid, condition, this.#deps.env.clock.nowMs());
+      if (status === 'False') this.#recordEvent(pod, 'Warning', 'NetworkFailed', message ?? '');
+      this.#reconciler.handleTold(pod.uid, condition, this.#deps.env.clock.nowMs());
     });
   }
 
-  #tellLate(pod: NodePod, interfaces: readonly PodInterface[]): void {
+  #recordLateAttach(pod: NodePod, interfaces: readonly PodInterface[]): void {
     const names = interfaces.map(({ interface: name, ips }) => `${name} (${ips.join(', ')})`);
-    const text = `${names.join(', ')} came after the pod's containers had started`;
-    this.#tell(pod, 'Normal', 'NetworkLate', text);
+    const text = `${names.join(', ')} was added after the pod's containers had started`;
+    this.#recordEvent(pod, 'Normal', 'NetworkLate', text);
   }
 
-  /** The pod's status says the same, and is written until the API server takes it. */
-  #tell(pod: NodePod, type: 'Normal' | 'Warning', reason: string, text: string): void {
+  /**
+   * Records a Kubernetes event for a pod. A failure is only logged, because the pod's status is
+   * authoritative and is retried.
+   */
+  #recordEvent(pod: NodePod, type: 'Normal' | 'Warning', reason: string, text: string): void {
     const add = (): Promise<void> => this.#api.addEvent(pod, type, reason, text);
     this.#events.run('', add).catch((error: unknown) => {
       const fields = { pod: `${pod.namespace}/${pod.name}`, error: errorText(error) };
-      this.#deps.env.log.warn('the API server did not take an event', fields);
+      this.#deps.env.log.warn('failed to record a Kubernetes event', fields);
     });
   }
 
-  /** Plugins and runtimes sometimes say nothing about the end of a pod. */
+  /**
+   * Releases leaked addresses. Multus and container runtimes sometimes fail to report that a pod
+   * has gone.
+   */
   async #sweep(): Promise<void> {
     const cni = this.#cni;
     const lost = cni?.lost() ?? [];
@@ -297,7 +320,7 @@ export class SecondNetwork implements NriListener {
     const running = (await this.#findRuntime().sandboxes()).map(({ id }) => id);
     for (const ident of this.#lost.due(lost, new Set(running), this.#deps.env.clock.nowMs())) {
       await cni.discard(ident);
-      this.#deps.env.log.info('released the address of a pod that has ended', {
+      this.#deps.env.log.info('released the address of a terminated pod', {
         attachment: ident,
       });
     }

@@ -1,7 +1,7 @@
 /**
- * Names of pods in the cluster's own DNS: for a headless Service without selector that has our
- * annotation, each node writes an EndpointSlice with the addresses that its pods have on this
- * network. Then SERVICE.NAMESPACE.svc gives all of them, and POD.SERVICE.NAMESPACE.svc one.
+ * Publishes second-network addresses in cluster DNS. For each annotated headless Service without a
+ * selector, every node writes an EndpointSlice with its own pods' addresses. SERVICE.NAMESPACE.svc
+ * then resolves to all of the pods, and POD.SERVICE.NAMESPACE.svc to a single pod.
  * Source: kubernetes/dns docs/specification.md; discovery.k8s.io/v1.
  */
 import { createHash } from 'node:crypto';
@@ -10,7 +10,7 @@ import type { ReflectorSink } from '../client/reflector.js';
 import { POD_NETWORK } from '../client/second-network-annotation.js';
 import type { ConnectedNodePod } from './pod-tasks.js';
 
-/** Of the API server, for endpoints in one slice. */
+/** The API server's limit on the number of endpoints in one EndpointSlice. */
 const MAX_ENDPOINTS = 1000;
 const MANAGER = 'weave-net';
 
@@ -28,16 +28,16 @@ export interface NamedService {
   readonly namespace: string;
   readonly name: string;
   readonly uid: string;
-  /** Pods with these labels belong to it. */
+  /** The labels that select the Service's pods. */
   readonly labels: readonly (readonly [string, string])[];
-  /** `publishNotReadyAddresses` */
+  /** Whether the Service sets `publishNotReadyAddresses`. */
   readonly areAllReady: boolean;
 }
 
-/** Services with the annotation. */
+/** A cache of the Services that have the second-network annotation. */
 export class NamedServices implements ReflectorSink {
   readonly #onChange: () => void;
-  /** By uid. BOUNDED by the reflector. */
+  /** Services by UID. BOUNDED by the reflector's object limit. */
   #services = new Map<string, NamedService>();
   readonly failing: ReflectorSink['failing'];
 
@@ -56,12 +56,12 @@ export class NamedServices implements ReflectorSink {
 
   replaceAll(objects: readonly unknown[]): void {
     const before = this.#services.size;
-    this.#services = new Map(objects.flatMap(serviceOf).map((one) => [one.uid, one]));
+    this.#services = new Map(objects.flatMap(parseService).map((one) => [one.uid, one]));
     if (before + this.#services.size > 0) this.#onChange();
   }
 
   set(object: unknown): void {
-    const [service] = serviceOf(object);
+    const [service] = parseService(object);
     if (service === undefined) this.remove(object);
     else {
       this.#services.set(service.uid, service);
@@ -75,30 +75,33 @@ export class NamedServices implements ReflectorSink {
   }
 }
 
-/** @returns nothing for a service without the annotation. */
-function serviceOf(object: unknown): NamedService[] {
+/** Parses a Service. Returns an empty array if its annotation is missing or disabled. */
+function parseService(object: unknown): NamedService[] {
   const { data } = serviceSchema.safeParse(object);
   const text = data?.metadata.annotations?.[POD_NETWORK]?.trim();
   if (data === undefined || !text || /^(false|no|off)$/i.test(text)) return [];
   const { namespace, name, uid } = data.metadata;
-  const words = /^true$/i.test(text) ? [] : text.split(/[\s,]+/);
-  const labels = words.map((word): [string, string] => {
-    const [key = '', ...value] = word.split('=');
+  const selectors = /^true$/i.test(text) ? [] : text.split(/[\s,]+/);
+  const labels = selectors.map((selector): [string, string] => {
+    const [key = '', ...value] = selector.split('=');
     return [key, value.join('=')];
   });
   const areAllReady = data.spec?.publishNotReadyAddresses ?? false;
   return [{ namespace, name, uid, labels, areAllReady }];
 }
 
-const digestOf = (text: string): string =>
+const shortHash = (text: string): string =>
   createHash('sha256').update(text).digest('hex').slice(0, 10);
 
-/** By which a node finds its own slices. A name may be too long for a label. */
-export const nodeLabel = (node: string): string => `${POD_NETWORK}-node=${digestOf(node)}`;
+/**
+ * Returns the `key=value` label that marks a node's EndpointSlices. The node name is hashed because
+ * it may be too long for a label value.
+ */
+export const nodeLabel = (node: string): string => `${POD_NETWORK}-node=${shortHash(node)}`;
 
 /**
- * @returns the EndpointSlices that this node has to have, each for a server-side apply: one for a
- *   service and a family of addresses, if it has pods for it.
+ * Builds the EndpointSlices that this node should have, ready for server-side apply. There is one
+ * for each Service and IP family that has local pods.
  */
 export function slicesOf(
   services: readonly NamedService[],
@@ -113,13 +116,13 @@ export function slicesOf(
         labels.every(([key, value]) => pod.labels.get(key) === value),
     );
     return (['IPv4', 'IPv6'] as const).flatMap((family) => {
-      const endpoints = members.flatMap((member) => endpointOf(service, member, family));
-      return endpoints.length === 0 ? [] : [sliceWith(service, family, endpoints, node)];
+      const endpoints = members.flatMap((member) => buildEndpoint(service, member, family));
+      return endpoints.length === 0 ? [] : [buildSlice(service, family, endpoints, node)];
     });
   });
 }
 
-function endpointOf(
+function buildEndpoint(
   { areAllReady }: NamedService,
   { pod, interfaces }: ConnectedNodePod,
   family: 'IPv4' | 'IPv6',
@@ -132,17 +135,18 @@ function endpointOf(
     {
       addresses: [address],
       conditions: { ready: pod.isReady || areAllReady },
-      // A name with dots is none for a host.
+      // The hostname must be a single DNS label, so omit it if the pod name has dots or is too
+      // long.
       ...(/^[a-z0-9-]{1,63}$/.test(name) ? { hostname: name } : {}),
       targetRef: { kind: 'Pod', namespace, name, uid },
     },
   ];
 }
 
-function sliceWith(
+function buildSlice(
   { namespace, name }: NamedService,
   addressType: 'IPv4' | 'IPv6',
-  endpoints: ReturnType<typeof endpointOf>,
+  endpoints: ReturnType<typeof buildEndpoint>,
   node: { readonly name: string; readonly uid: string },
 ) {
   const [label = '', value = ''] = nodeLabel(node.name).split('=');
@@ -151,13 +155,13 @@ function sliceWith(
     kind: 'EndpointSlice',
     metadata: {
       namespace,
-      name: `${name}-weave-${digestOf(node.name)}-${addressType.toLowerCase()}`,
+      name: `${name}-weave-${shortHash(node.name)}-${addressType.toLowerCase()}`,
       labels: {
         'kubernetes.io/service-name': name,
         'endpointslice.kubernetes.io/managed-by': MANAGER,
         [label]: value,
       },
-      // It goes with the node.
+      // Make the node the owner, so that the slice is garbage-collected when the node is deleted.
       ownerReferences: [{ apiVersion: 'v1', kind: 'Node', name: node.name, uid: node.uid }],
     },
     addressType,
@@ -166,4 +170,4 @@ function sliceWith(
   };
 }
 
-export type ServiceSlice = ReturnType<typeof sliceWith>;
+export type ServiceSlice = ReturnType<typeof buildSlice>;

@@ -1,4 +1,4 @@
-/** Keeps this node's EndpointSlices at the API server as they have to be. */
+/** Keeps this node's EndpointSlices on the API server in sync with the desired state. */
 import { z } from 'zod';
 import { type ApiClient, ApiFailure } from '../client/client.js';
 import { inParallel } from './in-parallel.js';
@@ -13,14 +13,20 @@ const listSchema = z.object({
   items: z.array(z.object({ metadata: z.object({ namespace: z.string(), name: z.string() }) })),
 });
 
-const pathOf = ({ namespace, name }: { readonly namespace: string; readonly name: string }) =>
+const slicePath = ({ namespace, name }: { readonly namespace: string; readonly name: string }) =>
   `${GROUP}/namespaces/${encodeURIComponent(namespace)}/endpointslices/${encodeURIComponent(name)}`;
 
-/** Each call may reject with what the API server says, and can be repeated. */
+/**
+ * Writes and deletes this node's EndpointSlices. A call that fails with an API error can safely be
+ * retried.
+ */
 export class SliceWriter {
   readonly #client: Pick<ApiClient, 'json'>;
   readonly #nodeName: string;
-  /** By path, as last written. null: those of an earlier run aren't known yet. */
+  /**
+   * The JSON last written for each slice, keyed by API path. Null until the existing slices have
+   * been listed.
+   */
   #written: Map<string, string> | null = null;
   #nodeUid: string | null = null;
 
@@ -37,10 +43,13 @@ export class SliceWriter {
     return { name: this.#nodeName, uid: this.#nodeUid };
   }
 
-  /** A namespace may refuse its slice, by a quota or as it ends. The others get theirs. */
+  /**
+   * Applies the given slices and deletes this node's other slices. A failure in one namespace, such
+   * as an exceeded quota, does not block the rest.
+   */
   async write(slices: readonly ServiceSlice[]): Promise<void> {
     const written = await this.#listOwn();
-    const wanted = new Map(slices.map((one) => [pathOf(one.metadata), one]));
+    const wanted = new Map(slices.map((one) => [slicePath(one.metadata), one]));
     const paths = [...new Set([...wanted.keys(), ...written.keys()])];
     await inParallel(paths, MAX_CALLS, async (path) => {
       const value = wanted.get(path);
@@ -76,7 +85,7 @@ export class SliceWriter {
       right: 'list endpointslices',
       query: new URLSearchParams({ labelSelector: nodeLabel(this.#nodeName) }),
     });
-    const paths = listSchema.parse(found).items.map(({ metadata }) => pathOf(metadata));
+    const paths = listSchema.parse(found).items.map(({ metadata }) => slicePath(metadata));
     this.#written = new Map(paths.map((path) => [path, '']));
     return this.#written;
   }

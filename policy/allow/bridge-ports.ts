@@ -1,4 +1,7 @@
-/** Who is behind each port of the bridge, by what the router knows and the workload can't change. */
+/**
+ * Identifies the workload or VM behind each bridge port, using only facts that a workload cannot
+ * change.
+ */
 import { ATTACHMENT_PREFIX } from '../../api/cni.js';
 import type { AttachmentView } from '../../api/workloads.js';
 import { isContainerId } from '../../core/containers.js';
@@ -8,36 +11,48 @@ import type { LinkState } from '../../host/linux/link-state.js';
 import { type Groups, isChosen } from './name-groups.js';
 import type { BridgeFacts, BridgePort } from './rule-tables.js';
 
-/** A workload whose names haven't come by then has none. */
-const NAMELESS_MS = 30_000;
+/**
+ * How long a new port stays closed while waiting for its workload's names. After that, the workload
+ * is assumed to have none.
+ */
+const NAME_TIMEOUT_MS = 30_000;
 
 export interface PortSources {
-  /** Ports of the bridge. */
+  /** The interfaces that are attached to the bridge. */
   readonly links: readonly LinkState[];
-  /** Identifiers of workloads by the names of their ports. */
+  /** Workload IDs by port name. */
   readonly holders: ReadonlyMap<string, string>;
   readonly addressesOf: (id: string, port: string) => readonly Ip[];
   readonly machines: readonly AttachmentView[];
   readonly portOf: (mac: string) => number | null;
-  /** Those that the name table has for a machine. */
+  /** Returns the names that the name table has for a VM. */
   readonly namesOf: (mac: string) => readonly string[];
   readonly isLocal: (origin: number) => boolean;
 }
 
 export class BridgePorts {
-  /** By index, when each was first seen; minus infinity: it is named. BOUNDED by the ports. */
+  /**
+   * The time at which each port was first seen, by ifindex, or -Infinity once its names are known.
+   * BOUNDED by the number of ports.
+   */
   #seenMs: Map<number, number>;
-  /** By MAC address. The first port keeps a card: others may copy it. BOUNDED by the machines. */
-  #cardPorts = new Map<string, number | undefined>();
+  /**
+   * The port of each VM NIC, by MAC address. A MAC stays bound to its first port, because another
+   * VM could spoof it. BOUNDED by the number of VMs.
+   */
+  #nicPorts = new Map<string, number | undefined>();
 
-  /** @param present ports that were there before the rules. */
+  /**
+   * Creates a tracker. The ports in `present` predate the rules, so they don't have to wait for
+   * names.
+   */
   constructor(present: readonly LinkState[]) {
     this.#seenMs = new Map(present.map(({ index }) => [index, -Infinity]));
   }
 
-  /** The names of a workload are registered. */
+  /** Records that a workload's names have been registered, so that its ports can be opened. */
   handleNamed(id: string, { links, holders }: Pick<PortSources, 'links' | 'holders'>): void {
-    const own = links.filter((link) => idOf(link, holders) === id);
+    const own = links.filter((link) => workloadId(link, holders) === id);
     for (const { index } of own) this.#seenMs.set(index, -Infinity);
   }
 
@@ -52,11 +67,12 @@ export class BridgePorts {
       .filter(({ name }) => isWorkloadPort(name))
       .map((link): BridgePort => {
         const { index, name, alias } = link;
-        // A runtime gives no names, and the addresses come before the port is up.
+        // A CNI attachment registers no names, and its addresses are known before its port is up,
+        // so it need not wait.
         const isNamed =
           (alias.startsWith(ATTACHMENT_PREFIX) && link.up) ||
-          nowMs - (this.#seenMs.get(index) ?? nowMs) > NAMELESS_MS;
-        const addresses = addressesOf(idOf(link, holders), name);
+          nowMs - (this.#seenMs.get(index) ?? nowMs) > NAME_TIMEOUT_MS;
+        const addresses = addressesOf(workloadId(link, holders), name);
         return { index, kind: isNamed ? 'workload' : 'new', addresses, labels: [] };
       });
     const foreign = links.filter(({ name }) => !isOwnPort(name));
@@ -72,24 +88,27 @@ export class BridgePorts {
   #machines(sources: PortSources, foreign: readonly LinkState[], groups: Groups) {
     const { machines, namesOf, isLocal } = sources;
     if (machines.length === 0) return [];
-    const portOf = (card: string): number | undefined =>
-      [this.#cardPorts.get(card), sources.portOf(card) ?? undefined].find((at) =>
+    const portOf = (nicMac: string): number | undefined =>
+      [this.#nicPorts.get(nicMac), sources.portOf(nicMac) ?? undefined].find((at) =>
         foreign.some(({ index }) => index === at),
       );
-    this.#cardPorts = new Map(machines.map(({ mac }) => [mac, portOf(mac)]));
-    // A machine holds whatever address it uses, also that of a workload on another host.
-    const ofOthers = groups.rules
+    this.#nicPorts = new Map(machines.map(({ mac }) => [mac, portOf(mac)]));
+    // A VM can use any address, so ignore those that belong to a rule's source on another host.
+    const remoteSources = groups.rules
       .flatMap(({ from }) => groups.entriesOf(from))
       .filter((entry) => !isChosen(entry) && !isLocal(entry.origin));
-    const taken = new Set(groups.addressesOf(ofOthers));
+    const taken = new Set(groups.addressesOf(remoteSources));
     return machines.map(({ mac, target, cidrs }) => ({
-      port: this.#cardPorts.get(mac),
+      port: this.#nicPorts.get(mac),
       labels: [target, ...namesOf(mac)],
       addresses: cidrs.map((cidr) => parseCidr(cidr).address).filter((one) => !taken.has(one)),
     }));
   }
 }
 
-/** The book has one port of a container, which may be on several networks of Docker. */
-const idOf = ({ name, alias }: LinkState, holders: PortSources['holders']): string =>
+/**
+ * Returns the ID of the workload behind a port. The registry records only one port per container,
+ * so fall back to the link alias for containers on several Docker networks.
+ */
+const workloadId = ({ name, alias }: LinkState, holders: PortSources['holders']): string =>
   holders.get(name) ?? (isContainerId(alias) ? alias : '');

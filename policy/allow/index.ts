@@ -5,16 +5,23 @@ import { RuleService, type RuleServiceDeps } from './rule-service.js';
 
 export interface AllowRulesConfig {
   readonly bridge: string;
-  /** The name service, or null if it is disabled. Workloads send DNS queries to `clientPort`. */
+  /**
+   * The DNS configuration, or null if DNS is disabled. Workloads send their queries to
+   * `clientPort`.
+   */
   readonly dns: { readonly listen: { readonly clientPort: number } } | null;
-  /** Either of these marks a Kubernetes node, where network policies apply instead. */
+  /**
+   * If `expectNpc` or `kubernetes` is set, this host is a Kubernetes node and uses network policies
+   * instead.
+   */
   readonly expectNpc: boolean;
   readonly kubernetes: object | null;
 }
 
 /**
- * The feature starts in two phases. `start` closes the protected ports before any frame is
- * forwarded, and `connect` opens them by name once the name service and the mesh exist.
+ * The `weave allow` feature, which starts in two phases. `start` closes the protected ports before
+ * any frame is forwarded, and `connect` opens them once the name service and the mesh are
+ * available.
  */
 export interface AllowRules extends Feature, Pick<RuleService, 'start' | 'connect' | 'admit'> {
   stop(): Promise<void>;
@@ -23,7 +30,7 @@ export interface AllowRules extends Feature, Pick<RuleService, 'start' | 'connec
 export function createAllowRules(config: AllowRulesConfig, deps: RuleServiceDeps): AllowRules {
   const { bridge, dns } = config;
   const dnsPort = dns?.listen.clientPort ?? null;
-  const service = new RuleService({ bridge, dnsPort, exemption: exemptionOf(config) }, deps);
+  const service = new RuleService({ bridge, dnsPort, exemption: exemptionReason(config) }, deps);
   return {
     routes: allowRoutes(service),
     report: () => {
@@ -38,7 +45,7 @@ export function createAllowRules(config: AllowRulesConfig, deps: RuleServiceDeps
 }
 
 /** Returns the reason why this host cannot enforce rules, or null if it can. */
-function exemptionOf({ expectNpc, kubernetes, dns }: AllowRulesConfig): string | null {
-  if (expectNpc || kubernetes !== null) return 'a node of Kubernetes';
-  return dns === null ? 'its name service is off' : null;
+function exemptionReason({ expectNpc, kubernetes, dns }: AllowRulesConfig): string | null {
+  if (expectNpc || kubernetes !== null) return 'Kubernetes node';
+  return dns === null ? 'DNS is disabled' : null;
 }

@@ -1,8 +1,9 @@
 /**
- * What the names in rules stand for, and what follows for one connection or one port.
+ * Resolves the names in `weave allow` rules to addresses, and evaluates the rules for a connection
+ * or a bridge port.
  *
- * Root of a host gives names. A virtual machine chooses its own, and can take any address, so such
- * a name makes that machine a target, and nothing else.
+ * Names that root assigns on a host are trusted. A VM chooses its own name and can use any address,
+ * so a self-assigned name can make the VM a rule's target but never its source.
  */
 import { type Cidr, cidrContains, type Ip, toIp } from '../../core/ip.js';
 import type { Ipv6Twins } from '../../core/ipv6-twins.js';
@@ -13,11 +14,11 @@ import { isMachineId } from '../../workloads/vms/machines.js';
 import type { Attempt } from '../compiler/model.js';
 import { type AllowRule, ANY, NOBODY, networkIn, shortName } from './rule.js';
 
-/** A workload, a virtual machine or a host. */
+/** The identity of a workload, VM or host, for matching against rules. */
 export interface Holder {
-  /** As its router has given them, never as it says itself. */
+  /** The addresses that the router assigned, as opposed to any that the workload claims. */
   readonly addresses: readonly Ip[];
-  /** What a machine or a host calls itself. */
+  /** The names that a VM or host has chosen for itself. */
   readonly labels: readonly string[];
 }
 
@@ -26,31 +27,34 @@ export interface KnownNames {
   readonly domain: string;
 }
 
-/** Of aliases that lead to aliases. */
+/** Maximum number of CNAME records to follow for one name. */
 const MAX_ALIASES = 4;
 
-/** For one state of the names. */
+/**
+ * Resolves and evaluates rules against the name table. Lookups are cached, so create a new instance
+ * when names change.
+ */
 export class Groups {
   readonly rules: readonly AllowRule[];
   readonly targets: readonly string[];
   readonly #names: KnownNames;
-  readonly #twins: Ipv6Twins;
-  /** BOUNDED by the rules. */
-  readonly #given = new Map<string, ReadonlySet<Ip>>();
+  readonly #derivedIpv6: Ipv6Twins;
+  /** A cache of trusted addresses by name. BOUNDED by the number of rules. */
+  readonly #trustedAddresses = new Map<string, ReadonlySet<Ip>>();
 
   constructor(rules: readonly AllowRule[], names: KnownNames, twins: Ipv6Twins) {
     this.rules = rules;
     this.targets = [...new Set(rules.map(({ to }) => to))];
     this.#names = names;
-    this.#twins = twins;
+    this.#derivedIpv6 = twins;
   }
 
-  /** The addresses that have a name, or that its aliases lead to. */
+  /** Returns the A and AAAA records for a name, following CNAMEs. */
   entriesOf(name: string): readonly NameEntry[] {
     const { table, domain } = this.#names;
     const found = new Set(table.lookUp(`${name}.${domain}`));
     let aliases = 0;
-    // A set also yields what is added meanwhile.
+    // Iterating over a Set also visits the entries that are added during the loop.
     for (const { type, data } of found) {
       if (type !== 'CNAME' || ++aliases > MAX_ALIASES) continue;
       for (const entry of table.lookUp(data.toLowerCase())) found.add(entry);
@@ -58,26 +62,35 @@ export class Groups {
     return [...found].filter(({ type }) => type === 'A' || type === 'AAAA');
   }
 
-  /** An IPv4 address brings its twin. */
+  /**
+   * Returns the addresses in the given records, including the IPv6 address derived from each IPv4
+   * address.
+   */
   addressesOf(entries: readonly NameEntry[]): Ip[] {
     const all = entries.flatMap(({ data }) => toIp(data) ?? []);
-    const cidrs = this.#twins.complete(all.map((address) => ({ address, prefixLength: 0 })));
+    const cidrs = this.#derivedIpv6.complete(all.map((address) => ({ address, prefixLength: 0 })));
     return cidrs.map(({ address }) => address);
   }
 
-  /** Those to which root of some host has given the name. */
+  /**
+   * Returns the addresses to which root on some host has assigned the name. Names that VMs chose
+   * are excluded.
+   */
   given(name: string): ReadonlySet<Ip> {
     const addresses =
-      this.#given.get(name) ??
+      this.#trustedAddresses.get(name) ??
       new Set(this.addressesOf(this.entriesOf(name).filter((one) => !isChosen(one))));
-    this.#given.set(name, addresses);
+    this.#trustedAddresses.set(name, addresses);
     return addresses;
   }
 
-  /** @param end of a rule. @returns with its twin; none for a name. */
+  /**
+   * Returns the CIDR in a rule's source or target, together with its derived IPv6 network. The
+   * result is empty for a name.
+   */
   networksOf(end: string): readonly Cidr[] {
     const network = networkIn(end);
-    return network === null ? [] : this.#twins.complete([network]);
+    return network === null ? [] : this.#derivedIpv6.complete([network]);
   }
 
   has(end: string, address: Ip): boolean {
@@ -86,16 +99,22 @@ export class Groups {
     return this.networksOf(end).some((network) => cidrContains(network, address));
   }
 
-  /** @returns none: it is open. */
+  /**
+   * Returns the rule targets that match a workload, VM or host. If there are none, its traffic is
+   * unrestricted.
+   */
   targetsOf({ addresses, labels }: Holder): string[] {
     return this.targets.filter(
       (to) => labels.includes(to) || addresses.some((address) => this.has(to, address)),
     );
   }
 
-  /** @returns the rules of `holder`, and the first that lets the connection in. */
-  judge(holder: Holder, { from, protocol, port }: Omit<Attempt, 'to'>) {
-    const targets = this.targetsOf(holder);
+  /**
+   * Evaluates a connection attempt. Returns the rules that protect the destination, and the first
+   * rule that allows the connection.
+   */
+  judge(destination: Holder, { from, protocol, port }: Omit<Attempt, 'to'>) {
+    const targets = this.targetsOf(destination);
     const rules = this.rules.filter(({ to }) => targets.includes(to));
     const allowing = rules.find(
       ({ from: source, ports }) =>
@@ -106,7 +125,7 @@ export class Groups {
     return { rules, allowing, isAllowed: rules.length === 0 || allowing !== undefined };
   }
 
-  /** Who has an address, as far as names tell. */
+  /** Identifies the owner of an address from the name table. */
   holderOf(address: Ip): Holder {
     const entries = this.#entriesAt(address);
     const siblings = entries
@@ -116,14 +135,17 @@ export class Groups {
           (one) => one.containerId === containerId && one.tombstone === 0,
         ),
       );
-    const chosen = siblings.length > 0 ? [] : entries.filter(isChosen);
+    const selfAssigned = siblings.length > 0 ? [] : entries.filter(isChosen);
     return {
       addresses: [address, ...this.addressesOf(siblings)],
-      labels: chosen.map(({ hostname }) => shortName(hostname, this.#names.domain)),
+      labels: selfAssigned.map(({ hostname }) => shortName(hostname, this.#names.domain)),
     };
   }
 
-  /** For people: one of its names, those in rules first, or else the address. */
+  /**
+   * Returns a display name for an address, preferring a name that is a rule's target. Falls back to
+   * the address itself.
+   */
   nameOf(address: Ip): string {
     const names = this.#entriesAt(address).map((one) =>
       shortName(one.hostname, this.#names.domain),
@@ -132,11 +154,11 @@ export class Groups {
   }
 
   #entriesAt(address: Ip): NameEntry[] {
-    const data = this.#twins.ipv4Of(address) ?? address;
+    const data = this.#derivedIpv6.ipv4Of(address) ?? address;
     const type = data.includes(':') ? 'AAAA' : 'A';
     return [...this.#names.table.lookUpReverse(reverseName({ type, data }))];
   }
 }
 
-/** By a virtual machine for itself. */
+/** Reports whether a name record was chosen by a VM for itself, and is therefore untrusted. */
 export const isChosen = ({ containerId }: NameEntry): boolean => isMachineId(containerId);

@@ -1,4 +1,7 @@
-/** What rules have refused on this host lately, from the packets that the kernel has logged. */
+/**
+ * Summarises the connections that `weave allow` rules recently blocked on this host, from the
+ * packets that the kernel logs.
+ */
 import type { ReportRules } from '../../api/rules.js';
 import { toMachineIp } from '../../core/host-cidr.js';
 import { isProbe } from '../../host/firewall/probe-packet.js';
@@ -7,10 +10,10 @@ import type { Groups } from './name-groups.js';
 import { FORGED } from './rule-tables.js';
 
 const MAX_LINES = 20;
-const KEEP_MS = 3600_000;
+const RETENTION_MS = 3600_000;
 
 export class Refusals {
-  /** Oldest first. BOUNDED by MAX_LINES. */
+  /** Packet counts by flow description, least recently seen first. BOUNDED by MAX_LINES. */
   readonly #lines = new Map<string, { readonly packets: number; readonly atMs: number }>();
 
   handlePacket(payload: Buffer, prefix: string, groups: Groups, nowMs: number): void {
@@ -19,9 +22,9 @@ export class Refusals {
     const { source, destination, protocol, destinationPort: port } = flow;
     if (toMachineIp(destination) === null) return;
     const from = groups.nameOf(source);
-    const who = prefix === FORGED ? `another machine with the address of ${from}` : from;
+    const sender = prefix === FORGED ? `a VM spoofing the address of ${from}` : from;
     const service = `${protocol.toLowerCase()}${port === 0 ? '' : `/${port}`}`;
-    const text = `${who} -> ${groups.nameOf(destination)} ${service}`;
+    const text = `${sender} -> ${groups.nameOf(destination)} ${service}`;
     const packets = (this.#lines.get(text)?.packets ?? 0) + 1;
     this.#lines.delete(text);
     this.#lines.set(text, { packets, atMs: nowMs });
@@ -30,7 +33,7 @@ export class Refusals {
   }
 
   list(nowMs: number): ReportRules['Refused'] {
-    const recent = [...this.#lines].filter(([, { atMs }]) => nowMs - atMs < KEEP_MS);
+    const recent = [...this.#lines].filter(([, { atMs }]) => nowMs - atMs < RETENTION_MS);
     return recent.reverse().map(([text, { packets }]) => ({ Text: text, Packets: packets }));
   }
 }

@@ -1,4 +1,4 @@
-/** The HTTP routes behind `weave allow` and the rule check of `weave trace`. */
+/** Defines the HTTP API routes for `weave allow` and for the rule check in `weave trace`. */
 import { z } from 'zod';
 import { RuleEndpoints } from '../../api/rules.js';
 import { getRoute, postRoute, type Route } from '../../core/io/route-helpers.js';

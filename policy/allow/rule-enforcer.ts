@@ -1,8 +1,8 @@
 /**
- * Keeps the kernel's tables equal to the rules, from the first rule to the last. Without rules
- * there is none of this on a host.
+ * Keeps the nftables tables in sync with the `weave allow` rules. An enforcer exists only while
+ * there is at least one rule.
  *
- *   rules, names, ports ──> rule-tables.ts ──> kernel ──> log of refused packets
+ *   rules, names, ports ──> rule-tables.ts ──> kernel ──> log of dropped packets
  */
 
 import type { Env } from '../../core/env.js';
@@ -32,14 +32,14 @@ import { Refusals } from './refusals.js';
 import { type AllowRule, shortName } from './rule.js';
 import { type BridgePort, RULE_TABLES, ruleTables } from './rule-tables.js';
 
-/** Names of many workloads change together. */
-const GATHER_MS = 10;
-/** Checks after which the tables are compiled although nothing seems to have changed. */
+/** Debounce delay for recompiling, because the names of many workloads often change together. */
+const DEBOUNCE_MS = 10;
+/** The number of checks without a detected change after which the tables are recompiled anyway. */
 const MAX_IDLE_CHECKS = 10;
 
 export interface EnforcerOptions {
   readonly bridge: string;
-  /** At which workloads ask for names. */
+  /** The port to which workloads send DNS queries, or null if DNS is disabled. */
   readonly dnsPort: number | null;
 }
 
@@ -49,7 +49,7 @@ export interface EnforcerDeps {
   readonly env: Env;
 }
 
-/** Who is who on this host. */
+/** The sources of identity for the local host and its workloads and VMs. */
 export interface Residents {
   readonly names: KnownNames & Pick<NameService, 'table' | 'onNamed'>;
   readonly workloads: BookRunner['book'];
@@ -61,16 +61,16 @@ export class RuleEnforcer {
   readonly refusals = new Refusals();
   readonly #options: EnforcerOptions;
   readonly #deps: EnforcerDeps;
-  readonly #kept: KeptRules<readonly Table[]>;
+  readonly #ruleKeeper: KeptRules<readonly Table[]>;
   readonly #netfilter: BridgeNetfilter;
   readonly #ports: BridgePorts;
   readonly #drops: DropWatch;
   readonly #inherited: InheritedConnections;
   #rules: readonly AllowRule[];
-  /** null: the router is starting, and all is closed. */
-  #residents: Residents | null = null;
+  /** Null while the router is starting, during which all ports stay closed. */
+  #identities: Residents | null = null;
   #lastPorts: readonly BridgePort[] = [];
-  #lastLook = '';
+  #lastSnapshot = '';
   #idleChecks = 0;
 
   constructor(options: EnforcerOptions, deps: EnforcerDeps, rules: readonly AllowRule[]) {
@@ -91,9 +91,9 @@ export class RuleEnforcer {
     });
     this.#drops.take();
     const compile = (): readonly Table[] => this.#compile();
-    this.#kept = host.filter.keep({
+    this.#ruleKeeper = host.filter.keep({
       tables: RULE_TABLES,
-      gatherMs: GATHER_MS,
+      gatherMs: DEBOUNCE_MS,
       rules: {
         start: compile,
         compile,
@@ -101,73 +101,80 @@ export class RuleEnforcer {
         renderChange: (before, after) => tableChange(before, after) || null,
       },
       observer: {
-        failed: ({ error }) => log.warn('rules could not be laid; trying again', { error }),
+        failed: ({ error }) => log.warn('failed to apply nftables rules; retrying', { error }),
         repaired: ({ sinceMs }) =>
-          log.warn('rules were changed by other software; laid them again', { sinceMs }),
+          log.warn('reapplied nftables rules that other software had changed', { sinceMs }),
       },
     });
-    this.#kept.start();
+    this.#ruleKeeper.start();
   }
 
-  /** Why the rules don't hold in full here, a sentence with the remedy; null: they do. */
+  /** The reason why the rules are not fully enforced on this host, or null if they are. */
   get fault(): string | null {
-    const { fault } = this.#kept;
-    if (fault !== null) return `its kernel refuses the rules: ${errorText(fault)}`;
+    const { fault } = this.#ruleKeeper;
+    if (fault !== null) return `the kernel rejected the rules: ${errorText(fault)}`;
     const cause = this.#netfilter.fault;
     return (
-      cause && `open connections stay, and targets get no UDP answers from workloads: ${cause}`
+      cause &&
+      `existing connections are not closed, and targets cannot receive UDP replies from workloads: ${cause}`
     );
   }
 
-  /** Until then, the tables of the last run stay. */
+  /**
+   * Starts applying the current rules. Until this is called, the tables from the previous run stay
+   * in force.
+   */
   enforce(): void {
-    this.#kept.handleSynced();
+    this.#ruleKeeper.handleSynced();
   }
 
-  update(rules: readonly AllowRule[], residents: Residents | null): void {
+  update(rules: readonly AllowRule[], identities: Residents | null): void {
     this.#rules = rules;
-    this.#residents = residents;
-    this.#kept.handleChange();
+    this.#identities = identities;
+    this.#ruleKeeper.handleChange();
   }
 
-  /** Resolves when the kernel has the present state, or refuses it: `fault` tells. */
+  /**
+   * Resolves when the kernel has accepted or rejected the current rules. A rejection is reported
+   * through `fault`.
+   */
   async settle(): Promise<void> {
-    await this.#kept.settle().catch(() => {});
+    await this.#ruleKeeper.settle().catch(() => {});
   }
 
-  /** Opens the port of a workload whose names are registered. */
+  /** Opens a workload's port after its names have been registered. */
   async admit(id: string): Promise<void> {
-    const holders = this.#residents?.workloads.ports() ?? new Map();
+    const holders = this.#identities?.workloads.ports() ?? new Map();
     this.#ports.handleNamed(id, { links: this.#links(), holders });
-    // While the router starts, others may wait for this call.
-    if (this.#kept.phase === 'enforcing') await this.settle();
+    // Don't wait during startup, because startup itself may be blocked on this call.
+    if (this.#ruleKeeper.phase === 'enforcing') await this.settle();
   }
 
-  /** To be called twice a second. */
+  /** Polls for changes to the bridge ports and the host's identity. Call this twice a second. */
   check(): void {
     this.#drops.take();
     this.#netfilter.check();
     const look = JSON.stringify([bridgePorts(this.#options.bridge), this.self(), this.fault]);
     const isQuiet = this.#lastPorts.every(({ kind }) => kind === 'workload');
-    if (isQuiet && look === this.#lastLook && ++this.#idleChecks < MAX_IDLE_CHECKS) return;
-    this.#lastLook = look;
+    if (isQuiet && look === this.#lastSnapshot && ++this.#idleChecks < MAX_IDLE_CHECKS) return;
+    this.#lastSnapshot = look;
     this.#idleChecks = 0;
-    this.#kept.handleChange();
+    this.#ruleKeeper.handleChange();
   }
 
-  /** The tables stay. */
+  /** Stops updating the tables, but leaves them in the kernel. */
   async stop(): Promise<void> {
-    await this.#kept.stop();
+    await this.#ruleKeeper.stop();
     this.#drops.close();
     this.#inherited.close();
   }
 
   self(): Holder | null {
-    return this.#residents && selfOf(this.#deps, this.#residents);
+    return this.#identities && selfOf(this.#deps, this.#identities);
   }
 
   #groups(): Groups {
-    const names = this.#residents?.names ?? { table: new NameTable(), domain: '.' };
+    const names = this.#identities?.names ?? { table: new NameTable(), domain: '.' };
     return new Groups(this.#rules, names, this.#deps.hostModules.twins);
   }
 
@@ -178,36 +185,37 @@ export class RuleEnforcer {
 
   #compile(): readonly Table[] {
     const { host, hostModules, env } = this.#deps;
-    const [groups, residents] = [this.#groups(), this.#residents];
-    const entriesOf = (id: string) => [...(residents?.names.table.entriesOfContainer(id) ?? [])];
+    const [groups, identities] = [this.#groups(), this.#identities];
+    const entriesOf = (id: string) => [...(identities?.names.table.entriesOfContainer(id) ?? [])];
     const pods = new Map(host.portSecurity.ports()?.map((port) => [port.name, port.addresses]));
-    const wished = (id: string): Ip[] =>
+    const requestedAddresses = (id: string): Ip[] =>
       hostModules.twins
-        .completeTexts(residents?.workloads.wishOf(id)?.cidrs ?? [])
+        .completeTexts(identities?.workloads.wishOf(id)?.cidrs ?? [])
         .flatMap((cidr) => (cidr.startsWith('net:') ? [] : parseCidr(cidr).address));
     const found = this.#ports.look(
       {
         links: this.#links(),
-        holders: residents?.workloads.ports() ?? new Map(),
+        holders: identities?.workloads.ports() ?? new Map(),
         addressesOf: (id, port) => [
           ...new Set([
             ...groups.addressesOf(entriesOf(id)),
-            ...wished(id),
+            ...requestedAddresses(id),
             ...(pods.get(port) ?? []),
           ]),
         ],
-        machines: residents?.machines?.list() ?? [],
-        portOf: (mac) => residents?.machines?.portOf(parseMac(mac)) ?? null,
+        machines: identities?.machines?.list() ?? [],
+        portOf: (mac) => identities?.machines?.portOf(parseMac(mac)) ?? null,
         namesOf: (mac) =>
           entriesOf(machineId(parseMac(mac))).map(({ hostname }) =>
-            shortName(hostname, residents?.names.domain ?? '.'),
+            shortName(hostname, identities?.names.domain ?? '.'),
           ),
-        isLocal: (origin) => origin === residents?.names.table.localPeer,
+        isLocal: (origin) => origin === identities?.names.table.localPeer,
       },
       groups,
       env.clock.nowMs(),
     );
-    // The next workload with such an address must not inherit its connections.
+    // Flush the conntrack entries of removed ports, so that the next workload with the same address
+    // does not inherit them.
     const present = new Set(found.ports.map(({ index }) => index));
     const left = this.#lastPorts.flatMap((port) => (present.has(port.index) ? [] : port.addresses));
     if (left.length > 0) this.#inherited.end(new Set(left));
@@ -217,7 +225,10 @@ export class RuleEnforcer {
   }
 }
 
-/** It is a target by its nickname also before it has registered that name. */
+/**
+ * Returns the local host's identity. Rules match the host by its nickname even before that name is
+ * registered in DNS.
+ */
 export function selfOf({ host, hostModules }: EnforcerDeps, { nickname }: Residents): Holder {
   const exposed = host.exposures().map(({ cidr }) => parseCidr(cidr));
   const addresses = hostModules.twins.complete(exposed).map(({ address }) => address);

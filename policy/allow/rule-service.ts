@@ -1,7 +1,7 @@
 /**
- * `weave allow` in the router: shares and stores the rules, has them enforced while there are any,
- * and tells what they mean. A host that can't enforce them says why on a page of the network's
- * book.
+ * The router's side of `weave allow`. It replicates and stores the rules, runs the enforcer while
+ * any rule exists, and explains their effect. A host that cannot enforce the rules publishes the
+ * reason in the mesh's record store.
  */
 
 import type { ExplainReply } from '../../api/policies.js';
@@ -35,7 +35,9 @@ import { incomingConnections } from './tcp-connections.js';
 const MAX_TEXT_CHARS = 300;
 
 export interface RuleServiceOptions extends EnforcerOptions {
-  /** Why this host enforces no rules, e.g. `a node of Kubernetes`; null: it does. */
+  /**
+   * The reason why this host does not enforce rules, such as `Kubernetes node`, or null if it does.
+   */
   readonly exemption: string | null;
 }
 
@@ -46,23 +48,26 @@ export interface RuleServiceDeps extends EnforcerDeps {
 interface Network {
   readonly mesh: Mesh;
   readonly shared: SharedRules;
-  /** Their names have arrived, or none are expected. */
-  readonly knowsOthers: () => boolean;
+  /** Reports whether the DNS names of other hosts have arrived, or none are expected. */
+  readonly hasRemoteNames: () => boolean;
 }
 
 export class RuleService {
   readonly #options: RuleServiceOptions;
   readonly #deps: RuleServiceDeps;
-  /** Of other hosts. BOUNDED by the hosts in the topology. */
-  readonly #faults = new Map<PeerName, string>();
-  #toldFault = '';
+  /**
+   * The enforcement problem that each other host has published. BOUNDED by the number of hosts in
+   * the topology.
+   */
+  readonly #remoteProblems = new Map<PeerName, string>();
+  #publishedProblem = '';
   #rules: readonly AllowRule[] = [];
   #network: Network | null = null;
-  /** null: not known yet, or the name service is off. */
-  #residents: Residents | null = null;
+  /** Null until `connect` is called, or if DNS is disabled. */
+  #identities: Residents | null = null;
   #enforcer: RuleEnforcer | null = null;
-  /** Switching on and off, one after the other. */
-  #switching: Promise<void> = Promise.resolve();
+  /** Serialises the starting and stopping of the enforcer. */
+  #enforcerSync: Promise<void> = Promise.resolve();
   #hasTables = false;
   #isStopped = false;
 
@@ -71,20 +76,23 @@ export class RuleService {
     this.#deps = deps;
   }
 
-  /** With the bridge in place, before any frame passes: after a reboot all is closed at first. */
+  /**
+   * Starts enforcing the stored rules. Call this after the bridge exists and before any frame is
+   * forwarded. After a reboot, all ports start closed.
+   */
   async start(): Promise<void> {
     const { store, hostModules } = this.#deps;
     const { nft, netns } = hostModules;
-    const isOurs = ({ table }: { table: string }): boolean => table === RULE_TABLES[0].name;
-    this.#hasTables = nft.listChains(netns.host).some(isOurs);
+    const isRuleTable = ({ table }: { table: string }): boolean => table === RULE_TABLES[0].name;
+    this.#hasTables = nft.listChains(netns.host).some(isRuleTable);
     const isFresh = !this.#hasTables;
     this.#rules = rulesIn(store.state.rules);
-    await this.#switch();
+    await this.#syncEnforcer();
     if (isFresh) await this.#enforcer?.settle();
   }
 
-  /** Before the mesh starts. */
-  connect(mesh: Mesh, residents: Residents | null, knowsOthers: () => boolean): void {
+  /** Subscribes to the mesh's rules and to local name changes. Call this before the mesh starts. */
+  connect(mesh: Mesh, identities: Residents | null, hasRemoteNames: () => boolean): void {
     const { store } = this.#deps;
     const { clock, scheduler } = this.#deps.env;
     const { book, topology } = mesh;
@@ -95,37 +103,38 @@ export class RuleService {
       rank: () =>
         [...topology.peers.keys()].filter((one) => one < self && book.isAuthor(one)).length,
       wallMs: () => clock.wallMs(),
-      onChange: (records) => this.#take(records),
+      onChange: (records) => this.#applyRecords(records),
     });
     book.follow(SUBJECT.ruleFault, {
       decode: (content) => printable(clip(fromUtf8(content), MAX_TEXT_CHARS)),
-      onPages: (host, [text]) => (text ? this.#faults.set(host, text) : this.#faults.delete(host)),
+      onPages: (host, [text]) =>
+        text ? this.#remoteProblems.set(host, text) : this.#remoteProblems.delete(host),
     });
-    this.#network = { mesh, shared, knowsOthers };
-    this.#residents = residents;
-    const update = (): void => this.#enforcer?.update(this.#rules, residents);
-    if (residents !== null) {
-      residents.names.table.onChange = update;
-      residents.names.onNamed = (id) => this.admit(id);
+    this.#network = { mesh, shared, hasRemoteNames };
+    this.#identities = identities;
+    const update = (): void => this.#enforcer?.update(this.#rules, identities);
+    if (identities !== null) {
+      identities.names.table.onChange = update;
+      identities.names.onNamed = (id) => this.admit(id);
     }
     update();
     scheduler.every(500, 'rules', () => this.#check());
   }
 
-  /** The tables stay. */
+  /** Stops the service, but leaves the nftables tables in force. */
   async stop(): Promise<void> {
     this.#isStopped = true;
-    await this.#switching.catch(() => {});
+    await this.#enforcerSync.catch(() => {});
     await this.#enforcer?.stop();
     this.#enforcer = null;
   }
 
-  /** The names of a workload are registered: its port opens, as far as rules allow. */
+  /** Opens a workload's port, subject to the rules, after its names have been registered. */
   async admit(id: string): Promise<void> {
     await this.#enforcer?.admit(id);
   }
 
-  #take(records: readonly RuleRecord[]): void {
+  #applyRecords(records: readonly RuleRecord[]): void {
     const { store } = this.#deps;
     const { log } = this.#deps.env;
     store.update({ rules: [...records] });
@@ -133,38 +142,41 @@ export class RuleService {
     this.#rules = rulesIn(records);
     const added = this.#rules.map(showRule).filter((text) => !before.delete(text));
     const [plus, minus] = [added, [...before]].map((all) => clip(all.join(', '), MAX_TEXT_CHARS));
-    if (plus || minus) log.info('the rules have changed', { added: plus, removed: minus });
-    // The next check tries again.
-    this.#switch().catch(() => {});
+    if (plus || minus) log.info('allow rules changed', { added: plus, removed: minus });
+    // If this fails, the next periodic check retries.
+    this.#syncEnforcer().catch(() => {});
   }
 
-  /** Also if this version can read none of them. */
+  /** Whether the network has any rules, including rules that this version cannot parse. */
   get #hasRules(): boolean {
     return this.#rules.length > 0 || (this.#network?.shared.fault ?? null) !== null;
   }
 
   async #check(): Promise<void> {
-    const { mesh, shared, knowsOthers } = this.#network as Network;
+    const { mesh, shared, hasRemoteNames } = this.#network as Network;
     shared.check(this.#deps.env.clock.nowMs());
-    if (this.#enforcer === null) await this.#switch();
-    if (knowsOthers()) this.#enforcer?.enforce();
+    if (this.#enforcer === null) await this.#syncEnforcer();
+    if (hasRemoteNames()) this.#enforcer?.enforce();
     this.#enforcer?.check();
     const own = this.#enforcer?.fault ?? shared.fault;
-    this.#deps.env.health.set('rules', own && `rules don't hold in full on this host: ${own}`);
+    this.#deps.env.health.set(
+      'rules',
+      own && `allow rules are not fully enforced on this host: ${own}`,
+    );
     const fault = this.#hasRules ? (this.#options.exemption ?? own ?? '') : '';
-    if (fault === this.#toldFault) return;
-    this.#toldFault = fault;
+    if (fault === this.#publishedProblem) return;
+    this.#publishedProblem = fault;
     mesh.book.write(SUBJECT.ruleFault, 0, utf8(clip(fault, MAX_TEXT_CHARS)));
   }
 
-  #switch(): Promise<void> {
+  #syncEnforcer(): Promise<void> {
     const { host, hostModules } = this.#deps;
     const { exemption, bridge } = this.#options;
     const work = async (): Promise<void> => {
       if (this.#isStopped) return;
       if (this.#rules.length > 0 && exemption === null) {
         this.#enforcer ??= new RuleEnforcer(this.#options, this.#deps, this.#rules);
-        this.#enforcer.update(this.#rules, this.#residents);
+        this.#enforcer.update(this.#rules, this.#identities);
         if (!this.#hasTables) this.#enforcer.enforce();
         this.#hasTables = true;
       } else if (this.#hasTables) {
@@ -177,39 +189,46 @@ export class RuleService {
         this.#hasTables = false;
       }
     };
-    this.#switching = this.#switching.then(work, work);
-    return this.#switching;
+    this.#enforcerSync = this.#enforcerSync.then(work, work);
+    return this.#enforcerSync;
   }
 
-  /** @throws {RequestError} */
+  /**
+   * Adds or removes a rule, and reports the effect. A dry run only reports the effect.
+   * @throws {RequestError} If the rule is invalid, DNS is disabled, or the change cannot be saved.
+   */
   async change({ from, to, action, isDryRun = false }: RuleRequest): Promise<RuleReply> {
     const { store } = this.#deps;
-    const residents = this.#residents;
-    if (residents === null) {
-      throw new RequestError('names-off', 'rules need the name service, which is off here', 409);
+    const identities = this.#identities;
+    if (identities === null) {
+      throw new RequestError(
+        'names-off',
+        'allow rules require DNS, which is disabled on this host',
+        409,
+      );
     }
-    const rule = parseRule(from, to, residents.names.domain);
+    const rule = parseRule(from, to, identities.names.domain);
     const others = this.#rules.filter((one) => showRule(one) !== showRule(rule));
-    const before = this.#groups(residents);
-    const after = this.#groups(residents, action === 'add' ? [...others, rule] : others);
-    // A first rule takes something away, and so does the removal of any but the last.
-    const isNarrowed = (holder: Holder): boolean =>
-      after.targetsOf(holder).length > 0 &&
+    const before = this.#groups(identities);
+    const after = this.#groups(identities, action === 'add' ? [...others, rule] : others);
+    // Access is reduced by adding a target's first rule, or by removing any rule except its last.
+    const isNarrowed = (identity: Holder): boolean =>
+      after.targetsOf(identity).length > 0 &&
       (action === 'add'
-        ? before.targetsOf(holder).length === 0
-        : before.targetsOf(holder).includes(rule.to));
-    const effect = await this.#effect(isNarrowed, after, residents);
+        ? before.targetsOf(identity).length === 0
+        : before.targetsOf(identity).includes(rule.to));
+    const effect = await this.#effect(isNarrowed, after, identities);
     if (!isDryRun) {
       this.#network?.shared.set(rule, action === 'add');
-      await Promise.all([this.#switching, store.flush()]);
+      await Promise.all([this.#enforcerSync, store.flush()]);
       await this.#enforcer?.settle();
       await this.#check();
       if (store.fault !== null) {
-        const text = `the change holds, but a restart of this router may lose it: ${store.fault}`;
+        const text = `the change is in effect, but could not be saved and may be lost when this router restarts: ${store.fault}`;
         throw new RequestError('rules-unsaved', text, 503);
       }
     }
-    const isOwn = selfOf(this.#deps, residents).labels.includes(rule.to);
+    const isOwn = selfOf(this.#deps, identities).labels.includes(rule.to);
     const unknown = [
       ...(before.given(rule.from).size > 0 ? [] : [rule.from]),
       ...(isOwn || before.entriesOf(rule.to).length > 0 ? [] : [rule.to]),
@@ -222,48 +241,57 @@ export class RuleService {
     };
   }
 
-  /** Of a change on hosts, and on the connections that end on this one. */
-  async #effect(isNarrowed: (holder: Holder) => boolean, after: Groups, residents: Residents) {
+  /**
+   * Determines which hosts a rule change restricts, and which incoming connections on this host it
+   * cuts off.
+   */
+  async #effect(isNarrowed: (identity: Holder) => boolean, after: Groups, identities: Residents) {
     const { host, hostModules } = this.#deps;
-    const { table } = residents.names;
-    const self = selfOf(this.#deps, residents);
-    const cutIn = (path: string | null, holder: Holder): string[] =>
-      (isNarrowed(holder) ? incomingConnections(path, hostModules.netns) : [])
+    const { table } = identities.names;
+    const self = selfOf(this.#deps, identities);
+    const blockedConnections = (path: string | null, identity: Holder): string[] =>
+      (isNarrowed(identity) ? incomingConnections(path, hostModules.netns) : [])
         .filter(({ from, to }) => from !== to)
-        // Those over the host's own networks, or a container's, aren't judged.
+        // Skip connections that don't use the overlay, because the rules don't apply to them.
         .filter(({ from, to }) =>
           path === null
             ? host.routes.overlayNetworkOf(from) !== null
-            : holder.addresses.includes(to),
+            : identity.addresses.includes(to),
         )
-        .filter((one) => !after.judge(holder, { ...one, protocol: 'TCP' }).isAllowed)
+        .filter((one) => !after.judge(identity, { ...one, protocol: 'TCP' }).isAllowed)
         .map(({ from, port }) => `${after.nameOf(from)} (port ${port})`);
     const ofWorkloads = (await host.attachments()).flatMap(({ netnsPath, cidrs }) =>
-      cutIn(netnsPath, { addresses: cidrs.map((cidr) => parseCidr(cidr).address), labels: [] }),
+      blockedConnections(netnsPath, {
+        addresses: cidrs.map((cidr) => parseCidr(cidr).address),
+        labels: [],
+      }),
     );
-    const others = hostsIn(residents)
+    const others = hostEntries(identities)
       .filter(({ origin }) => origin !== table.localPeer)
       .filter(({ data }) => isNarrowed({ addresses: [data as Ip], labels: [] }))
       .map(({ data }) => ({ name: after.nameOf(data as Ip), isThisHost: false }));
-    const own = isNarrowed(self) ? [{ name: residents.nickname(), isThisHost: true }] : [];
+    const own = isNarrowed(self) ? [{ name: identities.nickname(), isThisHost: true }] : [];
     return {
-      cutOff: [...new Set([...cutIn(null, self), ...ofWorkloads])],
+      cutOff: [...new Set([...blockedConnections(null, self), ...ofWorkloads])],
       closedHosts: [...own, ...others],
     };
   }
 
   /**
-   * @param from an address, or the peer name of a host; like `to`. @param port as for `parsePort`
-   * @returns null: there are no rules. @throws {RequestError}
+   * Explains whether the rules allow a connection. Returns null if there are no rules.
+   * @param from The source, as an IP address or a host's peer name. `to` has the same form.
+   * @param port The destination port, in the syntax of `parsePort`.
+   * @throws {RequestError} If an endpoint or the port is invalid.
    */
   explain(from: string, to: string, port: string): ExplainReply | null {
-    const residents = this.#residents;
-    if (residents === null || !this.#hasRules) return null;
-    // A rule that this version can't read may open the target, or close it.
+    const identities = this.#identities;
+    if (identities === null || !this.#hasRules) return null;
+    // The verdict is unknown if this version cannot parse some rule, because that rule could allow
+    // or block the connection.
     const fault = this.#network?.shared.fault ?? null;
     if (fault !== null) return { allowed: null, lines: [`unknown: ${fault}`] };
-    const groups = this.#groups(residents);
-    const [source, target] = [from, to].map((end) => this.#addressOf(end, residents)) as [Ip, Ip];
+    const groups = this.#groups(identities);
+    const [source, target] = [from, to].map((end) => this.#addressOf(end, identities)) as [Ip, Ip];
     const { number, protocol } = parsePort(port);
     const attempt = { from: source, protocol, port: number ?? 0 };
     const { rules, allowing, isAllowed } = groups.judge(groups.holderOf(target), attempt);
@@ -273,7 +301,7 @@ export class RuleService {
       allowing !== undefined
         ? [`allowed by the rule ${showRule(allowing)}`]
         : isAllowed
-          ? [`${name} has no rule, and accepts everything`]
+          ? [`${name} has no rules, so it accepts all traffic`]
           : [`${service} is refused: ${name} accepts only`, ...rules.map(showRule)];
     const unenforced = this.report()?.Unenforced ?? [];
     if (!isAllowed && unenforced.length > 0)
@@ -281,20 +309,21 @@ export class RuleService {
     return { allowed: isAllowed, lines };
   }
 
-  #addressOf(end: string, residents: Residents): Ip {
-    const host = hostsIn(residents).find(({ origin }) => formatPeerName(origin) === end);
+  #addressOf(end: string, identities: Residents): Ip {
+    const host = hostEntries(identities).find(({ origin }) => formatPeerName(origin) === end);
     const address = toIp(host?.data ?? end);
     if (address !== null) return address;
     throw new RequestError('endpoint-invalid', `${clip(end, 100)} has no name on the overlay`);
   }
 
-  /** @returns null: there are no rules. */
+  /** Builds the rules section of the status report. Returns null if there are no rules. */
   report(): ReportRules | null {
     if (this.#network === null || !this.#hasRules) return null;
     const { book, topology } = this.#network.mesh;
     const unenforced = [...topology.peers].flatMap(([name, { nickname }]) => {
-      const told = name === topology.self.name ? this.#toldFault : this.#faults.get(name);
-      const fault = book.isAuthor(name) ? told : 'Weave Net 2';
+      const published =
+        name === topology.self.name ? this.#publishedProblem : this.#remoteProblems.get(name);
+      const fault = book.isAuthor(name) ? published : 'Weave Net 2';
       return fault ? `${nickname} (${fault})` : [];
     });
     return {
@@ -309,7 +338,7 @@ export class RuleService {
   }
 }
 
-const hostsIn = ({ names }: Residents): NameEntry[] =>
+const hostEntries = ({ names }: Residents): NameEntry[] =>
   [...names.table.all()].filter(
     (entry) => entry.containerId === HOST_IDENT && entry.type === 'A' && isLive(entry),
   );

@@ -1,16 +1,17 @@
 /**
- * The rules as two nftables tables. Workloads are judged by their port, where a frame leaves the
- * bridge, so it doesn't matter to which of their addresses it is sent, or which way it came.
+ * Compiles the `weave allow` rules into two nftables tables. Traffic to a workload is filtered at
+ * its bridge port, so the destination address and the path that the packet took don't matter.
  *
- *   bridge  enter   a guarded address comes from its own port only        priority = OWN
- *   inet            notes connections that an owner has begun             mark of the connection
- *                   their answers, and errors about any connection        priority = ANSWER
- *                   judges what is for this host, or for a network behind it
- *   bridge  leave   judges what is for a port; a port that is not listed yet is closed
+ *   bridge  enter   accepts a protected source address only from its own port   priority = VERIFIED
+ *   inet            marks connections opened from a verified source             conntrack mark
+ *                   tags their replies, and ICMP errors for any connection      priority = REPLY
+ *                   filters traffic to this host or to a network behind it
+ *   bridge  leave   filters traffic to a port; an unlisted port is closed
  *
- * Not every kernel tracks connections in the bridge family, hence the priorities. Only answers pass
- * unjudged: a rule holds at once for open connections. And only answers to an owner: else anybody
- * could make up a question in the target's name, and then answer it.
+ * Not every kernel supports conntrack in the bridge family, so the tables pass state in the
+ * packet's priority field. Only replies bypass the rules, which makes a new rule apply immediately
+ * to open connections. The connection must have a verified source; otherwise an attacker could
+ * spoof a request from the target and have its own packets pass as replies.
  */
 import { INTERFACE_PREFIX, RULE_TABLE } from '../../api/host-resources.js';
 import { type Cidr, FAMILIES, type Family, familyOf, formatCidr, type Ip } from '../../core/ip.js';
@@ -26,52 +27,60 @@ export const RULE_TABLES = [
   { family: 'inet', name: RULE_TABLE },
   { family: 'bridge', name: RULE_TABLE },
 ] as const;
-/** Prefix in the log of packets with the address of another port. */
+/** The log prefix for packets with a spoofed source address. */
 export const FORGED = 'forged';
 
 export interface BridgePort extends Holder {
-  /** Of the interface: unlike its name, it is not given twice. */
+  /** The interface index. Unlike the interface name, it is not reused. */
   readonly index: number;
-  /** `new`: its names aren't known yet. `foreign`: of a virtual machine, or whatever else. */
+  /**
+   * The kind of port. `new` is a workload whose names are not known yet. `foreign` is an interface
+   * that Weave Net did not create, such as a VM's.
+   */
   readonly kind: 'workload' | 'new' | 'foreign';
 }
 
 export interface BridgeFacts {
   readonly bridge: string;
-  /** null: the router is starting, and doesn't know yet who is who. */
+  /** The local host's identity, or null while the router is starting. */
   readonly self: Holder | null;
   readonly ports: readonly BridgePort[];
-  /** Virtual machines with an address of this host, also those that are off. */
+  /** The VMs that have an address from this host, including VMs that are shut down. */
   readonly machines: readonly Holder[];
-  /** At which workloads ask this host for names. */
+  /** The port on which this host serves DNS to workloads, or null if DNS is disabled. */
   readonly dnsPort: number | null;
-  /** Packets between ports pass connection tracking. */
+  /** Whether bridged packets pass through conntrack. */
   readonly tracksBridge: boolean;
 }
 
-/** No type of service leads to such priorities. */
-const OWN = '574e:4e60';
-const ANSWER = '574e:4e70';
-/** A bit in the mark of connections that kube-proxy, CNI plugins and Tailscale leave alone. */
-const BEGUN = '0x1000';
-const IS_ANSWER = [`ct direction reply ct mark & ${BEGUN} != 0`, 'ct state related'];
+/** Packet priority values that are used as tags. No TOS value maps to them. */
+const VERIFIED = '574e:4e60';
+const REPLY = '574e:4e70';
+/**
+ * The conntrack mark bit for a connection opened from a verified source. kube-proxy, CNI plugins
+ * and Tailscale don't use this bit.
+ */
+const VERIFIED_MARK = '0x1000';
+const IS_REPLY = [`ct direction reply ct mark & ${VERIFIED_MARK} != 0`, 'ct state related'];
 const LOG = `limit rate 50/second log group ${LOG_GROUP}`;
 
-/** What a target gets whatever its rules say. */
+/** nftables rules for the traffic that a target always accepts. */
 const ALWAYS = [
-  // Groups and neighbour discovery. `nft` knows few names without /etc/protocols.
+  // IGMP, MLD and neighbour discovery. Protocols are given by number, because `nft` needs
+  // /etc/protocols for most names.
   'ip protocol 2 accept',
   'meta l4proto 58 icmpv6 type 130-137 accept',
-  // Groups that it has joined. Those that every machine is in would lead to all its UDP ports.
+  // Multicast, except the groups that every host joins implicitly, which would expose all of the
+  // target's UDP ports.
   'ip daddr 224.0.0.3-239.255.255.255 accept',
   'ip6 daddr ff02::3-ffff:: ip6 daddr != { ff02::1:ff00:0/104, ff05::2 } accept',
 ];
 
-const ipOf = (family: Family): string => (family === 4 ? 'ip' : 'ip6');
-/** A rule for each family. */
-const both = (rule: (ip: string, family: Family) => string): string[] =>
-  FAMILIES.map((family) => rule(ipOf(family), family));
-const idOf = (end: string): string => digest(end).slice(0, 12);
+const ipKeyword = (family: Family): string => (family === 4 ? 'ip' : 'ip6');
+/** Generates one nftables rule for each IP family. */
+const perFamily = (rule: (ip: string, family: Family) => string): string[] =>
+  FAMILIES.map((family) => rule(ipKeyword(family), family));
+const shortHash = (end: string): string => digest(end).slice(0, 12);
 
 type Sets = Table['sets'];
 type Chains = Table['chains'];
@@ -86,32 +95,39 @@ function addressSets(name: string, all: Iterable<Ip>): Sets {
   );
 }
 
-export function ruleTables(groups: Groups, facts: BridgeFacts): readonly Table[] {
+export function ruleTables(groups: Groups, state: BridgeFacts): readonly Table[] {
   const sources = [...new Set(groups.rules.map(({ from }) => from))].filter(isName);
-  const relied = sources.flatMap((name) => [...groups.given(name)]);
-  const held = facts.ports.filter((port) => groups.targetsOf(port).length > 0);
-  const ofHost = facts.self !== null && groups.targetsOf(facts.self).length > 0 ? [facts.self] : [];
-  const reached = groups.targets.filter(isName).map((to) => ({
+  const sourceAddresses = sources.flatMap((name) => [...groups.given(name)]);
+  const protectedPorts = state.ports.filter((port) => groups.targetsOf(port).length > 0);
+  const protectedHost =
+    state.self !== null && groups.targetsOf(state.self).length > 0 ? [state.self] : [];
+  const namedTargets = groups.targets.filter(isName).map((to) => ({
     to,
-    addresses: addressesOfTarget(to, groups, facts),
+    addresses: addressesOfTarget(to, groups, state),
   }));
   const sets: Sets = Object.assign(
-    addressSets('guarded', [...relied, ...[...held, ...ofHost].flatMap((one) => one.addresses)]),
+    addressSets('guarded', [
+      ...sourceAddresses,
+      ...[...protectedPorts, ...protectedHost].flatMap((one) => one.addresses),
+    ]),
     addressSets(
       'targets',
-      reached.flatMap(({ addresses }) => addresses),
+      namedTargets.flatMap(({ addresses }) => addresses),
     ),
-    ...sources.map((name) => addressSets(`from-${idOf(name)}-`, groups.given(name))),
-    ...reached.map(({ to, addresses }) => addressSets(`to-${idOf(to)}-`, addresses)),
+    ...sources.map((name) => addressSets(`from-${shortHash(name)}-`, groups.given(name))),
+    ...namedTargets.map(({ to, addresses }) => addressSets(`to-${shortHash(to)}-`, addresses)),
   );
   const chains = sharedChains(groups);
   return [
-    { ...RULE_TABLES[0], ...hostTable(groups, facts, sets, chains) },
-    { ...RULE_TABLES[1], ...portTable(groups, facts, sets, chains) },
+    { ...RULE_TABLES[0], ...hostTable(groups, state, sets, chains) },
+    { ...RULE_TABLES[1], ...portTable(groups, state, sets, chains) },
   ];
 }
 
-/** With machines of other hosts: one may arrive here at any time. */
+/**
+ * Returns all addresses of a rule's target. VMs on other hosts are included, because they may
+ * migrate here at any time.
+ */
 function addressesOfTarget(to: string, groups: Groups, { machines }: BridgeFacts): Ip[] {
   const isHere = (address: Ip): boolean => machines.some((one) => one.addresses.includes(address));
   return [
@@ -122,40 +138,44 @@ function addressesOfTarget(to: string, groups: Groups, { machines }: BridgeFacts
 }
 
 const matchNetwork = (network: Cidr): string =>
-  `${ipOf(familyOf(network.address))} daddr ${formatCidr(network)}`;
+  `${ipKeyword(familyOf(network.address))} daddr ${formatCidr(network)}`;
 
-/** For each target: what it allows. And the same by address, for what has no port of its own. */
+/**
+ * Builds the chains that both tables use: an allow chain for each target, and dispatch by
+ * destination address for targets without their own port.
+ */
 function sharedChains(groups: Groups): Chains {
   const allowing = groups.targets.map((to) => {
     const rules = groups.rules
       .filter((one) => one.to === to)
       .flatMap((one) => compile(one, groups));
     const chain = { kind: 'policy', direction: 'ingress', policy: to, rules } as const;
-    return [`allow-${idOf(to)}`, { rules: bodyOf(chain) }];
+    return [`allow-${shortHash(to)}`, { rules: bodyOf(chain) }];
   });
   const matchesOf = (to: string): string[] =>
     isName(to)
-      ? both((ip, family) => `${ip} daddr @to-${idOf(to)}-${family}`)
+      ? perFamily((ip, family) => `${ip} daddr @to-${shortHash(to)}-${family}`)
       : groups.networksOf(to).map(matchNetwork);
   const addressed = groups.targets.flatMap((to) =>
-    matchesOf(to).map((match) => `${match} jump allow-${idOf(to)}`),
+    matchesOf(to).map((match) => `${match} jump allow-${shortHash(to)}`),
   );
   return {
     ...Object.fromEntries(allowing),
     'by-address': { rules: toTargets(groups).map((match) => `${match} goto addressed`) },
     addressed: { rules: ['jump always', ...addressed, 'goto refuse'] },
-    // Broadcasts aren't meant for the target.
+    // Don't log dropped broadcast or multicast packets, because they were not addressed to the
+    // target.
     refuse: { rules: [`meta pkttype != 1-2 ${LOG}`, 'drop'] },
     forged: { rules: [`${LOG} prefix "${FORGED}"`, 'drop'] },
   };
 }
 
 const toTargets = (groups: Groups): string[] => [
-  ...both((ip, family) => `${ip} daddr @targets${family}`),
+  ...perFamily((ip, family) => `${ip} daddr @targets${family}`),
   ...groups.targets.flatMap((to) => groups.networksOf(to).map(matchNetwork)),
 ];
 
-/** As the rules of a network policy. */
+/** Converts an allow rule into the rule format of the NetworkPolicy compiler. */
 function compile({ from, ports }: AllowRule, groups: Groups): Rule[] {
   const rest = {
     protocol: ports?.protocol ?? null,
@@ -164,7 +184,7 @@ function compile({ from, ports }: AllowRule, groups: Groups): Rule[] {
   };
   if (from === ANY) return [{ family: null, peer: null, ...rest }];
   if (isName(from)) {
-    const setOf = (family: Family): string => `from-${idOf(from)}-${family}`;
+    const setOf = (family: Family): string => `from-${shortHash(from)}-${family}`;
     return FAMILIES.map((family) => ({
       family,
       peer: { kind: 'set', set: setOf(family) },
@@ -177,14 +197,14 @@ function compile({ from, ports }: AllowRule, groups: Groups): Rule[] {
   });
 }
 
-const judging = (targets: readonly string[]): string[] => [
+const filterRules = (targets: readonly string[]): string[] => [
   'jump always',
-  ...targets.map((to) => `jump allow-${idOf(to)}`),
+  ...targets.map((to) => `jump allow-${shortHash(to)}`),
   'goto refuse',
 ];
 
-function hostTable(groups: Groups, facts: BridgeFacts, sets: Sets, chains: Chains) {
-  const { bridge, self, dnsPort } = facts;
+function hostTable(groups: Groups, state: BridgeFacts, sets: Sets, chains: Chains) {
+  const { bridge, self, dnsPort } = state;
   const [from, to] = [`iifname "${bridge}"`, `oifname "${bridge}"`];
   const [notFrom, notTo] = [`iifname != "${bridge}"`, `oifname != "${bridge}"`];
   const targets = self === null ? [] : groups.targetsOf(self);
@@ -194,7 +214,7 @@ function hostTable(groups: Groups, facts: BridgeFacts, sets: Sets, chains: Chain
     (rule) => rule.from !== ANY && own.some((address) => groups.has(rule.from, address)),
   );
   const names = dnsPort === null ? [] : [`meta l4proto { 6, 17 } th dport ${dnsPort} accept`];
-  const answers = IS_ANSWER.map((match) => `${match} meta priority set ${ANSWER}`);
+  const tagReplies = IS_REPLY.map((match) => `${match} meta priority set ${REPLY}`);
   const hook = (name: string, priority: number, rules: readonly string[]) => ({
     [name]: { hook: `type filter hook ${name} priority ${priority};`, rules },
   });
@@ -202,27 +222,28 @@ function hostTable(groups: Groups, facts: BridgeFacts, sets: Sets, chains: Chain
     sets: { ...sets, ...addressSets('self', own) },
     chains: {
       ...chains,
-      always: { rules: [...IS_ANSWER.map((match) => `${match} accept`), ...ALWAYS] },
-      host: { rules: judging(targets) },
+      always: { rules: [...IS_REPLY.map((match) => `${match} accept`), ...ALWAYS] },
+      host: { rules: filterRules(targets) },
       begun: {
         rules: [
-          // A connection older than the tracking, of which this end is the server.
+          // Don't mark a connection that conntrack picked up mid-stream if this end looks like the
+          // server.
           'tcp flags & (syn | ack) != syn tcp sport < 32768 return',
-          `ct direction original ct mark set ct mark | ${BEGUN}`,
+          `ct direction original ct mark set ct mark | ${VERIFIED_MARK}`,
         ],
       },
-      // Containers on other bridges, and machines of the host's own networks.
+      // Traffic that is routed to the overlay from other bridges or from the host's own networks.
       entering: {
         rules: [
-          ...both((ip, f) => `${ip} saddr @guarded${f} fib saddr ${to} goto forged`),
+          ...perFamily((ip, f) => `${ip} saddr @guarded${f} fib saddr ${to} goto forged`),
           'goto begun',
         ],
       },
-      // Before addresses are translated, so that a published port has the number that users know.
-      // Any address of this host counts: workloads could send to that of its network card.
+      // Filter before DNAT, so that rules see a published port under its public number. Match every
+      // local address, because workloads could also send to the host's NIC address.
       ...hook('prerouting', -160, [
-        `meta priority ${OWN} ${from} jump begun`,
-        ...names.flatMap((rule) => both((ip, f) => `${ip} daddr @self${f} ${rule}`)),
+        `meta priority ${VERIFIED} ${from} jump begun`,
+        ...names.flatMap((rule) => perFamily((ip, f) => `${ip} daddr @self${f} ${rule}`)),
         ...(isClosed ? [`${from} fib daddr type local goto host`] : []),
       ]),
       ...hook('input', -5, [
@@ -233,22 +254,23 @@ function hostTable(groups: Groups, facts: BridgeFacts, sets: Sets, chains: Chain
         `${from} ${notTo} goto by-address`,
         `${notTo} accept`,
         `${notFrom} jump entering`,
-        ...answers,
+        ...tagReplies,
       ]),
       ...hook('output', -5, [
         `${notTo} accept`,
-        // Any user may send from any IPv6 address.
-        ...both((ip, f) => `${ip} saddr @guarded${f} fib saddr type != local goto forged`),
+        // Check locally generated packets too, because any local user can send from any IPv6
+        // address.
+        ...perFamily((ip, f) => `${ip} saddr @guarded${f} fib saddr type != local goto forged`),
         'jump begun',
-        ...answers,
+        ...tagReplies,
       ]),
-      // A workload that sends by way of this host must not get the host's rights with its address.
+      // Stop a workload from gaining the host's permissions by having its traffic masqueraded.
       masqueraded: { rules: toTargets(groups).map((match) => `${match} goto forged`) },
       ...hook(
         'postrouting',
         110,
         isSource
-          ? both(
+          ? perFamily(
               (ip, f) =>
                 `${ip} saddr @self${f} ct direction original ${from} ${to} goto masqueraded`,
             )
@@ -258,16 +280,16 @@ function hostTable(groups: Groups, facts: BridgeFacts, sets: Sets, chains: Chain
   };
 }
 
-function portTable(groups: Groups, facts: BridgeFacts, sets: Sets, chains: Chains) {
-  const { ports, self, tracksBridge } = facts;
+function portTable(groups: Groups, state: BridgeFacts, sets: Sets, chains: Chains) {
+  const { ports, self, tracksBridge } = state;
   const known = ports.filter(({ kind }) => kind !== 'new');
-  const judged: Record<string, { rules: readonly string[] }> = {};
+  const filterChains: Record<string, { rules: readonly string[] }> = {};
   const verdictOf = (port: BridgePort): string => {
     const targets = groups.targetsOf(port);
     if (self === null) return 'goto closed';
     if (targets.length === 0) return port.kind === 'foreign' ? 'goto by-address' : 'accept';
-    const name = `judge-${idOf(targets.join(' '))}`;
-    judged[name] = { rules: judging(targets) };
+    const name = `judge-${shortHash(targets.join(' '))}`;
+    filterChains[name] = { rules: filterRules(targets) };
     return `goto ${name}`;
   };
   const verdicts = known.map((port) => `${port.index} : ${verdictOf(port)}`);
@@ -277,7 +299,7 @@ function portTable(groups: Groups, facts: BridgeFacts, sets: Sets, chains: Chain
     );
     return [`own${family}`, { type: `iface_index . ipv${family}_addr`, elements }];
   });
-  // With its protocol named, `nft` also finds a packet behind a VLAN tag.
+  // Matching on `meta protocol` lets `nft` see IP packets inside a VLAN tag too.
   const sent = (ip: string): string => `meta protocol ${ip}`;
   return {
     sets: {
@@ -285,47 +307,53 @@ function portTable(groups: Groups, facts: BridgeFacts, sets: Sets, chains: Chain
       ...Object.fromEntries(own),
       ...addressSets(
         'machines',
-        facts.machines.flatMap(({ addresses }) => addresses),
+        state.machines.flatMap(({ addresses }) => addresses),
       ),
       known: { type: 'iface_index', elements: known.map(({ index }) => `${index}`) },
       ports: { type: 'iface_index : verdict', elements: verdicts },
     },
     chains: {
       ...chains,
-      ...judged,
+      ...filterChains,
       always: {
         rules: [
           'ether type { 0x8100, 0x88a8 } drop',
-          ...both((ip, f) => `meta priority ${ANSWER} oif . ${ip} daddr @own${f} accept`),
-          `meta priority ${ANSWER} meta l4proto { 1, 58 } accept`,
+          ...perFamily((ip, f) => `meta priority ${REPLY} oif . ${ip} daddr @own${f} accept`),
+          `meta priority ${REPLY} meta l4proto { 1, 58 } accept`,
           'ether type arp accept',
           'udp sport 67 udp dport 68 accept',
-          // Later fragments have no ports, and are of no use without the first.
+          // Accept non-first fragments. They carry no ports, and are useless without the first
+          // fragment.
           'ip frag-off & 0x1fff != 0 accept',
           'ether type ip6 frag frag-off != 0 accept',
           ...(tracksBridge ? [] : ['tcp flags & (syn | ack) != syn accept']),
           ...ALWAYS,
         ],
       },
-      closed: { rules: ['jump always', `meta priority ${ANSWER} accept`, 'drop'] },
-      // Its addresses aren't known yet, and it must be able to announce them.
+      closed: { rules: ['jump always', `meta priority ${REPLY} accept`, 'drop'] },
+      // A new workload's addresses are not known yet, but it must be able to announce them.
       'from-new': {
-        rules: [`${sent('ip6')} ip6 saddr fe80::/10 accept`, `meta priority set ${OWN} accept`],
+        rules: [
+          `${sent('ip6')} ip6 saddr fe80::/10 accept`,
+          `meta priority set ${VERIFIED} accept`,
+        ],
       },
       enter: {
-        // After `weave-ports`, which notes who uses which address.
+        // Run after the `weave-ports` table, which records the addresses that each port uses.
         hook: 'type filter hook prerouting priority -240;',
         rules: [
           `meta iifgroup ${HOST_PORT_GROUP} accept`,
-          ...both(
-            (ip, f) => `${sent(ip)} iif . ${ip} saddr @own${f} meta priority set ${OWN} accept`,
+          ...perFamily(
+            (ip, f) =>
+              `${sent(ip)} iif . ${ip} saddr @own${f} meta priority set ${VERIFIED} accept`,
           ),
-          // Other bridges of the host pass here, too.
+          // This hook also sees the host's other bridges, whose traffic must not be filtered.
           `iif != @known iifname != "${INTERFACE_PREFIX}*" accept`,
           `iifname "${HOST_PORT_PREFIX}*" accept`,
           'meta priority set none',
-          ...both((ip, f) => `${sent(ip)} ${ip} saddr @guarded${f} goto forged`),
-          // Two tags hide the packet, and receivers take empty ones away.
+          ...perFamily((ip, f) => `${sent(ip)} ${ip} saddr @guarded${f} goto forged`),
+          // Drop double-tagged frames whose outer VLAN ID is 0. Two tags hide the packet from these
+          // rules, and receivers strip such tags.
           'meta protocol { 0x8100, 0x88a8 } @ll,116,12 0 drop',
           'iif != @known goto from-new',
           `${sent('arp')} arp saddr ip @guarded4 iif . arp saddr ip != @own4 drop`,
@@ -337,7 +365,8 @@ function portTable(groups: Groups, facts: BridgeFacts, sets: Sets, chains: Chain
           'oif vmap @ports',
           `oifname "${HOST_PORT_PREFIX}*" accept`,
           `oifname "${INTERFACE_PREFIX}*" goto closed`,
-          // A machine may start while no router runs. Other such ports are on other bridges.
+          // Match VMs by address, because one may start while no router is running. Any other
+          // unlisted port belongs to another bridge.
           'ip daddr @machines4 goto by-address',
         ],
       },

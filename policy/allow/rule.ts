@@ -1,4 +1,7 @@
-/** A rule of `weave allow`, and its text. What is stored and shared is the text. */
+/**
+ * Parses and formats `weave allow` rules. Rules are stored and replicated in their canonical text
+ * form.
+ */
 import { parseHostName, ROOT } from '../../core/domain-name.js';
 import { RequestError } from '../../core/errors.js';
 import { hasMachines } from '../../core/host-cidr.js';
@@ -8,15 +11,17 @@ import type { Protocol } from '../compiler/objects.js';
 
 export const ANY = 'any';
 export const NOBODY = 'nobody';
-/** Of a name; DNS allows more, but nobody types those. */
+/**
+ * Maximum length of a name in a rule. DNS allows longer names, but they are not used in practice.
+ */
 const MAX_NAME_CHARS = 100;
 
 export interface AllowRule {
-  /** A name without the domain, a network, ANY or NOBODY. */
+  /** The source: a name without the DNS domain, a CIDR, `ANY` or `NOBODY`. */
   readonly from: string;
-  /** A name without the domain, or a network. */
+  /** The target: a name without the DNS domain, or a CIDR. */
   readonly to: string;
-  /** null: all ports and protocols. */
+  /** The allowed protocol and port range, or null for all ports and protocols. */
   readonly ports: {
     readonly protocol: Protocol;
     readonly first: number;
@@ -26,36 +31,45 @@ export interface AllowRule {
 
 const invalid = (text: string): RequestError => new RequestError('rule-invalid', text);
 
-export const isName = (end: string): boolean => !end.includes('/') && end !== ANY && end !== NOBODY;
+export const isName = (endpoint: string): boolean =>
+  !endpoint.includes('/') && endpoint !== ANY && endpoint !== NOBODY;
 
-/** @param end of a rule. @returns null: it is a name. */
-export const networkIn = (end: string): Cidr | null => (end.includes('/') ? parseCidr(end) : null);
+/** Parses a rule's source or target as a CIDR. Returns null if it is a name. */
+export const networkIn = (endpoint: string): Cidr | null =>
+  endpoint.includes('/') ? parseCidr(endpoint) : null;
 
 /**
- * @param target `db`, `db:53/udp`, `db:8000-8010`, `192.0.2.0/24:80`, `[2001:db8::/64]:80`
- * @param domain of the network, which names may have. @throws {RequestError} `rule-invalid`
+ * Parses a rule from its command-line arguments.
+ * @param target For example `db`, `db:53/udp`, `db:8000-8010`, `192.0.2.0/24:80` or
+ *   `[2001:db8::/64]:80`.
+ * @param domain The network's DNS domain, which is stripped from names.
+ * @throws {RequestError} `rule-invalid`
  */
 export function parseRule(source: string, target: string, domain = ROOT): AllowRule {
   const [, host = target, port] =
     /^\[(.*)\](?::(.*))?$/.exec(target) ?? /^([^:]*):([^:]*)$/.exec(target) ?? [];
-  const [from, to] = [parseEnd(source, domain), parseEnd(host, domain)];
+  const [from, to] = [parseRuleEndpoint(source, domain), parseRuleEndpoint(host, domain)];
   if (to === ANY || to === NOBODY) {
     throw invalid(`"${to}" can't be a target: name the workload, host or network to protect`);
   }
   if (from === NOBODY && port !== undefined) {
-    throw invalid(`rules don't close single ports: allow what ${to} needs, and the rest is closed`);
+    throw invalid(
+      `rules cannot block individual ports; allow the ports that ${to} needs, and all others are blocked`,
+    );
   }
   return { from, to, ports: port === undefined ? null : parsePorts(port, target) };
 }
 
-function parseEnd(text: string, domain: string): string {
+function parseRuleEndpoint(text: string, domain: string): string {
   const ip = toIp(text);
   const cidr = ip === null ? text : `${ip}/${bitsOf(ip)}`;
   if (cidr.includes('/') && canParse(parseCidr)(cidr)) {
     const network = networkOf(parseCidr(cidr));
-    if (!hasMachines(network)) throw invalid(`no machine has the address ${text}`);
+    if (!hasMachines(network)) throw invalid(`${text} is not a valid unicast address or network`);
     if (network.prefixLength > 0) return formatCidr(network);
-    throw invalid(`${text} is every address: write "${ANY}" as a source, or a smaller network`);
+    throw invalid(
+      `${text} matches every address; use "${ANY}" as the source, or specify a smaller network`,
+    );
   }
   const name = shortName(text, domain);
   const isValid = name.length <= MAX_NAME_CHARS && /^(?![\d.]+$)\w[\w.-]*$/.test(name);
@@ -65,7 +79,10 @@ function parseEnd(text: string, domain: string): string {
   return name;
 }
 
-/** @param domain canonical. @returns `db` for `DB.weave.local.` */
+/**
+ * Lower-cases a name and strips the domain, so `DB.weave.local.` becomes `db`. `domain` must be in
+ * canonical form.
+ */
 export function shortName(name: string, domain: string): string {
   const full = name.toLowerCase().replace(/\.?$/, ROOT);
   return full.slice(0, full.endsWith(`.${domain}`) ? -domain.length - 1 : -1);
@@ -81,20 +98,20 @@ function parsePorts(text: string, target: string): AllowRule['ports'] {
   throw invalid(`expected a port like 5432, 53/udp or 8000-8010 in "${excerpt(target)}"`);
 }
 
-const rangeOf = ({ first, last }: NonNullable<AllowRule['ports']>): string =>
+const formatPortRange = ({ first, last }: NonNullable<AllowRule['ports']>): string =>
   first === last ? `${first}` : `${first}-${last}`;
 
-/** Equal rules have equal texts: `web [db]:5432/TCP`. */
+/** Returns a rule's canonical text, such as `web [db]:5432/TCP`. Equal rules have the same text. */
 export const ruleText = ({ from, to, ports }: AllowRule): string =>
-  `${from} [${to}]${ports === null ? '' : `:${rangeOf(ports)}/${ports.protocol}`}`;
+  `${from} [${to}]${ports === null ? '' : `:${formatPortRange(ports)}/${ports.protocol}`}`;
 
-/** @returns null for a text that `ruleText` would not write. */
+/** Parses a rule's canonical text. Returns null if the text is invalid or not canonical. */
 export function ruleOf(text: string): AllowRule | null {
   const [source = '', target = ''] = text.split(' ');
   const rule = canParse(() => parseRule(source, target))(text) ? parseRule(source, target) : null;
   return rule !== null && ruleText(rule) === text ? rule : null;
 }
 
-/** For people: `web -> db tcp/5432`. */
+/** Formats a rule for display, such as `web -> db tcp/5432`. */
 export const showRule = ({ from, to, ports }: AllowRule): string =>
-  `${from} -> ${to}${ports === null ? '' : ` ${ports.protocol.toLowerCase()}/${rangeOf(ports)}`}`;
+  `${from} -> ${to}${ports === null ? '' : ` ${ports.protocol.toLowerCase()}/${formatPortRange(ports)}`}`;

@@ -1,12 +1,13 @@
 /**
- * The rules of the network. Every host stores all of them, and each stands on the page of one host
- * in the network's book: at first on that of its author. When that host is gone, the present host
- * with the lowest name repeats the record, and if it doesn't, more and more others do.
+ * Replicates the `weave allow` rules across the mesh. Every host stores all rules, and each rule is
+ * published in the record store by one host, initially its author. If that host leaves, the
+ * remaining host with the lowest peer name republishes the rule. If that host doesn't,
+ * progressively more hosts do.
  *
- *   for each record: edition u48 ‖ 1 in force, 0 removed ‖ n u8 ‖ text n
+ *   each rule: edition u48 ‖ 1 active, 0 removed ‖ n u8 ‖ text n
  *
- * Of two records with one text the higher edition counts, so hosts that have heard the same records
- * have the same rules, in whatever order they heard them.
+ * For the same rule text, the higher edition wins. Hosts that have received the same records
+ * therefore have the same rules, regardless of order.
  */
 import { ByteReader, ByteWriter, equalBytes, fromUtf8, utf8 } from '../../core/bytes.js';
 import { DecodeError, RequestError } from '../../core/errors.js';
@@ -15,44 +16,58 @@ import { type PageBook, SUBJECT } from '../../mesh/book/page.js';
 import { type AllowRule, ruleOf, ruleText } from './rule.js';
 
 export interface RuleRecord {
-  /** See `ruleText`. */
+  /** The rule's canonical text. */
   readonly text: string;
-  /** The time of the change in milliseconds since 1970, or more. */
+  /**
+   * The version: the Unix time of the change in milliseconds, raised if necessary to exceed the
+   * previous edition.
+   */
   readonly edition: number;
   readonly isOn: boolean;
 }
 
 export const MAX_RULES = 1000;
-/** With those of removed rules, of which the oldest go first. */
+/**
+ * Maximum number of records, including tombstones for removed rules. The oldest tombstones are
+ * evicted first.
+ */
 const MAX_RECORDS = 2 * MAX_RULES;
-const RECORDS_ON_PAGE = 100;
-/** As this limit moves on, nobody can write an edition that has no successor. A century. */
+const RULES_PER_BATCH = 100;
+/**
+ * How far in the future an edition may be (a century). The limit advances with the clock, so an
+ * attacker cannot write an edition that can never be superseded.
+ */
 const MAX_AHEAD_MS = 100 * 365 * 24 * 3600_000;
-/** After each such time, twice as many hosts repeat what stands on no page. */
-const TURN_MS = 2000;
+/**
+ * The number of hosts that republish an orphaned rule doubles with each interval of this length.
+ */
+const REPUBLISH_STEP_MS = 2000;
 
 export interface SharedRulesDeps {
   readonly self: PeerName;
   readonly book: Pick<PageBook, 'follow' | 'write'>;
-  /** Number of present hosts that write pages and have a lower name. */
+  /** Returns the number of connected v3 peers whose peer name is lower than ours. */
   readonly rank: () => number;
   readonly wallMs: () => number;
-  /** The records have changed, and are to be stored. */
+  /** Called when the records have changed and must be persisted. */
   readonly onChange: (records: readonly RuleRecord[]) => void;
 }
 
 export class SharedRules {
   readonly #deps: SharedRulesDeps;
-  /** By text. BOUNDED by MAX_RECORDS. */
+  /** Records by rule text. BOUNDED by MAX_RECORDS. */
   #records = new Map<string, RuleRecord>();
-  /** What other hosts have on their pages. BOUNDED by the book. */
-  readonly #told = new Map<PeerName, readonly RuleRecord[]>();
-  /** Hosts that have a rule in force which only newer routers understand. BOUNDED likewise. */
+  /** The records that each other host publishes. BOUNDED by the record store's limits. */
+  readonly #remoteRecords = new Map<PeerName, readonly RuleRecord[]>();
+  /**
+   * Hosts that publish an active rule which this version cannot parse. BOUNDED by the record
+   * store's limits.
+   */
   readonly #newerHosts = new Set<PeerName>();
-  /** Texts on our pages. */
-  #own = new Set<string>();
-  #pages: readonly Uint8Array[] = [];
-  /** Since when some record stands on no page. */
+  /** The texts of the rules that this host publishes. */
+  #published = new Set<string>();
+  #batches: readonly Uint8Array[] = [];
+  /** The time since which some rule has had no publisher, or null if every rule has one. */
   #orphanedMs: number | null = null;
   #isDue = true;
 
@@ -60,77 +75,94 @@ export class SharedRules {
     this.#deps = deps;
     this.#merge(stored.filter(({ text }) => ruleOf(text) !== null));
     deps.book.follow(SUBJECT.rules, {
-      decode: readPage,
+      decode: decodeBatch,
       onPages: (host, pages) => {
-        if (pages.length === 0) this.#told.delete(host);
-        else this.#told.set(host, pages.flatMap(({ known }) => known).slice(-MAX_RECORDS));
+        if (pages.length === 0) this.#remoteRecords.delete(host);
+        else this.#remoteRecords.set(host, pages.flatMap(({ known }) => known).slice(-MAX_RECORDS));
         if (pages.some(({ hasNewer }) => hasNewer)) this.#newerHosts.add(host);
         else this.#newerHosts.delete(host);
         this.#isDue = true;
-        this.#take(this.#told.get(host) ?? []);
+        this.#receive(this.#remoteRecords.get(host) ?? []);
       },
     });
   }
 
-  /** Why this host doesn't have all rules of the network; null: it has. */
+  /**
+   * The reason why this host is missing some of the network's rules, or null if it has all of them.
+   */
   get fault(): string | null {
-    return this.#newerHosts.size === 0 ? null : 'some rules need a newer version: update Weave Net';
+    return this.#newerHosts.size === 0
+      ? null
+      : 'some rules require a newer version; upgrade Weave Net on this host';
   }
 
-  /** @throws {RequestError} `rule-unknown`, `too-many-rules` */
+  /**
+   * Adds or removes a rule, and publishes the change.
+   * @throws {RequestError} `rule-unknown`, `too-many-rules`
+   */
   set(rule: AllowRule, isOn: boolean): void {
     const text = ruleText(rule);
     const known = this.#records.get(text);
     if (!isOn && known?.isOn !== true) {
-      throw new RequestError('rule-unknown', "there is no such rule; 'weave allow' lists them");
+      throw new RequestError('rule-unknown', "no such rule; run 'weave allow' to list the rules");
     }
     if (isOn && known?.isOn !== true && rulesIn(this.#records.values()).length >= MAX_RULES) {
       const advice = 'give workloads a common name, and write one rule for it';
-      throw new RequestError('too-many-rules', `at most ${MAX_RULES} rules: ${advice}`, 409);
+      throw new RequestError(
+        'too-many-rules',
+        `the limit of ${MAX_RULES} rules has been reached; ${advice}`,
+        409,
+      );
     }
     const edition = Math.max(Math.floor(this.#deps.wallMs()), (known?.edition ?? 0) + 1);
     this.#merge([{ text, edition, isOn }]);
     this.#deps.onChange([...this.#records.values()]);
-    this.#own.add(text);
+    this.#published.add(text);
     this.#write();
   }
 
-  /** To be called every second. */
+  /**
+   * Republishes orphaned rules, and stops publishing rules that a lower-named host also publishes.
+   * Call this periodically.
+   */
   check(nowMs: number): void {
     if (!this.#isDue && this.#orphanedMs === null) return;
     this.#isDue = false;
     const { self, rank } = this.#deps;
     const elsewhere = new Set<string>();
-    for (const [host, records] of this.#told) {
-      // Some may have been too far ahead of our clock.
-      this.#take(records);
+    for (const [host, records] of this.#remoteRecords) {
+      // Merge the records again, because some may have been rejected as too far ahead of our clock.
+      this.#receive(records);
       for (const record of records) {
         const known = this.#records.get(record.text);
         if (known === undefined || isNewer(known, record)) continue;
         elsewhere.add(record.text);
-        if (host < self) this.#own.delete(record.text);
+        if (host < self) this.#published.delete(record.text);
       }
     }
     const orphans = [...this.#records.keys()].filter(
-      (text) => !elsewhere.has(text) && !this.#own.has(text),
+      (text) => !elsewhere.has(text) && !this.#published.has(text),
     );
     this.#orphanedMs = orphans.length === 0 ? null : (this.#orphanedMs ?? nowMs);
-    if (this.#orphanedMs !== null && nowMs - this.#orphanedMs >= Math.log2(rank() + 1) * TURN_MS) {
-      for (const text of orphans) this.#own.add(text);
+    if (
+      this.#orphanedMs !== null &&
+      nowMs - this.#orphanedMs >= Math.log2(rank() + 1) * REPUBLISH_STEP_MS
+    ) {
+      for (const text of orphans) this.#published.add(text);
     }
     this.#write();
   }
 
-  #take(records: readonly RuleRecord[]): void {
+  #receive(records: readonly RuleRecord[]): void {
     const latest = this.#deps.wallMs() + MAX_AHEAD_MS;
     const timely = records.filter(({ edition }) => edition <= latest);
     if (timely.length < records.length) this.#isDue = true;
     const taken = this.#merge(timely);
-    for (const { text } of taken) this.#own.delete(text);
+    for (const { text } of taken) this.#published.delete(text);
     if (taken.length > 0) this.#deps.onChange([...this.#records.values()]);
   }
 
-  /** @returns those that count now. */
+  /** Merges records into the local set, and returns the ones that were accepted. */
   #merge(records: readonly RuleRecord[]): RuleRecord[] {
     const fresh = records.filter((record) => {
       const known = this.#records.get(record.text);
@@ -139,28 +171,28 @@ export class SharedRules {
       return isFresh;
     });
     if (this.#records.size > MAX_RECORDS) {
-      const kept = [...this.#records.values()].sort(inOrderOfKeeping).slice(0, MAX_RECORDS);
+      const kept = [...this.#records.values()].sort(byRetentionPriority).slice(0, MAX_RECORDS);
       this.#records = new Map(kept.map((record) => [record.text, record]));
-      this.#own = new Set([...this.#own].filter((text) => this.#records.has(text)));
+      this.#published = new Set([...this.#published].filter((text) => this.#records.has(text)));
     }
     return fresh.filter((record) => this.#records.get(record.text) === record);
   }
 
   #write(): void {
-    const own = [...this.#own].flatMap((text) => this.#records.get(text) ?? []);
-    const before = this.#pages;
-    const length = Math.max(Math.ceil(own.length / RECORDS_ON_PAGE), before.length);
-    this.#pages = Array.from({ length }, (_, number) =>
-      encodeRecords(own.slice(number * RECORDS_ON_PAGE, (number + 1) * RECORDS_ON_PAGE)),
+    const own = [...this.#published].flatMap((text) => this.#records.get(text) ?? []);
+    const before = this.#batches;
+    const length = Math.max(Math.ceil(own.length / RULES_PER_BATCH), before.length);
+    this.#batches = Array.from({ length }, (_, number) =>
+      encodeRecords(own.slice(number * RULES_PER_BATCH, (number + 1) * RULES_PER_BATCH)),
     );
-    for (const [number, page] of this.#pages.entries()) {
+    for (const [number, page] of this.#batches.entries()) {
       const isSame = number < before.length && equalBytes(page, before[number] as Uint8Array);
       if (!isSame) this.#deps.book.write(SUBJECT.rules, number, page);
     }
   }
 }
 
-/** @returns those in force, in the order of their targets. */
+/** Returns the active rules in the given records, sorted by target. */
 export const rulesIn = (records: Iterable<RuleRecord>): AllowRule[] =>
   [...records]
     .flatMap(({ text, isOn }) => (isOn ? (ruleOf(text) ?? []) : []))
@@ -169,8 +201,11 @@ export const rulesIn = (records: Iterable<RuleRecord>): AllowRule[] =>
 const isNewer = (a: RuleRecord, b: RuleRecord): boolean =>
   a.edition === b.edition ? b.isOn && !a.isOn : a.edition > b.edition;
 
-/** A flood of new rules must not push out those that were there. */
-const inOrderOfKeeping = (a: RuleRecord, b: RuleRecord): number =>
+/**
+ * Orders records by retention priority: active rules oldest first, then tombstones newest first. A
+ * flood of new rules therefore cannot evict existing ones.
+ */
+const byRetentionPriority = (a: RuleRecord, b: RuleRecord): number =>
   Number(b.isOn) - Number(a.isOn) ||
   (a.isOn ? a.edition - b.edition : b.edition - a.edition) ||
   (a.text < b.text ? -1 : 1);
@@ -183,18 +218,22 @@ export function encodeRecords(records: readonly RuleRecord[]): Uint8Array {
   return writer.finish();
 }
 
-function readPage(content: Uint8Array): { known: RuleRecord[]; hasNewer: boolean } {
+function decodeBatch(content: Uint8Array): { known: RuleRecord[]; hasNewer: boolean } {
   const records = decodeRecords(content);
   const known = new Set(records.filter(({ text }) => ruleOf(text) !== null));
   return { known: [...known], hasNewer: records.some((one) => one.isOn && !known.has(one)) };
 }
 
-/** @throws {DecodeError} */
+/**
+ * Decodes a batch of rule records.
+ * @throws {DecodeError} If the data is malformed or has too many records.
+ */
 export function decodeRecords(content: Uint8Array): RuleRecord[] {
   const reader = new ByteReader(content);
   const records: RuleRecord[] = [];
   for (let count = 1; reader.remaining > 0; count++) {
-    if (count > RECORDS_ON_PAGE) throw new DecodeError('rules-invalid', 'too many rules on a page');
+    if (count > RULES_PER_BATCH)
+      throw new DecodeError('rules-invalid', 'too many rules in one record');
     const [edition, isOn] = [reader.u48be(), reader.u8() === 1];
     const text = fromUtf8(reader.bytes(reader.u8()));
     records.push({ text, edition, isOn });

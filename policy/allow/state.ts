@@ -1,4 +1,4 @@
-/** The key of `state.json` that belongs to `weave allow`. */
+/** Defines the `weave allow` section of `state.json`. */
 import { z } from 'zod';
 
 const ruleRecord = z.object({

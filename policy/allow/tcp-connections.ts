@@ -1,4 +1,7 @@
-/** The TCP connections of a network namespace. Source: proc_net(5). */
+/**
+ * Reads the TCP connections of a network namespace from /proc.
+ * Source: proc_net(5).
+ */
 import { existsSync, readFileSync } from 'node:fs';
 import { endianness } from 'node:os';
 import { type Ip, ipFromBytes } from '../../core/ip.js';
@@ -8,7 +11,10 @@ import { insideNetns } from '../../host/linux/inside-netns.js';
 const FILES = ['tcp', 'tcp6'].map((name) => `/proc/thread-self/net/${name}`);
 const [ESTABLISHED, LISTENING] = ['01', '0A'];
 
-/** @param path of the namespace; null: the host's. @returns those that others have opened. */
+/**
+ * Returns the established connections to listening ports in a network namespace.
+ * @param path The namespace's path, or null for the host's namespace.
+ */
 export function incomingConnections(
   path: string | null,
   netns: NetnsTool,
@@ -19,10 +25,16 @@ export function incomingConnections(
       const [, local = '', remote = '', state] = line.trim().split(/\s+/);
       return { local, remote, state, port: Number.parseInt(local.slice(-4), 16) };
     });
-  const served = new Set(rows.flatMap(({ state, port }) => (state === LISTENING ? port : [])));
+  const listeningPorts = new Set(
+    rows.flatMap(({ state, port }) => (state === LISTENING ? port : [])),
+  );
   return rows
-    .filter(({ state, port }) => state === ESTABLISHED && served.has(port))
-    .map(({ local, remote, port }) => ({ from: addressOf(remote), to: addressOf(local), port }));
+    .filter(({ state, port }) => state === ESTABLISHED && listeningPorts.has(port))
+    .map(({ local, remote, port }) => ({
+      from: parseProcAddress(remote),
+      to: parseProcAddress(local),
+      port,
+    }));
 }
 
 function readTables(path: string | null, netns: NetnsTool): string[] {
@@ -30,13 +42,16 @@ function readTables(path: string | null, netns: NetnsTool): string[] {
   try {
     return insideNetns({ ...netns.host, path: path ?? netns.host.path }, read);
   } catch {
-    // The workload has just ended.
+    // The namespace has disappeared because the workload just exited.
     return [];
   }
 }
 
-/** @param text `0100007F:0016`, in words of 32 bits as the processor has them. */
-function addressOf(text: string): Ip {
+/**
+ * Parses the address in a /proc field such as `0100007F:0016`. It consists of 32-bit words in host
+ * byte order.
+ */
+function parseProcAddress(text: string): Ip {
   const bytes = Buffer.from(text.slice(0, -5), 'hex');
   if (endianness() === 'LE') bytes.swap32();
   const isMapped = bytes.toString('hex').startsWith(`${'0'.repeat(20)}ffff`);

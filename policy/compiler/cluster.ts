@@ -1,13 +1,14 @@
 /**
- * The full state of the cluster as far as policies need it. The caller tells each object's newest
- * form; repeated events change nothing, and a deletion of an earlier pod (other uid) that comes
- * after its successor is ignored. BOUNDED by what the API server holds.
+ * Holds the cluster state that network policies depend on. The caller supplies the latest version
+ * of each object. Repeated events are harmless, and a late deletion of a replaced pod (with a
+ * different UID) is ignored. BOUNDED by the number of objects in the API server.
  *
- * Two things outlive their objects, so that no running pod is without its policies:
- * - a pod that still has a port on this node, e.g. after `kubectl delete --force`, or one that the
- *   API calls failed while its containers are being stopped;
- * - the policies of a namespace that is being deleted, in which the API server may delete them
- *   before the pods (CVE-2024-7598).
+ * Two kinds of object are kept after deletion, so that a running pod never loses its policies:
+ *
+ * - A pod that still has a port on this node, for example after `kubectl delete --force`, or while
+ *   the containers of a failed pod are being stopped.
+ * - The policies of a terminating namespace, which the API server may delete before the pods
+ *   (CVE-2024-7598).
  */
 import type { Ip } from '../../core/ip.js';
 import {
@@ -32,20 +33,23 @@ interface Named {
   readonly namespace?: string;
   readonly name: string;
   readonly uid: string;
-  /** Of its deletion; see `Namespace`. */
+  /** The resource version of the deletion event. See `Namespace.version`. */
   readonly version?: number;
 }
 
-/** So many deletions of policies may be told before that of their namespace. */
+/**
+ * Maximum number of deleted policies to remember, in case their namespace later turns out to be
+ * terminating.
+ */
 const MAX_GONE_POLICIES = 1000;
 
 const key = ({ namespace = '', name }: Named): string => keyOf({ namespace, name });
 
-/** What one namespace holds. */
+/** The pods and policies in one namespace. */
 export interface Content {
   readonly pods: ReadonlyMap<string, Pod>;
   readonly policies: ReadonlyMap<string, Policy>;
-  /** Another number after every change of either. */
+  /** A counter that increases whenever a pod or policy in the namespace changes. */
   readonly revision: number;
 }
 
@@ -60,15 +64,18 @@ export class Cluster {
     string,
     { pods: Map<string, Pod>; policies: Map<string, Policy>; revision: number }
   >();
-  /** Pods as the API tells them, before the ports of this node say more. */
-  readonly #toldPods = new Map<string, Pod>();
-  /** Keys of those that the API has deleted. */
+  /** Pods as the API server reported them, before local port information is merged in. */
+  readonly #apiPods = new Map<string, Pod>();
+  /** The keys of pods that were deleted from the API server but still have a local port. */
   readonly #deletedPods = new Set<string>();
   readonly #deletedPolicies = new Set<Policy>();
-  /** Deleted last, with the version of the deletion. BOUNDED by MAX_GONE_POLICIES. */
+  /**
+   * Recently deleted policies, each with the resource version of its deletion. BOUNDED by
+   * MAX_GONE_POLICIES.
+   */
   readonly #gonePolicies = new Map<Policy, number>();
   #ports: PortIndex | null = null;
-  /** Names of the ports that were open before this process opened any. */
+  /** The names of the pod ports that were already open when this process started. */
   #openBefore: ReadonlySet<string> | null = null;
   #namespacesRevision = 0;
   #nodesRevision = 0;
@@ -78,12 +85,12 @@ export class Cluster {
     return this.#objects.pods;
   }
 
-  /** By `/name`. */
+  /** Namespaces, keyed by `/name`. */
   get namespaces(): ReadonlyMap<string, Namespace> {
     return this.#objects.namespaces;
   }
 
-  /** By `/name`. */
+  /** Nodes, keyed by `/name`. */
   get nodes(): ReadonlyMap<string, Node> {
     return this.#objects.nodes;
   }
@@ -92,45 +99,50 @@ export class Cluster {
     return this.#objects.policies;
   }
 
-  /** By the name of a namespace, also of one whose own object is not known. */
+  /**
+   * Pods and policies by namespace name. This includes namespaces whose Namespace object has not
+   * been received.
+   */
   get contents(): ReadonlyMap<string, Content> {
     return this.#contents;
   }
 
-  /** Another number after every change of a namespace's own object. */
+  /** A counter that increases whenever a Namespace object changes. */
   get namespacesRevision(): number {
     return this.#namespacesRevision;
   }
 
-  /** Another number after every change of an address of a node. */
+  /** A counter that increases whenever a node or its addresses change. */
   get nodesRevision(): number {
     return this.#nodesRevision;
   }
 
-  /** Ports of this node's bridge; null: the router does not file them. */
+  /** The pod ports on this node's bridge, or null if the router does not track them. */
   get ports(): readonly PodPort[] | null {
     return this.#ports?.all ?? null;
   }
 
-  /** Open ports of pods that the API had told to an earlier process. */
+  /** The pod ports that a previous router process opened. */
   get portsOpenBefore(): readonly PodPort[] {
     return this.ports?.filter(({ name }) => this.#openBefore?.has(name)) ?? [];
   }
 
   /**
-   * A pod has the addresses of its ports as soon as the router has given them, which the API tells
-   * a second later, and no address that belongs to the port of another pod.
+   * Updates the local pod ports, which take precedence over the API server's view of addresses. A
+   * pod gains its port's addresses immediately, before the API server reports them, and loses any
+   * address that belongs to another pod's port.
    */
   setPorts(ports: readonly PodPort[] | null): void {
     this.#ports = ports === null ? null : indexPorts(ports);
     const open = ports?.filter(({ pod, isClosed }) => pod !== '' && !isClosed) ?? [];
     const names = open.map(({ name }) => name);
-    // A name that comes again is that of a new pod.
+    // Forget a port name once it disappears, because a port that reuses the name belongs to a new
+    // pod.
     if (this.#openBefore !== null || ports !== null) {
       const before = this.#openBefore;
       this.#openBefore = new Set(names.filter((name) => before?.has(name) !== false));
     }
-    for (const pod of this.#toldPods.values()) {
+    for (const pod of this.#apiPods.values()) {
       if (this.#deletedPods.has(key(pod)) && !this.#hasPort(pod)) {
         this.#remove('pods', pod);
         continue;
@@ -140,29 +152,33 @@ export class Cluster {
     }
   }
 
-  /** After a list: what is not in `objects` is gone. */
+  /** Replaces all objects of one kind with the result of a list. */
   replaceAll<K extends Kind>(kind: K, objects: Iterable<Objects[K]>): void {
     const all: Map<string, Objects[K]> = this.#objects[kind];
-    const [before, pods] = [[...all.values()], [...this.#toldPods.values()]];
+    const [before, pods] = [[...all.values()], [...this.#apiPods.values()]];
     for (const object of before) this.#remove(kind, object);
     for (const object of objects) this.#put(kind, object);
     if (kind === 'pods') for (const pod of pods) this.#keepPod(pod);
     if (kind === 'policies') {
-      // Versions before a list may be of a time that was undone, by a backup.
+      // Resource versions from before a list are unreliable, because etcd may have been restored
+      // from a backup.
       this.#gonePolicies.clear();
       for (const policy of before) this.#keepPolicy(policy as Policy);
     }
-    if (kind === 'namespaces') this.#reviewPolicies();
+    if (kind === 'namespaces') this.#reconcileDeletedPolicies();
   }
 
-  /** @returns false if nothing has changed: nodes report their state all the time. */
+  /**
+   * Adds or updates an object. Returns false for a node update that changes nothing, which is
+   * common because nodes report their status frequently.
+   */
   set<K extends Kind>(kind: K, object: Objects[K]): boolean {
     const known: Named | undefined = this.#objects[kind].get(key(object));
     if (kind === 'nodes' && JSON.stringify(known) === JSON.stringify(object)) return false;
-    const before = kind === 'pods' ? this.#toldPods.get(key(object)) : undefined;
+    const before = kind === 'pods' ? this.#apiPods.get(key(object)) : undefined;
     this.#put(kind, object);
     if (before !== undefined) this.#keepPod(before);
-    if (kind === 'namespaces') this.#reviewPolicies();
+    if (kind === 'namespaces') this.#reconcileDeletedPolicies();
     return true;
   }
 
@@ -172,7 +188,7 @@ export class Cluster {
       return;
     }
     const pod = object as Pod;
-    this.#toldPods.set(key(pod), pod);
+    this.#apiPods.set(key(pod), pod);
     this.#store('pods', this.#withPorts(pod));
   }
 
@@ -180,9 +196,12 @@ export class Cluster {
     return this.#ports?.byPod.has(runtimeUid) === true;
   }
 
-  /** Under a name that no pod can have, since a successor may have its own. */
+  /**
+   * Keeps a deleted pod while it still has a local port. It is stored under an invalid pod name,
+   * because a new pod may reuse the real one.
+   */
   #keepPod(pod: Pod): void {
-    const successor = this.#toldPods.get(key(pod));
+    const successor = this.#apiPods.get(key(pod));
     if (successor?.runtimeUid === pod.runtimeUid || !this.#hasPort(pod)) return;
     const wasKept = pod.name.includes(' ');
     const kept = wasKept ? pod : { ...pod, name: `${pod.name} (deleted, uid ${pod.uid})` };
@@ -190,10 +209,13 @@ export class Cluster {
     this.#deletedPods.add(key(kept));
   }
 
-  /** @param version of its deletion; 0: not known. */
+  /**
+   * Keeps a deleted policy in force if its namespace is terminating. `version` is the resource
+   * version of the deletion, or 0 if unknown.
+   */
   #keepPolicy(policy: Policy, version = 0): void {
     if (this.#objects.policies.has(key(policy))) return;
-    if (this.#isEnding(policy)) {
+    if (this.#isNamespaceTerminating(policy)) {
       this.#put('policies', policy);
       this.#deletedPolicies.add(policy);
       return;
@@ -204,7 +226,7 @@ export class Cluster {
     if (this.#gonePolicies.size > MAX_GONE_POLICIES) this.#gonePolicies.delete(oldest as Policy);
   }
 
-  #isEnding(policy: Policy): boolean {
+  #isNamespaceTerminating(policy: Policy): boolean {
     return this.#namespaceOf(policy)?.isEnding === true;
   }
 
@@ -213,11 +235,12 @@ export class Cluster {
   }
 
   /**
-   * Each kind is watched by itself, so that the end of a namespace may be told after that of its
-   * policies: those that went after it began to end come back. Those of namespaces that are gone,
-   * or of which there is a new one, go.
+   * Reconciles deleted policies after a namespace change. Each kind has its own watch, so a
+   * policy's deletion can arrive before the event that marks its namespace as terminating. Such
+   * policies are restored. Retained policies are dropped once their namespace is gone or has been
+   * recreated.
    */
-  #reviewPolicies(): void {
+  #reconcileDeletedPolicies(): void {
     for (const [policy, version] of this.#gonePolicies) {
       const namespace = this.#namespaceOf(policy);
       if (namespace?.isEnding !== true) continue;
@@ -225,16 +248,16 @@ export class Cluster {
       if (version > namespace.version) this.#keepPolicy(policy);
     }
     for (const policy of this.#deletedPolicies) {
-      if (this.#isEnding(policy)) continue;
+      if (this.#isNamespaceTerminating(policy)) continue;
       this.#deletedPolicies.delete(policy);
       if (this.#objects.policies.get(key(policy)) === policy) this.#remove('policies', policy);
     }
   }
 
-  #withPorts(told: Pod): Pod {
-    if (this.#ports === null || told.hostNetwork) return told;
-    if (told.finished && !this.#hasPort(told)) return told;
-    const pod = told.finished ? { ...told, finished: false } : told;
+  #withPorts(apiPod: Pod): Pod {
+    if (this.#ports === null || apiPod.hostNetwork) return apiPod;
+    if (apiPod.finished && !this.#hasPort(apiPod)) return apiPod;
+    const pod = apiPod.finished ? { ...apiPod, finished: false } : apiPod;
     const { byPod, byAddress } = this.#ports;
     const named = byPod.get(pod.runtimeUid) ?? byPod.get(keyOf(pod));
     const ownerOf = (address: Ip): PodPort | undefined => byAddress.get(address);
@@ -255,23 +278,26 @@ export class Cluster {
     this.#contentFor(kind, object)?.set(key(object), object);
   }
 
-  /** @returns whether there was one; false for a uid that has been followed by another. */
+  /**
+   * Deletes an object. Returns false if it is unknown, or has been replaced by an object with a
+   * different UID.
+   */
   delete(kind: Kind, object: Named): boolean {
     const all: Map<string, Named> = this.#objects[kind];
     const known = all.get(key(object));
     if (known === undefined) return false;
     if (object.uid !== '' && known.uid !== '' && object.uid !== known.uid) return false;
-    const pod = kind === 'pods' ? this.#toldPods.get(key(object)) : undefined;
+    const pod = kind === 'pods' ? this.#apiPods.get(key(object)) : undefined;
     this.#remove(kind, known);
     if (pod !== undefined) this.#keepPod(pod);
     if (kind === 'policies') this.#keepPolicy(known as Policy, object.version);
-    if (kind === 'namespaces') this.#reviewPolicies();
+    if (kind === 'namespaces') this.#reconcileDeletedPolicies();
     return true;
   }
 
   #remove(kind: Kind, object: Named): void {
     this.#objects[kind].delete(key(object));
-    if (kind === 'pods') this.#toldPods.delete(key(object));
+    if (kind === 'pods') this.#apiPods.delete(key(object));
     if (kind === 'pods') this.#deletedPods.delete(key(object));
     this.#contentFor(kind, object)?.delete(key(object));
     const { namespace = '' } = object;
@@ -279,7 +305,10 @@ export class Cluster {
     if (content?.pods.size === 0 && content.policies.size === 0) this.#contents.delete(namespace);
   }
 
-  /** What is about to change, if it is in a namespace; counts the change. */
+  /**
+   * Bumps the revision for an object that is about to change. Returns the per-namespace map that
+   * holds it, or null for a cluster-scoped object.
+   */
   #contentFor(kind: Kind, { namespace = '' }: Named): Map<string, Named> | null {
     this.#lastRevision += 1;
     if (kind === 'namespaces') {
@@ -302,7 +331,7 @@ export class Cluster {
 
 interface PortIndex {
   readonly all: readonly PodPort[];
-  /** By what the router knows of the pod. */
+  /** Ports by pod identifier, which is the runtime UID or `NAMESPACE/NAME`. */
   readonly byPod: ReadonlyMap<string, readonly PodPort[]>;
   readonly byAddress: ReadonlyMap<Ip, PodPort>;
 }
@@ -320,7 +349,7 @@ function indexPorts(all: readonly PodPort[]): PortIndex {
   return { all, byPod, byAddress };
 }
 
-/** Of two that come from one object of the API. */
+/** Reports whether two variants of the same API pod have the same addresses and ports. */
 function isSamePod(a: Pod, b: Pod | undefined): boolean {
   if (a === b) return true;
   if (b === undefined || a.addresses.join() !== b.addresses.join()) return false;

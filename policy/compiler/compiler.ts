@@ -1,11 +1,10 @@
 /**
- * From the full state of the cluster to the ruleset of one node. Pods appear only as elements of
- * sets and maps, so the number of rules depends on policies alone; equal peers share one set.
- * An address that belongs to no known pod is in no set: only an ipBlock can match it.
+ * Compiles the cluster state into the ruleset for one node. Pods appear only as set and map
+ * elements, so the number of rules depends only on the policies. Identical peer selectors share one
+ * set. An address that belongs to no known pod is in no pod set, so only an ipBlock can match it.
  *
- * A compiler keeps what it found in each namespace until something in that namespace changes, and
- * the rules of a policy as long as the policy is the same object. Whatever comes out equal is the
- * same object as before, so that render.ts need not look into it.
+ * The compiler caches its results for each namespace and each policy. Unchanged parts of the output
+ * keep their object identity, which lets render.ts skip them.
  * Source: networking.k8s.io/v1; docs/reference/network-policy.md 8.
  */
 import { FAMILIES, type Family, familyOf, type Ip } from '../../core/ip.js';
@@ -33,43 +32,43 @@ export interface CompileOptions {
   readonly allowMulticast: boolean;
 }
 
-/** @param node name of the node whose pods are judged. */
+/** Compiles the ruleset for the named node, without caching. */
 export function compile(cluster: Cluster, node: string, options: CompileOptions): Ruleset {
   return new Compiler(cluster, node, options).compile();
 }
 
-type OfFamilies<T> = { readonly [F in Family]: T };
-type Elements = OfFamilies<readonly string[]>;
+type PerFamily<T> = { readonly [F in Family]: T };
+type Elements = PerFamily<readonly string[]>;
 
-const ofFamilies = <T>(make: (family: Family) => T): OfFamilies<T> => ({ 4: make(4), 6: make(6) });
+const perFamily = <T>(make: (family: Family) => T): PerFamily<T> => ({ 4: make(4), 6: make(6) });
 
-/** What the pods of one namespace give, at one revision. UNBOUNDED by itself; as the namespace. */
+/** The cached results for one namespace at one revision. UNBOUNDED: it grows with the namespace. */
 interface NamespaceResult {
   readonly revision: number;
-  /** As far as policies judge them. */
+  /** The pods to which policies can apply. */
   readonly pods: ReadonlyMap<string, Pod>;
-  /** Those of them on this node. */
+  /** The subset of `pods` that runs on this node. */
   readonly local: readonly Pod[];
-  /** Addresses of the local pods that each policy selects. */
+  /** The addresses of the local pods that each policy selects. */
   readonly selected: ReadonlyMap<Policy, readonly Ip[]>;
-  /** Policies that select a local pod, with the addresses of those. */
+  /** The policies that select at least one local pod, with those pods' addresses. */
   readonly active: readonly { readonly policy: Policy; readonly addresses: readonly Ip[] }[];
-  /** By the key of a set's source. */
+  /** Cached set elements, keyed by the source's `podsKey`. */
   readonly elements: Map<string, { readonly source: SetSource; readonly elements: Elements }>;
-  /** See `#isolated`; null until it is asked for. */
+  /** The cached result of `#isolated` for each direction, or null until it is computed. */
   readonly isolated: { [D in Direction]: ReadonlyMap<Ip, string> | null };
 }
 
-interface KeptSet {
+interface CachedSet {
   readonly parts: readonly Elements[];
-  readonly sets: OfFamilies<NamedSet>;
+  readonly sets: PerFamily<NamedSet>;
 }
 
 const NOTHING: Elements = { 4: [], 6: [] };
-/** Isolates pods of which only their ports are known. */
+/** Empty policy chains that isolate pods which have a port but are unknown to the API server. */
 const DENY_ALL: { readonly [D in Direction]: Chain } = {
-  ingress: { kind: 'policy', direction: 'ingress', policy: 'of an unknown pod', rules: [] },
-  egress: { kind: 'policy', direction: 'egress', policy: 'of an unknown pod', rules: [] },
+  ingress: { kind: 'policy', direction: 'ingress', policy: '(unknown pod)', rules: [] },
+  egress: { kind: 'policy', direction: 'egress', policy: '(unknown pod)', rules: [] },
 };
 
 export class Compiler {
@@ -77,22 +76,22 @@ export class Compiler {
   readonly #node: string;
   readonly #options: CompileOptions;
   readonly #parts = new WeakMap<Policy, { readonly [D in Direction]: PolicyPart | null }>();
-  /** Those of the last compilation only; so are the following. */
+  /** This cache and the ones below hold only the entries that the last compilation used. */
   #results = new Map<string, NamespaceResult>();
-  #sets = new Map<string, KeptSet>();
-  /** Keys of the sources of these sets. */
+  #sets = new Map<string, CachedSet>();
+  /** The `podsKey` of every source in `#sets`. */
   #podsKeys: ReadonlySet<string> = new Set();
   #groups = new Map<string, Chain>();
-  /** Name and chain by the names of policies in the order they came in. */
+  /** Group chains and their names, keyed by the unsorted list of policy chain names. */
   #groupsByKey = new Map<string, readonly [string, Chain]>();
   #newGroups = new Map<string, readonly [string, Chain]>();
-  /** Names of namespaces by the key of a selector, at one revision. */
+  /** The namespace names that each selector matches. Valid for `#selectedRevision`. */
   #selected = new Map<string, readonly string[]>();
   #selectedRevision = -1;
-  /** By the hash of a source, at one revision. */
-  #ofNodes = new Map<string, Elements>();
+  /** Node set elements by source hash. Valid for `#nodesRevision`. */
+  #nodeElementCache = new Map<string, Elements>();
   #nodesRevision = -1;
-  #portRulesBefore: PortRules | null = null;
+  #previousPortRules: PortRules | null = null;
 
   constructor(cluster: Cluster, node: string, options: CompileOptions) {
     this.#cluster = cluster;
@@ -100,20 +99,20 @@ export class Compiler {
     this.#options = options;
   }
 
-  /** The ruleset for the cluster as it is now. */
+  /** Compiles the ruleset for the current cluster state. */
   compile(): Ruleset {
     this.#refresh();
     const sources = new Map<string, SetSource>();
     const chains = new Map<string, Chain>();
     const groups = new Map<string, Chain>();
-    const strangers = this.#strangers();
+    const orphanedPorts = this.#orphanedPorts();
     const isolate = (direction: Direction): Map<Ip, string> => {
-      // By address, not by pod: two pods with one address are a moment between two events, in which
-      // the policies of both hold.
+      // Key by address rather than by pod. Two pods can briefly share an address between events,
+      // and the policies of both then apply.
       const policiesOf = new Map<Ip, string>();
       for (const result of this.#results.values()) {
         for (const { policy } of result.active) {
-          const part = this.#partsOf(policy)[direction];
+          const part = this.#compiledPolicy(policy)[direction];
           if (part === null) continue;
           chains.set(part.name, part.chain);
           for (const source of part.sources) sources.set(source.hash, source);
@@ -123,7 +122,7 @@ export class Compiler {
           policiesOf.set(address, others === undefined ? names : `${others} ${names}`);
         }
       }
-      for (const address of strangers.flatMap(addressesOfPort)) {
+      for (const address of orphanedPorts.flatMap(addressesOfPort)) {
         const name = `${direction}-unknown`;
         chains.set(name, DENY_ALL[direction]);
         policiesOf.set(address, policiesOf.get(address) ?? name);
@@ -137,33 +136,43 @@ export class Compiler {
     this.#newGroups = new Map();
     const { allowMulticast } = this.#options;
     const sets = this.#fill(sources);
-    const judged = { ingress, egress, chains };
+    const subjects = { ingress, egress, chains };
     const interfaces = this.#interfaces();
     const ports =
-      this.#cluster.ports === null ? null : this.#portRules(judged, [...interfaces, ...strangers]);
+      this.#cluster.ports === null
+        ? null
+        : this.#portRules(subjects, [...interfaces, ...orphanedPorts]);
     const toOpen = interfaces.filter(({ isClosed }) => isClosed);
-    return { allowMulticast, ownPackets: null, closedBridge: null, ...judged, sets, ports, toOpen };
+    return {
+      allowMulticast,
+      ownPackets: null,
+      closedBridge: null,
+      ...subjects,
+      sets,
+      ports,
+      toOpen,
+    };
   }
 
   /**
-   * Ports of pods that the API has deleted, e.g. by force, while no process of ours ran: which
-   * policies they had is not known any more. They let nothing new pass until their end.
+   * Returns the ports of pods that were deleted, for example by force, while no router was running.
+   * Their policies are unknown, so all new connections are blocked.
    */
-  #strangers(): readonly PodPort[] {
+  #orphanedPorts(): readonly PodPort[] {
     const before = this.#cluster.portsOpenBefore;
     if (before.length === 0) return [];
     const known = new Set(this.#interfaces().map(({ name }) => name));
     return before.filter(({ name }) => !known.has(name));
   }
 
-  /** Ports of the local pods. */
+  /** Returns the bridge ports of all local pods. */
   #interfaces(): readonly PodPort[] {
     return [...this.#results.values()].flatMap(({ local }) =>
       local.flatMap(({ interfaces }) => interfaces),
     );
   }
 
-  #portRules(judged: JudgedAddresses, ports: readonly PodPort[]): PortRules {
+  #portRules(subjects: IsolationMaps, ports: readonly PodPort[]): PortRules {
     const rules = {
       isolated: { ingress: new Set<string>(), egress: new Set<string>() },
       own: { 4: new Set<string>(), 6: new Set<string>() },
@@ -172,25 +181,25 @@ export class Compiler {
       const port = JSON.stringify(one.name);
       const all = addressesOfPort(one);
       for (const direction of DIRECTIONS) {
-        const isIsolated = all.some((address) => mayBeDenied(judged, direction, address));
+        const isIsolated = all.some((address) => mayBeDenied(subjects, direction, address));
         if (isIsolated) rules.isolated[direction].add(port);
       }
       if (!rules.isolated.ingress.has(port)) continue;
       for (const address of all) rules.own[familyOf(address)].add(`${port} . ${address}`);
     }
-    const old = this.#portRulesBefore;
+    const old = this.#previousPortRules;
     const isSame =
       old !== null && JSON.stringify(old, setsAsLists) === JSON.stringify(rules, setsAsLists);
-    this.#portRulesBefore = isSame ? old : rules;
-    return this.#portRulesBefore;
+    this.#previousPortRules = isSame ? old : rules;
+    return this.#previousPortRules;
   }
 
   #refresh(): void {
     const results = new Map<string, NamespaceResult>();
     for (const [namespace, content] of this.#cluster.contents) {
-      const kept = this.#results.get(namespace);
-      const isSame = kept?.revision === content.revision;
-      results.set(namespace, isSame ? kept : this.#result(content, kept));
+      const cached = this.#results.get(namespace);
+      const isSame = cached?.revision === content.revision;
+      results.set(namespace, isSame ? cached : this.#result(content, cached));
     }
     this.#results = results;
     if (this.#selectedRevision === this.#cluster.namespacesRevision) return;
@@ -199,39 +208,41 @@ export class Compiler {
   }
 
   /**
-   * One namespace may hold thousands of pods, of which one changes at a time: what they give is
-   * only looked for again where that pod gives something else now.
+   * Recomputes the results for a namespace. A namespace may hold thousands of pods that change one
+   * at a time, so cached results are reused unless a changed pod affects them.
    */
   #result({ pods, policies, revision }: Content, before?: NamespaceResult): NamespaceResult {
-    const judged = new Map([...pods].filter(([, pod]) => hasPolicies(pod)));
-    const changes = changesOf(before?.pods ?? new Map(), judged);
-    // After another list all of them are new.
-    const kept = changes.length > judged.size / 2 ? undefined : before;
-    const isSame = (give: (pod: Pod) => readonly string[]): boolean =>
+    const subjects = new Map([...pods].filter(([, pod]) => hasPolicies(pod)));
+    const changes = diffPods(before?.pods ?? new Map(), subjects);
+    // Discard the cache if most pods have changed, as they do after a relist.
+    const cached = changes.length > subjects.size / 2 ? undefined : before;
+    const isSame = (contribution: (pod: Pod) => readonly string[]): boolean =>
       changes.every((pair) => {
-        const [old = '', now = ''] = pair.map((pod) => (pod === undefined ? '' : give(pod).join()));
+        const [old = '', now = ''] = pair.map((pod) =>
+          pod === undefined ? '' : contribution(pod).join(),
+        );
         return old === now;
       });
-    const local = [...judged.values()].filter(({ node }) => node === this.#node);
+    const local = [...subjects.values()].filter(({ node }) => node === this.#node);
     const selected = new Map<Policy, readonly Ip[]>();
     for (const policy of policies.values()) {
-      const give = (pod: Pod): readonly Ip[] =>
-        pod.node === this.#node && selects(policy.pods, pod.labels) ? judgedAddresses(pod) : [];
-      const known = kept?.selected.get(policy);
-      const isKnown = known !== undefined && isSame(give);
-      selected.set(policy, isKnown ? known : [...new Set(local.flatMap(give))]);
+      const contribution = (pod: Pod): readonly Ip[] =>
+        pod.node === this.#node && selects(policy.pods, pod.labels) ? isolationAddresses(pod) : [];
+      const known = cached?.selected.get(policy);
+      const isKnown = known !== undefined && isSame(contribution);
+      selected.set(policy, isKnown ? known : [...new Set(local.flatMap(contribution))]);
     }
     const active = [...selected].flatMap(([policy, addresses]) =>
       addresses.length === 0 ? [] : [{ policy, addresses }],
     );
-    const elements = [...(kept?.elements ?? [])].filter(
+    const elements = [...(cached?.elements ?? [])].filter(
       ([key, { source }]) =>
         this.#podsKeys.has(key) &&
         isSame((pod) => FAMILIES.flatMap((family) => source.elementsOf(pod, family))),
     );
     return {
       revision,
-      pods: judged,
+      pods: subjects,
       local,
       selected,
       active,
@@ -240,22 +251,24 @@ export class Compiler {
     };
   }
 
-  #partsOf(policy: Policy): { readonly [D in Direction]: PolicyPart | null } {
-    const kept = this.#parts.get(policy);
-    if (kept !== undefined) return kept;
+  #compiledPolicy(policy: Policy): { readonly [D in Direction]: PolicyPart | null } {
+    const cached = this.#parts.get(policy);
+    if (cached !== undefined) return cached;
     const [ingress = null, egress = null] = DIRECTIONS.map((d) => compilePolicy(policy, d));
     const parts = { ingress, egress };
     this.#parts.set(policy, parts);
     return parts;
   }
 
-  /** By address the names of its policies' chains, with blanks between. */
+  /**
+   * Maps each isolated address in a namespace to the space-separated names of its policy chains.
+   */
   #isolated(result: NamespaceResult, direction: Direction): ReadonlyMap<Ip, string> {
     const known = result.isolated[direction];
     if (known !== null) return known;
     const chainsOf = new Map<Ip, string[]>();
     for (const { policy, addresses } of result.active) {
-      const part = this.#partsOf(policy)[direction];
+      const part = this.#compiledPolicy(policy)[direction];
       if (part === null) continue;
       for (const address of addresses) {
         const names = chainsOf.get(address);
@@ -275,7 +288,8 @@ export class Compiler {
   ): Map<Ip, string> {
     const map = new Map<Ip, string>();
     for (const [address, policies] of policiesOf) {
-      // The same policies nearly always come in the same order, so few lists have to be sorted.
+      // Look up the unsorted list first. Policies nearly always come in the same order, so this
+      // avoids most sorting.
       const known = this.#newGroups.get(policies) ?? this.#groupsByKey.get(policies);
       const group = known ?? this.#newGroup(direction, policies.split(' '));
       this.#newGroups.set(policies, group);
@@ -292,7 +306,7 @@ export class Compiler {
   }
 
   #fill(sources: ReadonlyMap<string, SetSource>): Map<string, NamedSet> {
-    const kept = new Map<string, KeptSet>();
+    const cached = new Map<string, CachedSet>();
     const sets = new Map<string, NamedSet>();
     for (const [hash, source] of sources) {
       const parts =
@@ -302,26 +316,27 @@ export class Compiler {
       const old = this.#sets.get(hash);
       const isSame =
         old?.parts.length === parts.length && old.parts.every((part, i) => part === parts[i]);
-      const now = isSame ? old : keptSet(source, parts, old);
-      kept.set(hash, now);
+      const now = isSame ? old : buildCachedSet(source, parts, old);
+      cached.set(hash, now);
       for (const family of FAMILIES) sets.set(source.nameOf(family), now.sets[family]);
     }
-    this.#sets = kept;
-    for (const hash of this.#ofNodes.keys()) if (!sources.has(hash)) this.#ofNodes.delete(hash);
+    this.#sets = cached;
+    for (const hash of this.#nodeElementCache.keys())
+      if (!sources.has(hash)) this.#nodeElementCache.delete(hash);
     this.#podsKeys = new Set([...sources.values()].map(({ podsKey }) => podsKey));
     return sets;
   }
 
   #nodeElements(source: SetSource): Elements {
     const { nodes, nodesRevision } = this.#cluster;
-    if (this.#nodesRevision !== nodesRevision) this.#ofNodes = new Map();
+    if (this.#nodesRevision !== nodesRevision) this.#nodeElementCache = new Map();
     this.#nodesRevision = nodesRevision;
-    const known = this.#ofNodes.get(source.hash);
+    const known = this.#nodeElementCache.get(source.hash);
     if (known !== undefined) return known;
-    const elements = ofFamilies((family) =>
+    const elements = perFamily((family) =>
       [...nodes.values()].flatMap((node) => source.elementsOfNode?.(node, family) ?? []),
     );
-    this.#ofNodes.set(source.hash, elements);
+    this.#nodeElementCache.set(source.hash, elements);
     return elements;
   }
 
@@ -330,7 +345,7 @@ export class Compiler {
     return namespaces === null ? [...this.#results.keys()] : this.#namespaceNames(namespaces);
   }
 
-  /** Of those whose labels are known. */
+  /** Returns the names of the known namespaces that match a selector. */
   #namespaceNames(namespaces: Selector): readonly string[] {
     const known = this.#selected.get(namespaces.key);
     if (known !== undefined) return known;
@@ -346,7 +361,7 @@ export class Compiler {
     if (result === undefined) return NOTHING;
     const known = result.elements.get(source.podsKey)?.elements;
     if (known !== undefined) return known;
-    const elements = ofFamilies((family) =>
+    const elements = perFamily((family) =>
       [...result.pods.values()].flatMap((pod) => source.elementsOf(pod, family)),
     );
     result.elements.set(source.podsKey, { source, elements });
@@ -356,8 +371,8 @@ export class Compiler {
 
 type PodChange = readonly [before: Pod | undefined, after: Pod | undefined];
 
-/** By their names, what is not the same object. */
-function changesOf(
+/** Returns the pods that were added, replaced or removed, comparing by object identity. */
+function diffPods(
   before: ReadonlyMap<string, Pod>,
   after: ReadonlyMap<string, Pod>,
 ): readonly PodChange[] {
@@ -370,7 +385,7 @@ function changesOf(
   return changes;
 }
 
-type JudgedAddresses = Pick<Ruleset, 'ingress' | 'egress' | 'chains'>;
+type IsolationMaps = Pick<Ruleset, 'ingress' | 'egress' | 'chains'>;
 
 const setsAsLists = (_key: string, value: unknown): unknown =>
   value instanceof Set ? [...value] : value;
@@ -380,17 +395,18 @@ const addressesOfPort = ({ addresses, linkLocal }: PodPort): readonly Ip[] => [
   linkLocal,
 ];
 
-/** Those by which policies isolate a pod. */
-const judgedAddresses = ({ addresses, interfaces }: Pod): readonly Ip[] =>
+/** Returns the addresses by which a pod is isolated, including its link-local addresses. */
+const isolationAddresses = ({ addresses, interfaces }: Pod): readonly Ip[] =>
   interfaces.length === 0
     ? addresses
     : [...addresses, ...interfaces.map(({ linkLocal }) => linkLocal)];
 
 /**
- * Whether some packet from or to a local address can be denied: a rule without conditions may not.
+ * Reports whether any packet to or from a local address could be denied. That is not the case if
+ * one of its policies allows everything.
  */
 function mayBeDenied(
-  { chains, ...groups }: JudgedAddresses,
+  { chains, ...groups }: IsolationMaps,
   direction: Direction,
   address: Ip,
 ): boolean {
@@ -402,7 +418,7 @@ function mayBeDenied(
   });
 }
 
-/** A chain never changes, and may have thousands of rules. */
+/** Caches `allowsAll`, because chains are immutable and may have thousands of rules. */
 const openChains = new WeakMap<Chain, boolean>();
 
 function allowsAll(chain: Chain): boolean {
@@ -416,12 +432,12 @@ function allowsAll(chain: Chain): boolean {
 const isUnconditional = ({ family, peer, protocol, ports, endpoints }: Rule): boolean =>
   [family, peer, protocol, ports, endpoints].every((condition) => condition === null);
 
-function keptSet(
+function buildCachedSet(
   { type }: SetSource,
   parts: readonly Elements[],
-  old: KeptSet | undefined,
-): KeptSet {
-  const sets = ofFamilies((family): NamedSet => {
+  old: CachedSet | undefined,
+): CachedSet {
+  const sets = perFamily((family): NamedSet => {
     const elements = new Set(parts.flatMap((part) => part[family]));
     const before = old?.sets[family];
     const isSame =

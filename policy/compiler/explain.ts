@@ -1,6 +1,6 @@
 /**
- * Why a connection is let pass or not, in words for a user: which policies isolate each end, and
- * which rule allows it or that none does.
+ * Explains to a user why a connection is allowed or denied: which policies isolate each end, and
+ * which rule, if any, allows it.
  */
 import { formatCidr, type Ip } from '../../core/ip.js';
 import type { Cluster } from './cluster.js';
@@ -15,24 +15,31 @@ export interface Explanation {
   readonly lines: readonly string[];
 }
 
-/** @param attempt egress is judged where `from` runs, ingress where `to` does. */
+/**
+ * Explains the verdict for a connection. Egress is evaluated on the source's node, and ingress on
+ * the destination's node.
+ */
 export function explain(cluster: Cluster, attempt: Attempt): Explanation {
   const { from, to, protocol, port } = attempt;
   const [source, target] = [podAt(cluster, from), podAt(cluster, to)];
-  const lines = [`${told(from, source)} to ${told(to, target)}, ${protocol} port ${port}`];
+  const lines = [
+    `${describeEndpoint(from, source)} to ${describeEndpoint(to, target)}, ${protocol} port ${port}`,
+  ];
   if (source !== null && source === target) {
-    return { allowed: true, lines: [...lines, "a pod's traffic to itself is never judged"] };
+    return { allowed: true, lines: [...lines, "a pod's traffic to itself is always allowed"] };
   }
-  const judged = (direction: Direction, pod: Pod | null): boolean => {
+  const evaluate = (direction: Direction, pod: Pod | null): boolean => {
     if (pod === null) {
-      lines.push(`${direction}: no pod with policies has this address: not judged`);
+      lines.push(
+        `${direction}: not filtered, because the address does not belong to a pod that policies apply to`,
+      );
       return true;
     }
     const ruleset = compile(cluster, pod.node, { allowMulticast: true });
     return explainSide(ruleset, direction, attempt, lines);
   };
-  const passesOut = judged('egress', source);
-  const passesIn = judged('ingress', target);
+  const passesOut = evaluate('egress', source);
+  const passesIn = evaluate('ingress', target);
   const allowed = passesOut && passesIn;
   lines.push(allowed ? 'allowed' : 'denied');
   return { allowed, lines };
@@ -47,7 +54,7 @@ function explainSide(
   const subject = direction === 'ingress' ? attempt.to : attempt.from;
   const group = ruleset.chains.get(ruleset[direction].get(subject) ?? '');
   if (group?.kind !== 'group') {
-    lines.push(`${direction}: no policy isolates the pod: passes`);
+    lines.push(`${direction}: allowed, because no policy isolates the pod`);
     return true;
   }
   let allowed = false;
@@ -58,15 +65,15 @@ function explainSide(
     allowed ||= rule !== undefined;
     lines.push(
       rule === undefined
-        ? `${direction}: policy ${chain.policy} isolates the pod and has no rule for this`
-        : `${direction}: policy ${chain.policy} allows it: ${words(rule)}`,
+        ? `${direction}: policy ${chain.policy} isolates the pod and has no matching rule`
+        : `${direction}: policy ${chain.policy} allows it: ${describeRule(rule)}`,
     );
   }
   lines.push(`${direction}: ${allowed ? 'passes' : 'dropped'}`);
   return allowed;
 }
 
-function words({ peer, protocol, ports, endpoints }: Rule): string {
+function describeRule({ peer, protocol, ports, endpoints }: Rule): string {
   const parts: string[] = [];
   if (peer === null) parts.push('any peer');
   else if (peer.kind === 'set')
@@ -74,7 +81,7 @@ function words({ peer, protocol, ports, endpoints }: Rule): string {
   else {
     const except =
       peer.except.length === 0 ? '' : ` except ${peer.except.map(formatCidr).join(', ')}`;
-    parts.push(`addresses of ${formatCidr(peer.cidr)}${except}`);
+    parts.push(`addresses in ${formatCidr(peer.cidr)}${except}`);
   }
   if (endpoints !== null) parts.push(`a named ${protocol} port`);
   else if (ports !== null) {
@@ -91,5 +98,5 @@ function podAt(cluster: Cluster, address: Ip): Pod | null {
   return null;
 }
 
-const told = (address: Ip, pod: Pod | null): string =>
+const describeEndpoint = (address: Ip, pod: Pod | null): string =>
   pod === null ? address : `${keyOf(pod)} (${address})`;

@@ -1,16 +1,14 @@
 /**
- * Frames that table `inet weave-npc` can't judge, since it sees addresses but no ports: other
- * protocols than IP, multicast and broadcast, and packets to an address that the receiving pod does
- * not have. A table of the bridge family denies them where a policy isolates; what no policy
- * isolates may have them. ARP and neighbour discovery pass, in the form and size that they need; so
- * do reports of groups, to the router only.
+ * Renders the bridge-family table, which filters frames that `inet weave-npc` cannot classify by
+ * address: non-IP protocols, multicast, broadcast, and packets sent to an address that the
+ * receiving pod does not own. Such frames are dropped only for isolated pods. Well-formed ARP and
+ * neighbour discovery always pass, and IGMP and MLD reports may reach only the router.
  *
- *   forward:  from a pod isolated for egress    IP goes on to the other table, the rest is dropped
- *             to a pod isolated for ingress     IP to its own addresses likewise
+ *   forward:  from a pod isolated for egress    IP is left to the inet table, the rest is dropped
+ *             to a pod isolated for ingress     likewise, but only for the pod's own addresses
  *
- * Nearly all frames are IPv4: they come first, with one look-up for an isolated pod.
- *
- * Which port belongs to which pod is known to the router.
+ * Nearly all frames are IPv4, so they are matched first, with one set lookup for an isolated pod.
+ * The router supplies the mapping from ports to pods.
  */
 import { INTERFACE_PREFIX } from '../../api/host-resources.js';
 import { FAMILIES } from '../../core/ip.js';
@@ -24,36 +22,42 @@ const ARP =
   'meta length <= 46 return';
 
 /**
- * By which a pod tells the groups that it listens to: IGMP, and types of MLD (RFC 2710, 3810). By
- * number, as `nft` finds the names only where /etc/protocols is.
+ * nftables matches for multicast membership reports: IGMP, and the MLD types of RFC 2710 and RFC
+ * 3810. They use numbers because `nft` needs /etc/protocols to resolve names.
  */
 export const GROUP_REPORTS = {
   ipv4: 'ip daddr 224.0.0.0/4 ip protocol 2',
   ipv6: 'icmpv6 type { 131, 132, 143 }',
 } as const;
 
-/** Whether there was one or not. */
+/**
+ * Deletes the bridge table. Adding it first makes the deletion succeed even if it does not exist.
+ */
 export const DELETE_FRAME_TABLE = `add table ${TABLE}\ndelete table ${TABLE}`;
 
-/** After br_netfilter (0), by which table `inet` has seen the packet. */
+/** Runs after br_netfilter (priority 0), which passes bridged packets through the `inet` table. */
 const FORWARD = 'type filter hook forward priority 10; policy accept;';
 
-function chainsOf(allowMulticast: boolean): Readonly<Record<string, readonly string[]>> {
+function frameChains(allowMulticast: boolean): Readonly<Record<string, readonly string[]>> {
   return {
-    // Larger ones, or with other headers before them, could carry anything.
+    // Drop oversized neighbour discovery packets and those with extension headers, which could
+    // smuggle data.
     neighbours: ['ip6 nexthdr icmpv6 ip6 hoplimit 255 ip6 length <= 64 return', 'drop'],
-    // Pods isolated for egress could tell each other anything by them.
+    // Deliver membership reports only to the router, or isolated pods could use them as a covert
+    // channel.
     reports: [`oifname "${INTERFACE_PREFIX}-*" accept`, 'drop'],
     'from-isolated': [
       `${GROUP_REPORTS.ipv6} goto reports`,
       'icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } goto neighbours',
-      // The other table knows pods by their addresses; only these packets have none.
+      // The inet table identifies pods by source address, so it cannot filter packets sent from
+      // `::`.
       'ether type ip6 ip6 saddr != :: return',
       ARP,
       'drop',
     ],
     'to-isolated': [
-      // The kernel shows the packet behind a VLAN tag as if there were none.
+      // Drop VLAN-tagged frames first, because the rules below would match the inner packet as if
+      // it were untagged.
       'ether type { 8021q, 8021ad } drop',
       'icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } goto neighbours',
       'oifname . ip6 daddr @own6 return',
@@ -67,7 +71,8 @@ function chainsOf(allowMulticast: boolean): Readonly<Record<string, readonly str
       'oifname @ingress drop',
     ],
     forward: [
-      // Not so with a VLAN tag, which `ether type` shows, while it hides from `ip`.
+      // Matching on `ether type` excludes VLAN-tagged frames, which an `ip` match alone would
+      // include.
       'ether type ip oifname . ip daddr @own4 accept',
       'ether type ip goto ipv4',
       'iifname @egress jump from-isolated',
@@ -76,7 +81,7 @@ function chainsOf(allowMulticast: boolean): Readonly<Record<string, readonly str
   };
 }
 
-/** The sets and what they hold. */
+/** Returns the elements of each set in the bridge table, keyed by set name. */
 function frameSets({ isolated, own }: PortRules): ReadonlyMap<string, ReadonlySet<string>> {
   return new Map([
     ...DIRECTIONS.map((direction) => [direction, isolated[direction]] as const),
@@ -84,18 +89,24 @@ function frameSets({ isolated, own }: PortRules): ReadonlyMap<string, ReadonlySe
   ]);
 }
 
-/** Each packet has to pass the table, so there is none while no port is isolated. */
+/**
+ * Reports whether the bridge table is needed. It is omitted while no port is isolated, because it
+ * adds a cost to every frame.
+ */
 export const hasTable = (ports: PortRules | null): ports is PortRules =>
   ports !== null && ports.isolated.ingress.size + ports.isolated.egress.size > 0;
 
-/** Makes the table anew; without ports there is none, and the kernel may lack the family. */
+/**
+ * Renders commands that recreate the bridge table. Renders nothing if ports are not tracked,
+ * because the kernel may lack the bridge family.
+ */
 export function renderFrames({ ports, allowMulticast }: Ruleset): string[] {
   if (ports === null) return [];
   return [DELETE_FRAME_TABLE, ...(hasTable(ports) ? newTable(ports, allowMulticast) : [])];
 }
 
 function newTable(ports: PortRules, allowMulticast: boolean): string[] {
-  const chains = chainsOf(allowMulticast);
+  const chains = frameChains(allowMulticast);
   return [
     `add table ${TABLE}`,
     ...DIRECTIONS.map((direction) => `add set ${TABLE} ${direction} { type ifname; }`),
@@ -123,7 +134,7 @@ export function renderFrameChange(
   return [DELETE_FRAME_TABLE, ...newTable(after, allowMulticast)];
 }
 
-/** @param before null: the sets are empty. */
+/** Renders the set updates between two states. A null `before` means that the sets are empty. */
 function elementChanges(before: PortRules | null, after: PortRules): string[] {
   const lines: string[] = [];
   const old = before === null ? null : frameSets(before);

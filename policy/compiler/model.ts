@@ -1,17 +1,20 @@
-/** Judges a new connection by a ruleset as the kernel does, for tests and explanations. */
+/**
+ * Evaluates a new connection against a ruleset in the same way as the kernel. It is used for tests
+ * and explanations.
+ */
 import { cidrContains, familyOf, type Ip } from '../../core/ip.js';
 import type { Protocol } from './objects.js';
 import type { Direction, Rule, Ruleset } from './ruleset.js';
 
 export interface Attempt {
-  /** Of one family. */
+  /** The source address, which must be in the same IP family as `to`. */
   readonly from: Ip;
   readonly to: Ip;
   readonly protocol: Protocol;
   readonly port: number;
 }
 
-/** @returns whether the rules of that direction let the first packet of the connection pass. */
+/** Reports whether the rules for one direction allow the first packet of a connection. */
 export function passes(ruleset: Ruleset, direction: Direction, attempt: Attempt): boolean {
   const subject = direction === 'ingress' ? attempt.to : attempt.from;
   const group = ruleset.chains.get(ruleset[direction].get(subject) ?? '');
@@ -25,7 +28,7 @@ export function passes(ruleset: Ruleset, direction: Direction, attempt: Attempt)
   });
 }
 
-/** @returns whether one rule is about it. */
+/** Reports whether a single rule matches a connection. */
 export function matches(
   ruleset: Ruleset,
   rule: Rule,

@@ -1,6 +1,6 @@
 /**
- * What the policy controller keeps of pods, namespaces and network policies. Immutable: a changed
- * object is a new one, so that results can be kept by identity.
+ * Defines the policy controller's view of pods, namespaces, nodes and network policies. The objects
+ * are immutable, so results can be cached by object identity.
  * Source: networking.k8s.io/v1; docs/reference/network-policy.md 8.
  */
 
@@ -15,15 +15,20 @@ export interface ContainerPort {
   readonly number: number;
 }
 
-/** A port of this node's bridge, as the router files it. */
+/** A pod's port on this node's bridge, as recorded by the router. */
 export interface PodPort {
   readonly name: string;
-  /** What `runtimeUid` or `NAMESPACE/NAME` says of its pod; empty: only its addresses tell. */
+  /**
+   * The pod's runtime UID or `NAMESPACE/NAME`. If empty, the pod can be identified only by its
+   * addresses.
+   */
   readonly pod: string;
   readonly addresses: readonly Ip[];
-  /** IPv6; in no set of peers, since other nodes do not know it. */
+  /**
+   * The IPv6 link-local address. It is never added to peer sets, because other nodes don't know it.
+   */
   readonly linkLocal: Ip;
-  /** Until the rules of its pod are laid. */
+  /** Whether the port is still blocked, waiting for its pod's rules to be applied. */
   readonly isClosed: boolean;
 }
 
@@ -31,28 +36,30 @@ export interface Pod {
   readonly namespace: string;
   readonly name: string;
   readonly uid: string;
-  /** By which the container runtime knows it; differs from `uid` for static pods. */
+  /**
+   * The UID by which the container runtime knows the pod. It differs from `uid` for static pods.
+   */
   readonly runtimeUid: string;
   readonly labels: Labels;
-  /** Of both families; none while the pod has none. */
+  /** The pod's IPv4 and IPv6 addresses. Empty until they are assigned. */
   readonly addresses: readonly Ip[];
   readonly hostNetwork: boolean;
-  /** Succeeded or failed: its address may belong to another pod. */
+  /** Whether the pod has succeeded or failed, in which case its address may have been reused. */
   readonly finished: boolean;
-  /** Empty until it is scheduled. */
+  /** The name of the pod's node. Empty until the pod is scheduled. */
   readonly node: string;
-  /** Those with a name. */
+  /** The pod's named container ports. */
   readonly ports: readonly ContainerPort[];
-  /** On this node's bridge; none for pods of other nodes. */
+  /** The pod's ports on this node's bridge. Empty for pods on other nodes. */
   readonly interfaces: readonly PodPort[];
 }
 
 export interface Namespace {
   readonly name: string;
   readonly uid: string;
-  /** It is being deleted, with all that is in it. */
+  /** Whether the namespace is terminating. */
   readonly isEnding: boolean;
-  /** `resourceVersion`; 0: not known. */
+  /** The object's `resourceVersion`, or 0 if unknown. */
   readonly version: number;
   readonly labels: Labels;
 }
@@ -60,9 +67,12 @@ export interface Namespace {
 export interface Node {
   readonly name: string;
   readonly uid: string;
-  /** As `kubectl get nodes -o wide` shows them. */
+  /** The node's InternalIP and ExternalIP addresses. */
   readonly addresses: readonly Ip[];
-  /** From which its processes reach the pods of other nodes; none until they are told. */
+  /**
+   * The node's bridge addresses, which are the source of its host-network traffic to remote pods.
+   * Empty until the node publishes them.
+   */
   readonly bridges: readonly Ip[];
 }
 
@@ -73,16 +83,16 @@ export interface Requirement {
 }
 
 export interface Selector {
-  /** A conjunction; empty selects everything. */
+  /** Requirements that must all be met. An empty list selects everything. */
   readonly requirements: readonly Requirement[];
-  /** Equal for selectors that select the same by their form. */
+  /** A canonical string, which is the same for selectors with the same requirements. */
   readonly key: string;
 }
 
 export type Peer =
   | {
       readonly kind: 'pods';
-      /** null: the policy's own namespace. */
+      /** The namespace selector, or null for the policy's own namespace. */
       readonly namespaces: Selector | null;
       readonly pods: Selector;
     }
@@ -90,15 +100,15 @@ export type Peer =
 
 export interface PolicyPort {
   readonly protocol: Protocol;
-  /** A number, the name of a container port, or null for all. */
+  /** A port number, the name of a container port, or null for all ports. */
   readonly port: number | string | null;
   readonly endPort: number | null;
 }
 
 export interface PolicyRule {
-  /** null: any peer. */
+  /** The allowed peers, or null for any peer. */
   readonly peers: readonly Peer[] | null;
-  /** null: any port and protocol. */
+  /** The allowed ports, or null for any port and protocol. */
   readonly ports: readonly PolicyPort[] | null;
 }
 
@@ -107,16 +117,21 @@ export interface Policy {
   readonly name: string;
   readonly uid: string;
   readonly pods: Selector;
-  /** null: the policy does not isolate in this direction. */
+  /**
+   * The allow rules for this direction, or null if the policy does not isolate pods in this
+   * direction.
+   */
   readonly ingress: readonly PolicyRule[] | null;
   readonly egress: readonly PolicyRule[] | null;
 }
 
 export function selects({ requirements }: Selector, labels: Labels): boolean {
-  return requirements.every((requirement) => fulfils(requirement, labels.get(requirement.key)));
+  return requirements.every((requirement) =>
+    meetsRequirement(requirement, labels.get(requirement.key)),
+  );
 }
 
-function fulfils({ operator, values }: Requirement, value: string | undefined): boolean {
+function meetsRequirement({ operator, values }: Requirement, value: string | undefined): boolean {
   switch (operator) {
     case 'In':
       return value !== undefined && values.includes(value);
@@ -129,7 +144,10 @@ function fulfils({ operator, values }: Requirement, value: string | undefined): 
   }
 }
 
-/** A pod counts for policies once it has an address, until it ends. */
+/**
+ * Reports whether network policies apply to a pod: it has an address, has not finished, and is not
+ * on the host network.
+ */
 export function hasPolicies(pod: Pod): boolean {
   return !pod.hostNetwork && !pod.finished && pod.addresses.length > 0;
 }

@@ -1,4 +1,4 @@
-/** What the parsers share: results, refusals, and the parts that objects have alike. */
+/** Result types, errors and schemas that the Kubernetes object parsers share. */
 import { z } from 'zod';
 import { type Cidr, formatCidr, networkOf, parseCidr } from '../../core/ip.js';
 import { canParse } from '../../core/text.js';
@@ -8,12 +8,12 @@ export type Parsed<T> =
   | {
       readonly ok: true;
       readonly value: T;
-      /** What was corrected, in words. */
+      /** Descriptions of the parts that were corrected or ignored. */
       readonly warnings: readonly string[];
     }
   | {
       readonly ok: false;
-      /** `namespace/name` as far as they can be read. */
+      /** The object's `namespace/name`, as far as it could be parsed. */
       readonly name: string;
       readonly reason: string;
       readonly code: ParseCode;
@@ -35,7 +35,10 @@ export class Refusal extends Error {
   }
 }
 
-/** Items of each list in one object; the API server allows far fewer in 1.5 MB. */
+/**
+ * Maximum number of items in any list in an object. The API server's 1.5 MB object limit allows far
+ * fewer in practice.
+ */
 const MAX_ITEMS = 100_000;
 
 export const text = z.string().max(512);
@@ -62,11 +65,11 @@ export function parsing<T>(raw: unknown, parse: (warnings: string[]) => T): Pars
     return { ok: true, value: parse(warnings), warnings };
   } catch (error) {
     const { code, text: reason } = reasonOf(error);
-    return { ok: false, name: nameOf(raw), reason, code };
+    return { ok: false, name: objectName(raw), reason, code };
   }
 }
 
-/** @throws what is neither a refusal nor a finding of a schema. */
+/** Converts a parse error into a code and a message. Any other kind of error is rethrown. */
 export function reasonOf(error: unknown): { readonly code: ParseCode; readonly text: string } {
   if (error instanceof Refusal) return { code: error.code, text: error.message };
   if (!(error instanceof z.ZodError)) throw error;
@@ -75,27 +78,27 @@ export function reasonOf(error: unknown): { readonly code: ParseCode; readonly t
   return { code: 'object-malformed', text: reason.slice(0, 300) };
 }
 
-function nameOf(raw: unknown): string {
+function objectName(raw: unknown): string {
   const named = namesOnly.safeParse(raw).data?.metadata;
-  if (named === undefined) return '(without a name)';
+  if (named === undefined) return '(unnamed)';
   return `${named.namespace ?? ''}/${named.name}`;
 }
 
 export function block(text: string, warnings: string[]): Cidr {
   if (!canParse(parseCidr)(text)) {
-    throw new Refusal('block-invalid', `"${text.slice(0, 64)}" is no range of addresses`);
+    throw new Refusal('block-invalid', `"${text.slice(0, 64)}" is not a valid CIDR`);
   }
   const cidr = parseCidr(text);
   const network = networkOf(cidr);
   if (network.address !== cidr.address) {
-    warnings.push(`"${text}" has bits beyond its prefix: ${formatCidr(network)} is used`);
+    warnings.push(`"${text}" has host bits set; using ${formatCidr(network)}`);
   }
   return network;
 }
 
 export function portNumber(value: number): number {
   if (Number.isInteger(value) && value >= 1 && value <= 65535) return value;
-  throw new Refusal('port-invalid', `${value} is no port`);
+  throw new Refusal('port-invalid', `${value} is not a valid port number`);
 }
 
 export function selector(raw: z.infer<typeof selectorSchema>): Selector {
@@ -117,12 +120,12 @@ function expression(operator: string, values: readonly string[]): Omit<Requireme
     case 'In':
     case 'NotIn':
       if (values.length > 0) return { operator, values };
-      throw new Refusal('selector-invalid', `${operator} has no values`);
+      throw new Refusal('selector-invalid', `the operator ${operator} requires at least one value`);
     case 'Exists':
     case 'DoesNotExist':
       if (values.length === 0) return { operator, values: [] };
-      throw new Refusal('selector-invalid', `${operator} has values`);
+      throw new Refusal('selector-invalid', `the operator ${operator} does not take values`);
     default:
-      throw new Refusal('selector-invalid', `the operator "${operator.slice(0, 32)}" is unknown`);
+      throw new Refusal('selector-invalid', `unknown selector operator "${operator.slice(0, 32)}"`);
   }
 }

@@ -1,6 +1,6 @@
 /**
- * Objects of the API as they come, checked: a value, or the reason why the object can't be used.
- * Unknown fields are ignored, since newer servers have more of them.
+ * Parses and validates objects from the API server. Each parser returns either a value or the
+ * reason why the object is unusable. Unknown fields are ignored, because newer servers add fields.
  */
 import { z } from 'zod';
 import { bitsOf, type Ip, toIp } from '../../core/ip.js';
@@ -67,7 +67,8 @@ const podSchema = z.object({
       phase: text.nullish(),
       podIP: text.nullish(),
       podIPs: list(z.object({ ip: text.nullish() })),
-      // The others are as long as the rest of a pod, and nobody here needs them.
+      // Keep only the second-network condition. The others are unused and would double a pod's size
+      // in memory.
       conditions: list(conditionSchema).transform((all) =>
         all?.filter(({ type }) => type === POD_NETWORK),
       ),
@@ -108,40 +109,45 @@ const policySchema = z.object({
   }),
 });
 
-/** @returns the pod without what `parsePod` ignores, or all of it if it is malformed. */
+/** Strips the fields that `parsePod` does not use. A malformed pod is returned unchanged. */
 export const trimPod = (raw: unknown): unknown => podSchema.safeParse(raw).data ?? raw;
 
-/** Likewise. */
+/** Strips the fields that `parseNode` does not use. A malformed node is returned unchanged. */
 export const trimNode = (raw: unknown): unknown => nodeSchema.safeParse(raw).data ?? raw;
 
-/** @param twins give the IPv6 address of a bridge; a node tells its IPv4 address alone. */
-export function parseNode(raw: unknown, twins: Ipv6Twins): Parsed<Node> {
+/**
+ * Parses a Node. Nodes publish only their bridge's IPv4 address, so the IPv6 address is derived
+ * from it.
+ */
+export function parseNode(raw: unknown, derivedIpv6: Ipv6Twins): Parsed<Node> {
   return parsing(raw, (warnings) => {
     const { metadata: meta, status } = nodeSchema.parse(raw);
-    const told = (status?.addresses ?? []).filter(({ type }) => /^(In|Ex)ternalIP$/.test(type));
+    const reported = (status?.addresses ?? []).filter(({ type }) => /^(In|Ex)ternalIP$/.test(type));
     const text = meta.annotations?.[BRIDGE_ADDRESS_ANNOTATION] ?? null;
     const bridge = text === null ? null : toIp(text);
     if (text !== null && bridge === null) {
-      warnings.push(`its bridge address "${text.slice(0, 64)}" is none`);
+      warnings.push(`invalid bridge address "${text.slice(0, 64)}"`);
     }
     const bridges = bridge === null ? [] : [{ address: bridge, prefixLength: bitsOf(bridge) }];
     return {
       name: meta.name,
       uid: meta.uid ?? '',
-      addresses: told.flatMap(({ address }) => toIp(address) ?? []),
-      bridges: twins.complete(bridges).map(({ address }) => address),
+      addresses: reported.flatMap(({ address }) => toIp(address) ?? []),
+      bridges: derivedIpv6.complete(bridges).map(({ address }) => address),
     };
   });
 }
 
 export const parsePod = (raw: unknown): Parsed<Pod> =>
-  podWith(raw, ({ status }) => [status?.podIP, ...(status?.podIPs ?? []).map(({ ip }) => ip)]);
+  parsePodWith(raw, ({ status }) => [status?.podIP, ...(status?.podIPs ?? []).map(({ ip }) => ip)]);
 
-/** With the addresses that it has on the second network. */
+/** Parses a Pod, using its addresses on the second network instead of its primary addresses. */
 export const parseSecondPod = (raw: unknown): Parsed<Pod> =>
-  podWith(raw, ({ status }) => interfacesIn(status?.conditions ?? []).flatMap(({ ips }) => ips));
+  parsePodWith(raw, ({ status }) =>
+    interfacesIn(status?.conditions ?? []).flatMap(({ ips }) => ips),
+  );
 
-function podWith(
+function parsePodWith(
   raw: unknown,
   addressesIn: (pod: z.infer<typeof podSchema>) => readonly (string | null | undefined)[],
 ): Parsed<Pod> {
@@ -153,10 +159,10 @@ function podWith(
     for (const address of given) {
       if (address === null || address === undefined || address === '') continue;
       const ip = toIp(address);
-      if (ip === null) warnings.push(`its address "${address.slice(0, 64)}" is none`);
+      if (ip === null) warnings.push(`invalid pod address "${address.slice(0, 64)}"`);
       else addresses.add(ip);
     }
-    // Init containers with their own restart policy run beside the others.
+    // Init containers with `restartPolicy: Always` are sidecars, so their ports count too.
     const sidecars = (spec?.initContainers ?? []).filter((c) => c.restartPolicy === 'Always');
     const ports: ContainerPort[] = [];
     for (const container of [...(spec?.containers ?? []), ...sidecars]) {
@@ -186,7 +192,8 @@ export function parseNamespace(raw: unknown): Parsed<Namespace> {
   return parsing(raw, () => {
     const { metadata: meta } = namespaceSchema.parse(raw);
     const all = new Map(Object.entries(meta.labels ?? {}));
-    // Servers add it by themselves since 1.21; policies may rely on it.
+    // The API server adds this label automatically since Kubernetes 1.21, and policies may rely on
+    // it.
     if (!all.has('kubernetes.io/metadata.name')) all.set('kubernetes.io/metadata.name', meta.name);
     const isEnding = (meta.deletionTimestamp ?? '') !== '';
     const version = versionOf(meta.resourceVersion);
@@ -195,8 +202,8 @@ export function parseNamespace(raw: unknown): Parsed<Namespace> {
 }
 
 /**
- * All kinds of objects share one sequence of versions, if they are in one etcd.
- * @returns 0 for what is none.
+ * Parses a `resourceVersion`, or returns 0 if it is not numeric. Versions are comparable across
+ * kinds that are stored in the same etcd.
  */
 export const versionOf = (text: unknown): number =>
   typeof text === 'string' && /^\d+$/.test(text) ? Number(text) : 0;
@@ -226,30 +233,33 @@ export function parsePolicy(raw: unknown): Parsed<Policy> {
   });
 }
 
-/** Names the networks that a `MultiNetworkPolicy` is for. */
+/** The annotation that lists the networks to which a `MultiNetworkPolicy` applies. */
 const POLICY_FOR = 'k8s.v1.cni.cncf.io/policy-for';
 const multiPolicySchema = z.object({
   metadata: z.object({ annotations: z.object({ [POLICY_FOR]: text.optional() }).nullish() }),
 });
 
-/** @returns `NETWORK` or `NAMESPACE/NETWORK` each. */
-const networksOf = (raw: unknown): readonly string[] =>
+/** Returns the networks that a policy applies to, each as `NETWORK` or `NAMESPACE/NETWORK`. */
+const policyNetworks = (raw: unknown): readonly string[] =>
   (multiPolicySchema.safeParse(raw).data?.metadata.annotations?.[POLICY_FOR] ?? '')
     .split(',')
     .map((name) => name.trim())
     .filter((name) => name !== '');
 
-/** False for a `MultiNetworkPolicy` that is for other networks only. */
+/**
+ * Reports whether a `MultiNetworkPolicy` concerns the Weave network. A policy that names no network
+ * is included so that it gets reported as invalid.
+ */
 export function isForSecondNetwork(raw: unknown): boolean {
-  const networks = networksOf(raw);
+  const networks = policyNetworks(raw);
   return networks.length === 0 || networks.some((name) => name.split('/').at(-1) === NETWORK_NAME);
 }
 
-/** Its kind has the rules of a `NetworkPolicy`. */
+/** Parses a `MultiNetworkPolicy`, which has the same spec as a `NetworkPolicy`. */
 export function parseMultiPolicy(raw: unknown): Parsed<Policy> {
   const parsed = parsePolicy(raw);
-  if (!parsed.ok || networksOf(raw).length > 0) return parsed;
-  const reason = `it holds for no network: the annotation ${POLICY_FOR} is missing`;
+  if (!parsed.ok || policyNetworks(raw).length > 0) return parsed;
+  const reason = `the policy applies to no network because the annotation ${POLICY_FOR} is missing`;
   const name = `${parsed.value.namespace}/${parsed.value.name}`;
   return { ok: false, name, code: 'object-malformed', reason };
 }
@@ -259,53 +269,62 @@ function policyTypes(given: readonly string[], warnings: string[]): Set<string> 
   const known = given.filter(isKnown);
   const unknown = given.find((type) => !isKnown(type));
   if (unknown === undefined) return new Set(known);
-  const reason = `the policy type "${unknown.slice(0, 32)}" is unknown`;
+  const reason = `unknown policy type "${unknown.slice(0, 32)}"`;
   if (known.length === 0) throw new Refusal('object-malformed', reason);
-  warnings.push(`${reason}; the other one holds`);
+  warnings.push(`${reason}; the known types still apply`);
   return new Set(known);
 }
 
 /**
- * Addresses and ranges of a rule, exceptions included, times its kinds of ports: each becomes an
- * element or a rule in the kernel, and all policies of a node wait while they are laid.
+ * Maximum size of a rule: its peers and exceptions, multiplied by its kinds of port match. Each
+ * combination becomes an nftables rule or element, and a huge rule would delay all other policy
+ * updates on the node.
  */
 const MAX_RULE_SIZE = 50_000;
 
-interface RuleNotes {
-  /** For people. */
+interface RuleContext {
+  /** The rule's name in warnings, such as `ingress rule 1`. */
   readonly name: string;
   readonly warnings: string[];
 }
 
-/** @returns nothing if no part of it is understood. */
+/**
+ * Parses one ingress or egress rule. Returns an empty array if the rule can allow nothing, or is
+ * too large.
+ */
 function rule(
   rawPeers: z.infer<typeof peerSchema>[] | null | undefined,
   rawPorts: z.infer<typeof portSchema>[] | null | undefined,
-  notes: RuleNotes,
+  context: RuleContext,
 ): PolicyRule[] {
-  const peers = understood(rawPeers ?? [], (raw) => peer(raw, notes.warnings), 'peer', notes);
-  const ports = understood(rawPorts ?? [], port, 'port', notes);
+  const peers = parseValidItems(
+    rawPeers ?? [],
+    (raw) => peer(raw, context.warnings),
+    'peer',
+    context,
+  );
+  const ports = parseValidItems(rawPorts ?? [], port, 'port', context);
   if (peers?.length === 0 || ports?.length === 0) return [];
   const parts = (peers ?? []).map((one) => (one.kind === 'block' ? 1 + one.except.length : 1));
-  // All numbers of a protocol are one kind, and all names.
+  // For each protocol, all numeric ports compile to one match and all named ports to another.
   const kinds = new Set(ports?.map(({ protocol, port }) => `${protocol} ${typeof port}`));
   const size = parts.reduce((sum, count) => sum + count, 0) * Math.max(kinds.size, 1);
   if (size <= MAX_RULE_SIZE) return [{ peers, ports }];
-  const limit = `${MAX_RULE_SIZE} ranges times ports`;
-  notes.warnings.push(`${notes.name} allows nothing: it is larger than ${limit}`);
+  const limit = `${MAX_RULE_SIZE} peer and port combinations`;
+  context.warnings.push(`${context.name} allows nothing because it exceeds the limit of ${limit}`);
   return [];
 }
 
 /**
- * What is not understood, e.g. of a later version of Kubernetes, allows nothing; all else holds.
- * Without the policy its pods would be open to everybody.
- * @returns null without any items, which means everything.
+ * Parses a rule's peers or ports, skipping invalid items with a warning. Rejecting the whole policy
+ * instead would leave its pods unprotected. Returns null for an empty list, which matches
+ * everything.
  */
-function understood<Raw, T>(
+function parseValidItems<Raw, T>(
   items: readonly Raw[],
   parse: (raw: Raw) => T,
   what: string,
-  { name, warnings }: RuleNotes,
+  { name, warnings }: RuleContext,
 ): T[] | null {
   if (items.length === 0) return null;
   return items.flatMap((raw, at) => {
@@ -345,7 +364,10 @@ function port(raw: z.infer<typeof portSchema>): PolicyPort {
   if (value === '') throw new Refusal('port-invalid', 'a port has an empty name');
   const end = raw.endPort ?? null;
   if (end !== null && (typeof value !== 'number' || portNumber(end) < value)) {
-    throw new Refusal('port-invalid', `endPort ${end} needs a number of a port below it`);
+    throw new Refusal(
+      'port-invalid',
+      `endPort ${end} requires a numeric port that is not greater than it`,
+    );
   }
   return { protocol, port: value, endPort: end };
 }
@@ -353,5 +375,5 @@ function port(raw: z.infer<typeof portSchema>): PolicyPort {
 function protocolOf(value: string | null | undefined): 'TCP' | 'UDP' | 'SCTP' {
   const name = value ?? 'TCP';
   if (name === 'TCP' || name === 'UDP' || name === 'SCTP') return name;
-  throw new Refusal('port-invalid', `the protocol "${name.slice(0, 32)}" is unknown`);
+  throw new Refusal('port-invalid', `unknown protocol "${name.slice(0, 32)}"`);
 }

@@ -1,6 +1,6 @@
 /**
- * The rules of one policy. They name sets by what is in them and so depend on nothing but the
- * policy; which pods those sets hold is found by the compiler.
+ * Compiles a single policy into rules. Sets are named by a hash of their selectors, so the rules
+ * depend only on the policy. compiler.ts fills the sets with pod addresses.
  */
 import { createHash } from 'node:crypto';
 import {
@@ -28,24 +28,26 @@ import type { Chain, Direction, NamedSet, Rule } from './ruleset.js';
 const ofFamily = (addresses: readonly Ip[], family: Family): readonly Ip[] =>
   addresses.filter((address) => familyOf(address) === family);
 
-/** Begins the names of sets of nodes. */
+/** The name prefix of sets that hold node bridge addresses. */
 export const NODES_SET = 'nodes';
 
-/** Short enough for names of the kernel's objects. */
+/** Returns a truncated SHA-256 hash that is short enough for nftables object names. */
 export const digest = (text: string): string =>
   createHash('sha256').update(text).digest('hex').slice(0, 20);
 
-/** Where the elements of a set come from, of which there is one for each family. */
+/** Describes how to compute the elements of a pair of sets, one for each IP family. */
 export interface SetSource {
   readonly hash: string;
   readonly type: NamedSet['type'];
-  /** One by its name, those with such labels, or null for all. */
+  /** The namespaces to search: a single name, a label selector, or null for all namespaces. */
   readonly namespaces: string | Selector | null;
-  /** Equal for sources that take the same from each namespace. */
+  /**
+   * A cache key, which is the same for sources that select the same elements within a namespace.
+   */
   readonly podsKey: string;
   nameOf(family: Family): string;
   elementsOf(pod: Pod, family: Family): readonly string[];
-  /** In place of pods: bridge addresses of nodes. */
+  /** If defined, the set holds the bridge addresses of nodes instead of pod addresses. */
   elementsOfNode?(node: Node, family: Family): readonly string[];
 }
 
@@ -55,11 +57,16 @@ export interface PolicyPart {
   readonly sources: readonly SetSource[];
 }
 
-/** `names`: any of these; a policy may have thousands, which must not make as many rules. */
+/**
+ * A port condition. All named ports share one match, because a policy may list thousands of them.
+ */
 type PortMatch = Pick<Rule, 'protocol' | 'ports'> & { readonly names: readonly string[] | null };
 type PeerMatch = Pick<Rule, 'family' | 'peer'>;
 
-/** @returns null if the policy does not isolate in that direction. */
+/**
+ * Compiles one direction of a policy. Returns null if the policy does not isolate pods in that
+ * direction.
+ */
 export function compilePolicy(policy: Policy, direction: Direction): PolicyPart | null {
   const rules = policy[direction];
   if (rules === null) return null;
@@ -74,8 +81,8 @@ export function compilePolicy(policy: Policy, direction: Direction): PolicyPart 
 }
 
 /**
- * @param namespace of the policy, for peers that are pods of it.
- * @param sources gets those of the sets that the rules name.
+ * Compiles one ingress or egress rule, and records the sets that it uses in `sources`.
+ * @param namespace The policy's namespace, which applies to peers without a namespace selector.
  */
 export function rulesOf(
   namespace: string,
@@ -100,7 +107,8 @@ function combine(
   sources: Map<string, SetSource>,
 ): Rule[] {
   if (names === null || protocol === null) return [{ ...peer, protocol, ports, endpoints: null }];
-  // All pods' ports of these names: a name means what the destination pod calls so.
+  // Each destination pod defines its own named ports, so build a set of address and port pairs from
+  // all pods.
   const hash = digest(`${protocol} ${names.join(' ')}`);
   const wanted = new Set(names);
   const source: SetSource = {
@@ -125,11 +133,11 @@ function combine(
 function matchPeer(namespace: string, peer: Peer, sources: Map<string, SetSource>): PeerMatch[] {
   if (peer.kind === 'block') {
     const { cidr } = peer;
-    const except = exceptionsOf(cidr, peer.except);
+    const except = normaliseExceptions(cidr, peer.except);
     if (except === null) return [];
     const family = familyOf(cidr.address);
     const exceptNodes =
-      except.length === 0 ? null : nodesIn(family, except.map(wholeBlock), sources);
+      except.length === 0 ? null : nodeSet(family, except.map(wholeBlock), sources);
     return [{ family, peer: { kind: 'block', cidr, except, exceptNodes } }];
   }
   const { namespaces, pods } = peer;
@@ -155,8 +163,9 @@ type Block = Peer & { readonly kind: 'block' };
 const wholeBlock = (cidr: Cidr): Block => ({ kind: 'block', cidr, except: [] });
 
 /**
- * Processes on the host network of another node come from the address of its bridge, which no
- * administrator knows: an `ipBlock` means them by the addresses that the cluster shows of the node.
+ * Extends a rule's ipBlocks to the bridge addresses of the nodes that they contain. Host-network
+ * traffic from another node has that node's bridge address as its source, but administrators write
+ * ipBlocks with node addresses.
  */
 function matchNodes(peers: readonly Peer[], sources: Map<string, SetSource>): PeerMatch[] {
   return FAMILIES.flatMap((family) => {
@@ -164,15 +173,15 @@ function matchNodes(peers: readonly Peer[], sources: Map<string, SetSource>): Pe
       (peer): peer is Block => peer.kind === 'block' && familyOf(peer.cidr.address) === family,
     );
     if (blocks.length === 0) return [];
-    return [{ family, peer: { kind: 'set', set: nodesIn(family, blocks, sources) } }];
+    return [{ family, peer: { kind: 'set', set: nodeSet(family, blocks, sources) } }];
   });
 }
 
 /**
- * @param blocks of that family.
- * @returns the name of a set with the bridge addresses of the nodes whose own are in a block.
+ * Registers a set with the bridge addresses of the nodes whose own address is in one of the blocks,
+ * and returns its name. All blocks must be in the given IP family.
  */
-function nodesIn(
+function nodeSet(
   family: Family,
   blocks: readonly Block[],
   sources: Map<string, SetSource>,
@@ -217,14 +226,14 @@ function portMatches(ports: readonly PolicyPort[] | null): PortMatch[] {
     const ranges = same.flatMap(({ port, endPort }) =>
       typeof port === 'number' ? [[port, endPort ?? port] as const] : [],
     );
-    if (ranges.length > 0) matches.push({ protocol, ports: merged(ranges), names: null });
+    if (ranges.length > 0) matches.push({ protocol, ports: mergeRanges(ranges), names: null });
     const names = new Set(same.flatMap(({ port }) => (typeof port === 'string' ? [port] : [])));
     if (names.size > 0) matches.push({ protocol, ports: null, names: [...names].sort() });
   }
   return matches;
 }
 
-function merged(ranges: readonly (readonly [number, number])[]): [number, number][] {
+function mergeRanges(ranges: readonly (readonly [number, number])[]): [number, number][] {
   const result: [number, number][] = [];
   for (const [first, last] of [...ranges].sort((a, b) => a[0] - b[0])) {
     const previous = result.at(-1);
@@ -236,17 +245,18 @@ function merged(ranges: readonly (readonly [number, number])[]): [number, number
 }
 
 /**
- * @param except a policy may have tens of thousands.
- * @returns those that matter: within the range, and not within each other, since the kernel takes
- *   disjoint ones only. null: nothing is left of the range.
+ * Normalises an ipBlock's exceptions, of which there may be tens of thousands. Drops those outside
+ * the block or nested in another exception, because nftables requires disjoint intervals. Returns
+ * null if an exception covers the whole block.
  */
-function exceptionsOf(cidr: Cidr, except: readonly Cidr[]): Cidr[] | null {
+function normaliseExceptions(cidr: Cidr, except: readonly Cidr[]): Cidr[] | null {
   const [first, last] = spanOf(cidr);
   const same = except.filter(({ address }) => familyOf(address) === familyOf(cidr.address));
   const spans = same.map((one) => ({ one, span: spanOf(one) }));
   if (spans.some(({ span }) => span[0] <= first && span[1] >= last)) return null;
   const inside = spans.filter(({ span }) => span[0] >= first && span[1] <= last);
-  // Of those with the same start the largest comes first, and what lies in it follows.
+  // Sort by start address with the largest range first, so that nested ranges follow the range that
+  // contains them.
   inside.sort(({ span: a }, { span: b }) =>
     a[0] < b[0] || (a[0] === b[0] && a[1] > b[1]) ? -1 : 1,
   );

@@ -1,7 +1,7 @@
 /**
- * A ruleset as one `nft -f` transaction: all or nothing in the kernel. Objects are added before
- * what refers to them and removed after it. Every text in it is made here or checked by parse.ts:
- * names of objects never reach the script.
+ * Renders a ruleset as one atomic `nft -f` transaction. Objects are added before the rules that
+ * refer to them, and removed after those rules. Injection is impossible, because every string is
+ * generated here or validated by parse.ts, and Kubernetes object names never appear in the script.
  */
 import { NPC_NFT_TABLE } from '../../api/host-resources.js';
 import { FAMILIES, type Family, familyOf, formatCidr, type Ip } from '../../core/ip.js';
@@ -27,39 +27,41 @@ export const TABLES = [
   { family: 'inet', name: NPC_NFT_TABLE },
   { family: 'bridge', name: FRAME_TABLE },
 ] as const;
-/** Whether they are there or not. */
+/** A script that deletes both tables, and succeeds even if they don't exist. */
 export const DELETE_TABLES = `add table ${TABLE}\ndelete table ${TABLE}\n${DELETE_FRAME_TABLE}\n`;
-/** Dropped packets go to this group of NFLOG, as with the original. */
+/** The NFLOG group for dropped packets. Weave Net 2 used the same group. */
 export const LOG_GROUP = 86;
 
-/** A map of the kernel: addresses of one family, each to the chain of a local pod. */
+/** An nftables verdict map from the local pod addresses of one IP family to their chains. */
 export interface VerdictMap {
   readonly direction: Direction;
   readonly family: Family;
   readonly entries: ReadonlyMap<Ip, string>;
 }
 
-/** In no order; `entries` hold both families. */
-function mapsOf(ruleset: Ruleset): VerdictMap[] {
+/**
+ * Returns the verdict maps for each direction and IP family. `entries` is not filtered by family.
+ */
+function verdictMaps(ruleset: Ruleset): VerdictMap[] {
   return (['ingress', 'egress'] as const).flatMap((direction) =>
     FAMILIES.map((family) => ({ direction, family, entries: ruleset[direction] })),
   );
 }
 
-const OWN_SET = 'self';
+const HAIRPIN_SET = 'self';
 
 /**
- * Sets with `ADDRESS . ADDRESS` of each pod that something isolates: what it sends to itself is
- * always allowed. Such packets pass here if they were sent to a service that chose the same pod.
+ * Returns sets that hold `ADDRESS . ADDRESS` for each isolated pod, because a pod may always reach
+ * itself. Such hairpin traffic occurs when a Service picks the sending pod as its backend.
  */
-function ownSets(
+function hairpinSets(
   ruleset: Ruleset,
 ): { readonly name: string; readonly family: Family; readonly elements: ReadonlySet<string> }[] {
-  const addresses = [...judgedAddresses(ruleset)];
+  const addresses = [...isolatedAddresses(ruleset)];
   return FAMILIES.map((family) => {
     const own = addresses.filter((address) => familyOf(address) === family);
     return {
-      name: `${OWN_SET}${family}`,
+      name: `${HAIRPIN_SET}${family}`,
       family,
       elements: new Set(own.map(toItself)),
     };
@@ -68,34 +70,37 @@ function ownSets(
 
 const toItself = (address: Ip): string => `${address} . ${address}`;
 
-/** Those of local pods that something isolates. */
-const judgedAddresses = ({ ingress, egress }: Ruleset): ReadonlySet<Ip> =>
+/** Returns the addresses of all isolated local pods. */
+const isolatedAddresses = ({ ingress, egress }: Ruleset): ReadonlySet<Ip> =>
   new Set([...ingress.keys(), ...egress.keys()]);
 
-/** Makes the table anew, whatever was there. */
+/** Renders a script that replaces the tables completely. */
 export function renderAll(ruleset: Ruleset): string {
   const lines = [
-    // Deleting needs a table, and adding an existing one does no harm.
+    // Add the table first, so that deleting it cannot fail.
     `add table ${TABLE}`,
     `delete table ${TABLE}`,
     `add table ${TABLE}`,
-    ...mapsOf(ruleset).map(
+    ...verdictMaps(ruleset).map(
       ({ direction, family }) =>
         `add map ${TABLE} ${direction}${family} { type ipv${family}_addr : verdict; }`,
     ),
-    ...ownSets(ruleset).map(
+    ...hairpinSets(ruleset).map(
       ({ name, family }) =>
         `add set ${TABLE} ${name} { type ipv${family}_addr . ipv${family}_addr; }`,
     ),
   ];
   const empty = { ...ruleset, ...NO_RULES };
   const fixed = Object.entries(fixedChains(ruleset));
-  for (const [name] of fixed) lines.push(`add chain ${TABLE} ${name}${hookOf(name, ruleset)}`);
+  for (const [name] of fixed) lines.push(`add chain ${TABLE} ${name}${hookClause(name, ruleset)}`);
   for (const [name, rules] of fixed) lines.push(...ruleLines(name, rules));
   return text([...lines, ...changeLines(empty, ruleset), ...renderFrames(ruleset)]);
 }
 
-/** @returns an empty text if there is nothing to do. */
+/**
+ * Renders a script that changes `before` into `after`. Returns an empty string if nothing has
+ * changed.
+ */
 export function renderChange(before: Ruleset, after: Ruleset): string {
   const sameBase =
     before.allowMulticast === after.allowMulticast &&
@@ -109,14 +114,14 @@ export function renderChange(before: Ruleset, after: Ruleset): string {
     before.ports === null || after.ports === null
       ? []
       : renderFrameChange(before.ports, after.ports, after.allowMulticast);
-  // The kernel can't change a chain's hook, so the chain is made anew.
+  // A chain's hook cannot be changed in place, so recreate the chain.
   const hooks = Object.entries(fixedChains(after)).flatMap(([name, rules]) =>
-    hookOf(name, before) === hookOf(name, after)
+    hookClause(name, before) === hookClause(name, after)
       ? []
       : [
           `flush chain ${TABLE} ${name}`,
           `delete chain ${TABLE} ${name}`,
-          `add chain ${TABLE} ${name}${hookOf(name, after)}`,
+          `add chain ${TABLE} ${name}${hookClause(name, after)}`,
           ...ruleLines(name, rules),
         ],
   );
@@ -129,32 +134,35 @@ const text = (lines: readonly string[]): string =>
 const ruleLines = (chain: string, rules: readonly string[]): string[] =>
   rules.map((body) => `add rule ${TABLE} ${chain} ${body}`);
 
-/** After service translation (-100), and before ordinary filters (0). */
+/** The hook priority: after Service DNAT (-100), and before ordinary filter chains (0). */
 export const HOOK_PRIORITY = -5;
 
 /**
- * Packets pass the table while it could deny one. Without a hook its rules stay all the same: the
- * kernel tracks connections only while a rule asks for them, and those that exist when a policy is
- * made go on.
+ * Reports whether the base chains need hooks, which is only while a packet could be denied. Their
+ * rules stay in place without a hook, because a `ct` rule keeps conntrack enabled. That lets
+ * existing connections survive the first policy.
  */
 const isHooked = ({ closedBridge, ingress, egress }: Ruleset): boolean =>
   closedBridge !== null || ingress.size + egress.size > 0;
 
-/** The hook of a fixed chain has the chain's name. @returns null: the chain has none now. */
-const hookNameOf = (chain: string, ruleset: Ruleset): string | null =>
+/**
+ * Returns the hook of a base chain, which has the same name as the chain, or null if the chain is
+ * not hooked.
+ */
+const hookName = (chain: string, ruleset: Ruleset): string | null =>
   (chain === 'forward' || chain === 'output') && isHooked(ruleset) ? chain : null;
 
-function hookOf(chain: string, ruleset: Ruleset): string {
-  const hook = hookNameOf(chain, ruleset);
+function hookClause(chain: string, ruleset: Ruleset): string {
+  const hook = hookName(chain, ruleset);
   if (hook === null) return '';
   return ` { type filter hook ${hook} priority ${HOOK_PRIORITY}; policy accept; }`;
 }
 
 /**
- * The chains that every ruleset has. A second chain at the hook would cost each packet as much as
- * the first one, so `forward` asks for both directions. What egress allows must go on to ingress
- * then, so `accept` is not the word for it: the packet gets a mark on its way out of the chains of
- * policies, in a field that packets of pods don't use.
+ * Returns the chains that every ruleset has. A single `forward` chain checks both directions,
+ * because a second hook would double the per-packet cost. An egress policy therefore cannot use
+ * `accept`, which would skip ingress. Instead it tags the packet in the priority field, which pod
+ * traffic doesn't use.
  */
 export function fixedChains(ruleset: Ruleset): Readonly<
   Record<'forward' | Direction, readonly string[]>
@@ -163,20 +171,20 @@ export function fixedChains(ruleset: Ruleset): Readonly<
 } {
   const { allowMulticast, closedBridge, ports } = ruleset;
   const known = 'ct state established,related accept';
-  const judge = [
-    // Without neighbour discovery no IPv6 address can be reached at all.
+  const filterRules = [
+    // Always allow neighbour discovery, because IPv6 cannot work without it.
     'icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept',
-    `ip saddr . ip daddr @${OWN_SET}4 accept`,
-    `ip6 saddr . ip6 daddr @${OWN_SET}6 accept`,
+    `ip saddr . ip daddr @${HAIRPIN_SET}4 accept`,
+    `ip6 saddr . ip6 daddr @${HAIRPIN_SET}6 accept`,
     ...(allowMulticast ? ['ip daddr 224.0.0.0/4 accept', 'ip6 daddr ff00::/8 accept'] : []),
-    // Without them an isolated pod would miss the groups that it may receive. The other table sees
-    // to it that only the router hears them.
+    // Allow IGMP and MLD reports, which an isolated pod needs in order to receive multicast. The
+    // bridge table ensures that only the router sees them.
     ...(ports === null ? [] : Object.values(GROUP_REPORTS).map((match) => `${match} accept`)),
     'jump egress',
     'jump ingress',
   ];
   const egress = [
-    // Nobody else may have set it.
+    // Clear the tag first, in case something else has set it.
     `${IS_ALLOWED} ${CLEAR_MARK}`,
     'ip saddr vmap @egress4',
     'ip6 saddr vmap @egress6',
@@ -184,18 +192,21 @@ export function fixedChains(ruleset: Ruleset): Readonly<
   ];
   const ingress = ['ip daddr vmap @ingress4', 'ip6 daddr vmap @ingress6'];
   if (closedBridge !== null) ingress.push(`oifname ${JSON.stringify(closedBridge)} drop`);
-  const chains = { egress, ingress, forward: [known, ...judge] };
+  const chains = { egress, ingress, forward: [known, ...filterRules] };
   if (ruleset.ownPackets === null) return chains;
-  return { ...chains, output: [known, OWN_PACKETS[ruleset.ownPackets], ...judge] };
+  return { ...chains, output: [known, OWN_PACKETS[ruleset.ownPackets], ...filterRules] };
 }
 
 const OWN_PACKETS: { readonly [O in OwnPackets]: string } = {
   addresses: 'fib saddr type local accept',
-  // Any user: without a socket there is none.
+  // This matches every UID, so it accepts any packet that has a local socket.
   sockets: 'meta skuid != 4294967295 accept',
 };
 
-/** Without effect; fails in a kernel that can't tell the node's own packets by their addresses. */
+/**
+ * A script that changes nothing, but fails if the kernel lacks the `fib` expression that identifies
+ * the node's own packets.
+ */
 export const OWN_ADDRESSES_TEST = [
   `add table ${TABLE}-test`,
   `add chain ${TABLE}-test output { type filter hook output priority ${HOOK_PRIORITY}; }`,
@@ -203,7 +214,10 @@ export const OWN_ADDRESSES_TEST = [
   `delete table ${TABLE}-test\n`,
 ].join('\n');
 
-/** No type of service leads to such a priority, and devices of pods set it to zero. */
+/**
+ * The priority value that tags a packet as allowed by egress policy. No TOS value maps to it, and a
+ * pod's veth resets the priority to zero.
+ */
 const ALLOWED = '574e:4e50';
 const IS_ALLOWED = `meta priority ${ALLOWED}`;
 const CLEAR_MARK = 'meta priority set none';
@@ -226,12 +240,12 @@ function changeLines(before: Ruleset, after: Ruleset): string[] {
   for (const [name, chain] of changed) {
     for (const body of bodyOf(chain)) lines.push(`add rule ${TABLE} ${name} ${body}`);
   }
-  const old = mapsOf(before);
-  // Both have the same maps, or the table would be made anew.
-  for (const [at, map] of mapsOf(after).entries()) lines.push(...mapChange(map, old[at]));
-  lines.push(...ownSetChange(judgedAddresses(before), judgedAddresses(after)));
+  const old = verdictMaps(before);
+  // Both rulesets have the same maps in the same order, so they can be compared by index.
+  for (const [at, map] of verdictMaps(after).entries()) lines.push(...mapChange(map, old[at]));
+  lines.push(...hairpinSetChange(isolatedAddresses(before), isolatedAddresses(after)));
   const gone = [...before.chains].filter(([name]) => !after.chains.has(name));
-  // Groups first: they refer to the chains of policies.
+  // Delete group chains first, because they refer to policy chains.
   gone.sort(([, a], [, b]) => Number(a.kind === 'policy') - Number(b.kind === 'policy'));
   for (const [name] of gone) lines.push(`flush chain ${TABLE} ${name}`);
   for (const [name] of gone) lines.push(`delete chain ${TABLE} ${name}`);
@@ -242,7 +256,7 @@ function changeLines(before: Ruleset, after: Ruleset): string[] {
 }
 
 function setChange(name: string, before: NamedSet | undefined, after: NamedSet): string[] {
-  // What did not change is the same object, as the compiler keeps it.
+  // The compiler reuses the same object for a set that has not changed.
   if (before === after) return [];
   const lines: string[] = [];
   if (before === undefined) {
@@ -252,15 +266,18 @@ function setChange(name: string, before: NamedSet | undefined, after: NamedSet):
   return [...lines, ...elementChange(name, before?.elements ?? new Set(), after.elements)];
 }
 
-/** Thousands stay as they are, so that only the others become elements. */
-function ownSetChange(before: ReadonlySet<Ip>, after: ReadonlySet<Ip>): string[] {
+/**
+ * Renders the changes to the hairpin sets. Only changed addresses are formatted, because thousands
+ * may stay the same.
+ */
+function hairpinSetChange(before: ReadonlySet<Ip>, after: ReadonlySet<Ip>): string[] {
   const gone = [...before].filter((address) => !after.has(address));
   const fresh = [...after].filter((address) => !before.has(address));
   if (gone.length + fresh.length === 0) return [];
   return FAMILIES.flatMap((family) => {
     const ofFamily = (addresses: readonly Ip[]): ReadonlySet<string> =>
       new Set(addresses.filter((one) => familyOf(one) === family).map(toItself));
-    return elementChange(`${OWN_SET}${family}`, ofFamily(gone), ofFamily(fresh));
+    return elementChange(`${HAIRPIN_SET}${family}`, ofFamily(gone), ofFamily(fresh));
   });
 }
 
@@ -292,7 +309,7 @@ function mapChange(after: VerdictMap, before: VerdictMap | undefined): string[] 
   return lines;
 }
 
-/** The rules of a chain. */
+/** Renders the rules of a group chain or policy chain. */
 export function bodyOf(chain: Chain): string[] {
   const { kind, direction } = chain;
   const allow = ALLOW[direction];
@@ -311,7 +328,8 @@ function ruleBody(rule: Rule, direction: Direction, verdict: string): string {
   if (peer?.kind === 'set') parts.push(`${field} @${peer.set}`);
   if (peer?.kind === 'block') {
     parts.push(
-      // A prefix of no bits would be left out, and the rule would match both families.
+      // Match a /0 prefix by IP family. nft would optimise the address match away, and the rule
+      // would then match both families.
       peer.cidr.prefixLength === 0
         ? `meta nfproto ipv${family === 6 ? 6 : 4}`
         : `${field} ${formatCidr(peer.cidr)}`,

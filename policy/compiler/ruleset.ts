@@ -1,13 +1,13 @@
 /**
- * What the kernel shall hold, as data. A new connection is judged in two directions, one after the
- * other; `drop` is final:
+ * Describes the desired nftables state as data. A new connection is checked in both directions in
+ * turn, and a drop is final:
  *
- *   established, neighbour discovery, multicast, to itself: accepted
- *   egress:   source -> chain
- *   ingress:  destination -> chain
+ *   established, neighbour discovery, multicast, hairpin: accepted
+ *   egress:   source address -> group chain
+ *   ingress:  destination address -> group chain
  *
- * Both maps hold local pods that some policy isolates. Such a group chain belongs to a set of
- * policies: it jumps to the chain of each, then logs and drops.
+ * The two maps hold the local pods that a policy isolates. Each distinct set of policies has a
+ * group chain, which jumps to each policy's chain and then logs and drops the packet.
  */
 import type { Cidr, Family, Ip } from '../../core/ip.js';
 import type { PodPort, Protocol } from './objects.js';
@@ -17,29 +17,32 @@ export const DIRECTIONS: readonly Direction[] = ['ingress', 'egress'];
 
 export interface NamedSet {
   readonly family: Family;
-  /** `endpoint`: elements are `ADDRESS . PORT`. */
+  /** The element type. The elements of an `endpoint` set are `ADDRESS . PORT`. */
   readonly type: 'address' | 'endpoint';
   readonly elements: ReadonlySet<string>;
 }
 
-/** A conjunction; what is null matches everything. */
+/** An allow rule. All of its conditions must match, and a null condition matches everything. */
 export interface Rule {
   readonly family: Family | null;
-  /** The other end: source for ingress, destination for egress. */
+  /** The remote end of the connection: the source for ingress, and the destination for egress. */
   readonly peer:
     | { readonly kind: 'set'; readonly set: string }
     | {
         readonly kind: 'block';
         readonly cidr: Cidr;
         readonly except: readonly Cidr[];
-        /** Set with the bridge addresses of nodes that `except` names; null: it is empty. */
+        /**
+         * The name of the set that holds the bridge addresses of the nodes in `except`, or null if
+         * there are no exceptions.
+         */
         readonly exceptNodes: string | null;
       }
     | null;
   readonly protocol: Protocol | null;
-  /** Inclusive, sorted, disjoint. */
+  /** Inclusive port ranges, sorted and disjoint. */
   readonly ports: readonly (readonly [number, number])[] | null;
-  /** An endpoint set that holds the destination. */
+  /** For named ports, the name of the set that must contain the destination address and port. */
   readonly endpoints: string | null;
 }
 
@@ -48,40 +51,52 @@ export type Chain =
   | {
       readonly kind: 'policy';
       readonly direction: Direction;
-      /** `namespace/name`. */
+      /** The policy's `namespace/name`. */
       readonly policy: string;
       readonly rules: readonly Rule[];
     };
 
-/** What is judged by port; see frame-rules.ts. Names are quoted, as elements of sets. */
+/**
+ * The set elements for filtering by bridge port; see frame-rules.ts. Port names are already quoted
+ * for nftables.
+ */
 export interface PortRules {
-  /** Ports of the local pods that something isolates. */
+  /** The bridge ports of the isolated local pods, by direction. */
   readonly isolated: { readonly [D in Direction]: ReadonlySet<string> };
-  /** `PORT . ADDRESS`: what those isolated for ingress may receive IP packets to. */
+  /**
+   * `PORT . ADDRESS` pairs, which list the destination addresses that each ingress-isolated port
+   * may receive.
+   */
   readonly own: { readonly [F in Family]: ReadonlySet<string> };
 }
 
-/** `sockets`: for kernels without `fib`. Those of the kernel itself, e.g. for NFS, do not count. */
+/**
+ * How to recognise the node's own packets. `sockets` is the fallback for kernels without `fib`, and
+ * misses traffic from the kernel itself, such as NFS.
+ */
 export type OwnPackets = 'addresses' | 'sockets';
 
 export interface Ruleset {
   readonly allowMulticast: boolean;
   /**
-   * Services may be translated by IPVS, which hands packets for a pod to the output hook: they pass
-   * no forward hook. Then the rules are there, too, and this tells how they know what the node
-   * sends by itself, which is never judged. null: without IPVS; `compile` does not know.
+   * How to recognise the node's own packets, which are never filtered. Null if the kernel has no
+   * IPVS. Packets that IPVS translates pass the output hook instead of the forward hook, so the
+   * rules must run there too. The compiler leaves this null for its caller to set.
    */
   readonly ownPackets: OwnPackets | null;
-  /** Nothing new is let in by this interface; null once the full state is known. */
+  /**
+   * The bridge to which all new connections are dropped during startup, or null once the cluster
+   * state is known.
+   */
   readonly closedBridge: string | null;
   readonly sets: ReadonlyMap<string, NamedSet>;
   readonly chains: ReadonlyMap<string, Chain>;
-  /** Address of a local pod -> its group chain. */
+  /** Maps each isolated local pod address to its group chain. */
   readonly ingress: ReadonlyMap<Ip, string>;
   readonly egress: ReadonlyMap<Ip, string>;
-  /** null: the router files no ports, so that addresses are all there is. */
+  /** The rules for filtering by bridge port, or null if the router does not track ports. */
   readonly ports: PortRules | null;
-  /** Closed ports whose pods these rules know: to be opened once the rules are laid. */
+  /** The blocked ports that can be opened once this ruleset has been applied. */
   readonly toOpen: readonly PodPort[];
 }
 
@@ -93,8 +108,9 @@ export const NO_RULES: Pick<Ruleset, 'sets' | 'chains' | Direction> = {
 };
 
 /**
- * Until the full state is known: new connections into the bridge are dropped, those that leave it
- * and running ones go on (the documented default of the original).
+ * Returns the ruleset to use until the cluster state is known. It drops new connections into the
+ * bridge, and allows outgoing and established connections. This matches the documented default of
+ * Weave Net 2.
  */
 export function startRuleset(options: {
   readonly bridge: string;

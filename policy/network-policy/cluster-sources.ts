@@ -1,6 +1,6 @@
 /**
- * Where the API has what policies are made of. For the second network these are other policies, and
- * other addresses of pods.
+ * Lists the API resources that the policy controller watches, with their parsers. A second network
+ * uses a different policy resource and different pod addresses.
  */
 import type { Ipv6Twins } from '../../core/ipv6-twins.js';
 import type { FollowedKind } from '../../kubernetes/client/follower.js';
@@ -20,9 +20,9 @@ import type { Parsed } from '../compiler/parse-parts.js';
 
 interface ObjectSource<T> extends Pick<FollowedKind, 'path' | 'isOptional'> {
   readonly parse: (raw: unknown, twins: Ipv6Twins) => Parsed<T>;
-  /** Of large objects with thousands of their kind. */
+  /** Strips unused fields to save memory. It is set for kinds with many large objects. */
   readonly trim?: (raw: unknown) => unknown;
-  /** Default: all do. */
+  /** Reports whether an object is relevant. By default, all objects are. */
   readonly concerns?: (raw: unknown) => boolean;
 }
 

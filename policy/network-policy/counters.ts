@@ -1,8 +1,14 @@
-/** What the controller has done so far: plain numbers, read by the status pages and the metrics. */
+/** Counters of the network policy controller, which the status output and the metrics read. */
 
-/** Upper ends in seconds, from the first change of a transaction to the kernel's answer. */
+/**
+ * The upper bounds, in seconds, of the histogram of delays from a cluster change until the kernel
+ * accepts the transaction.
+ */
 export const DELAY_BUCKETS_S = [0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 10] as const;
-/** Codes beyond this share one entry: they come from programs and servers outside. */
+/**
+ * Maximum number of distinct error codes to count. The codes come from external programs, so any
+ * further ones are counted as `other`.
+ */
 const MAX_CODES = 64;
 const OTHER_CODE = 'other';
 
@@ -12,13 +18,13 @@ export class NpcCounters {
   repairs = 0;
   lostPackets = 0;
   malformedMessages = 0;
-  /** Times that the API did not answer or answered with an error. */
+  /** The number of failed lists and watches of the API server. */
   apiFailures = 0;
-  /** Objects skipped or taken with a correction, since the start. */
+  /** The number of objects that have been skipped or corrected since startup. */
   objectProblems = 0;
   #delaySum = 0;
   readonly #delays = new Array<number>(DELAY_BUCKETS_S.length + 1).fill(0);
-  /** BOUNDED by MAX_CODES. */
+  /** Failure counts by error code. BOUNDED by MAX_CODES. */
   readonly #failures = new Map<string, number>();
 
   addApply(full: boolean, waitedMs: number): void {
@@ -31,7 +37,7 @@ export class NpcCounters {
     this.#delaySum += seconds;
   }
 
-  /** What the kernel has logged, but was not read. */
+  /** Counts an NFLOG queue overflow or a malformed NFLOG message. */
   addLost(what: 'packets' | 'malformed'): void {
     if (what === 'packets') this.lostPackets += 1;
     else this.malformedMessages += 1;
@@ -43,12 +49,12 @@ export class NpcCounters {
     this.#failures.set(key, (this.#failures.get(key) ?? 0) + 1);
   }
 
-  /** By code. */
+  /** Returns the failure counts by error code. */
   failures(): ReadonlyMap<string, number> {
     return this.#failures;
   }
 
-  /** `counts` has one entry per bucket and one for everything above the last. */
+  /** Returns the delay histogram. `counts` has one entry per bucket, plus one for larger delays. */
   delays(): { readonly counts: readonly number[]; readonly sum: number } {
     return { counts: this.#delays, sum: this.#delaySum };
   }

@@ -1,21 +1,24 @@
 /**
- * Dropped connections: counted each, and told in the log, a flow that is tried again and again only
- * once in ten seconds, and all together a few lines a second. The text begins as the original's,
- * which people search for. Source: docs/reference/network-policy.md 7, docs/reference/metrics.md 3.
+ * Counts and logs the connections that network policies block. Every connection is counted. Logging
+ * is limited to one line per flow every ten seconds, and a few lines per second overall. The
+ * message matches that of Weave Net 2, because users search their logs for it.
+ * Source: docs/reference/network-policy.md 7, docs/reference/metrics.md 3.
  */
 import { formatEndpoint, type Ip } from '../../core/ip.js';
 import type { LogFields, Logger } from '../../core/log.js';
 import { TokenBucket } from '../../core/rate-limit.js';
 import { type PacketFlow, parseFlow } from '../parse-flow.js';
 
-/** Who is at the ends of a dropped flow, and why it was dropped. */
+/** The endpoints of a dropped flow, and the policies that caused the drop. */
 export interface DropReasons {
-  /** `namespace/pod`; null: the address is no pod that is known here. */
+  /**
+   * The source pod as `namespace/pod`, or the source node's name. Null if the address is unknown.
+   */
   readonly from: string | null;
   readonly to: string | null;
-  /** `ingress` or `egress`; null when the rule did not tell. */
+  /** `ingress` or `egress`, or null if the log prefix names neither. */
   readonly direction: string | null;
-  /** `namespace/policy` of those that isolate the pod in that direction. */
+  /** The policies that isolate the pod in that direction, as `namespace/policy`. */
   readonly policies: readonly string[];
 }
 
@@ -24,14 +27,17 @@ export interface DropDeps {
   readonly explain: (flow: PacketFlow, prefix: string) => DropReasons;
 }
 
-/** One flow says so once in this time. */
+/** Minimum interval between log lines for the same flow. */
 const REPEAT_MS = 10_000;
 const MAX_FLOWS = 4096;
 const BURST = 20;
-const ONE_PER_MS = 200;
-/** Policies named in one line. */
+const REFILL_INTERVAL_MS = 200;
+/** Maximum number of policy names in one log line. */
 const MAX_POLICIES = 3;
-/** Series of the original's counter: a port scan must not make 65 536 of them. */
+/**
+ * Maximum number of series in `weavenpc_blocked_connections_total`, so that a port scan cannot
+ * create 65,536 of them.
+ */
 const MAX_SERIES = 512;
 const OTHER_PORTS = 'other';
 
@@ -42,33 +48,36 @@ export interface BlockedCount {
 }
 
 /**
- * The kernel of each pod looks for IPv6 routers and announces its groups when its interface comes
- * up. Nobody misses an answer, and nobody would know what the line is about.
+ * Reports whether a flow is ICMPv6 link-local multicast, such as the router solicitations and MLD
+ * reports that every pod sends at startup. Logging those drops would only be noise.
  */
-const isOfKernel = ({ protocol, destination }: PacketFlow): boolean =>
+const isLinkLocalIcmpv6 = ({ protocol, destination }: PacketFlow): boolean =>
   protocol === 'ICMPv6' && destination.startsWith('ff02:');
 
 export class DropLog {
   readonly #deps: DropDeps;
   readonly #bucket: TokenBucket;
-  /** By flow, when it may be told again. BOUNDED by MAX_FLOWS, the oldest goes first. */
-  readonly #told = new Map<string, { nextMs: number; suppressed: number }>();
-  /** BOUNDED by MAX_SERIES and one more per protocol. */
+  /** The rate-limit state of each flow. BOUNDED by MAX_FLOWS; the oldest entry is evicted first. */
+  readonly #flows = new Map<string, { nextMs: number; suppressed: number }>();
+  /**
+   * Blocked connections by protocol and port. BOUNDED by MAX_SERIES, plus one `other` entry per
+   * protocol.
+   */
   readonly #blocked = new Map<string, { protocol: string; port: string; count: number }>();
   #suppressed = 0;
   #malformed = 0;
 
   constructor(deps: DropDeps, nowMs: number) {
     this.#deps = deps;
-    this.#bucket = new TokenBucket({ capacity: BURST, refillMs: ONE_PER_MS }, nowMs);
+    this.#bucket = new TokenBucket({ capacity: BURST, refillMs: REFILL_INTERVAL_MS }, nowMs);
   }
 
-  /** Lines that were not written for lack of room. */
+  /** The number of log lines that rate limiting has suppressed. */
   get suppressed(): number {
     return this.#suppressed;
   }
 
-  /** Logged packets that were no whole header. */
+  /** The number of logged packets whose IP header was truncated or invalid. */
   get malformed(): number {
     return this.#malformed;
   }
@@ -77,17 +86,17 @@ export class DropLog {
     return [...this.#blocked.values()];
   }
 
-  /** @param payload from the network header on. */
+  /** Counts and logs a dropped packet. `payload` starts at the IP header. */
   handlePacket(payload: Uint8Array, prefix: string, nowMs: number): void {
     const flow = parseFlow(payload);
     if (flow === null) {
       this.#malformed += 1;
       return;
     }
-    if (!flow.opens || isOfKernel(flow)) return;
+    if (!flow.opens || isLinkLocalIcmpv6(flow)) return;
     this.#count(flow);
-    const suppressed = this.#take(flow, nowMs);
-    if (suppressed !== null) this.#tell(flow, prefix, suppressed);
+    const suppressed = this.#rateLimit(flow, nowMs);
+    if (suppressed !== null) this.#logDrop(flow, prefix, suppressed);
   }
 
   #count({ protocol, destinationPort }: PacketFlow): void {
@@ -101,29 +110,32 @@ export class DropLog {
     else entry.count += 1;
   }
 
-  /** @returns how many were left out before this one; null: this one is left out too. */
-  #take(flow: PacketFlow, nowMs: number): number | null {
+  /**
+   * Applies the rate limits to a flow. Returns the number of its lines suppressed since the last
+   * one, or null if this line is suppressed too.
+   */
+  #rateLimit(flow: PacketFlow, nowMs: number): number | null {
     const { protocol, source, destination, destinationPort } = flow;
     const key = `${protocol} ${source} ${destination} ${destinationPort}`;
-    const told = this.#told.get(key);
+    const told = this.#flows.get(key);
     const isRepeated = told !== undefined && told.nextMs > nowMs;
     if (isRepeated || !this.#bucket.tryTake(nowMs)) {
       if (told !== undefined) told.suppressed += 1;
       this.#suppressed += 1;
       return null;
     }
-    this.#told.delete(key);
-    this.#told.set(key, { nextMs: nowMs + REPEAT_MS, suppressed: 0 });
-    if (this.#told.size > MAX_FLOWS) {
-      const [oldest] = this.#told.keys();
-      if (oldest !== undefined) this.#told.delete(oldest);
+    this.#flows.delete(key);
+    this.#flows.set(key, { nextMs: nowMs + REPEAT_MS, suppressed: 0 });
+    if (this.#flows.size > MAX_FLOWS) {
+      const [oldest] = this.#flows.keys();
+      if (oldest !== undefined) this.#flows.delete(oldest);
     }
     return told?.suppressed ?? 0;
   }
 
-  #tell(flow: PacketFlow, prefix: string, suppressed: number): void {
+  #logDrop(flow: PacketFlow, prefix: string, suppressed: number): void {
     const { from, to, direction, policies } = this.#deps.explain(flow, prefix);
-    const place = (ip: Ip, port: number): string =>
+    const formatAddress = (ip: Ip, port: number): string =>
       port === 0 ? ip : formatEndpoint({ ip, port });
     const more = policies.length - MAX_POLICIES;
     const named = policies.slice(0, MAX_POLICIES).join(',') + (more > 0 ? `,+${more}` : '');
@@ -135,8 +147,8 @@ export class DropLog {
       suppressed: suppressed === 0 ? undefined : suppressed,
     };
     const ends =
-      `from ${place(flow.source, flow.sourcePort)} ` +
-      `to ${place(flow.destination, flow.destinationPort)}`;
+      `from ${formatAddress(flow.source, flow.sourcePort)} ` +
+      `to ${formatAddress(flow.destination, flow.destinationPort)}`;
     this.#deps.log.warn(`${flow.protocol} connection ${ends} blocked by Weave NPC.`, fields);
   }
 }

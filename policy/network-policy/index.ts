@@ -29,11 +29,17 @@ export interface NetworkPoliciesDeps {
   readonly findEndpoint: FindEndpoint;
 }
 
-/** `fault` is the reason why the router is not ready while policies are not enforced. */
+/**
+ * The network policy feature. `fault` returns the reason why policies are not enforced, which also
+ * makes the router unready.
+ */
 export interface NetworkPolicies
   extends Feature,
     Pick<PolicyService, 'kinds' | 'fault' | 'podAddresses'> {
-  /** Starts enforcement. Call it once `source` watches `kinds`, and before pods can be added. */
+  /**
+   * Starts enforcement. Call this after `source` has started watching `kinds`, and before pods can
+   * be added.
+   */
   start(source: PolicySource): Promise<void>;
   stop(): Promise<void>;
 }
@@ -68,8 +74,8 @@ export async function createNetworkPolicies(
 }
 
 /**
- * Deletes the rules of an earlier run. They would otherwise stay until the next boot, and apply to
- * new pods that reuse the addresses of the pods for which they were written.
+ * Deletes the rules left by an earlier run. They would otherwise stay until the next boot, and
+ * apply to new pods that reuse old addresses.
  */
 async function removeLeftoverRules({ nft, netns }: HostModules): Promise<void> {
   const exists = nft.listChains(netns.host).some(({ table }) => table === NPC_NFT_TABLE);

@@ -1,6 +1,6 @@
 /**
- * Objects of the API on their way into the cluster: each is checked, one that can't be used is left
- * out (and its earlier form with it) and named once in the log, and the rest is enforced.
+ * Validates objects from the API server and applies them to the cluster state. An invalid object is
+ * logged once and removed, along with its previous version. All other objects are still enforced.
  */
 import type { Env } from '../../core/env.js';
 import type { Ipv6Twins } from '../../core/ipv6-twins.js';
@@ -19,20 +19,26 @@ export interface IntakeDeps {
   readonly twins: Ipv6Twins;
   readonly counters: NpcCounters;
   readonly env: Env;
-  /** Something changed, or may have. */
+  /** Called when the cluster state may have changed. */
   readonly onChange: () => void;
 }
 
 const NAMESPACED: ReadonlySet<Kind> = new Set(['pods', 'policies']);
 
-/** Problems beyond it are counted and logged, but not listed. */
+/**
+ * Maximum number of problems to list in the status. Any further problems are only counted and
+ * logged.
+ */
 const MAX_PROBLEMS = 1000;
-/** Log lines about problems after a list; the rest is only counted and shown by the status. */
+/**
+ * Maximum number of problems to log for one list. Any further problems are only counted and shown
+ * in the status.
+ */
 const MAX_LINES = 50;
 
 export class Intake {
   readonly #deps: IntakeDeps;
-  /** By kind and name. BOUNDED by MAX_PROBLEMS. */
+  /** Current problems, keyed by kind and object name. BOUNDED by MAX_PROBLEMS. */
   readonly #problems = new Map<string, ObjectProblem>();
   readonly #failing = new Map<Kind, string>();
 
@@ -55,7 +61,7 @@ export class Intake {
       replaceAll: (objects) => this.#replaceAll(kind, objects),
       set: (object) => this.#set(kind, object),
       remove: (object) => this.#remove(kind, object),
-      failing: (reason) => this.#tellFailing(kind, reason),
+      failing: (reason) => this.#setFailing(kind, reason),
     };
   }
 
@@ -70,7 +76,7 @@ export class Intake {
     for (const raw of raws.filter(concerns)) {
       const parsed = parse(raw, twins);
       if (parsed.ok) objects.push(parsed.value);
-      if (this.#note(kind, raw, parsed, lines < MAX_LINES)) lines += 1;
+      if (this.#recordProblem(kind, raw, parsed, lines < MAX_LINES)) lines += 1;
     }
     cluster.replaceAll(kind, objects);
     onChange();
@@ -84,19 +90,22 @@ export class Intake {
       return;
     }
     const parsed = parse(raw, twins);
-    this.#note(kind, raw, parsed, true);
+    this.#recordProblem(kind, raw, parsed, true);
     const isChanged = parsed.ok ? cluster.set(kind, parsed.value) : this.#removeFrom(kind, raw);
     if (isChanged) onChange();
   }
 
   #remove(kind: Kind, raw: unknown): void {
-    this.#problems.delete(problemKey(kind, nameOf(raw)));
+    this.#problems.delete(problemKey(kind, objectName(raw)));
     if (this.#removeFrom(kind, raw)) this.#deps.onChange();
   }
 
-  /** By name and uid alone, so that an object which can't be read otherwise goes, too. */
+  /**
+   * Removes an object using only its metadata, so that even an object that fails to parse can be
+   * removed.
+   */
   #removeFrom(kind: Kind, raw: unknown): boolean {
-    const { name, namespace, uid, version } = metadataOf(raw);
+    const { name, namespace, uid, version } = readMetadata(raw);
     const isNamespaced = NAMESPACED.has(kind);
     return this.#deps.cluster.delete(kind, {
       name,
@@ -106,9 +115,9 @@ export class Intake {
     });
   }
 
-  /** @returns whether there is a problem. */
-  #note(kind: Kind, raw: unknown, parsed: Parsed<unknown>, told: boolean): boolean {
-    const name = nameOf(raw);
+  /** Records or clears the problem with a parsed object, and returns whether there is one. */
+  #recordProblem(kind: Kind, raw: unknown, parsed: Parsed<unknown>, shouldLog: boolean): boolean {
+    const name = objectName(raw);
     const key = problemKey(kind, name);
     if (parsed.ok && parsed.warnings.length === 0) {
       this.#problems.delete(key);
@@ -122,22 +131,22 @@ export class Intake {
       reason: clip(parsed.ok ? parsed.warnings.join('; ') : parsed.reason, 300),
     };
     const before = this.#problems.get(key);
-    // Every change of a pod's status repeats it.
+    // Report each problem only once, because every pod status update would repeat it.
     const isKnown = before !== undefined && before.reason === problem.reason;
     if (isKnown) return true;
     this.#deps.counters.objectProblems += 1;
     if (before !== undefined || this.#problems.size < MAX_PROBLEMS)
       this.#problems.set(key, problem);
-    if (!told) return true;
+    if (!shouldLog) return true;
     const { code, reason } = problem;
     const text = parsed.ok
-      ? 'An object is used with a correction'
-      : 'An object is not used, the rest is enforced';
+      ? 'applied a Kubernetes object with corrections'
+      : 'ignoring an invalid Kubernetes object; all others are still enforced';
     this.#deps.env.log.warn(text, { kind, name, code, reason });
     return true;
   }
 
-  #tellFailing(kind: Kind, reason: string | null): void {
+  #setFailing(kind: Kind, reason: string | null): void {
     if (reason === null) this.#failing.delete(kind);
     else {
       this.#deps.counters.apiFailures += 1;
@@ -145,7 +154,7 @@ export class Intake {
     }
     const faults = this.failing().map(
       (one) =>
-        `network policies stay as they are: no ${one.kind} from the API server: ${one.reason}`,
+        `network policies are not being updated: failed to watch ${one.kind} on the API server: ${one.reason}`,
     );
     this.#deps.env.health.set('API server', faults);
   }
@@ -153,12 +162,12 @@ export class Intake {
 
 const problemKey = (kind: Kind, name: string): string => `${kind} ${name}`;
 
-function nameOf(raw: unknown): string {
-  const { namespace, name } = metadataOf(raw);
+function objectName(raw: unknown): string {
+  const { namespace, name } = readMetadata(raw);
   return clip(namespace === '' ? name : `${namespace}/${name}`, 300);
 }
 
-function metadataOf(raw: unknown) {
+function readMetadata(raw: unknown) {
   const metadata = (raw as { metadata?: Readonly<Record<string, unknown>> } | null)?.metadata;
   const field = (key: string): string => {
     const value = metadata?.[key];

@@ -1,6 +1,7 @@
 /**
- * Prometheus metrics, made from the report at the time of a scrape: first the original's two, then
- * ours. Source: docs/reference/metrics.md 3.
+ * Builds the Prometheus metrics for network policies from the status report at scrape time. The
+ * first two metrics are those of Weave Net 2.
+ * Source: docs/reference/metrics.md 3.
  */
 
 import {
@@ -22,32 +23,38 @@ const FAMILIES: readonly MetricFamily<NpcReport>[] = [
   ),
   counter(
     'weavenpc_policy_enforcement_errors',
-    'Objects that could not be used as they are, and transactions that failed.',
+    'Invalid Kubernetes objects and failed nftables transactions.',
     ({ problemsSinceStart, rules }) =>
       problemsSinceStart + Object.values(rules.failures).reduce((sum, n) => sum + n, 0),
   ),
   gauge(
     'weavenpc_enforcing',
-    '1 while the full state of the cluster is enforced.',
+    'Whether network policies are being enforced (1) or not (0).',
     ({ phase, fault }) => phase === 'enforcing' && fault === null,
   ),
   gauge(
     'weavenpc_closed_ports',
-    'Pods of this node that nothing reaches, since the API server has not told of them.',
+    'Local pods that are isolated until their network policies are applied.',
     ({ closedPorts }) => closedPorts,
   ),
-  gauge('weavenpc_objects', 'Objects known, by kind.', ({ objects }) => each('kind', objects)),
+  gauge(
+    'weavenpc_objects',
+    'Kubernetes objects known to the policy controller, by kind.',
+    ({ objects }) => each('kind', objects),
+  ),
   gauge(
     'weavenpc_object_problems',
-    'Objects skipped or corrected now, by kind and code.',
+    'Kubernetes objects that are currently skipped or corrected, by kind and error code.',
     ({ problems }) => problems.map(({ kind, code }) => [{ kind, code }, 1]),
   ),
-  counter('weavenpc_transactions_total', 'Transactions that the kernel accepted.', ({ rules }) =>
-    each('kind', { change: rules.changeApplies, full: rules.fullApplies }),
+  counter(
+    'weavenpc_transactions_total',
+    'Successful nftables transactions, by kind.',
+    ({ rules }) => each('kind', { change: rules.changeApplies, full: rules.fullApplies }),
   ),
   counter(
     'weavenpc_transaction_failures_total',
-    'Transactions and readings that failed, by code.',
+    'Failed nftables transactions and table reads, by error code.',
     ({ rules }) => each('code', rules.failures),
   ),
   counter(
@@ -57,28 +64,28 @@ const FAMILIES: readonly MetricFamily<NpcReport>[] = [
   ),
   counter(
     'weavenpc_api_failures_total',
-    'Lists and watches that failed.',
+    'Failed list and watch requests to the Kubernetes API server.',
     ({ api }) => api.failures,
   ),
   gauge(
     'weavenpc_api_failing',
-    'Kinds of objects that are not followed now.',
+    'Number of resource kinds whose list or watch is currently failing.',
     ({ api }) => api.failing.length,
   ),
   counter(
     'weavenpc_log_lines_suppressed_total',
-    'Blocked connections without a line of their own in the log.',
+    'Blocked connections that were not logged because of rate limiting.',
     ({ linesSuppressed }) => linesSuppressed,
   ),
   counter(
     'weavenpc_kernel_messages_lost_total',
-    'Messages of the kernel that did not fit or were not understood.',
+    'NFLOG queue overflows and malformed NFLOG messages.',
     ({ lost }) => each('what', lost),
   ),
   [
     'histogram',
     'weavenpc_enforcement_delay_seconds',
-    'From a change in the cluster to the kernel.',
+    'Time from a cluster change until its nftables rules are applied.',
     ({ rules: { delays } }) => histogram(DELAY_BUCKETS_S, delays.counts, delays.sum),
   ],
 ];

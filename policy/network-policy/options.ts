@@ -1,13 +1,15 @@
-/** The options of Kubernetes network policies, and their configuration. */
+/**
+ * Defines the command-line options for Kubernetes network policies, and builds their configuration.
+ */
 import { DEFAULT_NPC_METRICS_ADDRESS } from '../../api/defaults.js';
 import { flag, listenAddress, type ValuesOf, value } from '../../core/option-spec.js';
 
 export const networkPolicyOptions = {
-  'expect-npc': flag('enforce the network policies of Kubernetes on this node'),
-  'allow-mcast': flag('let IP multicast reach pods that a network policy isolates'),
+  'expect-npc': flag('enforce Kubernetes network policies on this node'),
+  'allow-mcast': flag('allow IP multicast to pods that a network policy isolates'),
   'npc-metrics-addr': value(
     listenAddress,
-    'address of the metrics of network policies, if they are enforced; empty = off',
+    'listen address for network policy metrics, if policies are enforced (empty to disable)',
     DEFAULT_NPC_METRICS_ADDRESS,
   ),
 };
@@ -15,7 +17,7 @@ export const networkPolicyOptions = {
 export function buildNetworkPolicyConfig(values: ValuesOf<typeof networkPolicyOptions>) {
   return {
     /**
-     * Whether network policies are enforced. New pods stay closed until their rules are applied.
+     * Whether network policies are enforced. New pods are isolated until their rules are applied.
      */
     expectNpc: values['expect-npc'],
     /** Whether IP multicast reaches pods that a policy isolates. */

@@ -1,13 +1,13 @@
 /**
- * Enforces the network policies of Kubernetes for the pods of this node:
+ * Enforces Kubernetes network policies for the pods on this node:
  *
  *   API server ─▶ intake ─▶ cluster ─compile─▶ ruleset ─▶ filter ─▶ kernel
- *                              ▲                            │ laid
- *                        ports of pods ◀──────open──────────┘
+ *                              ▲                            │ applied
+ *                          pod ports ◀────────open──────────┘
  *
- * The rules are made from the full state each time, so events that are repeated, late or out of
- * order do no harm. Rules of an earlier run stay until the full state is known; those of this run
- * stay when the process ends.
+ * The rules are always compiled from the complete cluster state, so repeated, late or reordered
+ * events are harmless. The previous run's rules stay in force until that state is known, and this
+ * run's rules stay after the process exits.
  */
 
 import { METRICS_VALID_MS } from '../../api/limits.js';
@@ -43,37 +43,42 @@ import { policyMetrics } from './metrics.js';
 import { faultOf, formatNpcReport, type NpcReport } from './report.js';
 import { dropReasons, explainByNames } from './verdicts.js';
 
-/** Exists while the kernel can translate services by IPVS, as some modes of kube-proxy do. */
+/** A sysctl that exists only while IPVS is loaded. kube-proxy uses IPVS in some modes. */
 const IPVS_SYSCTL = 'net/ipv4/vs/amemthresh';
 
 export interface PolicyOptions {
   readonly version: string;
-  /** As the API server calls this host. */
+  /** This host's node name in the API server. */
   readonly nodeName: string;
   readonly bridge: string;
   readonly allowMulticast: boolean;
   readonly twins: Ipv6Twins;
-  /** The cluster has another network, which enforces its own policies. */
+  /**
+   * Whether Weave Net is a second network, in which case it enforces MultiNetworkPolicy objects
+   * instead.
+   */
   readonly isSecond: boolean;
 }
 
-/** What enforces policies on this host. */
+/** The host services that are needed to enforce policies. */
 export interface PolicyHost {
   readonly network: Pick<HostNetwork, 'filter' | 'portSecurity' | 'policyFault'>;
   readonly hostModules: Pick<HostModules, 'sysctl' | 'netns'>;
 }
 
-/** Where the objects come from. */
+/** The API server watch that supplies the cluster's objects. */
 export interface PolicySource {
   readonly server: string;
-  /** All kinds have been listed once. */
+  /** Reports whether every kind has been listed at least once. */
   readonly isSynced: () => boolean;
 }
 
 export class PolicyService {
-  /** To be followed from the start of the process on. */
+  /** The resource kinds to watch for the lifetime of the process. */
   readonly kinds: readonly FollowedKind[];
-  /** Prometheus text format 0.0.4, a second old at most. */
+  /**
+   * Returns the metrics in Prometheus text format 0.0.4. The result is cached for up to a second.
+   */
   readonly metrics: () => Promise<string>;
   readonly #options: PolicyOptions;
   readonly #env: Env;
@@ -83,14 +88,14 @@ export class PolicyService {
   readonly #drops: DropLog;
   readonly #dropWatch: DropWatch;
   readonly #inherited: InheritedConnections;
-  /** null: not started. */
+  /** Null until `start` is called. */
   #host: PolicyHost | null = null;
   #source: PolicySource | null = null;
-  #kept: KeptRules<Ruleset> | null = null;
-  /** Ports as the router knows them, and as the compiler does. */
+  #ruleKeeper: KeptRules<Ruleset> | null = null;
+  /** Maps each of the router's pod ports to the compiler's representation of it. */
   #ports: ReadonlyMap<PodPort, PolicyPort> = new Map();
   #ownPackets: OwnPackets | null = null;
-  /** The policies of the cluster have been laid once. */
+  /** Whether the cluster's policies have been applied at least once since `start`. */
   #isEnforcing = false;
   #lastError: string | null = null;
 
@@ -105,7 +110,7 @@ export class PolicyService {
       twins: options.twins,
       counters: this.#counters,
       env,
-      onChange: () => this.#noteChange(),
+      onChange: () => this.#handleChange(),
     });
     this.kinds = (Object.keys(sources) as Kind[]).map((kind) => {
       const { path, isOptional = false } = sources[kind];
@@ -122,7 +127,9 @@ export class PolicyService {
     this.metrics = reused(async () => policyMetrics(this.report()), METRICS_VALID_MS, clock);
   }
 
-  /** Once the host's network is set up, and before pods can be added. */
+  /**
+   * Starts enforcement. Call this after the host's network is set up, and before pods can be added.
+   */
   async start(host: PolicyHost, source: PolicySource): Promise<void> {
     const { nodeName, bridge, allowMulticast } = this.#options;
     const { log } = this.#env;
@@ -130,7 +137,7 @@ export class PolicyService {
     this.#host = host;
     this.#source = source;
     await this.#checkIpvs();
-    this.#kept = host.network.filter.keep<Ruleset>({
+    this.#ruleKeeper = host.network.filter.keep<Ruleset>({
       tables: TABLES,
       rules: {
         start: () => startRuleset({ bridge, allowMulticast, ownPackets: this.#ownPackets }),
@@ -141,52 +148,55 @@ export class PolicyService {
       observer: {
         applied: ({ state, full, waitedMs }) => {
           if (full !== null) this.#counters.addApply(full, waitedMs);
-          this.#noteFault(null);
-          this.#noteLaid(state);
+          this.#setLastError(null);
+          this.#handleApplied(state);
         },
         failed: ({ code, error }) => {
           this.#counters.addFailure(code);
-          this.#noteFault(error);
+          this.#setLastError(error);
         },
         repaired: ({ sinceMs }) => {
           this.#counters.repairs += 1;
-          log.warn('The rules were changed by another program and are repaired', { sinceMs });
+          log.warn('restored network policy rules that another program had changed', { sinceMs });
         },
       },
     });
-    host.network.portSecurity.onPorts = () => this.#takePorts();
-    this.#takePorts();
+    host.network.portSecurity.onPorts = () => this.#updatePorts();
+    this.#updatePorts();
     if (this.#cluster.ports === null) {
-      // An earlier run may have filed ports, whose names other pods have by now. Some kernels have
-      // no tables of this family.
+      // Delete any bridge table from an earlier run, because its port names may now belong to other
+      // pods. Ignore errors, because some kernels lack the bridge family.
       await host.network.filter.apply(DELETE_FRAME_TABLE).catch(() => {});
     }
-    this.#kept.start();
-    this.#noteChange();
+    this.#ruleKeeper.start();
+    this.#handleChange();
   }
 
-  /** To be called every second. */
+  /** Reads the drop log and checks for IPVS. Call this every second. */
   async check(): Promise<void> {
     this.#dropWatch.take();
-    if (await this.#checkIpvs()) this.#kept?.handleChange();
+    if (await this.#checkIpvs()) this.#ruleKeeper?.handleChange();
   }
 
-  /** The rules stay, and the cluster is followed further. May be started again. */
+  /**
+   * Stops updating the rules, but leaves them in force. The cluster state is still tracked, so the
+   * service can be started again.
+   */
   async stop(): Promise<void> {
-    await this.#kept?.stop();
-    this.#kept = null;
+    await this.#ruleKeeper?.stop();
+    this.#ruleKeeper = null;
     this.#isEnforcing = false;
     if (this.#host !== null) this.#host.network.portSecurity.onPorts = () => {};
     this.#dropWatch.close();
     this.#inherited.close();
   }
 
-  /** Why policies are not in force, in a sentence; null: they are. */
+  /** Returns the reason why policies are not being enforced, or null if they are. */
   fault(): string | null {
     return faultOf({ ...this.#state(), lastError: this.#lastError });
   }
 
-  /** For the terminal. */
+  /** Returns the output of `weave status npc`. */
   page(): string {
     return formatNpcReport(this.report());
   }
@@ -196,36 +206,37 @@ export class PolicyService {
   }
 
   /**
-   * The verdict and where it comes from, for people.
-   * @param from `namespace/pod` or an address, like `to`. @param port e.g. `80/tcp`, or empty.
-   * @throws {RequestError} for an unknown pod or a wrong port.
+   * Explains whether the policies allow a connection.
+   * @param from The source, as `namespace/pod` or an IP address. `to` has the same form.
+   * @param port The destination port, such as `80/tcp`. It may be empty.
+   * @throws {RequestError} If a pod is unknown or the port is invalid.
    */
   explain(from: string, to: string, port: string): ReturnType<typeof explainByNames> {
     return explainByNames(this.#cluster, from, to, port);
   }
 
-  /** After a list has come, or an object has changed. */
-  #noteChange(): void {
-    if (this.#source?.isSynced() === true) this.#kept?.handleSynced();
-    this.#kept?.handleChange();
+  /** Schedules a recompilation after a list has completed or an object has changed. */
+  #handleChange(): void {
+    if (this.#source?.isSynced() === true) this.#ruleKeeper?.handleSynced();
+    this.#ruleKeeper?.handleChange();
   }
 
-  #noteLaid({ closedBridge, toOpen }: Ruleset): void {
-    // Until the full state is known, only the start rules hold.
+  #handleApplied({ closedBridge, toOpen }: Ruleset): void {
+    // Keep new ports closed while only the startup ruleset is in force.
     if (closedBridge !== null) return;
     if (!this.#isEnforcing) {
-      this.#env.log.info('the full state of the cluster is known; network policies are enforced');
+      this.#env.log.info('cluster state synced; enforcing network policies');
     }
     this.#isEnforcing = true;
     this.#open(toOpen);
   }
 
-  #takePorts(): void {
+  #updatePorts(): void {
     const ports = this.#host?.network.portSecurity.ports() ?? null;
-    // One that has not changed stays the same object, so that the compiler need not look into it.
+    // Reuse the object for an unchanged port, so that the compiler can skip it.
     this.#ports = new Map(ports?.map((port) => [port, this.#ports.get(port) ?? policyPort(port)]));
     this.#cluster.setPorts(ports === null ? null : [...this.#ports.values()]);
-    this.#kept?.handleChange();
+    this.#ruleKeeper?.handleChange();
   }
 
   #open(known: readonly PolicyPort[]): void {
@@ -236,8 +247,8 @@ export class PolicyService {
   }
 
   /**
-   * The module may be loaded at any time, and the kernel does not tell.
-   * @returns whether something has changed.
+   * Polls for IPVS, because its module can be loaded at any time without notification. Returns
+   * whether its availability has changed.
    */
   async #checkIpvs(): Promise<boolean> {
     if (this.#host === null) return false;
@@ -251,23 +262,21 @@ export class PolicyService {
         () => 'addresses',
         () => 'sockets',
       );
-      this.#env.log.info(
-        'this kernel has IPVS; policies also hold for services that it translates',
-      );
+      this.#env.log.info('detected IPVS; also enforcing network policies on IPVS Service traffic');
     }
     return true;
   }
 
-  #noteFault(error: string | null): void {
+  #setLastError(error: string | null): void {
     this.#lastError = error;
-    const text = `network policies are not up to date, as their rules are refused: ${error}`;
-    this.#env.health.set('rules of network policies', error === null ? null : text);
+    const text = `network policies are out of date because their nftables rules failed to apply: ${error}`;
+    this.#env.health.set('network policy rules', error === null ? null : text);
   }
 
   #state(): Pick<NpcReport, 'phase' | 'settled' | 'fault'> {
     return {
-      phase: this.#isEnforcing ? 'enforcing' : this.#kept === null ? 'starting' : 'waiting',
-      settled: this.#kept?.isSettled ?? false,
+      phase: this.#isEnforcing ? 'enforcing' : this.#ruleKeeper === null ? 'starting' : 'waiting',
+      settled: this.#ruleKeeper?.isSettled ?? false,
       fault: this.#host?.network.policyFault ?? null,
     };
   }

@@ -1,15 +1,15 @@
-/** The state of network policies, and the page that `weave status npc` shows. */
+/** Defines the network policy status report, and formats it for `weave status npc`. */
 import type { BlockedCount } from './drop-log.js';
 
 export interface NpcReport {
   readonly version: string;
   readonly node: string;
   readonly phase: 'starting' | 'waiting' | 'enforcing';
-  /** The kernel has what the cluster wants. */
+  /** Whether the rules in the kernel match the current cluster state. */
   readonly settled: boolean;
-  /** Why the kernel's rules do not reach all packets now, in a sentence; null: they do. */
+  /** The reason why some packets currently bypass the rules, or null if none do. */
   readonly fault: string | null;
-  /** Ports of this node that let nothing pass, since the API has not told of their pods. */
+  /** The number of local pod ports that are blocked until the API server reports their pods. */
   readonly closedPorts: number;
   readonly objects: {
     readonly pods: number;
@@ -19,7 +19,7 @@ export interface NpcReport {
   };
   readonly api: {
     readonly server: string;
-    /** Kinds whose list or watch fails now, each with the reason. */
+    /** The kinds whose list or watch is currently failing, each with the reason. */
     readonly failing: readonly { readonly kind: string; readonly reason: string }[];
     readonly failures: number;
   };
@@ -28,17 +28,17 @@ export interface NpcReport {
     readonly changeApplies: number;
     readonly repairs: number;
     readonly failures: Readonly<Record<string, number>>;
-    /** null: the last run of nft succeeded. */
+    /** The error from the last run of nft, or null if it succeeded. */
     readonly lastError: string | null;
     readonly delays: { readonly counts: readonly number[]; readonly sum: number };
   };
-  /** Objects that are skipped or corrected now. */
+  /** The objects that are currently skipped or corrected. */
   readonly problems: readonly ObjectProblem[];
   readonly problemsSinceStart: number;
   readonly blocked: readonly BlockedCount[];
-  /** Dropped connections without a line of their own in the log. */
+  /** The number of dropped connections that were not logged because of rate limiting. */
   readonly linesSuppressed: number;
-  /** Of what the kernel has logged. */
+  /** The numbers of NFLOG queue overflows and of malformed NFLOG messages. */
   readonly lost: {
     readonly packets: number;
     readonly malformed: number;
@@ -47,11 +47,11 @@ export interface NpcReport {
 
 export interface ObjectProblem {
   readonly kind: string;
-  /** `namespace/name`. */
+  /** The object's `namespace/name`. */
   readonly name: string;
   readonly code: string;
   readonly reason: string;
-  /** The object is not used at all. */
+  /** Whether the object is ignored entirely, as opposed to being used with corrections. */
   readonly skipped: boolean;
 }
 
@@ -72,8 +72,7 @@ export function formatNpcReport(report: NpcReport): string {
     ['API', apiText(api)],
     [
       'Transactions',
-      `${rules.changeApplies} changes, ${rules.fullApplies} in full, ` +
-        `${sum(rules.failures)} failed`,
+      `${rules.changeApplies} incremental, ${rules.fullApplies} full, ${sum(rules.failures)} failed`,
     ],
     ['Repairs', `${rules.repairs}`],
     ['Blocked', `${blocked} (${report.linesSuppressed} not logged)`],
@@ -81,12 +80,12 @@ export function formatNpcReport(report: NpcReport): string {
   if (report.closedPorts > 0) {
     rows.push([
       'Closed',
-      `${report.closedPorts} pods of this node, not known to the API server yet`,
+      `${report.closedPorts} local pods that the API server has not reported yet`,
     ]);
   }
   if (rules.lastError !== null) rows.push(['Last error', rules.lastError]);
   if (lost.packets + lost.malformed > 0) {
-    rows.push(['Lost', `${lost.packets} packets, ${lost.malformed} not understood`]);
+    rows.push(['Lost', `${lost.packets} packets, ${lost.malformed} malformed messages`]);
   }
   const width = Math.max(...rows.map(([name]) => name.length));
   const lines = rows.map(([name, value]) => `${name.padStart(width + 2)}: ${value}\n`);
@@ -96,27 +95,27 @@ export function formatNpcReport(report: NpcReport): string {
   return lines.join('') + heading + shown.map((line) => `  ${line}`).join('');
 }
 
-/** @returns why policies are not in force, in a sentence; null: they are. */
+/** Returns the reason why policies are not being enforced, or null if they are. */
 export function faultOf({
   phase,
   fault,
   lastError,
 }: Pick<NpcReport, 'phase' | 'fault'> & Pick<NpcReport['rules'], 'lastError'>): string | null {
   if (fault !== null) return fault;
-  if (phase !== 'enforcing') return 'the full state of the cluster is not known yet';
+  if (phase !== 'enforcing') return 'the cluster state has not been synced yet';
   return lastError === null ? null : `the rules could not be applied: ${lastError}`;
 }
 
 function statusText({ phase, settled, fault }: NpcReport): string {
   if (fault !== null) return `NOT ENFORCING: ${fault}`;
-  if (phase === 'enforcing') return settled ? 'enforcing' : 'enforcing, a change is on its way';
-  return 'waiting for the full state of the cluster; the rules from before stay';
+  if (phase === 'enforcing') return settled ? 'enforcing' : 'enforcing, update pending';
+  return 'waiting for the cluster state to sync; the previous rules remain in force';
 }
 
 function apiText({ server, failing, failures }: NpcReport['api']): string {
   if (failing.length === 0) return `${server}, connected (${failures} failures so far)`;
   const reasons = failing.map(({ kind, reason }) => `${kind}: ${reason}`).join('; ');
-  return `${server}, FAILING: ${reasons}; the rules stay as they are`;
+  return `${server}, FAILING: ${reasons}; the current rules remain in force`;
 }
 
 const sum = (counts: Readonly<Record<string, number>>): number =>

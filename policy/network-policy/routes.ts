@@ -1,4 +1,4 @@
-/** The HTTP routes of network policies. All of them are read-only. */
+/** Defines the HTTP API routes for network policies. All of them are read-only. */
 import type { Endpoint } from '../../api/find-endpoint.js';
 import { ApiPath } from '../../api/http-paths.js';
 import { type ExplainReply, PolicyEndpoints } from '../../api/policies.js';
@@ -29,10 +29,11 @@ export function policyRoutes(policies: PolicyControl, findEndpoint: FindEndpoint
     },
     getRoute(PolicyEndpoints.report, () => policies.report()),
     getRoute(PolicyEndpoints.explain, async ({ from = '', to = '', port = '' }) => {
-      if (from === '' || to === '') throw new RequestError('ends-missing', 'expected from and to');
+      if (from === '' || to === '')
+        throw new RequestError('ends-missing', 'the "from" and "to" parameters are required');
       return policies.explain(await podOrAddress(from), await podOrAddress(to), port);
     }),
-    // As in Weave Net 2, the metrics have a listener of their own.
+    // As in Weave Net 2, the metrics are served on a separate listener.
     {
       method: 'GET',
       path: ApiPath.metrics,

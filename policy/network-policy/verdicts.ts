@@ -1,6 +1,6 @@
 /**
- * Names and addresses for the verdicts that people read: `weave npc explain` and the line about a
- * dropped connection.
+ * Translates between pod names and addresses for human-readable verdicts: the output of `weave npc
+ * explain`, and the log line for a dropped connection.
  */
 import { invalidPort, parsePort } from '../../api/policies.js';
 import { RequestError } from '../../core/errors.js';
@@ -19,9 +19,11 @@ import type { PacketFlow } from '../parse-flow.js';
 import type { DropReasons } from './drop-log.js';
 
 /**
- * @param from `namespace/pod`, or an address. @param to likewise.
- * @param port `80`, `80/udp`, or the name of a port of `to`, `http`; empty is 80/tcp.
- * @throws {RequestError} for an unknown pod, one without an address, or a wrong port.
+ * Explains whether the policies allow a connection between two endpoints.
+ * @param from The source, as `namespace/pod` or an IP address. `to` has the same form.
+ * @param port A port such as `80` or `80/udp`, or a named port of the destination. Empty means
+ *   80/tcp.
+ * @throws {RequestError} If a pod is unknown or has no address, or if the port is invalid.
  */
 export function explainByNames(
   cluster: Cluster,
@@ -36,23 +38,25 @@ export function explainByNames(
       .map((target) => ({ source, target })),
   )[0];
   if (pair === undefined) {
-    throw new RequestError('family-differs', `${from} and ${to} have no family in common`);
+    throw new RequestError('family-differs', `${from} and ${to} have no IP family in common`);
   }
   const notes = [sources, targets].flatMap(({ pod }) =>
-    pod?.hostNetwork ? [`${keyOf(pod)} is on the host's network: policies do not judge it`] : [],
+    pod?.hostNetwork
+      ? [`${keyOf(pod)} is on the host network, so policies do not apply to it`]
+      : [],
   );
   const node = nodeAt(cluster, pair.source);
   const target = podAt(cluster, pair.target);
   if (node !== null && target?.node === node.name) {
-    const line = `${node.name} is the node of ${keyOf(target)}, and always reaches it`;
+    const line = `${node.name} hosts ${keyOf(target)}, so it can always reach that pod`;
     return { allowed: true, lines: [line, ...notes] };
   }
   const bridge = node?.bridges.find((one) => familyOf(one) === familyOf(pair.source));
   if (bridge !== undefined && target !== null) {
-    notes.push(`${node?.name} reaches pods of other nodes from its bridge, ${bridge}`);
+    notes.push(`${node?.name} reaches pods on other nodes from its bridge address, ${bridge}`);
   }
   const source = (target !== null && bridge) || pair.source;
-  const attempt = { from: source, to: pair.target, ...portOf(port, targets.pod) };
+  const attempt = { from: source, to: pair.target, ...resolvePort(port, targets.pod) };
   const { allowed, lines } = explain(cluster, attempt);
   return { allowed, lines: [...lines, ...notes] };
 }
@@ -79,7 +83,7 @@ function endpoint(cluster: Cluster, text: string): Endpoint {
   return { pod, addresses: pod.addresses };
 }
 
-function portOf(text: string, target: Pod | null): { protocol: Protocol; port: number } {
+function resolvePort(text: string, target: Pod | null): { protocol: Protocol; port: number } {
   const { number, name, protocol } = parsePort(text === '' ? '80' : text);
   const named = target?.ports.find((one) => one.name === name && one.protocol === protocol);
   const port = named?.number ?? number;
@@ -87,7 +91,10 @@ function portOf(text: string, target: Pod | null): { protocol: Protocol; port: n
   return { protocol, port };
 }
 
-/** @param prefix of the rule that logged the packet: the direction. */
+/**
+ * Identifies the pods and policies involved in a dropped flow. `prefix` is the NFLOG prefix, which
+ * names the direction.
+ */
 export function dropReasons(cluster: Cluster, flow: PacketFlow, prefix: string): DropReasons {
   const [from, to] = [podAt(cluster, flow.source), podAt(cluster, flow.destination)];
   const direction = prefix === 'ingress' || prefix === 'egress' ? prefix : null;
@@ -107,7 +114,7 @@ export function dropReasons(cluster: Cluster, flow: PacketFlow, prefix: string):
   };
 }
 
-/** @param address that the cluster shows of it, or that of its bridge. */
+/** Returns the node that has the given node address or bridge address, or null if there is none. */
 function nodeAt(cluster: Cluster, address: Ip): Node | null {
   for (const node of cluster.nodes.values()) {
     if (node.bridges.includes(address) || node.addresses.includes(address)) return node;
