@@ -22,7 +22,7 @@ export class Refusals {
     const { source, destination, protocol, destinationPort: port } = flow;
     if (toMachineIp(destination) === null) return;
     const from = groups.nameOf(source);
-    const sender = prefix === FORGED ? `a VM spoofing the address of ${from}` : from;
+    const sender = prefix === FORGED ? `spoofed source ${from}` : from;
     const service = `${protocol.toLowerCase()}${port === 0 ? '' : `/${port}`}`;
     const text = `${sender} -> ${groups.nameOf(destination)} ${service}`;
     const packets = (this.#lines.get(text)?.packets ?? 0) + 1;

@@ -226,7 +226,7 @@ step('commands of guides for Weave Net 2 work', async ({ cluster, first }) => {
   );
   assert.match(await weave('status', 'npc'), /Status: enforcing/);
   const logs = await cluster.kubectlOk('logs', '-n', 'kube-system', pod, 'weave');
-  assert.match(logs, /node has a network/);
+  assert.match(logs, /node network is ready/);
   const onHost = async (text: string): Promise<string> =>
     (await first.exec(['sh', '-c', text])).stdout;
   assert.match(await onHost('ip addr show weave'), /inet 10\.\d+\.\d+\.\d+\/12/);

@@ -149,7 +149,10 @@ test('a host says that it lacks a rule of a newer version, until that rule is re
       assert.equal(shown(hosts.disks.get(older.name)), isOn ? 'web -> a' : '');
       return hosts.faultOf(older);
     });
-    assert.deepEqual(faults, ['some rules need a newer version: update Weave Net', null]);
+    assert.deepEqual(faults, [
+      'some rules require a newer version; upgrade Weave Net on this host',
+      null,
+    ]);
   });
 });
 
@@ -170,7 +173,7 @@ test('a host that can read no rule reports the gap, and gives no verdict', () =>
     newer.input(() => newer.mesh.book.write(SUBJECT.rules, 0, page));
     network.run(2_000);
     assert.deepEqual(service.report()?.Rules, []);
-    const lines = ['unknown: some rules need a newer version: update Weave Net'];
+    const lines = ['unknown: some rules require a newer version; upgrade Weave Net on this host'];
     assert.deepEqual(explain(), { allowed: null, lines });
   });
 });

@@ -62,7 +62,7 @@ e2e(
       assert.deepEqual(await addresses('apart'), []);
 
       await host.weaveOk('detach', 'any');
-      assert.match(await host.weaveOk('status'), /router of Weave Net 2.*"docker rm -f weave"/);
+      assert.match(await host.weaveOk('status'), /Weave Net 2 router.*"docker rm -f weave"/);
       await docker.ok('rm', '-f', 'weave');
       await waitFor('end of the warning', SOON_MS, async () => {
         return !(await host.weaveOk('status')).includes('docker rm -f weave');

@@ -16,7 +16,7 @@ import { switchedHosts } from '../../support/lab/topologies.js';
 import { waitFor } from '../../support/wait.js';
 
 const LIMIT_MS = 90_000;
-const LEFT = 'recovered the addresses of a deleted node';
+const LEFT = 'reclaimed the addresses of a deleted node';
 
 const nodeObject = (name: string, address: string) => ({
   metadata: { name },
@@ -72,7 +72,7 @@ e2e('nodes join, leave and return', [], async (lab, t) => {
   api.remove('nodes', objects[2] as (typeof objects)[0]);
   await waitFor('a refusal', LIMIT_MS, () =>
     [podA, podB].some((pod) =>
-      /problem with the record of peers.*(reachable|alive|topology)/.test(logOf(pod)),
+      /failed to reconcile the cluster record.*(reachable|alive|topology)/.test(logOf(pod)),
     ),
   );
   assert.ok((await ipam(h1)).includes(h3.name));
@@ -93,13 +93,13 @@ e2e('nodes join, leave and return', [], async (lab, t) => {
 
   // Back again, and the API server is away until after its start.
   api.down();
-  await waitFor('a warning', LIMIT_MS, () => logOf(podA).includes('may be out of date'));
+  await waitFor('a warning', LIMIT_MS, () => logOf(podA).includes('node list may be stale'));
   const returned = nodeC.start({ LABEL: 'returned' });
   await waitFor('a wait', LIMIT_MS, () => /the API server|ready/.test(logOf(returned)));
   api.up();
   api.put('nodes', objects[2] as (typeof objects)[0]);
   await waitFor('its return', LIMIT_MS, () => recorded(api).get('node-c') === h3.name);
   assert.match(logOf(returned), /was removed from the cluster/);
-  await waitFor('its network', LIMIT_MS, () => logOf(returned).includes('node has a network'));
+  await waitFor('its network', LIMIT_MS, () => logOf(returned).includes('node network is ready'));
   assert.notEqual(await nodeC.bridgeAddress(), formerAddress);
 });

@@ -20,7 +20,7 @@ const CONFLIST = 'etc/cni/net.d/10-weave.conflist';
 
 /** How often this pod has set the node up. */
 const networksIn = (pod: BackgroundProcess): number =>
-  logOf(pod).split('node has a network').length - 1;
+  logOf(pod).split('node network is ready').length - 1;
 
 e2e(
   'a node gets plugin, configuration and condition; then a new pod takes over',
@@ -80,7 +80,7 @@ e2e(
     writeFileSync(join(node.root, CONFLIST), edited);
     const next = node.start({ LABEL: 'next' });
     await waitFor('its network', LIMIT_MS, () => networksIn(next) === 1);
-    await waitFor('stand-by', LIMIT_MS, () => logOf(old).includes('as its standby'));
+    await waitFor('stand-by', LIMIT_MS, () => logOf(old).includes('waiting on standby'));
     assert.ok(old.running(), 'the old one waits for the kubelet to end it');
     assert.equal(await node.bridgeAddress(), address);
     assert.equal(readFileSync(join(node.root, CONFLIST), 'utf8'), edited);
@@ -129,13 +129,13 @@ e2e(
     const old = node.start({ LABEL: 'old' });
     await waitFor('readiness', LIMIT_MS, () => node.readiness('old') === 'ok');
     const next = node.start({ LABEL: 'next' });
-    await waitFor('stand-by', LIMIT_MS, () => logOf(old).includes('as its standby'));
+    await waitFor('stand-by', LIMIT_MS, () => logOf(old).includes('waiting on standby'));
     await waitFor('its network', LIMIT_MS, () => networksIn(next) === 1);
     // The controller deletes a pod that isn't.
     assert.equal(node.readiness('old'), 'ok');
     await lab.exec(h1.netns, ['sh', '-c', `kill -9 ${next.pid} $(pgrep -P ${next.pid})`]);
     await waitFor('the return', LIMIT_MS, () => networksIn(old) === 2);
-    assert.match(logOf(old), /takes over reason="the other router has ended"/);
+    assert.match(logOf(old), /take over again reason="the other router has exited"/);
   },
 );
 
@@ -170,7 +170,7 @@ e2e('an update with a wrong password ends at a node whose old pod goes on', [], 
   api.put('nodes', { metadata: { name: 'node-b' }, status: { addresses } } as never);
   const lost = node.start({ LABEL: 'lost', KUBE_PEERS: h2.address, HOSTNAME: 'node-b' });
   await waitFor('its reason', LIMIT_MS, () =>
-    node.readiness('lost').startsWith('this pod is not in the network of the node "node-b"'),
+    node.readiness('lost').startsWith('this pod is not on the host network of node "node-b"'),
   );
   lost.kill('SIGTERM');
   assert.ok(old.running());
@@ -201,7 +201,7 @@ e2e('a node that comes from another cluster has nothing of its network', [], asy
   await lab.exec(h1.netns, ['ip', 'link', 'add', 'vethwepl1', 'type', 'bridge']);
   api.down();
   const hasty = node.start({ LABEL: 'hasty' });
-  await waitFor('its start', LIMIT_MS, () => logOf(hasty).includes('could not check'));
+  await waitFor('its start', LIMIT_MS, () => logOf(hasty).includes('failed to check whether'));
   api.up();
   await waitFor('the second record', LIMIT_MS, () => stored() !== before);
   hasty.kill('SIGTERM');
@@ -215,7 +215,7 @@ e2e('a node that comes from another cluster has nothing of its network', [], asy
   await waitFor('a wait', LIMIT_MS, () => /waiting for the API server|ready/.test(logOf(moved)));
   api.up();
   await waitFor('its condition', LIMIT_MS, () => api.patches[shown]);
-  assert.match(logOf(moved), /was in another cluster/);
+  assert.match(logOf(moved), /previously belonged to another cluster/);
   // In the second cluster somebody else may have it.
   assert.notEqual(await node.bridgeAddress(), '10.44.7.7/16');
   assert.match(readFileSync(listed, 'utf8'), /second/);

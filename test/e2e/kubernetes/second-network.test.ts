@@ -97,7 +97,7 @@ e2e(
     assert.equal((await runtime.run(first)).refusal, null);
     await waitFor('its container', LIMIT_MS, async () => {
       const { refusal } = await runtime.createContainer(first);
-      assert.match(refusal ?? 'waits for', /waits for/);
+      assert.match(refusal ?? 'waiting for', /waiting for/);
       return refusal === null;
     });
     assert.match(await pods.links(first), /net1 +inet 198\.18\.\d+\.\d+\/16/);
@@ -106,7 +106,7 @@ e2e(
     assert.equal(net1?.interface, 'net1');
     assert.ok((await pods.links(first)).includes(`inet ${net1?.ips[0]}/16`));
     await waitFor('the early pod', LIMIT_MS, () => pods.condition('early')?.status === 'True');
-    assert.match(api.events.join('\n'), /NetworkLate: net1 \(198\.18\..*\) came after/);
+    assert.match(api.events.join('\n'), /NetworkLate: net1 \(198\.18\..*\) was added after/);
 
     // The address of a service, which the pod would not reach any more.
     const greedy = pods.add('greedy', '10.96.0.1');
@@ -168,7 +168,7 @@ e2e(
     const wrong = pods.add('wrong', 'net1/x');
     await runtime.run(wrong);
     await waitFor('the reason', LIMIT_MS, () => pods.condition('wrong')?.status === 'False');
-    assert.match(pods.condition('wrong')?.message ?? '', /expected "true", or an address/);
+    assert.match(pods.condition('wrong')?.message ?? '', /expected "true", or an IP address/);
     assert.match((await h1.api('GET', '/status')).body, /Connected: 1 \(1 waiting\)/);
   },
 );

@@ -59,7 +59,7 @@ e2e(
     // Somebody flushes everything.
     const flushedMs = performance.now();
     lab.nft(host.netns, 'flush ruleset\n');
-    await waitFor('repair', LIMIT_MS, () => /another program and are repaired/.test(log()), 20);
+    await waitFor('repair', LIMIT_MS, () => /restored network policy rules/.test(log()), 20);
     t.diagnostic(
       `flush ruleset was repaired after ${Math.round(performance.now() - flushedMs)} ms`,
     );
@@ -75,7 +75,9 @@ e2e(
 
     // Without API server the rules stay; what changed meanwhile comes with it.
     stage.setApi(false);
-    await waitFor('the absence', LIMIT_MS, () => log().includes('from the API server'));
+    await waitFor('the absence', LIMIT_MS, () =>
+      log().includes('network policies are not being updated'),
+    );
     await becomes({ 80: true, 81: false });
     stage.setApi(true);
     stage.remove('networkpolicies', web);
@@ -88,7 +90,7 @@ e2e(
     await becomes({ 80: true, 81: false });
     stage.setApi(false);
     await stage.startRouter(0);
-    assert.match(await host.weaveOk('status', 'npc'), /waiting for the full state/);
+    assert.match(await host.weaveOk('status', 'npc'), /waiting for the cluster state/);
     await becomes({ 80: true, 81: false });
     stage.setApi(true);
     await stage.settled();
@@ -117,7 +119,7 @@ e2e('a new pod does not inherit the connections of its address', ['setpriv'], as
   assert.equal(successor.ip, old.ip);
   await stage.becomes(a, successor, { 80: true });
   const log = readFileSync(stage.host(0).router?.logPath ?? '', 'utf8');
-  assert.match(log, /connections of earlier pods ended with their addresses/);
+  assert.match(log, /flushed stale conntrack entries for reused addresses/);
 });
 
 e2e('while another router takes over, policies hold', ['setpriv'], async (lab, t) => {

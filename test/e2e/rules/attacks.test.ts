@@ -150,9 +150,7 @@ e2eOnOneStage<Stage>(
       await passes(web, db);
       assert.deepEqual(intrusions(db), []);
       await waitFor('a line about it', 5000, async () =>
-        (await hosts[2].weaveOk('allow')).includes(
-          `another machine with the address of web -> db udp/${DB}`,
-        ),
+        (await hosts[2].weaveOk('allow')).includes(`spoofed source web -> db udp/${DB}`),
       );
     },
 

@@ -120,7 +120,7 @@ e2e('rules outlive their author, and the last one leaves nothing behind', [], as
   await h1.weaveOk('reset');
   assert.equal((await lab.exec(h1.netns, ['nft', 'list', 'tables'])).stdout, '');
   await h3.startRouter({ args: [...NAMED_ARGS, '--no-dns'], peers: [h2.address] });
-  const told = 'web -> db tcp/5432\nNot enforced on: host3 (its name service is off)\n';
+  const told = 'web -> db tcp/5432\nNot enforced on: host3 (DNS is disabled)\n';
   for (const host of [h3, h2]) {
     await waitFor('the rule at a newcomer', 20_000, async () =>
       (await host.weaveOk('allow')).startsWith(told),

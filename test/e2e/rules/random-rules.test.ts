@@ -183,7 +183,8 @@ e2eOnEitherPath('three hosts decide as the model does', [], async (lab, t) => {
       return true;
     });
   }
-  for (const log of lab.logs()) assert.doesNotMatch(readFileSync(log, 'utf8'), /could not be laid/);
+  for (const log of lab.logs())
+    assert.doesNotMatch(readFileSync(log, 'utf8'), /failed to apply nftables rules/);
   assert.ok(refused > sets.length * 20, `only ${refused} were refused`);
   t.diagnostic(
     `${sets.length} sets, ${trials.length} trials each, ${refused} refused, ${round} rounds`,

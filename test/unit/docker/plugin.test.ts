@@ -242,7 +242,7 @@ test('a full network takes the address of the container that stopped first', asy
   const pool = 'weave-10.36.0.0/30-10.36.0.0/30';
   assert.equal(await rig.start('a', 1, pool), '10.36.0.1/30');
   assert.equal(await rig.start('b', 2, pool), '10.36.0.2/30');
-  const full = /no address from 10\.36\.0\.0\/30 within 20 s: all addresses are in use$/;
+  const full = /after 20 s waiting for an address from 10\.36\.0\.0\/30: all addresses are in use$/;
   assert.match(String(await rig.start('c', 3, pool)), full);
   await rig.stop('10.36.0.2/30', 2);
   await rig.stop('10.36.0.1/30', 1);
@@ -255,7 +255,7 @@ test('exact addresses are refused while somebody on this host has them', async (
   assert.match(String(await rig.start('b', 2, POOL, '10.36.4.4')), /already in use .* by a$/);
   rig.addresses.held.set(parseCidr('10.36.5.5/16').address, 'weave:expose');
   assert.match(String(await rig.start('b', 2, POOL, '10.36.5.5')), /by weave:expose$/);
-  assert.match(String(await rig.start('b', 2, POOL, '10.37.0.1')), /not in the subnet/);
+  assert.match(String(await rig.start('b', 2, POOL, '10.37.0.1')), /outside the network's subnet/);
   // Its release was lost: the engine stopped it while no router ran.
   rig.nowMs += 120_000;
   assert.equal(await rig.start('a', 3, POOL, '10.36.4.4'), '10.36.4.4/16');
@@ -349,9 +349,9 @@ test('every request gets an answer that says what was wrong', async () => {
   const rig = new PluginRig();
   const ids = { NetworkID: NETWORK, EndpointID: endpointId(1) };
   const refusals: [method: string, body: string, expected: RegExp][] = [
-    ['NetworkDriver.Join', '{', /not JSON/],
+    ['NetworkDriver.Join', '{', /not valid JSON/],
     ['NetworkDriver.Join', '[]', /expected/],
-    ['NetworkDriver.Join', '{"NetworkID":7}', /NetworkID: expected the id of a network/],
+    ['NetworkDriver.Join', '{"NetworkID":7}', /NetworkID: expected a network ID/],
     ['NetworkDriver.CreateEndpoint', JSON.stringify(ids), /Interface is missing/],
     [
       'NetworkDriver.CreateEndpoint',

@@ -59,7 +59,7 @@ test('a container that could not be connected again is, and the status says so u
   await assert.rejects(reconnections.start(WEB, between), /no address is free/);
   assert.deepEqual(state.calls, ['disconnect', 'released', 'connect as www']);
   assert.deepEqual(state.saved, [1], 'before it was taken off');
-  assert.match(health.all.join(), /^the container web is off its .*: no address is free$/);
+  assert.match(health.all.join(), /^failed to reconnect container web .*: no address is free$/);
   await reconnections.retry();
   assert.equal(health.all.length, 1);
   state.fault = null;

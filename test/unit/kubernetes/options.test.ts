@@ -143,8 +143,8 @@ test('a wrong variable is named', () => {
   wrong({ HOSTNAME: '' }, /^HOSTNAME: expected the name of the node/);
   wrong({ EXPECT_NPC: 'maybe' }, /^EXPECT_NPC: expected true or false/);
   wrong({ IPALLOC_RANGE: '10.40.0.0' }, /^IPALLOC_RANGE: /);
-  wrong({ WEAVE_EXPOSE_IP: '10.40.0.1' }, /^WEAVE_EXPOSE_IP: expected an address of IPALLOC/);
-  wrong({ WEAVE_EXPOSE_IP: '192.0.2.7/24' }, /^WEAVE_EXPOSE_IP: expected an address of IPALLOC/);
+  wrong({ WEAVE_EXPOSE_IP: '10.40.0.1' }, /^WEAVE_EXPOSE_IP: expected an address in IPALLOC/);
+  wrong({ WEAVE_EXPOSE_IP: '192.0.2.7/24' }, /^WEAVE_EXPOSE_IP: expected an address in IPALLOC/);
   wrong({ PASSWORD_SECRET: 'weave-password' }, /^PASSWORD_SECRET: expected NAMESPACE\/NAME\/KEY/);
   wrong({ EXTRA_ARGS: '--wrong' }, /unknown option --wrong/);
 });

@@ -78,7 +78,7 @@ test('a refusal says which right is missing; silence ends in time', async (t) =>
     return true;
   });
   api.isSilent = true;
-  await assert.rejects(client.json({ ...LIST_NODES, timeoutMs: 200 }), /did not answer in time/);
+  await assert.rejects(client.json({ ...LIST_NODES, timeoutMs: 200 }), /API server timed out/);
 });
 
 test('a follower survives absence, cut watches and versions that are too old', async (t) => {

@@ -273,7 +273,7 @@ describe('membership', () => {
   it('concludes nothing without the nodes, and looks when one left', () => {
     const rig = new Rig(null);
     rig.read(annotations({ [A]: 'node-a', [B]: 'node-b' }));
-    assert.match(rig.membership.problem ?? '', /not known yet/);
+    assert.match(rig.membership.problem ?? '', /not been listed yet/);
     assert.ok(rig.rests);
     rig.membership.handleNodes(new Set(['node-a', 'node-b']), rig.nowMs);
     assert.ok((rig.membership.nextTimeout()?.atMs ?? LATER_MS) <= rig.nowMs + 5_000);
@@ -318,7 +318,10 @@ describe('membership', () => {
   it('says that another node has its name, and that its own node is unknown', () => {
     const clone = new Rig();
     assert.equal(clone.read(annotations({ [A]: 'node-b' })), null);
-    assert.match(clone.membership.problem ?? '', /"node-b" has the same peer name.*copied disk/);
+    assert.match(
+      clone.membership.problem ?? '',
+      /"node-b" has the same peer name.*disk was cloned/,
+    );
     assert.equal(clone.membership.clash, clone.membership.problem);
     const waitMs = (clone.membership.nextTimeout()?.atMs ?? 0) - clone.nowMs;
     assert.ok(waitMs <= 60_000, 'the other one may have gone just now');
@@ -344,7 +347,7 @@ describe('membership', () => {
     for (const text of ['{', '[]', '{"Peers":[{"PeerName":1}]}', odd]) {
       const rig = new Rig();
       assert.equal(rig.read({ [`${KEY}peers`]: text }), null, text);
-      assert.match(rig.membership.problem ?? '', /damaged/);
+      assert.match(rig.membership.problem ?? '', /corrupt/);
     }
   });
 });

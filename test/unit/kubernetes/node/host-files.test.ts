@@ -111,7 +111,10 @@ test('a plugin that does not run on the host is not installed', async (t) => {
     () => '',
     (error: Error) => error.message,
   );
-  assert.match(installed, /^the CNI plugin does not run on this node \(.+\)/);
+  assert.match(
+    installed,
+    /^the CNI plugin does not run on this node, either with the host's libraries \(.+\)/,
+  );
   assert.deepEqual(readdirSync(bin), []);
   assert.ok(existsSync(plugin));
 });
@@ -181,7 +184,7 @@ test('a configuration that another network left behind is named', async (t) => {
   await files.writeConflist();
   assert.equal(await files.overruled(), null);
   writeFileSync(join(conflist, '../10-flannel.conflist'), '{"plugins":[{"type":"flannel"}]}');
-  assert.match((await files.overruled()) ?? '', /uses 10-flannel\.conflist.*remove it/);
+  assert.match((await files.overruled()) ?? '', /uses 10-flannel\.conflist.*remove that file/);
 });
 
 test('beside another network only Multus needs a file of ours', async (t) => {
@@ -199,7 +202,7 @@ test('beside another network only Multus needs a file of ours', async (t) => {
   assert.deepEqual(readdirSync(folder).length, 2);
   assert.ok(existsSync(join(bin, 'weave-net')) && !existsSync(join(bin, 'portmap')));
   await files.writeConflist();
-  assert.throws(() => files.expectOtherNetwork(), /is the network of this cluster already/);
+  assert.throws(() => files.expectOtherNetwork(), /is already this cluster's primary network/);
 });
 
 test('files that other software deletes are missed from the set-up of the node on', async (t) => {

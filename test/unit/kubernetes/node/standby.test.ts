@@ -33,13 +33,13 @@ test('a router that was no better lets the other one go on while it answers', ()
     runFor(600, () => 'not-ready', false),
     null,
   );
-  assert.match(runFor(600, () => 'silent', false) ?? '', /^16: .*answer/);
+  assert.match(runFor(600, () => 'silent', false) ?? '', /^16: .*not responding/);
 });
 
 test('a router that is gone is replaced after 15 seconds, a restart is not', () => {
   assert.match(
     runFor(600, (second) => (second < 100 ? 'ready' : 'silent')) ?? '',
-    /^116: .*answer/,
+    /^116: .*not responding/,
   );
   assert.equal(
     runFor(600, (second) => (second % 20 < 12 ? 'ready' : 'silent')),
@@ -48,7 +48,7 @@ test('a router that is gone is replaced after 15 seconds, a restart is not', () 
 });
 
 test('a router whose process has ended is replaced at once, a restart is not', () => {
-  assert.match(runFor(600, (second) => (second < 100 ? 'ready' : 'ended')) ?? '', /^102: .*ended/);
+  assert.match(runFor(600, (second) => (second < 100 ? 'ready' : 'ended')) ?? '', /^102: .*exited/);
   assert.equal(
     runFor(600, (second) => (second % 20 === 0 ? 'ended' : 'ready')),
     null,

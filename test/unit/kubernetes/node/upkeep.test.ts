@@ -87,13 +87,13 @@ test('deleted files come back, unless an administrator is removing all of them',
   node.isReadOnly = true;
   node.missing = ['weave-net'];
   await node.look();
-  assert.match(await node.look(), /do not get this network: .* cannot be restored: EROFS$/);
+  assert.match(await node.look(), /will not use Weave Net: failed to restore .*: EROFS$/);
 });
 
 test('the status tells of another network that pods get, until that is over', async () => {
   const node = new FakeNode();
   node.overruled = 'the container runtime uses 10-flannel.conflist';
-  assert.equal(await node.look(), `new pods do not get this network: ${node.overruled}`);
+  assert.equal(await node.look(), `new pods will not use Weave Net: ${node.overruled}`);
   node.overruled = null;
   assert.equal(await node.look(), '');
 });
@@ -102,9 +102,9 @@ test('the remedy for a runtime that ignores the network depends on the cause', a
   const node = new FakeNode();
   node.object = { ...WELL, runtimeFault: 'cni plugin not initialized' };
   assert.equal(await node.look(), '', 'it may just have started');
-  assert.match(await node.look(), /no pods start.*restart it/);
+  assert.match(await node.look(), /pods cannot start.*restart the runtime/);
   node.invalid = '05-old.conf';
-  assert.match(await node.look(), /remove the invalid 05-old\.conf/);
+  assert.match(await node.look(), /remove the invalid file 05-old\.conf/);
   node.object = WELL;
   assert.equal(await node.look(), '');
 });

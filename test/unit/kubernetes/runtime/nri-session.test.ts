@@ -175,12 +175,12 @@ test('what is no answer of a runtime closes the connection', () => {
     const last = take(session).at(-1);
     return typeof last === 'object' && last.type === 'closed' ? last.reason : '';
   };
-  assert.match(reasonOf('00000001ffffffff'), /announced/);
-  assert.match(reasonOf('000000010000000c000000020000000501001205'), /longer than its message/);
+  assert.match(reasonOf('00000001ffffffff'), /exceeds the limit/);
+  assert.match(reasonOf('000000010000000c000000020000000501001205'), /past the end of its message/);
   const late = new NriSession('weave-net', 0);
   take(late);
   late.handleTimeout(5000);
-  assert.deepEqual(take(late), [{ type: 'closed', reason: 'the runtime did not answer in time' }]);
+  assert.deepEqual(take(late), [{ type: 'closed', reason: 'timed out waiting for the runtime' }]);
 });
 
 test('long messages are sent in frames that the reference reader takes', () => {

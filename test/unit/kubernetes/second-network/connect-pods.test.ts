@@ -127,6 +127,9 @@ test('the range must not meet those of the cluster', () => {
     { pods: ['198.16.0.0/12'] },
     { services: ['198.18.0.1'] },
   ]) {
-    assert.throws(() => checkRange(range, { ...free, ...taken }), /198\.18\.0\.0\/16 can't be/);
+    assert.throws(
+      () => checkRange(range, { ...free, ...taken }),
+      /cannot use IPALLOC_RANGE 198\.18\.0\.0\/16/,
+    );
   }
 });

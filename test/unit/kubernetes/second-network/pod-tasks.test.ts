@@ -88,9 +88,12 @@ test('the owner of a pod learns why it has no interface, and it is tried again',
 
 test('what no interface can be given for is said', () => {
   const [first = ''] = due(new PodReview(), [pod('a', { annotation: '198.18.0.7, 198.18.0.8' })]);
-  assert.match(first, /tell a False expected "true", or an address.*got "198.18.0.7, 198.18.0.8"/);
+  assert.match(
+    first,
+    /tell a False expected "true", or an IP address.*got "198.18.0.7, 198.18.0.8"/,
+  );
   assert.deepEqual(due(new PodReview(), [pod('a', { hostNetwork: true })]), [
-    'tell a False a pod on the host network can have no interface of its own',
+    'tell a False a pod on the host network cannot have its own interface',
   ]);
 });
 
@@ -98,7 +101,7 @@ test('an address that a pod has lost is not claimed for it any longer', () => {
   const condition = connectedCondition([filed('a')]);
   const former = pod('a', { annotation: undefined, condition });
   assert.deepEqual(due(new PodReview(), [former]), [
-    'tell a False its interface on the second network is gone',
+    "tell a False the pod's interface on the second network is gone",
   ]);
   // Where ports have no rules, it isn't known whose they are.
   assert.deepEqual(due(new PodReview(), [former], [filed('')]), []);

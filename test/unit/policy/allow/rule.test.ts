@@ -22,8 +22,8 @@ test('a rule has one form, however it is written', () => {
 test('what would mean something else than it says is refused', () => {
   for (const [typed, reason] of [
     ['web any', /can't be a target/],
-    ['nobody db:22', /don't close single ports/],
-    ['0.0.0.0/0 db', /write "any"/],
+    ['nobody db:22', /cannot block individual ports/],
+    ['0.0.0.0/0 db', /use "any"/],
     ['web 10.1.2', /expected a name/],
     ['web *', /expected a name/],
     ['web:80 db', /expected a name/],

@@ -26,10 +26,10 @@ test('a policy whose pods or directions are unknown is refused by name and code'
 test('what is not understood in a rule allows nothing, and its pods stay isolated', () => {
   const rules: readonly (readonly [ReturnType<typeof policy>, RegExp])[] = [
     [from({}), /^ingress rule 1, peer 1 allows nothing: .*neither a selector nor an ipBlock/],
-    [from({ podSelector: unknownSelector }), /operator "Near" is unknown/],
+    [from({ podSelector: unknownSelector }), /unknown selector operator "Near"/],
     [from({ podSelector: {}, ipBlock: { cidr: '10.0.0.0/8' } }), /both/],
-    [from({ ipBlock: { cidr: '10.0.0.0/33' } }), /no range/],
-    [from({ ipBlock: { cidr: '10.0.0.0/8', except: ['10'] } }), /no range/],
+    [from({ ipBlock: { cidr: '10.0.0.0/33' } }), /not a valid CIDR/],
+    [from({ ipBlock: { cidr: '10.0.0.0/8', except: ['10'] } }), /not a valid CIDR/],
     [at({ port: 80, endPort: 79 }), /endPort 79/],
     [at({ port: 'web', endPort: 90 }), /endPort 90/],
     [at({ protocol: 'ICMP' }), /^ingress rule 1, port 1 allows nothing: .*"ICMP"/],

@@ -36,9 +36,9 @@ test('a denial names the policy that isolates', () => {
   const [from, to] = [parseIp('10.32.1.1'), parseIp('10.32.2.1')];
   assert.deepEqual(explain(cluster, { from, to, protocol: 'TCP', port: 80 }).lines, [
     'x/a (10.32.1.1) to y/a (10.32.2.1), TCP port 80',
-    'egress: policy x/deny isolates the pod and has no rule for this',
+    'egress: policy x/deny isolates the pod and has no matching rule',
     'egress: dropped',
-    'ingress: no policy isolates the pod: passes',
+    'ingress: allowed, because no policy isolates the pod',
     'denied',
   ]);
 });

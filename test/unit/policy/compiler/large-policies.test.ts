@@ -78,7 +78,10 @@ test('a rule that is too large allows nothing, and the rest of the policy holds'
   });
   assert.ok(parsed.ok);
   assert.equal(parsed.value.ingress?.length, 1);
-  assert.match(parsed.warnings.join(), /^ingress rule 1 allows nothing: it is larger than 50000 /);
+  assert.match(
+    parsed.warnings.join(),
+    /^ingress rule 1 allows nothing because it exceeds the limit of 50000 /,
+  );
 });
 
 test('ports of one protocol do not make a rule larger', () => {

@@ -62,10 +62,10 @@ test('a node is allowed by the address that the cluster shows', () => {
   const { allowed, lines } = explainByNames(cluster, '192.0.2.2', 'x/web', '80');
   assert.ok(allowed);
   assert.match(lines.join('\n'), /allows it: a node in an ipBlock/);
-  assert.equal(lines.at(-1), 'n2 reaches pods of other nodes from its bridge, 10.36.0.1');
+  assert.equal(lines.at(-1), 'n2 reaches pods on other nodes from its bridge address, 10.36.0.1');
   assert.equal(explainByNames(cluster, '192.0.2.130', 'x/web', '80').allowed, false);
   assert.deepEqual(explainByNames(cluster, '192.0.2.1', 'x/web', '80').lines, [
-    'n1 is the node of x/web, and always reaches it',
+    'n1 hosts x/web, so it can always reach that pod',
   ]);
   const flow = { source: '10.40.0.1', destination: '10.32.5.5' } as never;
   assert.equal(dropReasons(cluster, flow, 'ingress').from, 'n3');
@@ -92,5 +92,5 @@ test('nodes with IPv6 addresses are known by those of their bridges', () => {
   assert.ok(!admits('10.36.0.1', '10.32.5.5'), 'the block has no IPv4 addresses');
   const { allowed, lines } = explainByNames(cluster, '2001:db8::2', 'x/web', '80');
   assert.ok(allowed);
-  assert.equal(lines.at(-1), 'n2 reaches pods of other nodes from its bridge, fd00::a24:1');
+  assert.equal(lines.at(-1), 'n2 reaches pods on other nodes from its bridge address, fd00::a24:1');
 });

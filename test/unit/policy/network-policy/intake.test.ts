@@ -116,7 +116,7 @@ test('on the second network pods have the addresses of their status, and policie
     [
       [
         'x/nobodys',
-        'it holds for no network: the annotation k8s.v1.cni.cncf.io/policy-for is missing',
+        'the policy applies to no network because the annotation k8s.v1.cni.cncf.io/policy-for is missing',
       ],
     ],
   );

@@ -26,7 +26,7 @@ const REPORT: NpcReport = {
       kind: 'policies',
       name: 'x/p',
       code: 'selector-invalid',
-      reason: 'the operator "Odd" is unknown',
+      reason: 'unknown selector operator "Odd"',
       skipped: true,
     },
   ],
@@ -63,13 +63,13 @@ test('the page says what is enforced and names objects with problems', () => {
   assert.match(page, /Status: enforcing\n/);
   assert.match(page, /4 policies, 3 namespaces, 5 pods \(2 on this node\)/);
   assert.match(page, /Blocked: 13 \(9 not logged\)/);
-  assert.match(page, /policies x\/p skipped: the operator "Odd" is unknown \(selector-invalid\)/);
+  assert.match(page, /policies x\/p skipped: unknown selector operator "Odd" \(selector-invalid\)/);
   const failing = [{ kind: 'pods', reason: 'ECONNREFUSED' }];
   const away = formatNpcReport({
     ...REPORT,
     phase: 'waiting',
     api: { ...REPORT.api, failing },
   });
-  assert.match(away, /waiting for the full state/);
-  assert.match(away, /FAILING: pods: ECONNREFUSED; the rules stay as they are/);
+  assert.match(away, /waiting for the cluster state/);
+  assert.match(away, /FAILING: pods: ECONNREFUSED; the current rules remain in force/);
 });
