@@ -1,4 +1,4 @@
-/** Performs the requests that CNI plugins left on disk while no router was running. */
+/** Replays the requests that CNI plugins spooled to disk while no router was running. */
 
 import { z } from 'zod';
 import type { CniRequest } from '../api/cni.js';
@@ -10,67 +10,72 @@ import { cniRequest } from './request-schema.js';
 
 export interface CniLeftoversDeps {
   readonly env: Env;
-  /** @returns whether it succeeded, so that the file can be removed. */
+  /** Runs a request. Returns whether it succeeded, in which case its spool file is removed. */
   readonly perform: (request: CniRequest) => Promise<boolean>;
 }
 
 export class CniLeftovers {
-  readonly #folder: string;
+  readonly #directory: string;
   readonly #deps: CniLeftoversDeps;
-  #endChecks: () => void = () => {};
+  #stopPolling: () => void = () => {};
   readonly #queue = new SerialQueue();
 
-  constructor(folder: string, deps: CniLeftoversDeps) {
-    this.#folder = folder;
+  constructor(directory: string, deps: CniLeftoversDeps) {
+    this.#directory = directory;
     this.#deps = deps;
   }
 
-  /** To be called before a pod is attached: its end may come while no router runs. */
+  /**
+   * Creates the spool directory. Call this before attaching a pod, because the pod may be deleted
+   * while the router is down.
+   */
   prepare(): void {
     try {
-      makeSpool(this.#folder);
+      makeSpool(this.#directory);
     } catch (error) {
       const fields = { code: errorCode(error), error: errorText(error) };
-      this.#deps.env.log.warn('pods that end without this router may keep their addresses', fields);
+      this.#deps.env.log.warn(
+        'failed to create CNI spool directory; pods deleted while the router is down may leak addresses',
+        fields,
+      );
     }
   }
 
-  /** Resolves after the first check. */
+  /** Replays the spooled requests, then starts polling for new ones. */
   async start(): Promise<void> {
     await this.drain();
     const { scheduler } = this.#deps.env;
-    // A plugin may have tried just before the socket was opened.
-    this.#endChecks = scheduler.every(5000, 'requests of CNI plugins', () => this.drain());
+    // Keep polling, because a plugin may have failed to connect just before the API socket opened.
+    this.#stopPolling = scheduler.every(5000, 'replay spooled CNI requests', () => this.drain());
   }
 
   async stop(): Promise<void> {
-    this.#endChecks();
+    this.#stopPolling();
     // Wait for the requests that are in progress.
-    await this.#queue.run(this.#folder, async () => {});
+    await this.#queue.run(this.#directory, async () => {});
   }
 
   /** Resolves when every request that was on disk at the time of the call has been tried. */
   drain(): Promise<void> {
-    return this.#queue.run(this.#folder, () => this.#drainNow());
+    return this.#queue.run(this.#directory, () => this.#drainNow());
   }
 
   async #drainNow(): Promise<void> {
     const { perform } = this.#deps;
     const { log, health } = this.#deps.env;
-    const key = 'requests of CNI plugins';
+    const key = 'spooled CNI requests';
     try {
-      for (const path of listSpooled(this.#folder)) {
+      for (const path of listSpooled(this.#directory)) {
         const request = cniRequest.safeParse(readSpooled(path));
         if (!request.success) {
           const fields = { path, error: z.prettifyError(request.error) };
-          log.warn('dropping an unreadable request that a CNI plugin left on disk', fields);
+          log.warn('discarding malformed spooled CNI request', fields);
         }
         if (!request.success || (await perform(request.data))) removeSpooled(path);
       }
       health.set(key, null);
     } catch (error) {
-      const text =
-        'requests that CNI plugins left on disk could not be performed, and are tried again';
+      const text = 'failed to replay spooled CNI requests (will retry)';
       health.set(key, `${text}: ${errorText(error)}`);
     }
   }

@@ -1,4 +1,4 @@
-/** Connects the CNI verbs with the host network and the allocator of this router. */
+/** Connects the CNI operations to the router's host networking and IP allocator. */
 
 import { dirname, join } from 'node:path';
 import { attachmentIdent, type CniReply, type CniRequest } from '../api/cni.js';
@@ -18,8 +18,8 @@ import { type ConnectedPod, PodNetwork } from './pod-network.js';
 import { type CniState, cniSection } from './state.js';
 import { CniVerbs } from './verbs.js';
 
-/** Fields without effect that the log names. */
-const MAX_TOLD = 100;
+/** Maximum number of distinct ignored configuration fields to log. */
+const MAX_LOGGED_FIELDS = 100;
 
 export interface CniServiceOptions {
   readonly bridge: string;
@@ -30,9 +30,12 @@ export interface CniServiceOptions {
 export interface CniServiceDeps {
   readonly hostModules: HostModules;
   readonly connector: Connector;
-  /** null: off. */
+  /** The IP allocator, or null if IPAM is disabled. */
   readonly ipam: AddressService | null;
-  /** In which pods get addresses now; a node of a cluster has to ask for those of the cluster. */
+  /**
+   * Returns the address families that pods should currently get. On Kubernetes, these depend on the
+   * cluster.
+   */
   readonly families: () => readonly Family[];
   readonly workloads: Pick<BookRunner, 'expect' | 'wish' | 'lead'>;
   readonly workloadStore: WorkloadStore;
@@ -50,14 +53,20 @@ export class CniService {
   readonly #verbs: CniVerbs;
   readonly #leftovers: CniLeftovers;
   readonly #workloadStore: SectionStore<CniState>;
-  /** Also new if a container is the host. */
+  /**
+   * Identifies the current boot. It includes the network namespace's inode, so it also changes when
+   * a containerised host restarts.
+   */
   readonly #boot: string;
   readonly #env: Env;
-  /** Names of fields. BOUNDED by MAX_TOLD. */
-  readonly #told = new Set<string>();
+  /** Ignored configuration fields that have already been logged. BOUNDED by MAX_LOGGED_FIELDS. */
+  readonly #loggedFields = new Set<string>();
   #control: CniRouter | null = null;
 
-  /** @throws {SysError} */
+  /**
+   * Creates the service.
+   * @throws {SysError} If a system call fails.
+   */
   constructor(options: CniServiceOptions, deps: CniServiceDeps) {
     const { hostModules, connector, ipam, families, workloads, workloadStore } = deps;
     const { env } = deps;
@@ -79,47 +88,52 @@ export class CniService {
         }));
         workloads.lead(ident, texts);
       },
-      onIgnored: (field) => this.#tellIgnored(field),
+      onIgnored: (field) => this.#logIgnoredField(field),
     });
-    const folder = join(dirname(options.dbPrefix), 'cni');
+    const directory = join(dirname(options.dbPrefix), 'cni');
     this.#workloadStore = workloadStore.section(cniSection);
     this.#boot = `${bootId()} ${hostModules.netns.host.inode}`;
-    this.#leftovers = new CniLeftovers(folder, {
+    this.#leftovers = new CniLeftovers(directory, {
       env,
       perform: async (request) =>
         'result' in (await this.#verbs.run(request, new AbortController().signal)),
     });
   }
 
-  /** First performs the requests that plugins left on disk. @param control gives the gateway. */
+  /**
+   * Replays spooled requests and releases addresses left over from the previous boot. `control` is
+   * used to give the bridge a gateway address.
+   */
   async start(control: CniRouter): Promise<void> {
     this.#control = control;
     await this.#leftovers.start();
-    await this.#forgetLost();
+    await this.#releaseAfterReboot();
   }
 
   /**
-   * Runtimes other than the kubelet's often say nothing about containers that a boot has ended,
-   * whose addresses would stay allocated for ever.
+   * Releases the addresses of pods that did not survive a reboot. Runtimes other than Kubernetes
+   * often send no DEL for those pods, so their addresses would leak.
    */
-  async #forgetLost(): Promise<void> {
+  async #releaseAfterReboot(): Promise<void> {
     const { boot } = this.#workloadStore.loaded;
     if (boot === this.#boot) return;
     try {
       if (boot !== '') await this.#verbs.forgetLost();
     } catch (error) {
       const fields = { code: errorCode(error), error: errorText(error) };
-      this.#env.log.warn('addresses of pods from before a boot could not be released', fields);
+      this.#env.log.warn('failed to release pod addresses from the previous boot', fields);
       return;
     }
     this.#workloadStore.keep('boot', () => this.#boot);
     this.#workloadStore.touch();
-    // Else a router that is killed soon would have the next one release those of new pods, too.
+    // Persist the boot ID now. Otherwise a crash would make the next run release the addresses of
+    // new pods too.
     await this.#workloadStore.flush();
   }
 
   async run(request: CniRequest, signal: AbortSignal): Promise<CniReply> {
-    // A DEL from disk must not undo an ADD for the same attachment that comes after it.
+    // Replay spooled requests first, so that an old DEL cannot undo a newer ADD for the same
+    // attachment.
     await this.#leftovers.drain();
     if (request.command === 'ADD') this.#leftovers.prepare();
     return await this.#verbs.run(request, signal);
@@ -137,12 +151,15 @@ export class CniService {
     return this.#network.interfaceNames(netns);
   }
 
-  /** See `CniVerbs.lost`. */
+  /** Returns the attachments that have an address but no interface on the bridge. */
   lost(): readonly string[] {
     return this.#verbs.lost();
   }
 
-  /** Somebody else has the address of this pod: it is cut off until its runtime makes it anew. */
+  /**
+   * Removes the interface and address of a pod whose address is in use elsewhere. The pod has no
+   * network until its runtime recreates it.
+   */
   async discard(ident: string): Promise<void> {
     await this.#verbs.discard(ident);
   }
@@ -155,11 +172,11 @@ export class CniService {
     await this.#leftovers.stop();
   }
 
-  /** Once: every pod has the same configuration. */
-  #tellIgnored(field: string): void {
-    if (this.#told.has(field) || this.#told.size >= MAX_TOLD) return;
-    this.#told.add(field);
-    this.#env.log.warn('a field of the CNI configuration is unknown and has no effect', { field });
+  /** Logs an ignored field only once, because every pod uses the same configuration. */
+  #logIgnoredField(field: string): void {
+    if (this.#loggedFields.has(field) || this.#loggedFields.size >= MAX_LOGGED_FIELDS) return;
+    this.#loggedFields.add(field);
+    this.#env.log.warn('ignoring unknown field in CNI configuration', { field });
   }
 
   async #expose(subnet: Cidr | null, signal: AbortSignal): Promise<void> {

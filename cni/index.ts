@@ -7,8 +7,8 @@ import { CniService, type CniServiceDeps, type CniServiceOptions } from './cni-s
 import { cniRoutes } from './routes.js';
 
 /**
- * `start` is a second phase, which must complete before the API server starts. It replays the
- * requests that plugins spooled while no router was running.
+ * The router's CNI feature. `start` must complete before the API server starts, because it replays
+ * the requests that plugins spooled while no router was running.
  */
 export interface Cni
   extends Feature,

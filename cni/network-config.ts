@@ -1,7 +1,7 @@
 /**
- * Checks the network configuration. A field is refused by its name if a pod without what it asks
- * for would be open to others or not reached. All other fields that we don't know are ignored, as by
- * the original: they must not stop the pods of a node.
+ * Parses and validates the CNI network configuration. An unsupported field is rejected if ignoring
+ * it would leave a pod exposed or unreachable. Other unknown fields are ignored, as in Weave Net 2,
+ * so that they cannot prevent a node's pods from starting.
  * Source: CNI specification 1.1.0 section 1; CNI conventions; docs/reference/kubernetes.md 1.
  */
 import { z } from 'zod';
@@ -17,10 +17,13 @@ import { type Cidr, familyOf, type Ip, networkOf, parseCidr, parseIp, toIp } fro
 import { isGroupMac, type Mac, parseMac } from '../core/mac.js';
 import { canParse } from '../core/text.js';
 
-/** Pods have a handful of routes. */
+/** Maximum number of configured routes. Real pods have only a few. */
 const MAX_ROUTES = 256;
 
-/** What nobody has to parse again. An object with a wrong part is not checked further. */
+/**
+ * Builds a schema that validates a string and converts it with `parse`. A failure skips further
+ * checks on the enclosing object.
+ */
 const parsed = <T>(parse: (text: string) => T, expected: string) =>
   z.string().refine(canParse(parse), { message: expected, abort: true }).transform(parse);
 const cidr = parsed(parseCidr, 'expected a network like 10.32.0.0/12 or fd00::/108');
@@ -42,7 +45,7 @@ const ipamPart = z.object({
   routes: z.array(route).max(MAX_ROUTES).optional(),
 });
 
-/** What the runtime asks for, by capability. */
+/** Capability arguments supplied by the container runtime. */
 const runtimeConfig = z.object({
   ips: z.array(z.string()).default([]),
   mac: z.string().optional(),
@@ -59,21 +62,24 @@ const schema = z.object({
   cniVersion: z.string().default(DEFAULT_VERSION),
   name: z
     .string()
-    .regex(/^[A-Za-z0-9][A-Za-z0-9_.-]{0,100}$/, 'expected letters, digits, dots, dashes'),
+    .regex(
+      /^[A-Za-z0-9][A-Za-z0-9_.-]{0,100}$/,
+      'expected only letters, digits, dots, dashes and underscores',
+    ),
   bridge: z.string().optional(),
   mtu: z.number().int().min(0).max(65535).optional(),
   hairpinMode: z.boolean().default(true),
   ipam: ipamPart,
   dns: dns.default({}),
   runtimeConfig: runtimeConfig.default({ ips: [], dns: {} }),
-  // An older way to ask for addresses, which some runtimes still use.
+  // `args.cni` is an older convention for requesting addresses, which some runtimes still use.
   args: z
     .object({
       cni: z.object({ ips: z.array(z.string()).optional(), mac: z.string().optional() }).optional(),
     })
     .default({}),
   prevResult: z.unknown().optional(),
-  // Runtimes written in Go say null if there are none, e.g. after a boot.
+  // Runtimes written in Go send null for an empty list, for example after a reboot.
   'cni.dev/valid-attachments': z
     .array(attachment)
     .nullable()
@@ -83,38 +89,49 @@ const schema = z.object({
 
 export interface Route {
   readonly destination: Cidr;
-  /** null: that of the pod. */
+  /** The next hop, or null to use the pod's gateway. */
   readonly gateway: Ip | null;
 }
 
 export type CniConfig = z.output<typeof schema>;
 
-/** Fields of other plugins, and capabilities, that are refused, and what to do; for users. */
-const REFUSED: Readonly<Record<string, string>> = {
-  vlan: 'all pods share one Ethernet; network policies separate them',
-  'runtimeConfig.portMappings': 'add the plugin "portmap" to the list, with this capability',
-  'runtimeConfig.bandwidth': 'add the plugin "bandwidth" to the list, with this capability',
-  'runtimeConfig.ipRanges': 'set ipam.subnet',
-  'ipam.ranges': 'set ipam.subnet',
+/** Unsupported fields and capabilities, each with the advice to show the user. */
+const UNSUPPORTED_FIELDS: Readonly<Record<string, string>> = {
+  vlan: 'all pods share one Ethernet segment; use network policies to isolate them',
+  'runtimeConfig.portMappings':
+    'add the "portmap" plugin to the plugin list and move this capability to it',
+  'runtimeConfig.bandwidth':
+    'add the "bandwidth" plugin to the plugin list and move this capability to it',
+  'runtimeConfig.ipRanges': 'use ipam.subnet instead',
+  'ipam.ranges': 'use ipam.subnet instead',
 };
-/** Of a configuration for another plugin, what concerns one that only allocates addresses. */
+/** The top-level fields that `weave-ipam` reads from the main plugin's configuration. */
 const IPAM_FIELDS: ReadonlySet<string> = new Set([
   ...['cniVersion', 'name', 'dns', 'runtimeConfig', 'args', 'prevResult'],
   'cni.dev/valid-attachments',
 ]);
-/** Fields of the specification that mean nothing to a single plugin. */
-const NEUTRAL = ['type', 'capabilities', 'disableCheck', 'disableGC', 'loadOnlyInlinedPlugins'];
+/**
+ * Fields from the CNI specification that are meant for the runtime and are silently ignored here.
+ */
+const RUNTIME_FIELDS = [
+  'type',
+  'capabilities',
+  'disableCheck',
+  'disableGC',
+  'loadOnlyInlinedPlugins',
+];
 
 /**
- * @param plugin `weave-ipam` gets the configuration of the plugin that it allocates addresses for,
- *   of which only `ipam` and the wishes for addresses concern it.
- * @param onIgnored gets the names of fields without effect.
- * @throws {CniError} incompatible version, unsupported field, invalid configuration
+ * Parses and validates a network configuration. `weave-ipam` receives the main plugin's
+ * configuration, so only `ipam` and IPAM_FIELDS are read in that case.
+ * @param onIgnored Called with the name of each unknown field.
+ * @throws {CniError} If the version is incompatible, a field is unsupported or the configuration is
+ *   invalid.
  */
 export function parseConfig(
   value: Readonly<Record<string, unknown>>,
   { plugin, command }: Pick<CniRequest, 'plugin' | 'command'>,
-  ourBridge: string,
+  routerBridge: string,
   onIgnored: (field: string) => void,
 ): CniConfig {
   const ipam = (value['ipam'] ?? {}) as Readonly<Record<string, unknown>>;
@@ -122,7 +139,7 @@ export function parseConfig(
   const entries = Object.entries(value).filter(
     ([key]) => plugin === 'weave-net' || IPAM_FIELDS.has(key),
   );
-  // The other plugin reads its part itself, e.g. IPv6 routes. Ours only sees whether there are any.
+  // A third-party IPAM plugin parses its own section. We only need to know whether it lists routes.
   const part = isForeign ? { type: ipam['type'], routes: ipam['routes'] && [] } : ipam;
   const parsed = schema.safeParse({ ...Object.fromEntries(entries), ipam: part });
   if (!parsed.success) {
@@ -133,30 +150,40 @@ export function parseConfig(
   }
   const config = parsed.data;
   checkVersion(config.cniVersion);
-  // What exists must always be removable.
+  // Skip the remaining checks for DEL and GC, so that existing attachments can always be removed.
   if (command === 'DEL' || command === 'GC') return config;
   const check = (fields: object, known: readonly string[], prefix: string): void => {
     for (const name of unknownFields(fields, known, prefix)) {
-      const why = REFUSED[name];
+      const why = UNSUPPORTED_FIELDS[name];
       if (why === undefined) onIgnored(name);
-      else throw new CniError(CniCode.unsupportedField, `${name} is not supported: remove it`, why);
+      else
+        throw new CniError(
+          CniCode.unsupportedField,
+          `${name} is not supported: remove it from the network configuration`,
+          why,
+        );
     }
   };
   if (!isForeign) check(ipam, Object.keys(ipamPart.shape), 'ipam.');
   if (plugin === 'weave-ipam') return config;
-  check(value, [...Object.keys(schema.shape), ...NEUTRAL], '');
+  check(value, [...Object.keys(schema.shape), ...RUNTIME_FIELDS], '');
   check(value['runtimeConfig'] ?? {}, Object.keys(runtimeConfig.shape), 'runtimeConfig.');
-  if (config.bridge !== undefined && config.bridge !== ourBridge) {
-    const text = `bridge: expected "${ourBridge}", the bridge of the router, got "${config.bridge}"`;
-    throw new CniError(CniCode.invalidConfig, text, 'leave it out');
+  if (config.bridge !== undefined && config.bridge !== routerBridge) {
+    const text = `bridge: expected "${routerBridge}" (the router's bridge), got "${config.bridge}"`;
+    throw new CniError(
+      CniCode.invalidConfig,
+      text,
+      'remove the bridge field from the network configuration',
+    );
   }
   return config;
 }
 
-/** @returns the names of those that ask for something, with the prefix. */
+/** Returns the prefixed names of the unknown fields that have a non-empty value. */
 function unknownFields(fields: object, known: readonly string[], prefix: string): string[] {
   return Object.entries(fields).flatMap(([key, value]) => {
-    // Runtimes add fields like `cni.dev/attachments`, people comments like `_comment`.
+    // Skip fields that runtimes add, such as `cni.dev/attachments`, and comments such as
+    // `_comment`.
     if (known.includes(key) || key.includes('/') || key.startsWith('_')) return [];
     const isEmpty = Array.isArray(value) && value.length === 0;
     const isOff = isEmpty || value === false || value === 0 || value === '' || value === null;
@@ -164,7 +191,10 @@ function unknownFields(fields: object, known: readonly string[], prefix: string)
   });
 }
 
-/** @throws {CniError} code 1 */
+/**
+ * Checks that the CNI version is supported.
+ * @throws {CniError} With code 1 if it is not.
+ */
 function checkVersion(version: string): void {
   if ((SUPPORTED_VERSIONS as readonly string[]).includes(version)) return;
   throw new CniError(
@@ -177,22 +207,29 @@ function checkVersion(version: string): void {
 export const subnetOf = (config: CniConfig): Cidr | null =>
   config.ipam.subnet === undefined ? null : networkOf(config.ipam.subnet);
 
-/** Without a prefix it gets that of the subnet. */
+/**
+ * A static address requested for a pod. If `prefixLength` is null, the subnet's prefix length is
+ * used.
+ */
 export interface WantedAddress {
   readonly ip: Ip;
   readonly prefixLength: number | null;
 }
 
-/** What the runtime or its user wants for a pod. */
+/** The static addresses and MAC address requested for a pod. */
 export interface Wishes {
-  /** One address, or both that belong together; none: any. */
+  /**
+   * One address, or an IPv4 address and its derived IPv6 address. If empty, any address is
+   * allocated.
+   */
   readonly addresses: readonly WantedAddress[];
   readonly mac: Mac | null;
 }
 
 /**
- * Of the ways to ask, the first wins: capabilities, `args.cni`, `CNI_ARGS`.
- * @throws {CniError} with the name of the field
+ * Returns the addresses and MAC address requested for a pod. Capabilities take precedence over
+ * `args.cni`, which takes precedence over `CNI_ARGS`.
+ * @throws {CniError} If a value is invalid. The error names the field.
  */
 export function wishesOf(config: CniConfig, { arguments: given = {} }: CniRequest): Wishes {
   const { runtimeConfig: capabilities, args } = config;
@@ -228,11 +265,11 @@ function parseWantedAddress(field: string, text: string): WantedAddress {
 function parseWantedMac(field: string, text: string): Mac {
   const mac = canParse(parseMac)(text) ? parseMac(text) : null;
   if (mac !== null && mac !== 0 && !isGroupMac(mac)) return mac;
-  const expected = 'expected the MAC address of one interface, like 02:00:00:00:00:05';
+  const expected = 'expected a unicast MAC address like 02:00:00:00:00:05';
   throw new CniError(CniCode.invalidConfig, `${field}: ${expected}, got "${text}"`);
 }
 
-/** @returns `dns` of the configuration with what the runtime wants. */
+/** Returns the configuration's DNS settings, with the runtime's overrides applied. */
 export function dnsOf({ dns: configured, runtimeConfig: { dns: wanted } }: CniConfig) {
   const { servers, searches, options } = wanted;
   return {

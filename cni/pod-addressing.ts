@@ -1,6 +1,7 @@
 /**
- * Which addresses, gateways and routes a pod gets. Each of its families has a gateway and a default
- * route of its own; the configuration and other IPAM plugins may say otherwise.
+ * Determines a pod's addresses, gateways and routes. By default, each address family gets its own
+ * gateway and default route. The network configuration or a third-party IPAM plugin can override
+ * this.
  * Source: CNI specification 1.1.0 section 2; docs/reference/kubernetes.md 1.
  */
 import { CniCode, CniError, type CniRequest } from '../api/cni.js';
@@ -31,8 +32,9 @@ export const isOfFamily =
     familyOf(address) === familyOf(ip);
 
 /**
- * Of an address from the allocator.
- * @param families in which pods get addresses. @throws {CniError}
+ * Builds a CNI result from addresses assigned by the built-in allocator.
+ * @param families The address families that pods should get.
+ * @throws {CniError} If no address of those families is available.
  */
 export function offerOf(
   config: CniConfig,
@@ -40,18 +42,17 @@ export function offerOf(
   twins: Ipv6Twins,
   families: readonly Family[],
 ): AttachmentResult {
-  // Linux has no IPv6 on an interface with less.
-  const isWide = !config.mtu || config.mtu >= IPV6_MIN_MTU;
-  const all = isWide ? twins.complete(granted) : granted;
+  // Linux disables IPv6 on interfaces whose MTU is below 1280.
+  const supportsIpv6 = !config.mtu || config.mtu >= IPV6_MIN_MTU;
+  const all = supportsIpv6 ? twins.complete(granted) : granted;
   const cidrs = families.flatMap((family) =>
     all.filter(({ address }) => familyOf(address) === family),
   );
   if (cidrs.length === 0) {
     throw new CniError(
       CniCode.failed,
-      `pods of this node need IPv${families.join()} addresses, as the node has no others, and the ` +
-        `router offers ${granted.map(formatCidr).join(' and ')}`,
-      'see --ipalloc-range6, and whether the host has IPv6: net.ipv6.conf.all.disable_ipv6',
+      `pods on this node need IPv${families.join()} addresses to match the node, but the router can only assign ${granted.map(formatCidr).join(' and ')}`,
+      'check --ipalloc-range6, and that IPv6 is enabled on the host (net.ipv6.conf.all.disable_ipv6)',
     );
   }
   const { gateway = null, routes = [] } = config.ipam;
@@ -62,23 +63,27 @@ export function offerOf(
   return { interfaces: [], ips, routes, dns: dnsOf(config) };
 }
 
-/** @throws {CniError} */
+/**
+ * Builds a CNI result from the output of a third-party IPAM plugin.
+ * @throws {CniError} If the plugin returned no address.
+ */
 export function foreignOffer({ ipamResult }: CniRequest, config: CniConfig): AttachmentResult {
   const foreign = parseForeignResult(ipamResult);
   return { ...foreign, dns: { ...foreign.dns, ...dnsOf(config) } };
 }
 
 /**
- * Without a list of routes there is a default route in each family. A given gateway is the only way
- * out: there is none in the other family then.
- * @param gatewayFor finds one for an address that needs it.
+ * Adds gateways and routes to a result. If no routes are configured, each family gets a default
+ * route. If only one family has an explicit gateway, the other family gets no default route.
+ * @param gatewayFor Returns the gateway for an address that needs one.
  */
 export async function addRoutes(
   offer: AttachmentResult,
   config: CniConfig,
   gatewayFor: (address: Cidr) => Promise<Ip>,
 ): Promise<AttachmentResult> {
-  // Another IPAM plugin gives all routes; it may leave the list out if there are none.
+  // Also check the result, because a third-party IPAM plugin may return routes that are not in the
+  // configuration.
   const isDefault = config.ipam.routes === undefined && offer.routes.length === 0;
   const hasGateway = offer.ips.some(({ gateway }) => gateway !== null);
   const ips: ResultAddress[] = [];
@@ -87,23 +92,26 @@ export async function addRoutes(
     const isSameFamily = isOfFamily(address.address);
     const isFirst = !ips.some((one) => isSameFamily(one.address));
     const own = isFirst ? offer.routes.filter(({ destination }) => isSameFamily(destination)) : [];
-    const leavesByDefault = isFirst && isDefault && (known !== null || !hasGateway);
-    const needsGateway = leavesByDefault || own.some(leadsToGateway);
+    const needsDefaultRoute = isFirst && isDefault && (known !== null || !hasGateway);
+    const needsGateway = needsDefaultRoute || own.some(usesPodGateway);
     const gateway = known ?? (needsGateway ? await gatewayFor(address) : null);
     ips.push({ address, gateway });
     routes.push(...own);
-    if (leavesByDefault && gateway !== null) {
+    if (needsDefaultRoute && gateway !== null) {
       routes.push({ destination: ANYWHERE[familyOf(gateway)], gateway });
     }
   }
   return { ...offer, ips, routes };
 }
 
-/** That of the pod. Multicast goes to the interface itself. */
-const leadsToGateway = ({ destination, gateway }: Route): boolean =>
+/** Returns whether a route uses the pod's gateway. Multicast routes are on-link instead. */
+const usesPodGateway = ({ destination, gateway }: Route): boolean =>
   gateway === null && !MULTICAST.some((network) => cidrContains(network, destination.address));
 
-/** A gateway outside the pod's subnet needs a route of its own first. */
+/**
+ * Returns the routes to install in the pod. A gateway outside the pod's subnet first gets an
+ * on-link host route.
+ */
 export function planRoutes({
   ips,
   routes,
@@ -114,7 +122,7 @@ export function planRoutes({
     const planned = routes
       .map((route) => ({
         destination: networkOf(route.destination),
-        gateway: leadsToGateway(route) ? gateway : route.gateway,
+        gateway: usesPodGateway(route) ? gateway : route.gateway,
       }))
       .filter(({ destination }) => isSameFamily(destination));
     if (gateway === null || planned.length === 0) return planned;

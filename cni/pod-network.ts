@@ -1,4 +1,7 @@
-/** Interfaces of pods: from what a runtime says to a network namespace and a plan for its port. */
+/**
+ * Creates, inspects and removes pod interfaces, given the network namespace paths that a container
+ * runtime supplies.
+ */
 import { existsSync } from 'node:fs';
 import { ATTACHMENT_PREFIX, attachmentOf, CniCode, CniError } from '../api/cni.js';
 import { type Cidr, formatCidr } from '../core/ip.js';
@@ -10,24 +13,24 @@ import type { Connector, ConnectPlan } from '../workloads/registry/connect.js';
 import type { ResultInterface } from './result.js';
 
 export type PodPlan = Pick<ConnectPlan, 'pod' | 'routes' | 'mac' | 'mtu' | 'hairpin'> & {
-  /** Identifies the attachment: alias of the interface on the host. */
+  /** Identifies the attachment. It is stored as the alias of the host-side interface. */
   readonly ident: string;
   readonly netns: string;
   readonly ifName: string;
-  /** Of both families. */
+  /** The pod's IPv4 and IPv6 addresses. */
   readonly addresses: readonly Cidr[];
 };
 
 export interface AttachedPod {
-  /** The end on the host, then the end in the pod. */
+  /** The host end of the veth pair, followed by the pod end. */
   readonly interfaces: readonly ResultInterface[];
-  /** Destinations to which another interface of the pod has the route already. */
+  /** Destinations that the pod already routes through another interface. */
   readonly routedElsewhere: readonly Cidr[];
 }
 
 /**
- * An interface on the bridge, whoever has asked for it. Without rules for its port, as where the
- * kernel refuses them, only its name is known.
+ * A pod interface that is attached to the bridge. If its port has no firewall rules, for example
+ * because the kernel rejected them, only its identity is known.
  */
 export interface ConnectedPod {
   /** The name of the interface inside the pod. */
@@ -35,11 +38,11 @@ export interface ConnectedPod {
   readonly mac: string;
   /** The addresses of the interface, without prefix lengths. */
   readonly ips: readonly string[];
-  /** Name in the CNI configuration. */
+  /** The network name from the CNI configuration. */
   readonly network: string;
-  /** By which the container runtime knows the pod. */
+  /** The container runtime's ID for the pod. */
   readonly containerId: string;
-  /** As in `CniRequest`; empty: not known. */
+  /** The pod's name as given in `CniRequest`, or empty if unknown. */
   readonly pod: string;
 }
 
@@ -52,7 +55,7 @@ export type PodNetworkDeps = Pick<HostModules, 'ip' | 'netns'> & {
   readonly connector: Connector;
 };
 
-/** On this host's bridge. */
+/** Manages the pod interfaces on this host's bridge. */
 export class PodNetwork {
   readonly bridge: string;
   readonly #procPath: string;
@@ -64,24 +67,32 @@ export class PodNetwork {
     this.#deps = deps;
   }
 
-  /** Addresses of the bridge. @throws {CniError} when there is no bridge. */
+  /**
+   * Returns the bridge's addresses.
+   * @throws {CniError} If the bridge does not exist.
+   */
   bridgeAddresses(): readonly Cidr[] {
     const { ip, netns } = this.#deps;
     const link = ip.link(netns.host, this.bridge);
     if (link !== null) return link.addresses;
     const text = `the bridge ${this.bridge} does not exist`;
-    throw new CniError(CniCode.notAvailable, text, 'the router creates it again within seconds');
+    throw new CniError(
+      CniCode.notAvailable,
+      text,
+      'the router will recreate the bridge within a few seconds',
+    );
   }
 
   /**
-   * Makes the pair, or completes the one that an earlier call of the same `ident` made. A failure
-   * leaves no interface that was not there before. @throws {CniError}
+   * Creates the pod's veth pair, or finishes configuring one from an earlier call with the same
+   * `ident`. On failure, any newly created interface is removed.
+   * @throws {CniError} If the network namespace is invalid.
    */
-  async attach({ ident, netns: path, ifName, ...wishes }: PodPlan): Promise<AttachedPod> {
+  async attach({ ident, netns: path, ifName, ...settings }: PodPlan): Promise<AttachedPod> {
     const netns = this.#open(path);
     try {
       const { port, link, routedElsewhere } = await this.#deps.connector.attach({
-        ...wishes,
+        ...settings,
         netns,
         interfaceName: ifName,
         alias: ident,
@@ -94,7 +105,10 @@ export class PodNetwork {
     }
   }
 
-  /** @returns null if the pod's interface is not there or not on the bridge. */
+  /**
+   * Returns the addresses of a pod's interface, or null if it is missing, down or not attached to
+   * the bridge.
+   */
   addresses(ident: string, path: string, ifName: string): readonly string[] | null {
     const netns = this.#open(path);
     try {
@@ -120,7 +134,10 @@ export class PodNetwork {
     });
   }
 
-  /** Of a pod, whoever has made them. @throws {CniError} */
+  /**
+   * Returns the names of all interfaces in a pod's network namespace.
+   * @throws {CniError} If the namespace is invalid.
+   */
   interfaceNames(path: string): readonly string[] {
     const netns = this.#open(path);
     try {
@@ -130,19 +147,25 @@ export class PodNetwork {
     }
   }
 
-  /** @returns identifiers with a prefix, of all attachments whose namespaces still exist. */
+  /**
+   * Returns the identifiers that start with `prefix`, for all attachments that still have a
+   * host-side interface.
+   */
   idents(prefix: string): readonly string[] {
     return this.#ports(prefix).map(({ alias }) => alias);
   }
 
-  /** @returns those of the attachments that have no interface. */
+  /** Returns the identifiers in `idents` that have no host-side interface. */
   missing(idents: readonly string[]): readonly string[] {
     const { ip, netns } = this.#deps;
     const present = new Set(ip.links(netns.host).map(({ name }) => name));
     return idents.filter((ident) => !present.has(podPortName(ident)));
   }
 
-  /** Removes the interface by its end on the host. Idempotent; gone when it resolves. */
+  /**
+   * Deletes a pod's veth pair through its host end, and resolves once it is gone. Does nothing if
+   * it does not exist.
+   */
   async remove(ident: string): Promise<void> {
     const { ip, netns, connector } = this.#deps;
     const port = ip.link(netns.host, podPortName(ident));
@@ -165,22 +188,22 @@ export class PodNetwork {
     }
     if (handle.inode !== netns.host.inode) return handle;
     handle.close();
-    const text = `CNI_NETNS: "${path}" is the network namespace of the host, not that of a pod`;
+    const text = `CNI_NETNS: "${path}" is the host's network namespace, not a pod's`;
     throw new CniError(CniCode.invalidEnvironment, text);
   }
 }
 
 /**
- * Where the network namespace of a pod is, as the container runtime of the host names it. Seen from
- * inside a container, the host's files are below the root of its first process, and its process ids
- * count only in its own /proc.
- * @param procPath `--proc-path`.
- * @returns paths for this process; the first that exists counts.
+ * Returns the paths to try, in order, for a network namespace path given by the host's container
+ * runtime. When the router runs in a container, the host's files are only visible under the root of
+ * PID 1, and host PIDs are only valid in the host's /proc.
+ * @param procPath The value of `--proc-path`.
  */
 export function netnsPaths(path: string, procPath: string): readonly string[] {
   const process = /^\/proc\/(?=\d)/.exec(path);
   if (process !== null) return [`${procPath}/${path.slice(process[0].length)}`];
-  // An absolute link such as /var/run -> /run would lead back into our own files.
+  // The absolute symlink /var/run -> /run would resolve inside the router's own container, so
+  // bypass it.
   const direct = path.replace(/^\/var\/run\//, '/run/');
   return [path, `${procPath}/1/root${direct}`, `${procPath}/1/root${path}`];
 }

@@ -10,8 +10,8 @@ const emptyOr =
 export const cniRequest = z.strictObject({
   plugin: z.enum(['weave-net', 'weave-ipam']),
   command: z.enum(['ADD', 'DEL', 'CHECK', 'STATUS', 'GC']),
-  // No colon: other components of the router own addresses under identifiers with one, which no
-  // request for a container may reach.
+  // Colons are not allowed. Other router components own addresses under identifiers that contain a
+  // colon, and a CNI request must not be able to release those.
   containerId: z
     .string()
     .refine(emptyOr(CONTAINER_ID), 'expected at most 128 letters, digits, "_", "." and "-"'),
@@ -19,7 +19,7 @@ export const cniRequest = z.strictObject({
     .string()
     .max(MAX_NETNS_PATH_CHARS)
     .refine(emptyOr(/^\/[^\0]*$/), 'expected a path'),
-  ifName: z.string().refine(emptyOr(INTERFACE_NAME), 'expected the name of an interface'),
+  ifName: z.string().refine(emptyOr(INTERFACE_NAME), 'expected an interface name'),
   config: z.record(z.string(), z.unknown()),
   pod: z.string().max(512).optional(),
   arguments: z

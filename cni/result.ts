@@ -19,11 +19,11 @@ import type { Route } from './network-config.js';
 export interface ResultInterface {
   readonly name: string;
   readonly mac: string;
-  /** Path of the namespace; absent for the end on the host. */
+  /** Path of the network namespace. Omitted for the host end of the veth pair. */
   readonly sandbox?: string;
 }
 
-/** An address of the pod, with that of its gateway in the same family. */
+/** A pod address and its gateway. */
 export interface ResultAddress {
   readonly address: Cidr;
   readonly gateway: Ip | null;
@@ -31,15 +31,15 @@ export interface ResultAddress {
 
 /** The result of an attach, independent of the CNI version. */
 export interface AttachmentResult {
-  /** The end on the host, then the end in the pod; empty for an IPAM plugin. */
+  /** The host end of the veth pair, followed by the pod end. Empty for an IPAM plugin. */
   readonly interfaces: readonly ResultInterface[];
-  /** IPv4 first. */
+  /** The pod's addresses, with IPv4 first. */
   readonly ips: readonly ResultAddress[];
   readonly routes: readonly Route[];
   readonly dns: Readonly<Record<string, unknown>>;
 }
 
-/** Index of the pod's end among the interfaces. */
+/** Index of the pod end in `interfaces`. */
 const POD_INTERFACE = 1;
 
 export function formatResult(
@@ -47,12 +47,12 @@ export function formatResult(
   { interfaces, ips, routes, dns }: AttachmentResult,
 ): Record<string, unknown> {
   const routesField = (some: readonly Route[]): object =>
-    some.length === 0 ? {} : { routes: some.map(routeTexts) };
+    some.length === 0 ? {} : { routes: some.map(formatRoute) };
   if (version.startsWith('0.1.') || version.startsWith('0.2.')) {
     const part = (family: Family): object => {
       const first = ips.find(({ address }) => familyOf(address.address) === family);
       if (first === undefined) return {};
-      const { address, ...gateway } = textsOf(first);
+      const { address, ...gateway } = formatAddress(first);
       const own = routes.filter(({ destination }) => familyOf(destination.address) === family);
       return { [`ip${family}`]: { ip: address, ...gateway, ...routesField(own) } };
     };
@@ -63,22 +63,22 @@ export function formatResult(
     cniVersion: version,
     ...(interfaces.length === 0 ? {} : { interfaces }),
     ips: ips.map((one) => ({
-      // Version 1.0.0 removed this field.
+      // CNI 1.0.0 removed the `version` field.
       ...(version.startsWith('0.') ? { version: `${familyOf(one.address.address)}` } : {}),
       ...place,
-      ...textsOf(one),
+      ...formatAddress(one),
     })),
     ...routesField(routes),
     dns,
   };
 }
 
-const textsOf = ({ address, gateway }: ResultAddress) => ({
+const formatAddress = ({ address, gateway }: ResultAddress) => ({
   address: formatCidr(address),
   ...(gateway === null ? {} : { gateway }),
 });
 
-const routeTexts = ({ destination, gateway }: Route) => ({
+const formatRoute = ({ destination, gateway }: Route) => ({
   dst: formatCidr(destination),
   ...(gateway === null ? {} : { gw: gateway }),
 });
@@ -96,14 +96,18 @@ const foreignResult = z.object({
   dns: z.record(z.string(), z.unknown()).optional(),
 });
 
-/** @returns the addresses in the result of another plugin. @throws {CniError}, {DecodeError} */
+/**
+ * Parses the result of a third-party IPAM plugin.
+ * @throws {CniError} If the result contains no address.
+ * @throws {DecodeError} If an address is invalid.
+ */
 export function parseForeignResult(value: unknown): AttachmentResult {
   const parsed = foreignResult.safeParse(value);
   const { ip4, ip6, ips = [], routes = [], dns = {} } = parsed.success ? parsed.data : {};
   const old = [ip4, ip6].flatMap((part) => part ?? []);
   const all = [...old.map(({ ip, gateway }) => ({ address: ip, gateway })), ...ips];
   if (all.length === 0) {
-    throw new CniError(CniCode.failed, 'the IPAM plugin returned no address; see its log');
+    throw new CniError(CniCode.failed, 'the IPAM plugin returned no address; check its log');
   }
   const addresses = all.map(({ address, gateway }) => ({
     address: parseCidr(address),
@@ -127,11 +131,17 @@ const previousResult = foreignResult.extend({
     .default([]),
 });
 
-/** @returns the addresses of an interface of the pod in an earlier result. @throws {CniError} */
+/**
+ * Returns the addresses that `prevResult` lists for one of the pod's interfaces.
+ * @throws {CniError} If `prevResult` is malformed.
+ */
 export function previousAddresses(value: unknown, ifName: string): string[] {
   const parsed = previousResult.safeParse(value);
   if (!parsed.success) {
-    throw new CniError(CniCode.invalidConfig, 'prevResult: expected the result of the ADD');
+    throw new CniError(
+      CniCode.invalidConfig,
+      'prevResult: expected the result of the previous ADD',
+    );
   }
   const { interfaces, ips } = parsed.data;
   return ips

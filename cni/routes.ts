@@ -1,4 +1,7 @@
-/** The route of the CNI plugin: a single one, since verb and error code are in the bodies. */
+/**
+ * Defines the API route for the CNI plugin. One route is enough, because the command and error code
+ * are carried in the bodies.
+ */
 import { CniEndpoints } from '../api/cni.js';
 import { postRoute, type Route } from '../core/io/route-helpers.js';
 import type { CniService } from './cni-service.js';

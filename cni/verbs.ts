@@ -1,6 +1,7 @@
 /**
- * Performs the CNI verbs: allocates addresses, makes and removes interfaces, and rolls back when a
- * step fails. Verbs for one attachment are serialised, others run concurrently.
+ * Implements the CNI commands: allocates addresses, creates and removes interfaces, and rolls back
+ * when a step fails. Commands for the same attachment are serialised, and all others run
+ * concurrently.
  * Source: CNI specification 1.1.0 section 2; docs/reference/kubernetes.md 1.
  */
 
@@ -42,13 +43,16 @@ import { addRoutes, foreignOffer, isOfFamily, offerOf, planRoutes } from './pod-
 import type { PodNetwork } from './pod-network.js';
 import { type AttachmentResult, formatResult, previousAddresses } from './result.js';
 
-/** Cannot be the identifier of an attachment. */
+/** Queue key for exposing the bridge. It cannot collide with an attachment identifier. */
 const EXPOSE_KEY = 'expose';
 
-/** The allocator. Addresses of pods are released by DEL or GC, not when their port has gone. */
+/**
+ * The IP allocator as CNI uses it. A pod's address is released by DEL or GC, not when its bridge
+ * port disappears.
+ */
 export interface PodAddresses {
   readonly defaultSubnet: Cidr;
-  /** All that it gives out. */
+  /** The whole allocation range. */
   readonly universe: Cidr;
   readonly runner: Pick<IpamRunner, 'allocate' | 'claim' | 'list' | 'lookup' | 'release'>;
 }
@@ -65,17 +69,19 @@ export interface ConnectedPod {
 
 export interface VerbsDeps {
   readonly network: VerbsNetwork;
-  /** null: the allocator is off. */
+  /** The IP allocator, or null if IPAM is disabled. */
   readonly addresses: PodAddresses | null;
   readonly twins: Ipv6Twins;
-  /** Those in which the cluster gives its pods addresses. */
+  /** Returns the address families that the cluster uses for pods. */
   readonly families: () => readonly Family[];
-  /** Gives the bridge an address in a subnet (null: the default subnet). */
+  /** Assigns the bridge an address in the subnet, or in the default subnet if `subnet` is null. */
   readonly expose: (subnet: Cidr | null, signal: AbortSignal) => Promise<void>;
   readonly ready: () => boolean;
-  /** A pod has these addresses, and routes through this host. */
+  /**
+   * Called after a pod is attached, with its addresses and the routes that go through this host.
+   */
   readonly onConnected: (ident: string, port: string, given: ConnectedPod) => void;
-  /** A field of a configuration has no effect. */
+  /** Called for each configuration field that is ignored. */
   readonly onIgnored: (field: string) => void;
 }
 
@@ -88,8 +94,8 @@ interface Attachment {
 export class CniVerbs {
   readonly #deps: VerbsDeps;
   /**
-   * Serialises the verbs of one attachment, and those that expose the bridge. BOUNDED by the
-   * connections of the API.
+   * Serialises the commands for each attachment, and attempts to expose the bridge. BOUNDED by the
+   * number of API connections.
    */
   readonly #queue = new SerialQueue();
   readonly counters = { adds: 0, deletes: 0, checks: 0, collected: 0, failures: 0 };
@@ -98,7 +104,7 @@ export class CniVerbs {
     this.#deps = deps;
   }
 
-  /** Never rejects: the reply contains the error. */
+  /** Runs a CNI command. It never rejects, because errors are returned in the reply. */
   async run(request: CniRequest, signal: AbortSignal): Promise<CniReply> {
     try {
       const { network, onIgnored } = this.#deps;
@@ -113,12 +119,12 @@ export class CniVerbs {
       }));
     } catch (error) {
       this.counters.failures += 1;
-      const isOurs = error instanceof CniError;
+      const isCniError = error instanceof CniError;
       return {
         error: {
-          code: isOurs ? error.code : CniCode.failed,
+          code: isCniError ? error.code : CniCode.failed,
           msg: errorText(error),
-          details: isOurs ? error.details : '',
+          details: isCniError ? error.details : '',
         },
       };
     }
@@ -148,7 +154,7 @@ export class CniVerbs {
     return formatResult(config.cniVersion, this.#offer(config, cidrs));
   }
 
-  /** A repeated call gets the address that the attachment has. */
+  /** Allocates or claims the attachment's address. A repeated call returns the existing address. */
   async #obtain(
     ident: string,
     config: CniConfig,
@@ -167,15 +173,18 @@ export class CniVerbs {
     if (other !== undefined) {
       throw new CniError(
         CniCode.failed,
-        `this attachment has the address ${formatCidr(other)} already, not ${cidr.address}`,
-        'delete it first',
+        `cannot assign ${cidr.address}: this attachment already has the address ${formatCidr(other)}`,
+        'delete the attachment first',
       );
     }
     const request = { ...holder, cidr, optimistic: false };
     return { cidrs, fresh: await runner.claim(request, { signal, isUnused: true }) };
   }
 
-  /** @returns the same with their prefixes, and what the allocator calls them. */
+  /**
+   * Validates the requested static addresses. Returns them with prefix lengths, along with the IPv4
+   * address to claim.
+   */
   #locate(wanted: readonly WantedAddress[], subnet: Cidr | null) {
     const { twins } = this.#deps;
     const { defaultSubnet, universe } = this.#builtIn();
@@ -190,7 +199,7 @@ export class CniVerbs {
       throw new CniError(
         CniCode.invalidConfig,
         `${ipv4.address} is not in ${formatCidr(range)}, the range of this network`,
-        'ask for a free address of that range, or for any',
+        'request a free address in that range, or omit the address to have one allocated',
       );
     }
     if (ipv4 !== undefined && others.every(({ address }) => address === ipv4.address)) {
@@ -198,19 +207,19 @@ export class CniVerbs {
     }
     throw new CniError(
       CniCode.invalidConfig,
-      `a pod can have one address of each family, which belong together, not ${cidrs.map(formatCidr).join(' and ')}`,
-      'ask for the IPv4 address only',
+      `cannot assign ${cidrs.map(formatCidr).join(' and ')}: a pod can only have one IPv4 address and the IPv6 address derived from it`,
+      'request only the IPv4 address',
     );
   }
 
   async #add({ request, config, ident }: Attachment, signal: AbortSignal) {
     const { network, addresses: allocator, onConnected } = this.#deps;
     if (request.netns === '') {
-      throw new CniError(CniCode.invalidEnvironment, 'CNI_NETNS: ADD needs a network namespace');
+      throw new CniError(CniCode.invalidEnvironment, 'CNI_NETNS: ADD requires a network namespace');
     }
     const isForeign = isForeignIpam(config.ipam.type);
-    const wishes = wishesOf(config, request);
-    const granted = isForeign ? null : await this.#obtain(ident, config, wishes, signal);
+    const requested = wishesOf(config, request);
+    const granted = isForeign ? null : await this.#obtain(ident, config, requested, signal);
     try {
       const offer =
         granted === null ? foreignOffer(request, config) : this.#offer(config, granted.cidrs);
@@ -229,15 +238,15 @@ export class CniVerbs {
         addresses,
         pod: request.pod ?? null,
         routes: planned,
-        mac: wishes.mac,
+        mac: requested.mac,
         mtu: config.mtu || null,
         hairpin: config.hairpinMode,
       });
       const elsewhere = new Set(routedElsewhere.map(formatCidr));
-      const leadsHere = ({ destination, gateway }: PlannedRoute): boolean =>
+      const isViaHost = ({ destination, gateway }: PlannedRoute): boolean =>
         gateway !== null && own.has(gateway) && !elsewhere.has(formatCidr(destination));
       const [port = { name: '' }] = interfaces;
-      onConnected(ident, port.name, { addresses, routes: planned.filter(leadsHere) });
+      onConnected(ident, port.name, { addresses, routes: planned.filter(isViaHost) });
       const routes = given.routes.filter(
         ({ destination }) => !elsewhere.has(formatCidr(networkOf(destination))),
       );
@@ -254,8 +263,8 @@ export class CniVerbs {
   }
 
   /**
-   * @returns the address of the bridge in the pod's subnet, else its first one of the family. A
-   *   bridge without one gets it.
+   * Returns the bridge's address in the pod's subnet, or else its first address of the same family.
+   * If the bridge has none, it is exposed first.
    */
   async #gateway(address: Cidr, config: CniConfig, signal: AbortSignal): Promise<Ip> {
     const { network } = this.#deps;
@@ -267,7 +276,8 @@ export class CniVerbs {
     };
     let found = find();
     if (found === undefined && (!isForeign || this.#deps.addresses !== null)) {
-      // The first pods of a host often come together: one of them exposes the bridge for all.
+      // A host's first pods often start concurrently. Serialise them so that the bridge is exposed
+      // only once.
       found = await this.#queue.run(EXPOSE_KEY, async () => {
         const subnet = isForeign ? null : subnetOf(config);
         if (find() === undefined) await this.#deps.expose(subnet, signal);
@@ -279,14 +289,14 @@ export class CniVerbs {
     throw new CniError(CniCode.failed, text, 'set ipam.gateway or run "weave expose CIDR"');
   }
 
-  /** Succeeds also if there is nothing to delete. */
+  /** Removes an attachment. Succeeds even if there is nothing to delete. */
   async #delete({ request, config, ident }: Attachment): Promise<void> {
     const { network, addresses } = this.#deps;
-    // First the interface: once released, the address may be given to another pod at once.
+    // Remove the interface first, because a released address may be reassigned immediately.
     if (request.plugin === 'weave-net') await network.remove(ident);
     if (addresses === null || isForeignIpam(config.ipam.type)) return;
     await addresses.runner.release(ident);
-    // Weave Net 2 filed addresses under the container's id alone.
+    // Weave Net 2 stored addresses under the bare container ID.
     await addresses.runner.release(request.containerId);
   }
 
@@ -301,71 +311,83 @@ export class CniVerbs {
     if (present === null)
       throw checkFailed(`${request.ifName} is missing or not connected to the bridge`);
     if (config.prevResult === undefined) {
-      throw new CniError(CniCode.invalidConfig, 'prevResult: CHECK needs the result of the ADD');
+      throw new CniError(
+        CniCode.invalidConfig,
+        'prevResult: CHECK requires the result of the previous ADD',
+      );
     }
     const wanted = previousAddresses(config.prevResult, request.ifName);
     const lost = wanted.find((address) => !present.includes(address));
     if (lost !== undefined) throw checkFailed(`${request.ifName} has lost its address ${lost}`);
   }
 
-  /** Releases whatever belongs to no valid attachment, e.g. after a crash of the runtime. */
+  /**
+   * Handles GC by removing all attachments that the runtime no longer lists as valid, for example
+   * after it crashed.
+   */
   async #collect(config: CniConfig): Promise<null> {
     const valid = config['cni.dev/valid-attachments'];
     if (valid === undefined) {
-      const text = 'cni.dev/valid-attachments: GC needs the list of valid attachments';
+      const text = 'cni.dev/valid-attachments: GC requires the list of valid attachments';
       throw new CniError(CniCode.invalidConfig, text);
     }
-    const living = new Set(
+    const validIdents = new Set(
       valid.map(({ containerID, ifname }) => attachmentIdent(config.name, containerID, ifname)),
     );
-    await this.#forgetAllBut(living, networkPrefix(config.name), false);
+    await this.#removeAllExcept(validIdents, networkPrefix(config.name), false);
     return null;
   }
 
-  /** After a boot, before the first request: addresses of pods that have lost their interface. */
+  /**
+   * Releases the addresses of pods that no longer have an interface. Call this after a reboot,
+   * before the first request.
+   */
   async forgetLost(): Promise<void> {
-    await this.#forgetAllBut(new Set(), ATTACHMENT_PREFIX, true);
+    await this.#removeAllExcept(new Set(), ATTACHMENT_PREFIX, true);
   }
 
-  async #forgetAllBut(
-    living: ReadonlySet<string>,
+  async #removeAllExcept(
+    validIdents: ReadonlySet<string>,
     prefix: string,
     keepsConnected: boolean,
   ): Promise<void> {
     const { network, addresses } = this.#deps;
     const held = (addresses?.runner.list() ?? []).map(({ ident }) => ident);
     const present = [...network.idents(prefix), ...held.filter((one) => one.startsWith(prefix))];
-    const dead = new Set(present.filter((ident) => !living.has(ident)));
-    const turns = [...dead].map((ident) =>
+    const dead = new Set(present.filter((ident) => !validIdents.has(ident)));
+    const removals = [...dead].map((ident) =>
       this.#queue.run(ident, async () => {
-        // Only now: an ADD may have been under way.
+        // Check inside the queue, because an ADD may have been in progress.
         const isKept = keepsConnected && network.missing([ident]).length === 0;
-        if (!isKept) await this.#forget(ident);
+        if (!isKept) await this.#removeAttachment(ident);
       }),
     );
-    await Promise.all(turns);
+    await Promise.all(removals);
   }
 
-  /** As the allocator knows them; none from another one. */
+  /**
+   * Returns an attachment's addresses from the built-in allocator. The list is empty if another
+   * IPAM plugin assigned them.
+   */
   addressesOf(ident: string): readonly Ip[] {
     const { addresses, twins, families } = this.#deps;
     const all = twins.complete(addresses?.runner.lookup(ident, null) ?? []);
     return all.map(({ address }) => address).filter((ip) => families().includes(familyOf(ip)));
   }
 
-  /** Attachments that have an address, but no interface on the bridge. */
+  /** Returns the attachments that have an address but no interface on the bridge. */
   lost(): readonly string[] {
     const { network, addresses } = this.#deps;
     const held = (addresses?.runner.list() ?? []).map(({ ident }) => ident);
     return network.missing(held.filter((ident) => ident.startsWith(ATTACHMENT_PREFIX)));
   }
 
-  /** Takes a pod's interface and address away. */
+  /** Removes a pod's interface and releases its address. */
   async discard(ident: string): Promise<void> {
-    await this.#queue.run(ident, () => this.#forget(ident));
+    await this.#queue.run(ident, () => this.#removeAttachment(ident));
   }
 
-  async #forget(ident: string): Promise<void> {
+  async #removeAttachment(ident: string): Promise<void> {
     await this.#deps.network.remove(ident);
     await this.#deps.addresses?.runner.release(ident);
     this.counters.collected += 1;
@@ -385,7 +407,7 @@ export class CniVerbs {
     if (addresses !== null) return addresses;
     throw new CniError(
       CniCode.invalidConfig,
-      'the allocator of the router is off',
+      "the router's IP allocator is disabled",
       'start the router with --ipalloc-range, or set ipam.type to another plugin',
     );
   }

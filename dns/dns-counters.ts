@@ -1,12 +1,18 @@
-/** Counters of the DNS server: queries by type and response code, durations, drops. */
+/** Collects DNS server metrics: queries by type and response code, latencies and drops. */
 
-/** Types with their own counter. All others share one, since a client can ask for 65,536 types. */
+/**
+ * Query types that have their own counter. The rest share one, to keep clients from creating 65,536
+ * series.
+ */
 const COUNTED_TYPES: ReadonlySet<string> = new Set([
   ...['A', 'AAAA', 'PTR', 'SRV', 'CNAME', 'SOA', 'NS', 'TXT', 'MX', 'DS', 'ANY'],
 ]);
 const OTHER_TYPES = 'other';
 
-/** Upper bounds in seconds: local answers take microseconds, forwarded ones up to seconds. */
+/**
+ * Upper bounds of the latency histogram buckets, in seconds. Local answers take microseconds, and
+ * forwarded queries can take seconds.
+ */
 export const DURATION_BUCKETS_S: readonly number[] = [
   ...[0.00005, 0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05],
   ...[0.1, 0.25, 0.5, 1, 2.5, 5],
@@ -30,7 +36,7 @@ export interface QueryCount {
 }
 
 export class DnsCounters {
-  /** BOUNDED by COUNTED_TYPES times the 24 codes that exist. */
+  /** BOUNDED by the number of COUNTED_TYPES times the 24 possible response codes. */
   readonly #queries = new Map<string, QueryCount>();
   readonly #drops: Record<DropReason, number> = {
     short: 0,
@@ -52,7 +58,7 @@ export class DnsCounters {
   #durationSumMs = 0;
   #forwarded = 0;
 
-  /** @param durationMs from the query to its answer. */
+  /** Records an answered query and its latency. */
   answered(type: string, rcode: string, durationMs: number): void {
     const counted = COUNTED_TYPES.has(type) ? type : OTHER_TYPES;
     const key = `${counted} ${rcode}`;
@@ -98,7 +104,7 @@ export interface DnsCounts {
   readonly queries: readonly QueryCount[];
   readonly drops: Readonly<Record<DropReason, number>>;
   readonly upstreamFailures: Readonly<Record<UpstreamFailure, number>>;
-  /** One per element of DURATION_BUCKETS_S, and one for longer durations; not cumulative. */
+  /** Non-cumulative counts for each bucket in DURATION_BUCKETS_S, plus one overflow bucket. */
   readonly durationCounts: readonly number[];
   readonly durationSumS: number;
   readonly forwarded: number;

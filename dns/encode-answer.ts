@@ -1,8 +1,8 @@
 /**
- * From the bytes of a query to the bytes of its answer. No sockets and no clock here.
+ * Decides how to handle a DNS query and encodes the response. This file performs no I/O.
  *
- *   header | question | aliases | records, from any one on | authorities | additionals | OPT
- *                                  └─ as many as fit, TC if not all ─┘
+ *    header | question | CNAME chain | records, rotated | authorities | additionals | OPT
+ *                                      └─ as many as fit; TC is set if any are dropped
  */
 import { type Answer, encode } from 'dns-packet';
 import { type Random, randomBelow } from '../core/random.js';
@@ -16,9 +16,9 @@ import {
 } from './parse-query.js';
 import type { Zone, ZoneAnswer, ZoneRecord } from './zone-answers.js';
 
-/** Largest message we accept and send over UDP; fits every path, RFC 9715. */
+/** Maximum UDP message size, chosen to avoid IP fragmentation (RFC 9715). */
 const UDP_PAYLOAD_BYTES = 1232;
-/** Largest message over TCP: its length field has 16 bits. */
+/** Maximum TCP message size, limited by the 16-bit length prefix. */
 export const TCP_PAYLOAD_BYTES = 0xffff;
 
 const QR = 0x8000;
@@ -27,10 +27,10 @@ const TC = 0x0200;
 const RA = 0x0080;
 /** Opcode, RD and CD are copied from the query. */
 const COPIED_FLAGS = 0x7910;
-/** Pointer to the name of the question, right behind the header. */
+/** Compression pointer to the question's name, which directly follows the header. */
 const POINTER = Buffer.from([0xc0, HEADER_BYTES]);
 
-/** What is answered; an error has a response code and no records. */
+/** The contents of a response. An error response has a response code and no records. */
 export type Content = Omit<ZoneAnswer, 'kind' | 'rcode'> & { readonly rcode: Rcode };
 
 export type Verdict =
@@ -38,7 +38,10 @@ export type Verdict =
       readonly kind: 'answer';
       readonly query: Query;
       readonly content: Content;
-      /** FORMERR and the like: sent at a limited rate, since floods and reflection provoke them. */
+      /**
+       * Whether this is an error such as FORMERR. Errors are rate-limited, because floods and
+       * reflection attacks trigger them.
+       */
       readonly isError: boolean;
     }
   | { readonly kind: 'forward'; readonly query: Query }
@@ -54,8 +57,10 @@ export const errorContent = (rcode: Rcode): Content => ({
 });
 
 /**
- * @param bytes a complete message of a client.
- * @param isProbe whether the name belongs to one of our loop probes (upstreams.ts).
+ * Decides whether to answer, forward or drop a query.
+ * @param bytes A complete DNS message from a client.
+ * @param isProbe Returns whether a name belongs to one of this server's loop probes (see
+ *   upstreams.ts).
  */
 export function judge(bytes: Buffer, zone: Zone, isProbe: (name: string) => boolean): Verdict {
   const parsed = parseQuery(bytes);
@@ -65,14 +70,14 @@ export function judge(bytes: Buffer, zone: Zone, isProbe: (name: string) => bool
     return { kind: 'answer', query, content: errorContent(rcode), isError: true };
   };
   if (parsed.kind === 'error') return error(parsed.rcode);
-  // One of our own probes came back: the server that forwarded it here must not be used.
+  // Our own loop probe came back, so the resolver that we sent it to forwards queries to us.
   if (isProbe(query.name)) return error('REFUSED');
   const content = zone.resolve(query.name, query.type);
   if (content.kind === 'forward') return { kind: 'forward', query };
   return { kind: 'answer', query, content, isError: false };
 }
 
-/** The largest answer that the client accepts. */
+/** Returns the maximum response size for the client, in bytes. */
 export function limitOf({ edns }: Query, transport: 'udp' | 'tcp'): number {
   if (transport === 'tcp') return TCP_PAYLOAD_BYTES;
   return Math.min(edns?.udpBytes ?? MIN_UDP_BYTES, UDP_PAYLOAD_BYTES);
@@ -86,26 +91,27 @@ export function encodeAnswer(
 ): Buffer {
   const opt = query.edns === null ? [] : [encodeOpt(content.rcode)];
   const answers = content.chain.map(encodeRecord);
-  let roomBytes = limitBytes - HEADER_BYTES - query.question.length - sizeOf([...answers, ...opt]);
-  let isCut = false;
-  for (const record of fromAnywhere(content.records, random)) {
+  let remainingBytes =
+    limitBytes - HEADER_BYTES - query.question.length - sizeOf([...answers, ...opt]);
+  let isTruncated = false;
+  for (const record of rotateRandomly(content.records, random)) {
     const bytes = encodeRecord(record);
-    isCut = bytes.length > roomBytes;
-    if (isCut) break;
+    isTruncated = bytes.length > remainingBytes;
+    if (isTruncated) break;
     answers.push(bytes);
-    roomBytes -= bytes.length;
+    remainingBytes -= bytes.length;
   }
-  // These are optional: dropping them does not set TC.
+  // Authority and additional records are optional, so dropping them does not set TC.
   let authorities = content.authorities.map(encodeRecord);
-  let additionals = isCut ? [] : content.additionals.map(encodeRecord);
-  if (isCut || sizeOf([...authorities, ...additionals]) > roomBytes) {
+  let additionals = isTruncated ? [] : content.additionals.map(encodeRecord);
+  if (isTruncated || sizeOf([...authorities, ...additionals]) > remainingBytes) {
     authorities = [];
     additionals = [];
   }
   const header = Buffer.alloc(HEADER_BYTES);
   const copied = QR | RA | (query.flags & COPIED_FLAGS) | (RCODES[content.rcode] & 15);
   header.writeUInt16BE(query.id, 0);
-  header.writeUInt16BE(copied | (content.authoritative ? AA : 0) | (isCut ? TC : 0), 2);
+  header.writeUInt16BE(copied | (content.authoritative ? AA : 0) | (isTruncated ? TC : 0), 2);
   header.writeUInt16BE(query.question.length === 0 ? 0 : 1, 4);
   header.writeUInt16BE(answers.length, 6);
   header.writeUInt16BE(authorities.length, 8);
@@ -119,8 +125,10 @@ export function encodeAnswer(
 const sizeOf = (parts: readonly Uint8Array[]): number =>
   parts.reduce((sum, part) => sum + part.length, 0);
 
-/** Each record is as often the first as the others. */
-function* fromAnywhere<T>(list: readonly T[], random: Random): Generator<T> {
+/**
+ * Yields the list rotated by a random offset, so that each record is equally likely to come first.
+ */
+function* rotateRandomly<T>(list: readonly T[], random: Random): Generator<T> {
   const start = list.length < 2 ? 0 : randomBelow(random, list.length);
   yield* list.slice(start);
   yield* list.slice(0, start);
@@ -139,10 +147,13 @@ function encodeOpt(rcode: Rcode): Buffer {
   return encode({ type: 'response', additionals: [opt] }).subarray(HEADER_BYTES);
 }
 
-/** The codec encodes a whole message, and its header is cut off again. */
+/**
+ * Encodes one record. `dns-packet` only encodes whole messages, so the header is stripped
+ * afterwards.
+ */
 function encodeRecord({ owner, ...record }: ZoneRecord): Buffer {
   const answer = { ...record, name: owner ?? '.' } as Answer;
   const bytes = encode({ type: 'response', answers: [answer] }).subarray(HEADER_BYTES);
-  // The root's name is a single zero byte.
+  // Replace the placeholder root name, a single zero byte, with a pointer to the question's name.
   return owner === null ? Buffer.concat([POINTER, bytes.subarray(1)]) : bytes;
 }

@@ -7,21 +7,29 @@ import { parseIpv4 } from '../core/ipv4.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { RecordData } from './record-data.js';
 
-/** Each change adds one, so only a hostile peer gets here. There is no next version above 2^53. */
+/**
+ * Maximum entry version. Only a malicious peer can reach it. It leaves headroom below 2^53, where
+ * increments lose precision.
+ */
 export const MAX_VERSION = 2 ** 52;
-/** The longest valid name has 254 characters; nobody can query a longer one. */
+/** Maximum length of a valid DNS name, including the trailing dot. */
 export const MAX_HOSTNAME_CHARS = 254;
-/** Container ids have 64 characters, namespace paths a few more. */
+/**
+ * Maximum container ID length. Container IDs have 64 characters, and namespace paths can be longer.
+ */
 export const MAX_CONTAINER_ID_CHARS = 1024;
 
 export interface NameEntry extends RecordData {
-  /** With final dot, in the spelling of its registration. */
+  /** The name with a trailing dot, in the letter case in which it was registered. */
   readonly hostname: string;
-  /** The peer that registered it. Only this peer changes the entry. */
+  /** The peer that registered the entry. No other peer changes it. */
   readonly origin: PeerName;
-  /** Container id, namespace, `weave:expose` for the host, `weave:extern` for the outside world. */
+  /**
+   * The entry's owner: a container ID, a namespace, `weave:expose` for the host, or `weave:extern`
+   * for an external address.
+   */
   readonly containerId: string;
-  /** Starts at 0. */
+  /** Version number, starting at 0 and incremented on every change. */
   readonly version: number;
   /** 0 while the entry is live, else the Unix time of its removal in seconds. */
   readonly tombstone: number;
@@ -29,20 +37,26 @@ export interface NameEntry extends RecordData {
 
 /** A batch of entries that one peer sends to another. */
 export interface NamesMessage {
-  /** Clock of the sender, Unix seconds. */
+  /** The sender's clock, in Unix seconds. */
   readonly timestamp: number;
   readonly entries: readonly NameEntry[];
 }
 
 export const isLive = ({ tombstone }: NameEntry): boolean => tombstone === 0;
 
-/** The same for all versions of an entry. Case-sensitive, as in the original. */
+/**
+ * Returns a key that is shared by all versions of an entry. It is case-sensitive, as in Weave Net
+ * 2.
+ */
 export function identityOf(entry: Omit<NameEntry, 'version' | 'tombstone'>): string {
   const { hostname, origin, containerId, type, data } = entry;
   return `${hostname}\0${origin}\0${containerId}\0${type}\0${data}`;
 }
 
-/** The higher version wins; of equal versions, the one with the later removal. */
+/**
+ * Returns whether `received` replaces `known`. The higher version wins, and the later tombstone
+ * breaks a tie.
+ */
 export function supersedes(received: NameEntry, known: NameEntry): boolean {
   if (received.version !== known.version) return received.version > known.version;
   return received.tombstone > known.tombstone;
@@ -58,10 +72,10 @@ const orderWithin: Order = (a, b) =>
   compareTexts(a.type, b.type) ||
   (a.type === 'A' ? parseIpv4(a.data) - parseIpv4(b.data) : compareTexts(a.data, b.data));
 
-/** On the wire: the name as spelt, upper case first. */
+/** Compares entries in wire order, which sorts names case-sensitively with upper case first. */
 export const orderOnWire: Order = (a, b) =>
   compareTexts(a.hostname, b.hostname) || orderWithin(a, b);
 
-/** For listings: by name, ignoring case. */
+/** Compares entries for display, sorting names case-insensitively. */
 export const orderInLists: Order = (a, b) =>
   compareTexts(a.hostname.toLowerCase(), b.hostname.toLowerCase()) || orderWithin(a, b);

@@ -1,12 +1,13 @@
 /**
- * What a host says of its own names, on pages of the network's book, so that nobody can register or
- * remove names of another host. A name stands on one page; one that stands on none is gone.
+ * Publishes this host's DNS names as signed records in the record store, so that no host can
+ * register or remove another host's names. Each name is stored in one record, and a name that is in
+ * no record has been removed.
  *
  *   for each name: hostname ‖ container id ‖ type ‖ data ‖ version u64
  *
- * Texts have their length in front, u16. Ids of Docker's kind, 64 hex digits, have HEX_ID instead,
- * and take 32 bytes. Original routers have no pages: they are believed without
- * (legacy/name-channel.ts).
+ * Strings are prefixed with a u16 length. A Docker-style ID of 64 hex digits is written as the
+ * HEX_ID marker followed by 32 bytes. Legacy peers publish no records, so their names are accepted
+ * unsigned (legacy/name-channel.ts).
  */
 import { ByteReader, ByteWriter, fromHex, fromUtf8, toHex, utf8 } from '../core/bytes.js';
 import { DecodeError } from '../core/errors.js';
@@ -23,20 +24,22 @@ import {
 import type { Names } from './names.js';
 import { parseRecord, type RecordData } from './record-data.js';
 
-/** Each change means that one page is written and signed again, and told to all hosts. */
+/**
+ * Maximum number of names per record. Every change re-signs one record and sends it to all hosts.
+ */
 export const NAMES_ON_PAGE = 16;
 const HEX_ID = 0xffff;
 const HEX_ID_BYTES = 32;
 
 export class NamePages {
-  readonly #book: PageBook;
-  /** By identity. BOUNDED by the table of names. */
-  readonly #pages: Map<string, NameEntry>[] = [];
-  /** On which page a name is. */
-  readonly #places = new Map<string, number>();
+  readonly #store: PageBook;
+  /** The names in each record, keyed by entry identity. BOUNDED by the size of the name table. */
+  readonly #records: Map<string, NameEntry>[] = [];
+  /** Maps each entry's identity to the index of its record. */
+  readonly #recordIndexes = new Map<string, number>();
 
   constructor(names: Names, book: PageBook) {
-    this.#book = book;
+    this.#store = book;
     book.follow(SUBJECT.names, {
       decode: (content, { author }) => decodeNames(content, author),
       onPages: (host, pages) => {
@@ -47,38 +50,38 @@ export class NamePages {
     this.write(names.own());
   }
 
-  /** Names of this host have changed. */
+  /** Republishes the records that contain the changed local names. */
   write(changed: readonly NameEntry[]): void {
     const touched = new Set<number>();
     for (const entry of changed) {
       const identity = identityOf(entry);
-      const place = this.#places.get(identity);
-      const known = place === undefined ? undefined : this.#pages[place]?.get(identity);
+      const place = this.#recordIndexes.get(identity);
+      const known = place === undefined ? undefined : this.#records[place]?.get(identity);
       if (isLive(entry) ? known?.version === entry.version : known === undefined) continue;
-      const number = place ?? this.#findRoom();
-      const page = this.#pages[number] as Map<string, NameEntry>;
+      const number = place ?? this.#findFreeRecord();
+      const page = this.#records[number] as Map<string, NameEntry>;
       if (isLive(entry)) {
         page.set(identity, entry);
-        this.#places.set(identity, number);
+        this.#recordIndexes.set(identity, number);
       } else {
         page.delete(identity);
-        this.#places.delete(identity);
+        this.#recordIndexes.delete(identity);
       }
       touched.add(number);
     }
     for (const number of touched) {
-      const names = this.#pages[number]?.values() ?? [];
-      this.#book.write(SUBJECT.names, number, encodeNames(names));
+      const names = this.#records[number]?.values() ?? [];
+      this.#store.write(SUBJECT.names, number, encodeNames(names));
     }
   }
 
-  #findRoom(): number {
-    const number = this.#pages.findIndex(({ size }) => size < NAMES_ON_PAGE);
-    return number >= 0 ? number : this.#pages.push(new Map()) - 1;
+  #findFreeRecord(): number {
+    const number = this.#records.findIndex(({ size }) => size < NAMES_ON_PAGE);
+    return number >= 0 ? number : this.#records.push(new Map()) - 1;
   }
 }
 
-/** @returns zero bytes for no names */
+/** Encodes the names of one record. An empty list encodes to zero bytes. */
 export function encodeNames(names: Iterable<NameEntry>): Uint8Array {
   const writer = new ByteWriter();
   const text = (value: string): void => {
@@ -96,7 +99,10 @@ export function encodeNames(names: Iterable<NameEntry>): Uint8Array {
   return writer.finish();
 }
 
-/** @throws {DecodeError} `truncated`, `names-invalid` */
+/**
+ * Decodes the names in one record, skipping those with an unsupported type or invalid data.
+ * @throws {DecodeError} `truncated` or `names-invalid`.
+ */
 export function decodeNames(content: Uint8Array, origin: PeerName): NameEntry[] {
   const reader = new ByteReader(content);
   const text = (): string => {
@@ -110,7 +116,10 @@ export function decodeNames(content: Uint8Array, origin: PeerName): NameEntry[] 
     const isTooLong =
       hostname.length > MAX_HOSTNAME_CHARS || containerId.length > MAX_CONTAINER_ID_CHARS;
     if (count > NAMES_ON_PAGE || isTooLong || version > MAX_VERSION) {
-      throw new DecodeError('names-invalid', 'names of a host are beyond a limit');
+      throw new DecodeError(
+        'names-invalid',
+        "a peer's DNS name record exceeds the count, length or version limit",
+      );
     }
     const record = parseForeign(type, data);
     if (record === null) continue;
@@ -119,7 +128,10 @@ export function decodeNames(content: Uint8Array, origin: PeerName): NameEntry[] 
   return names;
 }
 
-/** @returns null: only newer routers know it. */
+/**
+ * Parses record data from a peer. Returns null if it is not understood, as can happen with a newer
+ * peer.
+ */
 function parseForeign(type: string, data: string): RecordData | null {
   try {
     return parseRecord(type, data);

@@ -10,58 +10,67 @@ import type { PeerName } from '../core/peer-name.js';
 import { identityOf, isLive, type NameEntry, supersedes } from './name-entry.js';
 import { reverseName } from './record-data.js';
 
-/** Entries of one peer, tombstones included. A host has some hundred workloads with few names. */
+/**
+ * Maximum entries per peer, including tombstones. A typical host has a few hundred workloads with a
+ * few names each.
+ */
 export const MAX_ENTRIES_PER_PEER = 10_000;
-/** Entries of all other peers; about 100 MB at most. */
+/** Maximum total entries from remote peers, which take about 100 MB. */
 export const MAX_ENTRIES = 200_000;
-/** Domains above live names. Names with more labels than ROOMY_LABELS may not add any beyond it. */
+/**
+ * Maximum number of parent domains to index. Beyond this, only names of up to ALWAYS_ALLOWED_LABELS
+ * labels may add new ones.
+ */
 const MAX_DOMAINS = 200_000;
-const ROOMY_LABELS = 4;
+const ALWAYS_ALLOWED_LABELS = 4;
 /** Tombstones are kept for twice the clock skew that is allowed between peers. */
 export const TOMBSTONE_LIFETIME_S = 1800;
 
-/** Tombstones dropped at once when a peer has no room left: one at a time would be slow. */
+/**
+ * Number of tombstones evicted at a time when a peer is at its limit. Evicting them one by one
+ * would be slow.
+ */
 const TOMBSTONES_PER_EVICTION = 1000;
 
 type Entries = Map<string, NameEntry>;
 
 export interface MergeResult {
-  /** New or changed, as they are now. */
+  /** The entries that were added or updated. */
   readonly changed: readonly NameEntry[];
-  /** Refused, because the origin has too many entries or the table is full. */
+  /** Number of entries rejected because their origin or the whole table is at its limit. */
   readonly refused: number;
 }
 
 export class NameTable {
-  /** Called for each entry that changes, in the middle of the change. */
+  /** Called synchronously for every changed entry, possibly in the middle of a larger update. */
   onChange: () => void = () => {};
-  /** By origin and identity. BOUNDED by MAX_ENTRIES_PER_PEER and MAX_ENTRIES. */
+  /** All entries, keyed by origin and identity. BOUNDED by MAX_ENTRIES_PER_PEER and MAX_ENTRIES. */
   readonly #byOrigin = new Map<PeerName, Entries>();
-  /** Live entries by canonical name. BOUNDED as #byOrigin, like the next two. */
+  /** Live entries by canonical name. This and the next two indexes are BOUNDED by #byOrigin. */
   readonly #byName = new Map<string, Entries>();
-  /** Live addresses by their reverse name. */
+  /** Live A and AAAA entries, keyed by reverse lookup name. */
   readonly #byReverse = new Map<string, Entries>();
-  /** Live entries of the local peer by their container. */
+  /** The local peer's live entries, keyed by container ID. */
   readonly #byContainer = new Map<string, Entries>();
   readonly localPeer: PeerName | null;
-  /** The number of live names below a name. BOUNDED by MAX_DOMAINS and a few for each entry. */
+  /** Number of live names under each parent domain. BOUNDED by MAX_DOMAINS plus a few per entry. */
   readonly #below = new Map<string, number>();
-  /** When entries of an origin last changed. BOUNDED as #byOrigin. */
+  /** The table revision at which each origin's entries last changed. BOUNDED by #byOrigin. */
   readonly #revisions = new Map<PeerName, number>();
-  /** The number of tombstones of an origin that has some. */
+  /** Number of tombstones per origin. Origins without tombstones are omitted. */
   readonly #tombstones = new Map<PeerName, number>();
   #size = 0;
   #revision = 0;
 
   /**
-   * @param localPeer its entries can be looked up by their container, and have room whatever others
-   *   register
+   * Creates an empty table. The entries of `localPeer` are indexed by container and do not count
+   * towards MAX_ENTRIES.
    */
   constructor(localPeer: PeerName | null = null) {
     this.localPeer = localPeer;
   }
 
-  /** Rises with every change: data derived from the table before is stale then. */
+  /** A counter that is incremented on every change, for invalidating derived data. */
   get revision(): number {
     return this.#revision;
   }
@@ -76,12 +85,12 @@ export class NameTable {
     return count;
   }
 
-  /** All entries, in no order. */
+  /** Yields all entries, including tombstones, in no particular order. */
   *all(): IterableIterator<NameEntry> {
     for (const entries of this.#byOrigin.values()) yield* entries.values();
   }
 
-  /** Peers with entries, and the revision of the last change of theirs. */
+  /** The peers that have entries, each with the revision of its last change. */
   get origins(): ReadonlyMap<PeerName, number> {
     return this.#revisions;
   }
@@ -94,36 +103,44 @@ export class NameTable {
     return this.#byOrigin.get(entry.origin)?.get(identityOf(entry));
   }
 
-  /** Live entries. @param name canonical */
+  /** Returns the live entries for a canonical name. */
   lookUp(name: string): Iterable<NameEntry> {
     return this.#byName.get(name)?.values() ?? [];
   }
 
-  /** Live entries of the local peer. */
+  /** Returns the local peer's live entries for a container. */
   entriesOfContainer(containerId: string): Iterable<NameEntry> {
     return this.#byContainer.get(containerId)?.values() ?? [];
   }
 
-  /** Whether there are live names below this one. @param name canonical */
+  /** Returns whether any live name is a subdomain of the given canonical name. */
   hasNamesBelow(name: string): boolean {
     return this.#below.has(name);
   }
 
-  /** Live addresses. @param name canonical, below `in-addr.arpa.` or `ip6.arpa.` */
+  /** Returns the live address entries for a canonical name under `in-addr.arpa.` or `ip6.arpa.`. */
   lookUpReverse(name: string): Iterable<NameEntry> {
     return this.#byReverse.get(name)?.values() ?? [];
   }
 
-  /** @param isFinal these count, whatever versions are known */
-  merge(received: readonly NameEntry[], isFinal = false): MergeResult {
+  /**
+   * Merges entries into the table. If `isAuthoritative` is set, they replace existing entries
+   * regardless of version.
+   */
+  merge(received: readonly NameEntry[], isAuthoritative = false): MergeResult {
     const changed = new Map<string, NameEntry>();
     let refused = 0;
     for (const entry of received) {
       const identity = identityOf(entry);
       const known = this.#byOrigin.get(entry.origin)?.get(identity);
-      const isKnown = isFinal ? isSameVersion : (a: NameEntry, b: NameEntry) => !supersedes(a, b);
+      const isKnown = isAuthoritative
+        ? isSameVersion
+        : (a: NameEntry, b: NameEntry) => !supersedes(a, b);
       if (known !== undefined && isKnown(entry, known)) continue;
-      if ((known === undefined && !this.#hasRoom(entry.origin)) || !this.#hasRoomAbove(entry)) {
+      if (
+        (known === undefined && !this.#hasRoom(entry.origin)) ||
+        !this.#hasRoomForParents(entry)
+      ) {
         refused++;
         continue;
       }
@@ -145,8 +162,8 @@ export class NameTable {
   }
 
   /**
-   * Drops tombstones so old that no peer can still have a live version of the entry, and those of a
-   * time when our clock was ahead.
+   * Drops tombstones that are too old for any peer to still have the live entry. Also drops
+   * tombstones dated far in the future, which were created while the clock was wrong.
    */
   expire(nowS: number): void {
     for (const entries of this.#byOrigin.values()) {
@@ -166,17 +183,21 @@ export class NameTable {
       sizeOf(origin) >= MAX_ENTRIES_PER_PEER ||
       (origin !== own && this.#size - (own === null ? 0 : sizeOf(own)) >= MAX_ENTRIES);
     if (!isFull()) return true;
-    // Else all names of a full peer would be searched again for each one more.
+    // Return early if there is nothing to evict, to avoid scanning all of the peer's entries on
+    // every insert.
     if (!this.#tombstones.has(origin)) return false;
     this.#evictTombstones(origin);
     return !isFull();
   }
 
-  /** A name of 254 characters has up to 126 domains above it. */
-  #hasRoomAbove(entry: NameEntry): boolean {
+  /**
+   * Returns whether the parent domain index has room for an entry. A 254-character name can have
+   * 126 parent domains.
+   */
+  #hasRoomForParents(entry: NameEntry): boolean {
     if (!isLive(entry) || this.#below.size < MAX_DOMAINS) return true;
     const name = canonical(entry.hostname);
-    return this.#below.has(parentOf(name)) || name.split('.').length - 1 <= ROOMY_LABELS;
+    return this.#below.has(parentOf(name)) || name.split('.').length - 1 <= ALWAYS_ALLOWED_LABELS;
   }
 
   /** Drops the oldest tombstones of a peer to make room for live entries. */
@@ -258,7 +279,7 @@ const isSameVersion = (a: NameEntry, b: NameEntry): boolean =>
 
 const isAddress = ({ type }: NameEntry): boolean => type === 'A' || type === 'AAAA';
 
-/** @returns whether the key is new. */
+/** Adds an entry to an index. Returns whether the key is new. */
 function addTo(
   index: Map<string, Entries>,
   key: string,
@@ -274,7 +295,7 @@ function addTo(
   return true;
 }
 
-/** @returns whether the key is gone. */
+/** Removes an entry from an index. Returns whether it was the key's last entry. */
 function removeFrom(index: Map<string, Entries>, key: string, identity: string): boolean {
   const entries = index.get(key);
   entries?.delete(identity);

@@ -1,12 +1,12 @@
 /**
- * The state machine of the name table: registers and removes our own names, merges those of other
- * peers, and expires what is gone. Messages, commands and time go in; changes go out through the
- * gossip channels (legacy/name-channel.ts). Source: docs/reference/weavedns.md 3 to 5.
+ * The state machine for the name table. It registers and removes local names, merges names from
+ * other peers and expires old entries. Its inputs are messages, commands and time, and its output
+ * is gossip (legacy/name-channel.ts). Source: docs/reference/weavedns.md 3 to 5.
  *
- *   register, remove ────────────> table ──> broadcast of what changed
- *   gossip ── known peer? ──yes──> table ──> pass on what was new
- *                └──no── kept aside until the topology knows the peer, or for 30 s
- *   peer gone ── 5 s of grace ───> its entries out of the table, and kept aside
+ *    register, remove ────────────> table ──> broadcast the changes
+ *    gossip ── known peer? ──yes──> table ──> relay new entries
+ *                 └──no── pending until the peer is in the topology, for up to 30 s
+ *    peer lost ── 5 s grace ──────> its entries move from the table to pending
  */
 import type { Clock, Timeout } from '../core/clock.js';
 import { canonical, isWithin } from '../core/domain-name.js';
@@ -23,16 +23,19 @@ import {
 import { NameTable, TOMBSTONE_LIFETIME_S } from './name-table.js';
 import type { RecordData } from './record-data.js';
 
-/** Entries of peers whose clocks differ by more than this are refused. */
+/** Maximum clock skew. Gossip from a peer with a larger skew is rejected. */
 const MAX_CLOCK_SKEW_S = 900;
-/** Names of an unreachable peer are kept this long, so that a flapping link removes none. */
+/** How long an unreachable peer's names are kept, so that a flapping link does not remove them. */
 export const PEER_GRACE_MS = 5_000;
-/** How long entries wait for the topology to hear of their peer. */
+/** How long pending entries wait for their origin to appear in the topology. */
 export const ASIDE_LIFETIME_MS = 30_000;
-/** Entries waiting like this; those of the peer that waits longest are dropped first. */
+/** Maximum number of pending entries. The entries of the longest-waiting peer are dropped first. */
 export const MAX_ASIDE_ENTRIES = 10_000;
 
-/** Neighbours send again what they find missing here, at least this often. */
+/**
+ * How long a clock skew warning stays active. Neighbours resend missing entries at least this
+ * often, which renews it.
+ */
 const SKEW_KNOWN_MS = 150_000;
 
 const CHECK_INTERVAL_MS = 500;
@@ -40,48 +43,64 @@ const EXPIRE_INTERVAL_MS = 60_000;
 
 export interface NamesOptions {
   readonly localPeer: PeerName;
-  /** Canonical; only names within it can be registered here. */
+  /** The local domain, in canonical form. Only names within it can be registered on this host. */
   readonly domain: string;
 }
 
 export interface NamesModules {
   readonly clock: Clock;
-  /** Whether the peer is in the topology. */
+  /** Returns whether the peer is in the topology. */
   readonly isKnownPeer: (name: PeerName) => boolean;
-  /** Must limit the rate: other peers can cause these warnings. */
+  /**
+   * Logs a warning. The implementation must be rate-limited, because remote peers can trigger these
+   * warnings.
+   */
   readonly warn: (kind: string, text: string, fields: LogFields) => void;
 }
 
-/** Selects entries of our own. An absent field matches all; names are compared ignoring case. */
+/**
+ * Selects local entries. An omitted field matches everything, and names are compared
+ * case-insensitively.
+ */
 export interface NameFilter {
   readonly hostname?: string;
   readonly containerId?: string;
   readonly record?: RecordData;
 }
 
-interface Aside {
+interface PendingEntries {
   readonly entries: Map<string, NameEntry>;
   readonly sinceMs: number;
 }
 
 export class Names {
-  /** Our own entries have changed: broadcast them. */
+  /** Called with changed local entries, which must be broadcast. */
   onBroadcast: (entries: readonly NameEntry[]) => void = () => {};
-  /** Entries of a peer that the topology knows by now: relay them like gossip. */
+  /**
+   * Called with pending entries whose origin has joined the topology. They must be gossiped to
+   * neighbours.
+   */
   onNews: (entries: readonly NameEntry[]) => void = () => {};
-  /** Whether the peer has pages for its names: nobody else is believed about them. */
+  /**
+   * Returns whether the peer publishes signed name records, in which case gossip about its names is
+   * not trusted.
+   */
   speaksForItself: (peer: PeerName) => boolean = () => false;
-  /** Own names were registered or removed. */
+  /** Called after local names are registered or removed. */
   onOwnChanged: () => void = () => {};
   readonly table: NameTable;
   readonly #options: NamesOptions;
   readonly #modules: NamesModules;
-  /** BOUNDED by MAX_ASIDE_ENTRIES over all peers. */
-  readonly #aside = new Map<PeerName, Aside>();
-  #asideCount = 0;
-  /** When the entries of peers that left are dropped. BOUNDED by the peers in the table. */
+  /**
+   * Entries whose origin is not in the topology. BOUNDED by MAX_PENDING_ENTRIES across all peers.
+   */
+  readonly #pending = new Map<PeerName, PendingEntries>();
+  #pendingCount = 0;
+  /**
+   * Time at which each departed peer's entries will be dropped. BOUNDED by the peers in the table.
+   */
   readonly #leaving = new Map<PeerName, number>();
-  /** The last refusal because of clocks. */
+  /** The clock skew that last caused gossip to be rejected, and when that happened. */
   #skew: { readonly seconds: number; readonly atMs: number } | null = null;
   #checkedMs = Number.NEGATIVE_INFINITY;
   #expiredMs = Number.NEGATIVE_INFINITY;
@@ -114,7 +133,7 @@ export class Names {
     return this.#options.domain;
   }
 
-  /** Live entries. */
+  /** Returns the local peer's live entries. */
   own(): readonly NameEntry[] {
     return [...this.table.entriesOf(this.#options.localPeer)].filter(isLive);
   }
@@ -124,9 +143,9 @@ export class Names {
   }
 
   /**
-   * Idempotent; spelling the name differently makes no second entry.
-   * @param hostname valid (domain-name.ts) and within the domain.
-   * @throws {RequestError} `names-full`
+   * Registers a local name. It is idempotent, even if the name differs in letter case.
+   * @param hostname A valid name within the local domain.
+   * @throws {RequestError} `names-full` if this host has too many names.
    */
   register(hostname: string, containerId: string, record: RecordData): NameEntry {
     const known = this.#ownEntry(hostname, containerId, record);
@@ -145,17 +164,17 @@ export class Names {
       throw new RequestError('names-full', 'too many names are registered on this host', 409);
     }
     if (changed.length > 0) this.onOwnChanged();
-    // Also if nothing changed: whoever registers a name again may want peers to hear it again.
+    // Broadcast even if nothing changed, so that registering a name again re-announces it.
     this.onBroadcast([fresh]);
     return fresh;
   }
 
-  /** @returns what was removed, as tombstones. */
+  /** Removes the local entries that match the filter, and returns their tombstones. */
   remove(filter: NameFilter): readonly NameEntry[] {
     const tombstone = this.#nowS();
     const { hostname, containerId, record } = filter;
     const name = hostname === undefined ? undefined : canonical(hostname);
-    const dead = this.#ownNear(name, containerId)
+    const dead = this.#localCandidates(name, containerId)
       .filter(
         (entry) =>
           (name === undefined || canonical(entry.hostname) === name) &&
@@ -172,9 +191,8 @@ export class Names {
   }
 
   /**
-   * @param message the entries of one payload; entries may repeat.
-   * @returns the new entries, and the message to relay if it was a broadcast; null if the whole
-   *   message is refused.
+   * Merges one gossip payload, which may contain duplicate entries. Returns the entries that were
+   * new and the entries to relay for a broadcast, or null if the message is rejected.
    */
   handleGossip(
     message: NamesMessage & { readonly unusable: number },
@@ -184,18 +202,19 @@ export class Names {
     this.#counters['names-unusable'] += message.unusable;
     if (Math.abs(message.timestamp - nowS) > MAX_CLOCK_SKEW_S) {
       this.#counters['names-clock-skew']++;
-      // Hosts that speak for themselves do it by another channel, whatever the time is there.
+      // Don't warn if the message only covers hosts with signed name records, which clock skew does
+      // not affect.
       const isNeeded = ({ origin }: NameEntry): boolean =>
         origin !== this.#options.localPeer && !this.speaksForItself(origin);
       if (!message.entries.some(isNeeded)) return null;
       const skewS = message.timestamp - nowS;
       this.#skew = { seconds: skewS, atMs: nowMs };
-      const text = 'names refused: the clocks of a peer and this host differ too much';
+      const text = 'rejecting DNS names from a peer because of clock skew';
       this.#modules.warn('clock-skew', text, { skewS, limitS: MAX_CLOCK_SKEW_S });
       return null;
     }
     const relayed: NameEntry[] = [];
-    const believed: NameEntry[] = [];
+    const accepted: NameEntry[] = [];
     const corrected: NameEntry[] = [];
     for (const entry of message.entries) {
       if (entry.origin === this.#options.localPeer) {
@@ -206,24 +225,24 @@ export class Names {
           ...(correction === null ? [] : [correction]),
         ];
         relayed.push(...right);
-        believed.push(...right);
+        accepted.push(...right);
         if (correction !== null) corrected.push(correction);
       } else if (this.speaksForItself(entry.origin)) {
         relayed.push(entry);
       } else if (!this.isKnownPeer(entry.origin)) {
-        this.#keepAside(entry, nowMs);
+        this.#addPending(entry, nowMs);
       } else {
         relayed.push(entry);
-        believed.push(entry);
+        accepted.push(entry);
       }
     }
     this.#counters['names-corrected'] += corrected.length;
-    const news = this.#merge(believed, nowS);
+    const news = this.#merge(accepted, nowS);
     if (corrected.length > 0) this.onBroadcast(corrected);
     return { news, relayed };
   }
 
-  /** All that a host itself says of its names takes the place of what was known of them. */
+  /** Replaces all of a host's entries with the names from its signed records. */
   replace(origin: PeerName, entries: readonly NameEntry[]): void {
     const wanted = new Map(entries.map((entry) => [identityOf(entry), entry]));
     const changes = [...wanted.values()].filter((entry) => {
@@ -238,23 +257,23 @@ export class Names {
     this.#put(changes, true);
   }
 
-  /** Whether the peer is in the topology. */
+  /** Returns whether the peer is in the topology. */
   isKnownPeer(peer: PeerName): boolean {
     return this.#modules.isKnownPeer(peer);
   }
 
   /**
-   * @returns by how many seconds the clock of another peer is ahead of ours, if names are refused
-   *   for that reason now; else null.
+   * Returns how many seconds a peer's clock is ahead of the local clock, or null if no names are
+   * being rejected because of clock skew.
    */
   clockSkewS(nowMs: number): number | null {
     const skew = this.#skew;
     return skew === null || nowMs - skew.atMs > SKEW_KNOWN_MS ? null : skew.seconds;
   }
 
-  /** Contact with the peer is lost: the topology no longer has it. */
+  /** Schedules the removal of a peer's names after it has left the topology. */
   handlePeerGone(name: PeerName, nowMs: number): void {
-    // Pages go by themselves.
+    // Names from signed records are removed when the record store drops those records.
     if (!this.table.hasEntriesOf(name) || this.speaksForItself(name)) return;
     this.#leaving.set(name, nowMs + PEER_GRACE_MS);
   }
@@ -262,7 +281,7 @@ export class Names {
   handleTimeout(nowMs: number): void {
     if (nowMs - this.#checkedMs >= CHECK_INTERVAL_MS) {
       this.#checkedMs = nowMs;
-      this.#checkAside(nowMs);
+      this.#checkPending(nowMs);
       this.#checkLeaving(nowMs);
     }
     if (nowMs - this.#expiredMs < EXPIRE_INTERVAL_MS) return;
@@ -270,16 +289,25 @@ export class Names {
     this.table.expire(this.#nowS());
   }
 
-  /** Soon while entries wait for their peer or a peer is unreachable, else for old tombstones. */
+  /**
+   * Returns the next timeout. It is short while entries are pending or a peer is leaving, and
+   * otherwise is the next tombstone expiry.
+   */
   nextTimeout(): Timeout {
-    if (this.#aside.size > 0 || this.#leaving.size > 0) {
-      return { atMs: this.#checkedMs + CHECK_INTERVAL_MS, reason: 'peers come and go' };
+    if (this.#pending.size > 0 || this.#leaving.size > 0) {
+      return { atMs: this.#checkedMs + CHECK_INTERVAL_MS, reason: 'check pending DNS entries' };
     }
-    return { atMs: this.#expiredMs + EXPIRE_INTERVAL_MS, reason: 'expiry of tombstones' };
+    return { atMs: this.#expiredMs + EXPIRE_INTERVAL_MS, reason: 'expire DNS tombstones' };
   }
 
-  /** Our live entries, without looking at all of them if a name or a container is known. */
-  #ownNear(name: string | undefined, containerId: string | undefined): readonly NameEntry[] {
+  /**
+   * Returns the live local entries that might match, using an index if a name or container ID is
+   * given.
+   */
+  #localCandidates(
+    name: string | undefined,
+    containerId: string | undefined,
+  ): readonly NameEntry[] {
     const { table } = this;
     if (containerId !== undefined) return [...table.entriesOfContainer(containerId)];
     if (name === undefined) return this.own();
@@ -303,14 +331,14 @@ export class Names {
   }
 
   /**
-   * Another peer has an entry with our name as its origin, most likely from before a restart.
-   * @returns the correction to broadcast, or null if the entry is correct.
+   * Checks a received entry that has the local peer as its origin, usually from before a restart.
+   * Returns the correction to broadcast, or null if the entry is correct.
    */
   #correct(entry: NameEntry, nowS: number): NameEntry | null {
     const known = this.table.find(entry);
     if (known === undefined) {
       if (!isLive(entry)) return null;
-      // Of equal versions the removal counts.
+      // The version may be capped, but a tombstone also wins over a live entry of the same version.
       return { ...entry, tombstone: nowS, version: Math.min(entry.version + 1, MAX_VERSION) };
     }
     const isBehind = known.version < entry.version;
@@ -322,8 +350,8 @@ export class Names {
   }
 
   /**
-   * After the last version an entry can't come to life again. Spelt in another way, the same name
-   * has an entry of its own.
+   * Returns a new entry for the same name with the case of one letter flipped. An entry at
+   * MAX_VERSION cannot be revived, but a different case gives it a new identity.
    */
   #respell(entry: NameEntry): NameEntry {
     const { hostname } = entry;
@@ -338,8 +366,9 @@ export class Names {
   }
 
   /**
-   * Ignores old tombstones: peers expire them at different times, so they would circulate. Those of
-   * a time to come would never expire, so the name counts as removed now.
+   * Merges gossiped entries. Expired tombstones are ignored unless they remove a live entry,
+   * because peers expire them at different times and they would circulate forever. A tombstone from
+   * the far future is redated to now.
    */
   #merge(entries: readonly NameEntry[], nowS: number): readonly NameEntry[] {
     const wanted = entries.flatMap((entry) => {
@@ -355,68 +384,76 @@ export class Names {
     return this.#put(wanted, false);
   }
 
-  /** @param isFinal whatever versions are known */
-  #put(entries: readonly NameEntry[], isFinal: boolean): readonly NameEntry[] {
-    const { changed, refused } = this.table.merge(entries, isFinal);
+  /**
+   * Writes entries to the table and reports problems. If `isAuthoritative` is set, existing
+   * versions are ignored.
+   */
+  #put(entries: readonly NameEntry[], isAuthoritative: boolean): readonly NameEntry[] {
+    const { changed, refused } = this.table.merge(entries, isAuthoritative);
     this.#noteOtherDomain(changed);
     if (refused > 0) {
       this.#counters['names-refused'] += refused;
-      this.#modules.warn('names-full', 'names refused: a peer has too many entries', { refused });
+      this.#modules.warn('names-full', 'rejecting DNS names because a peer has too many entries', {
+        refused,
+      });
     }
     return changed;
   }
 
   /**
-   * A peer has another `--dns-domain`: its names are kept and listed, but our server does not
-   * resolve them.
+   * Warns if a peer uses a different `--dns-domain`. Its names are stored and listed, but this
+   * server does not resolve them.
    */
   #noteOtherDomain(entries: readonly NameEntry[]): void {
     const foreign = entries.filter((entry) => isLive(entry) && !this.isLocal(entry.hostname));
     const [first] = foreign;
     if (first === undefined) return;
     this.#counters['names-other-domain'] += foreign.length;
-    const text = 'a peer uses another DNS domain; its names are not served here';
+    const text = 'a peer uses a different DNS domain; its names will not resolve on this host';
     const { domain } = this.#options;
     const peer = formatPeerName(first.origin);
     this.#modules.warn('other-domain', text, { peer, hostname: first.hostname, domain });
   }
 
-  /** On a new connection, names may arrive before the topology does. */
-  #keepAside(entry: NameEntry, nowMs: number): void {
-    let aside = this.#aside.get(entry.origin);
-    if (aside === undefined) {
-      aside = { entries: new Map(), sinceMs: nowMs };
-      this.#aside.set(entry.origin, aside);
+  /**
+   * Stores an entry until its origin is in the topology. On a new connection, names may arrive
+   * before the topology does.
+   */
+  #addPending(entry: NameEntry, nowMs: number): void {
+    let pending = this.#pending.get(entry.origin);
+    if (pending === undefined) {
+      pending = { entries: new Map(), sinceMs: nowMs };
+      this.#pending.set(entry.origin, pending);
     }
     const key = `${entry.hostname}\0${entry.containerId}\0${entry.type}\0${entry.data}`;
-    const before = aside.entries.get(key);
+    const before = pending.entries.get(key);
     if (before !== undefined && before.version > entry.version) return;
-    aside.entries.set(key, entry);
-    if (before === undefined) this.#asideCount++;
+    pending.entries.set(key, entry);
+    if (before === undefined) this.#pendingCount++;
     this.#counters['names-kept-aside']++;
-    while (this.#asideCount > MAX_ASIDE_ENTRIES) {
-      const [oldest] = this.#aside.keys();
-      this.#dropAside(oldest as PeerName);
+    while (this.#pendingCount > MAX_ASIDE_ENTRIES) {
+      const [oldest] = this.#pending.keys();
+      this.#dropPending(oldest as PeerName);
     }
   }
 
-  #dropAside(origin: PeerName): void {
-    const count = this.#aside.get(origin)?.entries.size ?? 0;
-    this.#asideCount -= count;
+  #dropPending(origin: PeerName): void {
+    const count = this.#pending.get(origin)?.entries.size ?? 0;
+    this.#pendingCount -= count;
     this.#counters['names-aside-dropped'] += count;
-    this.#aside.delete(origin);
+    this.#pending.delete(origin);
   }
 
-  #checkAside(nowMs: number): void {
+  #checkPending(nowMs: number): void {
     const news: NameEntry[] = [];
-    for (const [origin, aside] of this.#aside) {
-      if (this.speaksForItself(origin)) this.#dropAside(origin);
+    for (const [origin, pending] of this.#pending) {
+      if (this.speaksForItself(origin)) this.#dropPending(origin);
       else if (this.isKnownPeer(origin)) {
-        this.#aside.delete(origin);
-        this.#asideCount -= aside.entries.size;
-        news.push(...this.#merge([...aside.entries.values()], this.#nowS()));
-      } else if (nowMs - aside.sinceMs > ASIDE_LIFETIME_MS) {
-        this.#dropAside(origin);
+        this.#pending.delete(origin);
+        this.#pendingCount -= pending.entries.size;
+        news.push(...this.#merge([...pending.entries.values()], this.#nowS()));
+      } else if (nowMs - pending.sinceMs > ASIDE_LIFETIME_MS) {
+        this.#dropPending(origin);
       }
     }
     if (news.length > 0) this.onNews(news);
@@ -428,9 +465,9 @@ export class Names {
       if (!isBack && nowMs < atMs) continue;
       this.#leaving.delete(origin);
       if (isBack) continue;
-      // It may be back in a moment. Neighbours that compared their names with ours before would not
-      // tell them again.
-      for (const entry of this.table.entriesOf(origin)) this.#keepAside(entry, nowMs);
+      // Keep the entries as pending in case the peer returns shortly. Neighbours that have already
+      // synchronised with this host would not resend them.
+      for (const entry of this.table.entriesOf(origin)) this.#addPending(entry, nowMs);
       this.table.dropPeer(origin);
     }
   }

@@ -6,11 +6,14 @@ import { type DecodedPacket, decode } from 'dns-packet';
 import { canonical } from '../core/domain-name.js';
 
 export const HEADER_BYTES = 12;
-/** Every client accepts an answer of this size. */
+/** The UDP response size that every DNS client must accept. */
 export const MIN_UDP_BYTES = 512;
 
 export type Rcode = keyof typeof RCODES;
-/** RFC 1035 4.1.1; BADVERS (RFC 6891) has its upper bits in the OPT record. */
+/**
+ * DNS response codes (RFC 1035 4.1.1). The upper bits of BADVERS are carried in the OPT record (RFC
+ * 6891).
+ */
 export const RCODES = {
   NOERROR: 0,
   FORMERR: 1,
@@ -23,34 +26,38 @@ export const RCODES = {
 
 export interface Query {
   readonly id: number;
-  /** The 16 bits of flags in the header, without QR. */
+  /** The header's 16-bit flags field. QR is always clear. */
   readonly flags: number;
-  /** Canonical. */
+  /** The queried name, in canonical form. */
   readonly name: string;
-  /** As the codec spells it. */
+  /** The query type as `dns-packet` names it, such as `A` or `UNKNOWN_65`. */
   readonly type: string;
   readonly class: string;
-  /** Bytes of the question, for the answer to repeat. */
+  /** The raw question section, which is echoed in the response. */
   readonly question: Uint8Array;
   readonly edns: { readonly udpBytes: number } | null;
 }
 
 export type ParsedQuery =
   | { readonly kind: 'query'; readonly query: Query }
-  /** To be answered with a response code, and the question if it could be decoded. */
+  /**
+   * An invalid query. The response carries `rcode`, and echoes the question if it could be decoded.
+   */
   | { readonly kind: 'error'; readonly rcode: Rcode; readonly query: Query }
   | { readonly kind: 'ignore'; readonly reason: 'short' | 'response' };
 
-/** The smallest record: the root as its name, type, class, TTL, length, and no data. */
+/**
+ * Size of the smallest possible record: the root name, type, class, TTL and length, with no data.
+ */
 const MIN_RECORD_BYTES = 11;
 const QR = 0x8000;
 const OPCODE = 0x7800;
 
-/** Never throws. */
+/** Parses and validates a DNS query. It never throws. */
 export function parseQuery(bytes: Buffer): ParsedQuery {
   if (bytes.length < HEADER_BYTES) return { kind: 'ignore', reason: 'short' };
   const flags = bytes.readUInt16BE(2);
-  // If servers answered responses, two of them could talk to each other for ever.
+  // Never answer a response, or two servers could reply to each other forever.
   if ((flags & QR) !== 0) return { kind: 'ignore', reason: 'response' };
   const blank: Query = {
     id: bytes.readUInt16BE(0),
@@ -70,7 +77,7 @@ export function parseQuery(bytes: Buffer): ParsedQuery {
   try {
     packet = decode(bytes);
   } catch {
-    // The codec throws plain errors and, beyond the end of the bytes, range errors.
+    // `dns-packet` throws a plain Error for malformed input, and a RangeError for truncated input.
     return error('FORMERR');
   }
   const [asked] = packet.questions ?? [];
@@ -91,15 +98,19 @@ export function parseQuery(bytes: Buffer): ParsedQuery {
   return { kind: 'query', query };
 }
 
-/** The codec allocates lists as long as the header claims before it reads any record. */
+/**
+ * Checks the header's record counts against the message size, because `dns-packet` allocates arrays
+ * of those sizes up front.
+ */
 function hasRoomForRecords(bytes: Buffer, start: number): boolean {
   const count = bytes.readUInt16BE(6) + bytes.readUInt16BE(8) + bytes.readUInt16BE(10);
   return start + count * MIN_RECORD_BYTES <= bytes.length;
 }
 
 /**
- * Checks the name of the question. It must not use compression, as no name precedes it, and no
- * label may contain a dot, which code that handles names as text would take for a separator.
+ * Returns the end offset of the question, or null if its name is invalid. The name cannot be
+ * compressed, because no name precedes it. Labels must not contain dots, which would be mistaken
+ * for separators in string form.
  */
 function endOfQuestion(bytes: Buffer): number | null {
   let at = HEADER_BYTES;

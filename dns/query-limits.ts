@@ -1,16 +1,17 @@
 /**
- * Which clients are served, and how many queries of each. Clients outside of the served networks
- * are refused, as their queries may be spoofed to send our answers to a victim. What one client
- * sends beyond its share is dropped, as the router has other work.
+ * Applies access control and per-client rate limits to DNS queries. Clients outside the served
+ * networks are refused, because their source addresses may be spoofed for a reflection attack.
+ * Queries above a client's rate limit are dropped, so that they cannot starve the rest of the
+ * router.
  */
 import { TokenBucket } from '../core/rate-limit.js';
 
-/** Clients remembered; when there are more, all counts start from zero. */
+/** Maximum number of clients to track. When it is exceeded, all rate limiters are reset. */
 const MAX_SOURCES = 4096;
-/** Queries of one client: 10,000 a second. */
+/** Per-client query rate limit: a burst of 10,000, then 10,000 per second. */
 const QUERY_BURST = 10_000;
 const QUERY_REFILL_MS = 0.1;
-/** Error responses for one client: this many at once, then ten a second. */
+/** Per-client rate limit for error responses: a burst of 20, then 10 per second. */
 const ERROR_BURST = 20;
 const ERROR_REFILL_MS = 100;
 
@@ -19,7 +20,7 @@ export type Admission = 'serve' | 'stranger' | 'flood';
 interface Source {
   isServed: boolean;
   readonly queries: TokenBucket;
-  /** Created at the first error. */
+  /** Rate limiter for error responses, created on the first error. */
   errors: TokenBucket | null;
 }
 
@@ -28,27 +29,30 @@ export class QueryLimits {
   /** BOUNDED by MAX_SOURCES. */
   readonly #sources = new Map<string, Source>();
 
-  /** @param isServed called once for each client until `forget`, and again for each stranger. */
+  /**
+   * Creates the limiter. A positive result of `isServed` is cached until `forget`, and a negative
+   * result is rechecked on every query.
+   */
   constructor(isServed: (address: string) => boolean) {
     this.#isServed = isServed;
   }
 
   admit(address: string, nowMs: number): Admission {
     const source = this.#sourceOf(address, nowMs);
-    // This host may have become part of its network.
+    // Recheck a refused client, because this host may have joined its network since.
     source.isServed ||= this.#isServed(address);
     if (!source.isServed) return 'stranger';
     return source.queries.tryTake(nowMs) ? 'serve' : 'flood';
   }
 
-  /** Whether an error response may be sent to the client now. */
+  /** Returns whether the rate limit allows another error response to the client. */
   mayTellError(address: string, nowMs: number): boolean {
     const source = this.#sourceOf(address, nowMs);
     source.errors ??= new TokenBucket({ capacity: ERROR_BURST, refillMs: ERROR_REFILL_MS }, nowMs);
     return source.errors.tryTake(nowMs);
   }
 
-  /** The host's addresses changed: `isServed` is called again for each client. */
+  /** Clears all per-client state. Call this when the host's addresses change. */
   forget(): void {
     this.#sources.clear();
   }

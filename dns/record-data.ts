@@ -1,5 +1,5 @@
 /**
- * The data of DNS records as text, normalised so that equal data have equal texts.
+ * Parses DNS record data into a normalised string form, so that equal records compare equal.
  *
  *   A      10.32.0.5
  *   AAAA   fd00::5                     RFC 5952
@@ -27,16 +27,20 @@ export interface SrvData {
   readonly target: string;
 }
 
-/** @throws {DecodeError} `ip-invalid` */
+/**
+ * Parses an IP address into an A or AAAA record.
+ * @throws {DecodeError} `ip-invalid` if the text is not an IP address.
+ */
 export function parseAddress(text: string): RecordData {
   if (text.includes(':')) return { type: 'AAAA', data: parseIpv6(text) };
   return { type: 'A', data: parseIp(text) };
 }
 
 /**
- * @returns the canonical form. The URL parser is the only one in Node that does not need the `net`
- *   module, which this folder must not import.
- * @throws {DecodeError} `ip-invalid`, also for scoped addresses: others could not reach them.
+ * Returns the canonical form of an IPv6 address. It uses the URL parser, because this directory
+ * must not import `net`.
+ * @throws {DecodeError} `ip-invalid` if the address is malformed or has a zone ID, which other
+ *   hosts could not use.
  */
 export function parseIpv6(text: string): string {
   const invalid = (): DecodeError =>
@@ -50,7 +54,9 @@ export function parseIpv6(text: string): string {
 }
 
 /**
- * @throws {DecodeError} `record-type-invalid`, `record-data-invalid`, `ip-invalid`, `name-invalid`
+ * Parses and normalises the data of a record of the given type.
+ * @throws {DecodeError} `record-type-invalid`, `record-data-invalid`, `ip-invalid` or
+ *   `name-invalid`.
  */
 export function parseRecord(type: string, text: string): RecordData {
   switch (type) {
@@ -60,7 +66,7 @@ export function parseRecord(type: string, text: string): RecordData {
       if (record.type === type) return record;
       throw new DecodeError(
         'record-data-invalid',
-        `${text} is not an address for an ${type} record`,
+        `${text} is not a valid address for an ${type} record`,
       );
     }
     case 'CNAME':
@@ -75,14 +81,17 @@ export function parseRecord(type: string, text: string): RecordData {
   }
 }
 
-/** @throws {DecodeError} `record-data-invalid`, `name-invalid` */
+/**
+ * Parses SRV data in the form `PRIORITY WEIGHT PORT TARGET`.
+ * @throws {DecodeError} `record-data-invalid` or `name-invalid`.
+ */
 export function parseSrv(text: string): SrvData {
   const match = /^(\d{1,5}) (\d{1,5}) (\d{1,5}) (\S+)$/.exec(text);
   const [priority = -1, weight = -1, port = -1] = (match?.slice(1, 4) ?? []).map(Number);
   if (match === null || Math.max(priority, weight, port) > 0xffff) {
     throw new DecodeError(
       'record-data-invalid',
-      `SRV data "${excerpt(text)}": expected PRIORITY WEIGHT PORT TARGET, numbers to 65535`,
+      `SRV data "${excerpt(text)}": expected PRIORITY WEIGHT PORT TARGET, with numbers up to 65535`,
     );
   }
   return { priority, weight, port, target: parseHostName(match[4] as string) };
@@ -93,9 +102,7 @@ function formatSrv({ priority, weight, port, target }: SrvData): string {
 }
 
 /**
- * The name under which an address is looked up in reverse, in lower case: RFC 1035 3.5 and
- * RFC 3596 2.5.
- * @param record A or AAAA.
+ * Returns the lower-case reverse lookup name of an A or AAAA record (RFC 1035 3.5, RFC 3596 2.5).
  */
 export function reverseName({ type, data }: RecordData): string {
   if (type === 'A') return `${data.split('.').reverse().join('.')}.in-addr.arpa.`;

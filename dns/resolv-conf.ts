@@ -3,10 +3,13 @@
  * never causes an error. Source: resolv.conf(5), docs/reference/weavedns.md 9.
  */
 
-/** glibc takes three; more than this is a mistake. */
+/**
+ * Maximum number of name servers to read. glibc only uses three, so a longer list is probably a
+ * mistake.
+ */
 const MAX_SERVERS = 16;
 
-/** @returns the words after `nameserver`, in order and unchecked. */
+/** Returns the argument of each `nameserver` line, in order and without validation. */
 export function nameServersOf(text: string): readonly string[] {
   return text
     .split('\n')
@@ -15,7 +18,10 @@ export function nameServersOf(text: string): readonly string[] {
     .slice(0, MAX_SERVERS);
 }
 
-/** IP addresses only, with or without a zone: a host name would have to be resolved first. */
+/**
+ * Returns whether the text looks like an IP address, with an optional zone ID. Host names cannot be
+ * used as name servers.
+ */
 export function isServerAddress(text: string): boolean {
   return (
     /^\d{1,3}(\.\d{1,3}){3}$/.test(text) || /^[0-9A-Fa-f:.]*:[0-9A-Fa-f:.]*(%[\w.-]+)?$/.test(text)

@@ -1,41 +1,44 @@
 /**
- * Chooses among the host's resolvers: which to ask first, and which only forward our queries back
- * to us. A state machine without sockets; io/forwarder.ts sends the queries.
+ * Tracks the health of the host's upstream resolvers, chooses the order in which to query them and
+ * detects forwarding loops. It performs no I/O. io/forwarder.ts sends the queries.
  *
- *   order ──> query ──> noteAnswer: stays in front
- *                  └──> noteFailure: behind the others for a while
- *   probe sent to new servers, and again to those that fail or are loops
- *     └──> came back to us as a query, and nobody else knew an answer: a loop, not asked
+ *    order ──> query ──> noteAnswer: keeps its position
+ *                   └──> noteFailure: moves to the end for a while
+ *    probe: sent to new servers, and repeated for failing or looping servers
+ *      └──> comes back as a query and gets no answer: a loop, so the server is not used
  */
 import type { Random } from '../core/random.js';
 
-/** A server that failed is asked last for this long. */
+/** How long a failed server stays at the end of the query order. */
 const PENALTY_MS = 30_000;
-/** Resolvers change what they do with queries while their address stays the same. */
+/** Interval for re-probing failing or looping resolvers, whose configuration may have changed. */
 const PROBE_INTERVAL_MS = 30_000;
-/** A single failure may be a lost datagram. */
+/**
+ * Consecutive failures after which a resolver is reported as unresponsive. A single failure may
+ * just be packet loss.
+ */
 const SILENT_FAILURES = 3;
 /**
- * Nobody has a name below it. Resolvers answer special domains such as `invalid` by themselves, so
- * a probe for one would never show a loop; `example.com` is not to be treated like that (RFC 6761).
+ * Domain for loop probes, under which no names exist. Resolvers answer special-use domains such as
+ * `invalid` locally, which would hide a loop, but they forward `example.com` normally (RFC 6761).
  */
 const PROBE_DOMAIN = 'weave-loop-probe.example.com.';
 
 interface Server {
   readonly address: string;
-  /** Of the last probe; empty before the first. */
+  /** The name queried by the last probe, or empty before the first probe. */
   probeName: string;
   probedMs: number;
   hasReturned: boolean;
   failedMs: number | null;
-  /** Since the last answer. */
+  /** Number of failures since the last response. */
   failures: number;
   isLoop: boolean;
 }
 
 export interface Probe {
   readonly address: string;
-  /** To be queried there; new in each probe, since resolvers remember answers. */
+  /** The name to query. It is unique to each probe, so that resolvers cannot answer from cache. */
   readonly name: string;
 }
 
@@ -46,14 +49,14 @@ export interface UpstreamsModules {
 
 export class Upstreams {
   readonly #modules: UpstreamsModules;
-  /** BOUNDED by the servers of a resolv.conf. */
+  /** BOUNDED by the number of servers in resolv.conf. */
   #servers: Server[] = [];
 
   constructor(modules: UpstreamsModules) {
     this.#modules = modules;
   }
 
-  /** All except loops, in the order of the configuration. */
+  /** The servers that are not loops, in configuration order. */
   get addresses(): readonly string[] {
     return this.#servers.filter(({ isLoop }) => !isLoop).map(({ address }) => address);
   }
@@ -62,14 +65,14 @@ export class Upstreams {
     return this.#servers.filter(({ isLoop }) => isLoop).map(({ address }) => address);
   }
 
-  /** Servers that have not answered any more for some queries. */
+  /** The servers that have failed to answer several consecutive queries. */
   get silent(): readonly string[] {
     return this.#servers
       .filter(({ isLoop, failures }) => !isLoop && failures >= SILENT_FAILURES)
       .map(({ address }) => address);
   }
 
-  /** What is known of a server that stays is kept. */
+  /** Replaces the list of servers, keeping the state of those that remain. */
   set(addresses: readonly string[]): void {
     const before = this.#servers;
     this.#servers = [...new Set(addresses)].map(
@@ -86,7 +89,7 @@ export class Upstreams {
     );
   }
 
-  /** @returns the probes to be sent now; `noteProbeEnd` must follow for each. */
+  /** Returns the probes that are due. The caller must call `noteProbeEnd` for each. */
   dueProbes(nowMs: number): readonly Probe[] {
     const due = this.#servers.filter(
       ({ probeName, probedMs, failedMs, isLoop }) =>
@@ -103,8 +106,9 @@ export class Upstreams {
   }
 
   /**
-   * @param isAnswered the server said whether the name exists. Then it has other sources, even if
-   *   it asked us, too. A loop stays one until then.
+   * Records the result of a probe. A server stays marked as a loop until it answers a probe.
+   * @param isAnswered Whether the server returned NOERROR or NXDOMAIN. If so, it has another
+   *   upstream and is usable, even if it also forwarded the probe to this host.
    */
   noteProbeEnd({ address, name }: Probe, isAnswered: boolean): void {
     const server = this.#find(address);
@@ -114,7 +118,7 @@ export class Upstreams {
     server.isLoop = isLoop;
   }
 
-  /** All usable servers; those that failed lately come last. */
+  /** Returns the usable servers in query order, with recently failed servers last. */
   order(nowMs: number): readonly string[] {
     const isPenalised = ({ failedMs }: Server): boolean =>
       failedMs !== null && nowMs - failedMs < PENALTY_MS;
@@ -131,7 +135,7 @@ export class Upstreams {
     server.failures = 0;
   }
 
-  /** It has not answered yet, and another one is asked. */
+  /** Deprioritises a server that was too slow, without counting a failure. */
   noteSlow(address: string, nowMs: number): void {
     const server = this.#find(address);
     if (server !== undefined) server.failedMs = nowMs;
@@ -144,7 +148,10 @@ export class Upstreams {
     server.failures++;
   }
 
-  /** @param name of a query, canonical. @returns whether the query is one of our probes. */
+  /**
+   * Returns whether a canonical query name belongs to one of this host's probes, and records that
+   * the probe came back.
+   */
   noteQuery(name: string): boolean {
     if (!name.endsWith(PROBE_DOMAIN)) return false;
     const server = this.#servers.find(({ probeName }) => probeName === name);

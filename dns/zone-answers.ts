@@ -1,7 +1,7 @@
 /**
- * Answers questions from the name table. We are authoritative for our domain and for the reverse
- * names of the overlay; questions about other names are forwarded. Names that do not exist
- * (NXDOMAIN) differ from names without records of the queried type (NODATA).
+ * Answers DNS queries from the name table. The server is authoritative for the local domain and the
+ * overlay's reverse zones, and forwards all other queries. It distinguishes names that do not exist
+ * (NXDOMAIN) from names that have no records of the queried type (NODATA).
  * Source: docs/reference/weavedns.md 7, 8, 13; RFC 1034 4.3, RFC 2308, RFC 8020, RFC 8482.
  */
 import type { Answer } from 'dns-packet';
@@ -11,9 +11,9 @@ import { type NameEntry, orderInLists } from './name-entry.js';
 import type { NameTable } from './name-table.js';
 import { parseSrv, RECORD_TYPES, type RecordType } from './record-data.js';
 
-/** A record without its owner name, which follows from the record's place in the answer. */
+/** A resource record in a response. It has `owner` in place of the `name` field of `dns-packet`. */
 export type ZoneRecord = Omit<Extract<Answer, { data: unknown }>, 'name'> & {
-  /** null: the queried name, spelt as in the query. */
+  /** The record's owner name, or null to echo the queried name in its original case. */
   readonly owner: string | null;
 };
 
@@ -21,9 +21,9 @@ export interface ZoneAnswer {
   readonly kind: 'answer';
   readonly rcode: 'NOERROR' | 'NXDOMAIN';
   readonly authoritative: boolean;
-  /** Aliases on the way to the records, in order. */
+  /** The CNAME records that were followed to reach `records`, in order. */
   readonly chain: readonly ZoneRecord[];
-  /** Equivalent records, none of which is to be the first for everybody. */
+  /** The answer records. They are rotated in each response for load balancing. */
   readonly records: readonly ZoneRecord[];
   readonly authorities: readonly ZoneRecord[];
   readonly additionals: readonly ZoneRecord[];
@@ -32,7 +32,7 @@ export interface ZoneAnswer {
 export type ZoneResult = ZoneAnswer | { readonly kind: 'forward' };
 
 export interface ZoneOptions {
-  /** Canonical. */
+  /** The local domain, in canonical form. */
   readonly domain: string;
   /** TTL of all records and of negative answers, in seconds. */
   readonly ttlSeconds: number;
@@ -40,26 +40,35 @@ export interface ZoneOptions {
 
 export interface ZoneModules {
   readonly table: NameTable;
-  /** Networks of the overlay: no other server knows their reverse names. */
+  /** Returns the overlay networks, for whose reverse zones this server is authoritative. */
   readonly overlayNetworks: () => readonly Cidr[];
 }
 
-/** An address takes at least 16 bytes of the 65,535 of an answer. */
+/**
+ * Maximum number of additional records. Each takes at least 16 bytes, so more cannot fit in a
+ * 65,535-byte message.
+ */
 const MAX_ADDITIONALS = 4_096;
 const FORWARD: ZoneResult = { kind: 'forward' };
-/** Longest chain of CNAME records; a longer one is a loop or a mistake. */
+/** Maximum length of a CNAME chain. A longer chain is assumed to be a loop. */
 const MAX_CHAIN = 8;
-/** Types that concern a delegation, not a host: a single label is a top-level domain then. */
+/**
+ * Query types that refer to a zone instead of a host. For these, an unknown single label is treated
+ * as a top-level domain.
+ */
 const DELEGATION_TYPES: ReadonlySet<string> = new Set(['NS', 'SOA', 'DNSKEY']);
 const SOA_TIMERS = { refresh: 3600, retry: 600, expire: 86_400 };
-/** RFC 1035 3.5: octets in decimal; RFC 3596 2.5: half octets in hexadecimal. */
+/**
+ * The reverse zones. IPv4 labels are decimal octets (RFC 1035 3.5), and IPv6 labels are hex nibbles
+ * (RFC 3596 2.5).
+ */
 const REVERSE_TREES = [
   { root: 'in-addr.arpa.', labelBits: 8, radix: 10, labels: 4 },
   { root: 'ip6.arpa.', labelBits: 4, radix: 16, labels: 32 },
 ] as const;
 type ReverseTree = (typeof REVERSE_TREES)[number];
 
-/** Spelt as everybody does, without leading zeros. */
+/** Returns whether a label is a valid octet or nibble without leading zeros. */
 const isNumber = (label: string, { labelBits, radix }: ReverseTree): boolean => {
   const number = Number.parseInt(label, radix);
   return number < 2 ** labelBits && number.toString(radix) === label;
@@ -84,7 +93,10 @@ export class Zone {
     this.#modules = modules;
   }
 
-  /** @param name canonical. @param type as the codec spells it, e.g. `A`, `UNKNOWN_65` */
+  /**
+   * Resolves a canonical name. `type` is the query type as `dns-packet` names it, such as `A` or
+   * `UNKNOWN_65`.
+   */
   resolve(name: string, type: string): ZoneResult {
     // DS records of a domain belong to its parent zone.
     if (type === 'DS' || name === ROOT) return FORWARD;
@@ -109,10 +121,10 @@ export class Zone {
     const owner = chain.length === 0 ? null : (chain.at(-1)?.data as string);
     const records = this.#recordsOf(end, type, owner);
     if (records.length === 0) return { ...this.#negative('NOERROR', domain), chain };
-    return { ...this.#positive(records), chain, additionals: this.#targetsOf(records) };
+    return { ...this.#positive(records), chain, additionals: this.#srvTargetAddresses(records) };
   }
 
-  /** A single label is completed with our domain; the answer keeps the short name. */
+  /** Resolves a single-label name within the local domain. The response keeps the short name. */
   #resolveShort(name: string, type: string): ZoneResult {
     const answer = this.#resolveLocal(`${name}${this.#options.domain}`, type);
     if (answer.rcode === 'NOERROR') return { ...answer, authorities: [] };
@@ -134,8 +146,9 @@ export class Zone {
   }
 
   /**
-   * Whether a reverse name lies within an overlay network; `owner` is the shortest name that still
-   * does, since networks need not end where a label does.
+   * Returns the overlay reverse zone that contains a name, or null if there is none. Prefixes need
+   * not end on a label boundary, so `owner` is the shortest enclosing name that is entirely within
+   * the network.
    */
   #reverseZone(name: string): { readonly owner: string; readonly isNode: boolean } | null {
     const tree = REVERSE_TREES.find(({ root }) => isWithin(name, root) && name !== root);
@@ -162,7 +175,10 @@ export class Zone {
     };
   }
 
-  /** Follows CNAME records. A CNAME beside other records of the same name is ignored. */
+  /**
+   * Follows CNAME records and appends them to `chain`. A CNAME is ignored if its name also has
+   * other records.
+   */
   #follow(entries: readonly NameEntry[], chain: ZoneRecord[]): readonly NameEntry[] {
     let at = entries;
     let owner: string | null = null;
@@ -176,7 +192,10 @@ export class Zone {
     return [];
   }
 
-  /** Each distinct record once, even if several peers registered it. ANY gets one type only. */
+  /**
+   * Returns the distinct records of the queried type. An ANY query returns records of only one type
+   * (RFC 8482).
+   */
   #recordsOf(entries: readonly NameEntry[], asked: string, owner: string | null): ZoneRecord[] {
     const wanted =
       asked === 'ANY'
@@ -194,8 +213,8 @@ export class Zone {
     );
   }
 
-  /** Addresses of SRV targets, so that the client needs no further query. */
-  #targetsOf(records: readonly ZoneRecord[]): ZoneRecord[] {
+  /** Returns the address records of SRV targets, which saves the client further queries. */
+  #srvTargetAddresses(records: readonly ZoneRecord[]): ZoneRecord[] {
     const targets = records.flatMap((record) =>
       record.type === 'SRV' ? [(record.data as { target: string }).target] : [],
     );
@@ -206,7 +225,8 @@ export class Zone {
       for (const type of addressTypes) {
         for (const record of this.#recordsOf(entries, type, target)) found.push(record);
       }
-      // They are sent all or not at all, and so many fit no answer.
+      // Additional records are sent either completely or not at all, and this many cannot fit in a
+      // response.
       if (found.length > MAX_ADDITIONALS) return [];
     }
     return found;

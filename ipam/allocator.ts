@@ -1,10 +1,10 @@
 /**
- * The allocator: addresses for workloads out of a range that all peers share without a database.
- * Wires its parts together; each part has one duty.
+ * The IPAM state machine. It allocates workload addresses from a range that all peers share without
+ * a central database. This file wires the components together:
  *
- *   requests ── holdings (ring, space, holders) ── exchange <──> other peers
- *       │           │              │                  │
- *      hold      election      departures         handshakes: what is ours is confirmed
+ *    requests ── allocation state (ring, space, owners) ── ring gossip <──> other peers
+ *        │            │                 │                       │
+ *    pause gate    election        departures           range handshakes
  *
  * Source: docs/reference/ipam.md.
  */
@@ -60,10 +60,10 @@ import { DEFAULT_TUNING, type IpamTuning, TICK_MS } from './tuning.js';
 
 export class Allocator implements IpamMachine {
   readonly name = IPAM_CHANNEL;
-  /** A single one: a ring is merged as a whole. */
+  /** The gossip state has a single part, because a ring is always merged as a whole. */
   readonly parts: StateParts = {
     digests: () => new Map([[0, this.#ringGossip.digestState()]]),
-    stateOf: () => this.#news,
+    stateOf: () => this.#gossipData,
   };
   readonly counters: Record<string, number> = {};
   readonly #options: IpamOptions;
@@ -73,24 +73,24 @@ export class Allocator implements IpamMachine {
   readonly #departures: Departures;
   readonly #signatures: Signatures;
   readonly #handshakes: RangeHandshakes;
-  readonly #hold: Hold;
+  readonly #gate: Hold;
   readonly #arrival = new Arrival();
-  readonly #strangers = new Strangers();
+  readonly #unmanaged = new Strangers();
   readonly #tuning: IpamTuning;
   readonly #outbox: Outbox;
   readonly #ringGossip: RingGossip;
-  readonly #news: GossipData;
+  readonly #gossipData: GossipData;
   readonly #election: Election;
   #uid: bigint;
   #nextId = 1;
   #tickAtMs: number | null = null;
   #nowMs = 0;
   #leaving = false;
-  /** A peer said something that may matter to those who wait. */
-  #hasNews = false;
-  /** What the log says about it. */
+  /** Whether something has changed that may unblock pending requests. */
+  #hasUpdates = false;
+  /** The address conflict that was last logged, or null if there is none. */
   #conflict: string | null = null;
-  /** Tells whether the stored state differs in more than who holds what. */
+  /** Fingerprint of the last persisted state, excluding allocations. Used to detect changes. */
   #storedKey = '';
 
   constructor(options: IpamOptions, modules: IpamModules, tuning: IpamTuning = DEFAULT_TUNING) {
@@ -100,8 +100,8 @@ export class Allocator implements IpamMachine {
     const count = (event: string): void => {
       this.counters[event] = (this.counters[event] ?? 0) + 1;
     };
-    this.#news = new StateNews(() => this.#ringGossip.encodeState(this.#nowMs));
-    this.#outbox = new Outbox({ news: this.#news, takeChange: () => this.#takeChange() });
+    this.#gossipData = new StateNews(() => this.#ringGossip.encodeState(this.#nowMs));
+    this.#outbox = new Outbox({ news: this.#gossipData, takeChange: () => this.#takeChange() });
     const outbox = this.#outbox;
     this.#signatures = new Signatures(localPeer, modules);
     this.#peers = new Peers(options, modules.mesh);
@@ -111,7 +111,7 @@ export class Allocator implements IpamMachine {
       { localPeer, universe: rangeOf(options.universe), tuning },
       {
         peers,
-        blocked: () => [...this.#handshakes.shared.blocked, ...this.#strangers.ranges],
+        blocked: () => [...this.#handshakes.shared.blocked, ...this.#unmanaged.ranges],
         isHeldBy: (peer, address) => this.#handshakes.partners.isHeldBy(peer, address),
         outweighs: (...claim) => this.#handshakes.partners.outweighs(...claim),
         support: (nowMs) => this.#handshakes.partners.support(nowMs),
@@ -138,8 +138,8 @@ export class Allocator implements IpamMachine {
     );
     this.#handshakes = this.#makeHandshakes(modules);
     const handshakes = this.#handshakes;
-    this.#hold = new Hold(localPeer);
-    const isHeld = (): boolean => this.#hold.reason !== null;
+    this.#gate = new Hold(localPeer);
+    const isHeld = (): boolean => this.#gate.reason !== null;
     this.#election = this.#makeElection();
     this.#requests = new Requests({
       holdings,
@@ -172,7 +172,7 @@ export class Allocator implements IpamMachine {
     preClaims: readonly PreClaim[],
     nowMs: number,
   ): RestoreOutcome {
-    assert(this.#tickAtMs === null, 'an allocator is started once');
+    assert(this.#tickAtMs === null, 'the allocator has already been started');
     this.#nowMs = nowMs;
     this.#tickAtMs = nowMs + TICK_MS;
     const { localPeer, init, universe } = this.#options;
@@ -185,8 +185,8 @@ export class Allocator implements IpamMachine {
     const restored = !this.#holdings.ring.isEmpty;
     if (restored) this.#election.end();
     else if (init.mode === 'seed' && init.peers.length > 0) this.#createRing(init.peers);
-    this.#hold.start(nowMs);
-    if (restored) this.#hold.doubt(nowMs, this.#tuning.startHoldMs);
+    this.#gate.start(nowMs);
+    if (restored) this.#gate.doubt(nowMs, this.#tuning.startHoldMs);
     for (const { ident, cidr, watched } of preClaims) {
       this.#holdings.adopt(ident ?? ANONYMOUS_IDENT, cidr, watched);
     }
@@ -205,13 +205,13 @@ export class Allocator implements IpamMachine {
 
   claim(request: ClaimRequest, nowMs: number): RequestId {
     const what = `Claim request for ${request.ident}`;
-    this.#strangers.forget(request.cidr.address);
+    this.#unmanaged.forget(request.cidr.address);
     return this.#request(what, nowMs, (id) => this.#requests.claim(id, request, nowMs));
   }
 
   adopt({ ident, cidr, watched }: PreClaim, nowMs: number): void {
     this.#nowMs = nowMs;
-    this.#strangers.forget(cidr.address);
+    this.#unmanaged.forget(cidr.address);
     this.#holdings.adopt(ident ?? ANONYMOUS_IDENT, cidr, watched);
     this.#outbox.save();
     this.#requests.claimStranded(nowMs);
@@ -269,22 +269,26 @@ export class Allocator implements IpamMachine {
   }
 
   noteStranger(stranger: StrangerStatus, nowMs: number): boolean {
-    const isNew = !this.#strangers.list.some(({ address }) => address === stranger.address);
-    const isCredible = this.#strangers.note(stranger, nowMs);
+    const isNew = !this.#unmanaged.list.some(({ address }) => address === stranger.address);
+    const isCredible = this.#unmanaged.note(stranger, nowMs);
     if (!isNew) return isCredible;
     const fields = { address: formatIpv4(stranger.address), mac: formatMac(stranger.mac) };
     if (isCredible) {
-      this.#outbox.log('warn', 'an address is in use that no allocator handed out', fields);
-    } else this.#outbox.log('debug', 'answers for too many addresses are ignored', fields);
+      this.#outbox.log(
+        'warn',
+        'address is in use by a device that Weave Net did not assign it to',
+        fields,
+      );
+    } else this.#outbox.log('debug', 'too many unmanaged addresses; ignoring ARP reply', fields);
     return isCredible;
   }
 
   strangers(): readonly StrangerStatus[] {
-    return this.#strangers.list;
+    return this.#unmanaged.list;
   }
 
   forgetStranger(address: Ipv4, nowMs: number): void {
-    this.#strangers.forget(address);
+    this.#unmanaged.forget(address);
     this.#requests.retry(nowMs);
     this.#finish(nowMs);
   }
@@ -314,17 +318,14 @@ export class Allocator implements IpamMachine {
     this.#peers.refresh(owners, nowMs);
     this.#peers.prune(owners);
     this.#handshakes.meet(this.#peers.known, nowMs);
-    this.#updateHold(nowMs);
+    this.#updateGate(nowMs);
   }
 
   handleStandstill(nowMs: number, isCertain: boolean): void {
     this.#nowMs = nowMs;
-    this.#outbox.log(
-      'warn',
-      'this process stood still; asking whether our addresses are still ours',
-    );
+    this.#outbox.log('warn', 'process was stalled or suspended; reconfirming IP ranges with peers');
     const { standstillHoldMs, startHoldMs } = this.#tuning;
-    this.#hold.doubt(nowMs, isCertain ? standstillHoldMs : startHoldMs);
+    this.#gate.doubt(nowMs, isCertain ? standstillHoldMs : startHoldMs);
     this.#handshakes.renew(nowMs);
     this.#finish(nowMs);
   }
@@ -340,7 +341,7 @@ export class Allocator implements IpamMachine {
     this.#nowMs = nowMs;
     this.#ringGossip.handleBroadcast(payload, source, nowMs);
     this.#finish(nowMs);
-    return this.#news;
+    return this.#gossipData;
   }
 
   onGossipUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void {
@@ -350,7 +351,7 @@ export class Allocator implements IpamMachine {
   }
 
   completeState(): GossipData {
-    return this.#news;
+    return this.#gossipData;
   }
 
   handleTimeout(nowMs: number): void {
@@ -359,13 +360,13 @@ export class Allocator implements IpamMachine {
     this.#requests.handleTimeout(nowMs);
     this.#election.handleTimeout(nowMs);
     this.#handshakes.handleTimeout(nowMs);
-    this.#updateHold(nowMs);
+    this.#updateGate(nowMs);
     if (nowMs < this.#tickAtMs) return;
     this.#tickAtMs = nowMs + TICK_MS;
     this.handlePeersChanged(nowMs);
     const { conflicts } = this.#holdings;
     conflicts.expire(nowMs);
-    this.#strangers.expire(nowMs);
+    this.#unmanaged.expire(nowMs);
     if (this.#election.awaiting) this.#election.repeat();
     this.#requests.handleTick(nowMs);
     this.#departures.handleTick(nowMs);
@@ -431,9 +432,9 @@ export class Allocator implements IpamMachine {
       holdings: this.#holdings,
       requests: this.#requests,
       election: this.#election,
-      hold: this.#hold,
+      hold: this.#gate,
       handshakes: this.#handshakes,
-      strangers: this.#strangers,
+      strangers: this.#unmanaged,
     };
   }
 
@@ -442,7 +443,7 @@ export class Allocator implements IpamMachine {
     const id = this.#nextId++;
     if (this.#leaving) this.#complete(id, 'ipam-leaving', `${what} cancelled`);
     else if (this.#requests.isFull) {
-      this.#complete(id, 'ipam-too-many-requests', `${what}: too many requests wait already`);
+      this.#complete(id, 'ipam-too-many-requests', `${what} rejected: too many pending requests`);
     } else run(id);
     this.#finish(nowMs);
     return id;
@@ -477,7 +478,10 @@ export class Allocator implements IpamMachine {
     this.#outbox.broadcast();
   }
 
-  /** @param isDisputed who owns what must be confirmed anew */
+  /**
+   * Handles a change to the ring. If `isDisputed` is set, peers must confirm the local ranges
+   * again.
+   */
   #ringChanged(nowMs: number, isDisputed: boolean): void {
     this.#election.end();
     this.#outbox.save();
@@ -486,14 +490,17 @@ export class Allocator implements IpamMachine {
     this.#peers.prune(owners);
     if (isDisputed) this.#handshakes.renew(nowMs);
     else this.#handshakes.retry(nowMs);
-    this.#updateHold(nowMs);
+    this.#updateGate(nowMs);
     this.#requests.retry(nowMs);
   }
 
-  /** To be called after anything that may matter: time, topology, ring, messages. */
-  #updateHold(nowMs: number): void {
+  /**
+   * Re-evaluates whether allocation is paused. Call this after every timer, topology change, ring
+   * change or message.
+   */
+  #updateGate(nowMs: number): void {
     const { peers } = this.#statusParts();
-    const isChanged = this.#hold.update(
+    const isChanged = this.#gate.update(
       {
         isCloned: peers.isCloned(),
         owners: this.#holdings.ring.owners(),
@@ -506,16 +513,17 @@ export class Allocator implements IpamMachine {
       },
       nowMs,
     );
-    const { reason } = this.#hold;
-    // What peers use becomes theirs first: one of those who wait may have claimed it.
-    if (reason === null && this.#hasNews) this.#giveUsed();
+    const { reason } = this.#gate;
+    // Transfer addresses that peers are using before retrying requests, since a pending claim may
+    // be for one of them.
+    if (reason === null && this.#hasUpdates) this.#transferUsedAddresses();
     if (isChanged && reason === null) this.#requests.retry(nowMs);
-    // Checks are over in milliseconds, and come with every peer that is met.
+    // Don't log 'checking': it happens for every new peer and normally lasts only milliseconds.
     if (isChanged && reason !== null && reason !== 'checking') {
-      this.#outbox.log('warn', 'no new addresses for now', { why: reason });
+      this.#outbox.log('warn', 'address allocation paused', { why: reason });
     }
-    if (reason === null && this.#hasNews) {
-      this.#hasNews = false;
+    if (reason === null && this.#hasUpdates) {
+      this.#hasUpdates = false;
       this.#ringGossip.answerRequests(nowMs);
       this.#requests.retry(nowMs);
     }
@@ -538,28 +546,32 @@ export class Allocator implements IpamMachine {
       nowMs,
     );
     if (!isOver) return;
-    // Without a ring nobody owns anything, and whoever founds one learns what is in use.
+    // Without a ring, no address has another owner. The peer that creates the ring learns which
+    // addresses are in use.
     this.#outbox.arrived(ring.isEmpty ? [] : strandedOf(this.#holdings));
   }
 
-  /** In the log once at its start and once at its end. */
+  /** Logs an address conflict once when it starts and once when it ends. */
   #reportConflict(): void {
     const conflict = conflictOf(this.#statusParts());
     if ((conflict === null) === (this.#conflict === null)) return;
     this.#conflict = conflict;
-    if (conflict === null) this.#outbox.log('info', 'addresses do not conflict any more');
-    else this.#outbox.log('warn', 'addresses conflict', { reason: conflict });
+    if (conflict === null) this.#outbox.log('info', 'address conflict resolved');
+    else this.#outbox.log('warn', 'address conflict detected', { reason: conflict });
   }
 
-  /** Peers that use addresses of our ranges get them, as far as they are free. */
-  #giveUsed(): void {
+  /**
+   * Transfers local addresses that other peers are using to those peers, unless they are allocated
+   * here.
+   */
+  #transferUsedAddresses(): void {
     const given = [...this.#handshakes.shared.strays()].flatMap(({ peer, ranges }) =>
       this.#holdings.giveUsed(peer, ranges) ? [peer] : [],
     );
     if (given.length === 0) return;
     this.#outbox.save();
     this.#outbox.broadcast();
-    // A broadcast may not reach a peer yet that has just been met, and it waits for this.
+    // Also send the ring by unicast, because a broadcast may not reach a newly connected peer yet.
     for (const peer of given) this.#ringGossip.sendRing(peer, this.#nowMs);
   }
 
@@ -570,10 +582,11 @@ export class Allocator implements IpamMachine {
       uidOf: (peer) => mesh.uidOf(peer),
       owners: () => ring.owners(),
       word: () => ({
-        // Who has no ring is given nothing, while what it uses is left out.
+        // When leaving, report no ring. Peers then avoid the addresses still in use here, but
+        // transfer nothing back.
         ring: this.#leaving ? 0n : ring.id,
         universe: ring.range,
-        // Nothing is handed out of what an original disputes.
+        // Don't claim ranges that a legacy peer disputes. They are not allocated from.
         owns:
           conflicts.size > 0 ? subtract(ring.localRanges(), conflicts.ranges) : ring.localRanges(),
         strays: owned.strays(),
@@ -598,12 +611,12 @@ export class Allocator implements IpamMachine {
       },
       onOtherRange: (peer, range) => this.#ringGossip.refuseRange(peer, range, this.#nowMs),
       onNews: () => {
-        this.#hasNews = true;
+        this.#hasUpdates = true;
       },
     });
   }
 
-  /** See choose-ring.ts. */
+  /** Returns how willing this host is to give up its ring. See choose-ring.ts. */
   #readiness(): number {
     const { ring, owned } = this.#holdings;
     const owners = ring.owners();
@@ -621,11 +634,11 @@ export class Allocator implements IpamMachine {
     }
   }
 
-  /** Addresses became free: somebody may be waiting for one. */
+  /** Persists released addresses, notifies peers and retries pending requests. */
   #released(nowMs: number): void {
     this.#nowMs = nowMs;
-    // A peer may use the same ones: they become its own now.
-    this.#hasNews = true;
+    // If a peer uses one of the released addresses, it can now be transferred to that peer.
+    this.#hasUpdates = true;
     this.#outbox.save();
     this.#handshakes.tellSharers(nowMs);
     this.#requests.retry(nowMs);
@@ -633,7 +646,7 @@ export class Allocator implements IpamMachine {
   }
 
   #finish(nowMs: number): void {
-    this.#updateHold(nowMs);
+    this.#updateGate(nowMs);
     if (!this.#leaving && this.#holdings.reportFree(nowMs)) this.#outbox.save();
   }
 }

@@ -1,49 +1,55 @@
 /**
- * Whether this host may exchange data with others. While a host is alone, nobody knows its
- * addresses: others may use the same ones, if each has a ring of its own, or if our ranges were
- * taken over while we were away. So a host that was alone compares first, and what it uses but does
- * not own is replaced before any frame leaves. Hosts that are connected already change nothing:
- * their addresses are known, and both sides show a conflict.
+ * Blocks data traffic from a previously isolated host until its addresses have been checked for
+ * conflicts.
  *
- *   alone ── a peer ──> meeting ── one ring, all confirmed, strays decided ──> joined
- *     ^                                                                         │
- *     └──────────────────────────── nobody in contact ──────────────────────────┘
+ * While a host is alone, other hosts may allocate the same addresses, either because they have a
+ * separate ring or because they took over its ranges. When the host connects, it therefore compares
+ * addresses first, and replaces those that it uses but does not own before it sends any frame.
+ * Hosts that are already connected keep their addresses, and both sides report the conflict.
+ *
+ *    alone ── peer connects ──> meeting ── one ring, ranges confirmed, strays resolved ──> joined
+ *      ^                                                                                    │
+ *      └─────────────────────────────────── no peers left ──────────────────────────────────┘
  */
 import type { Timeout } from '../core/clock.js';
 
-/** Peers without an allocator never confirm. */
-const CONFIRM_MS = 1_000;
+/** How long to wait for confirmations. Peers without an allocator never send one. */
+const CONFIRM_TIMEOUT_MS = 1_000;
 /**
- * The owner of a range gives us what we use of it, unless another host uses it: then no answer
- * comes. A busy owner must have time for one, as a workload would lose its address.
+ * How long to wait for a range's owner to transfer the addresses in use here. The owner does not
+ * reply if another host uses them. The timeout is generous, because a workload loses its address
+ * when it expires.
  */
-const GIFT_MS = 5_000;
-/** Rings that can't become one keep hosts apart for no longer: the conflict is shown. */
-const AGREE_MS = 60_000;
+const TRANSFER_TIMEOUT_MS = 5_000;
+/**
+ * How long to wait for peers to agree on one ring. After this, traffic flows and the conflict is
+ * reported.
+ */
+const AGREE_TIMEOUT_MS = 60_000;
 
 export interface ArrivalView {
-  /** Peers in contact, without ourselves. */
+  /** Number of other peers in the topology. */
   readonly contacts: number;
-  /** Those in contact have one ring, or ours stays in any case. */
+  /** Whether all connected peers share one ring, or the local ring is certain to be kept. */
   readonly isAgreed: boolean;
   readonly isConfirmed: boolean;
-  /** Addresses that others own and we use, as long as they may still be given to us. */
+  /** Number of addresses in use here that other peers own and may still transfer to this host. */
   readonly undecided: number;
 }
 
 export class Arrival {
   #phase: 'alone' | 'meeting' | 'joined' = 'alone';
   #sinceMs = 0;
-  /** When all but the undecided addresses was settled. */
+  /** Time at which only the undecided addresses were left to wait for. */
   #settledMs: number | null = null;
-  /** When time alone may change something. */
+  /** Time of the next timeout, or null if none is pending. */
   #nextMs: number | null = null;
 
   get isOver(): boolean {
     return this.#phase === 'joined';
   }
 
-  /** @returns true once, when it is over */
+  /** Advances the state machine. Returns true only on the transition to `joined`. */
   update({ contacts, isAgreed, isConfirmed, undecided }: ArrivalView, nowMs: number): boolean {
     this.#nextMs = null;
     if (contacts === 0) {
@@ -57,15 +63,17 @@ export class Arrival {
       this.#settledMs = null;
     }
     const passedMs = nowMs - this.#sinceMs;
-    const isSettled = (isAgreed && (isConfirmed || passedMs >= CONFIRM_MS)) || passedMs >= AGREE_MS;
+    const isSettled =
+      (isAgreed && (isConfirmed || passedMs >= CONFIRM_TIMEOUT_MS)) || passedMs >= AGREE_TIMEOUT_MS;
     if (!isSettled) {
       this.#settledMs = null;
-      this.#nextMs = this.#sinceMs + (passedMs < CONFIRM_MS ? CONFIRM_MS : AGREE_MS);
+      this.#nextMs =
+        this.#sinceMs + (passedMs < CONFIRM_TIMEOUT_MS ? CONFIRM_TIMEOUT_MS : AGREE_TIMEOUT_MS);
       return false;
     }
     this.#settledMs ??= nowMs;
-    if (undecided > 0 && nowMs - this.#settledMs < GIFT_MS) {
-      this.#nextMs = this.#settledMs + GIFT_MS;
+    if (undecided > 0 && nowMs - this.#settledMs < TRANSFER_TIMEOUT_MS) {
+      this.#nextMs = this.#settledMs + TRANSFER_TIMEOUT_MS;
       return false;
     }
     this.#phase = 'joined';

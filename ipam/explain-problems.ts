@@ -1,6 +1,6 @@
 /**
- * `weave ipam check`: each thing that is wrong or waits, with its cause. Empty: all is well. What
- * repairs it is in api/faults.ts.
+ * Builds the findings of `weave ipam check`: every IPAM problem or blocked request, with its cause.
+ * The suggested fixes are in api/faults.ts.
  */
 import { formatDuration } from '../core/duration.js';
 import { type Cidr, formatCidr, formatIpv4 } from '../core/ipv4.js';
@@ -12,11 +12,14 @@ import { doubtAboutAdvice } from './peers/rmpeer-check.js';
 import { hostRangeOf, overlaps, rangeOf, sizeOf } from './space/range.js';
 import { formatOtherUser, type StatusParts } from './status.js';
 
-/** Findings about single things of a kind; the rest is counted. */
-const MAX_OF_A_KIND = 20;
+/** Maximum number of findings listed per category. */
+const MAX_PER_CATEGORY = 20;
 
-/** @param code null: it ends by itself. @param subject for the remedy */
-const found = (text: string, code: IpamFaultCode | null = null, subject = ''): IpamFinding => ({
+/**
+ * Creates a finding. `code` is null if the problem resolves automatically. `subject` is the host or
+ * address that the suggested fix refers to.
+ */
+const finding = (text: string, code: IpamFaultCode | null = null, subject = ''): IpamFinding => ({
   code,
   text,
   subject,
@@ -25,7 +28,7 @@ const found = (text: string, code: IpamFaultCode | null = null, subject = ''): I
 export function explain(parts: StatusParts, status: IpamStatus, nowMs: number): IpamFinding[] {
   return [
     ...explainVote(parts, status),
-    ...explainHeld(parts, status),
+    ...explainPause(parts, status),
     ...explainOwners(parts, status, nowMs),
     ...explainAllocates(parts, status),
     ...explainClaims(parts, status),
@@ -33,54 +36,62 @@ export function explain(parts: StatusParts, status: IpamStatus, nowMs: number): 
     ...explainRefusals(parts, nowMs),
     ...explainStranded(parts, status),
     ...explainDuplicates(parts, status),
-    ...explainStrangers(status),
+    ...explainUnmanaged(status),
   ];
 }
 
 function explainVote(_parts: StatusParts, { vote }: IpamStatus): IpamFinding[] {
   if (vote === null) return [];
   if (!vote.elector) {
-    return [found('no other host has told this observer who owns which addresses', 'not-told')];
+    return [
+      finding(
+        'this host is an IPAM observer and has not yet received the range assignments from any peer',
+        'not-told',
+      ),
+    ];
   }
   const missing = vote.quorum - vote.knownNodes;
   const cause =
     missing > 0
-      ? `only ${vote.knownNodes} of the ${vote.quorum} peers that must agree have been heard of`
-      : 'the peers that must agree have not all answered yet';
-  return [found(`nobody owns addresses yet: ${cause}`, 'no-owners')];
+      ? `only ${vote.knownNodes} of the ${vote.quorum} peers required for a quorum have been seen`
+      : 'not enough peers have voted yet';
+  return [
+    finding(`the allocation range has not been divided among peers yet: ${cause}`, 'no-owners'),
+  ];
 }
 
-function explainHeld(parts: StatusParts, { held }: IpamStatus): IpamFinding[] {
+function explainPause(parts: StatusParts, { held }: IpamStatus): IpamFinding[] {
   switch (held) {
     case null:
       return [];
     case 'starting':
       return [
-        found(
-          'this host has just started, or stood still, and its ranges may have been taken over since; ' +
-            'new addresses wait until another owner of ranges has confirmed them',
+        finding(
+          'allocation is paused until another range owner confirms the IP ranges of this host, because they may have been taken over while it was stopped or suspended',
         ),
       ];
     case 'checking': {
       const names = [...parts.handshakes.awaited].map((peer) => parts.peers.describe(peer));
       return [
-        found(
-          'new addresses wait until these peers have confirmed that they use none of ours: ' +
-            `${names.slice(0, 8).join(', ')}. That takes milliseconds, or a minute if one hangs`,
+        finding(
+          `allocation is paused until these peers confirm the IP ranges of this host: ${names.slice(0, 8).join(', ')}. This normally takes milliseconds, or up to a minute if a peer is unresponsive`,
         ),
       ];
     }
     case 'cloned':
-      return [found('new addresses wait for some seconds: another host may have our peer name')];
+      return [
+        finding(
+          'allocation is paused for a few seconds because another host may have the same peer name',
+        ),
+      ];
     case 'isolated': {
       const { holdings, peers, options } = parts;
       const missing = [...holdings.ring.owners()]
         .filter((peer) => peer !== options.localPeer && !peers.isReachable(peer))
         .map((peer) => peers.describe(peer));
       return [
-        found(
-          `this host is cut off from most owners of ranges (${missing.slice(0, 8).join(', ')}), which ` +
-            'may take its ranges over, so it hands out no new addresses until they are back',
+        finding(
+          `allocation is paused because most range owners are unreachable (${missing.slice(0, 8).join(', ')}) and may take over the IP ranges of this host`,
           'cut-off',
         ),
       ];
@@ -88,13 +99,16 @@ function explainHeld(parts: StatusParts, { held }: IpamStatus): IpamFinding[] {
   }
 }
 
-/** Whoever is away for a moment only is no fault of the allocator: its addresses stay its own. */
+/**
+ * Reports unreachable range owners. A brief absence is not reported, because the owner keeps its
+ * addresses.
+ */
 function explainOwners(parts: StatusParts, status: IpamStatus, nowMs: number): IpamFinding[] {
   const { peers, holdings } = parts;
   const view = { peers, owners: holdings.ring.owners() };
   const absent = status.owners.filter(({ reachable, isExcused }) => !reachable && !isExcused);
   if (absent.length > 0 && peers.known.size <= 1) {
-    // That is told above.
+    // `explainPause` already reports this case.
     return status.held === 'isolated' ? [] : [explainIsolation(parts, absent)];
   }
   return absent.flatMap(({ peer, nickname, addresses, free, unreachableMs }) => {
@@ -102,21 +116,22 @@ function explainOwners(parts: StatusParts, status: IpamStatus, nowMs: number): I
     if (doubt?.kind === 'recent') return [];
     const share = ((100 * addresses) / status.universeAddresses).toFixed(1);
     const name = formatPeerName(peer);
-    const text =
-      `${name}(${printable(nickname)}) owns ${addresses} addresses (${share} % of the range, ${free} ` +
-      `free when last heard of) and has been unreachable for ${formatDuration(unreachableMs)}`;
-    if (doubt?.kind !== 'minority') return found(text, 'owner-gone', name);
-    const here = `this host reaches only ${doubt.reached} of ${doubt.owners} owners`;
-    return found(`${text}; ${here}`, 'cut-off');
+    const text = `${name}(${printable(nickname)}) owns ${addresses} addresses (${share} % of the range, ${free} free when last seen) and has been unreachable for ${formatDuration(unreachableMs)}`;
+    if (doubt?.kind !== 'minority') return finding(text, 'owner-gone', name);
+    const here = `this host can reach only ${doubt.reached} of ${doubt.owners} range owners`;
+    return finding(`${text}; ${here}`, 'cut-off');
   });
 }
 
-/** Who reaches nobody can't know who is dead. */
+/**
+ * Reports that this host is isolated. It does not advise removing peers, because an isolated host
+ * cannot tell which peers are dead.
+ */
 function explainIsolation({ peers }: StatusParts, absent: IpamStatus['owners']): IpamFinding {
   const names = absent.slice(0, 8).map(({ peer }) => printable(peers.describe(peer)));
   const all = absent.length > names.length ? `${names.join(', ')}, …` : names.join(', ');
-  const text = `this host reaches none of the others that own addresses (${all})`;
-  return found(`${text}. Those in use stay as they are`, 'cut-off');
+  const text = `this host cannot reach any other range owner (${all})`;
+  return finding(`${text}. Addresses already in use are not affected`, 'cut-off');
 }
 
 function explainAllocates(parts: StatusParts, status: IpamStatus): IpamFinding[] {
@@ -128,15 +143,15 @@ function explainAllocates(parts: StatusParts, status: IpamStatus): IpamFinding[]
     entry.idents.push(printable(ident));
     waiting.set(key, entry);
   }
-  return [...waiting].slice(0, MAX_OF_A_KIND).map(([key, { subnet, idents }]) => {
+  return [...waiting].slice(0, MAX_PER_CATEGORY).map(([key, { subnet, idents }]) => {
     const who = idents.slice(0, 3).join(', ') + (idents.length > 3 ? ', …' : '');
-    const text = `${idents.length} request(s) wait for an address of ${key} (${who})`;
-    return found(`${text}: ${whereAddressesAre(parts, subnet)}`, 'none-free');
+    const text = `${idents.length} request(s) waiting for a free address in ${key} (${who})`;
+    return finding(`${text}: ${describeDistribution(parts, subnet)}`, 'none-free');
   });
 }
 
-/** Exhaustion says how many addresses are where. */
-function whereAddressesAre({ holdings, peers, options }: StatusParts, subnet: Cidr): string {
+/** Describes how the addresses of an exhausted subnet are distributed among peers. */
+function describeDistribution({ holdings, peers, options }: StatusParts, subnet: Cidr): string {
   const { ring, space } = holdings;
   const range = hostRangeOf(subnet);
   const used = space.countOwned(range) - space.countFree(range);
@@ -155,26 +170,26 @@ function whereAddressesAre({ holdings, peers, options }: StatusParts, subnet: Ci
     sizes.set(who, (sizes.get(who) ?? 0) + size);
   }
   for (const [who, size] of sizes) places.push(`${size} ${who}`);
-  return places.slice(0, MAX_OF_A_KIND).join('; ');
+  return places.slice(0, MAX_PER_CATEGORY).join('; ');
 }
 
 function explainClaims({ holdings, peers }: StatusParts, status: IpamStatus): IpamFinding[] {
-  return status.pendingClaims.slice(0, MAX_OF_A_KIND).map(({ ident, cidr }) => {
+  return status.pendingClaims.slice(0, MAX_PER_CATEGORY).map(({ ident, cidr }) => {
     const owner = holdings.ring.ownerOf(cidr.address);
     const cause = holdings.ring.isEmpty
-      ? 'nobody owns addresses yet'
+      ? 'the allocation range has not been divided among peers yet'
       : peers.isReachable(owner)
-        ? `its owner ${printable(peers.describe(owner))} has been asked for it`
+        ? `its owner ${printable(peers.describe(owner))} has not replied yet`
         : `its owner ${printable(peers.describe(owner))} is unreachable`;
-    return found(`the claim of ${formatCidr(cidr)} for ${printable(ident)} waits: ${cause}`);
+    return finding(`the claim of ${formatCidr(cidr)} for ${printable(ident)} is pending: ${cause}`);
   });
 }
 
 function explainConflicts({ peers }: StatusParts, status: IpamStatus): IpamFinding[] {
-  return status.conflicts.slice(0, MAX_OF_A_KIND).map(({ reason, theirs, sinceMs }) => {
+  return status.conflicts.slice(0, MAX_PER_CATEGORY).map(({ reason, theirs, sinceMs }) => {
     const who = printable(peers.describe(theirs));
-    const text = `disputed for ${formatDuration(sinceMs)}, nothing is handed out of it: ${reason}`;
-    return found(text, 'range-disputed', who);
+    const text = `an IP range has been disputed for ${formatDuration(sinceMs)} and is excluded from allocation: ${reason}`;
+    return finding(text, 'range-disputed', who);
   });
 }
 
@@ -182,8 +197,8 @@ function explainRefusals({ holdings, peers }: StatusParts, nowMs: number): IpamF
   return holdings.conflicts.refusals.map(({ peer, text, sinceMs }) => {
     const who = printable(peers.describe(peer));
     const since = formatDuration(nowMs - sinceMs);
-    return found(
-      `no addresses are shared with ${who} for ${since}: ${printable(text)}`,
+    return finding(
+      `unable to share the allocation range with ${who} for ${since}: ${printable(text)}`,
       'ranges-differ',
       who,
     );
@@ -193,33 +208,41 @@ function explainRefusals({ holdings, peers }: StatusParts, nowMs: number): IpamF
 function explainStranded({ peers }: StatusParts, status: IpamStatus): IpamFinding[] {
   const duplicates = new Set(status.duplicates.map(({ cidr }) => cidr.address));
   const waiting = status.stranded.filter(({ cidr }) => !duplicates.has(cidr.address));
-  return waiting.slice(0, MAX_OF_A_KIND).map(({ ident, cidr, owner }) => {
+  return waiting.slice(0, MAX_PER_CATEGORY).map(({ ident, cidr, owner }) => {
     const address = formatIpv4(cidr.address);
     const who = printable(peers.describe(owner));
     if (owner === 0) {
-      return found(`${address} of ${printable(ident)} waits for the range to have owners`);
+      return finding(
+        `address ${address} of ${printable(ident)} is unconfirmed until the allocation range is divided among peers`,
+      );
     }
-    const state = peers.isReachable(owner) ? 'it has been asked for it' : 'it is unreachable';
-    return found(`${address} of ${printable(ident)} lies in a range of ${who}; ${state}`);
+    const state = peers.isReachable(owner)
+      ? 'a transfer has been requested'
+      : 'that peer is unreachable';
+    return finding(
+      `address ${address} of ${printable(ident)} is in a range owned by ${who}; ${state}`,
+    );
   });
 }
 
 function explainDuplicates({ peers }: StatusParts, { duplicates }: IpamStatus): IpamFinding[] {
-  const findings = duplicates.slice(0, MAX_OF_A_KIND).map((one) => {
+  const findings = duplicates.slice(0, MAX_PER_CATEGORY).map((one) => {
     const [address, who] = [formatIpv4(one.cidr.address), peers.describe(one.peer)];
     const users = `here by ${printable(one.ident)}, and ${formatOtherUser(one, who)}`;
-    return found(`${address} is in use twice: ${users}`, 'used-twice');
+    return finding(`${address} is in use twice: ${users}`, 'used-twice');
   });
   const more = duplicates.length - findings.length;
-  return more > 0 ? [...findings, found(`${more} more addresses are in use twice`)] : findings;
+  return more > 0 ? [...findings, finding(`${more} more addresses are in use twice`)] : findings;
 }
 
-function explainStrangers({ strangers }: IpamStatus): IpamFinding[] {
-  const findings = strangers.slice(0, MAX_OF_A_KIND).map(({ address, mac }) => {
+function explainUnmanaged({ strangers }: IpamStatus): IpamFinding[] {
+  const findings = strangers.slice(0, MAX_PER_CATEGORY).map(({ address, mac }) => {
     const text = formatIpv4(address);
-    const why = `MAC ${formatMac(mac)} uses it, but didn't get it from Weave Net`;
-    return found(`${text} is not handed out: ${why}`, 'stranger', text);
+    const why = `the device with MAC ${formatMac(mac)} is using it, although Weave Net did not assign it`;
+    return finding(`${text} is excluded from allocation: ${why}`, 'stranger', text);
   });
   const more = strangers.length - findings.length;
-  return more > 0 ? [...findings, found(`${more} more addresses are used like that`)] : findings;
+  return more > 0
+    ? [...findings, finding(`${more} more addresses are in use by unmanaged devices`)]
+    : findings;
 }

@@ -1,11 +1,12 @@
 /**
- * What the allocator takes and gives; the host side (persistence, API, workloads, the mesh) builds
- * on these shapes alone. The class `Allocator` in allocator.ts implements `IpamMachine`.
+ * Defines the allocator's inputs and outputs. Persistence, the API, workloads and the mesh depend
+ * only on these types. `Allocator` in allocator.ts implements `IpamMachine`.
  *
- * The caller owns time, files and sockets. After every input, gossip included, it takes actions
- * until `pollAction` answers null and carries each out before it takes the next: `persist` comes
- * before all that depends on what it stores, so that a crash between any two actions leaves no
- * address in two hands. Texts of errors and pages are the original's where it had them.
+ * The caller provides the clock, storage and sockets. After every input, including gossip, it must
+ * call `pollAction` until that returns null, and finish each action before polling the next. A
+ * `persist` action precedes every action that depends on it, so a crash between two actions can
+ * never leave an address allocated twice. Error and status texts match those of Weave Net 2 where
+ * it has them.
  * Source: docs/reference/ipam.md 7, 8, 10 to 13, 16, 17.
  */
 import type { Timeout } from '../core/clock.js';
@@ -17,62 +18,83 @@ import type { Random } from '../core/random.js';
 import type { GossipChannel, GossipData } from '../mesh/gossip-channel.js';
 import type { KeyBook, SignatureCheck } from '../mesh/members/key-book.js';
 
-/** Name of the gossip channel, as the original has it. */
+/** Name of the IPAM gossip channel, as defined by Weave Net 2. */
 export const IPAM_CHANNEL = 'IPallocation';
-/** Identifier of a caller that does not know its workload: the address itself is stored. */
+/**
+ * Identifier used when the caller does not know the workload. The allocation is then stored under
+ * the address itself.
+ */
 export const ANONYMOUS_IDENT = '_';
 /** Identifier of the host's own addresses on the bridge. */
 export const EXPOSE_IDENT = 'weave:expose';
-/** Start of the identifiers of virtual machines, before the MAC address. They can move. */
+/**
+ * Prefix of virtual machine identifiers, followed by the MAC address. VMs can migrate between
+ * hosts.
+ */
 export const MACHINE_PREFIX = 'mac:';
 
-/** How the address range gets its first owners. */
+/** How the allocation range is initially divided among peers. */
 export type IpamInit =
-  /** By vote. `peers` is how many the user expects; null or 0: guessed from the targets. */
+  /**
+   * Peers vote on the split. `peers` is the expected peer count. If it is null or 0, it is
+   * estimated from the connection targets.
+   */
   | { readonly mode: 'consensus'; readonly peers: number | null }
-  /** Without contact: every peer divides the range among the same names. */
+  /** Every peer divides the range among the same fixed list of peers, without communicating. */
   | { readonly mode: 'seed'; readonly peers: readonly PeerName[] }
-  /** By others; this peer has no vote. */
+  /** This peer does not vote, and waits for other peers to divide the range. */
   | { readonly mode: 'observer' };
 
 export interface IpamOptions {
   readonly localPeer: PeerName;
   readonly nickname: string;
-  /** Random, not 0, new at each start unless a snapshot brings one along. */
+  /** Random non-zero ID of this voter. A UID restored from a snapshot takes precedence. */
   readonly uid: bigint;
-  /** `--ipalloc-range`, a clean network of at least 4 addresses; see `parseSubnet`. */
+  /**
+   * The allocation range (`--ipalloc-range`): a network of at least 4 addresses with no host bits
+   * set. See `parseSubnet`.
+   */
   readonly universe: Cidr;
-  /** `--ipalloc-default-subnet`, or the range. Overlaps the range, may be larger. */
+  /**
+   * The default subnet (`--ipalloc-default-subnet`, or else the allocation range). It must overlap
+   * the allocation range and may be larger.
+   */
   readonly defaultSubnet: Cidr;
   readonly init: IpamInit;
   /**
-   * `--ipalloc-reclaim-after`: ranges of a peer that has been unreachable for so long pass to
-   * others when a majority agrees. null: only by `takeOver`. At least 5 minutes.
+   * How long a peer must be unreachable before a majority may take over its ranges
+   * (`--ipalloc-reclaim-after`, at least 5 minutes). If null, ranges are only taken over through
+   * `takeOver`.
    */
   readonly reclaimAfterMs: number | null;
 }
 
-/** A peer as the topology has it. */
+/** A peer in the mesh topology. */
 export interface KnownPeer {
   readonly name: PeerName;
   readonly nickname: string;
 }
 
-/** What the allocator asks the mesh, at any time. */
+/** The allocator's read-only view of the mesh. Its methods may be called at any time. */
 export interface IpamMeshView {
-  /** All peers of the topology, ourselves included. */
+  /** Returns all peers in the topology, including the local peer. */
   peers(): Iterable<KnownPeer>;
-  /** Another one each time that the peer's router starts; 0: not known. */
+  /** Returns the peer's UID, which changes whenever its router restarts, or 0 if it is unknown. */
   uidOf(peer: PeerName): bigint;
-  /** Reachable by a unicast right now. True for ourselves. */
+  /**
+   * Returns whether a unicast can currently be routed to the peer. Always true for the local peer.
+   */
   isReachable(peer: PeerName): boolean;
-  /** Targets of the router (command line, connect) that are not ourselves: guess of the quorum. */
+  /** Returns the number of connection targets, excluding this host. Used to estimate the quorum. */
   targetCount(): number;
-  /** Another living host may have our name. */
+  /** Returns whether another live host may have the same peer name. */
   isCloned(): boolean;
-  /** The router of an absent peer was stopped in order a short time ago, or the peer has left. */
+  /**
+   * Returns whether a peer's absence is expected, because it recently shut down cleanly or has left
+   * the network.
+   */
   isExcused(peer: PeerName): boolean;
-  /** Routers without a key may be of Weave Net 2. */
+  /** Returns whether the mesh accepts Weave Net 2 peers, which have no host key. */
   admitsOriginals(): boolean;
 }
 
@@ -80,31 +102,43 @@ export interface IpamModules {
   readonly random: Random;
   readonly mesh: IpamMeshView;
   /**
-   * The workload has ended, and its addresses are about to be freed: others may claim those outside
-   * of the range now. Default: never.
+   * Returns whether the workload has exited and its addresses are about to be released. Other
+   * workloads may then claim its addresses that are outside the allocation range. Defaults to
+   * false.
    */
   readonly hasEnded?: (ident: string) => boolean;
-  /** null: the network has no password, and so no keys: everybody is believed. */
+  /**
+   * The members' host keys. Null if the network has no password, in which case every peer is
+   * trusted.
+   */
   readonly keys?: KeyBook | null | undefined;
   readonly isSigned?: SignatureCheck | undefined;
 }
 
-/** How sure it is that a peer is dead; see peers/rmpeer-check.ts. */
+/** Options that relax the safety checks for removing a dead peer. See peers/rmpeer-check.ts. */
 export interface RemovalOptions {
-  /** The user knows more than this host can see: nobody needs to be asked. */
+  /** Whether to proceed without agreement from a majority of range owners. */
   readonly force: boolean;
-  /** It was deleted where hosts are managed, as a node in Kubernetes: no need to wait. */
+  /**
+   * Whether an orchestrator such as Kubernetes has deleted the host, which skips the minimum
+   * absence time.
+   */
   readonly isDeleted?: boolean;
 }
 
-/** Identifies a request until its `complete` action. Positive, never used again. */
+/** Identifies a request until its `complete` action. IDs are positive and never reused. */
 export type RequestId = number;
 
 export interface AllocateRequest {
   readonly ident: string;
-  /** Clean, at least 4 addresses, overlapping the range. null: the default subnet. */
+  /**
+   * The subnet to allocate from, or null for the default subnet. It must have at least 4 addresses,
+   * have no host bits set, and overlap the allocation range.
+   */
   readonly subnet: Cidr | null;
-  /** The identifier names a workload whose end we are told of: release its addresses then. */
+  /**
+   * Whether the identifier names a monitored workload, whose addresses are released when it exits.
+   */
   readonly watched: boolean;
 }
 
@@ -113,18 +147,22 @@ export interface ClaimRequest {
   readonly cidr: Cidr;
   readonly watched: boolean;
   /**
-   * Report success before the owner of the address has agreed, if it is unknown or unreachable.
-   * The claim stays pending after that; a later refusal shows in `explain` and the metrics.
+   * Whether to report success immediately if the address's owner is unknown or unreachable. The
+   * allocator keeps requesting the address, and a later denial appears in `explain` and the
+   * metrics.
    */
   readonly optimistic: boolean;
-  /** Others may use the address, too: nobody is asked or told. Only outside of the range. */
+  /**
+   * Whether other workloads may use the same address, which skips the duplicate check. Only allowed
+   * outside the allocation range.
+   */
   readonly anycast?: boolean;
 }
 
 /**
- * Why a request failed. Codes: `ipam-cancelled`, `ipam-out-of-range`, `ipam-address-in-use`,
- * `ipam-not-free`, `ipam-owned-by-peer`, `ipam-unreachable-owner`, `ipam-leaving`,
- * `ipam-too-many-requests`, `ipam-take-over-refused`, `ipam-anycast-in-range`.
+ * The result of a failed request. Codes: `ipam-cancelled`, `ipam-out-of-range`,
+ * `ipam-address-in-use`, `ipam-not-free`, `ipam-owned-by-peer`, `ipam-unreachable-owner`,
+ * `ipam-leaving`, `ipam-too-many-requests`, `ipam-take-over-refused`, `ipam-anycast-in-range`.
  */
 export interface IpamFailure {
   readonly status: 'failed';
@@ -137,7 +175,10 @@ export type IpamResult =
       readonly status: 'granted';
       readonly request: 'allocate';
       readonly cidr: Cidr;
-      /** False: the identifier had it before. True: free it if nobody can be told any more. */
+      /**
+       * Whether the address was newly allocated. If so, the caller must free it when the client has
+       * disconnected.
+       */
       readonly fresh: boolean;
     }
   | { readonly status: 'granted'; readonly request: 'claim'; readonly fresh: boolean }
@@ -145,21 +186,22 @@ export type IpamResult =
   | {
       readonly status: 'granted';
       readonly request: 'take-over';
-      /** Addresses that passed to us; 0 for a peer that owns nothing or is not known. */
+      /** Number of addresses taken over. 0 if the peer is unknown or owns none. */
       readonly addresses: number;
     }
   | IpamFailure;
 
 export type IpamAction =
-  /** Store it durably, replacing what was stored. If that fails the router must stop. */
+  /** Writes the change to disk. No later action may run until the write has succeeded. */
   | { readonly type: 'persist'; readonly change: IpamChange }
-  /** By the channel's `GossipSender`; losing it does no harm. */
+  /** Sends a message through the channel's `GossipSender`. Delivery is best-effort. */
   | { readonly type: 'unicast'; readonly destination: PeerName; readonly payload: Uint8Array }
   | { readonly type: 'broadcast'; readonly data: GossipData }
   | { readonly type: 'complete'; readonly id: RequestId; readonly result: IpamResult }
   /**
-   * This host was alone and has compared its addresses with those that it met: see arrival-gate.ts.
-   * `strays` are in use here, belong to others, and are to be replaced before data flows.
+   * Reports that this previously isolated host has finished its address conflict check (see
+   * arrival-gate.ts). `strays` are addresses in use here that other peers own. They must be
+   * replaced before traffic flows.
    */
   | { readonly type: 'arrived'; readonly strays: readonly StrandedStatus[] }
   | {
@@ -169,111 +211,125 @@ export type IpamAction =
       readonly fields: LogFields;
     };
 
-/** An address that somebody holds. */
+/** The addresses allocated to one identifier. */
 export interface OwnedAddresses {
   readonly ident: string;
   readonly watched: boolean;
-  /** In order of their coming. */
+  /** Addresses in the order in which they were allocated. */
   readonly cidrs: readonly Cidr[];
 }
 
 export interface RingEntry {
-  /** Start of a range that ends at the next entry's token, around the end of the ring. */
+  /**
+   * First address of the entry's range. The range extends to the next entry's token, wrapping
+   * around the ring.
+   */
   readonly token: Ipv4;
   readonly peer: PeerName;
-  /** u32, raised with every change. */
+  /** 32-bit version, incremented on every change. */
   readonly version: number;
-  /** Free addresses in the range as its owner said last; a hint. */
+  /** Number of free addresses that the owner last reported. This is only a hint. */
   readonly free: number;
 }
 
 export interface RingState {
   readonly start: Ipv4;
-  /** Behind the last address: up to 2^32. */
+  /** Exclusive end of the allocation range, at most 2^32. */
   readonly end: number;
-  /** By token. Empty: nobody owns anything yet. */
+  /** Entries sorted by token. Empty until the range has been divided. */
   readonly entries: readonly RingEntry[];
-  /** First owners, ascending. Rings of different seeds don't mix. */
+  /** The initial owners, in ascending order. Rings with different seeds cannot be merged. */
   readonly seeds: readonly PeerName[];
 }
 
 /**
- * All that must outlive a restart. Plain data without bigints, fit for JSON; readers must accept
- * unknown keys. Peer names are in their number form.
+ * The allocator state that must survive a restart. It is JSON-serialisable (no bigints), with peer
+ * names stored as numbers. Readers must accept unknown keys.
  */
 export interface IpamSnapshot {
   readonly localPeer: number;
   readonly universe: { readonly start: number; readonly end: number };
   readonly ring: {
     readonly seeds: readonly number[];
-    /** token, peer, version, free */
+    /** Ring entries as [token, peer, version, free] tuples. */
     readonly entries: readonly (readonly [number, number, number, number])[];
   };
   readonly owned: readonly {
     readonly ident: string;
     readonly watched: boolean;
-    /** address, prefix length */
+    /** Allocations as [address, prefix length] tuples. */
     readonly cidrs: readonly (readonly [number, number])[];
-    /** Those of `cidrs` whose range another peer has: they are claimed back. */
+    /** The addresses in `cidrs` that are in another peer's range and must be claimed back. */
     readonly stranded: readonly number[];
-    /** Those of `cidrs` that others may use, too. */
+    /** The addresses in `cidrs` that are anycast addresses. */
     readonly anycast?: readonly number[] | undefined;
   }[];
-  /** A voter must not forget its promises; null before the first vote and once there is a ring. */
+  /** This peer's encoded Paxos promises. Null before the first vote and once a ring exists. */
   readonly vote: string | null;
-  /** UID in decimal, so that a restarted voter is the same voter. */
+  /** The Paxos UID in decimal, stored so that a voter keeps its identity across restarts. */
   readonly uid: string;
-  /** The shortest time known of after which peers take over: see IpamOptions.reclaimAfterMs. */
+  /** The shortest automatic takeover delay known to this peer. See `IpamOptions.reclaimAfterMs`. */
   readonly reclaimAfterMs: number | null;
 }
 
 export type StoredHolder = IpamSnapshot['owned'][number];
 
 /**
- * What is different from the state stored before, so that the cost of a change does not depend on
- * how much is there.
+ * A delta against the previously stored state. Storing deltas keeps the cost of a write independent
+ * of the number of allocations.
  */
 export interface IpamChange {
-  /** All but who holds what; null: as before. */
+  /** The state other than allocations, or null if it is unchanged. */
   readonly head: Omit<IpamSnapshot, 'owned'> | null;
-  /** Holders that changed, by identifier; null: holds nothing any more. */
+  /**
+   * Changed allocations, by identifier. A null value means that the identifier has no addresses
+   * left.
+   */
   readonly holders: ReadonlyMap<string, StoredHolder | null>;
-  /** The whole state at the moment of the call, which may hold later changes, too. */
+  /** Returns the complete current state, which may include later changes. */
   snapshot(): IpamSnapshot;
 }
 
-/** An address of a workload or the host that was there before us; `null` ident: unknown. */
+/**
+ * A workload or host address that was already in use before the allocator saw it. `ident` is null
+ * if the owner is unknown.
+ */
 export interface PreClaim {
   readonly ident: string | null;
   readonly cidr: Cidr;
   readonly watched: boolean;
 }
 
-/** What became of the stored data: all but the first two are to be set aside, not overwritten. */
+/**
+ * The result of restoring a snapshot. For outcomes other than `restored` and `empty`, the caller
+ * must move the stored file aside instead of overwriting it.
+ */
 export type RestoreOutcome = 'restored' | 'empty' | 'other-peer' | 'other-range' | 'damaged';
 
-/** Ranges of one owner. */
+/** Summary of the ranges that one peer owns. */
 export interface OwnerStatus {
   readonly peer: PeerName;
   readonly nickname: string;
   readonly addresses: number;
-  /** Of those, free as the owner said last. */
+  /** Number of free addresses that the owner last reported. */
   readonly free: number;
   readonly reachable: boolean;
-  /** Milliseconds since it was last reachable, as far as this run knows; 0 if it is. */
+  /**
+   * Milliseconds for which the peer has been unreachable during this run, or 0 if it is reachable.
+   */
   readonly unreachableMs: number;
-  /** It is absent, and that is no fault. */
+  /** Whether the peer's absence is expected, for example after a clean shutdown. */
   readonly isExcused: boolean;
 }
 
-/** A range over which peers contradict each other and that is therefore not handed out. */
+/** A range that two peers both claim to own. No addresses are allocated from it. */
 export interface ConflictStatus {
   readonly start: Ipv4;
   readonly end: number;
   readonly ours: PeerName;
   readonly theirs: PeerName;
   readonly sinceMs: number;
-  /** One sentence. */
+  /** One-sentence description of the conflict. */
   readonly reason: string;
 }
 
@@ -284,41 +340,46 @@ export interface StrandedStatus {
   readonly owner: PeerName;
 }
 
-/** An address in use here and at another peer. */
+/** An address that is in use both on this host and on another peer. */
 export interface DuplicateStatus {
   readonly cidr: Cidr;
-  /** What uses it here. */
+  /** Identifier of the local workload that uses the address. */
   readonly ident: string;
-  /** `UNKNOWN_PEER`: somebody answers for it whom no allocator knows. */
+  /**
+   * The other peer, or `UNKNOWN_PEER` if an unmanaged device answers ARP requests for the address.
+   */
   readonly peer: PeerName;
-  /** What uses it there; empty: not known. */
+  /** Identifier of the remote workload that uses the address, or empty if unknown. */
   readonly peerIdent: string;
 }
 
-/** An address of ours that is free for all we know, and that somebody uses. */
+/** An address that a device is using although no allocator assigned it. */
 export interface StrangerStatus {
   readonly address: Ipv4;
   readonly mac: Mac;
 }
 
-/** See may-allocate.ts. */
+/** The reason why allocation is paused. See may-allocate.ts. */
 export type Held = 'starting' | 'checking' | 'isolated' | 'cloned';
 
 export interface IpamStatus {
-  /** Text behind `Status: ` of the status page. */
+  /** The text shown after `Status: ` in `weave status`. */
   readonly summary: string;
   readonly universe: Cidr;
   readonly universeAddresses: number;
   readonly defaultSubnet: Cidr;
-  /** Addresses handed out of our own ranges. */
+  /** Number of addresses allocated from local ranges. */
   readonly activeAddresses: number;
-  /** Non-null while a vote is awaited. */
+  /** Progress of the initial consensus, or null if this peer is not waiting for one. */
   readonly vote: {
     readonly elector: boolean;
     readonly knownNodes: number;
     readonly quorum: number;
   } | null;
-  /** In ring order; a range around the end is two. Empty without a ring. */
+  /**
+   * The ranges in ring order. A range that wraps around is listed as two. Empty if there is no
+   * ring.
+   */
   readonly entries: readonly {
     readonly token: Ipv4;
     readonly size: number;
@@ -327,29 +388,34 @@ export interface IpamStatus {
     readonly known: boolean;
     readonly version: number;
   }[];
-  /** Ours first, then by name. */
+  /** Range owners, with the local peer first and the rest sorted by peer name. */
   readonly owners: readonly OwnerStatus[];
   readonly pendingClaims: readonly { readonly ident: string; readonly cidr: Cidr }[];
   readonly pendingAllocates: readonly { readonly ident: string; readonly subnet: Cidr }[];
   readonly conflicts: readonly ConflictStatus[];
   readonly stranded: readonly StrandedStatus[];
   readonly duplicates: readonly DuplicateStatus[];
-  /** The same of virtual machines that have just moved from one of the two to the other. */
+  /**
+   * Addresses that appear on two hosts only because a virtual machine has just migrated between
+   * them.
+   */
   readonly moved: readonly DuplicateStatus[];
   readonly strangers: readonly StrangerStatus[];
-  /** `addresses conflict with HOST: …`; null: they do not. */
+  /**
+   * Summary of current conflicts (`addresses conflict with HOST: …`), or null if there are none.
+   */
   readonly conflict: string | null;
-  /** Why new addresses wait although there are some; null: they do not. See may-allocate.ts. */
+  /** The reason why allocation is paused, or null if it is not. See may-allocate.ts. */
   readonly held: Held | null;
 }
 
-/** Values of the metrics; the first six are the original's. */
+/** Values of the IPAM gauge metrics. The first six also exist in Weave Net 2. */
 export interface IpamGauges {
   readonly localUsed: number;
   readonly max: number;
-  /** Peers that own ranges and are not in the topology. */
+  /** Number of peers that own ranges but are not in the topology. */
   readonly unreachableCount: number;
-  /** Of the range's addresses, 0 to 100. */
+  /** Percentage of the allocation range that unreachable peers own, from 0 to 100. */
   readonly unreachablePercentage: number;
   readonly pendingAllocates: number;
   readonly pendingClaims: number;
@@ -359,13 +425,16 @@ export interface IpamGauges {
   readonly ringEntries: number;
 }
 
-/** Behind an interface so that the API can be tested without a ring. */
+/**
+ * The allocator's state machine. It is an interface so that the API can be tested without a ring.
+ */
 export interface IpamMachine extends GossipChannel {
   /**
-   * Call once, before any other input and before the channel is registered.
-   * @param snapshot as the last `persist` action had it, or null. One of another peer or another
-   *   range is not used; the outcome tells, so that the caller can set the file aside.
-   * @param preClaims addresses found in use, e.g. on the bridge
+   * Starts the allocator. Call this once, before any other input and before registering the
+   * channel.
+   * @param snapshot The last persisted state, or null. A snapshot from another peer or allocation
+   *   range is ignored, and the return value says so.
+   * @param preClaims Addresses that are already in use, for example on the bridge.
    */
   start(
     snapshot: IpamSnapshot | null,
@@ -373,80 +442,112 @@ export interface IpamMachine extends GossipChannel {
     nowMs: number,
   ): RestoreOutcome;
 
-  /** All four end with one `complete` action, now or later. */
+  /**
+   * Requests an address. Like `claim`, `prime` and `takeOver`, it results in exactly one `complete`
+   * action.
+   */
   allocate(request: AllocateRequest, nowMs: number): RequestId;
   claim(request: ClaimRequest, nowMs: number): RequestId;
-  /** Completes when the range has owners, and makes that happen. */
+  /** Starts the initial consensus if necessary, and completes once the range has been divided. */
   prime(nowMs: number): RequestId;
   /**
-   * The ranges of a dead peer become ours, if all that can be asked agree that it is dead.
-   * @param peer nickname or name in text form
-   * Never while the peer is in the topology.
+   * Takes over the ranges of a dead peer, provided that all reachable v3 peers agree that it is
+   * dead. Always fails while the peer is in the topology.
+   * @param peer The peer's nickname or formatted peer name.
    */
   takeOver(peer: string, options: RemovalOptions, nowMs: number): RequestId;
-  /** The caller is gone: the request completes as cancelled unless it is complete. */
+  /** Cancels a request. Does nothing if the request has already completed. */
   cancel(id: RequestId, nowMs: number): void;
 
-  /** An address that nobody holds here is in use: it is held now, whoever owns its range. */
+  /**
+   * Records an address that was found in use on this host, regardless of which peer owns its range.
+   */
   adopt(found: PreClaim, nowMs: number): void;
-  /** Never waits. @throws {RequestError} `ipam-not-found`, with the original's text */
+  /**
+   * Releases one address immediately.
+   * @throws {RequestError} `ipam-not-found` if the identifier does not have the address.
+   */
   free(ident: string, address: Ipv4, nowMs: number): void;
-  /** All of an identifier. @throws {RequestError} `ipam-not-found`, with the original's text */
+  /**
+   * Releases all addresses of an identifier.
+   * @throws {RequestError} `ipam-not-found` if the identifier has no addresses.
+   */
   freeAll(ident: string, nowMs: number): void;
-  /** Addresses of an identifier within a subnet (null: the default), first and last excluded. */
+  /**
+   * Returns an identifier's addresses within a subnet (the default subnet if null), excluding the
+   * network and broadcast addresses.
+   */
   lookup(ident: string, subnet: Cidr | null): readonly Cidr[];
   list(): readonly OwnedAddresses[];
-  /** The identifier an address is held under; null: nobody holds it here. */
+  /**
+   * Returns the identifier that an address is allocated to on this host, or null if it is not
+   * allocated.
+   */
   holderOf(address: Ipv4): string | null;
 
-  /** Free addresses of ours behind this one: what will be handed out next. */
+  /**
+   * Returns up to `count` free local addresses after `after`. These are likely to be allocated
+   * next.
+   */
   nextFree(after: Ipv4, count: number): readonly Ipv4[];
   /**
-   * Somebody answers for an address who did not get it from an allocator.
-   * @returns false if that can't be believed: everything seems to be in use
+   * Records that a device answers ARP requests for an address that no allocator assigned to it.
+   * Returns false if the report is ignored because too many such addresses are already recorded.
    */
   noteStranger(stranger: StrangerStatus, nowMs: number): boolean;
-  /** All that were noted, and are to be looked for again from time to time. */
+  /** Returns all recorded unmanaged addresses. The caller should probe them again periodically. */
   strangers(): readonly StrangerStatus[];
-  /** Nobody answers for the address any more. */
+  /** Forgets an unmanaged address that no longer answers ARP requests. */
   forgetStranger(address: Ipv4, nowMs: number): void;
 
-  /** A workload has ended: what it waits for is cancelled, what it holds stays for now. */
+  /**
+   * Cancels the pending requests of a workload that has exited. Its addresses stay allocated for
+   * now.
+   */
   cancelOf(ident: string, nowMs: number): void;
-  /** It does not come back: all that it holds is free, if it was `watched`. */
+  /** Handles the permanent removal of a workload. Releases its addresses if it was `watched`. */
   workloadGone(ident: string, nowMs: number): void;
 
   /**
-   * We leave for good: requests are cancelled, our ranges pass to an heir. What was allocated is
-   * given away too. Later requests fail with `ipam-leaving`.
+   * Leaves the network permanently. Cancels pending requests and transfers all local ranges,
+   * including allocated addresses, to another peer. Later requests fail with `ipam-leaving`.
    */
   leave(nowMs: number): void;
-  /** The topology changed: peers came or went. Cheap; call it after every change. */
+  /** Handles peers joining or leaving. It is cheap enough to call after every topology change. */
   handlePeersChanged(nowMs: number): void;
 
   /**
-   * This process, or the whole host, stood still for longer than its peers may have waited for it:
-   * nothing is handed out until another owner has confirmed what is ours.
-   * @param isCertain false: a clock was set; then we wait for others for a short time only
+   * Handles a process stall or host suspend that lasted long enough for peers to time out.
+   * Allocation pauses until another owner confirms the local ranges.
+   * @param isCertain False if the only evidence is a wall-clock step. The pause then has a short
+   *   timeout.
    */
   handleStandstill(nowMs: number, isCertain: boolean): void;
 
   handleTimeout(nowMs: number): void;
   nextTimeout(): Timeout | null;
-  /** See the head of this file. */
+  /**
+   * Returns the next action, or null if there is none. The file header describes the ordering
+   * rules.
+   */
   pollAction(): IpamAction | null;
 
   status(nowMs: number): IpamStatus;
   gauges(): IpamGauges;
-  /** Events by stable name, for metrics. */
+  /** Event counters for metrics, keyed by a stable name. */
   readonly counters: Readonly<Record<string, number>>;
-  /** Addresses in use here are still being compared, so no data may leave this host. */
+  /**
+   * Whether the address conflict check is still running. The host must not send traffic until it
+   * finishes.
+   */
   readonly isArriving: boolean;
-  /** `weave ipam check`: what is wrong or waits, and why. */
+  /**
+   * Returns the findings for `weave ipam check`: problems and blocked requests, with their causes.
+   */
   explain(nowMs: number): readonly IpamFinding[];
 }
 
-/** With a remedy in api/faults.ts. */
+/** IPAM problems for which api/faults.ts suggests a fix. */
 export type IpamFaultCode =
   | 'no-owners'
   | 'not-told'
@@ -459,10 +560,12 @@ export type IpamFaultCode =
   | 'stranger';
 
 export interface IpamFinding {
-  /** null: it ends by itself. */
+  /** The problem code, or null if the problem resolves automatically. */
   readonly code: IpamFaultCode | null;
-  /** A sentence without full stop. */
+  /** One-sentence description, without a trailing full stop. */
   readonly text: string;
-  /** What the remedy is about, such as a host; empty: nothing else than this host. */
+  /**
+   * The host or address that the suggested fix refers to. Empty if the fix concerns only this host.
+   */
   readonly subject: string;
 }

@@ -1,41 +1,43 @@
 /**
- * Whether new addresses are handed out, and why not. The ring alone is no proof of what is ours: it
- * may come from a disk or from before a standstill, and a peer that has just been met may believe
- * to own the same. So addresses wait until all peers in contact have confirmed our ranges
- * (range-handshake.ts), and in these cases:
+ * Decides whether allocation is paused, and why. The local ring alone does not prove ownership: it
+ * may be stale after a restart or a stall, and a newly connected peer may claim the same ranges.
+ * Allocation therefore pauses until all connected peers have confirmed the local ranges
+ * (range-handshake.ts). It also pauses in these states:
  *
- *   starting   the ring comes from the store, or the process stood still: until another owner has
- *              confirmed it; if none can be reached, for a limited time
- *   isolated   peers take over the ranges of those that are gone for a time T
- *              (`--ipalloc-reclaim-after`), and we have been cut off from a majority for T/2
- *   cloned     another living host may have our name, and own the same ranges
+ *    starting   The ring was restored from disk or the process stalled. Lasts until another owner
+ *               confirms the ranges, or until a timeout if no owner is reachable.
+ *    isolated   Peers take over the ranges of an absent peer after T (`--ipalloc-reclaim-after`),
+ *               and this peer has been unable to reach a majority for T/2.
+ *    cloned     Another live host may have the same peer name, and therefore the same ranges.
  */
 import type { PeerName } from '../core/peer-name.js';
 import type { Held } from './interfaces.js';
 
 export interface HoldView {
-  /** Another host may have our name. */
+  /** Whether another host may have the same peer name. */
   readonly isCloned: boolean;
-  /** Of the ring. */
+  /** Peers that own ranges in the ring. */
   readonly owners: ReadonlySet<PeerName>;
-  /** T; null: nobody takes over by itself. */
+  /** The automatic takeover delay (T), or null if automatic takeover is disabled. */
   readonly reclaimAfterMs: number | null;
-  /** Peers in contact whose confirmation is missing. */
+  /** Connected peers that have not confirmed the local ranges yet. */
   readonly awaited: ReadonlySet<PeerName>;
   hasConfirmed(peer: PeerName): boolean;
-  /** In the topology. */
+  /** Returns whether the peer is in the topology. */
   isKnown(peer: PeerName): boolean;
-  /** When an owner left the topology; null: it is in it. */
+  /** Returns the time at which an owner left the topology, or null if it is still present. */
   goneSinceMs(peer: PeerName): number | null;
-  /** Who decides about peers that lost sight of each other at that time. */
+  /** Returns the peers that may vote on a takeover after a partition that began at `lostAtMs`. */
   electorate(lostAtMs: number): readonly PeerName[];
 }
 
 export class Hold {
   readonly #localPeer: PeerName;
   #reason: Held | null = null;
-  /** Until an owner has confirmed our ranges, or this time; null: nothing is in doubt. */
-  #doubtUntilMs: number | null = null;
+  /**
+   * Deadline for another owner to confirm the local ranges, or null if no confirmation is needed.
+   */
+  #confirmDeadlineMs: number | null = null;
   #lastMajorityMs = 0;
   #wasCloned = false;
 
@@ -43,7 +45,7 @@ export class Hold {
     this.#localPeer = localPeer;
   }
 
-  /** null: addresses are handed out. */
+  /** The reason why allocation is paused, or null if it is not. */
   get reason(): Held | null {
     return this.#reason;
   }
@@ -52,12 +54,15 @@ export class Hold {
     this.#lastMajorityMs = nowMs;
   }
 
-  /** Others may have taken our ranges over. @param forMs if no other owner can be reached */
+  /**
+   * Pauses allocation because the local ranges may have been taken over. `forMs` limits the pause
+   * if no other owner is reachable.
+   */
   doubt(nowMs: number, forMs: number): void {
-    this.#doubtUntilMs = nowMs + forMs;
+    this.#confirmDeadlineMs = nowMs + forMs;
   }
 
-  /** @returns whether `reason` changed */
+  /** Re-evaluates the pause. Returns whether `reason` changed. */
   update(view: HoldView, nowMs: number): boolean {
     const before = this.#reason;
     this.#reason = this.#next(view, nowMs);
@@ -76,29 +81,30 @@ export class Hold {
       this.#wasCloned = false;
       this.doubt(nowMs, 0);
     }
-    // Who has nothing can hand out nothing.
+    // A peer that owns no ranges cannot allocate anyway, so there is nothing to pause.
     if (!owners.has(this.#localPeer)) return null;
     const majorityMissingMs = nowMs - this.#lastMajorityMs;
     if (reclaimAfterMs !== null && majorityMissingMs >= reclaimAfterMs / 2) {
-      // Others may have decided by the time we are back.
+      // The majority may take over our ranges before we reconnect, so require a confirmation
+      // afterwards.
       this.doubt(nowMs, 0);
       return 'isolated';
     }
     if (awaited.size > 0) return 'checking';
-    if (this.#doubtUntilMs === null) return null;
+    if (this.#confirmDeadlineMs === null) return null;
     const others = [...owners].filter((peer) => peer !== this.#localPeer);
     const isConfirmed = others.some((peer) => view.hasConfirmed(peer));
-    const isOver = nowMs >= this.#doubtUntilMs && reclaimAfterMs === null;
+    const isOver = nowMs >= this.#confirmDeadlineMs && reclaimAfterMs === null;
     if (others.length > 0 && !isOver && (!isConfirmed || (reclaimAfterMs !== null && isCutOff))) {
       return 'starting';
     }
-    this.#doubtUntilMs = null;
+    this.#confirmDeadlineMs = null;
     return null;
   }
 
   /**
-   * Those that we have lost sight of may be a majority of those that decide about us: they could
-   * agree on something without us.
+   * Returns whether the unreachable peers form a majority of voters, and could therefore take over
+   * the local ranges.
    */
   #isCutOff(view: HoldView): boolean {
     if (view.reclaimAfterMs === null) return false;

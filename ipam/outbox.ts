@@ -1,6 +1,6 @@
 /**
- * What the allocator wants done. Whatever it tells the world rests on what it has stored, so a
- * pending snapshot always comes out first.
+ * Queues the allocator's output actions. A pending `persist` action is always returned first,
+ * because replies and messages depend on the state being stored.
  */
 import type { LogFields } from '../core/log.js';
 import type { PeerName } from '../core/peer-name.js';
@@ -14,20 +14,23 @@ import type {
 } from './interfaces.js';
 
 export class Outbox {
-  /** BOUNDED by what one input causes: the caller polls after each. */
+  /**
+   * BOUNDED by the actions that one input produces, because the caller drains the queue after each
+   * input.
+   */
   #actions: IpamAction[] = [];
   #next = 0;
   #unsaved = false;
   #broadcasting = false;
-  readonly #news: GossipData;
+  readonly #gossipData: GossipData;
   readonly #takeChange: () => IpamChange;
 
   constructor(modules: { readonly news: GossipData; readonly takeChange: () => IpamChange }) {
-    this.#news = modules.news;
+    this.#gossipData = modules.news;
     this.#takeChange = modules.takeChange;
   }
 
-  /** Something changed that must outlive a restart. */
+  /** Marks the state as changed, so that the next poll returns a `persist` action. */
   save(): void {
     this.#unsaved = true;
   }
@@ -36,11 +39,11 @@ export class Outbox {
     this.#actions.push({ type: 'unicast', destination, payload });
   }
 
-  /** Our state to everybody, once however often it is asked for. */
+  /** Queues a broadcast of the local state, unless one is already queued. */
   broadcast(): void {
     if (this.#broadcasting) return;
     this.#broadcasting = true;
-    this.#actions.push({ type: 'broadcast', data: this.#news });
+    this.#actions.push({ type: 'broadcast', data: this.#gossipData });
   }
 
   complete(id: RequestId, result: IpamResult): void {

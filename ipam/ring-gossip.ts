@@ -1,5 +1,5 @@
 /**
- * What peers tell each other: our state on its way out, others' states and requests coming in.
+ * Sends the local IPAM state to peers, and handles the states and space requests that they send.
  * Source: docs/reference/ipam.md 8.
  */
 import { digestOf } from '../core/crypto/digest.js';
@@ -34,15 +34,21 @@ export interface RingGossipModules {
   readonly outbox: Outbox;
   readonly handshakes: RangeHandshakes;
   readonly signatures: Signatures;
-  /** @param isDisputed who owns what must be confirmed anew */
+  /**
+   * Called when the ring changes. If `isDisputed` is set, peers must confirm the local ranges
+   * again.
+   */
   readonly onRingChanged: (nowMs: number, isDisputed: boolean) => void;
   readonly onBallot: (from: PeerName, ballot: Ballot, nowMs: number) => void;
-  /** We must not give space away now. */
+  /** Returns whether allocation is paused, in which case no space may be donated. */
   readonly isHeld: () => boolean;
   readonly count: (event: string) => void;
 }
 
-/** Our state, encoded when it is sent; all that waits for a neighbour is one such message. */
+/**
+ * Gossip data that encodes the current state at send time, so that queued updates collapse into one
+ * message.
+ */
 export class StateNews implements GossipData {
   readonly #encode: () => Uint8Array;
 
@@ -62,14 +68,17 @@ export class StateNews implements GossipData {
 type ReceivedRing = NonNullable<GossipState['ring']>;
 type StateWithRing = GossipState & { readonly ring: ReceivedRing };
 
-/** How a state came: from a neighbour; for all, maybe through relays; for us. */
-type Way = 'gossip' | 'broadcast' | 'unicast';
+/**
+ * How a state was delivered: by a neighbour's gossip, by a possibly relayed broadcast, or by
+ * unicast.
+ */
+type Delivery = 'gossip' | 'broadcast' | 'unicast';
 
 export class RingGossip {
   readonly #localPeer: PeerName;
   readonly #modules: RingGossipModules;
   #ringDigest = { revision: -1, digest: 0n };
-  /** The last one. */
+  /** The most recently encoded ping, reused for all pings sent at the same instant. */
   #ping: { readonly atMs: number; readonly payload: Uint8Array } | null = null;
 
   constructor(localPeer: PeerName, modules: RingGossipModules) {
@@ -81,16 +90,19 @@ export class RingGossip {
     return encodeState(this.#state(nowMs, null));
   }
 
-  /** Of all that our state says about the network; peers that agree have the same. */
+  /**
+   * Returns a digest of the replicated state. Peers that have converged compute the same digest.
+   */
   digestState(): bigint {
     const { peers, holdings, election } = this.#modules;
     const { ring } = holdings;
     const votes = ring.isEmpty ? (election.knowledge ?? []) : [];
     const order = (a: NodeEntry, b: NodeEntry): number =>
       a.node.name - b.node.name || Number(a.node.uid - b.node.uid);
-    // Peers may know one by different nicknames; those that are there say theirs themselves.
+    // Exclude nicknames. Peers may disagree about them, and connected peers announce their own in
+    // the topology.
     const nothing = { nowSeconds: 0n, nicknames: new Map(), paxos: null, ring: null };
-    // Neighbours may ask often, and encoding a large ring takes a while.
+    // Cache the ring's digest, because it is requested often and a large ring is slow to encode.
     if (this.#ringDigest.revision !== ring.revision) {
       const all = { ...ring.state, peer: UNKNOWN_PEER };
       const digest = digestOf(encodeState({ ...nothing, ring: all, healing: null }));
@@ -111,19 +123,28 @@ export class RingGossip {
     this.#modules.outbox.unicast(to, encodeUnicast({ type: 'ring-update', state }));
   }
 
-  /** @throws {DecodeError} nothing is changed then */
+  /**
+   * Handles a neighbour's gossip.
+   * @throws {DecodeError} If the payload is malformed. No state is changed in that case.
+   */
   handleGossip(payload: Uint8Array, neighbour: PeerName, nowMs: number): void {
     const state = this.#decode(() => decodeState(payload));
     this.#handleState(state, neighbour, 'gossip', nowMs);
   }
 
-  /** @throws {DecodeError} nothing is changed then */
+  /**
+   * Handles a broadcast state.
+   * @throws {DecodeError} If the payload is malformed. No state is changed in that case.
+   */
   handleBroadcast(payload: Uint8Array, source: PeerName, nowMs: number): void {
     const state = this.#decode(() => decodeState(payload));
     this.#handleState(state, source, 'broadcast', nowMs);
   }
 
-  /** @throws {DecodeError} nothing is changed then */
+  /**
+   * Handles a space request, denial, ring update or handshake.
+   * @throws {DecodeError} If the payload is malformed. No state is changed in that case.
+   */
   handleUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void {
     const message = this.#decode(() => decodeUnicast(payload));
     const { requests, count, peers, handshakes, signatures } = this.#modules;
@@ -156,8 +177,9 @@ export class RingGossip {
   }
 
   /**
-   * Makes a peer of either kind answer: originals send their ring to whoever shows none. It speaks
-   * of this host only, since thousands of peers may be met at once, which then all get the same.
+   * Sends a state without a ring, which prompts both legacy and v3 peers to reply. The message
+   * describes only this host, so it stays small and can be reused when thousands of peers connect
+   * simultaneously.
    */
   ping(to: PeerName, nowMs: number): void {
     if (this.#ping?.atMs !== nowMs) {
@@ -199,18 +221,20 @@ export class RingGossip {
     };
   }
 
-  #handleState(state: GossipState, sender: PeerName, way: Way, nowMs: number): void {
+  #handleState(state: GossipState, sender: PeerName, delivery: Delivery, nowMs: number): void {
     const { peers, holdings, election, handshakes, signatures, count } = this.#modules;
-    // Relays of the original's send their own state under the name of the source.
-    if (state.healing === null && way !== 'broadcast' && signatures.hasKey(sender)) {
+    // A peer with a host key never sends a legacy state. Broadcasts are exempt, because a legacy
+    // relay substitutes its own state under the source's name.
+    if (state.healing === null && delivery !== 'broadcast' && signatures.hasKey(sender)) {
       count('ipam-messages-forged');
       return;
     }
     peers.learnNicknames(state.nicknames);
-    if (state.healing === null && way !== 'broadcast') peers.forgetHealer(sender);
+    if (state.healing === null && delivery !== 'broadcast') peers.forgetHealer(sender);
     if (state.healing !== null) {
-      // A relay of ours sends its own state under the name of the source.
-      const speaker = way === 'broadcast' ? null : sender;
+      // A v3 relay also substitutes its own state under the source's name, so a broadcast's author
+      // is unknown.
+      const speaker = delivery === 'broadcast' ? null : sender;
       const isNew = peers.learnHealers(state.healing.healers, speaker);
       peers.learnReclaim(state.healing.reclaimAfterMs);
       if (isNew) handshakes.retry(nowMs);
@@ -222,15 +246,16 @@ export class RingGossip {
       else count('ipam-messages-forged');
     }
     const hasRing = !holdings.ring.isEmpty;
-    if (state.ring !== null) this.#handleRing(state as StateWithRing, sender, way, nowMs);
+    if (state.ring !== null) this.#handleRing(state as StateWithRing, sender, delivery, nowMs);
     else {
-      // Relays of the original's send their own state under the name of the source.
-      if (way !== 'broadcast') handshakes.hearState(sender, 0n, null, nowMs);
-      if (way === 'unicast') handshakes.handlePing(sender, nowMs);
-      const isAddressed = way !== 'gossip';
-      // See `ping`: observers and owners of another range ask, too, and have no vote.
-      const isPing = way === 'unicast' && state.paxos?.length === 0;
-      // Peers of our kind ask for the ring when they shake hands.
+      // Skip broadcasts, because a legacy relay substitutes its own state under the source's name.
+      if (delivery !== 'broadcast') handshakes.hearState(sender, 0n, null, nowMs);
+      if (delivery === 'unicast') handshakes.handlePing(sender, nowMs);
+      const isAddressed = delivery !== 'gossip';
+      // A ping is not a vote. Observers and peers with a different allocation range also send
+      // pings.
+      const isPing = delivery === 'unicast' && state.paxos?.length === 0;
+      // Only legacy peers need the ring here. A v3 peer requests it during the handshake.
       if (hasRing && isAddressed && !(handshakes.isOn && state.healing !== null)) {
         this.sendRing(sender, nowMs);
       } else if (hasRing || isPing) return;
@@ -239,12 +264,17 @@ export class RingGossip {
     }
   }
 
-  #handleRing({ ring, healing }: StateWithRing, sender: PeerName, way: Way, nowMs: number): void {
+  #handleRing(
+    { ring, healing }: StateWithRing,
+    sender: PeerName,
+    delivery: Delivery,
+    nowMs: number,
+  ): void {
     const { holdings, onRingChanged, handshakes, signatures } = this.#modules;
     const writer = ring.peer === 0 ? sender : ring.peer;
     const id = ringId(ring);
-    const isOriginal = healing === null && !signatures.hasKey(writer);
-    if (isOriginal || writer === sender) handshakes.hearState(writer, id, ring, nowMs);
+    const isLegacy = healing === null && !signatures.hasKey(writer);
+    if (isLegacy || writer === sender) handshakes.hearState(writer, id, ring, nowMs);
     handshakes.noteOwner(writer, (address) => ownerIn(ring, address));
     const own = holdings.ring;
     const isOther = !own.isEmpty && id !== own.id && own.seeds.length > 0 && ring.seeds.length > 0;
@@ -253,23 +283,23 @@ export class RingGossip {
       return;
     }
     if (!isOther || !handshakes.isOn) {
-      this.#mergeRing(ring, sender, nowMs, way === 'gossip' && writer === sender);
+      this.#mergeRing(ring, sender, nowMs, delivery === 'gossip' && writer === sender);
       return;
     }
     if (handshakes.partners.preferredRing(nowMs) === id) this.#adoptRing(ring, writer, nowMs);
-    else if (isOriginal && handshakes.partners.hasOriginals(own.id))
+    else if (isLegacy && handshakes.partners.hasOriginals(own.id))
       this.#mergeRing(ring, sender, nowMs);
     if (holdings.ring.id === id) onRingChanged(nowMs, true);
   }
 
-  /** A peer was started with another address range. */
+  /** Records that a peer is configured with a different allocation range. */
   refuseRange(peer: PeerName, { start, end }: AddressRange, nowMs: number): void {
     const error = new ProtocolError('ipam-range-differs', 'Received range differs from ours');
     const ring = { start: start as Ipv4, end, entries: [], seeds: [], peer };
     this.#refuse(error, ring, peer, nowMs);
   }
 
-  /** Two rings were founded apart, and the other one stays. */
+  /** Replaces the local ring with an independently created ring that takes precedence. */
   #adoptRing(ring: ReceivedRing, writer: PeerName, nowMs: number): void {
     const { holdings, outbox, peers, count } = this.#modules;
     try {
@@ -280,13 +310,20 @@ export class RingGossip {
     }
     holdings.adoptRing(ring);
     count('ipam-rings-adopted');
-    outbox.log('warn', 'addresses were divided twice; the division of another peer is used now', {
-      peer: peers.describe(writer),
-      kept: `${holdings.owned.addressCount}`,
-    });
+    outbox.log(
+      'warn',
+      'allocation range was initialised twice; adopting the ring of another peer',
+      {
+        peer: peers.describe(writer),
+        kept: `${holdings.owned.addressCount}`,
+      },
+    );
   }
 
-  /** @param isFirstHand the sender is a neighbour, and wrote it itself */
+  /**
+   * Merges a received ring. `isFirstHand` is true if it came directly from the neighbour that wrote
+   * it.
+   */
   #mergeRing(ring: ReceivedRing, sender: PeerName, nowMs: number, isFirstHand = false): void {
     const { holdings, onRingChanged } = this.#modules;
     try {
@@ -304,7 +341,7 @@ export class RingGossip {
     const peer = ring.peer === 0 ? sender : ring.peer;
     const text = this.#explainRefusal(error, ring);
     if (!holdings.conflicts.refuse(peer, error.code, text, nowMs)) return;
-    outbox.log('warn', 'a ring cannot be merged with ours', {
+    outbox.log('warn', 'cannot merge IPAM ring received from peer', {
       code: error.code,
       peer: peers.describe(peer),
       reason: text,
@@ -332,7 +369,7 @@ export class RingGossip {
     }
   }
 
-  /** Requests that came before it was known whether the peer can take what it gets. */
+  /** Serves deferred space requests from peers that are now ready to receive a transfer. */
   answerRequests(nowMs: number): void {
     for (const { peer, range } of this.#modules.handshakes.takeRequests()) {
       this.#handleSpaceRequest(range, peer, nowMs);
@@ -356,7 +393,7 @@ export class RingGossip {
       holdings.followRing();
       count('ipam-ranges-granted');
       outbox.save();
-      outbox.log('debug', 'gave space away', {
+      outbox.log('debug', 'donated IP range to peer', {
         range: formatRangeAsCidr(given),
         peer: formatPeerName(source),
       });

@@ -1,4 +1,7 @@
-/** What is stored, and taking it up again after a restart. Source: docs/reference/ipam.md 11. */
+/**
+ * Converts the allocator's state to and from the snapshot stored on disk. Source:
+ * docs/reference/ipam.md 11.
+ */
 import { DecodeError, ProtocolError } from '../core/errors.js';
 import type { Ipv4 } from '../core/ipv4.js';
 import { type PeerName, peerNameFromNumber } from '../core/peer-name.js';
@@ -18,7 +21,7 @@ export function takeSnapshot(parts: SnapshotParts): IpamSnapshot {
   return { ...takeHead(parts), owned: parts.holdings.owned.snapshot() };
 }
 
-/** All but who holds what. */
+/** Returns a snapshot of everything except the allocations. */
 export function takeHead(parts: SnapshotParts): Omit<IpamSnapshot, 'owned'> {
   const { ring } = parts.holdings;
   return {
@@ -35,8 +38,8 @@ export function takeHead(parts: SnapshotParts): Omit<IpamSnapshot, 'owned'> {
 }
 
 /**
- * Two changes as one. The earlier one must not be used any more: it grows, since a burst of changes
- * would be copied again with each of them.
+ * Combines two changes into one. `earlier` is modified in place, to avoid repeated copying during a
+ * burst of changes, and must not be used afterwards.
  */
 export function joinChanges(earlier: IpamChange | null, later: IpamChange): IpamChange {
   if (earlier === null) return later;
@@ -45,7 +48,9 @@ export function joinChanges(earlier: IpamChange | null, later: IpamChange): Ipam
   return { head: later.head ?? earlier.head, holders, snapshot: later.snapshot };
 }
 
-/** Nothing is taken up unless the outcome is `restored`. */
+/**
+ * Loads a snapshot into the allocation state. Nothing is loaded unless the result is `restored`.
+ */
 export function restoreSnapshot(
   snapshot: IpamSnapshot | null,
   localPeer: PeerName,

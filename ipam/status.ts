@@ -1,4 +1,7 @@
-/** What the status page, the report and the metrics show. Source: docs/reference/ipam.md 17. */
+/**
+ * Builds the IPAM data for `weave status`, `weave report` and the metrics. Source:
+ * docs/reference/ipam.md 17.
+ */
 import { type Cidr, formatIpv4, type Ipv4 } from '../core/ipv4.js';
 import { formatMac } from '../core/mac.js';
 import { type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
@@ -58,7 +61,7 @@ export function buildStatus(parts: StatusParts, nowMs: number): IpamStatus {
       known: peers.known.has(range.peer),
       version: range.version,
     })),
-    owners: ownersOf(parts, nowMs),
+    owners: listOwners(parts, nowMs),
     pendingClaims: [...requests.claims.values()].map(({ ident, cidr }) => ({ ident, cidr })),
     pendingAllocates: [...requests.allocates.values()].map(({ ident, subnet }) => ({
       ident,
@@ -66,9 +69,9 @@ export function buildStatus(parts: StatusParts, nowMs: number): IpamStatus {
     })),
     conflicts: conflicts.status(nowMs),
     stranded: strandedOf(holdings),
-    duplicates: duplicatesOf(parts),
-    moved: sharedBy(parts).filter((one) => isMove(one, parts)),
-    strangers: strangersOf(parts),
+    duplicates: listDuplicates(parts),
+    moved: listShared(parts).filter((one) => isMigration(one, parts)),
+    strangers: listUnmanaged(parts),
     conflict: conflictOf(parts),
     held: parts.hold.reason,
   };
@@ -94,7 +97,7 @@ export function buildGauges(parts: StatusParts): IpamGauges {
     pendingClaims: requests.claims.size,
     conflicts: conflicts.size,
     stranded: owned.stranded.size,
-    duplicates: duplicatesOf(parts).length,
+    duplicates: listDuplicates(parts).length,
     ringEntries: ring.entries.length,
   };
 }
@@ -109,8 +112,9 @@ function summarize(parts: StatusParts): string {
     if (![...ring.owners()].some((peer) => peers.known.has(peer))) {
       return "all IP ranges owned by unreachable peers - see 'weave ipam check'";
     }
-    // A start is over in seconds; these last, and are somebody's to mend.
-    if (held === 'isolated') return 'handing out nothing: cut off from most owners of ranges';
+    // Of the pause reasons, only isolation is shown, because it persists and needs an operator's
+    // attention.
+    if (held === 'isolated') return 'allocation paused: most range owners are unreachable';
     return requests.allocates.size > 0 ? 'waiting for IP(s) to become available' : 'ready';
   }
   if (!election.awaiting) return 'idle';
@@ -118,7 +122,7 @@ function summarize(parts: StatusParts): string {
   return `awaiting consensus (quorum: ${election.quorum}, known: ${election.knownNodes})`;
 }
 
-function ownersOf({ options, peers, holdings }: StatusParts, nowMs: number): OwnerStatus[] {
+function listOwners({ options, peers, holdings }: StatusParts, nowMs: number): OwnerStatus[] {
   const { ring, space } = holdings;
   const addresses = new Map<PeerName, number>();
   for (const range of ring.ranges()) {
@@ -148,10 +152,13 @@ export function strandedOf({ owned, ring }: Holdings): StrandedStatus[] {
   }));
 }
 
-/** `addresses conflict with HOST: …`; null: they do not. */
+/**
+ * Returns a summary of current conflicts (`addresses conflict with HOST: …`), or null if there are
+ * none.
+ */
 export function conflictOf(parts: StatusParts): string | null {
   const { peers, holdings } = parts;
-  const duplicates = duplicatesOf(parts);
+  const duplicates = listDuplicates(parts);
   const { conflicts } = holdings;
   const others = [...new Set([...duplicates.map(({ peer }) => peer), ...conflicts.peers])];
   if (others.length === 0) return null;
@@ -163,7 +170,7 @@ export function conflictOf(parts: StatusParts): string | null {
       ? `${formatIpv4(first.cidr.address)}${more} in use twice`
       : refusal !== undefined
         ? printable(refusal.text)
-        : 'both own the same range';
+        : 'both hosts claim the same IP range';
   const names = others
     .slice(0, 3)
     .map((peer) => (peer === UNKNOWN_PEER ? 'an unknown host' : printable(peers.describe(peer))));
@@ -171,16 +178,25 @@ export function conflictOf(parts: StatusParts): string | null {
   return `addresses conflict with ${names.join(', ')}${rest}: ${reason}`;
 }
 
-const duplicatesOf = (parts: StatusParts): DuplicateStatus[] =>
-  sharedBy(parts).filter((one) => !isMove(one, parts));
+const listDuplicates = (parts: StatusParts): DuplicateStatus[] =>
+  listShared(parts).filter((one) => !isMigration(one, parts));
 
-/** The host that a machine has left may still hold its address, and tells a bit later for whom. */
-const isMove = ({ ident, peer, peerIdent }: DuplicateStatus, { peers }: StatusParts): boolean =>
+/**
+ * Returns whether a duplicate is caused by a VM migration. The previous host may still hold the
+ * address, and may not have reported the VM's identifier yet.
+ */
+const isMigration = (
+  { ident, peer, peerIdent }: DuplicateStatus,
+  { peers }: StatusParts,
+): boolean =>
   ident.startsWith(MACHINE_PREFIX) &&
   (peerIdent === ident || (peerIdent === '' && peers.healers.has(peer)));
 
-/** Of peers of our kind we know both workloads; an original only says that it is taken. */
-function sharedBy(parts: StatusParts): DuplicateStatus[] {
+/**
+ * Lists the local addresses that are also in use elsewhere. A v3 peer reports which workload uses
+ * the address, but a legacy peer only reports that it is taken.
+ */
+function listShared(parts: StatusParts): DuplicateStatus[] {
   const { holdings, handshakes, strangers } = parts;
   const { owned, ring } = holdings;
   const shared = handshakes.shared.list();
@@ -199,12 +215,15 @@ function sharedBy(parts: StatusParts): DuplicateStatus[] {
   }));
 }
 
-function strangersOf({ holdings, strangers }: StatusParts): readonly StrangerStatus[] {
+function listUnmanaged({ holdings, strangers }: StatusParts): readonly StrangerStatus[] {
   return strangers.list.filter(({ address }) => holdings.owned.holderOf(address) === undefined);
 }
 
-/** Where an address is used a second time, and by what. @param peer how to call it */
-export function formatOtherUser({ peer, peerIdent }: DuplicateStatus, name: string): string {
-  if (peer === UNKNOWN_PEER) return `by somebody unknown with ${printable(peerIdent)}`;
-  return `at ${printable(name)}${peerIdent === '' ? '' : ` by ${printable(peerIdent)}`}`;
+/**
+ * Describes the other user of a duplicate address. `peerLabel` is the display name of the other
+ * peer.
+ */
+export function formatOtherUser({ peer, peerIdent }: DuplicateStatus, peerLabel: string): string {
+  if (peer === UNKNOWN_PEER) return `by an unmanaged device with ${printable(peerIdent)}`;
+  return `at ${printable(peerLabel)}${peerIdent === '' ? '' : ` by ${printable(peerIdent)}`}`;
 }

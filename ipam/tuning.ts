@@ -1,30 +1,38 @@
 /**
- * Times and sizes that are ours to choose. The originals' own choices are in `ORIGINAL_TUNING`: the
- * tests follow recorded runs of the original with them.
+ * Timeouts and sizes that the protocol leaves to the implementation. `LEGACY_TUNING` has the values
+ * of Weave Net 2, which tests use to replay recorded Weave Net 2 runs.
  */
 import { HAND_OVER_INCREMENT, TAKE_OVER_INCREMENT } from './ring/ring.js';
 import { type Resolution, type RingConflict, resolveAmongHealers } from './ring/ring-merge.js';
 
 export interface IpamTuning {
-  /** Free counts are reported at most this often, unless a range runs out or ceases to be out. */
+  /**
+   * Minimum interval between free count updates. A range that runs out or regains free space is
+   * reported immediately.
+   */
   readonly freeReportMs: number;
-  /** After a restart, how long to wait for other owners before handing out addresses. */
+  /** How long to wait for other owners to confirm the local ranges after a restart. */
   readonly startHoldMs: number;
-  /** The same after the process stood still: others may need long to connect again. */
+  /**
+   * How long to wait for confirmation after a stall. It is longer, because peers may be slow to
+   * reconnect.
+   */
   readonly standstillHoldMs: number;
-  /** Peers in contact confirm what is ours before we hand it out; see range-handshake.ts. */
+  /**
+   * Whether connected peers must confirm the local ranges before allocation. See
+   * range-handshake.ts.
+   */
   readonly shakesHands: boolean;
   /**
-   * So many addresses that were freed last are handed out last. Others may take them for those of
-   * the holder before, for as long as they have not heard of its end: neighbours' ARP caches,
-   * names, and network policies on other nodes.
+   * Number of recently freed addresses that are only reused as a last resort. ARP caches, DNS
+   * records and network policies on other hosts may still associate them with their previous owner.
    */
   readonly restingAddresses: number;
-  /** Largest block given away around a claimed address. */
+  /** Maximum size of the block that is donated around a claimed address. */
   readonly claimBlockSize: number;
-  /** Of versions, at a take-over. */
+  /** Amount by which a takeover increments the versions of ring entries. */
   readonly takeOverIncrement: number;
-  /** Between two owners that are both of our kind. */
+  /** Resolves an ownership conflict between two v3 peers. */
   readonly resolve: (conflict: RingConflict) => Resolution;
 }
 
@@ -50,5 +58,5 @@ export const ORIGINAL_TUNING: IpamTuning = {
   resolve: resolveAmongHealers,
 };
 
-/** Retries, repeated proposals: looked after this often while there is any. */
+/** Interval of the allocator's periodic tick, which drives retries and repeated proposals. */
 export const TICK_MS = 5_000;

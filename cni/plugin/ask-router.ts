@@ -1,12 +1,16 @@
 /**
- * Passes a request on to the router, and turns what may go wrong into errors for the runtime. It
- * uses the transport directly, because the client of all routes would double the plugin's code.
+ * Forwards a CNI request to the router and converts failures into CNI errors. It uses the transport
+ * directly, because the full API client would double the size of the plugin.
  */
 import { CniCode, CniEndpoints, CniError, type CniReply, type CniRequest } from '../../api/cni.js';
 import { CNI_TIMEOUT_MS } from '../../api/limits.js';
 import { type ApiAnswer, type Transport, Unreachable } from '../../api/transport.js';
 
-/** @returns null if no router answers, or if it stops before it has answered. @throws {CniError} */
+/**
+ * Sends a request to the router. Returns null if the router is not running or exits before
+ * replying.
+ * @throws {CniError} On a timeout, a permission error or an HTTP error.
+ */
 export async function askRouter(
   transport: Transport,
   request: CniRequest,
@@ -23,9 +27,9 @@ export async function askRouter(
     throw new CniError(
       CniCode.io,
       isLate
-        ? 'the router did not answer in time'
-        : 'permission denied on the socket of the router',
-      isLate ? '"weave ipam check" shows pending requests' : error.endpoints.join(),
+        ? 'timed out waiting for the Weave router'
+        : 'permission denied on the Weave router socket',
+      isLate ? 'run "weave ipam check" to see pending requests' : error.endpoints.join(),
     );
   }
   if (answer.status === 200) return JSON.parse(answer.body) as CniReply;

@@ -6,16 +6,19 @@ import { CniCode, CniError } from '../../api/cni.js';
 
 type Environment = Readonly<Record<string, string | undefined>>;
 
-/** @returns its output. @throws {CniError} its own error, or the reason why it cannot be run. */
+/**
+ * Runs a plugin from CNI_PATH and returns its standard output.
+ * @throws {CniError} If the plugin fails or cannot be started.
+ */
 export function delegate(
   type: string,
   command: string,
   stdin: string,
   env: Environment,
 ): Promise<string> {
-  const program = findPlugin(type, env['CNI_PATH'] ?? '');
+  const binary = findPlugin(type, env['CNI_PATH'] ?? '');
   return new Promise((resolve, reject) => {
-    const child = spawn(program, [], {
+    const child = spawn(binary, [], {
       env: { ...env, CNI_COMMAND: command },
       stdio: ['pipe', 'pipe', 'inherit'],
     });
@@ -28,22 +31,27 @@ export function delegate(
     });
     child.once('close', (code) => {
       if (code === 0) resolve(stdout);
-      else reject(errorOf(type, stdout));
+      else reject(parsePluginError(type, stdout));
     });
-    // A plugin may exit without reading its input; the exit code tells how it went.
+    // Ignore write errors, because a plugin may exit without reading its input. The exit code
+    // reports the result.
     child.stdin.on('error', () => {}).end(stdin);
   });
 }
 
 function findPlugin(type: string, path: string): string {
-  const folders = path.split(':').filter((folder) => folder !== '');
+  const directories = path.split(':').filter((directory) => directory !== '');
   const isName = !type.includes('/');
-  const found = folders
-    .map((folder) => join(folder, type))
+  const found = directories
+    .map((directory) => join(directory, type))
     .find((file) => isName && isExecutable(file));
   if (found !== undefined) return found;
-  const text = `ipam.type: there is no plugin "${type}" in CNI_PATH (${path})`;
-  throw new CniError(CniCode.invalidConfig, text, 'install it in one of these folders');
+  const text = `ipam.type: plugin "${type}" not found in CNI_PATH (${path})`;
+  throw new CniError(
+    CniCode.invalidConfig,
+    text,
+    'install the plugin in one of the CNI_PATH directories',
+  );
 }
 
 function isExecutable(file: string): boolean {
@@ -55,12 +63,15 @@ function isExecutable(file: string): boolean {
   }
 }
 
-function errorOf(type: string, stdout: string): CniError {
+function parsePluginError(type: string, stdout: string): CniError {
   try {
     const { code, msg, details } = JSON.parse(stdout) as Record<string, unknown>;
     const number = typeof code === 'number' ? code : CniCode.failed;
     return new CniError(number, `${type}: ${String(msg)}`, details ? String(details) : '');
   } catch {
-    return new CniError(CniCode.failed, `the plugin ${type} failed without a reason`);
+    return new CniError(
+      CniCode.failed,
+      `the plugin ${type} failed without returning a valid error message`,
+    );
   }
 }

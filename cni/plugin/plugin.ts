@@ -1,8 +1,8 @@
 /**
- * The CNI plugin: checks the request of the runtime, passes it on to the router and prints the
- * answer. It is as small as possible, because the runtime starts it for every pod. DEL also
- * succeeds without a router: the request is then kept on disk until one runs. Source: CNI
- * specification 1.1.0 sections 2 and 4.
+ * The CNI plugin. It validates the runtime's request, forwards it to the router and prints the
+ * response. It is kept small because the runtime starts it for every pod. DEL succeeds even if the
+ * router is down: the request is spooled to disk and replayed later.
+ * Source: CNI specification 1.1.0 sections 2 and 4.
  */
 import {
   attachmentIdent,
@@ -26,11 +26,19 @@ const COMMANDS: ReadonlySet<string> = new Set(['ADD', 'DEL', 'CHECK', 'STATUS', 
 export interface PluginDeps {
   readonly env: Readonly<Record<string, string | undefined>>;
   readonly stdin: () => Promise<string>;
-  /** @returns null if no router answers. @throws {CniError} */
+  /**
+   * Sends a request to the router. Returns null if the router is not running.
+   * @throws {CniError} If the request fails.
+   */
   readonly ask: (request: CniRequest) => Promise<CniReply | null>;
-  /** Keeps a DEL on disk until a router performs it. @param key identifies the attachment. */
+  /**
+   * Writes a DEL request to disk for the router to replay later. `key` identifies the attachment.
+   */
   readonly spool: (key: string, request: CniRequest) => Promise<void>;
-  /** Runs another plugin from CNI_PATH. @returns its output. @throws {CniError} its error. */
+  /**
+   * Runs another plugin from CNI_PATH and returns its output.
+   * @throws {CniError} If that plugin fails.
+   */
   readonly delegate: (type: string, command: CniCommand, stdin: string) => Promise<string>;
 }
 
@@ -39,7 +47,7 @@ export interface PluginOutput {
   readonly exitCode: number;
 }
 
-/** Both plugins are one program. @param path the program's name as it was started. */
+/** Returns which plugin to act as, based on the name that the binary was invoked with. */
 export const pluginNamed = (path: string): CniPlugin =>
   path.endsWith('weave-ipam') ? 'weave-ipam' : 'weave-net';
 
@@ -54,10 +62,10 @@ export async function runPlugin(plugin: CniPlugin, deps: PluginDeps): Promise<Pl
     const request = makeRequest(plugin, command, config, deps.env);
     return print(await perform(request, stdin, deps));
   } catch (error) {
-    const isOurs = error instanceof CniError;
-    const code = isOurs ? error.code : CniCode.failed;
+    const isCniError = error instanceof CniError;
+    const code = isCniError ? error.code : CniCode.failed;
     const msg = error instanceof Error ? error.message : String(error);
-    const details = isOurs && error.details !== '' ? { details: error.details } : {};
+    const details = isCniError && error.details !== '' ? { details: error.details } : {};
     return { ...print({ cniVersion: version, code, msg, ...details }), exitCode: 1 };
   }
 }
@@ -81,12 +89,16 @@ function parseInput(stdin: string, command: string): Record<string, unknown> {
   try {
     value = JSON.parse(stdin);
   } catch (error) {
-    throw new CniError(CniCode.decode, 'the network configuration is not JSON', String(error));
+    throw new CniError(
+      CniCode.decode,
+      'the network configuration is not valid JSON',
+      String(error),
+    );
   }
   if (typeof value === 'object' && value !== null && !Array.isArray(value)) {
     return value as Record<string, unknown>;
   }
-  throw new CniError(CniCode.decode, 'the network configuration is not an object');
+  throw new CniError(CniCode.decode, 'the network configuration is not a JSON object');
 }
 
 function makeRequest(
@@ -113,23 +125,23 @@ function makeRequest(
     throw missing('CNI_CONTAINERID', 'letters, digits, dots, dashes, underscores');
   }
   if (hasAttachment && !INTERFACE_NAME.test(ifName)) {
-    throw missing('CNI_IFNAME', 'the name of an interface');
+    throw missing('CNI_IFNAME', 'an interface name');
   }
   if ((command === 'ADD' || command === 'CHECK') && !netns.startsWith('/')) {
-    throw missing('CNI_NETNS', 'the path of a network namespace');
+    throw missing('CNI_NETNS', 'a network namespace path');
   }
-  // STATUS and GC concern no container, whatever the environment says.
+  // STATUS and GC do not apply to a container, so ignore the container's environment variables.
   const attachment = hasAttachment
     ? { containerId, netns, ifName }
     : { containerId: '', netns: '', ifName: '' };
   const request = { plugin, command: command as CniCommand, ...attachment, config };
   if (command !== 'ADD') return request;
   const args = env['CNI_ARGS'] ?? '';
-  const [pod, wishes] = [podOfArguments(args), wishesInArguments(args)];
+  const [pod, requested] = [podOfArguments(args), wishesInArguments(args)];
   return {
     ...request,
     ...(pod === undefined ? {} : { pod }),
-    ...(wishes === undefined ? {} : { arguments: wishes }),
+    ...(requested === undefined ? {} : { arguments: requested }),
   };
 }
 
@@ -147,7 +159,8 @@ async function perform(
       await spool(attachmentIdent(String(config['name']), containerId, ifName), request);
     }
     const result = reply === null && command === 'DEL' ? null : unwrap(reply, command);
-    // Released after the interface is gone, because another container may get the address at once.
+    // Release the address only after the interface is gone, because it may be reassigned
+    // immediately.
     if (foreign !== null) await delegate(foreign, command, stdin);
     return result;
   }
@@ -156,18 +169,25 @@ async function perform(
   try {
     return unwrap(await ask({ ...request, ipamResult }), command);
   } catch (error) {
-    // Nobody else would release the address that the other plugin has allocated.
+    // Release the address that the delegated plugin allocated, or it would leak.
     if (command === 'ADD') await delegate(foreign, 'DEL', stdin).catch(() => {});
     throw error;
   }
 }
 
-/** @throws {CniError} */
+/**
+ * Returns the result from the router's reply.
+ * @throws {CniError} If there is no reply or the reply is an error.
+ */
 function unwrap(reply: CniReply | null, command: CniCommand): object | null {
   if (reply === null) {
     const code = command === 'STATUS' ? CniCode.notAvailable : CniCode.tryAgainLater;
-    const text = 'the Weave router does not answer on this host';
-    throw new CniError(code, text, 'it may still be starting; otherwise see its log');
+    const text = 'the Weave router is not responding on this host';
+    throw new CniError(
+      code,
+      text,
+      'the router may still be starting; if this persists, check its log',
+    );
   }
   if ('result' in reply) return reply.result;
   throw new CniError(reply.error.code, reply.error.msg, reply.error.details);

@@ -1,7 +1,7 @@
 /**
- * The CNI plugins as an executable by Bun. Loading Node's modules would take Bun several times as
- * long as everything else, so this entry point reads, sends and prints by Bun's own functions, and
- * loads what few calls need only in those calls. Names and settings as in weave-net.ts.
+ * Entry point for the CNI plugins when they are compiled to an executable with Bun. Loading Node
+ * modules would dominate the start-up time, so this file uses Bun's native I/O and imports rarely
+ * used code lazily. Plugin names and settings are the same as in weave-net.ts.
  */
 import { DEFAULT_CNI_SPOOL, DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
 import { CNI_TIMEOUT_MS } from '../../api/limits.js';
@@ -10,7 +10,9 @@ import { errorCode } from '../../core/errors.js';
 import { askRouter } from './ask-router.js';
 import { pluginNamed, runPlugin } from './plugin.js';
 
-/** The part of Bun that is used. Source: its documentation of `fetch` and of files. */
+/**
+ * The subset of Bun's API that this file uses. Source: Bun's documentation of `fetch` and file I/O.
+ */
 interface BunRuntime {
   readonly stdin: { text(): Promise<string> };
   readonly stdout: object;
@@ -20,7 +22,7 @@ declare const Bun: BunRuntime;
 
 const { env } = process;
 const socketPath = env['WEAVE_SOCKET'] || DEFAULT_SOCKET_PATH;
-const folder = env['WEAVE_CNI_STATE'] || DEFAULT_CNI_SPOOL;
+const spoolDirectory = env['WEAVE_CNI_STATE'] || DEFAULT_CNI_SPOOL;
 
 const router: Transport = {
   send: async ({ method, path, json, timeoutMs }) => {
@@ -49,7 +51,7 @@ const { stdout, exitCode } = await runPlugin(pluginNamed(process.argv0), {
   ask: (request) => askRouter(router, request),
   spool: async (key, request) => {
     const { spoolRequest } = await import('../../api/io/cni-spool.js');
-    spoolRequest(folder, key, request);
+    spoolRequest(spoolDirectory, key, request);
   },
   delegate: async (type, command, stdin) => {
     const { delegate } = await import('./delegate.js');

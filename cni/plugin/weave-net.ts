@@ -1,8 +1,8 @@
 #!/usr/bin/env node
 /**
- * The CNI plugins `weave-net` and `weave-ipam`: one program under two names, or with one of them
- * as its argument. For a router with other paths, WEAVE_SOCKET names its socket and
- * WEAVE_CNI_STATE the spool folder.
+ * Entry point for the CNI plugins `weave-net` and `weave-ipam`. The plugin is selected by the first
+ * argument, or else by the name of the binary. WEAVE_SOCKET overrides the router's socket path, and
+ * WEAVE_CNI_STATE overrides the spool directory.
  */
 import { DEFAULT_CNI_SPOOL, DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
 import { spoolRequest } from '../../api/io/cni-spool.js';
@@ -13,7 +13,7 @@ import { pluginNamed, runPlugin } from './plugin.js';
 
 const { env } = process;
 const router = httpTransport([{ kind: 'unix', path: env['WEAVE_SOCKET'] || DEFAULT_SOCKET_PATH }]);
-const folder = env['WEAVE_CNI_STATE'] || DEFAULT_CNI_SPOOL;
+const spoolDirectory = env['WEAVE_CNI_STATE'] || DEFAULT_CNI_SPOOL;
 
 async function readInput(): Promise<string> {
   let text = '';
@@ -27,7 +27,7 @@ const { stdout, exitCode } = await runPlugin(
     env,
     stdin: readInput,
     ask: (request) => askRouter(router, request),
-    spool: async (key, request) => spoolRequest(folder, key, request),
+    spool: async (key, request) => spoolRequest(spoolDirectory, key, request),
     delegate: (type, command, stdin) => delegate(type, command, stdin, env),
   },
 );

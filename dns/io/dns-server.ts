@@ -1,10 +1,10 @@
 /**
- * The DNS server of this host: connects the state machines with sockets, resolvers and timers. Each
- * query passes through `#handle` in this order:
+ * This host's DNS server. It connects the state machines to sockets, upstream resolvers and timers.
+ * `#handle` processes each query in this order:
  *
- *   served client? ── no: REFUSED, at a limited rate ── too many queries: dropped
- *      └──> zone ── answer ──> client
- *              └─── forward ──> the host's resolvers ──> client
+ *    allowed client? ── no: REFUSED (rate-limited) ── over the query rate limit: dropped
+ *       └──> zone ── answer ──> client
+ *               └─── forward ──> upstream resolvers ──> client
  */
 import { encode, RECURSION_DESIRED } from 'dns-packet';
 import type { Clock } from '../../core/clock.js';
@@ -28,54 +28,61 @@ import { ResolvConfFile } from './resolv-conf-file.js';
 import { ServedNetworks } from './served-networks.js';
 
 export interface DnsServerOptions {
-  /** Canonical. */
+  /** The local domain, in canonical form. */
   readonly domain: string;
   readonly listen: ListenOptions;
   readonly ttlSeconds: number;
-  /** Timeout for one resolver. */
+  /** Timeout for each query to an upstream resolver. */
   readonly upstreamTimeoutMs: number;
-  /** Port of resolvers; 53 unless a test says otherwise. */
+  /** Port of the upstream resolvers. Defaults to 53, and is only overridden in tests. */
   readonly upstreamPort?: number;
-  /** null: queries for names outside of our domain are not forwarded. */
+  /** Path of the resolv.conf that lists upstream resolvers, or null to disable forwarding. */
   readonly resolvConfPath: string | null;
-  /** CIDRs of further clients to serve, beside the networks of this host. */
+  /** Client CIDRs to serve in addition to this host's own networks. */
   readonly allowed: readonly string[];
 }
 
 export interface DnsServerModules {
-  /** Names are looked up in it. */
+  /** The name table that queries are answered from. */
   readonly table: NameTable;
   readonly overlayNetworks: () => readonly Cidr[];
   readonly clock: Clock;
   readonly random: Random;
   readonly log: Logger;
-  /** Called when the server begins or ends to listen on an address. */
+  /** Called when the set of listening addresses changes. */
   readonly onAddresses?: (addresses: readonly string[]) => void;
 }
 
 export interface DnsServerStatus {
   readonly upstreams: readonly string[];
-  /** Addresses that we listen on now, without the port. */
+  /** The IP addresses that the server is listening on. */
   readonly addresses: readonly string[];
   readonly failures: readonly string[];
   readonly loops: readonly string[];
-  /** Resolvers that did not answer the last queries. */
+  /** Upstream resolvers that have failed to answer several consecutive queries. */
   readonly silent: readonly string[];
-  /** The file that should list resolvers, if it has none that can be asked; else null. */
+  /** Path of resolv.conf if it lists no usable resolvers, and null otherwise. */
   readonly emptyResolvConf: string | null;
   readonly counts: DnsCounts;
 }
 
-/** How often addresses of this host are checked: `weave expose` and Docker bridges change them. */
+/**
+ * Interval for polling the host's addresses, which change with `weave expose` and Docker networks.
+ */
 const REFRESH_INTERVAL_MS = 2000;
 const DNS_PORT = 53;
-/** A query with one question is never longer, whatever options it has. */
+/**
+ * Maximum query size. A legitimate single-question query is always smaller, even with EDNS options.
+ */
 const MAX_QUERY_BYTES = 4096;
 
 interface Client {
   readonly address: string;
   readonly transport: Transport;
-  /** @param answer null: send nothing; a TCP connection is closed. */
+  /**
+   * Sends a response. Passing null sends nothing, and closes the connection if the transport is
+   * TCP.
+   */
   readonly reply: (answer: Buffer | null) => void;
 }
 
@@ -146,7 +153,7 @@ export class DnsServer {
     await this.#listeners.close();
   }
 
-  /** Follows the addresses of this host at once. */
+  /** Updates the listeners and allowed client networks to match the host's current addresses. */
   async refresh(): Promise<void> {
     if (this.#networks.refresh()) this.#limits.forget();
     const before = this.#listeners.addresses;
@@ -163,7 +170,7 @@ export class DnsServer {
     return this.#options.clientPort ?? this.#listeners.port;
   }
 
-  /** The port in use, for tests that let the kernel choose one. */
+  /** The listening port. Tests use this after letting the kernel choose a port. */
   get port(): number {
     return this.#listeners.port;
   }
@@ -181,7 +188,10 @@ export class DnsServer {
     };
   }
 
-  /** A fault of ours costs one answer, and not the router. */
+  /**
+   * Handles a query and catches internal errors, so that a bug drops one query instead of crashing
+   * the router.
+   */
   async #handle(message: Buffer, client: Client): Promise<void> {
     const { clock, log } = this.#modules;
     const startedMs = clock.nowMs();
@@ -190,7 +200,7 @@ export class DnsServer {
     } catch (error) {
       this.#drop('fault', client);
       if (!this.#limits.mayTellError(client.address, startedMs)) return;
-      log.error('dns query failed', { code: errorCode(error), error: errorText(error) });
+      log.error('failed to handle DNS query', { code: errorCode(error), error: errorText(error) });
     }
   }
 
@@ -201,7 +211,7 @@ export class DnsServer {
       return;
     }
     if (admission === 'stranger') {
-      this.#refuseStranger(message, client, startedMs);
+      this.#refuseClient(message, client, startedMs);
       return;
     }
     if (message.length > MAX_QUERY_BYTES) {
@@ -231,8 +241,11 @@ export class DnsServer {
     this.#counters.answered(query.type, content.rcode, clock.nowMs() - startedMs);
   }
 
-  /** REFUSED helps misconfigured clients. It is never longer than the query. */
-  #refuseStranger(message: Buffer, client: Client, nowMs: number): void {
+  /**
+   * Sends REFUSED to a client that is not allowed, which helps diagnose misconfiguration. The
+   * response is never longer than the query, so it cannot amplify traffic.
+   */
+  #refuseClient(message: Buffer, client: Client, nowMs: number): void {
     this.#counters.drop('stranger');
     const isQuery = message.length >= 12 && ((message[2] as number) & 0x80) === 0;
     if (!isQuery || !this.#limits.mayTellError(client.address, nowMs)) {
@@ -266,17 +279,20 @@ export class DnsServer {
     client.reply(null);
   }
 
-  /** Skips host names, and our own addresses. */
+  /** Sets the upstream resolvers, skipping host names and this server's own addresses. */
   #setUpstreams(servers: readonly string[]): void {
     const { log } = this.#modules;
     const isNew = servers !== this.#configured;
     this.#configured = servers;
-    // No resolver configuration can refer to us if we listen on another port.
-    const ours = new Set(this.#clientPort === DNS_PORT ? this.#listeners.addresses : []);
-    const usable = servers.filter((server) => isServerAddress(server) && !ours.has(server));
-    const left = servers.filter((server) => !usable.includes(server));
-    if (isNew && left.length > 0) {
-      log.warn('name servers ignored: not an IP address, or our own', { servers: left.join(' ') });
+    // resolv.conf can only point at this server if clients reach it on port 53.
+    const ownAddresses = new Set(this.#clientPort === DNS_PORT ? this.#listeners.addresses : []);
+    const usable = servers.filter((server) => isServerAddress(server) && !ownAddresses.has(server));
+    const ignored = servers.filter((server) => !usable.includes(server));
+    if (isNew && ignored.length > 0) {
+      log.warn(
+        'ignoring name servers in resolv.conf that are not IP addresses or point to this server',
+        { servers: ignored.join(' ') },
+      );
     }
     this.#upstreams.set(usable);
     this.#probe();

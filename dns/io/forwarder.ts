@@ -1,7 +1,7 @@
 /**
- * Forwards queries for names that are not ours to the host's resolvers. The best resolver is asked
- * first, the next one if it is slow or answers with an error; the first good answer is used, as it
- * is, except for its id, and unless it is too long for the client.
+ * Forwards queries for external names to the host's resolvers. The preferred resolver is queried
+ * first, and the next one if it is slow or returns an error. The first good response is relayed
+ * unchanged, except that its ID is restored and it is truncated if it is too large for the client.
  * Source: docs/reference/weavedns.md 9, 13 (11, 12).
  *
  *   query ──> server 1 … 1 s … server 2 … 1 s … server 1 again …  until 5 s
@@ -17,16 +17,16 @@ import { HEADER_BYTES, MIN_UDP_BYTES, RCODES, type Rcode } from '../parse-query.
 import type { Upstreams } from '../upstreams.js';
 import { queryUpstream, questionEnd, type Transport } from './query-upstream.js';
 
-/** Pending queries; more are refused. */
+/** Maximum number of forwarded queries in flight. Further queries are refused. */
 const MAX_PENDING = 1024;
 const MAX_PENDING_PER_CLIENT = 256;
-/** If a resolver has not answered by then, the next one is asked as well. */
-const PATIENCE_MS = 1000;
+/** How long to wait for a resolver before also querying the next one. */
+const HEDGE_DELAY_MS = 1000;
 const DNS_PORT = 53;
 const TC = 0x02;
 
 export interface ForwarderOptions {
-  /** Timeout for one resolver. */
+  /** Timeout for each query to an upstream resolver. */
   readonly timeoutMs: number;
   readonly port?: number;
 }
@@ -41,7 +41,7 @@ export interface ForwarderModules {
 export interface Forwarded {
   readonly client: string;
   readonly transport: Transport;
-  /** The largest answer that the client accepts over UDP. */
+  /** Maximum UDP response size that the client accepts. */
   readonly limitBytes: number;
 }
 
@@ -58,8 +58,8 @@ export class Forwarder {
   }
 
   /**
-   * @param query complete and well-formed.
-   * @returns the answer with the id of the query, or what to tell the client instead.
+   * Forwards a well-formed query. Returns the response with the client's query ID, or the error
+   * code to send instead.
    */
   async forward(query: Buffer, forwarded: Forwarded): Promise<Buffer | Rcode> {
     const { counters } = this.#modules;
@@ -74,7 +74,7 @@ export class Forwarder {
     this.#pending.set(abort, forwarded.client);
     try {
       const answer = await this.#ask(query, forwarded, abort.signal);
-      return answer === null ? 'SERVFAIL' : fitted(answer, query, forwarded);
+      return answer === null ? 'SERVFAIL' : fitToClient(answer, query, forwarded);
     } finally {
       this.#pending.delete(abort);
       abort.abort();
@@ -82,8 +82,7 @@ export class Forwarder {
   }
 
   /**
-   * Sends a probe that shows whether the server forwards our queries back to us.
-   * @returns whether the server said if the name exists.
+   * Sends a loop-detection probe. Returns whether the resolver answered with NOERROR or NXDOMAIN.
    */
   async probe(address: string, query: Buffer): Promise<boolean> {
     try {
@@ -95,7 +94,7 @@ export class Forwarder {
     }
   }
 
-  /** Pending queries end without an answer. */
+  /** Aborts all pending queries. */
   close(): void {
     this.#closed = true;
     for (const abort of this.#pending.keys()) abort.abort();
@@ -103,25 +102,29 @@ export class Forwarder {
 
   #exchange(query: Buffer, address: string, transport: Transport, signal: AbortSignal) {
     const { timeoutMs, port = DNS_PORT } = this.#options;
-    // A new id per server: whoever sees one query must not be able to forge answers to the others.
+    // Use a new random ID for each attempt, so that an attacker who sees one query cannot forge
+    // responses to the others.
     const own = Buffer.from(query);
     own.writeUInt16BE(randomBelow(this.#modules.random, 0x10000), 0);
     return queryUpstream(own, { address, port, transport, timeoutMs, signal });
   }
 
-  /** The first good answer, else the first error response, else null. */
+  /**
+   * Queries the resolvers. Returns the first good response, or else the first error response, or
+   * null if none replied.
+   */
   async #ask(query: Buffer, forwarded: Forwarded, signal: AbortSignal): Promise<Buffer | null> {
     const { upstreams, clock } = this.#modules;
-    // Each attempt adds a listener, and there are two rounds of servers with a retry each.
+    // Every attempt adds an abort listener, so the default listener limit would trigger a warning.
     setMaxListeners(0, signal);
     const once = upstreams.order(clock.nowMs());
-    // Each server is asked twice, since a datagram may get lost.
+    // Query each server twice, in case a datagram is lost.
     let left = [...once, ...once];
-    let second: Buffer | null = null;
+    let errorResponse: Buffer | null = null;
     const running = new Map<number, Promise<{ key: number; answer: Buffer | null }>>();
     while (left.length + running.size > 0 && !signal.aborted) {
       const [server, ...others] = left;
-      const patience: Promise<null>[] = [];
+      const hedgeTimer: Promise<null>[] = [];
       if (server !== undefined) {
         const key = left.length;
         const attempt = this.#askOne(query, server, forwarded, signal);
@@ -129,25 +132,25 @@ export class Forwarder {
           key,
           attempt.then((answer) => ({ key, answer })),
         );
-        patience.push(delay(PATIENCE_MS, null, { signal }).catch(() => null));
+        hedgeTimer.push(delay(HEDGE_DELAY_MS, null, { signal }).catch(() => null));
         left = others;
       }
-      const first = await Promise.race([...running.values(), ...patience]);
+      const first = await Promise.race([...running.values(), ...hedgeTimer]);
       if (first === null) {
         if (server !== undefined) upstreams.noteSlow(server, clock.nowMs());
         continue;
       }
       running.delete(first.key);
       if (first.answer === null) continue;
-      if (!isNoHelp(first.answer)) return first.answer;
-      second ??= first.answer;
-      // A server that has answered with an error would give the same answer again.
+      if (!isRetryableError(first.answer)) return first.answer;
+      errorResponse ??= first.answer;
+      // Skip the second round after an error response, because the servers would only repeat it.
       if (left.length <= once.length) left = [];
     }
-    return second;
+    return errorResponse;
   }
 
-  /** @returns null if it failed. */
+  /** Queries one resolver. Returns null if the query fails. */
   async #askOne(
     query: Buffer,
     server: string,
@@ -158,9 +161,9 @@ export class Forwarder {
     try {
       const answer = await this.#exchange(query, server, transport, signal);
       upstreams.noteAnswer(server);
-      const isCut = transport === 'udp' && ((answer[2] as number) & TC) !== 0;
-      if (!isCut || limitBytes <= MIN_UDP_BYTES) return answer;
-      // The server truncates UDP answers to less than this client accepts.
+      const isTruncated = transport === 'udp' && ((answer[2] as number) & TC) !== 0;
+      if (!isTruncated || limitBytes <= MIN_UDP_BYTES) return answer;
+      // The response was truncated, but the client may accept more, so retry over TCP.
       return await this.#exchange(query, server, 'tcp', signal).catch(() => answer);
     } catch (error) {
       if (signal.aborted) return null;
@@ -179,14 +182,17 @@ function failureOf(error: unknown): UpstreamFailure {
 
 const rcodeOf = (answer: Buffer): number => (answer[3] as number) & 15;
 
-/** True for errors after which another server should be asked. */
-function isNoHelp(answer: Buffer): boolean {
+/** Returns whether a response is an error that another resolver might not return. */
+function isRetryableError(answer: Buffer): boolean {
   const rcode = rcodeOf(answer);
   return rcode === RCODES.SERVFAIL || rcode === RCODES.REFUSED || rcode === RCODES.NOTIMP;
 }
 
-/** With the client's id. If it is too long for the client, an empty answer with TC. */
-function fitted(answer: Buffer, query: Buffer, { transport, limitBytes }: Forwarded): Buffer {
+/**
+ * Restores the client's query ID in a response. A response that is too large is replaced by an
+ * empty one with TC set.
+ */
+function fitToClient(answer: Buffer, query: Buffer, { transport, limitBytes }: Forwarded): Buffer {
   const isTooLong = transport === 'udp' && answer.length > limitBytes;
   const hasQuestion = answer.readUInt16BE(4) === 1;
   const keptBytes = hasQuestion ? questionEnd(answer) : HEADER_BYTES;
@@ -194,7 +200,7 @@ function fitted(answer: Buffer, query: Buffer, { transport, limitBytes }: Forwar
   query.copy(out, 0, 0, 2);
   if (isTooLong) {
     out[2] = (out[2] as number) | TC;
-    // The header must say that no records follow, and no question unless it was kept.
+    // Zero the record counts, and also the question count if the question was dropped.
     out.fill(0, hasQuestion ? 6 : 4, HEADER_BYTES);
   }
   return out;

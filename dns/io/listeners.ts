@@ -1,7 +1,7 @@
 /**
- * Listens on one address, on all addresses of this host, or on those of the bridges by which
- * workloads and containers reach it. There is a UDP and a TCP socket per address rather than a
- * wildcard: answers then leave from the address that was queried.
+ * Manages the DNS server's listening sockets, on one address, on all host addresses, or on the
+ * bridges that workloads and containers use. Each address has its own UDP and TCP socket instead of
+ * a wildcard socket, so that responses are sent from the address that was queried.
  */
 
 import { readFileSync } from 'node:fs';
@@ -17,12 +17,18 @@ import { type Listener, listenUdp, type UdpHandler } from './udp-listener.js';
 const UDP_SOCKET_TABLES = ['udp', 'udp6'].map((name) => `/proc/net/${name}`);
 
 export interface ListenOptions {
-  /** `0.0.0.0`: all IPv4 addresses; null or `::`: all addresses of both families. */
+  /**
+   * The address to listen on. `0.0.0.0` means all IPv4 addresses, and null or `::` means all IPv4
+   * and IPv6 addresses.
+   */
   readonly host: string | null;
   readonly port: number;
-  /** Where clients ask. If the packet filter leads them from there, only the bridges are served. */
+  /**
+   * The port that clients query. If it differs from `port`, nftables redirects the queries and only
+   * bridge addresses are served.
+   */
   readonly clientPort?: number;
-  /** Of the overlay, if there is one, and of Docker, unless they have the usual names. */
+  /** The overlay bridge's name, followed by any Docker bridges that have non-standard names. */
   readonly bridges?: readonly string[];
 }
 
@@ -33,7 +39,7 @@ export interface ListenersModules {
   readonly isServed: (client: string) => boolean;
 }
 
-/** Addresses that we listen on at the same time; hosts have a few dozen at most. */
+/** Maximum number of addresses to listen on. Real hosts have a few dozen at most. */
 const MAX_ADDRESSES = 128;
 const LOOPBACK = '127.0.0.1';
 const WILDCARDS: readonly (string | null)[] = [null, '0.0.0.0', '::'];
@@ -41,9 +47,9 @@ const WILDCARDS: readonly (string | null)[] = [null, '0.0.0.0', '::'];
 export class Listeners {
   readonly #options: ListenOptions;
   readonly #modules: ListenersModules;
-  /** By address. BOUNDED by MAX_ADDRESSES. */
+  /** Open listeners, keyed by address. BOUNDED by MAX_ADDRESSES. */
   readonly #open = new Map<string, readonly Listener[]>();
-  /** Addresses that we failed to listen on, with the error's code. */
+  /** Error codes of the addresses that could not be bound. */
   #failed = new Map<string, string>();
   #refreshing: Promise<void> = Promise.resolve();
   #closed = false;
@@ -53,12 +59,14 @@ export class Listeners {
     this.#modules = modules;
   }
 
-  /** Addresses that we listen on now. */
+  /** The addresses that currently have listeners. */
   get addresses(): readonly string[] {
     return [...this.#open.keys()];
   }
 
-  /** Addresses that we failed to listen on, each with the reason. They are tried again. */
+  /**
+   * The addresses that could not be bound, each with the reason. They are retried on every refresh.
+   */
   get failures(): readonly string[] {
     const { port } = this.#options;
     return [...this.#failed].map(([address, code]) => `${address} port ${port}: ${whyTaken(code)}`);
@@ -68,7 +76,10 @@ export class Listeners {
     return [...this.#open.values()][0]?.[0]?.port ?? this.#options.port;
   }
 
-  /** Adapts the sockets to the addresses of this host. Calls may overlap. */
+  /**
+   * Opens and closes sockets to match the host's current addresses. Concurrent calls are
+   * serialised.
+   */
   refresh(): Promise<void> {
     this.#refreshing = this.#refreshing.then(() => this.#refresh());
     return this.#refreshing;
@@ -89,7 +100,10 @@ export class Listeners {
     return clientPort !== port;
   }
 
-  /** Of Docker's bridges, those are left out where another name server answers already. */
+  /**
+   * Returns the addresses to listen on. Docker bridges that already have another DNS server are
+   * skipped.
+   */
   #wanted(): readonly string[] {
     const { host, clientPort = 0, bridges: [overlay, ...docker] = [] } = this.#options;
     if (!this.#isWildcard) return [host as string];
@@ -101,7 +115,7 @@ export class Listeners {
     const isTaken = portsInUse(clientPort);
     const isServed = ({ interfaceName: name, address, isIpv4 }: LocalAddress): boolean =>
       name === overlay ||
-      // For programs of this host, by the port itself.
+      // Processes on the host query the listening port directly over loopback.
       address === LOOPBACK ||
       (isIpv4 && isDockerBridge(name, docker) && (this.#open.has(address) || !isTaken(address)));
     return addresses
@@ -132,7 +146,7 @@ export class Listeners {
     const tcp = await listenTcp(address, this.#options.port, onMessage, isServed);
     try {
       const udp = await listenUdp(address, tcp.port, onDatagram, (error) => {
-        log.warn('dns socket failed; opening it again', { address, code: errorCode(error) });
+        log.warn('DNS socket failed; reopening it', { address, code: errorCode(error) });
         void this.#closeAddress(address);
       });
       return [tcp, udp];
@@ -150,8 +164,10 @@ export class Listeners {
 }
 
 /**
- * @returns whether a UDP socket receives what is sent to an IPv4 address and this port. Source:
- *   proc_net(5): addresses in hexadecimal, as they are in the memory of a little-endian machine.
+ * Returns a function that tests whether a UDP socket is already bound to this port on an IPv4
+ * address or the wildcard address.
+ * Source: proc_net(5). Addresses are hexadecimal in host byte order, assumed here to be
+ * little-endian.
  */
 function portsInUse(port: number): (address: string) => boolean {
   const end = `:${port.toString(16).toUpperCase().padStart(4, '0')}`;

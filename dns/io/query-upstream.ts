@@ -13,22 +13,22 @@ export interface QueryUpstreamOptions {
   readonly address: string;
   readonly port: number;
   readonly transport: Transport;
-  /** For the connection and the answer together. */
+  /** Total timeout for connecting and receiving the response. */
   readonly timeoutMs: number;
   /** Aborts the exchange. */
   readonly signal: AbortSignal;
 }
 
-/** Called once or more; the first time counts. */
+/** Completes the exchange. Calls after the first are ignored. */
 type Finish = (result: Buffer | WeaveError) => void;
 
 const unreachable = (error: Error): WeaveError =>
   new WeaveError('upstream-unreachable', error.message);
 
 /**
- * @param query a complete message, with an id of its own.
- * @returns the answer, with the same id and question.
- * @throws {WeaveError} `upstream-timeout`, `upstream-unreachable`, `upstream-malformed`
+ * Sends a query and returns the response that matches its ID and question.
+ * @param query A complete DNS message with a fresh random ID.
+ * @throws {WeaveError} `upstream-timeout`, `upstream-unreachable` or `upstream-malformed`.
  */
 export function queryUpstream(query: Buffer, options: QueryUpstreamOptions): Promise<Buffer> {
   const { transport, timeoutMs, signal } = options;
@@ -44,14 +44,14 @@ export function queryUpstream(query: Buffer, options: QueryUpstreamOptions): Pro
       else resolve(result);
     };
     const expire = (): void =>
-      finish(new WeaveError('upstream-timeout', 'the resolver did not answer in time'));
+      finish(new WeaveError('upstream-timeout', 'timed out waiting for the upstream resolver'));
     const timer = setTimeout(expire, timeoutMs);
     signal.addEventListener('abort', expire);
     const close = (transport === 'udp' ? overUdp : overTcp)(query, options, finish);
   });
 }
 
-/** @returns how to close the socket. */
+/** Sends the query over UDP. Returns a function that closes the socket. */
 function overUdp(
   query: Buffer,
   { address, port }: QueryUpstreamOptions,
@@ -60,9 +60,9 @@ function overUdp(
   const socket = createSocket(address.includes(':') ? 'udp6' : 'udp4');
   socket.on('error', (error) => finish(unreachable(error)));
   socket.on('message', (answer) => {
-    if (answersTo(query, answer)) finish(answer);
+    if (isResponseTo(query, answer)) finish(answer);
   });
-  // Without a callback, as that is also called when there is no connection.
+  // Use the event instead of a `connect` callback, which would also be called on failure.
   socket.once('connect', () => {
     socket.send(query, (error) => {
       if (error !== null) finish(unreachable(error));
@@ -73,7 +73,7 @@ function overUdp(
   return () => socket.close();
 }
 
-/** @returns how to close the socket. */
+/** Sends the query over TCP. Returns a function that closes the socket. */
 function overTcp(
   query: Buffer,
   { address, port }: QueryUpstreamOptions,
@@ -84,25 +84,28 @@ function overTcp(
   length.writeUInt16BE(query.length);
   socket.once('connect', () => socket.write(Buffer.concat([length, query])));
   let received: Buffer = Buffer.alloc(0);
-  // BOUNDED by the 16-bit length field: more bytes end the connection.
+  // BOUNDED by the 16-bit length prefix, because the connection is closed after one message.
   socket.on('data', (chunk: Buffer) => {
     received = Buffer.concat([received, chunk]);
     const wanted = received.length < 2 ? null : 2 + received.readUInt16BE(0);
     if (wanted === null || received.length < wanted) return;
     const answer = received.subarray(2, wanted);
-    const text = 'the answer of the resolver does not match the query';
-    finish(answersTo(query, answer) ? answer : new WeaveError('upstream-malformed', text));
+    const text = "the upstream resolver's response does not match the query";
+    finish(isResponseTo(query, answer) ? answer : new WeaveError('upstream-malformed', text));
   });
   socket.on('error', (error) => finish(unreachable(error)));
   socket.once('end', () => finish(unreachable(new Error('the resolver closed the connection'))));
   return () => socket.destroy();
 }
 
-/** Same id, a response, and the same question where it repeats one. */
-function answersTo(query: Buffer, answer: Buffer): boolean {
+/**
+ * Returns whether a message is a response with the query's ID and, if it includes a question, the
+ * same question.
+ */
+function isResponseTo(query: Buffer, answer: Buffer): boolean {
   if (answer.length < HEADER_BYTES || (answer[2] as number) < 0x80) return false;
   if (answer.readUInt16BE(0) !== query.readUInt16BE(0)) return false;
-  // Servers that refuse a query may leave its question out.
+  // A server that refuses a query may omit the question section.
   if (answer.readUInt16BE(4) === 0) return true;
   const end = questionEnd(query);
   const [asked, repeated] = [query, answer].map((bytes) =>
@@ -111,7 +114,7 @@ function answersTo(query: Buffer, answer: Buffer): boolean {
   return asked === repeated;
 }
 
-/** @param query well formed */
+/** Returns the offset of the end of the question section. The message must be well-formed. */
 export function questionEnd(query: Buffer): number {
   let at = HEADER_BYTES;
   while ((query[at] ?? 0) !== 0) at += 1 + (query[at] as number);

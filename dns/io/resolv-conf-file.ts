@@ -9,7 +9,7 @@ import { Repetition } from '../../core/io/shared-ticks.js';
 import type { Logger } from '../../core/log.js';
 import { nameServersOf } from '../resolv-conf.js';
 
-/** A change is noticed after at most this time. */
+/** Interval for polling the file for changes. */
 const CHECK_INTERVAL_MS = 2000;
 const MAX_FILE_BYTES = 64 * 1024;
 
@@ -21,7 +21,10 @@ export class ResolvConfFile {
   #lastError = '';
   #timer: Repetition | null = null;
 
-  /** @param onServers called with the servers in the file, at start and after each change. */
+  /**
+   * Creates the watcher. `onServers` receives the listed name servers on start and after every
+   * change.
+   */
   constructor(
     options: { readonly path: string },
     modules: { readonly log: Logger; readonly onServers: (servers: readonly string[]) => void },
@@ -41,7 +44,10 @@ export class ResolvConfFile {
     this.#timer = null;
   }
 
-  /** If the file can't be read, the servers stay as they were. Logged once per failure. */
+  /**
+   * Rereads the file if it has changed. If it cannot be read, the previous servers are kept and the
+   * error is logged once.
+   */
   check(): void {
     try {
       const { mtimeMs, ino, size } = statSync(this.#path);

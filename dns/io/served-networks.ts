@@ -1,6 +1,6 @@
 /**
- * Decides which clients are local: those in the network of an interface of this host, as with
- * dnsmasq's `local-service`, and those that `--dns-allow` names.
+ * Decides which clients may query the DNS server: clients on a directly connected network, as with
+ * dnsmasq's `local-service`, and clients listed in `--dns-allow`.
  */
 import { BlockList, isIPv4 } from 'node:net';
 import { networkInterfaces } from 'node:os';
@@ -11,7 +11,7 @@ export interface LocalAddress {
   readonly address: string;
   readonly prefixLength: number;
   readonly isIpv4: boolean;
-  /** A link-local address identifies a host only together with its zone. */
+  /** Whether this is an IPv6 link-local address, which cannot be used without a zone ID. */
   readonly isLinkLocal: boolean;
   readonly isInternal: boolean;
   readonly interfaceName: string;
@@ -20,9 +20,9 @@ export interface LocalAddress {
 let known: readonly LocalAddress[] | null = null;
 
 /**
- * The addresses of all interfaces that are up now; as long as they cannot be read, for lack of file
- * descriptors or memory, those of the last time.
- * @throws {Error} if they could never be read.
+ * Returns the addresses of all interfaces that are up. If they cannot be read, for example because
+ * file descriptors are exhausted, returns the previous result.
+ * @throws {Error} If there is no previous result.
  */
 export function localAddresses(): readonly LocalAddress[] {
   try {
@@ -41,7 +41,7 @@ function readAddresses(): readonly LocalAddress[] {
       isIpv4: family === 'IPv4',
       isLinkLocal: family === 'IPv6' && /^fe[89ab]/i.test(address),
       isInternal: internal,
-      // Further addresses may have labels like `eth0:1`.
+      // Secondary addresses may have labels such as `eth0:1`.
       interfaceName: label.split(':', 1)[0] as string,
     })),
   );
@@ -49,9 +49,9 @@ function readAddresses(): readonly LocalAddress[] {
 }
 
 /**
- * Node leaves out interfaces without carrier. Such a one is `docker0` whenever no container runs,
- * and the next container may ask for names at once.
- * @param known addresses that Node lists.
+ * Returns the addresses of interfaces without carrier, which Node omits. `docker0` has no carrier
+ * while no container is running, but the next container may send queries immediately.
+ * @param known The addresses that Node has already listed.
  */
 function addressesWithoutCarrier(known: ReadonlySet<string>): readonly LocalAddress[] {
   const netlink = new RouteNetlink();
@@ -80,35 +80,38 @@ function addressesWithoutCarrier(known: ReadonlySet<string>): readonly LocalAddr
   }
 }
 
-/** Strangers make the interfaces be read again, but not more often than this. */
-const LOOK_INTERVAL_MS = 100;
+/** Minimum interval between interface rescans triggered by queries from unknown clients. */
+const RESCAN_INTERVAL_MS = 100;
 
 export class ServedNetworks {
   readonly #allowed: readonly string[];
   #list = new BlockList();
   #key = '';
-  #lookedMs = 0;
+  #scannedMs = 0;
   #hasChanged = false;
 
-  /** @param allowed CIDRs of either family that are served beside the host's own networks. */
+  /**
+   * Creates the list. `allowed` holds IPv4 or IPv6 CIDRs to serve in addition to the host's own
+   * networks.
+   */
   constructor(allowed: readonly string[]) {
     this.#allowed = allowed;
     this.refresh();
   }
 
   /**
-   * Reads the host's interfaces again.
-   * @returns whether the served networks have changed since the last call.
+   * Rescans the host's interfaces. Returns whether the served networks have changed since the last
+   * call.
    */
   refresh(): boolean {
-    this.#look();
+    this.#scan();
     const hasChanged = this.#hasChanged;
     this.#hasChanged = false;
     return hasChanged;
   }
 
-  #look(): void {
-    this.#lookedMs = performance.now();
+  #scan(): void {
+    this.#scannedMs = performance.now();
     const own = localAddresses().map(({ address, prefixLength }) => `${address}/${prefixLength}`);
     const key = own.join();
     if (key === this.#key) return;
@@ -118,13 +121,16 @@ export class ServedNetworks {
     for (const cidr of [...this.#allowed, ...own]) addCidr(this.#list, cidr);
   }
 
-  /** Containers ask for names as soon as their engine has made a network for them. */
+  /**
+   * Returns whether a client may query the server. An unknown client triggers a rescan, because it
+   * may be on a container network that was just created.
+   */
   serves(address: string): boolean {
     const plain = address.replace(/^::ffff:(?=\d+\.)/i, '').replace(/%.*$/, '');
     const isListed = (): boolean => this.#list.check(plain, isIPv4(plain) ? 'ipv4' : 'ipv6');
     if (isListed()) return true;
-    if (performance.now() - this.#lookedMs < LOOK_INTERVAL_MS) return false;
-    this.#look();
+    if (performance.now() - this.#scannedMs < RESCAN_INTERVAL_MS) return false;
+    this.#scan();
     return isListed();
   }
 }

@@ -5,29 +5,34 @@
 import { createServer, type Server, type Socket } from 'node:net';
 import type { Listener } from './udp-listener.js';
 
-/** Connections of all clients; further ones are closed at once. */
+/** Maximum number of connections across all clients. Further connections are closed immediately. */
 const MAX_CONNECTIONS = 256;
 const MAX_CONNECTIONS_PER_CLIENT = 64;
 const FIRST_QUERY_TIMEOUT_MS = 2_000;
 const IDLE_TIMEOUT_MS = 8_000;
-/** Queries of one connection that are processed at the same time; the rest waits in the kernel. */
+/**
+ * Maximum number of concurrent queries per connection. Further queries wait in the socket buffer.
+ */
 const MAX_OUTSTANDING = 64;
 
-/** @param reply null ends the connection. */
+/** Handles one query. Passing null to `reply` closes the connection. */
 export type TcpHandler = (
   message: Buffer,
   client: string,
   reply: (answer: Buffer | null) => void,
 ) => void;
 
-/** @throws {Error} with Node's code, e.g. EADDRINUSE. */
+/**
+ * Listens for DNS over TCP on one address.
+ * @throws {Error} If binding fails, with a code such as EADDRINUSE.
+ */
 export async function listenTcp(
   address: string,
   port: number,
   handle: TcpHandler,
   isServed: (client: string) => boolean,
 ): Promise<Listener> {
-  /** BOUNDED by MAX_CONNECTIONS. */
+  /** Number of open connections per client. BOUNDED by MAX_CONNECTIONS. */
   const perClient = new Map<string, number>();
   const server = createServer((socket) => {
     const client = socket.remoteAddress ?? '';
@@ -53,7 +58,7 @@ export async function listenTcp(
       resolve();
     });
   });
-  // A connection that the kernel could not accept: the client asks again.
+  // Ignore accept errors. The client will retry.
   server.on('error', () => undefined);
   const bound = server.address();
   return {
@@ -66,7 +71,7 @@ export async function listenTcp(
   };
 }
 
-/** BOUNDED by MAX_CONNECTIONS. */
+/** Returns a live set of the server's open sockets. BOUNDED by MAX_CONNECTIONS. */
 function trackSockets(server: Server): ReadonlySet<Socket> {
   const sockets = new Set<Socket>();
   server.on('connection', (socket) => {
@@ -80,7 +85,7 @@ function serve(socket: Socket, client: string, handle: TcpHandler): void {
   let received: Buffer = Buffer.alloc(0);
   let outstanding = 0;
   socket.setTimeout(FIRST_QUERY_TIMEOUT_MS, () => {
-    // A client that waits for a slow answer is not idle.
+    // Don't disconnect a client that is waiting for a slow response.
     if (outstanding === 0 || socket.writableNeedDrain) socket.destroy();
   });
   socket.on('error', () => socket.destroy());
@@ -107,7 +112,8 @@ function serve(socket: Socket, client: string, handle: TcpHandler): void {
       socket.setTimeout(IDLE_TIMEOUT_MS);
       handle(message, client, reply);
     }
-    // BOUNDED: while answers are pending, no more is read than one message needs.
+    // The receive buffer is BOUNDED by pausing reads while too many queries are pending or the
+    // client is not reading.
     if (outstanding >= MAX_OUTSTANDING || socket.writableNeedDrain) socket.pause();
     else socket.resume();
   };

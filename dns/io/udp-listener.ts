@@ -1,7 +1,7 @@
-/** DNS over UDP on one address; answers leave from the address that was queried. */
+/** Serves DNS over UDP on one address. Responses are sent from the address that was queried. */
 import { DgramAsPromised } from 'dgram-as-promised';
 
-/** For bursts of queries, e.g. of hundreds of workloads that start with the host. */
+/** Receive buffer size. It must absorb bursts, such as hundreds of workloads starting at boot. */
 const RECEIVE_BUFFER_BYTES = 4 * 1024 * 1024;
 
 export type UdpHandler = (message: Buffer, client: string, reply: (answer: Buffer) => void) => void;
@@ -12,8 +12,9 @@ export interface Listener {
 }
 
 /**
- * @param onLost called if the socket fails after it was bound; it is closed then.
- * @throws {Error} with the system's code, e.g. EADDRINUSE.
+ * Listens for DNS over UDP on one address.
+ * @param onLost Called if the socket fails after binding. The socket is closed in that case.
+ * @throws {Error} If binding fails, with a code such as EADDRINUSE.
  */
 export async function listenUdp(
   address: string,
@@ -37,12 +38,13 @@ export async function listenUdp(
     void close();
     onLost(error);
   });
-  // Not `recv`, which registers a listener per datagram and loses those in between.
+  // Avoid `recv`, which registers a listener per datagram and drops datagrams that arrive between
+  // calls.
   socket.on('message', (message, source) => {
-    // Nobody can be answered there, and `send` throws.
+    // Drop queries from port 0, because `send` would throw when replying.
     if (source.port === 0) return;
     handle(message, source.address, (answer) => {
-      // An answer that can't be sent is like a lost datagram: the client asks again.
+      // Ignore send errors. The client will retry, as it would after packet loss.
       if (isOpen) socket.send(answer, source.port, source.address, () => {});
     });
   });

@@ -1,5 +1,6 @@
 /**
- * Payloads of the original's gossip channel for names, `nameserver`, which carries IPv4 addresses.
+ * Encodes and decodes the payloads of the Weave Net 2 `nameserver` gossip channel, which carries
+ * only A records.
  * Source: docs/reference/weavedns.md 4.1.
  *
  *   {Timestamp, Entries: [{ContainerID, Origin, Addr, Hostname, Version, Tombstone}]}
@@ -51,8 +52,9 @@ export const addressCodec = {
     return new GobEncoder().encode(addressMessage, { Timestamp: timestamp, Entries }).finish();
   },
   /**
-   * @returns the entries, and how many were skipped because they exceed a limit above.
-   * @throws {DecodeError} codes of gob
+   * Decodes a payload. `unusable` counts the entries that were skipped for exceeding a length or
+   * version limit.
+   * @throws {DecodeError} If the payload is not valid gob.
    */
   decode(payload: Uint8Array): NamesMessage & { readonly unusable: number } {
     const { Timestamp, Entries } = new GobDecoder(payload).next(addressMessage);

@@ -1,6 +1,7 @@
 /**
- * The original's gossip channel of names, `nameserver`: it carries the addresses of all hosts to
- * original routers. What it says of hosts with pages (name-pages.ts) is only passed on.
+ * Implements the Weave Net 2 `nameserver` gossip channel, which delivers every host's A records to
+ * legacy peers. Entries about hosts that publish signed name records (name-pages.ts) are relayed
+ * but not trusted.
  * Source: docs/reference/weavedns.md 4.
  */
 import type { Clock } from '../../core/clock.js';
@@ -20,23 +21,32 @@ import { NamePages } from '../name-pages.js';
 import type { Names } from '../names.js';
 import { addressCodec } from './gossip-codec.js';
 
-/** A few megabytes at most, so that a message stays below the largest control frame. */
+/**
+ * Maximum entries per message. This keeps a message to a few megabytes, below the control frame
+ * size limit.
+ */
 const ENTRIES_PER_MESSAGE = 5_000;
 /** Approximate memory of a reference to an entry; the entry itself is shared with the table. */
 const BYTES_PER_ENTRY = 150;
-/** Of a large message, processed at once. */
+/** Size of the chunks in which a large message is processed. */
 const PART_BYTES = 32 * 1024;
-/** News of more entries comes from a neighbour's complete table, which others have, too. */
-const MAX_NEWS = 32;
+/**
+ * An update with more entries than this is treated as a bulk table sync, which other peers probably
+ * have already.
+ */
+const MAX_UPDATE_ENTRIES = 32;
 
-/** BOUNDED by the entries of the table, since merging keeps one version of each. */
+/**
+ * A pending gossip update. BOUNDED by the size of the name table, because merging keeps one version
+ * of each entry.
+ */
 export class NamesNews implements GossipData {
   readonly #entries: Map<string, NameEntry>;
-  /** Unix seconds. */
+  /** The message's timestamp, in Unix seconds. */
   #timestamp: number;
   #encoded: readonly Uint8Array[] | null = null;
-  /** The result of a merge, not shared with another connection: the next merge may change it. */
-  #isOwn = false;
+  /** Whether this object belongs to a single connection, so that `merge` may modify it in place. */
+  #isExclusive = false;
 
   constructor(entries: Iterable<NameEntry>, timestamp: number) {
     this.#entries = new Map();
@@ -44,7 +54,7 @@ export class NamesNews implements GossipData {
     this.#timestamp = timestamp;
   }
 
-  /** Encoded once for all neighbours. */
+  /** Encodes the update, and caches the result for all neighbours. */
   encode(): Iterable<Uint8Array> {
     this.#encoded ??= this.#encode();
     return this.#encoded;
@@ -61,11 +71,12 @@ export class NamesNews implements GossipData {
   }
 
   merge(other: GossipData): GossipData {
-    if (!(other instanceof NamesNews)) throw new Error('names merged with data of another channel');
+    if (!(other instanceof NamesNews))
+      throw new Error('cannot merge DNS gossip with data from another channel');
     let merged: NamesNews = this;
-    if (!this.#isOwn) {
+    if (!this.#isExclusive) {
       merged = new NamesNews(this.#entries.values(), this.#timestamp);
-      merged.#isOwn = true;
+      merged.#isExclusive = true;
     }
     for (const entry of other.#entries.values()) addNewer(merged.#entries, entry);
     merged.#timestamp = Math.max(merged.#timestamp, other.#timestamp);
@@ -78,7 +89,7 @@ export class NamesNews implements GossipData {
   }
 
   get isBulk(): boolean {
-    return this.#entries.size > MAX_NEWS;
+    return this.#entries.size > MAX_UPDATE_ENTRIES;
   }
 }
 
@@ -95,10 +106,13 @@ export interface NameChannelModules {
 
 class NameChannel implements GossipChannel {
   readonly name = addressCodec.channel;
-  /** One for each peer that has registered names, but for those that speak for themselves. */
+  /**
+   * The gossip state has one part per origin peer, excluding peers that publish signed name
+   * records.
+   */
   readonly parts: StateParts;
   readonly #modules: NameChannelModules;
-  /** BOUNDED by the origins in the table. */
+  /** Cached digest of each origin's entries. BOUNDED by the number of origins in the table. */
   readonly #digests = new Map<PeerName, { readonly revision: number; readonly digest: bigint }>();
 
   constructor(modules: NameChannelModules) {
@@ -115,27 +129,33 @@ class NameChannel implements GossipChannel {
     return cutList(payload, PART_BYTES);
   }
 
-  /** @throws {DecodeError} codes of gob; the table is unchanged then. */
+  /**
+   * Merges a neighbour's gossip and returns the entries that were new.
+   * @throws {DecodeError} If the payload is malformed. The table is not changed in that case.
+   */
   onGossip(payload: Uint8Array, _sender: PeerName, nowMs: number): GossipData | null {
     const result = this.#modules.names.handleGossip(addressCodec.decode(payload), nowMs);
     return result === null ? null : this.news(result.news);
   }
 
-  /** Relayed with the author's timestamp, so that a wrong clock stays visible. */
+  /**
+   * Merges a broadcast, and relays it with the origin's timestamp so that other peers can detect
+   * clock skew.
+   */
   onGossipBroadcast(payload: Uint8Array, _source: PeerName, nowMs: number): GossipData | null {
     const message = addressCodec.decode(payload);
     const result = this.#modules.names.handleGossip(message, nowMs);
     return result === null ? null : this.news(result.relayed, message.timestamp);
   }
 
-  /** No router sends these. */
+  /** Ignores unicasts, which no router sends on this channel. */
   onGossipUnicast(): void {}
 
   completeState(): GossipData | null {
     return this.news(this.#modules.names.table.all());
   }
 
-  /** @returns null if there is nothing that this channel carries. */
+  /** Builds a gossip update from the A records in `entries`, or returns null if there are none. */
   news(entries: Iterable<NameEntry>, timestamp = this.#nowS()): GossipData | null {
     const carried = [...entries].filter(addressCodec.carries);
     return carried.length === 0 ? null : new NamesNews(carried, timestamp);
@@ -160,8 +180,8 @@ class NameChannel implements GossipChannel {
   }
 
   /**
-   * Of live entries: peers forget removed ones at different times, and who has never heard of a
-   * name need not hear of its end. 0: there are none.
+   * Returns a digest of the live entries, or 0 if there are none. Tombstones are excluded, because
+   * peers expire them at different times and a peer that never had the name does not need them.
    */
   #digest(entries: Iterable<NameEntry>): bigint {
     const live = [...entries].filter((entry) => isLive(entry) && addressCodec.carries(entry));
@@ -175,30 +195,31 @@ class NameChannel implements GossipChannel {
   }
 }
 
-/** What names need of the mesh. */
+/** The parts of the mesh that DNS replication uses. */
 export interface NamesMesh {
   readonly book: PageBook;
   readonly topology: { readonly peers: ReadonlyMap<PeerName, unknown> };
   registerChannel(channel: AnyChannel): GossipSender;
 }
 
-/** Connects the names with the mesh: own ones go out, and those of others come in. */
+/** Connects the name table to the mesh, to publish local names and receive those of other peers. */
 export function registerNames(mesh: NamesMesh, modules: NameChannelModules): void {
   const { names } = modules;
   const { book, topology } = mesh;
   names.speaksForItself = (peer) => book.isAuthor(peer);
   const pages = new NamePages(names, book);
   const channel = new NameChannel(modules);
-  const forOriginals = mesh.registerChannel(channel);
+  const legacySender = mesh.registerChannel(channel);
   names.onBroadcast = (entries) => {
-    // An original that joins later hears all names from its neighbours.
-    const hasOriginals = [...topology.peers.keys()].some((peer) => !book.isAuthor(peer));
-    const news = hasOriginals ? channel.news(entries) : null;
-    if (news !== null) forOriginals.broadcast(news);
+    // Skip the broadcast if there are no legacy peers. One that joins later gets the full table
+    // from its neighbours.
+    const hasLegacyPeers = [...topology.peers.keys()].some((peer) => !book.isAuthor(peer));
+    const news = hasLegacyPeers ? channel.news(entries) : null;
+    if (news !== null) legacySender.broadcast(news);
     pages.write(entries);
   };
   names.onNews = (entries) => {
     const news = channel.news(entries);
-    if (news !== null) forOriginals.neighbours(news);
+    if (news !== null) legacySender.neighbours(news);
   };
 }

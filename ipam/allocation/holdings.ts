@@ -1,8 +1,8 @@
 /**
- * What this peer has: its copy of the ring, the space of its own ranges, and who holds which
- * address. The three always agree: an address that is held lies in our ranges and is taken out of
- * the free ones, or it is stranded, or it lies outside the range. Source: docs/reference/ipam.md 1,
- * 4.4.
+ * Keeps this peer's copy of the ring, its free space and its allocations consistent with each
+ * other. Every allocated address is in one of three states: in a local range and marked as used,
+ * stranded (in a range that another peer owns), or outside the allocation range.
+ * Source: docs/reference/ipam.md 1, 4.4.
  */
 import { type Cidr, formatIpv4, type Ipv4 } from '../../core/ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -39,11 +39,17 @@ export interface HoldingsOptions {
 
 export interface HoldingsModules {
   readonly peers: Peers;
-  /** Ranges in which peers use addresses, or that are not ours to hand out for another reason. */
+  /**
+   * Returns the ranges that must not be allocated from, for example because other peers use
+   * addresses in them.
+   */
   readonly blocked: () => readonly AddressRange[];
-  /** See `RangeHandshakes`. */
+  /** Returns whether the peer itself claims to own the address. See partner-claims.ts. */
   readonly isHeldBy: (peer: PeerName, address: number) => boolean;
-  /** See `Partners`. */
+  /**
+   * Returns whether `peer` claims the address while `silent`, its owner in the local ring, has
+   * never responded.
+   */
   readonly outweighs: (peer: PeerName, silent: PeerName, address: number, nowMs: number) => boolean;
   readonly support: (nowMs: number) => Support;
   readonly askOwners: (nowMs: number) => void;
@@ -57,7 +63,10 @@ type ReceivedRing = NonNullable<GossipState['ring']>;
 
 export interface MergeOutcome {
   readonly isChanged: boolean;
-  /** Somebody else owns, or owned, what we believe to own: that must be confirmed anew. */
+  /**
+   * Whether another peer owns or recently owned a local range, so that peers must confirm the local
+   * ranges again.
+   */
   readonly isDisputed: boolean;
 }
 
@@ -69,10 +78,10 @@ export class Holdings {
   readonly #options: HoldingsOptions;
   readonly #modules: HoldingsModules;
   #reportedAtMs = Number.NEGATIVE_INFINITY;
-  /** The merge under way met another owner of what is ours. */
+  /** Whether the current merge found another owner for a local range. */
   #isDisputed = false;
-  /** The same, and it isn't known yet who is right. */
-  #isOpen = false;
+  /** Whether the current merge found a conflict that the other owners have not voted on yet. */
+  #isUndecided = false;
 
   constructor(options: HoldingsOptions, modules: HoldingsModules) {
     this.#options = options;
@@ -82,7 +91,10 @@ export class Holdings {
     this.owned = new OwnedTable(options.universe);
   }
 
-  /** Makes space and holdings follow the ring. Call after every change of it. */
+  /**
+   * Updates the free space and the stranded addresses to match the ring. Call this after every ring
+   * change.
+   */
   followRing(): void {
     const lost = this.space.setOwned(this.ring.rangesOf(this.#options.localPeer));
     const stranded = this.owned.heldWithin(lost);
@@ -95,7 +107,7 @@ export class Holdings {
     }
   }
 
-  /** After a restart: everything held takes its place again. */
+  /** Rebuilds the free space from the ring and the restored allocations after a restart. */
   settle(): void {
     this.space.setOwned(this.ring.rangesOf(this.#options.localPeer));
     for (const address of this.owned.heldWithin([this.ring.range])) {
@@ -103,7 +115,7 @@ export class Holdings {
     }
   }
 
-  /** The ring of others takes the place of ours; addresses in use stay with their workloads. */
+  /** Replaces the local ring with another peer's ring. Workloads keep their addresses. */
   adoptRing({ entries, seeds }: RingState): void {
     this.ring.install(entries, seeds);
     this.conflicts.clear();
@@ -111,15 +123,16 @@ export class Holdings {
   }
 
   /**
-   * Addresses that a peer uses in our ranges become its own, as far as they are free.
-   * @returns whether there were any
+   * Transfers the local addresses that a peer is using to that peer, unless they are allocated
+   * here. Returns whether any were transferred.
    */
   giveUsed(peer: PeerName, ranges: readonly AddressRange[]): boolean {
     let isChanged = false;
     for (const range of ranges) {
       if (!overlaps(range, this.ring.range)) continue;
       for (const part of this.space.freeWithin(range)) {
-        // Each costs two entries of the ring for ever.
+        // Each transfer permanently adds up to two ring entries, so stop when the ring is half
+        // full.
         if (this.ring.entries.length > MAX_RING_ENTRIES / 2) return isChanged;
         this.space.remove(part);
         this.ring.grant(part, peer);
@@ -131,8 +144,9 @@ export class Holdings {
   }
 
   /**
-   * Whether a peer that leaves for good passes its ranges to us. Workloads may still use addresses
-   * of them, and the message that says so may be lost.
+   * Returns whether these entries transfer a departing peer's ranges to this peer. Its workloads
+   * may still be using addresses in those ranges, and the message that lists them may have been
+   * lost.
    */
   #inherits(entries: readonly RingEntry[]): boolean {
     const before = new Map(this.ring.entries.map((entry) => [entry.token, entry]));
@@ -145,10 +159,11 @@ export class Holdings {
   }
 
   /**
-   * Of two living hosts that say to own the same addresses, ours is the one that we knew first. A
-   * host that has just joined may have heard a liar first: then it follows most of its neighbours.
-   * Once it owns addresses, others count on its opinion, so it keeps to that.
-   * @returns whether our copy has changed
+   * Corrects the ring of a newly joined host when two live peers claim the same addresses. The
+   * first claim received normally wins, but that claim may have been false, so the new host follows
+   * the majority of its neighbours. A host that owns ranges never does this, because other peers
+   * rely on its vote.
+   * Returns whether the local ring changed.
    */
   #settleDisputes(received: ReceivedRing): boolean {
     const { isHeldBy, noteCopy, isMisled } = this.#modules;
@@ -167,16 +182,17 @@ export class Holdings {
   }
 
   /**
-   * @param isFirstHand the ring comes from a neighbour that wrote it itself
-   * @throws {ProtocolError} of `checkMergeable`; nothing is changed then
+   * Merges a received ring into the local ring.
+   * @param isFirstHand Whether the ring came directly from the neighbour that wrote it.
+   * @throws {ProtocolError} If `checkMergeable` rejects the ring. No state is changed in that case.
    */
   merge(received: ReceivedRing, nowMs: number, isFirstHand = false): MergeOutcome {
     this.#isDisputed = false;
-    this.#isOpen = false;
+    this.#isUndecided = false;
     const { localPeer } = this.#options;
     checkMergeable(this.ring.state, received);
-    const isGuest = isFirstHand && !this.ring.hasOwner(localPeer);
-    const isCorrected = isGuest && this.#settleDisputes(received);
+    const isNewcomer = isFirstHand && !this.ring.hasOwner(localPeer);
+    const isCorrected = isNewcomer && this.#settleDisputes(received);
     const { isHeldBy, outweighs } = this.#modules;
     const support = this.#modules.support(nowMs);
     const credible = received.entries.filter(({ token, peer }) => {
@@ -190,16 +206,17 @@ export class Holdings {
       resolve: (conflict) => this.#resolve(conflict, support, nowMs),
       breakTie: (ours, theirs) => {
         if (isHeldBy(theirs.peer, theirs.token)) return 'take';
-        return this.#bothHeal(ours.peer, theirs.peer)
+        return this.#areBothV3(ours.peer, theirs.peer)
           ? byName(ours.peer, theirs.peer)
           : breakTieByFree(ours, theirs);
       },
     });
     this.conflicts.settle(received.peer, nowMs);
-    if (this.#isOpen) this.#modules.askOwners(nowMs);
-    // A newer word of ours than we know of: our disk was old, or somebody has made it up.
-    const isOld = raised && support !== 'most';
-    const isDisputed = this.#isDisputed || isOld || this.#inherits(entries);
+    if (this.#isUndecided) this.#modules.askOwners(nowMs);
+    // A newer version of a local entry means that the state on disk was stale or the entry is
+    // forged.
+    const isStale = raised && support !== 'most';
+    const isDisputed = this.#isDisputed || isStale || this.#inherits(entries);
     if (!changed && !raised) return { isChanged: isCorrected, isDisputed };
     if (entries.length > MAX_RING_ENTRIES) {
       this.#modules.count('ipam-ring-full');
@@ -210,18 +227,19 @@ export class Holdings {
     return { isChanged: true, isDisputed };
   }
 
-  /** Writes our free counts into the ring. @returns whether anything changed */
+  /** Writes the local free-address counts into the ring. Returns whether the ring changed. */
   reportFree(nowMs: number): boolean {
     const isDue = nowMs - this.#reportedAtMs >= this.#options.tuning.freeReportMs;
     if (isDue) this.#reportedAtMs = nowMs;
     return this.ring.reportFree(
       (range) => this.space.countFree(range),
-      // Counting takes as long as there are gaps; whether anything is free is seen at once.
+      // Counting is linear in the number of free ranges, but checking for any free address is
+      // cheap.
       (before, ranges) => isDue || before > 0 !== ranges.some((r) => this.space.hasFree(r)),
     );
   }
 
-  /** The lowest free address within a range that nobody disputes. */
+  /** Allocates a free, undisputed address within the range. Returns null if there is none. */
   takeAddress(range: AddressRange): Ipv4 | null {
     for (const part of this.#undisputed(range)) {
       const address = this.space.allocate(part);
@@ -231,11 +249,12 @@ export class Holdings {
   }
 
   /**
-   * A part of our free space within a range, for somebody else; null: there is none. The first and
-   * the last address of a subnet alone help nobody, so they are not given away.
+   * Removes a block of free space within the range so that it can be given to another peer. Returns
+   * null if no block is available. A block that contains only a subnet's network or broadcast
+   * address is unusable and is never donated.
    */
   donate(range: AddressRange): AddressRange | null {
-    // A gift adds up to two tokens, and nobody reads a ring of more than there may be.
+    // A donation adds up to two tokens, and peers reject rings larger than MAX_RING_ENTRIES.
     if (this.ring.entries.length > MAX_RING_ENTRIES - 2) return null;
     const isSubnet = sizeOf(range) >= MIN_SUBNET_ADDRESSES;
     const inner = { start: range.start + 1, end: range.end - 1 };
@@ -251,7 +270,7 @@ export class Holdings {
     return null;
   }
 
-  /** @returns whether the address was held by the identifier */
+  /** Releases an address. Returns false if it was not allocated to the identifier. */
   release(ident: string, address: Ipv4): boolean {
     if (!this.owned.remove(ident, address)) return false;
     this.space.free(address);
@@ -262,12 +281,14 @@ export class Holdings {
     this.owned.add(ident, cidr, watched, anycast);
   }
 
-  /** An address found in use: it is held from now on, whoever owns its range. */
+  /**
+   * Records an address that was found in use on this host, regardless of which peer owns its range.
+   */
   adopt(ident: string, cidr: Cidr, watched: boolean): void {
     const holder = this.owned.holderOf(cidr.address);
     if (holder === ident && watched) this.owned.watch(holder);
     if (holder === ident || (holder !== undefined && ident === ANONYMOUS_IDENT)) return;
-    // What is seen counts more than what was stored, which may be older.
+    // The observed owner takes precedence over the stored owner, which may be stale.
     if (holder !== undefined) this.release(holder, cidr.address);
     this.owned.add(ident, cidr, watched);
     if (this.isInUniverse(cidr.address) && !this.space.claim(cidr.address)) {
@@ -279,13 +300,16 @@ export class Holdings {
     return contains(this.ring.range, address);
   }
 
-  /** What of a range may be handed out, if it is free. */
+  /** Returns the parts of the range that are neither disputed nor blocked. */
   #undisputed(range: AddressRange): readonly AddressRange[] {
     const excluded = [...this.conflicts.ranges, ...this.#modules.blocked()];
     return excluded.length === 0 ? [range] : subtract([range], excluded);
   }
 
-  /** A small part of what is free, so that many claims from afar don't empty a small owner. */
+  /**
+   * Returns the size of the block to donate around a claimed address. It is a small fraction of the
+   * free space, so that many remote claims cannot exhaust a small owner.
+   */
   #blockSize(): number {
     const most = this.#options.tuning.claimBlockSize;
     return Math.max(1, Math.min(most, 2 ** Math.floor(Math.log2(this.space.freeCount / 16 + 1))));
@@ -301,24 +325,24 @@ export class Holdings {
     const { ours, theirs } = conflict;
     const { peers, count, warn } = this.#modules;
     if (support === 'most') count('ipam-claims-refused');
-    if (support === 'unknown') this.#isOpen = true;
+    if (support === 'unknown') this.#isUndecided = true;
     if (support !== 'few') return support === 'most' ? 'counter' : 'keep';
     this.#isDisputed = true;
-    if (this.#bothHeal(ours.peer, theirs.peer)) {
+    if (this.#areBothV3(ours.peer, theirs.peer)) {
       count('ipam-conflicts-resolved');
       const resolution = this.#options.tuning.resolve(conflict);
-      warn('contradicting owners of a range; resolved', {
+      warn('resolved an IP range ownership conflict', {
         range: conflict.text,
         resolution: resolution === 'take' ? 'given up' : 'kept',
         peer: peers.describe(theirs.peer),
       });
       return resolution;
     }
-    // An original took the range over while we were away. It would hand out what we hold back:
-    // what is in use is asked for at once instead, address by address.
+    // A legacy peer took the range over while this peer was away, and will allocate from it
+    // whatever we do. Give the range up, and claim the addresses that are still in use one by one.
     if (conflict.kind === 'newer') {
       count('ipam-conflicts-resolved');
-      warn('a range was taken over by a router of another kind; given up', {
+      warn('IP range was taken over by a Weave Net 2 peer; giving it up', {
         range: conflict.text,
         peer: peers.describe(theirs.peer),
       });
@@ -326,9 +350,9 @@ export class Holdings {
     }
     count('ipam-conflicts-quarantined');
     const who = peers.describe(theirs.peer);
-    const reason = `${conflict.text}; ${who} is a router of another kind, so it is kept as it is`;
+    const reason = `${conflict.text}; ${who} runs Weave Net 2, so the conflict cannot be resolved automatically`;
     if (this.conflicts.note(conflict, reason, nowMs)) {
-      warn('contradicting owners of a range; nothing is handed out of it', {
+      warn('IP range ownership conflict; pausing allocation from the range', {
         range: conflict.text,
         peer: who,
       });
@@ -336,14 +360,14 @@ export class Holdings {
     return 'keep';
   }
 
-  #bothHeal(a: PeerName, b: PeerName): boolean {
+  #areBothV3(a: PeerName, b: PeerName): boolean {
     const { healers } = this.#modules.peers;
     return healers.has(a) && healers.has(b);
   }
 
   #reportStranded(addresses: readonly Ipv4[]): void {
     this.#modules.count('ipam-ranges-lost-in-use');
-    this.#modules.warn('addresses in use lie in a range that another peer has now', {
+    this.#modules.warn('addresses in use on this host are in a range that another peer now owns', {
       addresses: addresses.slice(0, 16).map(formatIpv4).join(' '),
       count: `${addresses.length}`,
     });

@@ -1,9 +1,9 @@
 /**
- * Requests that wait for an address, and what is done to fulfil them: an address of our own space,
- * or a part of somebody else's. Source: docs/reference/ipam.md 7, 8.3.
+ * Tracks pending address requests and fulfils them, either from local free space or by requesting
+ * space from another peer. Source: docs/reference/ipam.md 7, 8.3.
  *
- *   allocate ── own space? ── no ──> ask a peer that has some ──> granted: ring update, try again
- *   claim ───── our range? ── no ──> ask its owner             └> denied: ask the next
+ *    allocate ── local space? ── no ──> ask a peer with space ──> granted: ring update, retry
+ *    claim ───── local range? ── no ──> ask the owner          └> denied: ask the next peer
  */
 import type { Timeout } from '../../core/clock.js';
 import { type Cidr, formatCidr, formatIpv4, type Ipv4 } from '../../core/ipv4.js';
@@ -33,10 +33,10 @@ import type { Holdings } from './holdings.js';
 import { Searches } from './space-searches.js';
 
 const MAX_REQUESTS = 20_000;
-/** A claim of an address whose owner stays unreachable fails at the sixth try. */
+/** Number of attempts after which a claim fails if the address's owner is unreachable. */
 const MAX_CLAIM_TRIES = 6;
-/** Addresses to claim back per tick. */
-const MAX_ASKED_AT_ONCE = 64;
+/** Maximum number of stranded addresses to request from their owners per tick. */
+const MAX_STRANDED_REQUESTS_PER_TICK = 64;
 
 export interface PendingAllocate {
   readonly ident: string;
@@ -45,7 +45,7 @@ export interface PendingAllocate {
 }
 
 export interface PendingClaim extends ClaimRequest {
-  /** Made on ticks. */
+  /** Number of attempts so far, incremented on every tick. */
   tries: number;
   askedAtMs: number;
 }
@@ -56,23 +56,25 @@ export interface RequestsModules {
   readonly outbox: Outbox;
   readonly handshakes: RangeHandshakes;
   readonly random: Random;
-  /** There is no ring and somebody needs one. */
+  /** Called when a request needs a ring and none exists yet. */
   readonly onRingNeeded: () => void;
-  /** New addresses must not be handed out now. */
+  /** Returns whether allocation is paused. */
   readonly isHeld: () => boolean;
-  /** See `IpamModules`. */
+  /** Returns whether the workload has exited and its addresses are about to be released. */
   readonly hasEnded: (ident: string) => boolean;
   readonly count: (event: string) => void;
 }
 
 export class Requests {
   readonly #modules: RequestsModules;
-  /** All BOUNDED by MAX_REQUESTS together. In order of arrival. */
+  /**
+   * Pending requests, in arrival order. The three collections together are BOUNDED by MAX_REQUESTS.
+   */
   readonly primes = new Set<RequestId>();
   readonly claims = new Map<RequestId, PendingClaim>();
   readonly allocates = new Map<RequestId, PendingAllocate>();
   readonly #searches = new Searches();
-  /** Addresses of our ranges at the last look. */
+  /** Number of locally owned addresses at the last retry. */
   #ownedCount = 0;
 
   constructor(modules: RequestsModules) {
@@ -130,15 +132,19 @@ export class Requests {
     }
   }
 
-  /** Something changed that may help: the ring, our space, who can be reached. */
+  /**
+   * Retries all pending requests. Call this when the ring, the free space or peer reachability
+   * changes.
+   */
   retry(nowMs: number): void {
     const { usedCount, freeCount } = this.#modules.holdings.space;
-    // Whoever was asked has given; others may still be needed.
+    // Local space has grown, so a space request was granted. Restart the searches in case more is
+    // needed.
     if (usedCount + freeCount > this.#ownedCount) this.#searches.clear();
     this.#ownedCount = usedCount + freeCount;
     for (const id of this.primes) this.#tryPrime(id);
     for (const [id, claim] of this.claims) this.#tryClaim(id, claim, nowMs);
-    // Whoever waits for a subnet that is exhausted here need not be looked at one by one.
+    // Once a subnet is exhausted locally, skip the remaining requests for that subnet.
     const exhausted = new Set<string>();
     for (const [id, request] of this.allocates) {
       const key = formatCidr(request.subnet);
@@ -148,14 +154,14 @@ export class Requests {
     this.#dropSearches();
   }
 
-  /** Asks again where no answer came. */
+  /** Resends space requests that have not been answered. */
   handleTimeout(nowMs: number): void {
     if (this.#searches.nextRepeatMs() > nowMs) return;
     this.retry(nowMs);
     this.#searches.endOverdue(nowMs);
   }
 
-  /** @param tickAtMs of the allocator */
+  /** Returns the next resend time or the allocator's next tick, whichever is earlier. */
   nextTimeout(tickAtMs: number): Timeout {
     const atMs = this.#searches.nextRepeatMs();
     return atMs < tickAtMs
@@ -163,7 +169,10 @@ export class Requests {
       : { atMs: tickAtMs, reason: 'ipam-tick' };
   }
 
-  /** Every TICK_MS: those who denied may have some by now, lost messages are repeated. */
+  /**
+   * Runs every TICK_MS. Retries requests, including to peers that denied earlier and may have space
+   * now.
+   */
   handleTick(nowMs: number): void {
     this.#searches.forgetDenials();
     for (const claim of this.claims.values()) claim.tries++;
@@ -184,15 +193,15 @@ export class Requests {
   }
 
   /**
-   * Addresses in use whose range another peer has. Peers of our kind are told of them when we shake
-   * hands; an original is asked for one by one.
+   * Requests stranded addresses from the peers that own their ranges. A v3 peer learns of them in
+   * the handshake. A legacy peer is sent one space request per address.
    */
   claimStranded(nowMs: number): void {
     const { holdings, peers, handshakes } = this.#modules;
     const { stranded } = holdings.owned;
     if (stranded.size === 0) return;
     if (holdings.ring.isEmpty) this.#modules.onRingNeeded();
-    const told = new Set<PeerName>();
+    const v3Owners = new Set<PeerName>();
     let asked = 0;
     for (const [address, { duplicate, askedAtMs }] of stranded) {
       const owner = holdings.ring.ownerOf(address);
@@ -200,15 +209,15 @@ export class Requests {
       if (owner === UNKNOWN_PEER || nowMs - askedAtMs < pauseMs || !peers.isReachable(owner))
         continue;
       if (handshakes.isOn && peers.healers.has(owner)) {
-        told.add(owner);
+        v3Owners.add(owner);
         continue;
       }
-      if (this.#modules.isHeld() || asked >= MAX_ASKED_AT_ONCE) continue;
+      if (this.#modules.isHeld() || asked >= MAX_STRANDED_REQUESTS_PER_TICK) continue;
       holdings.owned.noteAsked(address, nowMs);
       this.#ask(owner, { start: address, end: address + 1 });
       asked++;
     }
-    for (const owner of told) handshakes.remind(owner, nowMs);
+    for (const owner of v3Owners) handshakes.remind(owner, nowMs);
   }
 
   #tryPrime(id: RequestId): void {
@@ -222,7 +231,10 @@ export class Requests {
     return ident !== ANONYMOUS_IDENT && owned.find(ident, rangeOf(subnet)) !== undefined;
   }
 
-  /** @returns false if others that wait for this subnet would not succeed either */
+  /**
+   * Tries to fulfil an allocation. Returns false if other requests for the same subnet would also
+   * have to wait.
+   */
   #tryAllocate(id: RequestId, request: PendingAllocate, nowMs: number): boolean {
     const { holdings, outbox } = this.#modules;
     const { ident, subnet, watched } = request;
@@ -235,7 +247,7 @@ export class Requests {
       return true;
     }
     if (holdings.ring.isEmpty) this.#modules.onRingNeeded();
-    // The vote may have come to an end in the call, and with it this request.
+    // `onRingNeeded` may have reached consensus synchronously and completed this request.
     if (!this.allocates.has(id)) return true;
     if (holdings.ring.isEmpty || this.#modules.isHeld()) return false;
     const address = holdings.takeAddress(hostRangeOf(subnet));
@@ -250,7 +262,7 @@ export class Requests {
     return true;
   }
 
-  /** Asks one peer at a time for space within a subnet. */
+  /** Requests space within a subnet from one peer at a time. */
   #search(range: AddressRange, nowMs: number): void {
     const { holdings, peers, random } = this.#modules;
     const candidates = {
@@ -277,9 +289,7 @@ export class Requests {
     }
     if (claim.anycast === true) {
       const universe = formatRangeAsCidr(holdings.ring.range);
-      const text =
-        `address ${formatCidr(cidr)} can not be used several times: it lies in ${universe}, out of ` +
-        'which addresses are allocated; choose one outside of it';
+      const text = `cannot use ${formatCidr(cidr)} as an anycast address because it is inside the allocation range ${universe}; choose an address outside that range`;
       this.#complete(id, { status: 'failed', code: 'ipam-anycast-in-range', text });
       return;
     }
@@ -287,7 +297,7 @@ export class Requests {
     if (!this.claims.has(id)) return;
     const owner = holdings.ring.ownerOf(address);
     if (owner === UNKNOWN_PEER) {
-      if (optimistic) this.#grantInAdvance(id, claim);
+      if (optimistic) this.#grantOptimistically(id, claim);
     } else if (!holdings.space.owns(address)) {
       this.#askForClaim(id, claim, owner, nowMs);
     } else if (this.#modules.isHeld()) {
@@ -300,7 +310,10 @@ export class Requests {
     }
   }
 
-  /** Nobody owns the address: all peers are asked whether they use it. */
+  /**
+   * Tries to claim an address outside the allocation range. No peer owns such an address, so all
+   * peers are asked whether they use it.
+   */
   #tryOutside(id: RequestId, claim: PendingClaim, nowMs: number): void {
     const { handshakes, peers } = this.#modules;
     const isShared = claim.anycast === true;
@@ -312,13 +325,14 @@ export class Requests {
       return;
     }
     const who = peers.describe(user.peer) + (user.ident === '' ? '' : ` by ${user.ident}`);
-    const text =
-      `address ${formatCidr(claim.cidr)} already in use at ${who}; detach it there first, or use ` +
-      'the option anycast on both if that is intended';
+    const text = `address ${formatCidr(claim.cidr)} already in use at ${who}; detach it there first, or set the anycast option on both workloads to share it`;
     this.#complete(id, { status: 'failed', code: 'ipam-address-in-use', text });
   }
 
-  /** The address is held on this host. @returns whether that settles the claim */
+  /**
+   * Handles a claim for an address that is already allocated on this host. Returns whether the
+   * claim was completed.
+   */
   #tryHeld(id: RequestId, { ident, cidr, watched }: PendingClaim): boolean {
     const { holdings } = this.#modules;
     const holder = holdings.owned.holderOf(cidr.address);
@@ -348,7 +362,7 @@ export class Requests {
     const { address } = claim.cidr;
     if (!this.#modules.peers.isReachable(owner)) {
       const reason = ` - unknown relay destination: ${formatPeerName(owner)}`;
-      if (claim.optimistic) this.#grantInAdvance(id, claim);
+      if (claim.optimistic) this.#grantOptimistically(id, claim);
       else if (claim.tries >= MAX_CLAIM_TRIES) this.#failClaim(id, claim.cidr, owner, reason);
       return;
     }
@@ -371,8 +385,11 @@ export class Requests {
     this.#complete(id, { status: 'granted', request: 'claim', fresh: true });
   }
 
-  /** Success before the owner has agreed: the address is held, and claimed for as long as that. */
-  #grantInAdvance(id: RequestId, claim: PendingClaim): void {
+  /**
+   * Grants a claim before the range's owner has agreed. The address is marked as stranded, so it
+   * keeps being requested from the owner.
+   */
+  #grantOptimistically(id: RequestId, claim: PendingClaim): void {
     this.#modules.holdings.hold(claim.ident, claim.cidr, claim.watched);
     this.#modules.holdings.owned.strand(claim.cidr.address);
     this.#modules.outbox.save();
@@ -385,14 +402,14 @@ export class Requests {
     if (stranded === undefined || stranded.duplicate) return;
     holdings.owned.markDuplicate(address);
     count('ipam-duplicates');
-    outbox.log('warn', 'an address in use here is in use at another peer too', {
+    outbox.log('warn', 'duplicate address: also in use on another peer', {
       address: formatIpv4(address),
       ident: holdings.owned.holderOf(address),
       peer: peers.describe(owner),
     });
   }
 
-  /** Searches that nobody waits for any more. */
+  /** Cancels the searches for subnets that have no pending requests. */
   #dropSearches(): void {
     const wanted = new Set(
       [...this.allocates.values()].map(({ subnet }) => formatRangeAsCidr(rangeOf(subnet))),

@@ -1,8 +1,9 @@
 /**
- * Searches for space within a subnet, each shared by all that wait for an address of it. One peer
- * is asked at a time. Messages get lost, a peer that does not know us yet can't answer, and one
- * that just appeared can't be reached yet: so all is tried again after half a second, a second and
- * so on, up to TICK_MS.
+ * Chooses which peer to ask for space within a subnet. All pending requests for a subnet share one
+ * search, which asks one peer at a time.
+ *
+ * A request can be lost, or arrive before the peer has a route back to this host. Requests are
+ * therefore resent with exponential backoff, from 500 ms up to TICK_MS.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import { type AddressRange, formatRangeAsCidr } from '../space/range.js';
@@ -12,13 +13,13 @@ const FIRST_REPEAT_MS = 500;
 
 interface Search {
   readonly range: AddressRange;
-  /** `peer` null: none of those with space can be reached. */
+  /** The outstanding request. `peer` is null if no peer with free space is reachable. */
   asked: {
     readonly peer: PeerName | null;
     readonly atMs: number;
     readonly pauseMs: number;
   } | null;
-  /** Since the last tick. */
+  /** Peers that have denied the request since the last tick. */
   readonly denied: Set<PeerName>;
 }
 
@@ -28,12 +29,13 @@ export interface SearchPeers {
 }
 
 export class Searches {
-  /** By range text. BOUNDED by the subnets waited for. */
+  /** Searches, keyed by formatted range. BOUNDED by the number of subnets with pending requests. */
   readonly #searches = new Map<string, Search>();
 
   /**
-   * @param peers `rank`: who has space there, best first; called only if somebody is to be asked.
-   * @returns who is to be asked now; null while an answer is awaited, or if nobody is left.
+   * Returns the peer to ask now, or null if a reply is still outstanding or no candidate is left.
+   * @param peers `rank` lists the peers with space in the range, best first. It is only called when
+   *   a request is due.
    */
   choose(range: AddressRange, peers: SearchPeers, nowMs: number): PeerName | null {
     const key = formatRangeAsCidr(range);
@@ -42,10 +44,10 @@ export class Searches {
     const { asked } = search;
     const isThere = asked?.peer != null && peers.isReachable(asked.peer);
     if (isThere && nowMs - asked.atMs < asked.pauseMs) return null;
-    const hopeful = peers.rank().filter((p) => !search.denied.has(p));
-    if (hopeful.length === 0) return null;
-    const left = hopeful.filter((p) => peers.isReachable(p));
-    // Whoever has not answered for long gives way to another choice.
+    const candidates = peers.rank().filter((p) => !search.denied.has(p));
+    if (candidates.length === 0) return null;
+    const left = candidates.filter((p) => peers.isReachable(p));
+    // Keep asking the same peer until the backoff reaches TICK_MS, then choose again.
     const again = isThere && asked.pauseMs < TICK_MS && left.includes(asked.peer as PeerName);
     const peer = again ? asked.peer : (left[0] ?? null);
     const isWaiting = asked !== null && nowMs - asked.atMs < asked.pauseMs;
@@ -62,7 +64,7 @@ export class Searches {
     if (search.asked?.peer === peer) search.asked = null;
   }
 
-  /** When somebody is asked again, in ms; Infinity if nobody. */
+  /** Returns the time of the next resend in ms, or Infinity if none is scheduled. */
   nextRepeatMs(): number {
     let next = Number.POSITIVE_INFINITY;
     for (const { asked } of this.#searches.values()) {
@@ -71,7 +73,7 @@ export class Searches {
     return next;
   }
 
-  /** What nobody could repeat is nothing to wait for: a later try begins anew. */
+  /** Clears overdue requests that could not be resent, so that the next attempt starts afresh. */
   endOverdue(nowMs: number): void {
     for (const search of this.#searches.values()) {
       const { asked } = search;
@@ -79,7 +81,7 @@ export class Searches {
     }
   }
 
-  /** Those who denied may have space by now. How long to wait for whom was asked stays known. */
+  /** Forgets denials, because those peers may have space by now. The backoff state is kept. */
   forgetDenials(): void {
     for (const search of this.#searches.values()) search.denied.clear();
   }
@@ -88,7 +90,7 @@ export class Searches {
     this.#searches.clear();
   }
 
-  /** @param isWanted of a range as text: somebody still waits for it. */
+  /** Drops every search for which `isWanted`, given the formatted range, returns false. */
   keep(isWanted: (key: string) => boolean): void {
     for (const key of this.#searches.keys()) if (!isWanted(key)) this.#searches.delete(key);
   }

@@ -1,7 +1,7 @@
 /**
- * The allocator's gossip channel as the mesh sees it. Gossip is encoded at the moment of sending,
- * and that may be while a change is still on its way to the disk: then what is on disk is sent, so
- * that no peer builds on something that a power loss would make undone.
+ * Wraps the allocator's gossip channel so that only persisted state is gossiped. Gossip is encoded
+ * at send time, which may be in the middle of a disk write. The last persisted state is sent in
+ * that case, so that peers never depend on a change that a power failure could undo.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import type { GossipChannel, GossipData, StateParts } from '../../mesh/gossip-channel.js';
@@ -10,11 +10,14 @@ export class DurableGossip implements GossipChannel {
   readonly parts: StateParts | undefined;
   readonly #channel: GossipChannel;
   readonly #run: <T>(input: () => T) => T | undefined;
-  /** The state on disk as gossip. */
+  /** The last persisted state, encoded as gossip. */
   #durable: readonly Uint8Array[] = [];
   #isAhead = false;
 
-  /** @param run carries out what an input causes. */
+  /**
+   * Wraps `channel`. The `run` callback feeds an input to the allocator and performs the resulting
+   * actions.
+   */
   constructor(channel: GossipChannel, run: <T>(input: () => T) => T | undefined) {
     this.#channel = channel;
     this.#run = run;
@@ -47,7 +50,7 @@ export class DurableGossip implements GossipChannel {
     return this.wrap(this.#channel.completeState());
   }
 
-  /** The allocator's state as it is now, disk or not. */
+  /** Encodes the allocator's current state, including changes that have not been persisted. */
   encodeNow(): readonly Uint8Array[] {
     return [...(this.#channel.completeState()?.encode() ?? [])];
   }
@@ -56,22 +59,22 @@ export class DurableGossip implements GossipChannel {
     this.#durable = encoded;
   }
 
-  /** Whether the allocator knows more than the disk. */
+  /** Sets whether the allocator has changes that are not on disk yet. */
   setAhead(isAhead: boolean): void {
     this.#isAhead = isAhead;
   }
 
   wrap(data: GossipData | null): GossipData | null {
-    return data === null ? null : new HeldData(data, this);
+    return data === null ? null : new DurableGossipData(data, this);
   }
 
-  /** For HeldData. */
+  /** Encodes `data`, or returns the last persisted state while a write is in progress. */
   payloadsOf(data: GossipData): Iterable<Uint8Array> {
     return this.#isAhead ? this.#durable : data.encode();
   }
 }
 
-class HeldData implements GossipData {
+class DurableGossipData implements GossipData {
   readonly #data: GossipData;
   readonly #gossip: DurableGossip;
 
@@ -85,8 +88,9 @@ class HeldData implements GossipData {
   }
 
   merge(other: GossipData): GossipData {
-    if (!(other instanceof HeldData)) throw new Error('allocator gossip meets other data');
-    return new HeldData(this.#data.merge(other.#data), this.#gossip);
+    if (!(other instanceof DurableGossipData))
+      throw new Error('cannot merge IPAM gossip with data from another channel');
+    return new DurableGossipData(this.#data.merge(other.#data), this.#gossip);
   }
 
   get heldBytes(): number {

@@ -1,10 +1,10 @@
 /**
- * Runs the allocator: gives it time, stores what it must not forget, and carries out its actions.
- * Nothing that depends on a change leaves before the change is on disk: neither an answer to a
- * client nor a word to a peer. Changes that come while the disk is busy are stored together.
+ * Drives the allocator: supplies timers, persists its state and performs its actions. Replies to
+ * clients and messages to peers are held until the changes that they depend on are on disk. Changes
+ * made during a write are batched into the next write.
  *
- *   input ─> machine ─> actions ─┬─ persist ─> store ──┐
- *                                └─ the rest ──────────┴─> answers, gossip
+ *    input ─> state machine ─> actions ─┬─ persist ─> store ──┐
+ *                                       └─ other actions ─────┴─> replies, gossip
  */
 import { strict as assert } from 'node:assert';
 import { setTimeout as delay } from 'node:timers/promises';
@@ -37,31 +37,40 @@ import { joinChanges } from '../snapshot.js';
 import { DurableGossip } from './durable-gossip.js';
 import { type Clocks, judgeStandstill } from './standstill.js';
 
-/** Timers longer than this are set anew. */
+/** Maximum duration of a single timer. Longer waits are split into several timers. */
 const MAX_SLEEP_MS = 24 * 3600 * 1000;
-/** Between attempts to store what could not be stored, growing. */
+/** Initial backoff between attempts to save state after a write error. */
 const FIRST_RETRY_MS = 500;
 const MAX_RETRY_MS = 5_000;
-/** Requests survive a disk that is out of order for a moment: three tries, 1.5 s. */
+/**
+ * Backoff at which pending requests are rejected. Requests survive a brief disk failure of up to
+ * three attempts (1.5 s).
+ */
 const REFUSE_FROM_MS = 4 * FIRST_RETRY_MS;
 
 export interface IpamStore {
-  /** @returns null if nothing usable is stored. */
+  /** Returns the stored snapshot, or null if there is no usable one. */
   load(): IpamSnapshot | null;
-  /** Durable when it resolves. One call at a time. After a failure the same change comes again. */
+  /**
+   * Persists a change, and resolves once it is durable. Calls never overlap. After a failure, the
+   * same change is retried.
+   */
   save(change: IpamChange): Promise<void>;
-  /** What is stored can't be used: keep it under another name. */
+  /** Renames a stored state file that cannot be used, so that it is not overwritten. */
   setAside(reason: 'other-peer' | 'other-range' | 'damaged'): void;
 }
 
-/** Asks the network itself. */
+/** Probes the network to find out whether an address is already in use. */
 export interface AddressProber {
   /**
-   * @param next so many addresses that may be wanted soon
-   * @returns the MAC address of whoever uses it; null: nobody answers
+   * Returns the MAC address of the device that uses the address, or null if no device replies.
+   * @param next Returns up to `count` addresses that are likely to be allocated next.
    */
   whoUses(address: Ip, next: (count: number) => readonly Ip[]): Promise<Mac | null>;
-  /** @throws {RequestError} `address-in-use` if somebody answers */
+  /**
+   * Checks that no device uses the address.
+   * @throws {RequestError} `address-in-use` if a device replies.
+   */
   expectUnused(cidr: Cidr): Promise<void>;
 }
 
@@ -71,59 +80,72 @@ export interface IpamRunnerModules {
   readonly clock: Clock;
   readonly readClocks: () => Clocks;
   readonly log: Logger;
-  /** Absent: addresses are handed out without asking who uses them. */
+  /** If omitted, addresses are allocated without probing the network first. */
   readonly prober?: AddressProber;
-  /** Absent: IPv4 only. */
+  /** Maps IPv4 addresses to derived IPv6 addresses. If omitted, only IPv4 is supported. */
   readonly twins?: Ipv6Twins;
 }
 
 export interface IpamStoreStatus {
   readonly saves: number;
   readonly failures: number;
-  /** Why the last attempt failed; null if it did not. Until then nothing is answered. */
+  /**
+   * The error from the last write, or null if it succeeded. No request is granted while this is
+   * set.
+   */
   readonly fault: string | null;
 }
 
-/** Who asked may lose interest: the request is cancelled then, and what it got is given back. */
+/**
+ * Per-request options. Aborting `signal` cancels the request and releases any address that it
+ * obtained.
+ */
 export interface RequestOptions {
   readonly signal?: AbortSignal;
 }
 
-/** Requests as the machine has them, with addresses as everybody else writes them. */
+/** An `AllocateRequest` whose subnet is in string form and may be IPv4 or IPv6. */
 export type AddressWish = Omit<AllocateRequest, 'subnet'> & { readonly subnet: Cidr | null };
-/** What an identifier holds. */
+/** The addresses allocated to one identifier, in string form. */
 export type HeldAddresses = Omit<OwnedAddresses, 'cidrs'> & { readonly cidrs: readonly Cidr[] };
 export type AddressClaim = Omit<ClaimRequest, 'cidr'> & { readonly cidr: Cidr };
 
 /**
- * Takes addresses of both families. The machine knows the IPv4 address alone (core/ipv6-twins.ts).
+ * Runs the allocator and accepts both IPv4 and derived IPv6 addresses. The state machine itself
+ * only sees the IPv4 addresses.
  */
 export class IpamRunner {
-  /** See the action `arrived`. */
+  /** Called when the address conflict check finishes. See the `arrived` action. */
   onArrived: (strays: readonly StrandedStatus[]) => void = () => {};
   readonly #modules: IpamRunnerModules;
   readonly #gossip: DurableGossip;
   readonly #twins: Ipv6Twins;
-  /** New addresses of which the network is asked. BOUNDED as #waiting. */
+  /** In-flight probes of newly allocated addresses. BOUNDED by the allocator's request limit. */
   readonly #probing = new Map<Ip, Promise<boolean>>();
-  /** Who waits for a request. BOUNDED by the machine's limit on requests. */
+  /** Completion callbacks of pending requests. BOUNDED by the allocator's request limit. */
   readonly #waiting = new Map<RequestId, (answer: Answer) => void>();
-  /** Who waits for all changes so far to be on disk. BOUNDED by the calls of the API. */
+  /**
+   * Callbacks waiting for all current changes to reach the disk. BOUNDED by the number of API calls
+   * in progress.
+   */
   #flushed: (() => void)[] = [];
-  /** Actions that wait for the disk. BOUNDED by what inputs cause meanwhile. */
+  /** Actions waiting for a disk write. BOUNDED by the inputs that arrive during the write. */
   #held: HeldAction[] = [];
-  /** Addresses to be replaced wait for the disk, and those who replace them don't know it yet. */
-  #isTelling = false;
+  /** Whether an `arrived` action with addresses to replace is still waiting for a disk write. */
+  #isArrivalPending = false;
   #unsaved: IpamChange | null = null;
-  /** Requests for addresses under way. BOUNDED by the machine's limit on requests. */
-  readonly #refusable = new Set<(error: RequestError) => void>();
+  /**
+   * Callbacks that reject pending address requests if the disk fails. BOUNDED by the allocator's
+   * request limit.
+   */
+  readonly #rejectors = new Set<(error: RequestError) => void>();
   #sender: GossipSender | null = null;
   #timer: NodeJS.Timeout | null = null;
   #saving: Promise<void> | null = null;
   #stopped = false;
-  /** At the last input. */
+  /** Clock readings taken at the last input. */
   #clocks: Clocks;
-  #standstills = 0;
+  #stallCount = 0;
   readonly #stopSignal = new AbortController();
   #saves = 0;
   #failures = 0;
@@ -136,15 +158,15 @@ export class IpamRunner {
     this.#gossip = new DurableGossip(modules.machine, (input) => this.#run(input));
   }
 
-  /** To be registered with the mesh; what it gives back goes to `start`. */
+  /** The gossip channel to register with the mesh. Pass the resulting sender to `start`. */
   get channel(): GossipChannel {
     return this.#gossip;
   }
 
   /**
-   * Call before the mesh starts.
-   * @param snapshot what `store.load` gave.
-   * @param preClaims addresses found in use on this host.
+   * Starts the allocator. Call this before starting the mesh.
+   * @param snapshot The result of `store.load`.
+   * @param preClaims Addresses that are already in use on this host.
    */
   start(snapshot: IpamSnapshot | null, preClaims: readonly PreClaim[], sender: GossipSender): void {
     const { machine, store, clock, readClocks } = this.#modules;
@@ -156,13 +178,16 @@ export class IpamRunner {
     this.#run(() => {});
   }
 
-  /** @returns an address of the subnet, with its prefix. @throws {RequestError} */
-  async allocate(wish: AddressWish, options: RequestOptions = {}): Promise<Granted> {
-    const subnet = wish.subnet && toIpv4Cidr(this.#twins.expectIpv4Of(wish.subnet));
-    const request = { ...wish, subnet };
+  /**
+   * Allocates an address from the subnet, and returns it with the subnet's prefix length.
+   * @throws {RequestError} If the request fails or is cancelled.
+   */
+  async allocate(spec: AddressWish, options: RequestOptions = {}): Promise<Granted> {
+    const subnet = spec.subnet && toIpv4Cidr(this.#twins.expectIpv4Of(spec.subnet));
+    const request = { ...spec, subnet };
     const granted = await this.#whileStorable(options, (given) => this.#allocate(request, given));
-    const isAlone = wish.subnet !== null && isIpv6(wish.subnet.address);
-    return isAlone ? { ...granted, cidr: this.#twins.of(granted.cidr) as Cidr } : granted;
+    const wantsIpv6 = spec.subnet !== null && isIpv6(spec.subnet.address);
+    return wantsIpv6 ? { ...granted, cidr: this.#twins.of(granted.cidr) as Cidr } : granted;
   }
 
   async #allocate(request: AllocateRequest, options: RequestOptions): Promise<Granted> {
@@ -179,20 +204,25 @@ export class IpamRunner {
         this.giveBack(request.ident, cidr);
         continue;
       }
-      // An anonymous caller's address stands under its own text, as the machine stored it.
+      // Release the new address if the client has disconnected in the meantime.
       if (fresh && options.signal?.aborted === true) this.giveBack(request.ident, cidr);
       return { cidr, fresh };
     }
   }
 
-  /** Somebody answered for an address that was handed out meanwhile. */
+  /**
+   * Records that another device answered a probe for an address that has already been allocated.
+   */
   noteStranger({ address, mac }: { readonly address: Ip; readonly mac: Mac }): void {
     if (this.holderOf(address) === null || this.#probing.has(address)) return;
     const stranger = { address: toIpv4(address), mac };
     this.#run((nowMs) => this.#machine.noteStranger(stranger, nowMs));
   }
 
-  /** @param usersOf asks the network who answers for an address */
+  /**
+   * Probes all known unmanaged addresses again, and forgets those that no longer answer.
+   * @param usersOf Returns the MAC addresses that answer for an address.
+   */
   async lookForStrangers(usersOf: (address: Ip) => Promise<readonly Mac[]>): Promise<void> {
     for (const stranger of this.#machine.strangers()) {
       const isThere = (await usersOf(formatIpv4(stranger.address))).includes(stranger.mac);
@@ -203,7 +233,10 @@ export class IpamRunner {
     }
   }
 
-  /** @returns whether the address can be used; if not, it is given back */
+  /**
+   * Probes a newly allocated address. Resolves to true if it is usable, and otherwise releases it.
+   * Returns undefined if probing is disabled.
+   */
   #probe(ident: string, cidr: Cidr): Promise<boolean> | undefined {
     const { prober } = this.#modules;
     if (prober === undefined) return undefined;
@@ -214,8 +247,8 @@ export class IpamRunner {
       const mac = await prober.whoUses(cidr.address, next);
       this.#probing.delete(cidr.address);
       if (mac === null) return true;
-      const isBelieved = this.#run((nowMs) => this.#machine.noteStranger({ address, mac }, nowMs));
-      if (isBelieved !== true) return true;
+      const isAccepted = this.#run((nowMs) => this.#machine.noteStranger({ address, mac }, nowMs));
+      if (isAccepted !== true) return true;
       this.giveBack(ident, cidr);
       return false;
     };
@@ -225,15 +258,16 @@ export class IpamRunner {
   }
 
   /**
-   * @param options.isUnused nobody should have the address yet, not even the workload itself: the
-   *   network is asked, too, which also finds what no allocator knows.
-   * @returns whether it is new. @throws {RequestError}
+   * Claims a specific address. Returns whether the address was newly allocated.
+   * @param options.isUnused Whether no device, including the workload itself, should have the
+   *   address yet. If set, the network is also probed, which detects unmanaged addresses.
+   * @throws {RequestError} If the address is unavailable or the request is cancelled.
    */
   async claim(
-    wish: AddressClaim,
+    spec: AddressClaim,
     options: RequestOptions & { readonly isUnused?: boolean } = {},
   ): Promise<boolean> {
-    const request = { ...wish, cidr: this.#twins.expectIpv4Of(wish.cidr) };
+    const request = { ...spec, cidr: this.#twins.expectIpv4Of(spec.cidr) };
     expectHostAddress(request.cidr);
     const fresh = await this.#whileStorable(options, (given) => this.#claim(request, given));
     if (!fresh || options.isUnused !== true) return fresh;
@@ -262,18 +296,24 @@ export class IpamRunner {
     }
   }
 
-  /** See `IpamMachine`. */
+  /** Records an address that was found in use on this host. */
   adopt(ident: string, cidr: Cidr): void {
     const found = { ident, cidr: toIpv4Cidr(cidr), watched: false };
     this.#run((nowMs) => this.#machine.adopt(found, nowMs));
   }
 
-  /** Resolves when addresses can be given. @throws {RequestError} */
+  /**
+   * Resolves once the allocation range has been divided among peers.
+   * @throws {RequestError} If the request is cancelled.
+   */
   async prime(options: RequestOptions = {}): Promise<void> {
     await this.#request((nowMs) => this.#machine.prime(nowMs), options);
   }
 
-  /** @returns how many addresses passed to us. @throws {RequestError} `ipam-take-over-refused` */
+  /**
+   * Takes over a dead peer's ranges, and returns the number of addresses gained.
+   * @throws {RequestError} `ipam-take-over-refused` if a safety check fails or a peer objects.
+   */
   async takeOver(peer: string, options: RemovalOptions): Promise<number> {
     const start = (nowMs: number): RequestId => this.#machine.takeOver(peer, options, nowMs);
     const { result } = await this.#request(start, {});
@@ -281,20 +321,26 @@ export class IpamRunner {
     return result.addresses;
   }
 
-  /** @throws {RequestError} `ipam-not-found` */
+  /**
+   * Releases one address.
+   * @throws {RequestError} `ipam-not-found` if the identifier does not have the address.
+   */
   async free(ident: string, address: Ip): Promise<void> {
     const ipv4 = this.#twins.ipv4Of(address) ?? address;
     this.#run((nowMs) => this.#machine.free(ident, toIpv4(ipv4), nowMs));
     await this.flush();
   }
 
-  /** @throws {RequestError} `ipam-not-found` */
+  /**
+   * Releases all addresses of an identifier.
+   * @throws {RequestError} `ipam-not-found` if the identifier has no addresses.
+   */
   async freeAll(ident: string): Promise<void> {
     this.#run((nowMs) => this.#machine.freeAll(ident, nowMs));
     await this.flush();
   }
 
-  /** The same, also if there are none. */
+  /** Releases all addresses of an identifier. Unlike `freeAll`, it succeeds if there are none. */
   async release(ident: string): Promise<void> {
     try {
       await this.freeAll(ident);
@@ -303,7 +349,7 @@ export class IpamRunner {
     }
   }
 
-  /** Undoes a fresh grant; no error if it is gone already. */
+  /** Rolls back a new allocation. Does nothing if the address has already been released. */
   giveBack(ident: string, cidr: Cidr): void {
     const held = this.holderOf(cidr.address);
     const { address } = this.#twins.expectIpv4Of(cidr);
@@ -314,13 +360,13 @@ export class IpamRunner {
     }
   }
 
-  /** The identifier an address is filed under, or null. */
+  /** Returns the identifier that an address is allocated to, or null if it is not allocated. */
   holderOf(address: Ip): string | null {
     const ipv4 = this.#twins.ipv4Of(address);
     return ipv4 && this.#machine.holderOf(toIpv4(ipv4));
   }
 
-  /** @returns IPv4 addresses. */
+  /** Returns the identifier's IPv4 addresses within the subnet. */
   lookup(ident: string, subnet: Cidr | null): readonly Cidr[] {
     const ipv4 = subnet && toIpv4Cidr(this.#twins.expectIpv4Of(subnet));
     return this.#machine.lookup(ident, ipv4).map(toCidr);
@@ -330,22 +376,25 @@ export class IpamRunner {
     return this.#machine.list().map((owned) => ({ ...owned, cidrs: owned.cidrs.map(toCidr) }));
   }
 
-  /** See `IpamMachine`. */
+  /**
+   * Whether the address conflict check is still running, during which the host must not send
+   * traffic.
+   */
   get isArriving(): boolean {
-    return this.#machine.isArriving || this.#isTelling;
+    return this.#machine.isArriving || this.#isArrivalPending;
   }
 
-  /** See `IpamMachine`. */
+  /** Cancels the pending requests of a workload that has exited. */
   cancelOf(ident: string): void {
     this.#run((nowMs) => this.#machine.cancelOf(ident, nowMs));
   }
 
-  /** See `IpamMachine`. */
+  /** Releases the addresses of a watched workload that has been removed permanently. */
   workloadGone(ident: string): void {
     this.#run((nowMs) => this.#machine.workloadGone(ident, nowMs));
   }
 
-  /** Hands our ranges to another peer; on disk when it resolves. */
+  /** Transfers all local ranges to another peer, and resolves once the change is on disk. */
   async leave(): Promise<void> {
     this.#run((nowMs) => this.#machine.leave(nowMs));
     await this.flush();
@@ -367,7 +416,7 @@ export class IpamRunner {
     return { saves: this.#saves, failures: this.#failures, fault: this.#fault };
   }
 
-  /** What is wrong or waits, and why. */
+  /** Returns the findings for `weave ipam check`, including any disk write error. */
   explain(): readonly IpamFinding[] {
     const findings = this.#machine.explain(this.#modules.clock.nowMs());
     if (this.#fault === null) return findings;
@@ -380,7 +429,10 @@ export class IpamRunner {
     await new Promise<void>((resolve) => this.#flushed.push(resolve));
   }
 
-  /** Waits for a write under way; what could not be stored by then was never told to anybody. */
+  /**
+   * Stops the runner and waits for any write in progress. Unsaved changes are safe to drop, because
+   * no client or peer has seen them.
+   */
   async stop(): Promise<void> {
     this.#stopped = true;
     this.#stopSignal.abort();
@@ -393,8 +445,9 @@ export class IpamRunner {
   }
 
   /**
-   * A grant that is not on disk would be forgotten at a restart, and the address given twice. So
-   * while the disk refuses changes, requests are refused; what they may still get is given back.
+   * Runs a request, and rejects it if disk writes keep failing. An allocation that is not on disk
+   * would be forgotten on restart and could be assigned twice. Any address that a rejected request
+   * obtains later is released.
    */
   #whileStorable<T>(
     { signal }: RequestOptions,
@@ -407,16 +460,19 @@ export class IpamRunner {
         cancel.abort();
         reject(error);
       };
-      this.#refusable.add(refuse);
+      this.#rejectors.add(refuse);
       const done = work({ signal: AbortSignal.any(signals) });
-      done.then(resolve, reject).finally(() => this.#refusable.delete(refuse));
+      done.then(resolve, reject).finally(() => this.#rejectors.delete(refuse));
     });
   }
 
-  /** The process stood still between the decision and now: it may not be true any more. */
+  /**
+   * Returns whether the process has stalled since the result was decided, which may have
+   * invalidated it.
+   */
   #isOutdated({ standstills }: Answer): boolean {
     this.#run(() => {});
-    return standstills !== this.#standstills;
+    return standstills !== this.#stallCount;
   }
 
   async #request(start: (nowMs: number) => RequestId, options: RequestOptions): Promise<Answer> {
@@ -436,12 +492,15 @@ export class IpamRunner {
     return answer;
   }
 
-  /** One input with all that follows from it. What the input throws is passed on. */
+  /**
+   * Feeds one input to the allocator and processes the resulting actions. Exceptions from the input
+   * propagate to the caller.
+   */
   #run<T>(input: (nowMs: number) => T): T | undefined {
     if (this.#stopped) return undefined;
     try {
       const nowMs = this.#modules.clock.nowMs();
-      this.#noticeStandstill(nowMs);
+      this.#checkForStall(nowMs);
       return input(nowMs);
     } finally {
       this.#pump();
@@ -449,21 +508,24 @@ export class IpamRunner {
     }
   }
 
-  /** The machine wants a tick every few seconds, so inputs are never far apart. */
-  #noticeStandstill(nowMs: number): void {
+  /**
+   * Detects a stall from the time since the last input. The allocator ticks every few seconds, so a
+   * long gap is abnormal.
+   */
+  #checkForStall(nowMs: number): void {
     const clocks = this.#modules.readClocks();
     const standstill = judgeStandstill(this.#clocks, clocks);
     this.#clocks = clocks;
     if (standstill === 'none') return;
-    this.#standstills++;
+    this.#stallCount++;
     this.#modules.machine.handleStandstill(nowMs, standstill === 'certain');
   }
 
   #pump(): void {
     for (let action = this.#machine.pollAction(); action !== null; ) {
       if (action.type === 'persist') this.#unsaved = joinChanges(this.#unsaved, action.change);
-      else this.#held.push({ action, standstills: this.#standstills });
-      if (action.type === 'arrived') this.#isTelling = action.strays.length > 0;
+      else this.#held.push({ action, standstills: this.#stallCount });
+      if (action.type === 'arrived') this.#isArrivalPending = action.strays.length > 0;
       action = this.#machine.pollAction();
     }
     if (this.#saving !== null) return;
@@ -471,17 +533,20 @@ export class IpamRunner {
     else this.#saving = this.#saveAll();
   }
 
-  /** Until nothing new came while the disk was busy. */
+  /**
+   * Writes batches of changes until none are left, and runs each batch's actions after its write.
+   */
   async #saveAll(): Promise<void> {
     while (this.#unsaved !== null) {
       const change = this.#unsaved;
       const actions = this.#held.splice(0);
       const flushed = this.#flushed.splice(0);
-      // Gossip tells what the head holds, not who holds which address here.
+      // Gossip does not include individual allocations, so it only needs re-encoding when `head`
+      // changes.
       const encoded = change.head === null ? null : this.#gossip.encodeNow();
       this.#unsaved = null;
       this.#gossip.setAhead(true);
-      // Given up only when the router ends, and then without telling anybody.
+      // `#saveOne` only gives up on shutdown. The held actions are then dropped.
       if (!(await this.#saveOne(change))) return;
       if (encoded !== null) this.#gossip.noteDurable(encoded);
       this.#release(actions);
@@ -493,20 +558,23 @@ export class IpamRunner {
     for (const resolve of this.#flushed.splice(0)) resolve();
   }
 
-  /** @returns false if the router stopped before it could be stored. */
+  /**
+   * Writes one change, retrying with backoff. Returns false if the router stopped before the write
+   * succeeded.
+   */
   async #saveOne(change: IpamChange): Promise<boolean> {
     const { store, log } = this.#modules;
     for (let waitMs = FIRST_RETRY_MS; ; waitMs = Math.min(waitMs * 2, MAX_RETRY_MS)) {
       try {
         await store.save(change);
         this.#saves += 1;
-        if (this.#fault !== null) log.info('addresses can be stored again');
+        if (this.#fault !== null) log.info('saving IPAM state succeeded again');
         this.#fault = null;
         return true;
       } catch (error) {
         const text = errorText(error);
         if (text !== this.#fault) {
-          log.error('cannot save address data; requests are on hold', {
+          log.error('failed to save IPAM state; address requests are on hold', {
             code: errorCode(error),
             error: text,
           });
@@ -514,9 +582,9 @@ export class IpamRunner {
         this.#fault = text;
         this.#failures += 1;
         if (waitMs >= REFUSE_FROM_MS) {
-          const error = new RequestError('ipam-unsaved', refusalSentence(text), 503);
-          for (const refuse of this.#refusable) refuse(error);
-          this.#refusable.clear();
+          const error = new RequestError('ipam-unsaved', formatRejection(text), 503);
+          for (const refuse of this.#rejectors) refuse(error);
+          this.#rejectors.clear();
         }
       }
       if (this.#stopped) return false;
@@ -542,14 +610,14 @@ export class IpamRunner {
         this.#waiting.delete(action.id);
         return;
       case 'arrived':
-        this.#isTelling = false;
+        this.#isArrivalPending = false;
         this.onArrived(action.strays);
         return;
       case 'log':
         log[action.level](action.text, action.fields);
         return;
       case 'persist':
-        throw new Error('a snapshot among the held actions');
+        throw new Error('unexpected persist action in the queue of held actions');
     }
   }
 
@@ -566,7 +634,10 @@ export class IpamRunner {
   }
 }
 
-/** `standstills`: how often the process had stood still when it was decided. */
+/**
+ * An action waiting for a disk write. `standstills` is the stall count at the time the action was
+ * produced.
+ */
 interface HeldAction {
   readonly action: IpamAction;
   readonly standstills: number;
@@ -577,17 +648,17 @@ interface Answer {
   readonly standstills: number;
 }
 
-/** An address given, and whether the identifier did not have it before. */
+/** An allocated address. `fresh` is false if the identifier already had it. */
 export interface Granted {
   readonly cidr: Cidr;
   readonly fresh: boolean;
 }
 
 export const storeSentence = (fault: string): string =>
-  `cannot save address data (${fault}); no new addresses are given: ${saveRemedy(fault)}`;
-const refusalSentence = (fault: string): string =>
-  `no address can be given, because it could not be saved (${fault}); ${saveRemedy(fault)}`;
-const saveRemedy = (fault: string): string =>
+  `cannot save address data (${fault}), so allocation is paused; ${suggestSaveFix(fault)}`;
+const formatRejection = (fault: string): string =>
+  `cannot allocate an address because saving it to disk failed (${fault}); ${suggestSaveFix(fault)}`;
+const suggestSaveFix = (fault: string): string =>
   /ENOSPC|EDQUOT/.test(fault)
     ? 'free disk space'
     : 'repair the disk, or choose another --db-prefix';

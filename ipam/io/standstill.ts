@@ -1,24 +1,27 @@
 /**
- * Notices that this process or its whole host stood still: no input came for longer than the timers
- * allow, or clocks that go on meanwhile are ahead of the monotonic one. The boot clock counts the
- * time of a suspend; the wall clock is set after a virtual machine was paused, but also by people
- * and NTP.
+ * Detects that the process stalled or the host was suspended. A stall shows up as a long gap
+ * between inputs, or as another clock running ahead of the monotonic clock. The boot clock includes
+ * time spent suspended. The wall clock steps forward after a virtual machine is paused, but NTP or
+ * an administrator can also step it.
  */
 import { uptime } from 'node:os';
 
 export interface Clocks {
   readonly monotonicMs: number;
-  /** Goes on while the host sleeps. */
+  /** Time since boot, including time spent suspended. */
   readonly bootMs: number;
   readonly wallMs: number;
 }
 
 export type Standstill = 'none' | 'possible' | 'certain';
 
-/** Peers wait longer than this for a heartbeat, so nothing happens behind a shorter pause. */
+/**
+ * Shortest pause that counts as a stall. Peers' heartbeat timeout is longer, so shorter pauses are
+ * harmless.
+ */
 export const STANDSTILL_MS = 15_000;
 
-/** The boot clock is read from a file, so it is extrapolated for so long. */
+/** How long a boot clock reading is extrapolated, to avoid reading a file on every call. */
 const EXTRAPOLATED_MS = 1_000;
 
 let lastRead: Clocks = { monotonicMs: Number.NEGATIVE_INFINITY, bootMs: 0, wallMs: 0 };
@@ -27,7 +30,7 @@ export function readClocks(): Clocks {
   const monotonicMs = performance.now();
   const wallMs = Date.now();
   const passedMs = monotonicMs - lastRead.monotonicMs;
-  // A suspend moves the wall clock, too.
+  // A suspend also steps the wall clock, so a step forces a new reading of the boot clock.
   const stepMs = Math.abs(wallMs - lastRead.wallMs - passedMs);
   if (passedMs < EXTRAPOLATED_MS && stepMs < EXTRAPOLATED_MS) {
     return { monotonicMs, bootMs: lastRead.bootMs + passedMs, wallMs };
@@ -36,7 +39,10 @@ export function readClocks(): Clocks {
   return lastRead;
 }
 
-/** Between two inputs that should be no more than seconds apart. */
+/**
+ * Returns whether a stall occurred between two clock readings that should be at most a few seconds
+ * apart.
+ */
 export function judgeStandstill(before: Clocks, now: Clocks): Standstill {
   const passedMs = now.monotonicMs - before.monotonicMs;
   const pausedMs = now.bootMs - before.bootMs - passedMs;

@@ -1,6 +1,6 @@
 /**
- * What the original's allocator and router store, as values of its database; see
- * router/state/legacy/ for the file around them.
+ * Decodes the values that the Weave Net 2 allocator and router store in their database. The
+ * database file itself is read by router/state/legacy/.
  * Source: docs/reference/ipam.md 11, appendix B.
  */
 import { DecodeError } from '../../core/errors.js';
@@ -10,7 +10,7 @@ import { type PeerName, peerNameFromNumber } from '../../core/peer-name.js';
 import type { IpamSnapshot, RingState } from '../interfaces.js';
 import { decodeRing } from '../peers/codec.js';
 
-/** Far above the addresses of a /8 in use on one host that ever was. */
+/** Maximum number of address owners to decode. This is far more than any real host has. */
 const MAX_HOLDERS = 262_144;
 const MAX_TARGETS = 4096;
 
@@ -19,41 +19,53 @@ const holder = gob.struct('', { IsContainer: gob.bool, Cidrs: gob.slice(cidr) })
 const holders = gob.map(gob.string, holder);
 const targets = gob.slice(gob.string);
 
-/** The original's addresses of one identifier. */
+/** The addresses that Weave Net 2 allocated to one identifier. */
 export interface OriginalHolder {
   readonly ident: string;
-  /** A container of Docker's, whose end releases the addresses. */
+  /** Whether the owner is a Docker container, whose addresses are released when it exits. */
   readonly isContainer: boolean;
   readonly cidrs: readonly Cidr[];
 }
 
-/** Key `peername`. @throws {DecodeError} */
+/**
+ * Decodes the value of the `peername` key.
+ * @throws {DecodeError} If the value is malformed.
+ */
 export function decodePeerName(bytes: Uint8Array): PeerName {
   return peerNameFromNumber(new GobDecoder(bytes).next(gob.uint48));
 }
 
-/** Key `ring`; without entries before the first division. @throws {DecodeError} */
+/**
+ * Decodes the value of the `ring` key. The ring has no entries before the initial split.
+ * @throws {DecodeError} If the value is malformed.
+ */
 export function decodeStoredRing(bytes: Uint8Array): RingState & { readonly peer: PeerName } {
   return decodeRing(bytes);
 }
 
-/** Key `ownedAddresses`. @throws {DecodeError} also `ipam-prefix` */
+/**
+ * Decodes the value of the `ownedAddresses` key.
+ * @throws {DecodeError} If the value is malformed, or `ipam-prefix` if a prefix length is invalid.
+ */
 export function decodeHolders(bytes: Uint8Array): readonly OriginalHolder[] {
   const value = new GobDecoder(bytes).next(holders);
-  checkCount(value.size, MAX_HOLDERS, 'holders of addresses');
+  checkCount(value.size, MAX_HOLDERS, 'address owners');
   return [...value].map(([ident, { IsContainer, Cidrs }]) => ({
     ident,
     isContainer: IsContainer,
     cidrs: Cidrs.map(({ Addr, PrefixLen }) => {
       if (PrefixLen < 0 || PrefixLen > 32) {
-        throw new DecodeError('ipam-prefix', `prefix length ${PrefixLen}`);
+        throw new DecodeError('ipam-prefix', `invalid prefix length ${PrefixLen}`);
       }
       return { address: Addr as Ipv4, prefixLength: PrefixLen };
     }),
   }));
 }
 
-/** Key `directPeers`: whom the router calls, as the user wrote them. @throws {DecodeError} */
+/**
+ * Decodes the value of the `directPeers` key: the connection targets as the user entered them.
+ * @throws {DecodeError} If the value is malformed.
+ */
 export function decodeTargets(bytes: Uint8Array): readonly string[] {
   const value = new GobDecoder(bytes).next(targets);
   checkCount(value.length, MAX_TARGETS, 'targets');
@@ -61,9 +73,9 @@ export function decodeTargets(bytes: Uint8Array): readonly string[] {
 }
 
 /**
- * The same state in our own form. A vote that was under way is not in it: the original keeps none.
- * @param uid a new one, not 0
- * @returns null before the first division, when there is nothing to take over.
+ * Converts Weave Net 2 state to a snapshot. Returns null if the range has not been divided yet. The
+ * snapshot has no vote, because Weave Net 2 does not persist its Paxos state.
+ * @param uid A new, non-zero voter UID.
  */
 export function toSnapshot(
   localPeer: PeerName,
@@ -91,8 +103,11 @@ export function toSnapshot(
   };
 }
 
-function checkCount(count: number, most: number, what: string): void {
-  if (count > most) {
-    throw new DecodeError('ipam-state-too-large', `${count} ${what}, at most ${most} are read`);
+function checkCount(count: number, limit: number, what: string): void {
+  if (count > limit) {
+    throw new DecodeError(
+      'ipam-state-too-large',
+      `too many ${what}: ${count} exceeds the limit of ${limit}`,
+    );
   }
 }

@@ -1,13 +1,12 @@
 /**
- * What peers say to each other about addresses, in bytes: gob values, for unicasts behind a byte
- * that tells the type. Fields that the original does not know stand at the end of its struct; its
- * decoder skips them. Source: docs/reference/ipam.md 8, appendix B.
+ * Encodes and decodes IPAM messages. Messages are gob values, and a unicast is prefixed with a type
+ * byte. Fields added in v3 come at the end of the Weave Net 2 struct, where legacy decoders skip
+ * them. Source: docs/reference/ipam.md 8, appendix B.
  *
- *   gossip, broadcast:  gossip state
- *   unicast:            0 range wanted | 1 gossip state | 2 range denied | 3 handshake
+ *    gossip, broadcast:  gossip state
+ *    unicast:            0 space request | 1 gossip state | 2 space denied | 3 handshake
  *
- * The original hangs on a type that it does not know: a handshake goes only to peers that have said
- * that they are of our kind.
+ * Weave Net 2 hangs on an unknown unicast type, so handshakes are only sent to known v3 peers.
  */
 import { concatBytes } from '../../core/bytes.js';
 import { SIGNATURE_BYTES } from '../../core/crypto/host-key.js';
@@ -21,15 +20,27 @@ import type { RingEntry, RingState } from '../interfaces.js';
 import { MAX_VOTERS, type NodeEntry, type ProposalId } from '../ring/paxos.js';
 import { ADDRESS_LIMIT, type AddressRange } from '../space/range.js';
 
-/** Far above what a network of MAX_PEERS peers comes to; a ring of this size takes 1.5 MB. */
+/**
+ * Maximum number of ring entries, far more than a network of MAX_PEERS peers needs. A full ring
+ * encodes to 1.5 MB.
+ */
 export const MAX_RING_ENTRIES = 65_536;
-/** Three times the largest ring; reading it takes a tenth of a second. */
+/**
+ * Maximum message size, about three times the largest ring. Decoding such a message takes about 100
+ * ms.
+ */
 const MAX_MESSAGE_BYTES = 4 * 1024 * 1024;
 const MAX_NICKNAME_LENGTH = 1024;
 const MAX_REASON_LENGTH = 256;
-/** Of a container engine: 64 hex digits; an API client chooses up to 256. */
+/**
+ * Maximum identifier length. Container IDs have 64 hex digits, and API clients may use up to 256
+ * characters.
+ */
 const MAX_IDENT_LENGTH = 256;
-/** More than the ranges of one host, however its addresses lie. */
+/**
+ * Maximum length of each list in a handshake. This is more than one host needs, even with
+ * fragmented ranges.
+ */
 export const MAX_HANDSHAKE_ENTRIES = 65_536;
 
 const peerList = gob.slice(gob.uint48, 'Value', MAX_VOTERS);
@@ -101,91 +112,104 @@ const fullState = gob.struct('gossipState', {
   Word: gob.optional(word),
 });
 
-/** Steps of a take-over; see take-over-ranges.ts. */
+/** Message types of the takeover protocol. See take-over-ranges.ts. */
 const BALLOT_STEPS = ['ask', 'ask-if-gone', 'agree', 'refuse'] as const;
 export type BallotStep = (typeof BALLOT_STEPS)[number];
 
-/** One message of a take-over, from the sender of the unicast that it came in. */
+/** A message of the takeover protocol. It is carried in a ring update unicast. */
 export interface Ballot {
   readonly step: BallotStep;
-  /** Whose ranges are to pass. */
+  /** The peer whose ranges are being taken over. */
   readonly target: PeerName;
-  /** Tells the sender's attempts apart; an answer repeats it. */
+  /** Random ID of the takeover attempt, echoed in replies. */
   readonly round: bigint;
-  /** Of a refusal, one sentence; otherwise empty. */
+  /** One-sentence reason for a refusal. Empty for other steps. */
   readonly reason: string;
 }
 
-/** What a peer says of its own ranges. */
+/** A peer's statement of the ranges that it owns. */
 export interface Word {
-  /** Of the router's run, see `IpamMeshView.uidOf`. */
+  /** UID of the peer's current router process. See `IpamMeshView.uidOf`. */
   readonly uid: bigint;
-  /** Rises with each change during that run. */
+  /** Version of the claim, incremented on every change until the router restarts. */
   readonly version: bigint;
-  /** See `ringId`; 0: no ring. */
+  /** ID of the peer's ring (see `ringId`), or 0 if it has none. */
   readonly ring: bigint;
   readonly owns: readonly AddressRange[];
 }
 
 export interface SignedWord extends Word {
-  /** See signatures.ts; empty: the network has no keys. */
+  /** The peer's signature (see signatures.ts). Empty if the network has no keys. */
   readonly signature: Uint8Array;
 }
 
-/** What only peers of ours send. */
+/** The gossip fields that only v3 peers send. */
 export interface HealingState {
-  /** Peers known to resolve conflicts by themselves and to shake hands, the sender among them. */
+  /**
+   * Known v3 peers, including the sender. These peers support handshakes and automatic conflict
+   * resolution.
+   */
   readonly healers: ReadonlySet<PeerName>;
-  /** The shortest time known after which peers take over; null: none. */
+  /** The shortest automatic takeover delay known to the sender, or null if there is none. */
   readonly reclaimAfterMs: number | null;
   readonly ballot: Ballot | null;
-  /** Of the peer that wrote the ring; null: it shows none. */
+  /** The range claim of the peer that wrote the ring, or null if the message has none. */
   readonly word: SignedWord | null;
 }
 
 export interface GossipState {
-  /** Unix seconds of the sender; nobody looks at it. */
+  /** The sender's Unix time in seconds. Receivers ignore it. */
   readonly nowSeconds: bigint;
   readonly nicknames: ReadonlyMap<PeerName, string>;
-  /** null: an observer, or one that has a ring. */
+  /** The sender's Paxos state, or null if it is an observer or already has a ring. */
   readonly paxos: readonly NodeEntry[] | null;
   readonly ring: (RingState & { readonly peer: PeerName }) | null;
-  /** null: from an original router. */
+  /** The v3 fields, or null if the sender is a legacy peer. */
   readonly healing: HealingState | null;
 }
 
-/** An address in use, and by what. */
+/** An address and the identifier of the workload that uses it. */
 export interface NamedAddress {
   readonly address: Ipv4;
   readonly ident: string;
 }
 
-/** What two peers tell each other about themselves; see range-handshake.ts. */
+/**
+ * A handshake message, in which a peer reports the addresses that it owns and uses. See
+ * range-handshake.ts.
+ */
 export interface Handshake {
-  /** Of the sender: changes when its ranges need to be confirmed anew. Not 0. */
+  /**
+   * The sender's non-zero epoch. It changes whenever the sender's ranges must be confirmed again.
+   */
   readonly epoch: bigint;
-  /** The receiver's epoch that the sender confirms; 0: none. */
+  /** The receiver's epoch that the sender confirms, or 0 if it confirms none. */
   readonly confirms: bigint;
-  /** Rises with each message of the sender. */
+  /** Sequence number, incremented for every message that the sender sends. */
   readonly number: bigint;
-  /** Number of the receiver's last message that came. */
+  /** Sequence number of the last message that the sender received from this peer. */
   readonly answers: bigint;
   readonly word: Word;
   readonly universe: AddressRange;
-  /** How readily the sender gives up its ring, see choose-ring.ts. */
+  /** How willing the sender is to give up its ring. See choose-ring.ts. */
   readonly readiness: number;
   readonly wantsRing: boolean;
-  /** The receiver has not confirmed the sender's epoch, or its word is out of date. */
+  /**
+   * Whether the sender wants a reply, because its epoch is unconfirmed or it needs a current range
+   * claim.
+   */
   readonly wantsWord: boolean;
-  /** Addresses in use that the receiver can't know from `word`. */
+  /** Addresses in use on the sender that the receiver cannot infer from the range claim. */
   readonly uses: readonly AddressRange[];
-  /** Addresses outside of the shared range that the sender is about to use. */
+  /** Addresses outside the allocation range that the sender is about to use. */
   readonly wanted: readonly AddressRange[];
-  /** Addresses that both use, or that are used here and wanted there. */
+  /** Addresses in use on the sender that the receiver also uses or has asked about. */
   readonly shared: readonly NamedAddress[];
-  /** The last range that the sender gave to the receiver, until that is known to have it. */
+  /**
+   * The last range that the sender transferred to the receiver. It is repeated until acknowledged.
+   */
   readonly gift: AddressRange | null;
-  /** The receiver's gift that the sender knows to be given. */
+  /** Acknowledges the last range that the receiver transferred to the sender. */
   readonly accepted: AddressRange | null;
 }
 
@@ -195,14 +219,20 @@ export type IpamUnicast =
   | { readonly type: 'ring-update'; readonly state: GossipState }
   | { readonly type: 'denied'; readonly range: AddressRange };
 
-/** Where it stands in the unicast of a handshake, behind the type. Zeros: there is no key. */
+/**
+ * Byte offsets of the signature in a handshake unicast, directly after the type byte. The signature
+ * is all zeros if the sender has no key.
+ */
 export const SIGNATURE = { start: 1, end: 1 + SIGNATURE_BYTES } as const;
 
 const NO_SIGNATURE = new Uint8Array(0);
 
 const TYPE = { spaceRequest: 0, ringUpdate: 1, denied: 2, handshake: 3 } as const;
-/** Peers of ours that only resolve conflicts said 1; they do not shake hands. */
-const HEALER_VERSION = 2;
+/**
+ * IPAM extension version that v3 peers advertise. Version 1 peers resolve conflicts but do not
+ * support handshakes.
+ */
+const EXTENSION_VERSION = 2;
 
 export function encodeState(state: GossipState): Uint8Array {
   const value = {
@@ -217,7 +247,7 @@ export function encodeState(state: GossipState): Uint8Array {
   const { ballot: vote, reclaimAfterMs, word: own } = healing;
   const full = {
     ...value,
-    Healers: new Map([...healing.healers].map((peer) => [peer as number, HEALER_VERSION])),
+    Healers: new Map([...healing.healers].map((peer) => [peer as number, EXTENSION_VERSION])),
     ReclaimSeconds: Math.ceil((reclaimAfterMs ?? 0) / 1000),
     Ballot:
       vote === null
@@ -228,14 +258,14 @@ export function encodeState(state: GossipState): Uint8Array {
             Round: vote.round,
             Reason: vote.reason,
           },
-    Word: own === null ? null : toWord(own),
+    Word: own === null ? null : toWireClaim(own),
   };
   return new GobEncoder().encode(fullState, full).finish();
 }
 
 /**
- * The ring's contents are for `checkMergeable` to judge.
- * @throws {DecodeError} also `ipam-state-too-large` for more than a network can hold
+ * Decodes a gossip state. The ring's contents are validated later by `checkMergeable`.
+ * @throws {DecodeError} If the state is malformed, or `ipam-state-too-large` if it exceeds a limit.
  */
 export function decodeState(bytes: Uint8Array): GossipState {
   checkLength(bytes);
@@ -247,9 +277,12 @@ export function decodeState(bytes: Uint8Array): GossipState {
     [value.Healers?.size ?? 0, MAX_PEERS, 'peers'],
     [value.Word?.Owns.length ?? 0, MAX_HANDSHAKE_ENTRIES, 'ranges'],
   ] as const;
-  for (const [count, most, what] of limits) {
-    if (count > most) {
-      throw new DecodeError('ipam-state-too-large', `${count} ${what}, at most ${most} are read`);
+  for (const [count, limit, what] of limits) {
+    if (count > limit) {
+      throw new DecodeError(
+        'ipam-state-too-large',
+        `too many ${what} in IPAM message: ${count} exceeds the limit of ${limit}`,
+      );
     }
   }
   const nicknames = new Map<PeerName, string>();
@@ -261,7 +294,7 @@ export function decodeState(bytes: Uint8Array): GossipState {
     nicknames,
     paxos: value.Paxos?.map(([node, claims]) => fromNodeEntry(node, claims)) ?? null,
     ring: value.Ring === null ? null : fromRing(value.Ring),
-    healing: fromHealing(value),
+    healing: fromV3Fields(value),
   };
 }
 
@@ -278,8 +311,8 @@ export function encodeUnicast(message: IpamUnicast): Uint8Array {
 }
 
 /**
- * @returns null for an empty message and for a type that is not known: neither is an error
- * @throws {DecodeError}
+ * Decodes a unicast. Returns null if the message is empty or has an unknown type.
+ * @throws {DecodeError} If the message is malformed.
  */
 export function decodeUnicast(bytes: Uint8Array): IpamUnicast | null {
   const body = bytes.subarray(1);
@@ -297,17 +330,23 @@ export function decodeUnicast(bytes: Uint8Array): IpamUnicast | null {
   }
 }
 
-/** A ring by itself, as the original stores it. @throws {DecodeError} */
+/**
+ * Decodes a standalone ring in the format that Weave Net 2 stores on disk.
+ * @throws {DecodeError} If the ring is malformed or too large.
+ */
 export function decodeRing(bytes: Uint8Array): RingState & { readonly peer: PeerName } {
   const value = new GobDecoder(bytes).next(ring);
   const count = Math.max(value.Entries.length, value.Seeds.length);
   if (count > MAX_RING_ENTRIES) {
-    throw new DecodeError('ipam-state-too-large', `${count} entries, at most ${MAX_RING_ENTRIES}`);
+    throw new DecodeError(
+      'ipam-state-too-large',
+      `too many ring entries: ${count} exceeds the limit of ${MAX_RING_ENTRIES}`,
+    );
   }
   return fromRing(value);
 }
 
-/** For the snapshot: what a voter must not forget. */
+/** Encodes the Paxos state that a voter must persist in its snapshot. */
 export function encodeVotes(entries: readonly NodeEntry[]): Uint8Array {
   const state = { nowSeconds: 0n, nicknames: new Map(), ring: null, healing: null };
   return encodeState({ ...state, paxos: entries });
@@ -328,7 +367,7 @@ function encodeHandshake(message: Handshake): Uint8Array {
       Confirms: message.confirms,
       Number: message.number,
       Answers: message.answers,
-      Word: toWord(message.word),
+      Word: toWireClaim(message.word),
       Universe: toRange(message.universe),
       Readiness: message.readiness,
       WantsRing: message.wantsRing,
@@ -342,14 +381,17 @@ function encodeHandshake(message: Handshake): Uint8Array {
     .finish();
 }
 
-/** @throws {DecodeError} also `ipam-state-too-large` */
+/**
+ * Decodes a handshake.
+ * @throws {DecodeError} If it is malformed, or `ipam-state-too-large` if it exceeds a limit.
+ */
 function decodeHandshake(bytes: Uint8Array): Handshake {
   checkLength(bytes);
   const value = new GobDecoder(bytes).next(handshake);
   const { Word, Uses, Wanted, Shared } = value;
   const count = Math.max(Word.Owns.length, Uses.length, Wanted.length, Shared.length);
   if (count > MAX_HANDSHAKE_ENTRIES) {
-    const text = `${count} ranges in a handshake, at most ${MAX_HANDSHAKE_ENTRIES} are read`;
+    const text = `too many ranges in IPAM handshake: ${count} exceeds the limit of ${MAX_HANDSHAKE_ENTRIES}`;
     throw new DecodeError('ipam-state-too-large', text);
   }
   return {
@@ -357,7 +399,7 @@ function decodeHandshake(bytes: Uint8Array): Handshake {
     confirms: value.Confirms,
     number: value.Number,
     answers: value.Answers,
-    word: fromWord(Word),
+    word: fromWireClaim(Word),
     universe: fromRange(value.Universe),
     readiness: value.Readiness,
     wantsRing: value.WantsRing,
@@ -373,10 +415,13 @@ function decodeHandshake(bytes: Uint8Array): Handshake {
   };
 }
 
-/** @throws {DecodeError} `ipam-state-too-large`, before anything is made of it */
+/**
+ * Rejects an oversized message before it is decoded.
+ * @throws {DecodeError} `ipam-state-too-large`
+ */
 function checkLength({ length }: Uint8Array): void {
   if (length <= MAX_MESSAGE_BYTES) return;
-  const text = `${length} bytes, at most ${MAX_MESSAGE_BYTES} are read`;
+  const text = `IPAM message too large: ${length} bytes exceeds the limit of ${MAX_MESSAGE_BYTES}`;
   throw new DecodeError('ipam-state-too-large', text);
 }
 
@@ -385,19 +430,22 @@ const toRange = ({ start, end }: AddressRange): ValueOf<typeof range> => ({
   End: end % ADDRESS_LIMIT,
 });
 
-/** @throws {DecodeError} `ipam-range-empty` */
 function decodeRange(bytes: Uint8Array): AddressRange {
   return fromRange(new GobDecoder(bytes).next(range));
 }
 
-/** @throws {DecodeError} `ipam-range-empty` */
+/**
+ * Converts a range from its wire form, in which an end of 0 means 2^32.
+ * @throws {DecodeError} `ipam-range-empty` if the range contains no addresses.
+ */
 function fromRange({ Start: start, End: end }: ValueOf<typeof range>): AddressRange {
   const wide = end === 0 ? ADDRESS_LIMIT : end;
-  if (start >= wide) throw new DecodeError('ipam-range-empty', `range from ${start} to ${end}`);
+  if (start >= wide)
+    throw new DecodeError('ipam-range-empty', `empty address range from ${start} to ${end}`);
   return { start, end: wide };
 }
 
-const toWord = ({
+const toWireClaim = ({
   uid,
   version,
   ring,
@@ -410,8 +458,7 @@ const toWord = ({
   Owns: owns.map(toRange),
   Signature: signature,
 });
-/** @throws {DecodeError} `ipam-range-empty` */
-const fromWord = (value: ValueOf<typeof word>): SignedWord => ({
+const fromWireClaim = (value: ValueOf<typeof word>): SignedWord => ({
   uid: value.Uid,
   version: value.Version,
   ring: value.Ring,
@@ -495,13 +542,13 @@ function fromRing(value: ValueOf<typeof ring>): RingState & { readonly peer: Pee
   };
 }
 
-function fromHealing(value: ValueOf<typeof fullState>): HealingState | null {
+function fromV3Fields(value: ValueOf<typeof fullState>): HealingState | null {
   if (value.Healers === null) return null;
   const step = BALLOT_STEPS[(value.Ballot?.Step ?? 0) - 1];
   return {
     healers: new Set(
       [...value.Healers]
-        .filter(([, version]) => version >= HEALER_VERSION)
+        .filter(([, version]) => version >= EXTENSION_VERSION)
         .map(([peer]) => peerNameFromNumber(peer)),
     ),
     reclaimAfterMs: value.ReclaimSeconds === 0 ? null : value.ReclaimSeconds * 1000,
@@ -514,6 +561,6 @@ function fromHealing(value: ValueOf<typeof fullState>): HealingState | null {
             round: value.Ballot.Round,
             reason: clip(value.Ballot.Reason, MAX_REASON_LENGTH),
           },
-    word: value.Word === null ? null : fromWord(value.Word),
+    word: value.Word === null ? null : fromWireClaim(value.Word),
   };
 }

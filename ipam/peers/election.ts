@@ -1,10 +1,11 @@
 /**
- * From an empty ring to the first division: who starts the vote, with what quorum, and what comes
- * of it. Source: docs/reference/ipam.md 9.3, 9.5, 9.6.
+ * Runs the Paxos vote that decides the initial split of the allocation range. Source:
+ * docs/reference/ipam.md 9.3, 9.5, 9.6.
  *
- * The quorum is a majority of the largest electorate that we have known of: what the user said, the
- * targets and ourselves, those that vote. It is computed anew at each step and never lowered, so
- * that two majorities overlap although each peer begins with another list of targets.
+ * The quorum is a majority of the largest electorate seen so far. That is the configured peer count
+ * (or else the connection targets plus this peer), or the number of known voters if larger. The
+ * quorum is recomputed at each step and never lowered, so that majorities overlap even when peers
+ * start with different target lists.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import type { IpamInit } from '../interfaces.js';
@@ -17,33 +18,34 @@ export interface ElectionOptions {
 }
 
 export interface ElectionModules {
-  /** Targets of the router: what the number of peers is guessed from. */
+  /** Returns the number of connection targets, from which the peer count is estimated. */
   readonly targetCount: () => number;
-  /** Our claims changed: they must be stored, then spread. */
+  /** Called when the local Paxos claims change. They must be persisted and then broadcast. */
   readonly onClaims: () => void;
-  /** What we know is to be told; an observer asks for a ring by it. */
+  /** Called to broadcast the local state. For an observer, this acts as a request for the ring. */
   readonly onAsk: () => void;
   readonly onAgreed: (peers: readonly PeerName[]) => void;
   readonly onGuess: (quorum: number) => void;
-  /** Milliseconds, monotonic. */
+  /** Returns the monotonic time in milliseconds. */
   readonly nowMs: () => number;
 }
 
 /**
- * At the start peers appear one by one, and some have missed what we said: it is said again, after
- * this and twice as long each time, without another proposal, until the next tick of the allocator.
+ * Initial delay before the Paxos state is rebroadcast for peers that connected late. The delay
+ * doubles each time. Rebroadcasts do not start a new proposal, which only happens on the
+ * allocator's tick.
  */
 const FIRST_REPEAT_MS = 250;
 
 export class Election {
   readonly #options: ElectionOptions;
   readonly #modules: ElectionModules;
-  /** null: an observer. */
+  /** The Paxos instance, or null if this peer is an observer. */
   #consensus: Consensus | null = null;
   #awaiting = false;
-  /** BOUNDED by MAX_VOTERS. */
+  /** Peers known to take part in the vote. BOUNDED by MAX_VOTERS. */
   readonly #electors = new Set<PeerName>();
-  /** The largest known number of those who may vote. */
+  /** The largest number of eligible voters seen so far. */
   #electorate = 0;
   #over = false;
   #repeat = { atMs: Number.POSITIVE_INFINITY, pauseMs: FIRST_REPEAT_MS };
@@ -54,9 +56,10 @@ export class Election {
   }
 
   /**
-   * Call once, before any vote. @param uid of the life whose promises are kept
-   * @param votes what `votes` gave in that life
-   * @throws {DecodeError} if it is not
+   * Initialises the voter. Call this once, before any vote.
+   * @param uid The voter UID under which the stored promises were made.
+   * @param votes The stored value of the `votes` property.
+   * @throws {DecodeError} If `votes` is malformed.
    */
   begin(uid: bigint, votes: string | null): void {
     const { localPeer, init } = this.#options;
@@ -67,7 +70,7 @@ export class Election {
     this.#consensus.restore(stored);
   }
 
-  /** We want a ring and have none. */
+  /** Whether this peer needs a ring and is waiting for consensus. */
   get awaiting(): boolean {
     return this.#awaiting;
   }
@@ -84,19 +87,21 @@ export class Election {
     return this.#consensus?.knownNodes ?? 0;
   }
 
-  /** What goes into gossip while there is no ring; null: we are an observer. */
+  /** The Paxos state to gossip while there is no ring, or null if this peer is an observer. */
   get knowledge(): readonly NodeEntry[] | null {
     return this.#consensus?.knowledge ?? null;
   }
 
-  /** Our own promises and votes in hex, to be stored; null: there is nothing to remember. */
+  /**
+   * The local promises and votes, hex-encoded for storage, or null if there is nothing to store.
+   */
   get votes(): string | null {
     const own = this.#consensus?.ownEntry ?? null;
     if (this.#over || own === null) return null;
     return Buffer.from(encodeVotes([own])).toString('hex');
   }
 
-  /** Something needs a ring. */
+  /** Starts the vote, unless it is already running or has finished. */
   start(): void {
     if (this.#over || this.#awaiting) return;
     this.#awaiting = true;
@@ -105,7 +110,7 @@ export class Election {
     this.#propose();
   }
 
-  /** When knowledge is to be told again; Infinity: not. */
+  /** Time of the next rebroadcast, or Infinity if none is scheduled. */
   get nextRepeatMs(): number {
     return this.#awaiting ? this.#repeat.atMs : Number.POSITIVE_INFINITY;
   }
@@ -117,12 +122,12 @@ export class Election {
     this.#modules.onAsk();
   }
 
-  /** Others may have missed our proposal, or it was superseded. */
+  /** Proposes again, in case the last proposal was lost or superseded. */
   repeat(): void {
     if (this.#awaiting) this.#propose();
   }
 
-  /** What others know. @param from whoever said it may vote, too */
+  /** Merges Paxos state received from a peer. The sender also counts as an eligible voter. */
   handleVotes(entries: readonly NodeEntry[], from: PeerName): void {
     if (this.#over || this.#consensus === null) return;
     for (const peer of [from, ...entries.map(({ node }) => node.name)]) {
@@ -134,7 +139,7 @@ export class Election {
     if (learnt) this.#conclude();
   }
 
-  /** There is a ring: nothing is left to vote on. */
+  /** Ends the vote because a ring now exists. */
   end(): void {
     this.#awaiting = false;
     this.#over = true;
@@ -156,7 +161,10 @@ export class Election {
     if (agreed !== null && agreed.value.length > 0) this.#modules.onAgreed(agreed.value);
   }
 
-  /** Who takes no initiative needs none: it only votes. */
+  /**
+   * Raises the quorum if the electorate has grown. A peer that only votes and never proposes needs
+   * no quorum.
+   */
   #updateQuorum(): void {
     if (this.#consensus === null || !this.#awaiting) return;
     const { init } = this.#options;

@@ -1,6 +1,7 @@
 /**
- * What each peer has said of itself, and whether it is to be believed: who owns what if two claim
- * it, whether ours is still ours, and which ring stays of several. range-handshake.ts asks them.
+ * Records each peer's range claim and evaluates the claims. It decides who owns a range that two
+ * peers claim, whether the local ranges are still confirmed, and which of several rings to keep.
+ * range-handshake.ts exchanges the messages.
  */
 import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -11,51 +12,60 @@ import { subtract } from '../space/space.js';
 import type { Handshake, NamedAddress, Word } from './codec.js';
 import { MIN_ABSENCE_MS } from './rmpeer-check.js';
 
-/** Until a peer has said anything: it may have no allocator, or be an original without a ring. */
+/**
+ * How long to wait for a peer's first IPAM message. It may have no allocator, or be a legacy peer
+ * without a ring.
+ */
 export const STRANGER_PATIENCE_MS = 5_000;
-/** After a peer was met, others that were lost with it may follow. */
+/**
+ * How long absent owners still count as voters after a peer connects, since more peers often
+ * reconnect right after it.
+ */
 const GATHERING_MS = 500;
-/** Rings known to have originals in them. */
+/** Maximum number of rings that are remembered as being used by legacy peers. */
 const MAX_RINGS = 256;
-/** Ranges and addresses that all peers together have told us of. */
-const MAX_TOLD = 262_144;
+/** Maximum total number of ranges and addresses stored for all peers. */
+const MAX_STORED_RANGES = 262_144;
 const NOTHING = new RangeSet();
 
-/** The part of the allocator's state that others are told. */
+/** The part of the local allocator state that is sent to peers in handshakes. */
 export interface OwnWord {
-  /** 0: no ring. */
+  /** The ring ID, or 0 if there is no ring. */
   readonly ring: bigint;
   readonly universe: AddressRange;
   readonly owns: readonly AddressRange[];
-  /** In use outside of `owns`. */
+  /** Addresses in use locally that are outside `owns`. */
   readonly strays: readonly AddressRange[];
-  /** How readily we give up this ring, see choose-ring.ts. */
+  /** How willing this peer is to give up its ring. See choose-ring.ts. */
   readonly readiness: number;
 }
 
 export interface PartnersModules {
-  /** See `IpamMeshView`. */
+  /** Returns the UID of the peer's current router process, or 0 if it is unknown. */
   readonly uidOf: (peer: PeerName) => bigint;
   readonly word: () => OwnWord;
-  /** Of our ring. */
+  /** Returns the peers that own ranges in the local ring. */
   readonly owners: () => ReadonlySet<PeerName>;
-  /** All of these are the peer's, as our ring has it. */
+  /** Returns whether the peer owns all of these ranges according to the local ring. */
   readonly isOwner: (peer: PeerName, ranges: readonly AddressRange[]) => boolean;
   readonly isHealer: (peer: PeerName) => boolean;
-  /** It has a key, and was not removed. */
+  /** Returns whether the peer has a host key and has not been removed from the network. */
   readonly isMember: (peer: PeerName) => boolean;
-  /** See `IpamMeshView`. */
+  /** Returns whether the mesh accepts Weave Net 2 peers. */
   readonly admitsOriginals: () => boolean;
-  /** Nobody is about to take the peer's ranges over, as far as we have promised. */
+  /**
+   * Returns false while this peer is running, or has agreed to, a takeover of the given peer's
+   * ranges.
+   */
   readonly mayConfirm: (peer: PeerName) => boolean;
 }
 
-/** What it has said of itself. */
-interface Said {
-  /** Of the word that `ring` and `owns` come from. */
+/** The state that a peer has reported about itself. */
+interface ReportedState {
+  /** UID of the range claim from which `ring` and `owns` were taken. */
   uid: bigint;
   version: bigint;
-  /** null: not known yet. */
+  /** The peer's ring ID, or null if it has not reported one yet. */
   ring: bigint | null;
   readiness: number;
   universe: AddressRange | null;
@@ -63,86 +73,109 @@ interface Said {
   uses: RangeSet;
   wanted: readonly AddressRange[];
   shared: readonly NamedAddress[];
-  /** How many ranges and addresses these are, as they were told. */
+  /** Number of ranges and addresses stored for this peer, counted towards MAX_STORED_RANGES. */
   told: number;
-  /** Its copy of the ring gives addresses to another one of those that say to own them. */
+  /**
+   * Whether the peer's ring assigns disputed addresses to a different claimant than the local ring
+   * does. Null if unknown.
+   */
   objects: boolean | null;
 }
 
-/** What it and we have asked and answered. */
-interface Talk {
-  /** Its last one; 0: it has not shaken hands. */
+/** The progress of the handshake with a peer. */
+interface HandshakeProgress {
+  /** The peer's latest epoch, or 0 if it has not sent a handshake. */
   epoch: bigint;
-  /** Number of our first message in our epoch; null: there was none yet. */
+  /**
+   * Sequence number of the first message sent to the peer in the current epoch, or null if none was
+   * sent.
+   */
   asked: bigint | null;
-  /** Whether it agrees that our ranges are ours; null: it has not answered since we asked. */
+  /** Whether the peer agrees with the local range claim, or null if it has not replied yet. */
   vote: boolean | null;
   confirmed: boolean;
-  /** It waits for our confirmation, which we could not give. */
+  /** Whether the peer is waiting for a confirmation that had to be withheld. */
   isRefused: boolean;
-  /** Number of our last message to it, of its last one to us, and of ours that it had by then. */
+  /**
+   * Sequence numbers of the last message sent to the peer, received from it, and acknowledged by
+   * it.
+   */
   sent: bigint;
   received: bigint;
   answered: bigint;
-  /** Version of the word that it was told last. */
+  /** Version of the range claim that was last sent to the peer. */
   toldVersion: bigint;
-  /** What we said last, without numbers. */
+  /**
+   * Fingerprint of the last message sent, excluding sequence numbers. Used to suppress duplicates.
+   */
   summary: string;
 }
 
-interface Times {
-  /** Since when its confirmation is awaited. */
+interface HandshakeTimers {
+  /** Time at which the wait for the peer's confirmation began. */
   sinceMs: number;
   heardMs: number;
   saidMs: number;
   repeatAtMs: number;
   pauseMs: number;
-  /** Waited for long enough. */
+  /** Whether the wait for the peer's reply has timed out. */
   isSilent: boolean;
 }
 
-/** Space that passes between the two. */
-interface Gifts {
-  /** Ours, until it is known to have it. */
+/** Range transfers in progress between the local peer and a remote peer. */
+interface RangeTransfers {
+  /** The last range transferred to the peer, until the peer acknowledges it. */
   gift: AddressRange | null;
-  /** Theirs that we know of. */
+  /** The last range received from the peer, to be acknowledged in the next message. */
   accepted: AddressRange | null;
-  /** Space it asked for before we could give any. */
+  /** A space request from the peer that has been deferred. */
   request: AddressRange | null;
 }
 
-export interface Partner extends Said, Talk, Times, Gifts {}
+export interface Partner
+  extends ReportedState,
+    HandshakeProgress,
+    HandshakeTimers,
+    RangeTransfers {}
 
-/** How many owners agree that our ranges are ours: more than half; half or less; not known yet. */
+/**
+ * Whether a majority of range owners confirm the local ranges (`most`), half or more reject them
+ * (`few`), or the vote is still open (`unknown`).
+ */
 export type Support = 'most' | 'few' | 'unknown';
 
 export class Partners {
   readonly #localPeer: PeerName;
   readonly #modules: PartnersModules;
-  /** BOUNDED by the peers of the topology, and MAX_PEERS for others that wrote lately. */
+  /**
+   * BOUNDED by the peers in the topology, plus up to MAX_PEERS others that sent a message recently.
+   */
   readonly #all = new Map<PeerName, Partner>();
-  /** The sum over all partners. BOUNDED by MAX_TOLD. */
-  #told = 0;
-  /** In the topology, as of the last `follow`. */
+  /** Total number of ranges and addresses stored for all peers. BOUNDED by MAX_STORED_RANGES. */
+  #storedCount = 0;
+  /** The peers in the topology at the last update. */
   #known: ReadonlySet<PeerName> = new Set();
-  /** When a peer was last met. */
-  #metMs = Number.NEGATIVE_INFINITY;
+  /** Time at which a peer last connected. */
+  #lastConnectMs = Number.NEGATIVE_INFINITY;
   /**
-   * Of members that have left the topology a short time ago. null: it has not spoken, and what our
-   * ring says counts. BOUNDED by MAX_PEERS.
+   * The last range claims of members that recently left the topology. `owns` is null if the member
+   * never sent a claim, in which case the local ring applies. BOUNDED by MAX_PEERS.
    */
-  readonly #lastWords = new Map<PeerName, { owns: RangeSet | null; atMs: number }>();
-  /** BOUNDED by MAX_RINGS. */
-  readonly #withOriginals = new Set<bigint>();
-  #ownWord: Word = { uid: 0n, version: 0n, ring: 0n, owns: [] };
+  readonly #lastClaims = new Map<PeerName, { owns: RangeSet | null; atMs: number }>();
+  /** IDs of the rings that legacy peers use. BOUNDED by MAX_RINGS. */
+  readonly #legacyRings = new Set<bigint>();
+  #localClaim: Word = { uid: 0n, version: 0n, ring: 0n, owns: [] };
   /**
-   * Of the last message to anybody. A peer may remember us although we have lost sight of it and
-   * forgotten it, and would take numbers that begin anew for old ones.
+   * The last sequence number sent to any peer. The counter is shared, because a peer that we have
+   * forgotten may still remember us, and would discard restarted sequence numbers as stale.
    */
-  #number = 0n;
-  /** Number of the last message before we came to own more: votes until then don't cover it. */
+  #sequence = 0n;
+  /**
+   * The last sequence number sent before the local ranges grew. Votes on earlier messages do not
+   * cover the new ranges.
+   */
   #grownAt = 0n;
-  /** Rises when what any of them uses may have changed. */
+  /** Incremented whenever the addresses that any peer uses may have changed. */
   revision = 0;
 
   constructor(localPeer: PeerName, modules: PartnersModules) {
@@ -162,21 +195,21 @@ export class Partners {
     return this.#all.get(peer);
   }
 
-  /** What we say of our ranges. */
+  /** The local range claim. Its version is incremented whenever its contents change. */
   get ownWord(): Word {
     const { word, uidOf } = this.#modules;
     const { ring, owns } = word();
     const uid = uidOf(this.#localPeer);
-    const before = this.#ownWord;
+    const before = this.#localClaim;
     const isKept = before.uid === uid && before.ring === ring && isSameList(before.owns, owns);
     if (isKept) return before;
-    if (subtract(owns, before.owns).length > 0) this.#grownAt = this.#number;
-    this.#ownWord = { uid, version: before.version + 1n, ring, owns };
-    return this.#ownWord;
+    if (subtract(owns, before.owns).length > 0) this.#grownAt = this.#sequence;
+    this.#localClaim = { uid, version: before.version + 1n, ring, owns };
+    return this.#localClaim;
   }
 
   takeNumber(): bigint {
-    return ++this.#number;
+    return ++this.#sequence;
   }
 
   add(peer: PeerName, nowMs: number): Partner {
@@ -213,44 +246,50 @@ export class Partners {
       request: null,
     };
     this.#all.set(peer, partner);
-    this.#metMs = nowMs;
+    this.#lastConnectMs = nowMs;
     return partner;
   }
 
   forget(peer: PeerName): void {
-    this.#told -= this.#all.get(peer)?.told ?? 0;
+    this.#storedCount -= this.#all.get(peer)?.told ?? 0;
     this.#all.delete(peer);
     this.revision++;
   }
 
-  /** @param known the peers in the topology */
+  /**
+   * Updates the per-peer state after a topology change. `known` is the set of peers now in the
+   * topology.
+   */
   follow(known: ReadonlySet<PeerName>, nowMs: number): void {
     const before = this.#known;
     this.#known = known;
-    this.#keepLastWords(before, nowMs);
+    this.#keepLastClaims(before, nowMs);
     for (const peer of known) {
       if (before.has(peer) || peer === this.#localPeer) continue;
-      this.#metMs = nowMs;
+      this.#lastConnectMs = nowMs;
       const partner = this.#all.get(peer);
       if (partner !== undefined) partner.vote = null;
     }
   }
 
-  #keepLastWords(before: ReadonlySet<PeerName>, nowMs: number): void {
-    for (const [peer, { atMs }] of this.#lastWords) {
+  #keepLastClaims(before: ReadonlySet<PeerName>, nowMs: number): void {
+    for (const [peer, { atMs }] of this.#lastClaims) {
       const isOver = nowMs - atMs >= MIN_ABSENCE_MS || !this.#modules.isMember(peer);
-      if (isOver) this.#lastWords.delete(peer);
+      if (isOver) this.#lastClaims.delete(peer);
     }
     for (const peer of before) {
       const partner = this.#all.get(peer);
       if (partner === undefined || this.#known.has(peer) || !this.#modules.isMember(peer)) continue;
-      const hasSpoken = partner.ring !== null;
-      const owns = hasSpoken ? partner.owns : (this.#lastWords.get(peer)?.owns ?? null);
-      this.#lastWords.set(peer, { owns, atMs: nowMs });
+      const hasClaim = partner.ring !== null;
+      const owns = hasClaim ? partner.owns : (this.#lastClaims.get(peer)?.owns ?? null);
+      this.#lastClaims.set(peer, { owns, atMs: nowMs });
     }
   }
 
-  /** Whether a word comes from the present run of the peer's router, and there is room for it. */
+  /**
+   * Returns whether a range claim comes from the peer's current router process, and the peer table
+   * has room for it.
+   */
   mayHear(from: PeerName, { uid }: Word): boolean {
     const present = this.#modules.uidOf(from);
     return (
@@ -259,20 +298,20 @@ export class Partners {
   }
 
   /**
-   * @param others ranges and addresses that it tells besides
-   * @returns false: it is more than we can keep
+   * Stores a peer's range claim. Returns false if that would exceed MAX_STORED_RANGES.
+   * @param others Number of additional ranges and addresses in the same message.
    */
   learnWord(partner: Partner, { version, ring, owns }: Word, others: number): boolean {
     const ranges = RangeSet.of(owns);
     const told = ranges.ranges.length + others;
-    if (this.#told - partner.told + told > MAX_TOLD) return false;
-    this.#told += told - partner.told;
+    if (this.#storedCount - partner.told + told > MAX_STORED_RANGES) return false;
+    this.#storedCount += told - partner.told;
     Object.assign(partner, { told, version, ring, owns: ranges });
     if (!this.isConsistent(partner)) partner.vote = false;
     return true;
   }
 
-  /** What a handshake tells besides the word. */
+  /** Stores the fields of a handshake other than the range claim. */
   learnUse(partner: Partner, message: Handshake): void {
     partner.readiness = message.readiness;
     partner.universe = message.universe;
@@ -282,17 +321,21 @@ export class Partners {
     this.revision++;
   }
 
-  /** What the state of an original tells. @param ring 0: it has none */
+  /**
+   * Stores the ring ID and allocation range from a legacy peer's gossip. `ring` is 0 if the peer
+   * has no ring.
+   */
   learnOriginal(from: PeerName, ring: bigint, universe: AddressRange | null): void {
     const partner = this.#all.get(from) as Partner;
     partner.ring = ring;
     partner.universe = universe;
-    const isNew = ring !== 0n && this.#hasSay(from) && this.#withOriginals.size < MAX_RINGS;
-    if (isNew) this.#withOriginals.add(ring);
+    const isNew =
+      ring !== 0n && this.#countsForRingChoice(from) && this.#legacyRings.size < MAX_RINGS;
+    if (isNew) this.#legacyRings.add(ring);
     this.revision++;
   }
 
-  /** What both say about themselves does not contradict. */
+  /** Returns whether the peer's range claim is compatible with the local claim. */
   isConsistent(partner: Partner): boolean {
     const { ring, universe, owns } = this.#modules.word();
     if (partner.ring === 0n || ring === 0n) return true;
@@ -302,21 +345,27 @@ export class Partners {
   }
 
   /**
-   * Our copy of the ring says the same about the peer's ranges. One of us may have started from an
-   * old disk, and the present owner may be out of reach.
+   * Returns whether the local ring agrees with the peer's range claim. This catches a peer that was
+   * restored from a stale disk, even if the current owner of its ranges is unreachable.
    */
   agrees(peer: PeerName, { ring, owns }: Partner): boolean {
     const isSameRing = ring !== 0n && ring === this.#modules.word().ring;
     return !isSameRing || this.#modules.isOwner(peer, owns.ranges);
   }
 
-  /** The peer's epoch if its ranges are its own, and we promise to hand out nothing of them. */
+  /**
+   * Returns the peer's epoch if its range claim can be confirmed, or 0 otherwise. A confirmation is
+   * a promise not to allocate from those ranges.
+   */
   confirms(peer: PeerName, partner: Partner): bigint {
     const isTrue = this.isConsistent(partner) && this.agrees(peer, partner);
     return isTrue && this.#modules.mayConfirm(peer) ? partner.epoch : 0n;
   }
 
-  /** Its copy of the ring may be newer than ours, or be the one that stays. */
+  /**
+   * Returns whether to request the peer's ring, because it may be newer than the local copy or is
+   * the preferred ring.
+   */
   wantsRing(peer: PeerName, partner: Partner, nowMs: number): boolean {
     const { ring, universe } = this.#modules.word();
     if (partner.ring === null || partner.ring === 0n) return false;
@@ -326,22 +375,24 @@ export class Partners {
   }
 
   /**
-   * Whether the peer is there, or may only be restarting, and says of itself that it owns the
-   * address. One that has not spoken yet is taken to say what our ring says.
+   * Returns whether the peer claims the address, and is either connected or left so recently that
+   * it may be restarting. A peer that has not sent a claim yet is assumed to agree with the local
+   * ring.
    */
   isHeldBy(peer: PeerName, address: number): boolean {
     if (!this.#modules.mayConfirm(peer)) return false;
     const partner = this.#all.get(peer);
     if (partner === undefined || !this.#known.has(peer)) {
-      const last = this.#lastWords.get(peer);
+      const last = this.#lastClaims.get(peer);
       return last !== undefined && (last.owns?.has(address) ?? true);
     }
     return partner.ring === null || partner.owns.has(address);
   }
 
   /**
-   * Whether a peer has said to own the address, while the one that our ring gives it to has had
-   * time to say anything and hasn't. Else an invented owner that never speaks would stay for ever.
+   * Returns whether `peer` claims the address while `silent`, its owner in the local ring, has
+   * timed out without sending anything. Otherwise a fake owner that never responds would keep its
+   * ranges forever.
    */
   outweighs(peer: PeerName, silent: PeerName, address: number, nowMs: number): boolean {
     const [claimant, owner] = [this.#all.get(peer), this.#all.get(silent)];
@@ -351,28 +402,28 @@ export class Partners {
   }
 
   /**
-   * What the owners in contact say of our ranges. Those that are away don't count, unless we have
-   * just met somebody.
+   * Counts the range owners' votes on the local ranges. Absent owners are only counted just after a
+   * peer has connected.
    */
   support(nowMs: number): Support {
-    const isGathering = nowMs - this.#metMs < GATHERING_MS;
+    const isGathering = nowMs - this.#lastConnectMs < GATHERING_MS;
     let [voters, agree, disagree] = [1, 1, 0];
     for (const peer of this.#modules.owners()) {
       const partner = this.#all.get(peer);
       if (peer === this.#localPeer) continue;
-      const isThere = partner !== undefined && this.#known.has(peer) && !partner.isSilent;
-      if (!isThere && !isGathering) continue;
-      // Originals have no say: they never answer.
-      if (isThere && partner.epoch === 0n && !this.#modules.isHealer(peer)) continue;
+      const isPresent = partner !== undefined && this.#known.has(peer) && !partner.isSilent;
+      if (!isPresent && !isGathering) continue;
+      // Legacy peers do not count as voters, because they never answer handshakes.
+      if (isPresent && partner.epoch === 0n && !this.#modules.isHealer(peer)) continue;
       voters++;
-      if (isThere && partner.vote === true && this.#coversAll(partner)) agree++;
-      if (isThere && partner.vote === false) disagree++;
+      if (isPresent && partner.vote === true && this.#coversAll(partner)) agree++;
+      if (isPresent && partner.vote === false) disagree++;
     }
     if (agree > 1 && 2 * agree > voters) return 'most';
     return voters === 1 || 2 * disagree >= voters ? 'few' : 'unknown';
   }
 
-  /** It has said whether all that we own now is ours. */
+  /** Returns whether the peer has voted on a claim that covers all current local ranges. */
   hasVoted(partner: Partner): boolean {
     return partner.vote !== null && this.#coversAll(partner);
   }
@@ -382,36 +433,43 @@ export class Partners {
   }
 
   /**
-   * A neighbour has sent its copy of the ring.
-   * @param objects addresses that two living hosts say to own belong to the other one in it
+   * Records the result of comparing a neighbour's ring with the local ring.
+   * @param objects Whether the neighbour's ring assigns disputed addresses to a different claimant.
    */
   noteCopy(from: PeerName, objects: boolean): void {
     const partner = this.#all.get(from);
     if (partner !== undefined) partner.objects = objects;
   }
 
-  /** Most neighbours object to our copy, so who told us of it has lied. */
+  /**
+   * Whether most neighbours disagree with the local ring, which suggests that it came from a
+   * dishonest peer.
+   */
   get isMisled(): boolean {
     const copies = [...this.#all.values()].map(({ objects }) => objects);
     const objections = copies.filter((objects) => objects === true).length;
     return objections > 1 && objections > copies.filter((objects) => objects === false).length;
   }
 
-  /** Original routers have this ring, or had it. */
+  /** Returns whether a legacy peer has been seen using this ring. */
   hasOriginals(ring: bigint): boolean {
-    return this.#withOriginals.has(ring);
+    return this.#legacyRings.has(ring);
   }
 
   /**
-   * Whether the peer's ring counts when one is chosen. Anybody can write in the names of peers that
-   * don't exist, and any member can add routers without a key to the topology.
+   * Returns whether the peer's ring counts when choosing between rings. The check is needed because
+   * any host can send messages under a fake peer name, and any member can add keyless peers to the
+   * topology.
    */
-  #hasSay(peer: PeerName): boolean {
+  #countsForRingChoice(peer: PeerName): boolean {
     const { admitsOriginals, isMember } = this.#modules;
     return this.#known.has(peer) && (admitsOriginals() || isMember(peer));
   }
 
-  /** The ring that stays; null: not all that are in contact have been heard. */
+  /**
+   * Returns the ID of the ring to keep, or null if there is no ring or some connected peers have
+   * not reported theirs yet.
+   */
   preferredRing(nowMs: number): bigint | null {
     const own = this.#modules.word();
     const others: bigint[] = [];
@@ -420,21 +478,23 @@ export class Partners {
     for (const [peer, { ring, universe, sinceMs, readiness: theirs }] of this.#all) {
       if (!this.#known.has(peer)) continue;
       if (ring === null && nowMs - sinceMs < STRANGER_PATIENCE_MS) isComplete = false;
-      if (ring === null || !this.#hasSay(peer)) continue;
+      if (ring === null || !this.#countsForRingChoice(peer)) continue;
       if (universe !== null && !isSameRange(universe, own.universe)) continue;
       others.push(ring);
       readiness.set(ring, Math.min(theirs, readiness.get(ring) ?? theirs));
     }
-    const best = chooseRing([own.ring, ...others], this.#withOriginals, readiness);
+    const best = chooseRing([own.ring, ...others], this.#legacyRings, readiness);
     if (best === null) return null;
-    // Originals decide at once: they end the connection over another ring.
-    const isDecided = isComplete || own.ring === 0n || this.#withOriginals.has(best);
+    // A legacy peer's ring wins immediately, because legacy peers close the connection when they
+    // receive a different ring.
+    const isDecided = isComplete || own.ring === 0n || this.#legacyRings.has(best);
     return isDecided ? best : null;
   }
 
   /**
-   * All in contact have one ring; or ours stays, and others have it already. Hosts that are alone
-   * with their rings may each believe for a while that its own one stays.
+   * Returns whether all connected peers share one ring, or the local ring is preferred and another
+   * peer already has it. The second condition is needed because hosts with separate rings may each
+   * briefly prefer their own.
    */
   isRingAgreed(nowMs: number): boolean {
     const own = this.#modules.word();

@@ -1,15 +1,21 @@
 /**
- * What is known of the other peers: nicknames, who of them resolves conflicts by itself (they are
- * of our kind), since when owners of ranges are gone, and after what time the mesh takes over.
+ * Tracks what the allocator knows about other peers: their nicknames, which of them are v3 peers,
+ * how long range owners have been absent, and the automatic takeover delay.
  */
 import { MAX_PEERS } from '../../core/limits.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { IpamMeshView } from '../interfaces.js';
 
-/** Losing a connection is noticed after a minute or two; taking over must be well behind that. */
+/**
+ * Minimum automatic takeover delay. It must be well above the one or two minutes needed to detect a
+ * lost connection.
+ */
 export const MIN_RECLAIM_MS = 5 * 60_000;
 
-/** Several rounds of periodic gossip: what is older is known to all that are in touch. */
+/**
+ * Time after which all connected peers are assumed to know of a change. It covers several rounds of
+ * periodic gossip.
+ */
 const COMMON_KNOWLEDGE_MS = 2 * 60_000;
 
 export interface PeersOptions {
@@ -21,30 +27,31 @@ export interface PeersOptions {
 export class Peers {
   readonly #options: PeersOptions;
   readonly #mesh: IpamMeshView;
-  /** BOUNDED by MAX_PEERS: those of the topology and of the ring. */
+  /** Nicknames of the peers in the topology or the ring. BOUNDED by MAX_PEERS. */
   readonly #nicknames = new Map<PeerName, string>();
-  /** BOUNDED by MAX_PEERS. */
-  readonly #healers = new Set<PeerName>();
+  /** Peers known to be v3 peers. BOUNDED by MAX_PEERS. */
+  readonly #v3Peers = new Set<PeerName>();
   /** The `uid` of each peer when it was last in the topology. BOUNDED by MAX_PEERS. */
-  readonly #lives = new Map<PeerName, bigint>();
+  readonly #uids = new Map<PeerName, bigint>();
   /**
-   * Their router was started anew and has not spoken since. An original may have taken the place of
-   * ours, and it hangs for good on a message that it does not know. BOUNDED by #lives.
+   * Peers that have restarted and not sent a message since. Such a peer may have been downgraded to
+   * Weave Net 2, which hangs permanently on an unknown message type. BOUNDED by #uids.
    */
-  readonly #reborn = new Set<PeerName>();
-  /** Owners of ranges that are not in the topology. BOUNDED by the owners in the ring. */
+  readonly #restarted = new Set<PeerName>();
+  /** Time at which each absent range owner left the topology. BOUNDED by the owners in the ring. */
   readonly #goneSinceMs = new Map<PeerName, number>();
-  /** Since when peers own ranges, as far as we know. BOUNDED by the owners in the ring. */
+  /** Time at which each peer was first seen to own a range. BOUNDED by the owners in the ring. */
   readonly #ownerSinceMs = new Map<PeerName, number>();
   /**
-   * Those whose ranges passed to others while some owner was missing: they keep their vote about
-   * it, or a split could take over one after the other with ever fewer. BOUNDED by MAX_PEERS.
+   * Peers that lost their ranges while an owner was absent. They keep their vote on that owner.
+   * Otherwise one side of a partition could take over one peer after another with a shrinking
+   * quorum. BOUNDED by MAX_PEERS.
    */
   readonly #formerOwners = new Map<PeerName, { sinceMs: number; untilMs: number }>();
-  /** As of the last refresh. */
+  /** The peers in the topology at the last refresh. */
   #known: ReadonlySet<PeerName>;
   #reclaimAfterMs: number | null;
-  /** When we first knew of a ring. */
+  /** Time at which this peer first had a ring. */
   #firstRingMs: number | null = null;
 
   constructor(options: PeersOptions, mesh: IpamMeshView) {
@@ -53,7 +60,7 @@ export class Peers {
     this.#known = new Set([options.localPeer]);
     this.#reclaimAfterMs = options.reclaimAfterMs;
     this.#nicknames.set(options.localPeer, options.nickname);
-    this.#healers.add(options.localPeer);
+    this.#v3Peers.add(options.localPeer);
   }
 
   get nicknames(): ReadonlyMap<PeerName, string> {
@@ -61,15 +68,15 @@ export class Peers {
   }
 
   get healers(): ReadonlySet<PeerName> {
-    return this.#healers;
+    return this.#v3Peers;
   }
 
-  /** In the topology, ourselves included. */
+  /** The peers in the topology, including the local peer. */
   get known(): ReadonlySet<PeerName> {
     return this.#known;
   }
 
-  /** The shortest that any peer has announced; null: nobody takes over by itself. */
+  /** The shortest automatic takeover delay that any peer has announced, or null if none has. */
   get reclaimAfterMs(): number | null {
     return this.#reclaimAfterMs;
   }
@@ -90,22 +97,22 @@ export class Peers {
     return !this.#known.has(peer) && this.#mesh.isExcused(peer);
   }
 
-  /** How long an owner has been out of the topology; 0: it is in it. */
+  /** Returns how long an owner has been absent from the topology, or 0 if it is present. */
   goneMs(peer: PeerName, nowMs: number): number {
     const since = this.#goneSinceMs.get(peer);
     return since === undefined ? 0 : nowMs - since;
   }
 
-  /** When an owner left the topology; null: it is in it. */
+  /** Returns the time at which an owner left the topology, or null if it is present. */
   goneSinceMs(peer: PeerName): number | null {
     return this.#goneSinceMs.get(peer) ?? null;
   }
 
   /**
-   * Who decides about peers that lost sight of each other at that time: those that had owned
-   * ranges for a while by then, so that both sides know the same ones, whoever came to own some
-   * since. A majority of them on one side means that there is none on the other. The first ring
-   * that we knew counts as old: what decides about us was in it.
+   * Returns the peers that may vote on a takeover after a partition that began at `lostAtMs`. These
+   * are the peers that had owned ranges for COMMON_KNOWLEDGE_MS by then. Both sides of the
+   * partition compute the same set, so at most one side has a majority. The owners in the first
+   * ring that this peer saw always qualify.
    */
   electorate(lostAtMs: number): PeerName[] {
     return this.#votersAt(lostAtMs, (sinceMs) =>
@@ -114,8 +121,8 @@ export class Peers {
   }
 
   /**
-   * The same, as far as we were there to see it ourselves: what the store has of owners may be
-   * older than what the others know, so nobody is removed on its strength.
+   * Like `electorate`, but counts only the ownership time observed during this run. The stored ring
+   * may be stale, so it must not be the basis for removing a peer.
    */
   witnesses(lostAtMs: number): PeerName[] {
     return this.#votersAt(lostAtMs, (sinceMs) => sinceMs);
@@ -125,13 +132,13 @@ export class Peers {
     return this.#nicknames.get(peer) ?? '';
   }
 
-  /** `82:00:00:00:00:01(host1)`, or the name alone. */
+  /** Formats a peer as `82:00:00:00:00:01(host1)`, omitting the nickname if it is unknown. */
   describe(peer: PeerName): string {
     const nickname = this.#nicknames.get(peer);
     return formatPeerName(peer) + (nickname === undefined ? '' : `(${nickname})`);
   }
 
-  /** All with this nickname. */
+  /** Returns all peers with this nickname. */
   byNickname(nickname: string): PeerName[] {
     return [...this.#nicknames].filter(([, name]) => name === nickname).map(([peer]) => peer);
   }
@@ -145,30 +152,30 @@ export class Peers {
   }
 
   /**
-   * @param speaker who says so; null: nobody knows
-   * @returns whether one of them is new
+   * Records a gossiped list of v3 peers. Returns whether any of them were new.
+   * @param speaker The peer that sent the list, or null if it is unknown.
    */
   learnHealers(healers: ReadonlySet<PeerName>, speaker: PeerName | null): boolean {
-    const before = this.#healers.size;
-    if (speaker !== null && healers.has(speaker)) this.#reborn.delete(speaker);
+    const before = this.#v3Peers.size;
+    if (speaker !== null && healers.has(speaker)) this.#restarted.delete(speaker);
     for (const peer of healers) {
-      if (this.#healers.size < MAX_PEERS && !this.#reborn.has(peer)) this.#healers.add(peer);
+      if (this.#v3Peers.size < MAX_PEERS && !this.#restarted.has(peer)) this.#v3Peers.add(peer);
     }
-    return this.#healers.size > before;
+    return this.#v3Peers.size > before;
   }
 
-  /** Whether it understands what only our kind says, as of this moment. */
+  /** Returns whether the peer is currently known to understand v3 IPAM messages. */
   isHealer(peer: PeerName): boolean {
-    this.#noteLife(peer);
-    return this.#healers.has(peer);
+    this.#checkForRestart(peer);
+    return this.#v3Peers.has(peer);
   }
 
-  /** The peer itself has spoken as originals do. */
+  /** Marks a peer as a legacy peer after it has sent a message in the legacy format. */
   forgetHealer(peer: PeerName): void {
-    if (peer !== this.#options.localPeer) this.#healers.delete(peer);
+    if (peer !== this.#options.localPeer) this.#v3Peers.delete(peer);
   }
 
-  /** @returns whether it is shorter than what we knew */
+  /** Records a peer's automatic takeover delay. Returns whether it is the shortest seen so far. */
   learnReclaim(afterMs: number | null): boolean {
     if (afterMs === null) return false;
     const credible = Math.max(afterMs, MIN_RECLAIM_MS);
@@ -177,16 +184,14 @@ export class Peers {
     return true;
   }
 
-  /**
-   * Looks at the topology again.
-   * @returns peers that are in it now and were not before
-   */
+  /** Rereads the topology. Returns the peers that have joined since the last refresh. */
   refresh(owners: ReadonlySet<PeerName>, nowMs: number): PeerName[] {
     const known = new Set<PeerName>([this.#options.localPeer]);
     for (const { name, nickname } of this.#mesh.peers()) {
       known.add(name);
-      this.#noteLife(name);
-      // Placeholders of the topology have no nickname; gossip may have brought one.
+      this.#checkForRestart(name);
+      // Placeholder peers in the topology have no nickname, so keep any nickname learnt from
+      // gossip.
       if (nickname !== '' && this.#nicknames.size < MAX_PEERS) this.#nicknames.set(name, nickname);
     }
     const fresh = [...known].filter((peer) => !this.#known.has(peer));
@@ -210,26 +215,26 @@ export class Peers {
     return fresh;
   }
 
-  #noteLife(peer: PeerName): void {
+  #checkForRestart(peer: PeerName): void {
     const uid = this.#mesh.uidOf(peer);
     if (uid === 0n || peer === this.#options.localPeer) return;
-    const before = this.#lives.get(peer);
-    if (before === uid || (before === undefined && this.#lives.size >= MAX_PEERS)) return;
-    this.#lives.set(peer, uid);
+    const before = this.#uids.get(peer);
+    if (before === uid || (before === undefined && this.#uids.size >= MAX_PEERS)) return;
+    this.#uids.set(peer, uid);
     if (before === undefined) return;
-    this.#healers.delete(peer);
-    this.#reborn.add(peer);
+    this.#v3Peers.delete(peer);
+    this.#restarted.add(peer);
   }
 
-  /** Forgets those that are neither in the ring nor in the topology. */
+  /** Forgets peers that are in neither the ring nor the topology. */
   prune(owners: ReadonlySet<PeerName>): void {
-    const isStranger = (peer: PeerName): boolean => !owners.has(peer) && !this.#known.has(peer);
-    for (const peer of this.#nicknames.keys()) if (isStranger(peer)) this.#nicknames.delete(peer);
-    for (const peer of this.#healers) if (isStranger(peer)) this.#healers.delete(peer);
-    for (const peer of this.#lives.keys()) {
-      if (!isStranger(peer)) continue;
-      this.#lives.delete(peer);
-      this.#reborn.delete(peer);
+    const isUnknown = (peer: PeerName): boolean => !owners.has(peer) && !this.#known.has(peer);
+    for (const peer of this.#nicknames.keys()) if (isUnknown(peer)) this.#nicknames.delete(peer);
+    for (const peer of this.#v3Peers) if (isUnknown(peer)) this.#v3Peers.delete(peer);
+    for (const peer of this.#uids.keys()) {
+      if (!isUnknown(peer)) continue;
+      this.#uids.delete(peer);
+      this.#restarted.delete(peer);
     }
   }
 

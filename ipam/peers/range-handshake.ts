@@ -1,23 +1,24 @@
 /**
- * Before a peer hands out an address, every peer in contact has confirmed its ranges. Two peers
- * that meet, or meet again, tell each other what they own and use, and confirm what they were told.
- * The one that confirms promises to hand out nothing of it. While a confirmation is missing, new
- * addresses wait.
+ * Implements the range handshake, in which every connected peer confirms the local ranges before
+ * addresses are allocated from them. When two peers connect, each reports the addresses that it
+ * owns and uses, and confirms the other's claim. A confirmation is a promise not to allocate from
+ * those ranges. Allocation pauses while any confirmation is outstanding.
  *
- *   met ── our word ──> they confirm it ──> settled
- *    ^                                         │
- *    └───────────── a new epoch ───────────────┘
+ *    connected ── send range claim ──> peer confirms ──> settled
+ *        ^                                                  │
+ *        └──────────────────── new epoch ───────────────────┘
  *
- * A new epoch begins after anything that may have changed who owns what without the owner: a start,
- * a standstill, another ring, a conflict, a take-over.
+ * A new epoch begins whenever ownership may have changed without the owner's knowledge: after a
+ * start, a stall, a ring replacement, a conflict or a takeover.
  *
- * Peers of one network may have founded several rings. partner-claims.ts says which one stays; the
- * others ask for that ring and adopt it.
+ * If peers have created several rings independently, partner-claims.ts chooses the one to keep, and
+ * the other peers request and adopt it.
  *
- * Original routers don't shake hands. Any state of theirs with our ring in it confirms us.
+ * Legacy peers do not support the handshake. Any gossip state from a legacy peer counts as its
+ * confirmation.
  *
- * This file says when we ask, answer and wait: partner-claims.ts what to make of the answers, and
- * shared-addresses.ts what is in use at several peers.
+ * This file decides when to send, reply and wait. partner-claims.ts evaluates the replies, and
+ * shared-addresses.ts tracks addresses that are in use on several peers.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
@@ -31,49 +32,66 @@ import {
 } from './partner-claims.js';
 import { SharedAddresses, type SharedAddressesModules } from './shared-addresses.js';
 
-/** Until a peer of our kind has answered; it has left the topology long before, if it is dead. */
-const PATIENCE_MS = 60_000;
-/** A peer that is not in the topology yet may write already. */
+/**
+ * How long to wait for a v3 peer's confirmation. A dead peer leaves the topology well before this
+ * expires.
+ */
+const CONFIRM_TIMEOUT_MS = 60_000;
+/** How long to track a peer that sends messages before it appears in the topology. */
 const EARLY_MS = 5_000;
-/** New addresses wait for such peers again after so long without any. */
+/** Quiet period after which peers outside the topology may pause allocation again. */
 const EARLY_PAUSE_MS = 60_000;
 const FIRST_PAUSE_MS = 50;
 const MAX_PAUSE_MS = 2_000;
-/** After so long without a new epoch the next ones come quickly again. */
+/** Time without a new epoch after which the backoff between epochs is reset. */
 const QUIET_MS = 10_000;
-/** Addresses in use twice, or of ours in use elsewhere, may be released without a word. */
+/**
+ * Interval for polling peers that use duplicate or stranded addresses, which they may release
+ * without notice.
+ */
 const REFRESH_MS = 10_000;
 
 export interface RangeHandshakesModules extends PartnersModules, SharedAddressesModules {
   readonly random: Random;
-  /** As our ring has it. */
+  /** Returns the owner of an address according to the local ring. */
   readonly ownerOf: (address: number) => PeerName;
   readonly send: (to: PeerName, handshake: Handshake) => void;
-  /** Makes a peer of unknown kind tell its state. */
+  /** Prompts a peer of unknown version to send its state. */
   readonly ping: (to: PeerName) => void;
   readonly sendRing: (to: PeerName) => void;
-  /** The peer was started with another address range. */
+  /** Called when a peer is configured with a different allocation range. */
   readonly onOtherRange: (peer: PeerName, range: AddressRange) => void;
-  /** Something a peer said may matter to those who wait, or to what is blocked. */
+  /**
+   * Called when a peer's message may have unblocked pending requests or changed the blocked ranges.
+   */
   readonly onNews: () => void;
 }
 
-/** What a message says that depends on what the peer has said. */
+/** The handshake fields that depend on what the peer has reported. */
 type Reply = Pick<Handshake, 'confirms' | 'wantsRing' | 'shared'>;
 
 export class RangeHandshakes {
   readonly #modules: RangeHandshakesModules;
   readonly #localPeer: PeerName;
-  /** Off: as the originals, nobody asks and everybody counts as having confirmed. */
+  /**
+   * Whether handshakes are enabled. If not, the allocator behaves like Weave Net 2 and needs no
+   * confirmations.
+   */
   readonly isOn: boolean;
   readonly partners: Partners;
   readonly shared: SharedAddresses;
-  /** Those whose confirmation is awaited. BOUNDED by the partners. */
+  /** Peers whose confirmation is outstanding. BOUNDED by the size of the peer table. */
   readonly #awaited = new Set<PeerName>();
-  /** When peers that are not in the topology began to write, and when one was last waited for. */
+  /**
+   * Start time of the current burst of messages from peers outside the topology, and the time of
+   * the latest one.
+   */
   #early = { sinceMs: Number.NEGATIVE_INFINITY, lastMs: Number.NEGATIVE_INFINITY };
   #epoch: bigint;
-  /** The last change of the epoch, and whether there is to be another one. */
+  /**
+   * Rate limit for epoch changes: the time of the last change, the backoff, and whether another
+   * change is pending.
+   */
   #renewal = { atMs: Number.NEGATIVE_INFINITY, pauseMs: 0, isDue: false };
   #ringAskedMs = Number.NEGATIVE_INFINITY;
 
@@ -88,7 +106,7 @@ export class RangeHandshakes {
     );
   }
 
-  /** Peers in contact that have not confirmed our ranges. */
+  /** Connected peers that have not confirmed the local ranges. */
   get awaited(): ReadonlySet<PeerName> {
     return this.#awaited;
   }
@@ -97,9 +115,12 @@ export class RangeHandshakes {
     return this.partners.get(peer)?.confirmed ?? false;
   }
 
-  // What happens: peers come and go, ranges change, messages arrive, time passes.
+  // Inputs: topology changes, ring changes, messages and timers.
 
-  /** @param known the peers in the topology */
+  /**
+   * Starts handshakes with new peers and forgets departed ones. `known` is the set of peers now in
+   * the topology.
+   */
   meet(known: ReadonlySet<PeerName>, nowMs: number): void {
     if (!this.isOn) return;
     const { partners } = this;
@@ -113,16 +134,16 @@ export class RangeHandshakes {
     for (const peer of known) {
       if (peer === this.#localPeer) continue;
       const partner = partners.get(peer);
-      if (partner === undefined) this.#say(peer, this.#add(peer, nowMs), nowMs);
+      if (partner === undefined) this.#send(peer, this.#add(peer, nowMs), nowMs);
       else if (!before.has(peer) && !partner.confirmed) {
-        // It wrote early, and may not have been waited for.
+        // The peer sent a message before it appeared in the topology, so it may not be awaited yet.
         partner.sinceMs = nowMs;
         this.#awaited.add(peer);
       }
     }
   }
 
-  /** Who owns what may have changed without its owner: everybody is asked again. */
+  /** Starts a new epoch and asks all peers to confirm the local ranges again. */
   renew(nowMs: number): void {
     if (!this.isOn) return;
     for (const [peer, partner] of this.partners.all) {
@@ -132,7 +153,7 @@ export class RangeHandshakes {
       partner.isSilent = false;
       this.#await(peer, partner, nowMs);
     }
-    // Peers that keep contradicting each other must not keep each other busy.
+    // Rate-limit new epochs, so that peers with a persistent conflict do not flood each other.
     const { atMs, pauseMs } = this.#renewal;
     if (nowMs < atMs + pauseMs) {
       this.#renewal.isDue = true;
@@ -147,12 +168,15 @@ export class RangeHandshakes {
     this.#epoch = newEpoch(this.#modules.random);
     for (const [peer, partner] of this.partners.all) {
       partner.asked = null;
-      this.#hurry(partner);
-      this.#say(peer, partner, nowMs);
+      this.#resetBackoff(partner);
+      this.#send(peer, partner, nowMs);
     }
   }
 
-  /** Our ring, or what we know of the peers, changed: a contradiction may be over. */
+  /**
+   * Retries unfinished handshakes, because a change to the ring or the peers may have resolved a
+   * conflict.
+   */
   retry(nowMs: number): void {
     const { partners } = this;
     const { ring } = this.#modules.word();
@@ -161,29 +185,33 @@ export class RangeHandshakes {
       if (isOther && !partners.isConsistent(partner)) this.#await(peer, partner, nowMs);
     }
     for (const [peer, partner] of partners.all) {
-      if (partner.isRefused || this.#awaited.has(peer)) this.#answer(peer, partner, nowMs);
+      if (partner.isRefused || this.#awaited.has(peer)) this.#sendIfChanged(peer, partner, nowMs);
     }
   }
 
-  /** @returns false if it is more than we can keep; nothing is done then. */
+  /**
+   * Handles a handshake message. Returns false if it is from a previous router process or exceeds a
+   * storage limit.
+   */
   handle(from: PeerName, message: Handshake, nowMs: number): boolean {
     if (from === this.#localPeer || !this.isOn) return true;
     const { partners } = this;
     const { word, uses, wanted, shared } = message;
     const ringWas = partners.get(from)?.ring ?? null;
-    const partner = this.#speaker(from, word, nowMs);
+    const partner = this.#senderState(from, word, nowMs);
     if (partner === null) return false;
-    // It can't have heard more than we have said, unless one of us had another life then.
+    // Ignore an acknowledgement of a sequence number that was never sent. It predates a restart of
+    // one of the peers.
     const answers = message.answers <= partner.sent ? message.answers : 0n;
-    // Messages overtake each other: the newer one counts. The last number may have been made up in
-    // the peer's name, so what answers more than before is new in any case.
+    // Ignore reordered messages. The stored sequence number may have been forged, so a message that
+    // acknowledges a newer local message is always accepted.
     if (message.number < partner.received && answers <= partner.answered) {
-      this.#answer(from, partner, nowMs);
+      this.#sendIfChanged(from, partner, nowMs);
       return true;
     }
     const others = uses.length + wanted.length + shared.length;
     if (!partners.learnWord(partner, word, others)) return false;
-    if (message.epoch !== partner.epoch) this.#hurry(partner);
+    if (message.epoch !== partner.epoch) this.#resetBackoff(partner);
     partner.epoch = message.epoch;
     partner.received = message.number;
     if (answers > partner.answered) partner.answered = answers;
@@ -194,26 +222,27 @@ export class RangeHandshakes {
     if (!isSameRange(message.universe, this.#modules.word().universe)) {
       this.#modules.onOtherRange(from, message.universe);
     }
-    this.#noteGift(from, partner, message);
+    this.#recordTransfer(from, partner, message);
     const isConfirmed =
       message.confirms === this.#epoch && !this.#renewal.isDue && partners.isConsistent(partner);
-    if (isConfirmed && !partner.confirmed) this.#hurry(partner);
+    if (isConfirmed && !partner.confirmed) this.#resetBackoff(partner);
     partner.confirmed = isConfirmed;
     if (isConfirmed) this.#awaited.delete(from);
     else this.#await(from, partner, nowMs);
-    // Of two copies of one ring that differ the peer may have the older one.
+    // Send our ring if the peer asked for it, or if the copies differ and the peer's may be stale.
     if (message.wantsRing || !partners.agrees(from, partner)) this.#modules.sendRing(from);
-    const isDue = message.wantsWord || !isConfirmed || this.#hasNews(from, partner);
-    if (message.wantsWord && wanted.length > 0) this.#say(from, partner, nowMs);
-    else if (isDue) this.#answer(from, partner, nowMs);
+    const isDue = message.wantsWord || !isConfirmed || this.#hasNewDuplicates(from, partner);
+    if (message.wantsWord && wanted.length > 0) this.#send(from, partner, nowMs);
+    else if (isDue) this.#sendIfChanged(from, partner, nowMs);
     if (ringWas !== word.ring) this.#askForRing(nowMs);
     this.#modules.onNews();
     return true;
   }
 
   /**
-   * Whether the word that came with a ring is new and matters. Of peers with another ring we wait
-   * for the handshake, which also says how readily they give it up.
+   * Returns whether a range claim received with a ring is new and refers to the local ring. Claims
+   * for other rings are only accepted in handshakes, which also carry the peer's readiness to give
+   * its ring up.
    */
   isNews(from: PeerName, word: Word): boolean {
     const { partners } = this;
@@ -223,27 +252,31 @@ export class RangeHandshakes {
     return partner?.uid !== word.uid || partner.version < word.version;
   }
 
-  /** What a peer says with its ring. */
+  /** Stores a range claim that arrived with a peer's ring. */
   hearWord(from: PeerName, word: Word, nowMs: number): void {
-    const partner = this.#speaker(from, word, nowMs);
+    const partner = this.#senderState(from, word, nowMs);
     if (partner === null || partner.version >= word.version) return;
     this.partners.learnWord(partner, word, partner.told - partner.owns.ranges.length);
   }
 
-  /** A peer that does not know our kind asks; it may have had another life before. */
+  /**
+   * Replies to a ping from a peer that does not know our version, for example because it has
+   * restarted.
+   */
   handlePing(from: PeerName, nowMs: number): void {
     const partner = this.partners.get(from);
-    if (partner !== undefined && this.#modules.isHealer(from)) this.#answer(from, partner, nowMs);
+    if (partner !== undefined && this.#modules.isHealer(from))
+      this.#sendIfChanged(from, partner, nowMs);
   }
 
-  /** A state that the peer itself has written. @param ring 0: it has none */
+  /** Handles a gossip state that the peer itself wrote. `ring` is 0 if the peer has no ring. */
   hearState(from: PeerName, ring: bigint, universe: AddressRange | null, nowMs: number): void {
     if (from === this.#localPeer || !this.isOn) return;
     const partner = this.partners.get(from) ?? this.#add(from, nowMs);
     partner.heardMs = nowMs;
     if (this.#modules.isHealer(from) || this.#modules.isMember(from)) {
-      // It will shake hands, now that we know its kind.
-      if (partner.epoch === 0n) this.#answer(from, partner, nowMs);
+      // The peer is now known to be a v3 peer, so start the handshake.
+      if (partner.epoch === 0n) this.#sendIfChanged(from, partner, nowMs);
       return;
     }
     this.partners.learnOriginal(from, ring, universe);
@@ -258,28 +291,28 @@ export class RangeHandshakes {
     }
     for (const peer of this.#awaited) {
       const partner = this.partners.get(peer) as Partner;
-      if (this.#hasWaited(peer, partner, nowMs)) {
+      if (this.#hasTimedOut(peer, partner, nowMs)) {
         partner.isSilent = partner.vote === null && this.#isAnswerable(peer);
         this.#awaited.delete(peer);
         this.#modules.onNews();
-      } else if (nowMs >= partner.repeatAtMs) this.#say(peer, partner, nowMs);
+      } else if (nowMs >= partner.repeatAtMs) this.#send(peer, partner, nowMs);
     }
   }
 
-  /** Every TICK_MS. */
+  /** Runs every TICK_MS. Sends changed range claims and refreshes stale handshakes. */
   handleTick(nowMs: number): void {
     const { version } = this.partners.ownWord;
     for (const [peer, partner] of this.partners.all) {
       if (!this.#modules.isHealer(peer)) continue;
-      if (partner.toldVersion !== version) this.#say(peer, partner, nowMs);
+      if (partner.toldVersion !== version) this.#send(peer, partner, nowMs);
       const isStale = nowMs - partner.saidMs >= REFRESH_MS;
       const matters = partner.uses.size + partner.shared.length > 0 || !partner.confirmed;
-      if (isStale && (matters || partner.request !== null)) this.#say(peer, partner, nowMs, true);
+      if (isStale && (matters || partner.request !== null)) this.#send(peer, partner, nowMs, true);
     }
     this.#askForRing(nowMs);
   }
 
-  /** Infinity: nothing is awaited. */
+  /** Returns the time of the next resend or epoch change, or Infinity if none is pending. */
   nextTimeoutMs(): number {
     const { isDue, atMs, pauseMs } = this.#renewal;
     let next = isDue ? atMs + pauseMs : Number.POSITIVE_INFINITY;
@@ -289,33 +322,37 @@ export class RangeHandshakes {
     return next;
   }
 
-  // Whom we tell, and ask, for a reason of ours.
+  // Handshakes triggered by local events.
 
-  /** Everybody is to know at once what we own and use. */
+  /** Immediately sends the locally owned and used ranges to all peers. */
   tellAll(nowMs: number): void {
-    for (const [peer, partner] of this.partners.all) this.#say(peer, partner, nowMs);
+    for (const [peer, partner] of this.partners.all) this.#send(peer, partner, nowMs);
   }
 
-  /** Addresses were released: peers that use the same ones are to know at once. */
+  /** Notifies the peers that have duplicate addresses after local addresses were released. */
   tellSharers(nowMs: number): void {
     for (const [peer, partner] of this.partners.all) {
-      if (partner.shared.length > 0) this.#answer(peer, partner, nowMs);
+      if (partner.shared.length > 0) this.#sendIfChanged(peer, partner, nowMs);
     }
   }
 
-  /** The peer owns addresses that we use. */
+  /** Resends the handshake to a peer that owns addresses in use on this host. */
   remind(peer: PeerName, nowMs: number): void {
     const partner = this.partners.get(peer);
-    if (partner !== undefined) this.#answer(peer, partner, nowMs);
+    if (partner !== undefined) this.#sendIfChanged(peer, partner, nowMs);
   }
 
-  /** Somebody else claims what is ours, and we don't know yet what the other owners say. */
+  /**
+   * Asks the range owners that have not voted yet to vote, because another peer claims a local
+   * range.
+   */
   askOwners(nowMs: number): void {
     for (const peer of this.#modules.owners()) {
       const partner = this.partners.get(peer);
       if (partner === undefined || !this.#isAnswerable(peer)) continue;
       const isOpen = !this.partners.hasVoted(partner);
-      if (isOpen && nowMs - partner.saidMs >= FIRST_PAUSE_MS) this.#say(peer, partner, nowMs, true);
+      if (isOpen && nowMs - partner.saidMs >= FIRST_PAUSE_MS)
+        this.#send(peer, partner, nowMs, true);
     }
   }
 
@@ -323,27 +360,28 @@ export class RangeHandshakes {
     const asked = new Map<PeerName, bigint>();
     for (const [peer, partner] of this.partners.all) {
       if (!this.#modules.isHealer(peer)) continue;
-      this.#say(peer, partner, nowMs, true);
+      this.#send(peer, partner, nowMs, true);
       asked.set(peer, partner.sent);
     }
     return asked;
   }
 
-  /** Of one of those that have the ring that stays, if it is not ours. */
+  /** Requests the preferred ring from a peer that has it, unless it is already the local ring. */
   #askForRing(nowMs: number): void {
     const { ring } = this.#modules.word();
     if (nowMs - this.#ringAskedMs < FIRST_PAUSE_MS) return;
     const preferred = this.partners.preferredRing(nowMs);
     if (preferred === null || preferred === ring) return;
     const owner = [...this.partners.all].find(([, partner]) => partner.ring === preferred);
-    if (owner !== undefined) this.#say(...owner, nowMs);
+    if (owner !== undefined) this.#send(...owner, nowMs);
   }
 
-  // Space that is given to a peer: it must be known to have the last gift.
+  // Range transfers. A peer must acknowledge each transfer before it receives the next.
 
   /**
-   * Whether space may be given to a peer: it must share our ring and have accepted the last gift.
-   * Otherwise it is asked, and `onNews` tells when to look at `takeRequests` again.
+   * Returns whether space may be transferred to a peer, which must have the same ring and have
+   * acknowledged the last transfer. Otherwise the request is deferred and a handshake is sent. The
+   * caller should then call `takeRequests` after the next update.
    */
   mayGive(to: PeerName, range: AddressRange, nowMs: number): boolean {
     if (!this.isOn) return true;
@@ -352,17 +390,17 @@ export class RangeHandshakes {
     if (partner.ring === ring && partner.gift === null) return true;
     partner.request = range;
     if (partner.gift !== null) this.#modules.sendRing(to);
-    this.#say(to, partner, nowMs);
+    this.#send(to, partner, nowMs);
     return false;
   }
 
-  /** We can't give anything now; the request is kept for `takeRequests`. */
+  /** Defers a space request that cannot be served now. `takeRequests` returns it later. */
   defer(from: PeerName, range: AddressRange): void {
     const partner = this.partners.get(from);
     if (partner !== undefined) partner.request = range;
   }
 
-  /** Requests for space that can be looked at now, once. */
+  /** Removes and returns the deferred space requests that can now be served. */
   takeRequests(): { readonly peer: PeerName; readonly range: AddressRange }[] {
     const { ring } = this.#modules.word();
     const ready: { peer: PeerName; range: AddressRange }[] = [];
@@ -379,30 +417,36 @@ export class RangeHandshakes {
     if (partner !== undefined) partner.gift = range;
   }
 
-  /** A ring that the peer has written says who owns its last gift. */
+  /**
+   * Treats the last transfer as acknowledged if the peer's own ring no longer assigns that range to
+   * this peer.
+   */
   noteOwner(peer: PeerName, ownerOf: (address: number) => PeerName): void {
     const partner = this.partners.get(peer);
     if (partner?.gift == null || ownerOf(partner.gift.start) === this.#localPeer) return;
     partner.gift = null;
   }
 
-  #noteGift(from: PeerName, partner: Partner, { gift, accepted }: Handshake): void {
+  #recordTransfer(from: PeerName, partner: Partner, { gift, accepted }: Handshake): void {
     const isKnown = gift !== null && this.#modules.ownerOf(gift.start) !== from;
     partner.accepted = isKnown ? gift : null;
     if (accepted !== null && partner.gift?.start === accepted.start) partner.gift = null;
   }
 
-  // Whom we wait for.
+  // Tracking of outstanding confirmations.
 
   #add(peer: PeerName, nowMs: number): Partner {
     const partner = this.partners.add(peer, nowMs);
-    this.#hurry(partner);
+    this.#resetBackoff(partner);
     this.#await(peer, partner, nowMs);
     return partner;
   }
 
-  /** @returns null: the word comes from another run of its router, or there are too many peers */
-  #speaker(from: PeerName, word: Word, nowMs: number): Partner | null {
+  /**
+   * Returns the state for the sender of a range claim, resetting it if the sender has restarted.
+   * Returns null if the claim is from a previous router process or the peer table is full.
+   */
+  #senderState(from: PeerName, word: Word, nowMs: number): Partner | null {
     if (!this.partners.mayHear(from, word)) return null;
     const partner = this.partners.get(from) ?? this.#add(from, nowMs);
     partner.heardMs = nowMs;
@@ -414,11 +458,11 @@ export class RangeHandshakes {
   }
 
   /**
-   * New addresses wait for the peer. Anybody can write in the names of peers that do not exist, so
-   * all that are not in the topology together are waited for no longer than one.
+   * Pauses allocation until the peer confirms. An attacker can send messages under fake peer names,
+   * so all peers outside the topology share a single timeout.
    */
   #await(peer: PeerName, partner: Partner, nowMs: number): void {
-    if (this.#hasWaited(peer, partner, nowMs)) return;
+    if (this.#hasTimedOut(peer, partner, nowMs)) return;
     if (!this.partners.known.has(peer)) {
       const { sinceMs, lastMs } = this.#early;
       const isFirst = nowMs - lastMs >= EARLY_PAUSE_MS;
@@ -428,33 +472,37 @@ export class RangeHandshakes {
     this.#awaited.add(peer);
   }
 
-  /** Long enough for its confirmation. Who alone disagrees with all others is not waited for. */
-  #hasWaited(peer: PeerName, { sinceMs, vote }: Partner, nowMs: number): boolean {
+  /**
+   * Returns whether to stop waiting for the peer's confirmation. The timeout is shorter if the peer
+   * cannot reply or has been outvoted.
+   */
+  #hasTimedOut(peer: PeerName, { sinceMs, vote }: Partner, nowMs: number): boolean {
     const passedMs = nowMs - sinceMs;
-    if (passedMs >= PATIENCE_MS || passedMs < STRANGER_PATIENCE_MS) return passedMs >= PATIENCE_MS;
+    if (passedMs >= CONFIRM_TIMEOUT_MS || passedMs < STRANGER_PATIENCE_MS)
+      return passedMs >= CONFIRM_TIMEOUT_MS;
     if (!this.#isAnswerable(peer)) return true;
     return vote === false && this.partners.support(nowMs) === 'most';
   }
 
-  /** Of our kind, and in the topology. */
+  /** Returns whether the peer is a v3 peer in the topology. */
   #isAnswerable(peer: PeerName): boolean {
     return this.#modules.isHealer(peer) && this.partners.known.has(peer);
   }
 
-  // What we say.
+  // Sending handshakes.
 
-  /** The next message may follow soon, whatever the last one said. */
-  #hurry(partner: Partner): void {
+  /** Resets the backoff and duplicate suppression, so that the next message is sent promptly. */
+  #resetBackoff(partner: Partner): void {
     partner.pauseMs = FIRST_PAUSE_MS;
     partner.summary = '';
   }
 
-  /** Said again only if it differs, or if the last word may have been lost. */
-  #answer(peer: PeerName, partner: Partner, nowMs: number): void {
+  /** Sends a handshake, unless an identical one was sent recently. */
+  #sendIfChanged(peer: PeerName, partner: Partner, nowMs: number): void {
     const isRecent = nowMs - partner.saidMs < partner.pauseMs / 2;
-    const isSaid = (): boolean =>
+    const isDuplicate = (): boolean =>
       partner.summary === this.#summary(partner, this.#reply(peer, partner, nowMs));
-    if (!isRecent || !isSaid()) this.#say(peer, partner, nowMs);
+    if (!isRecent || !isDuplicate()) this.#send(peer, partner, nowMs);
   }
 
   #reply(peer: PeerName, partner: Partner, nowMs: number): Reply {
@@ -472,12 +520,12 @@ export class RangeHandshakes {
     return `${this.#epoch} ${confirms} ${wantsRing} ${word} ${addresses} ${gifts}`;
   }
 
-  #hasNews(peer: PeerName, partner: Partner): boolean {
+  #hasNewDuplicates(peer: PeerName, partner: Partner): boolean {
     const known = new Set(partner.shared.map(({ address }) => address));
     return this.shared.with(peer, partner).some(({ address }) => !known.has(address));
   }
 
-  #say(peer: PeerName, partner: Partner, nowMs: number, isRefresh = false): void {
+  #send(peer: PeerName, partner: Partner, nowMs: number, isRefresh = false): void {
     const { isHealer, ping, send, word, used } = this.#modules;
     partner.repeatAtMs = nowMs + partner.pauseMs;
     partner.pauseMs = Math.min(2 * partner.pauseMs, MAX_PAUSE_MS);

@@ -1,31 +1,37 @@
 /**
- * Whether a peer may be removed on a user's word. Who takes over the ranges of a living peer gives
- * its addresses to others, so the word alone is not enough: commands are pasted minutes after they
- * were printed, and on other hosts. The advice in explain-problems.ts follows the same rule.
+ * Safety checks for `weave rmpeer`. Taking over a live peer's ranges causes duplicate addresses,
+ * and the command may be run long after it was suggested, or on a different host. The checks
+ * therefore run again when the command does. The advice in explain-problems.ts uses the same rules.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import { MIN_RECLAIM_MS, type Peers } from './peers.js';
 
-/** A host that restarts, or whose cable is changed, is back by then. */
+/** Minimum absence before a peer can be removed. It allows time for a reboot or a cable swap. */
 export const MIN_ABSENCE_MS = MIN_RECLAIM_MS;
-/** Later, so that the advice also works on a host that has missed the peer for a shorter time. */
+/**
+ * Minimum absence before removal is suggested. It is longer, so that the command also works on a
+ * host that lost the peer later.
+ */
 const ADVISED_ABSENCE_MS = 2 * MIN_ABSENCE_MS;
 
 export interface RemovalView {
   readonly peers: Peers;
-  /** Of ranges. */
+  /** Peers that own ranges. */
   readonly owners: ReadonlySet<PeerName>;
 }
 
 export type Doubt =
-  /** We reach nobody, so it is probably we who are cut off. */
+  /** No other peer is reachable, so this host is probably the one that is disconnected. */
   | { readonly kind: 'alone' }
-  /** It was there a moment ago. */
+  /** The peer was reachable too recently. */
   | { readonly kind: 'recent'; readonly absentMs: number }
-  /** Most owners of ranges may be together elsewhere, the peer among them. */
+  /**
+   * This host cannot reach a majority of range owners, so the peer may be alive on the other side
+   * of a partition.
+   */
   | { readonly kind: 'minority'; readonly reached: number; readonly owners: number };
 
-/** Whether to advise the removal: as `doubtAbout`, for whoever pastes it. */
+/** Returns the reason not to suggest removing a peer, or null if removal can be suggested. */
 export function doubtAboutAdvice(target: PeerName, view: RemovalView, nowMs: number): Doubt | null {
   const absentMs = view.peers.goneMs(target, nowMs);
   const isRecent = absentMs < ADVISED_ABSENCE_MS;
@@ -33,8 +39,9 @@ export function doubtAboutAdvice(target: PeerName, view: RemovalView, nowMs: num
 }
 
 /**
- * @param force the user knows more than this host can see
- * @returns null: nothing speaks against it
+ * Returns the reason not to remove a peer, or null if removal is safe.
+ * @param force Whether to skip the isolation and majority checks. The minimum absence still
+ *   applies.
  */
 export function doubtAbout(
   target: PeerName,

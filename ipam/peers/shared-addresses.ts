@@ -1,6 +1,8 @@
 /**
- * Addresses that are in use at other peers, whoever owns them: they are not handed out here, are
- * shown if they are in use here, too, and nobody gets one outside of the range without a question.
+ * Tracks the addresses that other peers are using, regardless of who owns the range. These
+ * addresses are excluded from local allocation, and are reported as duplicates if they are also in
+ * use here. Before an address outside the allocation range is assigned, all peers are asked whether
+ * they use it.
  */
 import type { Ipv4 } from '../../core/ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -9,22 +11,22 @@ import { RangeSet } from '../space/range-set.js';
 import type { NamedAddress } from './codec.js';
 import type { OwnWord, Partner, Partners } from './partner-claims.js';
 
-/** Peers that have not answered a question by then are not waited for. */
+/** How long to wait for peers to answer an address query. */
 const INQUIRY_MS = 2_000;
 
 export interface SharedAddressesModules {
   readonly word: () => OwnWord;
-  /** All addresses in use here. */
+  /** Returns all addresses in use on this host. */
   readonly used: () => readonly AddressRange[];
-  /** What uses an address here; undefined: nothing. */
+  /** Returns the identifier that uses an address on this host, or undefined if it is unused. */
   readonly holderOf: (address: Ipv4) => string | undefined;
 }
 
-/** An address in use at two peers, this one among them. */
+/** An address that is in use both on this host and on another peer. */
 export interface SharedAddress {
   readonly address: Ipv4;
   readonly peer: PeerName;
-  /** What uses it there; empty: not known yet. */
+  /** Identifier of the remote workload that uses the address, or empty if it is not known yet. */
   readonly ident: string;
 }
 
@@ -32,10 +34,16 @@ export class SharedAddresses {
   readonly #localPeer: PeerName;
   readonly #partners: Partners;
   readonly #modules: SharedAddressesModules;
-  /** Asks all peers of our kind what they use. @returns the number of the message to each */
+  /**
+   * Asks all v3 peers which addresses they use. Returns the sequence number of the message sent to
+   * each peer.
+   */
   readonly #askAll: (nowMs: number) => ReadonlyMap<PeerName, bigint>;
   #blocked: { readonly revision: number; readonly ranges: readonly AddressRange[] } | null = null;
-  /** Addresses outside of the range that somebody waits for. BOUNDED by the requests that wait. */
+  /**
+   * Pending queries for addresses outside the allocation range. BOUNDED by the number of pending
+   * requests.
+   */
   readonly #inquiries = new Map<Ipv4, { atMs: number; asked: ReadonlyMap<PeerName, bigint> }>();
 
   constructor(
@@ -50,7 +58,10 @@ export class SharedAddresses {
     this.#askAll = askAll;
   }
 
-  /** Ranges of ours that must not be handed out: in use elsewhere, or of a smaller universe. */
+  /**
+   * Ranges that must not be allocated from, because another peer uses them or has them as its
+   * smaller allocation range.
+   */
   get blocked(): readonly AddressRange[] {
     const { revision } = this.#partners;
     if (this.#blocked?.revision !== revision) {
@@ -65,14 +76,18 @@ export class SharedAddresses {
     for (const partner of this.#partners.all.values()) {
       for (const range of partner.uses.within(universe)) blocked.push(range);
       const theirs = partner.universe;
-      // Of two different ranges the smaller one is left to those who have it.
+      // When two allocation ranges overlap, leave the smaller one to the peers that are configured
+      // with it.
       if (theirs === null || !overlaps(theirs, universe)) continue;
       if (sizeOf(theirs) < sizeOf(universe)) blocked.push(theirs);
     }
     return RangeSet.of(blocked).ranges;
   }
 
-  /** Addresses of our ranges that peers of our ring use, to be given to them. */
+  /**
+   * Yields the addresses that peers with the same ring use outside their own ranges. These are
+   * candidates for transfer.
+   */
   *strays(): Iterable<{ readonly peer: PeerName; readonly ranges: readonly AddressRange[] }> {
     const { ring } = this.#modules.word();
     for (const [peer, partner] of this.#partners.all) {
@@ -81,7 +96,7 @@ export class SharedAddresses {
     }
   }
 
-  /** Addresses in use here and there. */
+  /** Returns the addresses that are in use both on this host and on another peer. */
   list(): SharedAddress[] {
     return [...this.#partners.all].flatMap(([peer, partner]) => {
       const names = new Map(partner.shared.map(({ address, ident }) => [address, ident]));
@@ -91,8 +106,8 @@ export class SharedAddresses {
   }
 
   /**
-   * Addresses in use here that the peer uses or wants, too.
-   * @param wanted by the peer
+   * Returns the addresses in use on this host that the peer also uses or wants.
+   * @param wanted The addresses that the peer is about to use.
    */
   with(peer: PeerName, partner: Partner, wanted = partner.wanted): NamedAddress[] {
     const { holderOf, used } = this.#modules;
@@ -102,7 +117,8 @@ export class SharedAddresses {
       const ident = holderOf(address);
       if (ident !== undefined) found.set(address, ident);
     };
-    // Whoever claims to use everything costs no more than what is in use here.
+    // Iterate over the local addresses, so that a peer claiming a huge range cannot make this loop
+    // expensive.
     for (const range of uses.size === 0 ? [] : used()) {
       for (const { start, end } of uses.within(range)) {
         for (let address = start; address < end; address++) note(address as Ipv4);
@@ -110,7 +126,7 @@ export class SharedAddresses {
     }
     for (const { start } of wanted) {
       const address = start as Ipv4;
-      // Both want it: the lower name gets it.
+      // If both peers want the address, the peer with the lower name wins.
       const isOurs = this.#inquiries.has(address) && !uses.has(address) && this.#localPeer < peer;
       if (isOurs) found.set(address, '');
       note(address);
@@ -119,20 +135,20 @@ export class SharedAddresses {
     return [...found].map(([address, ident]) => ({ address, ident }));
   }
 
-  /** Addresses outside of the range that are about to be used here. */
+  /** Addresses outside the allocation range that this host is about to use. */
   get wanted(): readonly AddressRange[] {
     return [...this.#inquiries.keys()].map((start) => ({ start, end: start + 1 }));
   }
 
   /**
-   * Asks everybody about an address outside of the shared range.
-   * @returns who uses it; `null`: nobody does; `undefined`: not all have answered
+   * Asks all peers whether they use an address outside the allocation range. Returns its user, null
+   * if it is unused, or undefined while replies are outstanding.
    */
   inquire(address: Ipv4, nowMs: number): SharedAddress | null | undefined {
     let inquiry = this.#inquiries.get(address);
     if (inquiry === undefined) {
       inquiry = { atMs: nowMs, asked: new Map() };
-      // The question names all that are wanted.
+      // Register the query first, because the outgoing handshake lists all wanted addresses.
       this.#inquiries.set(address, inquiry);
       inquiry.asked = this.#askAll(nowMs);
     }
@@ -141,7 +157,7 @@ export class SharedAddresses {
     for (const [peer, number] of inquiry.asked) {
       const partner = this.#partners.get(peer);
       if (partner === undefined) continue;
-      // What it said before may not be true any more.
+      // The peer has not answered this query yet, and its earlier report may be stale.
       if (partner.answered < number && !isLate) {
         isComplete = false;
         continue;
@@ -154,7 +170,7 @@ export class SharedAddresses {
     return isComplete ? null : undefined;
   }
 
-  /** Nobody waits for the address any more. */
+  /** Ends the query for an address that no request is waiting for. */
   endInquiry(address: Ipv4): void {
     this.#inquiries.delete(address);
   }

@@ -1,10 +1,10 @@
 /**
- * Hosts sign what they say of their own addresses, so that no other host can say it: a word about
- * their ranges, signed once for each change, and handshakes, each for the peer that it goes to.
- * Only the signature travels; the receiver knows what it covers from the message:
+ * Signs and verifies IPAM messages, so that no host can impersonate another. A range claim is
+ * signed once per version, and a handshake is signed for each recipient. Only the signature is
+ * transmitted. The receiver reconstructs the signed bytes from the message:
  *
- *   word        author 6 ‖ uid u64 ‖ version u64 ‖ ring u64 ‖ for each range: first u32 ‖ last u32
- *   handshake   author 6 ‖ receiver 6 ‖ the message from the end of its signature
+ *    range claim   author 6 ‖ uid u64 ‖ version u64 ‖ ring u64 ‖ per range: first u32 ‖ last u32
+ *    handshake     author 6 ‖ receiver 6 ‖ the message bytes after the signature
  */
 import { ByteWriter } from '../../core/bytes.js';
 import { isSignedBy } from '../../core/crypto/host-key.js';
@@ -13,12 +13,15 @@ import { TokenBucket } from '../../core/rate-limit.js';
 import type { IpamModules } from '../interfaces.js';
 import { SIGNATURE, type SignedWord, type Word } from './codec.js';
 
-/** As many as hosts that start at the same time send each other, then one a millisecond. */
+/**
+ * Rate limit for signature checks: a burst of 10,000 for hosts that start simultaneously, then
+ * 1,000 per second.
+ */
 const CHECKS = { capacity: 10_000, refillMs: 1 } as const;
 const NOTHING = new Uint8Array(0);
 
-/** What a signature covers. */
-type Statement = readonly [label: string, content: Uint8Array];
+/** The domain-separation label and the content that a signature covers. */
+type SignedContent = readonly [label: string, content: Uint8Array];
 
 export type SignaturesModules = Pick<IpamModules, 'keys' | 'isSigned'>;
 
@@ -33,42 +36,53 @@ export class Signatures {
     this.#modules = modules;
   }
 
-  /** It has a key, so it is of our kind and what it says is signed. */
+  /**
+   * Returns whether the peer has a host key, which means that it is a v3 peer and signs its
+   * messages.
+   */
   hasKey(peer: PeerName): boolean {
     return (this.#modules.keys?.keyOf(peer) ?? null) !== null;
   }
 
-  /** The last word that was asked for is signed only once. */
+  /** Signs a range claim. The most recent signature is cached. */
   signWord(word: Word): SignedWord {
     if (this.#last?.word !== word) {
-      const signature = this.#sign(wordOf(this.#localPeer, word));
+      const signature = this.#sign(claimStatement(this.#localPeer, word));
       this.#last = { word, signed: { ...word, signature } };
     }
     return this.#last.signed;
   }
 
   isWordOf(author: PeerName, word: SignedWord, nowMs: number): boolean {
-    return this.#isSigned(author, wordOf(author, word), word.signature, nowMs);
+    return this.#isSigned(author, claimStatement(author, word), word.signature, nowMs);
   }
 
   /** Writes the signature into the encoded message. */
   signHandshake(to: PeerName, payload: Uint8Array): void {
-    const statement = handshakeOf(this.#localPeer, to, payload);
+    const statement = handshakeStatement(this.#localPeer, to, payload);
     payload.set(this.#sign(statement), SIGNATURE.start);
   }
 
   isHandshakeOf(author: PeerName, payload: Uint8Array, nowMs: number): boolean {
     const signature = payload.subarray(SIGNATURE.start, SIGNATURE.end);
-    const statement = handshakeOf(author, this.#localPeer, payload);
+    const statement = handshakeStatement(author, this.#localPeer, payload);
     return this.#isSigned(author, statement, signature, nowMs);
   }
 
-  #sign(statement: Statement): Uint8Array {
+  #sign(statement: SignedContent): Uint8Array {
     return this.#modules.keys?.hostKey.sign(...statement) ?? NOTHING;
   }
 
-  /** Also false if too much is to be checked, or if the author's card has not arrived yet. */
-  #isSigned(author: PeerName, statement: Statement, signature: Uint8Array, nowMs: number): boolean {
+  /**
+   * Verifies a signature. Also returns false if the rate limit is exceeded or the author's key is
+   * not known yet.
+   */
+  #isSigned(
+    author: PeerName,
+    statement: SignedContent,
+    signature: Uint8Array,
+    nowMs: number,
+  ): boolean {
     const { keys, isSigned = isSignedBy } = this.#modules;
     if (!keys) return true;
     const key = keys.keyOf(author);
@@ -77,13 +91,13 @@ export class Signatures {
   }
 }
 
-function wordOf(author: PeerName, { uid, version, ring, owns }: Word): Statement {
+function claimStatement(author: PeerName, { uid, version, ring, owns }: Word): SignedContent {
   const content = new ByteWriter().u48be(author).u64be(uid).u64be(version).u64be(ring);
   for (const { start, end } of owns) content.u32be(start).u32be(end - 1);
   return ['weave-net 3 ranges', content.finish()];
 }
 
-function handshakeOf(author: PeerName, to: PeerName, payload: Uint8Array): Statement {
+function handshakeStatement(author: PeerName, to: PeerName, payload: Uint8Array): SignedContent {
   const content = new ByteWriter(payload.length).u48be(author).u48be(to);
   return ['weave-net 3 allocators', content.bytes(payload.subarray(SIGNATURE.end)).finish()];
 }

@@ -1,7 +1,7 @@
 /**
- * Contradictions that could not be resolved: ranges over which an original router and we disagree,
- * and rings that cannot be merged at all. They stay visible, nothing is handed out of such ranges,
- * and no connection ends because of them.
+ * Tracks conflicts that cannot be resolved automatically: ranges disputed with a legacy peer, and
+ * rings that cannot be merged. Conflicts are reported in the status and disputed ranges are
+ * excluded from allocation, but connections stay open.
  */
 import type { Ipv4 } from '../../core/ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -9,7 +9,7 @@ import type { ConflictStatus } from '../interfaces.js';
 import type { RingConflict } from '../ring/ring-merge.js';
 import type { AddressRange } from '../space/range.js';
 
-/** What nobody has repeated for so long is over. */
+/** A conflict expires if it has not been seen again for this long. */
 const FORGET_AFTER_MS = 5 * 60_000;
 const MAX_CONFLICTS = 1024;
 const MAX_REFUSALS = 64;
@@ -23,7 +23,7 @@ interface Conflict {
   readonly reason: string;
 }
 
-/** A peer whose ring and ours don't go together. */
+/** A peer whose ring cannot be merged with the local ring. */
 export interface Refusal {
   readonly peer: PeerName;
   readonly code: string;
@@ -32,9 +32,9 @@ export interface Refusal {
 }
 
 export class Conflicts {
-  /** By token and other owner. BOUNDED by MAX_CONFLICTS. */
+  /** Disputed ranges, keyed by token and remote owner. BOUNDED by MAX_CONFLICTS. */
   readonly #conflicts = new Map<string, Conflict>();
-  /** By peer. BOUNDED by MAX_REFUSALS. */
+  /** Rejected rings, keyed by peer. BOUNDED by MAX_REFUSALS. */
   readonly #refusals = new Map<PeerName, Refusal & { lastMs: number }>();
 
   get size(): number {
@@ -45,17 +45,17 @@ export class Conflicts {
     return [...this.#refusals.values()];
   }
 
-  /** Those that contradict us. */
+  /** The peers involved in any conflict. */
   get peers(): PeerName[] {
     return [...[...this.#conflicts.values()].map(({ theirs }) => theirs), ...this.#refusals.keys()];
   }
 
-  /** Not to be handed out. */
+  /** The disputed ranges, which must not be allocated from. */
   get ranges(): readonly AddressRange[] {
     return [...this.#conflicts.values()].map(({ range }) => range);
   }
 
-  /** @returns whether it is new */
+  /** Records a disputed range. Returns whether the conflict is new. */
   note(conflict: RingConflict, reason: string, nowMs: number): boolean {
     const key = `${conflict.theirs.token} ${conflict.theirs.peer}`;
     const known = this.#conflicts.get(key);
@@ -75,7 +75,7 @@ export class Conflicts {
     return true;
   }
 
-  /** @returns whether it is new */
+  /** Records that a peer's ring was rejected. Returns whether the rejection is new. */
   refuse(peer: PeerName, code: string, text: string, nowMs: number): boolean {
     const known = this.#refusals.get(peer);
     if (known === undefined && this.#refusals.size >= MAX_REFUSALS) return false;
@@ -83,7 +83,7 @@ export class Conflicts {
     return known?.code !== code;
   }
 
-  /** The peer's own ring came and could be merged; what it contradicted before `nowMs` is over. */
+  /** Clears a peer's conflicts from before `nowMs`, after its ring has been merged successfully. */
   settle(peer: PeerName, nowMs: number): void {
     this.#refusals.delete(peer);
     for (const [key, { theirs, lastMs }] of this.#conflicts) {
@@ -91,7 +91,10 @@ export class Conflicts {
     }
   }
 
-  /** Our ring is another one now. Peers with another address range still have that. */
+  /**
+   * Clears conflicts after the local ring is replaced. Allocation range mismatches are kept,
+   * because they still apply.
+   */
   clear(): void {
     this.#conflicts.clear();
     for (const [peer, { code }] of this.#refusals) {

@@ -1,6 +1,6 @@
 /**
- * Ranges that change hands as a whole: those of dead peers become ours, and ours become an heir's
- * when we leave for good.
+ * Transfers all of a peer's ranges at once: from a dead peer to this peer, or from this peer to a
+ * successor when it leaves the network permanently.
  */
 import { formatDuration } from '../../core/duration.js';
 import { DecodeError } from '../../core/errors.js';
@@ -19,7 +19,7 @@ import { TakeOver } from './take-over-ranges.js';
 
 export interface DeparturesOptions {
   readonly localPeer: PeerName;
-  /** Of versions, at a take-over. */
+  /** Amount by which a takeover increments the versions of ring entries. */
   readonly takeOverIncrement: number;
 }
 
@@ -28,12 +28,15 @@ export interface DeparturesModules {
   readonly holdings: Holdings;
   readonly outbox: Outbox;
   readonly random: Random;
-  /** It has a key, and was not removed. */
+  /** Returns whether the peer has a host key and has not been removed from the network. */
   readonly isMember: (peer: PeerName) => boolean;
   readonly send: (to: PeerName, ballot: Ballot) => void;
-  /** Ranges became ours without their owner. */
+  /** Called after this peer has taken over another peer's ranges. */
   readonly onTaken: () => void;
-  /** All of ours passed to an heir, who must hear what is still in use before it hands it out. */
+  /**
+   * Called after the local ranges have been transferred. The successor must be told which addresses
+   * are still in use.
+   */
   readonly onLeft: () => void;
 }
 
@@ -57,7 +60,10 @@ export class Departures {
     });
   }
 
-  /** @param text nickname or name in text form */
+  /**
+   * Starts a takeover requested by the user. `text` is the target's nickname or formatted peer
+   * name.
+   */
   takeOver(text: string, request: RequestId, options: RemovalOptions, nowMs: number): void {
     const { peers, holdings, outbox } = this.#modules;
     const { force, isDeleted = false } = options;
@@ -71,14 +77,17 @@ export class Departures {
       return;
     }
     const { peer } = found;
-    const isOpen = isDeleted || peers.known.has(peer);
+    const skipsChecks = isDeleted || peers.known.has(peer);
     const view = { peers, owners: holdings.ring.owners() };
-    const doubt = isOpen ? null : doubtAbout(peer, view, force, nowMs);
-    if (doubt === null) this.#takeOver.begin(peer, request, force, nowMs);
-    else this.#reportRefusal(peer, request, formatDoubt(doubt, formatPeerName(peer)));
+    const objection = skipsChecks ? null : doubtAbout(peer, view, force, nowMs);
+    if (objection === null) this.#takeOver.begin(peer, request, force, nowMs);
+    else this.#reportRefusal(peer, request, formatObjection(objection, formatPeerName(peer)));
   }
 
-  /** Nobody is about to take over the ranges of this peer, as far as we have promised. */
+  /**
+   * Returns false while this peer is running, or has agreed to, a takeover of the given peer's
+   * ranges.
+   */
   mayConfirm(peer: PeerName): boolean {
     return this.#takeOver.maySettle(peer);
   }
@@ -91,20 +100,23 @@ export class Departures {
     this.#takeOver.handleTick(nowMs);
   }
 
-  /** Our ranges pass to an heir, if there is one. */
+  /** Transfers the local ranges to another peer, if there is one. */
   leave(): void {
     const { localPeer } = this.#options;
     const { peers, holdings, outbox, onLeft } = this.#modules;
     const { ring } = holdings;
-    const heir = chooseHeir(localPeer, peers, ring);
-    // Without an heir the ring stays as it is: started again, we go on as before.
-    if (heir === null || !ring.hasOwner(localPeer)) return;
-    ring.transfer(localPeer, heir, HAND_OVER_INCREMENT);
+    const successor = chooseSuccessor(localPeer, peers, ring);
+    // Without a successor, leave the ring unchanged so that this peer can resume if it is started
+    // again.
+    if (successor === null || !ring.hasOwner(localPeer)) return;
+    ring.transfer(localPeer, successor, HAND_OVER_INCREMENT);
     holdings.followRing();
     outbox.save();
     onLeft();
     outbox.broadcast();
-    outbox.log('info', 'our ranges passed to another peer', { peer: peers.describe(heir) });
+    outbox.log('info', 'transferred local IP ranges to another peer', {
+      peer: peers.describe(successor),
+    });
   }
 
   #takeRanges(target: PeerName, request: RequestId | null): void {
@@ -118,7 +130,7 @@ export class Departures {
       outbox.broadcast();
     }
     const fields = { peer: peers.describe(target), addresses };
-    outbox.log('info', 'took over the ranges of a peer', fields);
+    outbox.log('info', 'took over IP ranges from an unreachable peer', fields);
     if (request === null) return;
     outbox.complete(request, { status: 'granted', request: 'take-over', addresses });
   }
@@ -126,8 +138,9 @@ export class Departures {
   #reportRefusal(target: PeerName, request: RequestId | null, why: string): void {
     const { peers, outbox } = this.#modules;
     const peer = peers.describe(target);
-    if (request === null) outbox.log('info', 'ranges not taken over', { peer, why });
-    else this.#refuse(request, `the ranges of ${peer} are not taken over: ${why}`);
+    if (request === null)
+      outbox.log('info', 'automatic takeover of IP ranges failed', { peer, why });
+    else this.#refuse(request, `cannot take over the IP ranges of ${peer}: ${why}`);
   }
 
   #refuse(request: RequestId, text: string): void {
@@ -136,35 +149,25 @@ export class Departures {
   }
 }
 
-/** With what to do, and what the user risks who knows better. */
-function formatDoubt(doubt: Doubt, name: string): string {
-  const risk =
-    `If you are sure that it is dead, and not only its network, run 'weave rmpeer --force ${name}': ` +
-    'if it runs after all, two workloads will have the same address';
-  switch (doubt.kind) {
+/** Explains why a peer was not removed, what to do next, and the risk of forcing the removal. */
+function formatObjection(objection: Doubt, name: string): string {
+  const risk = `If you are sure that the host is permanently down and not just disconnected, run 'weave rmpeer --force ${name}'. If it is still running, this can cause duplicate addresses`;
+  switch (objection.kind) {
     case 'alone':
-      return (
-        'this host reaches no other host, so the fault is probably here. Check its cable ' +
-        `('ip -br link'), route ('ip route') and firewall ('weave doctor'). ${risk}`
-      );
+      return `this host cannot reach any other host, so the problem is probably local. Check its link ('ip -br link'), routes ('ip route') and firewall ('weave doctor'). ${risk}`;
     case 'recent':
-      return (
-        `this host has missed it for ${formatDuration(doubt.absentMs)} only, and it may come back; a ` +
-        `dead host can be removed after ${formatDuration(MIN_ABSENCE_MS)}`
-      );
+      return `the peer has only been unreachable for ${formatDuration(objection.absentMs)} and may come back; a dead host can be removed after ${formatDuration(MIN_ABSENCE_MS)}`;
     case 'minority':
-      return (
-        `this host reaches only ${doubt.reached} of the ${doubt.owners} hosts that own addresses; the ` +
-        `others may run, cut off from here. Repair the connection first. ${risk}`
-      );
+      return `this host can reach only ${objection.reached} of ${objection.owners} range owners, and the others may still be running behind a network partition. Restore connectivity first. ${risk}`;
   }
 }
 
 /**
- * First found: an owner that is there, in the order of the ring; another peer that is there; any
- * other owner; anybody. Source: docs/reference/ipam.md 12.2.
+ * Chooses the peer that receives the local ranges. In order of preference: a connected owner (in
+ * ring order), any connected peer, any other owner, any known peer. Source: docs/reference/ipam.md
+ * 12.2.
  */
-function chooseHeir(localPeer: PeerName, peers: Peers, ring: Ring): PeerName | null {
+function chooseSuccessor(localPeer: PeerName, peers: Peers, ring: Ring): PeerName | null {
   const others = (list: Iterable<PeerName>): PeerName[] =>
     [...list].filter((peer) => peer !== localPeer && peer !== 0);
   const owners = others(ring.owners());
@@ -178,7 +181,7 @@ type FoundPeer =
   | { readonly kind: 'unknown' }
   | { readonly kind: 'ambiguous'; readonly text: string };
 
-/** A nickname, or a name in text form; peers that own nothing are unknown. */
+/** Resolves a nickname or formatted peer name. Peers that own no ranges are reported as unknown. */
 function resolvePeer(text: string, peers: Peers, ring: Ring): FoundPeer {
   const named = peers.byNickname(text);
   const owning = named.filter((peer) => ring.hasOwner(peer));
@@ -186,7 +189,7 @@ function resolvePeer(text: string, peers: Peers, ring: Ring): FoundPeer {
     const list = owning.map(formatPeerName).join(', ');
     return {
       kind: 'ambiguous',
-      text: `several peers have the nickname ${text}: ${list}; give the name of the one you mean`,
+      text: `several peers have the nickname ${text}: ${list}; specify the peer name instead`,
     };
   }
   if (owning[0] !== undefined) return { kind: 'found', peer: owning[0] };

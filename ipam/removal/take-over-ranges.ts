@@ -1,11 +1,12 @@
 /**
- * Taking over the ranges of a dead peer, so that no two peers do the same and none that lives loses
- * its ranges. The candidate asks all peers of our kind that it can reach; each looks for the target
- * in its own topology, and promises itself to one candidate at a time.
+ * Implements the protocol for taking over a dead peer's ranges. It ensures that only one peer takes
+ * them over, and that a live peer keeps its ranges. The candidate asks every reachable v3 peer.
+ * Each of them checks that the target is absent from its own topology, and votes for only one
+ * candidate at a time.
  *
- *   candidate ── ask ──> others ── agree | refuse ──> candidate ── all agree ──> ranges pass
+ *    candidate ── ask ──> peers ── agree | refuse ──> candidate ── all agree ──> ranges transferred
  *
- * By itself (after `--ipalloc-reclaim-after`) a peer does it only with a majority of all owners.
+ * An automatic takeover (`--ipalloc-reclaim-after`) also requires a majority of all range owners.
  */
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
@@ -14,19 +15,22 @@ import type { Ballot } from '../peers/codec.js';
 import type { Peers } from '../peers/peers.js';
 import { type AddressRange, overlaps } from '../space/range.js';
 
-/** The candidate gives up before the promises made to it end. */
+/**
+ * How long a candidate waits for votes. It is shorter than PROMISE_MS, so that votes cannot expire
+ * during an attempt.
+ */
 const ANSWER_MS = 10_000;
 const PROMISE_MS = 30_000;
-/** What a candidate did has spread to everybody by then. */
+/** Time after which the outcome of a takeover is assumed to have reached all peers. */
 const SPREAD_MS = 60_000;
 const RETRY_MS = 60_000;
-/** Members are back by then after a restart of the router. */
+/** Time allowed for a member to reconnect after its router restarts. */
 const RESTART_MS = 30_000;
 const MAX_PROMISES = 1024;
 
 interface Attempt {
   readonly round: bigint;
-  /** null: by itself. */
+  /** The user's request, or null for an automatic takeover. */
   readonly request: RequestId | null;
   readonly force: boolean;
   readonly waitingFor: Set<PeerName>;
@@ -37,7 +41,7 @@ interface Attempt {
 interface Promised {
   readonly candidate: PeerName;
   readonly atMs: number;
-  /** What the target owned then. */
+  /** The ranges that the target owned when the promise was made. */
   readonly ranges: readonly AddressRange[];
 }
 
@@ -48,20 +52,23 @@ export interface TakeOverModules {
   readonly owners: () => ReadonlySet<PeerName>;
   readonly rangesOf: (peer: PeerName) => readonly AddressRange[];
   readonly send: (to: PeerName, ballot: Ballot) => void;
-  /** Ranges of the target pass to us. */
+  /** Called when the takeover is approved and the target's ranges may be transferred. */
   readonly onAgreed: (target: PeerName, request: RequestId | null) => void;
-  /** @param why one sentence */
+  /** Called when the takeover fails, with a one-sentence reason. */
   readonly onRefused: (target: PeerName, request: RequestId | null, why: string) => void;
 }
 
 export class TakeOver {
   readonly #localPeer: PeerName;
   readonly #modules: TakeOverModules;
-  /** By target. BOUNDED by the owners of ranges. */
+  /** Takeovers in progress, keyed by target. BOUNDED by the number of range owners. */
   readonly #attempts = new Map<PeerName, Attempt>();
-  /** By target. BOUNDED by MAX_PROMISES. */
+  /** Votes given to other candidates, keyed by target. BOUNDED by MAX_PROMISES. */
   readonly #promises = new Map<PeerName, Promised>();
-  /** Of attempts by itself. BOUNDED by the owners of ranges. */
+  /**
+   * Earliest time of the next automatic attempt, keyed by target. BOUNDED by the number of range
+   * owners.
+   */
   readonly #retryAtMs = new Map<PeerName, number>();
 
   constructor(localPeer: PeerName, modules: TakeOverModules) {
@@ -69,7 +76,7 @@ export class TakeOver {
     this.#modules = modules;
   }
 
-  /** @param force do without those that can't be asked or don't answer */
+  /** Starts a takeover. With `force`, it proceeds even if peers are unreachable or do not reply. */
   begin(target: PeerName, request: RequestId | null, force: boolean, nowMs: number): void {
     const why = this.#objection(target, request !== null && !force);
     if (why !== null) {
@@ -113,7 +120,7 @@ export class TakeOver {
       if (nowMs < attempt.untilMs) continue;
       const silent = [...attempt.waitingFor].map((peer) => this.#modules.peers.describe(peer));
       if (attempt.force) this.#pass(target, attempt);
-      else this.#fail(target, `no answer from ${silent.slice(0, 8).join(', ')}`, nowMs);
+      else this.#fail(target, `no reply from ${silent.slice(0, 8).join(', ')}`, nowMs);
     }
     for (const [target, { atMs }] of this.#promises) {
       if (nowMs - atMs > SPREAD_MS) this.#promises.delete(target);
@@ -121,19 +128,26 @@ export class TakeOver {
     this.#reclaim(nowMs);
   }
 
-  /** Whether a peer that asks about itself may be told that its ranges are its own. */
+  /**
+   * Returns whether the peer's ranges may be confirmed, which is not the case while a takeover of
+   * them is pending.
+   */
   maySettle(peer: PeerName): boolean {
     if (this.#attempts.has(peer)) return false;
     const promise = this.#promises.get(peer);
     if (promise === undefined) return true;
-    // What the candidate did has reached us, so what the peer has now is its own.
+    // Once the takeover appears in the local ring, any ranges that the peer still has are safe to
+    // confirm.
     const taken = this.#modules.rangesOf(promise.candidate);
     const isDone = promise.ranges.some((lost) => taken.some((range) => overlaps(range, lost)));
     if (isDone) this.#promises.delete(peer);
     return isDone;
   }
 
-  /** By itself: of those that could, the lowest name tries first, then the next. */
+  /**
+   * Starts automatic takeovers that are due. Eligible peers take turns in order of peer name,
+   * lowest first.
+   */
   #reclaim(nowMs: number): void {
     const { peers, owners } = this.#modules;
     const afterMs = peers.reclaimAfterMs;
@@ -160,7 +174,10 @@ export class TakeOver {
     this.#modules.send(from, { step: answer, target, round, reason: reason ?? '' });
   }
 
-  /** Why we don't agree; null: we do. */
+  /**
+   * Returns the reason for refusing a takeover, or null to agree. The reason is sent to the
+   * candidate.
+   */
   #refusal(from: PeerName, target: PeerName, ifGone: boolean, nowMs: number): string | null {
     const { peers } = this.#modules;
     if (target === this.#localPeer) return 'that is me, and I am alive';
@@ -181,31 +198,25 @@ export class TakeOver {
       const full = this.#promises.size >= MAX_PROMISES && promise === undefined;
       return full ? 'too many take-overs at once' : null;
     }
-    // Two candidates: the lower name goes on.
+    // When two candidates compete, the one with the lower peer name proceeds.
     if (this.#localPeer < from) return 'I am taking the ranges over myself';
-    this.#fail(target, `${peers.describe(from)} is taking the ranges over`, nowMs);
+    this.#fail(target, `${peers.describe(from)} is already taking over these ranges`, nowMs);
     return null;
   }
 
-  /** Why it must not begin; null: it may. */
+  /** Returns the reason why a takeover cannot start, or null if it can. */
   #objection(target: PeerName, needsOwners: boolean): string | null {
     const { peers, owners } = this.#modules;
     if (peers.known.has(target)) {
-      return (
-        `${peers.describe(target)} is alive: it is in the topology; stop it there, or wait ` +
-        'until it has left the mesh'
-      );
+      return `${peers.describe(target)} is alive and still connected; stop Weave Net on that host, or wait until it has left the mesh`;
     }
-    if (this.#attempts.has(target)) return 'a take-over of this peer is under way already';
+    if (this.#attempts.has(target)) return 'a takeover of this peer is already in progress';
     if (!needsOwners) return null;
     const others = [...owners()].filter((peer) => peer !== target);
     const missing = others.filter((peer) => !peers.known.has(peer));
     if (2 * missing.length < others.length || others.length === 0) return null;
     const names = missing.slice(0, 8).map((peer) => peers.describe(peer));
-    return (
-      `most other owners of ranges can't be asked (${names.join(', ')}): they may still see the ` +
-      'peer, or take its ranges over as well; if they are dead too, repeat it with force'
-    );
+    return `most other range owners are unreachable (${names.join(', ')}) and may still be connected to the peer or take over its ranges themselves; if they are also dead, retry with --force`;
   }
 
   #decide(target: PeerName): void {
@@ -221,7 +232,7 @@ export class TakeOver {
     if (2 * votes > voters.length) this.#pass(target, attempt);
     else {
       this.#attempts.delete(target);
-      const why = `only ${votes} of ${voters.length} owners of ranges agree, a majority is needed`;
+      const why = `only ${votes} of ${voters.length} range owners agreed, but a majority is required`;
       this.#modules.onRefused(target, null, why);
     }
   }
@@ -230,7 +241,7 @@ export class TakeOver {
     this.#attempts.delete(target);
     const { peers, onAgreed, onRefused } = this.#modules;
     if (peers.known.has(target)) {
-      onRefused(target, attempt.request, `${formatPeerName(target)} has just come back`);
+      onRefused(target, attempt.request, `${formatPeerName(target)} has just reconnected`);
     } else onAgreed(target, attempt.request);
   }
 

@@ -1,43 +1,51 @@
 /**
- * Which ring stays when peers of one network have founded several: one with original routers in it,
- * which can't change theirs; then that of most peers; then that of a host with workloads, which
- * would need other addresses; then that of the host which was called, as the caller joins it; then
- * the one with the higher id. Peers in contact with each other see the same and so choose the same,
- * without a vote.
+ * Chooses which ring to keep when peers in one network have created several. In order of
+ * precedence:
+ *
+ *  1. A ring used by legacy peers, which cannot switch rings.
+ *  2. The ring used by the most peers.
+ *  3. The ring of a host with workloads, which would otherwise need new addresses.
+ *  4. The ring of the host that was dialled, since the dialler is the one joining.
+ *  5. The ring with the higher ID.
+ *
+ * Connected peers have the same inputs, so they reach the same result without a vote.
  */
 
-/** How readily a host gives up a ring that nobody else has: the sum of these. Else 0. */
+/**
+ * Weights that are summed to give a host's willingness to give up its ring. The score is 0 if other
+ * peers own ranges in the ring.
+ */
 export const READINESS = { wasToldToConnect: 1, hasNoWorkloads: 2 } as const;
 
 /**
- * @param rings the ring of each peer in contact, ours included; 0: it has none
- * @param withOriginals rings that an original router is known to have
- * @param readiness of the owners of each ring to give it up; absent: 0
- * @returns the id of the ring that stays; null: nobody has one
+ * Returns the ID of the ring to keep, or null if no peer has a ring.
+ * @param rings The ring ID of each connected peer, including the local peer. 0 means no ring.
+ * @param legacyRings The rings that legacy peers are known to use.
+ * @param readiness How willing each ring's owners are to give it up. Defaults to 0.
  */
 export function chooseRing(
   rings: readonly bigint[],
-  withOriginals: ReadonlySet<bigint>,
+  legacyRings: ReadonlySet<bigint>,
   readiness: ReadonlyMap<bigint, number> = new Map(),
 ): bigint | null {
   const peers = new Map<bigint, number>();
   for (const ring of rings) if (ring !== 0n) peers.set(ring, (peers.get(ring) ?? 0) + 1);
   let best: bigint | null = null;
   for (const ring of peers.keys()) {
-    if (best === null || isBetter(ring, best, { peers, withOriginals, readiness })) best = ring;
+    if (best === null || isBetter(ring, best, { peers, legacyRings, readiness })) best = ring;
   }
   return best;
 }
 
-interface Known {
-  /** How many have it. */
+interface RingCriteria {
+  /** Number of peers that use each ring. */
   readonly peers: ReadonlyMap<bigint, number>;
-  readonly withOriginals: ReadonlySet<bigint>;
+  readonly legacyRings: ReadonlySet<bigint>;
   readonly readiness: ReadonlyMap<bigint, number>;
 }
 
-function isBetter(a: bigint, b: bigint, { peers, withOriginals, readiness }: Known): boolean {
-  if (withOriginals.has(a) !== withOriginals.has(b)) return withOriginals.has(a);
+function isBetter(a: bigint, b: bigint, { peers, legacyRings, readiness }: RingCriteria): boolean {
+  if (legacyRings.has(a) !== legacyRings.has(b)) return legacyRings.has(a);
   const [peersOfA, peersOfB] = [peers.get(a) ?? 0, peers.get(b) ?? 0];
   if (peersOfA !== peersOfB) return peersOfA > peersOfB;
   const [readinessOfA, readinessOfB] = [readiness.get(a) ?? 0, readiness.get(b) ?? 0];

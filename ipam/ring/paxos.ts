@@ -1,6 +1,6 @@
 /**
- * The vote on who divides the range first: single-value Paxos spread by gossip, with all of a
- * node's knowledge in each message. Used only until there is a ring.
+ * Implements single-decree Paxos over gossip, to agree on the peers that initially divide the
+ * range. Every message carries the sender's complete state. Paxos is only used until a ring exists.
  *
  *   propose ──> others promise ──> proposer accepts a value ──> others accept ──> agreed
  *
@@ -8,14 +8,17 @@
  */
 import type { PeerName } from '../../core/peer-name.js';
 
-/** A peer in one of its lives: one that lost its memory must not keep its old promises. */
+/**
+ * Identifies a voter. A peer that loses its state gets a new UID, because it can no longer keep its
+ * old promises.
+ */
 export interface NodeId {
   readonly name: PeerName;
   readonly uid: bigint;
 }
 
 export interface ProposalId {
-  /** 0: none. */
+  /** The round number, or 0 for no proposal. */
   readonly round: bigint;
   readonly proposer: NodeId;
 }
@@ -27,7 +30,7 @@ export interface AcceptedValue {
   readonly origin: ProposalId;
 }
 
-/** What a node has said. */
+/** A node's latest promise and accepted proposal. */
 export interface NodeClaims {
   readonly promise: ProposalId;
   readonly accepted: ProposalId;
@@ -39,7 +42,7 @@ export interface NodeEntry {
   readonly claims: NodeClaims;
 }
 
-/** More voters than a network of this size has peers; later ones are not listened to. */
+/** Maximum number of voters. Any further voters are ignored. */
 export const MAX_VOTERS = 4096;
 const MAX_ROUND = 2n ** 63n;
 
@@ -64,21 +67,21 @@ const keyOf = (node: NodeId): string => `${node.name} ${node.uid}`;
 
 export class Consensus {
   readonly #self: NodeId;
-  /** 0 until this node takes the initiative: then it only votes. */
+  /** The quorum size. It is 0 while this node only votes and has not proposed. */
   #quorum = 0;
-  /** By name and UID. BOUNDED by MAX_VOTERS. */
+  /** Each node's claims, keyed by name and UID. BOUNDED by MAX_VOTERS. */
   readonly #nodes = new Map<string, NodeEntry>();
 
   constructor(self: NodeId) {
     this.#self = self;
   }
 
-  /** Of all nodes that we know something of. */
+  /** The claims of all known nodes. */
   get knowledge(): readonly NodeEntry[] {
     return [...this.#nodes.values()];
   }
 
-  /** What we have said; null: nothing yet. */
+  /** This node's claims, or null if it has made none. */
   get ownEntry(): NodeEntry | null {
     return this.#nodes.get(keyOf(this.#self)) ?? null;
   }
@@ -91,12 +94,12 @@ export class Consensus {
     return this.#quorum;
   }
 
-  /** @param quorum at least 1 */
+  /** Sets the quorum size, which must be at least 1. */
   setQuorum(quorum: number): void {
     this.#quorum = quorum;
   }
 
-  /** Starts a round above all we know of. The caller spreads our knowledge. */
+  /** Starts a round higher than any seen so far. The caller must gossip the new state. */
   propose(): void {
     let round = 0n;
     for (const { claims } of this.#nodes.values()) {
@@ -108,8 +111,8 @@ export class Consensus {
   }
 
   /**
-   * What another node knows. @returns learnt: something was new to us; changed: our own claims
-   * changed by it, so others should hear of them
+   * Merges another node's state. In the result, `learnt` is true if any entry was new, and
+   * `changed` is true if the local claims changed and must be gossiped.
    */
   merge(entries: readonly NodeEntry[]): { readonly learnt: boolean; readonly changed: boolean } {
     let learnt = false;
@@ -117,7 +120,9 @@ export class Consensus {
     return { learnt, changed: learnt && this.#reconsider() };
   }
 
-  /** The agreed peers; null: no agreement, or this node takes no initiative. */
+  /**
+   * Returns the agreed value, or null if there is no agreement yet or this node has not proposed.
+   */
   agreed(): AcceptedValue | null {
     if (this.#quorum === 0) return null;
     const votes = new Map<string, { count: number; value: AcceptedValue }>();
@@ -133,7 +138,7 @@ export class Consensus {
     return null;
   }
 
-  /** What this node must not forget over a restart. */
+  /** Restores the claims that were persisted before a restart. */
   restore(entries: readonly NodeEntry[]): void {
     for (const entry of entries) this.#learn(entry, true);
   }
@@ -149,10 +154,10 @@ export class Consensus {
   #learn({ node, claims }: NodeEntry, restoring = false): boolean {
     const key = keyOf(node);
     const known = this.#nodes.get(key)?.claims;
-    // A round near the end of its 64 bits would be the last: nobody could propose above it.
+    // Reject rounds near the 64-bit limit, which no later proposal could exceed.
     if (claims.promise.round >= MAX_ROUND || claims.accepted.round >= MAX_ROUND) return false;
     if (known === undefined) {
-      // Only we speak for ourselves; what others say of us is a life we don't remember.
+      // Ignore claims attributed to this node that it has no record of making.
       if (key === keyOf(this.#self) && !restoring) return false;
       if (this.#nodes.size >= MAX_VOTERS) return false;
       this.#nodes.set(key, { node, claims });
@@ -167,7 +172,7 @@ export class Consensus {
     return true;
   }
 
-  /** Our own claims in the light of what we know. @returns whether they changed */
+  /** Updates the local claims from the claims of other nodes. Returns whether they changed. */
   #reconsider(): boolean {
     const before = this.#own();
     let claims = before;
@@ -191,7 +196,10 @@ export class Consensus {
     );
   }
 
-  /** As the proposer: once enough have promised, the latest value among them, or a new one. */
+  /**
+   * Chooses the proposer's value once a quorum has promised: the most recently accepted value, or
+   * else the list of known nodes.
+   */
   #chooseValue(claims: NodeClaims): NodeClaims {
     const { promise } = claims;
     let count = 0;

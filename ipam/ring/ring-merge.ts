@@ -1,8 +1,9 @@
 /**
- * Merging a received ring into ours: the union of the tokens, the newer entry for each. Since an
- * entry is changed by its owner alone that is all there is in a healthy network. After a take-over,
- * a restored disk or a split, two peers may believe to own the same addresses; such conflicts are
- * put to a policy, and never end a connection. Source: docs/reference/ipam.md 4.
+ * Merges a received ring into the local ring by taking the union of the tokens and the newer entry
+ * for each. This is sufficient in a healthy network, where only an entry's owner changes it. After
+ * a takeover, a restore from backup or a partition, two peers may claim the same addresses. A
+ * `MergePolicy` resolves such conflicts, and they never close a connection. Source:
+ * docs/reference/ipam.md 4.
  */
 import { ProtocolError } from '../../core/errors.js';
 import { formatIpv4 } from '../../core/ipv4.js';
@@ -11,54 +12,71 @@ import type { RingEntry, RingState } from '../interfaces.js';
 import type { AddressRange } from '../space/range.js';
 import { checkRing, distance, raise } from './ring.js';
 
-/** Somebody else says to own what we own and use. */
+/** A received entry that assigns a locally owned, in-use range to another peer. */
 export interface RingConflict extends AddressRange {
-  /** A token inside a range of ours; our entry under another owner; the same, but newer. */
+  /**
+   * `inside` is a new token within a local range. `same-version` and `newer` assign an existing
+   * local token to another owner.
+   */
   readonly kind: 'inside' | 'same-version' | 'newer';
-  /** Ours, the one that covers the token. */
+  /** The local entry that covers the token. */
   readonly ours: RingEntry;
   readonly theirs: RingEntry;
-  /** The original's text. */
+  /** Description of the conflict, worded as in Weave Net 2. */
   readonly text: string;
 }
 
-/** `counter`: the token is taken over, but as ours and newer than theirs. */
+/**
+ * How to resolve a conflict: `take` the received entry, `keep` the local entry, or `counter` with a
+ * local entry of a higher version.
+ */
 export type Resolution = 'take' | 'keep' | 'counter';
 
 export interface MergePolicy {
-  /** Not all of these addresses are ours and free. */
+  /** Returns whether any address in the range is allocated or not locally owned. */
   isInUse(range: AddressRange): boolean;
-  /** Both own it and it is in use here. May throw; nothing is changed then. */
+  /**
+   * Resolves a conflict over a range that is in use locally. If it throws, the merge changes
+   * nothing.
+   */
   resolve(conflict: RingConflict): Resolution;
-  /** Two owners at one version, where nothing of ours is at stake. */
+  /**
+   * Chooses between two entries with the same version and different owners, when no local
+   * allocation is affected.
+   */
   breakTie(ours: RingEntry, theirs: RingEntry): Resolution;
 }
 
 export interface MergeResult {
   readonly entries: readonly RingEntry[];
   readonly seeds: readonly PeerName[];
-  /** Something was taken from the received ring. */
+  /** Whether the received ring changed the local ring. */
   readonly changed: boolean;
-  /** Versions of our own entries were raised above what others have of them. */
+  /**
+   * Whether local entries were given higher versions to supersede the copies that other peers have.
+   */
   readonly raised: boolean;
 }
 
-/** The original's rule: more free addresses win, ours if equal. */
+/**
+ * Breaks a tie as Weave Net 2 does: the entry with more free addresses wins, or the local entry if
+ * they are equal.
+ */
 export function breakTieByFree(ours: RingEntry, theirs: RingEntry): Resolution {
   return theirs.free > ours.free ? 'take' : 'keep';
 }
 
 /**
- * Where the other owners don't decide. All of our kind come to the same answer: the newer entry
- * counts, among equally new ones the lower name.
+ * Resolves a conflict between v3 peers when the other owners' votes do not decide it. The newer
+ * entry wins, and the lower peer name breaks a tie, so both peers reach the same result.
  */
 export function resolveAmongHealers({ kind, ours, theirs }: RingConflict): Resolution {
   return kind === 'same-version' && ours.peer < theirs.peer ? 'counter' : 'take';
 }
 
 /**
- * Whether a received ring can be merged with ours at all.
- * @throws {ProtocolError} `ipam-ring-invalid`, `ipam-seeds-differ`, `ipam-range-differs`
+ * Checks that a received ring is valid and compatible with the local ring.
+ * @throws {ProtocolError} `ipam-ring-invalid`, `ipam-seeds-differ` or `ipam-range-differs`.
  */
 export function checkMergeable(ours: RingState, theirs: RingState): void {
   checkRing(theirs);
@@ -75,8 +93,8 @@ export function checkMergeable(ours: RingState, theirs: RingState): void {
 }
 
 /**
- * @param theirs checked by `checkMergeable`
- * @throws what the policy throws
+ * Merges two rings without modifying either. `theirs` must have passed `checkMergeable`. Exceptions
+ * from the policy propagate to the caller.
  */
 export function mergeRings(
   localPeer: PeerName,
@@ -93,7 +111,10 @@ class Merge {
   readonly #theirs: RingState;
   readonly #policy: MergePolicy;
   readonly #result: RingEntry[] = [];
-  /** The entry of ours that covers the place we have come to; null: taken from them. */
+  /**
+   * The local entry that covers the current position, or null if the previous entry came from the
+   * received ring.
+   */
   #cover: RingEntry | null;
   #changed = false;
   #raised = false;
@@ -103,7 +124,7 @@ class Merge {
     this.#ours = ours;
     this.#theirs = theirs;
     this.#policy = policy;
-    // What lies before the first token belongs to the last range, around the end.
+    // Addresses before the first token belong to the last entry, whose range wraps around.
     this.#cover = ours.entries.at(-1) ?? null;
   }
 
@@ -116,7 +137,7 @@ class Merge {
       }
       const own = entries[next];
       if (own?.token === entry.token) {
-        this.#meet(own, entry, next);
+        this.#mergeEntry(own, entry, next);
         next++;
       } else this.#insert(entry, own?.token ?? this.#ours.end);
     }
@@ -130,7 +151,7 @@ class Merge {
     };
   }
 
-  /** A token that we don't have, in front of our next one. */
+  /** Handles a received token that the local ring lacks. `end` is the next local token. */
   #insert(theirs: RingEntry, end: number): void {
     const cover = this.#cover;
     const wanted = { start: theirs.token, end };
@@ -150,15 +171,16 @@ class Merge {
     this.#take(theirs);
   }
 
-  /** Both have the token. */
-  #meet(ours: RingEntry, theirs: RingEntry, index: number): void {
+  /** Handles a token that exists in both rings. */
+  #mergeEntry(ours: RingEntry, theirs: RingEntry, index: number): void {
     const sameOwner = ours.peer === theirs.peer;
     if (theirs.version < ours.version || (theirs.version === ours.version && sameOwner)) {
       this.#keep(ours);
       return;
     }
     if (sameOwner && ours.peer === this.#localPeer) {
-      // Somebody has a newer word of ours than we: we were restored from an older copy.
+      // The peer has a newer version of our own entry, so this host was restored from an older
+      // state.
       this.#raised = true;
       this.#keep({ ...ours, version: raise(theirs.version) });
       return;
@@ -167,12 +189,12 @@ class Merge {
     const contested = ours.peer === this.#localPeer;
     const span = contested ? this.#spanOf(index) : [];
     if (contested && span.some((range) => this.#policy.isInUse(range))) {
-      this.#settle(ours, theirs, tie, span[0] as AddressRange);
+      this.#resolveConflict(ours, theirs, tie, span[0] as AddressRange);
     } else if (tie && this.#policy.breakTie(ours, theirs) === 'keep') this.#keep(ours);
     else this.#take(theirs);
   }
 
-  #settle(ours: RingEntry, theirs: RingEntry, tie: boolean, span: AddressRange): void {
+  #resolveConflict(ours: RingEntry, theirs: RingEntry, tie: boolean, span: AddressRange): void {
     const token = formatIpv4(ours.token);
     const text = tie
       ? `Inconsistent entries for ${token}: owned by ${formatPeerName(ours.peer)} but incoming ` +
@@ -201,7 +223,7 @@ class Merge {
     this.#changed = true;
   }
 
-  /** The range of an entry in our ring, in two if around the end. */
+  /** Returns the range of a local entry, split in two if it wraps around the ring. */
   #spanOf(index: number): AddressRange[] {
     const { start, end, entries } = this.#ours;
     const { token } = entries[index] as RingEntry;
@@ -211,7 +233,10 @@ class Merge {
     return next === start ? [head] : [head, { start, end: next }];
   }
 
-  /** A new token inside a range leaves less free than the range's owner said before it. */
+  /**
+   * Returns the merged entries with each free count capped to its range's size, which a new token
+   * may have reduced.
+   */
   #capped(): RingEntry[] {
     const [first] = this.#result;
     return this.#result.map((entry, i) => {

@@ -1,7 +1,8 @@
 /**
- * Who owns which part of the address range: a list of tokens, each the start of a range that
- * reaches to the next token. Tokens are never removed; the owner of an entry alone changes it, and
- * raises its version. All operations change this peer's copy; merging copies is ring-merge.ts.
+ * The ring records which peer owns each part of the allocation range. It is a list of tokens, each
+ * of which starts a range that extends to the next token. Tokens are never removed. Only an entry's
+ * owner changes it, and every change increments its version. This file operates on the local copy,
+ * and ring-merge.ts merges copies.
  * Source: docs/reference/ipam.md 2.3, 3.
  */
 import { strict as assert } from 'node:assert';
@@ -13,30 +14,33 @@ import type { RingEntry, RingState } from '../interfaces.js';
 import { type AddressRange, mergeAdjacent, overlaps, sizeOf } from '../space/range.js';
 
 export const MAX_VERSION = 2 ** 32 - 1;
-/** So much that a taken-over peer does not overtake it by the changes it makes by itself. */
+/**
+ * Version increment for a takeover. It is large enough that the previous owner's own updates cannot
+ * overtake it.
+ */
 export const TAKE_OVER_INCREMENT = 2 ** 20;
-/** What the original adds; enough to pass on what is our own. */
+/** Version increment when a peer hands over its own ranges. Weave Net 2 uses the same value. */
 export const HAND_OVER_INCREMENT = 100;
 
-/** A range with its owner; one that reaches around the end of the ring is two. */
+/** A range and its owner. A range that wraps around the ring is represented as two. */
 export interface OwnedRange extends AddressRange {
   readonly peer: PeerName;
   readonly version: number;
 }
 
-/** The next version; it stays at the end of its 32 bits. */
+/** Increments a version, saturating at the 32-bit maximum. */
 export function raise(version: number, increment = 1): number {
   return Math.min(version + increment, MAX_VERSION);
 }
 
 /**
- * Tells rings apart that were founded apart: of the address range and the first owners. Rings of
- * the same first owners begin with the same division, and can be merged. 0: nobody owns anything.
+ * Returns a hash of the allocation range and the seeds, or 0 for an empty ring. Rings with the same
+ * ID started from the same initial split and can be merged.
  */
 export function ringId({ start, end, entries, seeds }: RingState): bigint {
   if (entries.length === 0) return 0n;
   const text = `${start} ${end} ${seeds.join(' ')}`;
-  // FNV-1a with 64 bits.
+  // 64-bit FNV-1a.
   let hash = 0xcbf29ce484222325n;
   for (let i = 0; i < text.length; i++) {
     hash = ((hash ^ BigInt(text.charCodeAt(i))) * 0x100000001b3n) & 0xffff_ffff_ffff_ffffn;
@@ -44,12 +48,15 @@ export function ringId({ start, end, entries, seeds }: RingState): bigint {
   return hash | 1n;
 }
 
-/** Who owns an address in a ring that is not ours. */
+/** Returns the owner of an address in the given ring, or UNKNOWN_PEER if the ring is empty. */
 export function ownerIn({ entries }: Pick<RingState, 'entries'>, address: number): PeerName {
   return entries[indexBefore(entries, address)]?.peer ?? UNKNOWN_PEER;
 }
 
-/** Index of the entry with the largest token up to an address, around the start; -1: none. */
+/**
+ * Returns the index of the entry that covers an address, wrapping around the ring, or -1 if there
+ * are no entries.
+ */
 function indexBefore(entries: readonly RingEntry[], address: number): number {
   let low = 0;
   let high = entries.length;
@@ -61,14 +68,18 @@ function indexBefore(entries: readonly RingEntry[], address: number): number {
   return low === 0 ? entries.length - 1 : low - 1;
 }
 
-/** From a token to the next, around the end; the whole ring if they are the same. */
+/**
+ * Returns the number of addresses from one token to another, wrapping around. Equal tokens span the
+ * whole ring.
+ */
 export function distance(ring: AddressRange, from: number, to: number): number {
   return to > from ? to - from : ring.end - from + (to - ring.start);
 }
 
 /**
- * @throws {ProtocolError} `ipam-ring-invalid`, with the original's text: not ascending, a token
- *   twice or outside of the ring's range, more free addresses than there are
+ * Validates a ring. The error texts match Weave Net 2.
+ * @throws {ProtocolError} `ipam-ring-invalid` if tokens are unsorted, repeated or out of range, or
+ *   an entry reports more free addresses than it covers.
  */
 export function checkRing({ start, end, entries }: RingState): void {
   const fail = (text: string): never => {
@@ -97,9 +108,9 @@ export function checkRing({ start, end, entries }: RingState): void {
 export class Ring {
   readonly range: AddressRange;
   readonly #localPeer: PeerName;
-  /** By token. BOUNDED by MAX_RING_ENTRIES of the codec. */
+  /** Entries sorted by token. BOUNDED by MAX_RING_ENTRIES. */
   #entries: RingEntry[] = [];
-  /** Computed from the entries; null: they have changed since. */
+  /** Caches derived from the entries, reset to null on every change. */
   #ranges: readonly OwnedRange[] | null = null;
   #owners: ReadonlySet<PeerName> | null = null;
   #local: readonly AddressRange[] | null = null;
@@ -124,12 +135,12 @@ export class Ring {
     return this.#seeds;
   }
 
-  /** See `ringId`. */
+  /** The ring's ID, as computed by `ringId`. */
   get id(): bigint {
     return this.#id;
   }
 
-  /** Another one after every change. */
+  /** A counter that is incremented on every change. */
   get revision(): number {
     return this.#revision;
   }
@@ -139,7 +150,10 @@ export class Ring {
     return { start: start as Ipv4, end, entries: this.#entries, seeds: this.#seeds };
   }
 
-  /** From the store or a merge. @throws {ProtocolError} `ipam-ring-invalid` */
+  /**
+   * Replaces the entries with restored or merged ones.
+   * @throws {ProtocolError} `ipam-ring-invalid` if the entries are invalid.
+   */
   install(entries: readonly RingEntry[], seeds: readonly PeerName[]): void {
     checkRing({ ...this.state, entries, seeds });
     this.#seeds = seeds;
@@ -147,10 +161,10 @@ export class Ring {
     this.#id = ringId(this.state);
   }
 
-  /** The first division, the same wherever it is made from the same names. */
+  /** Performs the initial split. The result depends only on the set of peer names. */
   divide(peers: readonly PeerName[]): void {
     const seeds = [...new Set(peers)].sort((a, b) => a - b);
-    assert(seeds.length > 0, 'nobody to divide the range among');
+    assert(seeds.length > 0, 'cannot divide the allocation range among zero peers');
     const entries: RingEntry[] = [];
     const split = (start: number, share: number, among: readonly PeerName[]): void => {
       const [peer] = among;
@@ -170,12 +184,15 @@ export class Ring {
     this.#id = ringId(this.state);
   }
 
-  /** A range of ours, all of it, becomes another peer's. */
+  /** Transfers a range to another peer. The whole range must be locally owned. */
   grant({ start, end }: AddressRange, peer: PeerName): void {
-    assert(start < end && start >= this.range.start && end <= this.range.end, 'range in the ring');
+    assert(
+      start < end && start >= this.range.start && end <= this.range.end,
+      'the granted range must be inside the ring',
+    );
     const at = indexBefore(this.#entries, start);
     const before = this.#entries[at] as RingEntry;
-    assert.equal(before.peer, this.#localPeer, 'only what is ours can be granted');
+    assert.equal(before.peer, this.#localPeer, 'cannot grant a range that another peer owns');
     const free = Math.min(end - start, this.#distanceToNext(at, start));
     let next = at + 1;
     if (before.token === start) {
@@ -183,7 +200,7 @@ export class Ring {
     } else {
       const kept = distance(this.range, before.token, start);
       this.#entries[at] = { ...before, version: raise(before.version), free: kept };
-      // In front of the first token lies the wrapped part of the last range.
+      // A start before the first token is in the wrapped part of the last range.
       next = start < before.token ? 0 : at + 1;
       this.#entries.splice(next, 0, { token: start as Ipv4, peer, version: 0, free });
       next++;
@@ -191,7 +208,7 @@ export class Ring {
     for (; next < this.#entries.length; next++) {
       const entry = this.#entries[next] as RingEntry;
       if (entry.token >= end) break;
-      assert.equal(entry.peer, this.#localPeer, 'only what is ours can be granted');
+      assert.equal(entry.peer, this.#localPeer, 'cannot grant a range that another peer owns');
       const most = Math.min(entry.free, distance(this.range, entry.token, end));
       this.#entries[next] = { ...entry, peer, version: raise(entry.version), free: most };
     }
@@ -200,8 +217,9 @@ export class Ring {
   }
 
   /**
-   * All ranges of a peer become another's. @returns the ranges
-   * @param increment of the versions: more than what others may have changed meanwhile
+   * Transfers all of one peer's ranges to another peer, and returns those ranges.
+   * @param increment Version increment. It must exceed the number of updates that this peer may
+   *   have missed.
    */
   transfer(from: PeerName, to: PeerName, increment: number): AddressRange[] {
     const ranges = this.rangesOf(from);
@@ -216,9 +234,9 @@ export class Ring {
   }
 
   /**
-   * Writes how much is free in our ranges. @param countFree free addresses within a range
-   * @param shouldReport whether it is worth looking for a new count
-   * @returns whether anything changed
+   * Updates the free counts of the local entries. Returns whether any changed.
+   * @param countFree Counts the free addresses within a range.
+   * @param shouldReport Decides whether an entry needs to be recounted.
    */
   reportFree(
     countFree: (range: AddressRange) => number,
@@ -242,7 +260,7 @@ export class Ring {
     return ownerIn({ entries: this.#entries }, address);
   }
 
-  /** In the order of their first tokens. */
+  /** Returns the range owners, ordered by their first token. */
   owners(): ReadonlySet<PeerName> {
     this.#owners ??= new Set(this.#entries.map(({ peer }) => peer));
     return this.#owners;
@@ -252,13 +270,13 @@ export class Ring {
     return this.owners().has(peer);
   }
 
-  /** All ranges in the order of their tokens; what reaches around the end comes first. */
+  /** Returns all ranges in address order. The wrapped part of the last entry comes first. */
   ranges(): readonly OwnedRange[] {
     this.#ranges ??= this.#computeRanges();
     return this.#ranges;
   }
 
-  /** Our own. */
+  /** Returns the locally owned ranges, with adjacent ranges merged. */
   localRanges(): readonly AddressRange[] {
     this.#local ??= mergeAdjacent(this.rangesOf(this.#localPeer));
     return this.#local;
@@ -270,7 +288,10 @@ export class Ring {
       .map(({ start, end }) => ({ start, end }));
   }
 
-  /** Free addresses per owner, as they said last, within a range. Ourselves left out. */
+  /**
+   * Returns each remote owner's last reported free count, summed over its entries that overlap the
+   * range.
+   */
   freeByPeer(range: AddressRange): Map<PeerName, number> {
     const sums = new Map<PeerName, number>();
     for (const [i, { peer, free }] of this.#entries.entries()) {
@@ -281,7 +302,10 @@ export class Ring {
     return sums;
   }
 
-  /** Whom to ask for space within a range: more free, more likely first. */
+  /**
+   * Returns the peers to ask for space within a range, in random order weighted by their free
+   * space.
+   */
   peersToAsk(range: AddressRange, random: Random): PeerName[] {
     return [...this.freeByPeer(range)]
       .map(([peer, free]) => ({ peer, rank: free * random.float() }))
@@ -308,7 +332,7 @@ export class Ring {
     return [...wrapped, ...ranges];
   }
 
-  /** The range of an entry: up to the next token, in two if around the end of the ring. */
+  /** Returns an entry's range, split in two if it wraps around the ring. */
   #partsOf(index: number): AddressRange[] {
     const { token } = this.#entries[index] as RingEntry;
     const following = this.#entries[index + 1];
@@ -324,7 +348,10 @@ export class Ring {
     return distance(this.range, from, next.token);
   }
 
-  /** What lies behind a grant stays ours, under a token of its own. */
+  /**
+   * Inserts a local token at the end of a granted range, so that the addresses after it stay
+   * locally owned.
+   */
   #placeToken(token: number): void {
     const at = indexBefore(this.#entries, token);
     if (this.#entries[at]?.token === token) return;

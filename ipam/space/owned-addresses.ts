@@ -1,6 +1,7 @@
 /**
- * Who holds which address on this host. An address has one holder. Addresses outside the range may
- * be held too; nobody else is asked about those. Source: docs/reference/ipam.md 2.5.
+ * Maps the addresses allocated on this host to the identifiers that own them. Each address has one
+ * owner. The table also holds addresses outside the allocation range. Source:
+ * docs/reference/ipam.md 2.5.
  */
 import { type Cidr, formatIpv4, type Ipv4 } from '../../core/ipv4.js';
 import { ANONYMOUS_IDENT, type IpamSnapshot, type OwnedAddresses } from '../interfaces.js';
@@ -12,28 +13,30 @@ type StoredHolding = IpamSnapshot['owned'][number];
 interface Holding {
   watched: boolean;
   cidrs: Cidr[];
-  /** As it is stored; null: it changed since. A full table is stored with every change of one. */
+  /** Cached snapshot form of this entry, or null if the entry has changed since it was built. */
   stored: StoredHolding | null;
 }
 
 export class OwnedTable {
-  /** BOUNDED by the addresses that this host's users asked for. */
+  /** Allocations by identifier. BOUNDED by the number of addresses requested on this host. */
   readonly #holdings = new Map<string, Holding>();
-  /** The reverse. */
+  /** Reverse index from address to identifier. */
   readonly #holders = new Map<Ipv4, string>();
-  /** Those whose range another peer has. BOUNDED as #holders. */
+  /** Allocated addresses that are in another peer's range. BOUNDED by #holders. */
   readonly #stranded = new Map<Ipv4, { duplicate: boolean; askedAtMs: number }>();
-  /** Those outside of the shared range. BOUNDED as #holders. */
+  /** Allocated addresses outside the allocation range. BOUNDED by #holders. */
   readonly #outside = new Set<Ipv4>();
-  /** Those that others may use, too: nobody is told of them. BOUNDED as #holders. */
+  /** Anycast addresses, which are not reported to peers. BOUNDED by #holders. */
   readonly #anycast = new Set<Ipv4>();
-  /** Of #stranded and #outside; null: they have changed since. */
+  /** Cached union of #stranded and #outside, or null if either has changed. */
   #strays: readonly AddressRange[] | null = null;
   readonly #universe: AddressRange;
-  /** Identifiers whose holdings changed since `takeChanged`. BOUNDED as #holdings. */
+  /**
+   * Identifiers whose allocations have changed since the last `takeChanged`. BOUNDED by #holdings.
+   */
   readonly #changed = new Set<string>();
 
-  /** @param universe the range that peers share */
+  /** Creates an empty table. `universe` is the allocation range that all peers share. */
   constructor(universe: AddressRange) {
     this.#universe = universe;
   }
@@ -46,11 +49,12 @@ export class OwnedTable {
     return this.#stranded;
   }
 
-  /** @param ident `_` is stored as the address. */
+  /** Records an allocation. If `ident` is `_`, the address itself is used as the identifier. */
   add(ident: string, cidr: Cidr, watched: boolean, anycast = false): void {
     const key = ident === ANONYMOUS_IDENT ? formatIpv4(cidr.address) : ident;
     const holding = this.#holdings.get(key) ?? { watched: false, cidrs: [], stored: null };
-    // A further address without the flag must not keep the others from being released.
+    // Never clear the flag, or the identifier's earlier addresses would not be released when the
+    // workload exits.
     holding.watched ||= watched;
     holding.cidrs.push(cidr);
     this.#holdings.set(key, holding);
@@ -81,7 +85,7 @@ export class OwnedTable {
     return this.#holdings.get(ident)?.watched ?? false;
   }
 
-  /** The address stays with its holder, under another prefix or flag. */
+  /** Marks an identifier as watched, so that its addresses are released when the workload exits. */
   watch(ident: string): void {
     const holding = this.#holdings.get(ident);
     if (holding === undefined) return;
@@ -90,7 +94,7 @@ export class OwnedTable {
     this.#noteChange(ident, holding);
   }
 
-  /** The first of an identifier within a range. */
+  /** Returns the identifier's first address within the range. */
   find(ident: string, range: AddressRange): Cidr | undefined {
     return this.cidrsOf(ident).find(({ address }) => contains(range, address));
   }
@@ -101,7 +105,7 @@ export class OwnedTable {
     return this.cidrsOf(ident).find((cidr) => cidr.address === address);
   }
 
-  /** @returns whether the identifier held the address */
+  /** Removes an allocation. Returns false if the identifier did not have the address. */
   remove(ident: string, address: Ipv4): boolean {
     const holding = this.#holdings.get(ident);
     const index = holding?.cidrs.findIndex((cidr) => cidr.address === address) ?? -1;
@@ -127,7 +131,10 @@ export class OwnedTable {
     }));
   }
 
-  /** Held addresses outside of the shared range, and those whose range another peer has. */
+  /**
+   * Returns the allocated addresses that are outside the allocation range or in another peer's
+   * range.
+   */
   strays(): readonly AddressRange[] {
     if (this.#strays === null) {
       const addresses = [...this.#stranded.keys(), ...this.#outside].sort((a, b) => a - b);
@@ -136,7 +143,7 @@ export class OwnedTable {
     return this.#strays;
   }
 
-  /** Held addresses that lie in one of the ranges. */
+  /** Returns the allocated addresses that are within any of the ranges. */
   heldWithin(ranges: readonly AddressRange[]): Ipv4[] {
     if (ranges.length === 0) return [];
     return [...this.#holders.keys()].filter((address) => inRanges(ranges, address));
@@ -149,14 +156,14 @@ export class OwnedTable {
     this.#touch(address);
   }
 
-  /** Its range is ours again. */
+  /** Clears an address's stranded state after its range has become locally owned. */
   land(address: Ipv4): void {
     this.#stranded.delete(address);
     this.#strays = null;
     this.#touch(address);
   }
 
-  /** The owner said that somebody else has it. */
+  /** Marks a stranded address as a duplicate after the range's owner has refused to transfer it. */
   markDuplicate(address: Ipv4): void {
     const stranded = this.#stranded.get(address);
     if (stranded !== undefined) stranded.duplicate = true;
@@ -176,7 +183,10 @@ export class OwnedTable {
     return owned;
   }
 
-  /** Holders that changed since the last call; null: holds nothing any more. */
+  /**
+   * Returns the allocations that changed since the last call. A null value means that the
+   * identifier has no addresses left.
+   */
   takeChanged(): Map<string, StoredHolding | null> {
     const changed = new Map<string, StoredHolding | null>();
     for (const ident of this.#changed) {
@@ -196,7 +206,7 @@ export class OwnedTable {
         this.add(ident, cidr, watched, anycast.includes(address));
       }
     }
-    // That is how it is stored.
+    // The restored entries already match the stored state.
     this.#changed.clear();
   }
 

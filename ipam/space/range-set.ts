@@ -1,20 +1,23 @@
-/** A set of addresses, kept as disjoint ranges that don't touch, in ascending order. */
+/** A set of addresses, stored as sorted ranges that neither overlap nor touch. */
 import type { AddressRange } from './range.js';
 
 export class RangeSet {
-  /** Of ranges in any order, which may overlap. */
+  /** Builds a set from ranges that may be unsorted or overlapping. */
   static of(ranges: readonly AddressRange[]): RangeSet {
     const set = new RangeSet();
-    // In order, each goes to the end, which takes no time.
+    // Sort first, so that each insertion is a cheap append.
     for (const range of ranges.toSorted((a, b) => a.start - b.start)) set.add(range);
     return set;
   }
 
-  /** BOUNDED by the addresses handed out: between two ranges lies at least one. */
+  /**
+   * BOUNDED by the number of allocated addresses, since at least one address separates any two
+   * ranges.
+   */
   #ranges: AddressRange[] = [];
   #size = 0;
 
-  /** Addresses in the set. */
+  /** Number of addresses in the set. */
   get size(): number {
     return this.#size;
   }
@@ -28,10 +31,9 @@ export class RangeSet {
     return range !== undefined && range.start <= address;
   }
 
-  /** Adds what of the range is not in the set. */
   add({ start, end }: AddressRange): void {
     if (start >= end) return;
-    // All that overlap or touch become one.
+    // Merge all ranges that overlap or touch the new range.
     let first = this.#indexFor(start);
     if (first > 0 && this.#ranges[first - 1]?.end === start) first--;
     let last = first;
@@ -46,7 +48,6 @@ export class RangeSet {
     this.#size += merged.end - merged.start;
   }
 
-  /** Removes what of the range is in the set. */
   remove({ start, end }: AddressRange): void {
     if (start >= end) return;
     const first = this.#indexFor(start);
@@ -69,7 +70,7 @@ export class RangeSet {
     this.#size = 0;
   }
 
-  /** The parts of the set within a range, ascending. */
+  /** Yields the parts of the set within a range, in ascending order. */
   *within(range: AddressRange): Iterable<AddressRange> {
     for (let i = this.#indexFor(range.start); i < this.#ranges.length; i++) {
       const part = this.#ranges[i] as AddressRange;
@@ -86,7 +87,7 @@ export class RangeSet {
     return count;
   }
 
-  /** Index of the first range that ends behind the address. */
+  /** Returns the index of the first range that ends after the address. */
   #indexFor(address: number): number {
     let low = 0;
     let high = this.#ranges.length;

@@ -1,6 +1,6 @@
 /**
- * Ranges of addresses and what is computed with them. Numbers reach to 2^32, so that a range may
- * end behind 255.255.255.255 without wrapping. Source: docs/reference/ipam.md 2.1.
+ * Arithmetic on IPv4 address ranges. Bounds go up to 2^32, so that a range can include
+ * 255.255.255.255 without wrapping. Source: docs/reference/ipam.md 2.1.
  */
 import { RequestError } from '../../core/errors.js';
 import { reservedPart } from '../../core/host-cidr.js';
@@ -14,10 +14,12 @@ import {
 } from '../../core/ipv4.js';
 
 export const ADDRESS_LIMIT = 2 ** 32;
-/** Network, broadcast and two that can be used. */
+/**
+ * Size of the smallest subnet: the network address, the broadcast address and two host addresses.
+ */
 export const MIN_SUBNET_ADDRESSES = 4;
 
-/** Half-open: `start` up to and without `end`; `end` is at most 2^32. */
+/** A half-open range of addresses, [start, end). `end` is at most 2^32. */
 export interface AddressRange {
   readonly start: number;
   readonly end: number;
@@ -31,12 +33,12 @@ export function cidrSize(cidr: Cidr): number {
   return 2 ** (32 - cidr.prefixLength);
 }
 
-/** From the given address on, which need not be the network's. */
+/** Returns the range of the CIDR's size that starts at its address. Host bits are not masked. */
 export function rangeOf(cidr: Cidr): AddressRange {
   return { start: cidr.address, end: cidr.address + cidrSize(cidr) };
 }
 
-/** Without the first and the last address, which workloads don't get. */
+/** Returns the CIDR's range without the network and broadcast addresses. */
 export function hostRangeOf(cidr: Cidr): AddressRange {
   const { start, end } = rangeOf(cidr);
   return { start: start + 1, end: Math.max(start + 1, end - 1) };
@@ -54,12 +56,12 @@ export function overlaps(a: AddressRange, b: AddressRange): boolean {
   return a.start < b.end && b.start < a.end;
 }
 
-/** `10.32.0.0-10.32.0.9`: first and last. */
+/** Formats a range with inclusive bounds, such as `10.32.0.0-10.32.0.9`. */
 export function formatRange(range: AddressRange): string {
   return `${formatIpv4(range.start as Ipv4)}-${formatIpv4((range.end - 1) as Ipv4)}`;
 }
 
-/** As a CIDR if the size is a power of two, else as a range. */
+/** Formats a range as a CIDR if its size is a power of two, and as `first-last` otherwise. */
 export function formatRangeAsCidr(range: AddressRange): string {
   const bits = Math.log2(sizeOf(range));
   if (!Number.isInteger(bits)) return formatRange(range);
@@ -71,9 +73,10 @@ export function isSubnet(cidr: Cidr): boolean {
 }
 
 /**
- * A network that addresses can be taken from.
- * @throws {DecodeError} `cidr-invalid` if it is no CIDR
- * @throws {RequestError} `ipam-subnet-invalid`, with the original's text
+ * Parses a subnet that addresses can be allocated from.
+ * @throws {DecodeError} `cidr-invalid` if the text is not a valid CIDR.
+ * @throws {RequestError} `ipam-subnet-invalid` if the subnet is too small, has host bits set or is
+ *   reserved.
  */
 export function parseSubnet(text: string): Cidr {
   const cidr = parseCidr(text);
@@ -90,7 +93,7 @@ function powerBelow(value: number): number {
   return 2 ** Math.floor(Math.log2(value));
 }
 
-/** The largest block of a power of two addresses, aligned to its size, within a range. */
+/** Returns the largest CIDR-aligned block within a range. */
 export function largestBlock(range: AddressRange): AddressRange {
   const size = sizeOf(range);
   const most = powerBelow(size);
@@ -106,7 +109,7 @@ export function largestBlock(range: AddressRange): AddressRange {
   return block(most - past, most / 2);
 }
 
-/** Joins neighbours; the ranges are disjoint and ascending. */
+/** Merges adjacent ranges. The input must be sorted and disjoint. */
 export function mergeAdjacent(ranges: readonly AddressRange[]): AddressRange[] {
   const merged: AddressRange[] = [];
   for (const range of ranges) {

@@ -1,6 +1,6 @@
 /**
- * The addresses of our own ranges: which are handed out and which are free. Always exactly the
- * ranges that the ring says are ours; `setOwned` makes it so. Source: docs/reference/ipam.md 5.
+ * Tracks which addresses in the locally owned ranges are allocated and which are free. `setOwned`
+ * keeps the ranges in sync with the ring. Source: docs/reference/ipam.md 5.
  */
 import { strict as assert } from 'node:assert';
 import type { Ipv4 } from '../../core/ipv4.js';
@@ -18,10 +18,13 @@ export class Space {
   readonly #owned = new RangeSet();
   readonly #free = new RangeSet();
   readonly #maxResting: number;
-  /** Freed last, the oldest first. BOUNDED by `maxResting`. */
+  /** Recently freed addresses, oldest first. BOUNDED by `maxResting`. */
   readonly #resting = new Set<number>();
 
-  /** @param maxResting see `restingAddresses` of tuning.ts. */
+  /**
+   * Creates an empty space. The last `maxResting` freed addresses are only reused when no other
+   * address is free.
+   */
   constructor(maxResting: number) {
     this.#maxResting = maxResting;
   }
@@ -30,7 +33,7 @@ export class Space {
     return this.#free.size;
   }
 
-  /** Handed out. */
+  /** Number of allocated addresses. */
   get usedCount(): number {
     return this.#owned.size - this.#free.size;
   }
@@ -43,7 +46,7 @@ export class Space {
     return this.#owned.ranges;
   }
 
-  /** Handed-out addresses as ranges, ascending. */
+  /** Returns the allocated addresses as ranges, in ascending order. */
   usedRanges(): AddressRange[] {
     const used = new RangeSet();
     for (const range of this.#owned.ranges) used.add(range);
@@ -59,17 +62,17 @@ export class Space {
     return this.#free.has(address);
   }
 
-  /** Not all of the range is free; addresses that are not ours count as in use. */
+  /** Returns whether any address in the range is allocated or not locally owned. */
   isInUse(range: AddressRange): boolean {
     return this.#free.countWithin(range) !== sizeOf(range);
   }
 
-  /** The free parts of a range, ascending. */
+  /** Returns the free parts of a range, in ascending order. */
   freeWithin(range: AddressRange): AddressRange[] {
     return [...this.#free.within(range)];
   }
 
-  /** The next free addresses behind one. */
+  /** Returns up to `count` free addresses after the given address. */
   nextFree(after: Ipv4, count: number): Ipv4[] {
     const found: Ipv4[] = [];
     for (const { start, end } of this.#free.within({ start: after + 1, end: 2 ** 32 })) {
@@ -95,9 +98,8 @@ export class Space {
   }
 
   /**
-   * New ranges begin free; of ranges that are not ours any more nothing remains here.
-   * @param ranges disjoint, ascending
-   * @returns ranges that we had and lost, handed-out addresses in them included
+   * Sets the locally owned ranges, which must be sorted and disjoint. Newly gained ranges start out
+   * free. Returns the ranges that were lost, including any allocated addresses in them.
    */
   setOwned(ranges: readonly AddressRange[]): AddressRange[] {
     const next = mergeAdjacent(ranges.filter((range) => sizeOf(range) > 0));
@@ -115,8 +117,8 @@ export class Space {
   }
 
   /**
-   * The lowest free address within a range that was not freed lately, or else the one that was
-   * freed first; null: none is free.
+   * Allocates the lowest free address in the range that was not freed recently, or else the least
+   * recently freed address. Returns null if none is free.
    */
   allocate(range: AddressRange): Ipv4 | null {
     const address = this.#lowestRested(range) ?? this.#firstFreed(range);
@@ -141,7 +143,7 @@ export class Space {
     return null;
   }
 
-  /** @returns false if the address is not free */
+  /** Allocates a specific address. Returns false if it is not free. */
   claim(address: Ipv4): boolean {
     if (!this.#free.has(address)) return false;
     this.#free.remove({ start: address, end: address + 1 });
@@ -149,7 +151,7 @@ export class Space {
     return true;
   }
 
-  /** @returns false if the address is not ours or already free */
+  /** Frees an address. Returns false if it is already free or not locally owned. */
   free(address: Ipv4): boolean {
     if (!this.#owned.has(address) || this.#free.has(address)) return false;
     this.#free.add({ start: address, end: address + 1 });
@@ -162,10 +164,10 @@ export class Space {
   }
 
   /**
-   * A part of the free addresses within a range that we can give away: the largest aligned block,
-   * the last of several, but not more than half of what is free there. It leaves our space.
-   * @param useful what the block must have an address of
-   * @returns null: nothing is free
+   * Removes and returns a free block within the range to donate to another peer, or null if there
+   * is none. It picks the largest aligned block (the last one, on a tie), and halves it if it is
+   * more than half of the range's free space.
+   * @param useful A range that the block must overlap.
    */
   donate(range: AddressRange, useful: AddressRange = range): AddressRange | null {
     let best: AddressRange | null = null;
@@ -176,7 +178,8 @@ export class Space {
       if (best === null || sizeOf(block) >= sizeOf(best)) best = block;
     }
     if (best === null) return null;
-    // Rounded up: else one address in use made of a half a quarter.
+    // Round up. Otherwise a single allocated address would shrink the donation from a half to a
+    // quarter.
     const half = Math.ceil(this.#free.countWithin(range) / 2);
     if (sizeOf(best) > half) {
       best = { start: best.start + Math.floor(sizeOf(best) / 2), end: best.end };
@@ -186,9 +189,9 @@ export class Space {
   }
 
   /**
-   * A small aligned block around a free address, all of it free, that we can give away with it.
-   * @param excluded what must not be in the block beside the address
-   * @returns null: the address is not free
+   * Removes and returns a small, free, aligned block around an address, to donate to another peer.
+   * Returns null if the address is not free.
+   * @param excluded Ranges that the block must not grow into.
    */
   donateAround(
     address: Ipv4,
@@ -208,26 +211,26 @@ export class Space {
     return best;
   }
 
-  /** Takes free addresses out of our space: they are given away. */
+  /** Removes a free range that is being donated to another peer. */
   remove(range: AddressRange): void {
-    assert(!this.isInUse(range), 'addresses in use are never given away');
+    assert(!this.isInUse(range), 'cannot donate addresses that are in use');
     this.#owned.remove(range);
     this.#free.remove(range);
   }
 }
 
-/** What of `from` is not in `what`. */
+/** Returns the addresses in `from` that are not in `removed`. */
 export function subtract(
   from: readonly AddressRange[],
-  what: readonly AddressRange[],
+  removed: readonly AddressRange[],
 ): AddressRange[] {
   const rest = new RangeSet();
   for (const range of from) rest.add(range);
-  for (const range of what) rest.remove(range);
+  for (const range of removed) rest.remove(range);
   return [...rest.ranges];
 }
 
-/** Whether an address lies in one of several ranges. */
+/** Returns whether an address is in any of the ranges. */
 export function inRanges(ranges: readonly AddressRange[], address: number): boolean {
   return ranges.some((range) => contains(range, address));
 }

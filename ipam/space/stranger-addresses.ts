@@ -1,7 +1,7 @@
 /**
- * Addresses that somebody uses who did not get them from any allocator, found by asking the
- * network: set by hand, or forgotten by a peer. They are not handed out for a while, then the
- * network is asked again.
+ * Tracks unmanaged addresses: addresses that answer ARP probes although no allocator assigned them,
+ * for example because they were configured manually. They are excluded from allocation until their
+ * entry expires.
  */
 import type { Ipv4 } from '../../core/ipv4.js';
 import type { Mac } from '../../core/mac.js';
@@ -9,8 +9,8 @@ import type { AddressRange } from './range.js';
 
 const AVOID_MS = 10 * 60_000;
 /**
- * Whoever answers for everything must not keep addresses from being handed out: from here on
- * answers are not believed any more.
+ * Maximum number of unmanaged addresses. Further reports are ignored, so that a device that answers
+ * every ARP request cannot block allocation.
  */
 export const MAX_STRANGERS = 256;
 
@@ -20,41 +20,41 @@ export interface Stranger {
 }
 
 export class Strangers {
-  /** BOUNDED by MAX_STRANGERS. */
-  readonly #strangers = new Map<Ipv4, { readonly mac: Mac; readonly untilMs: number }>();
+  /** BOUNDED by MAX_UNMANAGED_ADDRESSES. */
+  readonly #entries = new Map<Ipv4, { readonly mac: Mac; readonly untilMs: number }>();
   #ranges: readonly AddressRange[] = [];
 
   get list(): readonly Stranger[] {
-    return [...this.#strangers].map(([address, { mac }]) => ({ address, mac }));
+    return [...this.#entries].map(([address, { mac }]) => ({ address, mac }));
   }
 
-  /** Not to be handed out. */
+  /** The unmanaged addresses as ranges, which must not be allocated from. */
   get ranges(): readonly AddressRange[] {
     return this.#ranges;
   }
 
-  /** @returns false if there are too many to be true */
+  /** Records an unmanaged address. Returns false if the table is full. */
   note({ address, mac }: Stranger, nowMs: number): boolean {
-    if (this.#strangers.size >= MAX_STRANGERS && !this.#strangers.has(address)) return false;
-    this.#strangers.set(address, { mac, untilMs: nowMs + AVOID_MS });
+    if (this.#entries.size >= MAX_STRANGERS && !this.#entries.has(address)) return false;
+    this.#entries.set(address, { mac, untilMs: nowMs + AVOID_MS });
     this.#update();
     return true;
   }
 
-  /** It gets the address, and is none any more. */
+  /** Removes an address that has been claimed or no longer answers probes. */
   forget(address: Ipv4): void {
-    if (this.#strangers.delete(address)) this.#update();
+    if (this.#entries.delete(address)) this.#update();
   }
 
   expire(nowMs: number): void {
-    const before = this.#strangers.size;
-    for (const [address, { untilMs }] of this.#strangers) {
-      if (nowMs >= untilMs) this.#strangers.delete(address);
+    const before = this.#entries.size;
+    for (const [address, { untilMs }] of this.#entries) {
+      if (nowMs >= untilMs) this.#entries.delete(address);
     }
-    if (this.#strangers.size < before) this.#update();
+    if (this.#entries.size < before) this.#update();
   }
 
   #update(): void {
-    this.#ranges = [...this.#strangers.keys()].map((start) => ({ start, end: start + 1 }));
+    this.#ranges = [...this.#entries.keys()].map((start) => ({ start, end: start + 1 }));
   }
 }

@@ -192,7 +192,10 @@ test('two hosts with one name and one disk, one of which goes away', () => {
     }
     assert.equal(twin.workloads.size, 0);
     assert.equal(host.workloads.size, before);
-    assert.match(`${adviceOf(host.allocator, world.nowMs)}`, /another host may have our peer name/);
+    assert.match(
+      `${adviceOf(host.allocator, world.nowMs)}`,
+      /another host may have the same peer name/,
+    );
     world.kill(random.pick([host, twin]));
     world.run(3 * MINUTE);
     expectNothingLost(world);

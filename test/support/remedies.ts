@@ -207,7 +207,7 @@ const REMEDIES: Readonly<Record<Remedy, Story | string>> = {
       // The vote begins when the host asks for its own address.
       await scene.here.ok(`weave launch ${PASSWORD} --ipalloc-init=consensus=3`);
     },
-    told: /nobody owns addresses yet/,
+    told: /allocation range has not been divided among peers yet/,
     rest: together,
   },
   'not-told': 'it takes an observer, which only clusters have',
@@ -217,7 +217,7 @@ const REMEDIES: Readonly<Record<Remedy, Story | string>> = {
   'range-disputed': 'it takes a router of Weave Net 2',
   'ranges-differ': {
     happen: relaunch(`${PASSWORD} --ipalloc-range=10.50.0.0/16`, PASSWORD),
-    told: /no addresses are shared with/,
+    told: /unable to share the allocation range with/,
   },
   'used-twice': 'it takes a division; e2e/ipam/mesh has the fault',
   stranger: 'it is for people who know their workloads',

@@ -299,7 +299,7 @@ e2e(
     assert.doesNotMatch(await inPod(h1, p1, 'ip', 'link'), /eth0/);
     assert.doesNotMatch(
       readFileSync(h1.router?.logPath as string, 'utf8'),
-      /could not be performed/,
+      /failed to replay spooled CNI requests/,
     );
   },
 );

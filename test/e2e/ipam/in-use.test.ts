@@ -28,14 +28,17 @@ e2e('an address that was set by hand is not handed out, on any host', [], async 
   const near = await Workload.join(h1, 'near');
   assert.ok(!taken.includes(near.address), near.address);
   const text = (await findings(h1)).join('\n');
-  assert.match(text, /10\.36\.0\.\d+ is not handed out: MAC .* uses it/);
+  assert.match(
+    text,
+    /10\.36\.0\.\d+ is excluded from allocation: the device with MAC .* is using it/,
+  );
   assert.equal(await ipamSummary(h1), 'ready');
   // The answer from another host may come too late on a busy machine: then it is shown.
   const far = await Workload.join(h2, 'far');
   const isLeftOut = !taken.includes(far.address);
   await waitFor('word about it', 30_000, async () => {
     const found = (await findings(h2)).join('\n');
-    return /MAC .* uses it|in use twice: here by .*far, and by somebody unknown/.test(found);
+    return /MAC .* is using it|in use twice: here by .*far, and by an unmanaged device/.test(found);
   });
   const summary = await ipamSummary(h2);
   assert.match(summary, isLeftOut ? /^ready$/ : /^addresses conflict with an unknown host/);
@@ -56,7 +59,10 @@ e2e(
     assert.equal((await ownedOn(h2)).size, 0);
     await h2.weaveOk('attach', FIXED, '--anycast', other);
     const inside = await h2.weave('attach', '10.36.0.9/24', '--anycast', other);
-    assert.match(inside.stderr, /10\.36\.0\.9\/24 can not be used several times.*10\.36\.0\.0\/24/);
+    assert.match(
+      inside.stderr,
+      /cannot use 10\.36\.0\.9\/24 as an anycast address.*10\.36\.0\.0\/24/,
+    );
     // Intended by one of them, and still so after a restart.
     await h2.stopRouter();
     await h2.startRouter({ args: ARGS, peers: [h1.address] });

@@ -99,9 +99,9 @@ e2e('a host cut off from the majority stops in time, and comes back by asking', 
   h2.block(h3);
   assert.match(await allocate(h3, 'early'), /^10\.36\.0\./, 'at first it goes on');
   await waitFor('end of handing out', RECLAIM_MS / 2 + AGREE_DEADLINE_MS, async () => {
-    return (await ipamSummary(h3)).startsWith('handing out nothing: cut off');
+    return (await ipamSummary(h3)).startsWith('allocation paused: most range owners');
   });
-  assert.match((await findings(h3)).join('\n'), /cut off from most owners/);
+  assert.match((await findings(h3)).join('\n'), /most range owners are unreachable/);
   assert.ok((await ownersOn(h1)).includes(h3.name), 'it stops before it loses its range');
   const waiting = allocateLate(h3, 'late');
   await waitFor('take-over', RECLAIM_MS + AGREE_DEADLINE_MS, async () => {

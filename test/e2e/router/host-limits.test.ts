@@ -69,7 +69,10 @@ e2e('a full or read-only disk stops new addresses, nothing else', ['mount'], asy
   });
   const refused = await h1.weave('attach', lab.addNetns('w3'));
   assert.equal(refused.code, 1);
-  assert.match(refused.stderr, /no address can be given, because it could not be saved .*ENOSPC/);
+  assert.match(
+    refused.stderr,
+    /cannot allocate an address because saving it to disk failed .*ENOSPC/,
+  );
   const name = await h1.weave('dns-add', '10.36.9.9', '-h', 'nine.weave.local');
   assert.equal(name.code, 1);
   assert.match(
@@ -89,5 +92,5 @@ e2e('a full or read-only disk stops new addresses, nothing else', ['mount'], asy
   runSync(['mount', '-o', 'remount,ro', disk]);
   await restart();
   const again = await h1.weave('attach', lab.addNetns('w5'));
-  assert.match(again.stderr, /could not be saved .*EROFS/);
+  assert.match(again.stderr, /saving it to disk failed .*EROFS/);
 });

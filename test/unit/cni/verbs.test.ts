@@ -272,7 +272,10 @@ test('an address and a MAC can be asked for in all usual ways', async () => {
     assert.deepEqual(plan?.addresses.map(formatCidr), [`${ip}/12`]);
     assert.equal(formatMac(plan?.mac as Mac), mac);
     const other = await host.call('ADD', { runtimeConfig: { ips: ['10.32.7.8'] } });
-    assert.match(errorOf(other), /has the address 10\.32\.7\.7\/12 already, not 10\.32\.7\.8/);
+    assert.match(
+      errorOf(other),
+      /cannot assign 10\.32\.7\.8: .* already has the address 10\.32\.7\.7\/12/,
+    );
   }
 });
 
@@ -291,7 +294,10 @@ test('what cannot be done is refused by the name of the field, but never a DEL',
       { ipam: { subnet: '10.33.0.0/24' }, runtimeConfig: { ips: ['10.33.1.1'] } },
       /^7 10\.33\.1\.1 is not in 10\.33\.0\.0\/24/,
     ],
-    [{ runtimeConfig: { mac: '01:00:00:00:00:05' } }, /^7 runtimeConfig\.mac: expected the MAC/],
+    [
+      { runtimeConfig: { mac: '01:00:00:00:00:05' } },
+      /^7 runtimeConfig\.mac: expected a unicast MAC/,
+    ],
   ];
   const host = new FakeHost();
   for (const [config, expected] of refusals) {
@@ -389,7 +395,10 @@ test('a pod gets addresses of both families, or those of its cluster', async () 
 test('a pod that would get no address of its cluster is refused, and says why', async () => {
   const host = new FakeHost();
   host.families = [6];
-  assert.match(errorOf(await host.call('ADD')), /need IPv6 addresses.* offers 10\.32\.0\.9\/12/);
+  assert.match(
+    errorOf(await host.call('ADD')),
+    /need IPv6 addresses.* can only assign 10\.32\.0\.9\/12/,
+  );
   assert.equal(host.held.size, 0);
 });
 
@@ -430,5 +439,5 @@ test('an address can be asked for in either family', async () => {
     assert.equal(host.held.get('cni:net:c1:eth0')?.address, '10.32.7.7');
   }
   const apart = { runtimeConfig: { ips: ['10.32.7.7', 'fd00::a20:708'] } };
-  assert.match(errorOf(await dualHost().call('ADD', apart)), /^7 .* belong together/);
+  assert.match(errorOf(await dualHost().call('ADD', apart)), /^7 .* IPv6 address derived from it/);
 });

@@ -240,7 +240,7 @@ test('all kinds of names are written as they are, and have limits', () => {
   const content = encodeNames(names);
   assert.deepEqual(decodeNames(content, ALICE), names);
   const many = Array.from({ length: 17 }, () => names[0] as NameEntry);
-  assert.throws(() => decodeNames(encodeNames(many), ALICE), /beyond a limit/);
+  assert.throws(() => decodeNames(encodeNames(many), ALICE), /exceeds .* limit/);
   const long = entry({ hostname: `${'x'.repeat(254)}.` });
-  assert.throws(() => decodeNames(encodeNames([long]), ALICE), /beyond a limit/);
+  assert.throws(() => decodeNames(encodeNames([long]), ALICE), /exceeds .* limit/);
 });

@@ -265,7 +265,7 @@ test('a fixed address outside of the range is refused on a second host, by name'
     code: 'ipam-address-in-use',
     text:
       'address 10.9.9.9/24 already in use at 00:00:00:00:00:01(host1) by c1; ' +
-      'detach it there first, or use the option anycast on both if that is intended',
+      'detach it there first, or set the anycast option on both workloads to share it',
   });
   // Released there, it can be had here.
   rig.free(1, 'c1', '10.9.9.9');
@@ -374,7 +374,10 @@ test('an address that a stranger uses is left out for a while, and shown', () =>
   assert.ok(allocator.noteStranger({ address: parseIpv4('10.0.0.1'), mac }, rig.nowMs));
   assert.equal(rig.allocate(1, 'a'), '10.0.0.2');
   const text = adviceOf(allocator, rig.nowMs).join();
-  assert.match(text, /10\.0\.0\.1 is not handed out: MAC 0a:0b:0c:0d:0e:0f uses it/);
+  assert.match(
+    text,
+    /10\.0\.0\.1 is excluded from allocation: .* MAC 0a:0b:0c:0d:0e:0f is using it/,
+  );
   assert.equal(allocator.status(rig.nowMs).conflict, null);
   // One that was handed out already is a conflict.
   assert.ok(allocator.noteStranger({ address: parseIpv4('10.0.0.2'), mac }, rig.nowMs));

@@ -78,7 +78,7 @@ test('a part that an original says to own is kept, shown, and not handed out', (
   rig.drain(rig.get(2));
   assert.equal(allocator.gauges().conflicts, 1);
   assert.deepEqual(rig.ringOf(2), ['10.0.0.0 1', '10.0.0.128 2']);
-  assert.match(adviceOf(allocator, rig.nowMs).join(' '), /disputed .*router of another kind/);
+  assert.match(adviceOf(allocator, rig.nowMs).join(' '), /disputed .*runs Weave Net 2/);
   assert.equal(rig.allocate(2, 'waits'), null, 'until its ranges are confirmed again');
   rig.gossip();
   for (let n = 0; n < 80; n++) rig.allocate(2, `many${n}`);
@@ -307,7 +307,10 @@ test('by itself: a peer cut off from a majority hands out nothing, and says why'
   rig.pass(3 * MINUTE);
   assert.equal(rig.get(3).allocator.status(rig.nowMs).held, 'isolated');
   assert.equal(rig.allocate(3, 'late'), null);
-  assert.match(adviceOf(rig.get(3).allocator, rig.nowMs).join(), /cut off from most owners/);
+  assert.match(
+    adviceOf(rig.get(3).allocator, rig.nowMs).join(),
+    /most range owners are unreachable/,
+  );
   rig.down.clear();
   rig.pass(10 * SECOND);
   assert.equal(rig.get(3).allocator.status(rig.nowMs).held, null);
@@ -334,7 +337,7 @@ test('exhaustion says how many addresses are where', () => {
   const text = adviceOf(rig.get(1).allocator, rig.nowMs).join(' ');
   assert.match(
     text,
-    /wait for an address of 10\.0\.0\.0\/29 \(c9\): 3 in use here, 0 free here; 3 at/,
+    /waiting for a free address in 10\.0\.0\.0\/29 \(c9\): 3 in use here, 0 free here; 3 at/,
   );
 });
 
@@ -356,7 +359,7 @@ test('two hosts with one name: nothing is handed out, the reason is said, and th
   rig.cloned.add(name);
   rig.pass(10 * SECOND);
   assert.equal(allocator.status(rig.nowMs).held, 'cloned');
-  assert.match(adviceOf(allocator, rig.nowMs).join(), /another host may have our peer name/);
+  assert.match(adviceOf(allocator, rig.nowMs).join(), /another host may have the same peer name/);
   assert.equal(rig.allocate(2, 'c1'), null);
   // Nor is anything given to others; what they have themselves they hand out.
   assert.equal(rig.allocate(1, 'c1'), '10.0.0.1');

@@ -36,13 +36,22 @@ test('who reaches nobody is told to look here, and removes nobody', () => {
   for (const awayMs of [29 * SECOND, 31 * 24 * 60 * MINUTE]) {
     rig.nowMs += awayMs;
     rig.pass(5 * SECOND);
-    assert.match(adviceFor(rig, 1), /reaches none of the others .*02\(host2\).*ip -br link/);
+    assert.match(
+      adviceFor(rig, 1),
+      /cannot reach any other range owner .*02\(host2\).*ip -br link/,
+    );
     assert.doesNotMatch(adviceFor(rig, 1), /rmpeer/);
-    assert.match(remove(rig, 1, 'host2') ?? '', /reaches no other host.*--force .*same address/);
+    assert.match(
+      remove(rig, 1, 'host2') ?? '',
+      /cannot reach any other host.*--force .*duplicate addresses/,
+    );
     assert.deepEqual(rig.ringOf(1), before);
     // The user may have pulled the wrong cable.
     if (awayMs < MINUTE) {
-      assert.match(remove(rig, 1, 'host2', true) ?? '', /missed it for \d+ s only.* after 5 min/);
+      assert.match(
+        remove(rig, 1, 'host2', true) ?? '',
+        /only been unreachable for \d+ s.* after 5 min/,
+      );
     }
   }
   assert.equal(remove(rig, 1, 'host2', true), null);
@@ -85,7 +94,7 @@ test('neither half of a split, nor one of three hosts, removes the others', () =
     lose(rig, ...lost);
     rig.pass(60 * MINUTE);
     assert.doesNotMatch(adviceFor(rig, 1), /rmpeer/);
-    assert.match(adviceFor(rig, 1), /reaches only 2 of \d owners/);
-    assert.match(remove(rig, 1, 'host3') ?? '', /reaches only 2 of the \d hosts/);
+    assert.match(adviceFor(rig, 1), /can reach only 2 of \d range owners/);
+    assert.match(remove(rig, 1, 'host3') ?? '', /can reach only 2 of \d range owners, and/);
   }
 });

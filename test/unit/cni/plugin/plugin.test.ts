@@ -63,7 +63,7 @@ test('without a router DEL is spooled, and other verbs fail with a hint', async 
   ] as const) {
     const { output, exitCode, left } = await call({ env: { CNI_COMMAND: command } });
     assert.deepEqual([exitCode, output?.['code'], left], [1, code, []], command);
-    assert.match(String(output?.['details']), /see its log/);
+    assert.match(String(output?.['details']), /check its log/);
   }
 });
 

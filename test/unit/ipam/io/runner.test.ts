@@ -165,7 +165,7 @@ test('while the disk stays full, waiting and new requests are refused with the r
   store.failures = 3;
   await assert.rejects(runner.allocate(any('c1')), {
     httpStatus: 503,
-    message: /no address can be given, because it could not be saved \(ENOSPC/,
+    message: /cannot allocate an address because saving it to disk failed \(ENOSPC/,
   });
   await waitFor('another attempt', 10_000, () => store.isWriting);
   await store.finishWrite();
