@@ -1,4 +1,4 @@
-/** Creates the modules with which HostNetwork works on a real host. */
+/** Creates the dependencies that `HostNetwork` uses on a real host. */
 import { DEFAULT_BRIDGE_NAME } from '../api/host-resources.js';
 import type { ContainerEngines } from '../core/containers.js';
 import type { Env } from '../core/env.js';
@@ -13,20 +13,24 @@ import { createNetnsTool } from './linux/netns-tool.js';
 import { createSysctlTool } from './linux/sysctl-tool.js';
 
 export interface HostModulesOptions {
-  /** `--proc-path`; default `/proc`. */
+  /** The procfs mount point (`--proc-path`). Defaults to `/proc`. */
   readonly procPath?: string;
   readonly engines: ContainerEngines;
-  /** Namespace to use instead of the router's own, for tests with several hosts. */
+  /**
+   * A network namespace to use instead of the router's own. Tests use it to simulate several hosts.
+   */
   readonly hostNetnsPath?: string;
-  /** `--ipalloc-range6`; without effect where IPv6 is not possible. Default: null, off. */
+  /**
+   * The IPv6 prefix (`--ipalloc-range6`), ignored if the host cannot use IPv6. Defaults to none.
+   */
   readonly ipv6Range?: Cidr | null;
-  /** Of the bridge; null: an existing one keeps its own. */
+  /** The bridge MTU, or null to keep the MTU of an existing bridge. */
   readonly mtu?: number | null;
   readonly bridge?: string;
 }
 
-/** Absent in a kernel without IPv6, 1 where the administrator has turned it off. */
-const IPV6_SWITCH = 'net/ipv6/conf/all/disable_ipv6';
+/** This sysctl is missing if the kernel has no IPv6 support, and is 1 if IPv6 is disabled. */
+const DISABLE_IPV6_SYSCTL = 'net/ipv6/conf/all/disable_ipv6';
 
 export function createHostModules(options: HostModulesOptions, env: Env): HostModules {
   const procPath = options.procPath ?? '/proc';
@@ -36,12 +40,13 @@ export function createHostModules(options: HostModulesOptions, env: Env): HostMo
   );
   const sysctl = createSysctlTool(procPath, env.health);
   const ip = createIpTool(netns.host);
-  const ipv6Switch = sysctl.read(netns.host, IPV6_SWITCH);
+  const disableIpv6 = sysctl.read(netns.host, DISABLE_IPV6_SYSCTL);
   const mtu = options.mtu ?? ip.link(netns.host, bridge)?.mtu ?? DEFAULT_MTU;
-  const isPossible = ipv6Switch === '0' && mtu >= IPV6_MIN_MTU;
-  if (ipv6Range !== null && !isPossible) {
-    const why = ipv6Switch === '0' ? `the MTU is below ${IPV6_MIN_MTU}` : 'this host has no IPv6';
-    env.log.info(`workloads get no IPv6 addresses here: ${why}`);
+  const canUseIpv6 = disableIpv6 === '0' && mtu >= IPV6_MIN_MTU;
+  if (ipv6Range !== null && !canUseIpv6) {
+    const why =
+      disableIpv6 === '0' ? `the MTU is below ${IPV6_MIN_MTU}` : 'IPv6 is disabled or unsupported';
+    env.log.info(`not assigning IPv6 addresses to workloads on this host: ${why}`);
   }
   return {
     ip,
@@ -49,8 +54,8 @@ export function createHostModules(options: HostModulesOptions, env: Env): HostMo
     packets: packetTool,
     netns,
     sysctl,
-    hasIpv6: ipv6Switch !== null,
-    twins: new Ipv6Twins(isPossible ? ipv6Range : null),
+    hasIpv6: disableIpv6 !== null,
+    twins: new Ipv6Twins(canUseIpv6 ? ipv6Range : null),
     engines: options.engines,
     env,
   };

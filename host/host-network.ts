@@ -1,8 +1,8 @@
 /**
- * Everything that the router configures on its host: bridge, interfaces of workloads, exposed
- * addresses and packet-filter rules. One queue serialises all calls, since each of them reads the
- * state of the host and then changes it. Nothing is undone when the router stops, so that workloads
- * of this host can still reach each other.
+ * Manages the router's configuration of the host: the bridge, workload interfaces, exposed
+ * addresses and firewall rules. A queue serialises the calls, because each one reads the host's
+ * state and then changes it. Nothing is undone when the router stops, so local workloads can still
+ * reach each other.
  * Source: docs/reference/host-network.md.
  */
 import type { PacketQuestion, PacketVerdict } from '../api/packet-filter.js';
@@ -31,29 +31,29 @@ import { type ExposureRecord, type ExposureStore, Exposures } from './routes/exp
 import { HostRoutes } from './routes/host-routes.js';
 import { Ipv6Forwarding } from './routes/ipv6-forwarding.js';
 
-/** Limit of pending calls; more are refused with `host-busy`. */
+/** Maximum number of pending calls. Further calls fail with `host-busy`. */
 const MAX_WAITING_CALLS = 256;
 
 export interface HostNetworkOptions {
   readonly bridge: string;
-  /** `--docker-bridge` */
+  /** The names of Docker's bridges (`--docker-bridge`). */
   readonly dockerBridges?: readonly string[];
   readonly tapName: string;
-  /** `--mtu`; null when not given: an existing bridge keeps its MTU, a new one gets 1376. */
+  /** The value of `--mtu`. If null, an existing bridge keeps its MTU and a new bridge gets 1376. */
   readonly mtu: number | null;
-  /** MAC address for a new bridge: the peer name. */
+  /** The peer name, which is used as the bridge's MAC address. */
   readonly peerMac: Mac;
-  /** TCP ports of the API on 127.0.0.1. */
+  /** The API's TCP ports on 127.0.0.1. */
   readonly apiPorts: readonly number[];
-  /** `--port` */
+  /** The port for connections between routers (`--port`). */
   readonly meshPort: number;
-  /** Where the name service listens on this host; null: it is off. */
+  /** The port of the local DNS server, or null if DNS is disabled. */
   readonly dnsPort: number | null;
   readonly exposureStore: ExposureStore;
   readonly portSecurity: PortSecurityOptions;
-  /** Packets between workloads pass the packet filter. */
+  /** Whether bridged packets between workloads must traverse netfilter. */
   readonly filtersBridge: boolean;
-  /** `--trusted-subnets` */
+  /** Subnets to which data traffic is not encrypted (`--trusted-subnets`). */
   readonly trustedSubnets?: readonly Cidr[];
 }
 
@@ -67,12 +67,12 @@ export interface HostCounters {
 
 export class HostNetwork {
   readonly #queue = new JobQueue(MAX_WAITING_CALLS);
-  /** For the packet filter: nobody else waits until packets have passed it. */
-  readonly #questions = new JobQueue(MAX_WAITING_CALLS);
-  /** Keeps the tables of this host as they shall be. */
+  /** A separate queue for firewall probes, so that they do not delay configuration changes. */
+  readonly #probeQueue = new JobQueue(MAX_WAITING_CALLS);
+  /** The writer for all of the host's nftables tables. */
   readonly filter: FilterWriter;
   readonly #bridge: Bridge;
-  /** null: nobody needs it. */
+  /** Keeps br_netfilter enabled on the bridge. Null if no feature requires it. */
   readonly #netfilter: BridgeNetfilter | null;
   readonly #snooping = new MulticastSnooping();
   readonly #aliases = new KeptAliases();
@@ -80,11 +80,13 @@ export class HostNetwork {
   readonly #exposures: Exposures;
   readonly routes: HostRoutes;
   readonly ipv6Forwarding: Ipv6Forwarding;
-  /** What pods may send. */
   readonly portSecurity: PortSecurity;
   readonly #options: HostNetworkOptions;
   readonly #deps: HostModules;
-  /** Repairs the device that is the port while the kernel forwards. @returns whether it had to. */
+  /**
+   * A hook that repairs the overlay port used for kernel forwarding. Returns whether a repair was
+   * needed.
+   */
   repairKernelPort: () => boolean = () => false;
   readonly #fullTables = new FullTables();
   #isUp = false;
@@ -96,7 +98,7 @@ export class HostNetwork {
     portRepairs: 0,
   };
 
-  /** @throws {ConfigError} for sizes that no interface can have. */
+  /** @throws {ConfigError} If the MTU is out of range. */
   constructor(options: HostNetworkOptions, deps: HostModules) {
     checkMtu(options.mtu);
     const { bridge, tapName, mtu, apiPorts, meshPort, dnsPort } = options;
@@ -138,8 +140,8 @@ export class HostNetwork {
   }
 
   /**
-   * Creates or adopts the bridge and applies the rules. May be called again.
-   * @throws {WeaveError} as `setUpBridge`; `nft-failed`
+   * Creates or adopts the bridge and applies the firewall rules. Idempotent.
+   * @throws {WeaveError} `nft-failed`, or any error from `setUpBridge`.
    */
   async setUp(): Promise<void> {
     await this.setUpBridge();
@@ -147,12 +149,13 @@ export class HostNetwork {
   }
 
   /**
-   * Creates the bridge, or adopts it with the addresses found there. Must be called before the data
-   * plane opens the TAP device: an open one means that another router runs.
-   * @returns whether the rules of an earlier run are still in force. Then traffic may go on before
-   *   `setUpRules`, which takes long on hosts with many rules.
+   * Creates the bridge, or adopts the existing bridge and its addresses. Call this before the data
+   * plane opens the TAP device, because an open device is taken to mean that another router is
+   * running.
+   * @returns Whether a previous run's rules are still in place. If so, forwarding can resume before
+   *   `setUpRules`, which is slow on hosts with many rules.
    * @throws {WeaveError} `router-running`, `bridge-type-differs`, `bridge-name-taken`,
-   *   `tool-missing`, `ip-failed`
+   *   `tool-missing` or `ip-failed`.
    */
   setUpBridge(): Promise<boolean> {
     return this.#queue.run(async () => {
@@ -161,7 +164,10 @@ export class HostNetwork {
     });
   }
 
-  /** After `setUpBridge`. @throws {WeaveError} `ip-failed`, `nft-failed` */
+  /**
+   * Applies the firewall rules and updates workload MTUs. Call this after `setUpBridge`.
+   * @throws {WeaveError} `ip-failed` or `nft-failed`.
+   */
   setUpRules(): Promise<void> {
     return this.#queue.run(async () => {
       await this.#exposures.layRules();
@@ -169,35 +175,38 @@ export class HostNetwork {
       const links = this.#bridge.links();
       this.filterBridge();
       const bridge = guardedBridge(this.#bridge.require().bridge, links);
-      await this.portSecurity.setUp(namesOf(links), () => this.#attachments.list(), bridge);
+      await this.portSecurity.setUp(linkNames(links), () => this.#attachments.list(), bridge);
       this.routes.check();
       this.#isUp = true;
     });
   }
 
   /**
-   * Makes the TAP device, which the data plane must have opened, a port of the bridge. Idempotent.
-   * @param kernelPort the device that is the port instead if the kernel forwards frames by itself,
-   *   or null; as before unless given.
+   * Attaches the TAP device to the bridge. The data plane must have opened it first. Idempotent.
+   * @param kernelPort The device to attach instead when the kernel forwards frames, or null for
+   *   none. If omitted, the previous choice is kept.
    */
   attachTap(kernelPort?: string | null): Promise<void> {
     return this.#queue.run(() => this.#bridge.attachTap(kernelPort));
   }
 
-  /** Called when somebody deleted `kernelPort`: the TAP device is the port from then on. */
+  /** Sets the callback for when the kernel port is deleted and the TAP device takes over. */
   set onKernelPortLost(listener: () => void) {
     this.#bridge.onKernelPortLost = listener;
   }
 
-  /** @returns the names of all interfaces: a port that others took off the bridge is one, too. */
+  /**
+   * Returns the names of all host interfaces, including ports that were detached from the bridge.
+   */
   interfaceNames(): Promise<ReadonlySet<string>> {
-    return this.#queue.run(async () => namesOf(this.#bridge.links()));
+    return this.#queue.run(async () => linkNames(this.#bridge.links()));
   }
 
   /**
-   * Idempotent; a repeated call with other options changes just them. `automatic` is for an address
-   * that nobody has asked for, and changes nothing of one that is there.
-   * @throws {RequestError} `network-taken`
+   * Assigns an overlay address to the host. Repeating the call only updates the options.
+   * `automatic` marks an address that the user did not request, and never modifies an existing
+   * exposure.
+   * @throws {RequestError} `network-taken` if the network conflicts with a host route.
    */
   expose(
     cidr: string,
@@ -210,15 +219,15 @@ export class HostNetwork {
       const isNew = !this.#exposures.list().some((exposure) => exposure.cidr === cidr);
       const address = parseHostCidr(cidr);
       const wider = automatic ? this.routes.widerFault(address) : null;
-      const fault = isNew ? (this.routes.addressCheck()(address) ?? wider) : null;
-      if (fault !== null) throw new RequestError('network-taken', fault, 409);
+      const problem = isNew ? (this.routes.addressCheck()(address) ?? wider) : null;
+      if (problem !== null) throw new RequestError('network-taken', problem, 409);
       if (automatic && !isNew) return;
       await this.#exposures.expose(cidr, { masquerade, automatic });
       this.routes.check();
     });
   }
 
-  /** Idempotent. */
+  /** Removes an exposed address from the host. Idempotent. */
   hide(cidr: string): Promise<void> {
     return this.#queue.run(async () => {
       await this.#exposures.hide(cidr);
@@ -226,22 +235,25 @@ export class HostNetwork {
     });
   }
 
-  /** Excludes ranges `a.b.c.d-e.f.g.h` from masquerading of traffic from outside. Idempotent. */
+  /** Exempts traffic to the given ranges (`a.b.c.d-e.f.g.h`) from masquerading. Idempotent. */
   keepSourcesTo(ranges: readonly string[]): Promise<void> {
     return this.#queue.run(() => this.#exposures.keepSourcesTo(ranges));
   }
 
-  /** For the packet filter. Idempotent. */
+  /** Updates the firewall rules for the LANs of `weave route`. Idempotent. */
   setLans(lans: Lans): Promise<void> {
     return this.#queue.run(() => this.#exposures.setLans(lans));
   }
 
-  /** Leads questions for names to the port of the name server. Idempotent. */
+  /** Redirects DNS queries to the port that the DNS server listens on. Idempotent. */
   setNameServer(server: NameServerPlace): Promise<void> {
     return this.#queue.run(() => this.#exposures.setNameServer(server));
   }
 
-  /** Other hosts of the mesh, about which workloads must not tell this one anything. */
+  /**
+   * Sets the underlay addresses of the other hosts. ICMP errors from workloads about these
+   * addresses are dropped.
+   */
   setNeighbours(addresses: readonly Ip[]): void {
     this.#exposures.setNeighbours(addresses);
   }
@@ -254,7 +266,7 @@ export class HostNetwork {
     return this.#queue.run(() => this.#attachments.list());
   }
 
-  /** @returns MAC address, MTU and addresses of the bridge, of both families. */
+  /** Returns the bridge's MAC address, MTU, and IPv4 and IPv6 addresses. */
   bridgeState(): Promise<{ readonly mac: Mac; readonly mtu: number; readonly cidrs: string[] }> {
     return this.#queue.run(async () => {
       const { bridge } = this.#bridge.require();
@@ -264,18 +276,18 @@ export class HostNetwork {
   }
 
   /**
-   * Repairs whatever differs from the desired state; called every few seconds.
-   * @returns whether anything had to be repaired.
+   * Repairs any drift from the desired state, and returns whether there was any. Called every few
+   * seconds.
    */
   reconcile(nowMs = this.#deps.env.clock.nowMs()): Promise<boolean> {
     return this.#queue.run(() => this.#reconcile(nowMs));
   }
 
   async #reconcile(nowMs: number): Promise<boolean> {
-    // Before `setUp` and after `tearDown` there is no desired state.
+    // There is no desired state before `setUp` or after `tearDown`.
     if (!this.#isUp) return false;
     const counters = this.#counters;
-    const before = repairsOf(counters);
+    const before = totalRepairs(counters);
     let links = this.#bridge.links();
     const wanted = (link: LinkState): boolean => link.name === this.#options.bridge;
     if (!links.some(wanted)) {
@@ -306,48 +318,51 @@ export class HostNetwork {
     ip.change(netns.host, this.#snooping.review(bridge, links, nowMs));
     ip.change(netns.host, this.#aliases.review(bridge.name, links));
     const guarded = guardedBridge(bridge, links);
-    await this.portSecurity.review(namesOf(links), guarded);
+    await this.portSecurity.review(linkNames(links), guarded);
     health.set('full tables', this.#fullTables.check(netns.readTables(netns.host)));
-    return repairsOf(counters) > before;
+    return totalRepairs(counters) > before;
   }
 
   /**
-   * Why this host needs every multicast group, whatever workloads report: the end of a sentence, or
-   * null. Known after `reconcile`.
+   * The reason why this host must receive all multicast regardless of IGMP reports, or null if
+   * there is none. It is a sentence fragment, and is updated by `reconcile`.
    */
   get groupsFault(): string | null {
-    return this.#snooping.hasOriginals ? 'it has containers that Weave Net 2 attached' : null;
+    return this.#snooping.hasOriginals ? 'it has containers attached by Weave Net 2' : null;
   }
 
-  /** Tries out what the packet filter does with such packets. @throws {RequestError} */
-  askPacketFilter(questions: readonly PacketQuestion[]): Promise<PacketVerdict[]> {
+  /**
+   * Traces probe packets through the firewall and returns the verdicts.
+   * @throws {RequestError} If the kernel cannot trace packets.
+   */
+  askPacketFilter(queries: readonly PacketQuestion[]): Promise<PacketVerdict[]> {
     const { bridge } = this.#options;
-    return this.#questions.run(async () => {
+    return this.#probeQueue.run(async () => {
       const workloads = await this.attachments();
       return askPacketFilter(
-        questions,
+        queries,
         { bridge, links: this.#bridge.links(), workloads },
         this.#deps,
       );
     });
   }
 
-  /** Why network policies do not hold between pods of this host, in a sentence; null: they do. */
+  /** The reason why network policies are not enforced between local pods, or null if they are. */
   get policyFault(): string | null {
     return this.#netfilter?.fault ?? null;
   }
 
-  /** Packets between workloads pass the packet filter. To be called each second. */
+  /** Ensures that bridged packets between workloads traverse netfilter. Call this every second. */
   filterBridge(): void {
     if (this.#netfilter?.check()) this.#counters.ruleRepairs += 1;
-    const fault = this.policyFault;
-    const what = 'network policies and services fail between pods of this host';
-    this.#deps.env.health.set('filter of the bridge', fault && `${what}: ${fault}`);
+    const problem = this.policyFault;
+    const what = 'network policies and Services do not work between pods on this host';
+    this.#deps.env.health.set('filter of the bridge', problem && `${what}: ${problem}`);
   }
 
   /**
-   * For `weave reset`: removes rules and interfaces, those of workloads included.
-   * @throws {WeaveError} `reset-incomplete`
+   * Removes all rules and interfaces, including those in workloads, for `weave reset`.
+   * @throws {WeaveError} `reset-incomplete` if anything could not be removed.
    */
   tearDown(): Promise<void> {
     return this.#queue.run(async () => {
@@ -371,10 +386,10 @@ function guardedBridge({ name, mtu, mac }: LinkState, links: readonly LinkState[
   return { mtu, mac, otherPorts, hasNetworks: !others.every(leadsToMachine) };
 }
 
-const namesOf = (links: readonly LinkState[]): ReadonlySet<string> =>
+const linkNames = (links: readonly LinkState[]): ReadonlySet<string> =>
   new Set(links.map(({ name }) => name));
 
-function repairsOf(counters: HostCounters): number {
+function totalRepairs(counters: HostCounters): number {
   const { ruleRepairs, bridgeRepairs, tapRepairs, addressRepairs, portRepairs } = counters;
   return ruleRepairs + bridgeRepairs + tapRepairs + addressRepairs + portRepairs;
 }

@@ -82,11 +82,11 @@ export function createHost(config: HostConfig, deps: HostDeps): Host {
     metrics: hostMetrics,
     hasBridge: () => readBridgeMac(bridge, hostModules) !== null,
     watch: (onChecked) => {
-      env.scheduler.every(5000, 'the host network', async () => {
+      env.scheduler.every(5000, 'host network reconciliation', async () => {
         await host.reconcile();
         onChecked(host.groupsFault);
       });
-      env.scheduler.every(1000, 'the filter of the bridge', () => host.filterBridge());
+      env.scheduler.every(1000, 'bridge netfilter check', () => host.filterBridge());
     },
     stop: () => host.filter.stop(),
   };

@@ -1,20 +1,23 @@
 /**
- * Runs jobs one at a time, in order, and refuses more when too many are pending. A job can take the
- * kernel milliseconds without a pause, so the event loop goes on with others before the next one.
+ * A bounded FIFO queue that runs one job at a time. It yields to the event loop between jobs,
+ * because a job can block in the kernel for several milliseconds.
  */
 import { RequestError } from '../core/errors.js';
 
 export class JobQueue {
   readonly #limit: number;
   #tail: Promise<unknown> = Promise.resolve();
-  /** BOUNDED by the limit: callers beyond it are refused. */
+  /** The number of pending jobs. BOUNDED by `#limit`, beyond which jobs are rejected. */
   #waiting = 0;
 
   constructor(limit: number) {
     this.#limit = limit;
   }
 
-  /** @throws {RequestError} `host-busy` (503) if too many jobs are pending; errors of the job. */
+  /**
+   * Queues a job and returns its result.
+   * @throws {RequestError} `host-busy` (503) if too many jobs are pending.
+   */
   run<T>(job: () => Promise<T>): Promise<T> {
     if (this.#waiting >= this.#limit) {
       const text = 'too many pending changes to the host network; try again';
@@ -24,7 +27,7 @@ export class JobQueue {
     const result = this.#tail.then(job).finally(() => {
       this.#waiting -= 1;
     });
-    // The next job runs even if this one fails; the error goes to the caller of this one.
+    // A failed job rejects only its own caller, and does not stop the queue.
     this.#tail = result.catch(() => {}).then(() => new Promise(setImmediate));
     return result;
   }

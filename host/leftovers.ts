@@ -1,8 +1,8 @@
 /**
- * All that Weave Net leaves on a host outside its own folders and its log. `weave reset`,
- * `weave doctor` and the uninstallation know it from this list alone. Each thing is recognised by
- * what other programs keep when they save, sort or restore it, never by a comment.
- * test/e2e/host/leftovers.test.ts disturbs all of it, and finds what is left without being listed.
+ * Lists everything that Weave Net creates on a host, apart from its own directories and log. `weave
+ * reset`, `weave doctor` and the uninstaller all rely on this list. Items are identified by
+ * properties that survive being saved and restored by other tools, never by comments.
+ * test/e2e/host/leftovers.test.ts checks that the list is complete.
  * Source: docs/reference/host-network.md 3.
  */
 import { existsSync, readdirSync, readFileSync, readlinkSync, rmSync } from 'node:fs';
@@ -48,32 +48,31 @@ import { answerRoutes } from './linux/reply-routes.js';
 import { underlayRoutes } from './linux/underlay-routes.js';
 
 export interface Leftover {
-  /** For people. */
+  /** A human-readable name for this kind of resource. */
   readonly what: string;
-  /** @returns what is there, as often as it is there. */
+  /** Returns a description of each existing instance, including duplicates. */
   find(): readonly string[];
-  /** All of it. */
+  /** Removes all instances. */
   remove(): unknown;
 }
 
 /**
- * Every interface `vethwe…` is one, those of workloads and of Weave Net 2 included. Rules that
- * Weave Net 2 made with iptables are none.
- * @returns in the order in which they are to be removed.
+ * Returns the kinds of resources to remove, in removal order. This includes every `vethwe*`
+ * interface, even those created by Weave Net 2, but not Weave Net 2's iptables rules.
  */
 export function leftoversOn(bridge: string, deps: HostModules): readonly Leftover[] {
   const root = hostRootOf(deps.netns.host.inode);
   return [
-    ...inPacketFilter(bridge, deps),
-    ...inKernel(bridge, deps),
-    ...(root === null ? [] : inFiles(root)),
+    ...firewallLeftovers(bridge, deps),
+    ...kernelLeftovers(bridge, deps),
+    ...(root === null ? [] : fileLeftovers(root)),
   ];
 }
 
 const TABLES: readonly TableName[] = [
   { family: 'ip', name: NFT_TABLE },
   { family: 'ip6', name: NFT_TABLE },
-  // May be left of a router that was killed.
+  // The probe tables remain if the router is killed during a trace.
   { family: 'ip', name: PROBE_TABLE },
   { family: 'ip6', name: PROBE_TABLE },
   { family: 'inet', name: NPC_NFT_TABLE },
@@ -83,7 +82,7 @@ const TABLES: readonly TableName[] = [
   { family: 'bridge', name: RULE_TABLE },
 ];
 
-function inPacketFilter(bridge: string, deps: HostModules): readonly Leftover[] {
+function firewallLeftovers(bridge: string, deps: HostModules): readonly Leftover[] {
   const { nft, netns } = deps;
   const { host } = netns;
   const chains = (): readonly ListedChain[] => nft.listChains(host);
@@ -94,7 +93,7 @@ function inPacketFilter(bridge: string, deps: HostModules): readonly Leftover[] 
     );
   return [
     {
-      what: 'rules in tables of other firewalls',
+      what: 'rules in other firewalls',
       find: () =>
         chains()
           .filter(isOurs)
@@ -117,7 +116,7 @@ function inPacketFilter(bridge: string, deps: HostModules): readonly Leftover[] 
   ];
 }
 
-function inKernel(bridge: string, deps: HostModules): readonly Leftover[] {
+function kernelLeftovers(bridge: string, deps: HostModules): readonly Leftover[] {
   const { ip, netns, sysctl } = deps;
   const { host } = netns;
   const isOurs = ({ name, group }: LinkState): boolean =>
@@ -142,7 +141,7 @@ function inKernel(bridge: string, deps: HostModules): readonly Leftover[] {
       remove: async () => {
         const all = ip.links(host);
         const found = all.find(({ name }) => name === bridge);
-        // They lead to the workloads, where we have rules, too.
+        // Remove the rules inside workloads first, because workloads are found through their ports.
         const workloads = { require: () => ({ bridge: found as LinkState, links: all }) };
         if (found !== undefined) await new Attachments(workloads, deps).removeRules();
         const ends = await Promise.allSettled(links().map(({ index }) => ip.remove(index)));
@@ -157,11 +156,11 @@ function inKernel(bridge: string, deps: HostModules): readonly Leftover[] {
   ];
 }
 
-/** @param root where the host's files are. */
-function inFiles(root: string): readonly Leftover[] {
+/** Returns the resources in the host's file system, which is mounted at `root`. */
+function fileLeftovers(root: string): readonly Leftover[] {
   const hosts = (): string => hostFile(root, HOSTS_FILE);
   const sockets = Object.values(PLUGIN_SOCKETS);
-  /** Its name follows from `WantedBy` in the unit. */
+  /** The symlink that enables the service. Its location follows from the unit's `WantedBy`. */
   const unit = '/etc/systemd/system/multi-user.target.wants/weave.service';
   return [
     {
@@ -169,33 +168,35 @@ function inFiles(root: string): readonly Leftover[] {
       find: () => meshHosts(readIfFile(hosts()) ?? ''),
       remove: () => editFile(hosts(), (text) => withMeshHosts(text, []), { encoding: 'latin1' }),
     },
-    files('name servers of network namespaces', () => writtenResolvers(root), removeResolver),
-    files('sockets of Docker plugins', () => {
-      // A router that is ending removes those that it listens on.
+    files('resolv.conf files of network namespaces', () => writtenResolvers(root), removeResolver),
+    files('Docker plugin sockets', () => {
+      // Skip sockets that are in use. A router that is shutting down removes its own sockets.
       const used = readFileSync('/proc/net/unix', 'utf8');
       const idle = sockets.filter((path) => !used.includes(path));
       return idle.map((path) => `${root}${path}`).filter(existsSync);
     }),
-    files('start at boot', () => (isOwnUnit(readIfFile(unit) ?? '') ? [`${root}${unit}`] : [])),
+    files('enabled systemd unit', () =>
+      isOwnUnit(readIfFile(unit) ?? '') ? [`${root}${unit}`] : [],
+    ),
     cniConfiguration(`${root}/etc/cni/net.d`),
     cniPlugins(`${root}/opt/cni/bin`),
   ];
 }
 
-/** @param folder where the container runtime looks for configurations. */
-export const cniConfiguration = (folder: string): Leftover =>
+/** Describes Weave Net's CNI configuration files in the runtime's configuration directory. */
+export const cniConfiguration = (directory: string): Leftover =>
   files('CNI configuration', () =>
-    inFolder(folder, (name) => [CONFLIST_FILE, SUSPENDED_FILE, OLD_CONFIG_FILE].includes(name)),
+    filesIn(directory, (name) => [CONFLIST_FILE, SUSPENDED_FILE, OLD_CONFIG_FILE].includes(name)),
   );
 
-/** @param folder where it looks for plugins. */
-export const cniPlugins = (folder: string): Leftover =>
+/** Describes Weave Net's CNI plugin files in the runtime's plugin directory. */
+export const cniPlugins = (directory: string): Leftover =>
   files('CNI plugins', () =>
-    inFolder(
-      folder,
+    filesIn(
+      directory,
       (name) =>
         [...PLUGIN_NAMES, LIBRARY_FOLDER].includes(name) ||
-        [name, linkTarget(join(folder, name))].some(
+        [name, linkTarget(join(directory, name))].some(
           (file) => file.startsWith(PLUGIN_FILE_PREFIX) || file.startsWith(REFERENCE_PREFIX),
         ),
     ),
@@ -213,11 +214,11 @@ const files = (
   },
 });
 
-const inFolder = (folder: string, isOurs: (name: string) => boolean): string[] =>
-  existsSync(folder)
-    ? readdirSync(folder)
+const filesIn = (directory: string, isOurs: (name: string) => boolean): string[] =>
+  existsSync(directory)
+    ? readdirSync(directory)
         .filter(isOurs)
-        .map((name) => join(folder, name))
+        .map((name) => join(directory, name))
     : [];
 
 function linkTarget(path: string): string {
@@ -228,25 +229,36 @@ function linkTarget(path: string): string {
   }
 }
 
-/** A kernel without a feature has nothing of ours in it. */
+/**
+ * Error codes that mean that the kernel lacks a feature, in which case there is nothing to remove.
+ */
 const NO_SUCH_FEATURE = ['EPROTONOSUPPORT', 'EAFNOSUPPORT', 'EOPNOTSUPP', 'EINVAL'];
 
-/** @throws {WeaveError} `leftovers-unknown` */
+/**
+ * Returns the existing instances of a resource.
+ * @throws {WeaveError} `leftovers-unknown` if they cannot be listed.
+ */
 function found({ what, find }: Leftover): readonly string[] {
   try {
     return find();
   } catch (error) {
     const { cause = error } = error as Error;
     if (NO_SUCH_FEATURE.includes(errorCode(cause))) return [];
-    throw new WeaveError('leftovers-unknown', `cannot look for ${what}: ${errorText(error)}`);
+    throw new WeaveError('leftovers-unknown', `failed to list ${what}: ${errorText(error)}`);
   }
 }
 
-/** @returns a line for each thing that is there, as often as it is there. @throws {WeaveError} */
+/**
+ * Returns one line for each existing resource.
+ * @throws {WeaveError} `leftovers-unknown` if any kind of resource cannot be listed.
+ */
 export const listLeftovers = (leftovers: readonly Leftover[]): string[] =>
   leftovers.flatMap((leftover) => found(leftover).map((one) => `${leftover.what}: ${one}`));
 
-/** @returns a message for each that could not be removed, or not be looked for. */
+/**
+ * Removes all resources. Returns an error message for each kind that could not be listed or
+ * removed.
+ */
 export async function removeLeftovers(leftovers: readonly Leftover[]): Promise<string[]> {
   const problems: string[] = [];
   for (const leftover of leftovers) {
@@ -257,7 +269,7 @@ export async function removeLeftovers(leftovers: readonly Leftover[]): Promise<s
 
 async function remove(leftover: Leftover): Promise<void> {
   if (found(leftover).length === 0) return;
-  let reason = 'another program has put them back';
+  let reason = 'another program recreated them';
   try {
     await leftover.remove();
   } catch (error) {

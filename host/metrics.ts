@@ -5,7 +5,7 @@ import { counter, gauge, type MetricFamily } from '../core/metrics.js';
 export const hostMetrics: readonly MetricFamily<Report>[] = [
   counter(
     'weave_port_frames_dropped_total',
-    'Frames of workloads dropped where they enter the bridge, by port and reason.',
+    'Workload frames dropped on ingress to the bridge, by port and reason.',
     ({ WeaveNet: extras }) =>
       (extras?.Ports?.Dropped ?? []).map(({ Port: port, Reason: reason, Frames }) => [
         { port, reason },
@@ -14,7 +14,7 @@ export const hostMetrics: readonly MetricFamily<Report>[] = [
   ),
   gauge(
     'weave_pods_closed',
-    'Pods that nothing reaches until their network policies are laid.',
+    'Pods isolated until their network policies are applied.',
     ({ WeaveNet: extras }) => extras?.Ports?.Closed ?? 0,
   ),
 ];

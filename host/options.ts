@@ -7,23 +7,22 @@ import { DEFAULT_MTU } from '../core/limits.js';
 import { flag, integer, oneOf, path, text, type ValuesOf, value } from '../core/option-spec.js';
 
 /**
- * The original's script passes it, always with this name. Network managers, firewalls and remedies
- * know the bridge by it, and so do commands while no router runs.
+ * Accepts only the default bridge name, which Weave Net 2's script always passes. The name is fixed
+ * because network manager configuration, firewall advice and offline commands depend on it.
  */
-const bridgeName = text(
-  `"${DEFAULT_BRIDGE_NAME}", as the bridge can't have another name`,
-  (value) => (value === DEFAULT_BRIDGE_NAME ? value : undefined),
+const bridgeName = text(`"${DEFAULT_BRIDGE_NAME}", the only supported bridge name`, (value) =>
+  value === DEFAULT_BRIDGE_NAME ? value : undefined,
 );
 
 export const bridgeOptions = {
   'weave-bridge': value(
     bridgeName,
-    'for scripts of Weave Net 2; the bridge has no other name',
+    'accepted for compatibility with Weave Net 2; the bridge name cannot be changed',
     DEFAULT_BRIDGE_NAME,
   ),
   mtu: value(
     integer(576, 65535, true),
-    `MTU of the bridge; 0 keeps that of an existing one (new bridge: ${DEFAULT_MTU})`,
+    `bridge MTU; 0 keeps the MTU of an existing bridge, or uses ${DEFAULT_MTU} for a new one`,
     '0',
     'WEAVE_MTU',
   ),
@@ -31,7 +30,7 @@ export const bridgeOptions = {
 
 export const ipv6RouterOptions = {
   'allow-ipv6-routers': flag(
-    'let workloads send router advertisements and DHCPv6 answers; give it on all hosts',
+    'allow workloads to send router advertisements and DHCPv6 replies; set on all hosts',
     'WEAVE_ALLOW_IPV6_ROUTERS',
   ),
 };
@@ -39,14 +38,14 @@ export const ipv6RouterOptions = {
 export const portSecurityOptions = {
   'port-security': value(
     oneOf(['pods', 'off']),
-    'pods: Kubernetes pods can send from their own addresses only; off: from any address',
+    'pods: restrict Kubernetes pods to their own source addresses; off: allow any address',
     'pods',
     'WEAVE_PORT_SECURITY',
   ),
 };
 
 export const procPathOptions = {
-  'proc-path': value(path, "where the host's proc file system is mounted", '/proc'),
+  'proc-path': value(path, "mount point of the host's /proc", '/proc'),
 };
 
 type HostValues = ValuesOf<
@@ -61,11 +60,11 @@ export type HostOwnConfig = Readonly<ReturnType<typeof buildHostConfig>>;
 export function buildHostConfig(values: HostValues) {
   return {
     bridge: values['weave-bridge'],
-    /** Bytes; null: keep the MTU of an existing bridge, 1376 for a new one. */
+    /** The MTU in bytes. If null, an existing bridge keeps its MTU and a new bridge gets 1376. */
     mtu: values.mtu === 0 ? null : values.mtu,
-    /** Pods of Kubernetes send with their own addresses only. */
+    /** Whether Kubernetes pods may only send from their own addresses. */
     portSecurity: values['port-security'] === 'pods',
-    /** Workloads may set up the IPv6 of others, by router advertisements and DHCPv6. */
+    /** Whether workloads may send router advertisements and DHCPv6 replies. */
     allowsIpv6Routers: values['allow-ipv6-routers'],
     procPath: values['proc-path'],
   };

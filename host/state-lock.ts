@@ -1,7 +1,7 @@
 /**
  * Ensures that only one router at a time uses the stored state and the host's network. The lock
- * file is in the folder of the state, so that it also works between containers that share that
- * folder. The kernel releases the lock when the process ends. Nothing is ever written to the file.
+ * file is in the state directory, so it also works between containers that share that directory.
+ * The kernel releases the lock when the process exits. The file is always empty.
  */
 
 import { closeSync, existsSync, mkdirSync, openSync } from 'node:fs';
@@ -12,26 +12,32 @@ import type { Clock } from '../core/clock.js';
 import { errorCode, errorText, WeaveError } from '../core/errors.js';
 import { tryLock } from '../sys/file-lock.js';
 
-/** On average, half of it is added to the pause of an upgrade. */
+/** The polling interval. On average, half of it is added to the downtime of an upgrade. */
 const POLL_MS = 10;
 
-const NO_ROOM: ReadonlySet<string> = new Set(['EROFS', 'ENOSPC', 'EDQUOT']);
+const UNWRITABLE_CODES: ReadonlySet<string> = new Set(['EROFS', 'ENOSPC', 'EDQUOT']);
 
-const nearestFolder = (path: string): string =>
-  existsSync(path) ? path : nearestFolder(dirname(path));
+const nearestExistingDirectory = (path: string): string =>
+  existsSync(path) ? path : nearestExistingDirectory(dirname(path));
 
 export class StateLock {
   readonly path: string;
   readonly #clock: Clock;
   #fd: number | null = null;
 
-  /** @param dbPrefix `--db-prefix`; the file is this plus `lock`. */
+  /**
+   * @param options.dbPrefix The value of `--db-prefix`. The lock file's path is this prefix
+   *   followed by `lock`.
+   */
   constructor(options: { readonly dbPrefix: string }, modules: { readonly clock: Clock }) {
     this.path = `${options.dbPrefix}${StateFile.lock}`;
     this.#clock = modules.clock;
   }
 
-  /** @returns whether this process holds the lock. @throws {WeaveError} `state-unwritable` */
+  /**
+   * Tries to take the lock, and returns whether this process now holds it.
+   * @throws {WeaveError} `state-unwritable` if the lock file cannot be opened.
+   */
   tryAcquire(): boolean {
     if (this.#fd !== null) return true;
     let fd: number | null = null;
@@ -46,7 +52,7 @@ export class StateLock {
     return this.#fd !== null;
   }
 
-  /** Whether no router runs. */
+  /** Returns whether the lock is available, which means that no router is running. */
   isFree(): boolean {
     try {
       return this.tryAcquire();
@@ -57,21 +63,24 @@ export class StateLock {
     }
   }
 
-  /** Where no file can be made, on a full or read-only disk, the folder itself is locked. */
+  /**
+   * Opens the lock file. If it cannot be created because the disk is full or read-only, opens the
+   * directory instead.
+   */
   #open(): number {
-    const folder = dirname(this.path);
+    const directory = dirname(this.path);
     try {
-      mkdirSync(folder, { recursive: true, mode: 0o700 });
+      mkdirSync(directory, { recursive: true, mode: 0o700 });
       return openSync(this.path, 'a', 0o600);
     } catch (error) {
-      if (!NO_ROOM.has(errorCode(error))) throw error;
-      return openSync(existsSync(this.path) ? this.path : nearestFolder(folder), 'r');
+      if (!UNWRITABLE_CODES.has(errorCode(error))) throw error;
+      return openSync(existsSync(this.path) ? this.path : nearestExistingDirectory(directory), 'r');
     }
   }
 
   /**
-   * Waits until the lock is released.
-   * @throws {WeaveError} `state-in-use` after `limitMs`, `state-unwritable`.
+   * Takes the lock, waiting up to `limitMs` for it to be released.
+   * @throws {WeaveError} `state-in-use` on timeout, or `state-unwritable`.
    */
   async acquire(limitMs: number): Promise<void> {
     const endMs = this.#clock.nowMs() + limitMs;

@@ -8,22 +8,22 @@ import type {
 
 export interface AttachOptions {
   readonly multicastRoute: boolean;
-  /** Exact addresses may be in use elsewhere. */
+  /** Whether the requested addresses may also be in use elsewhere. */
   readonly anycast?: boolean;
   /**
-   * Valid and fully qualified. Names outside our domain are ignored. null: not even a container's
-   * own name.
+   * Valid, fully qualified DNS names to register. Names outside the overlay's domain are ignored.
+   * If null, not even the container's own name is registered.
    */
   readonly names?: readonly string[] | null;
-  /** Remembered for when the container starts anew; see `AttachRequest`. */
+  /** The /etc/hosts entries to restore when the container restarts. See `AttachRequest`. */
   readonly hosts?: HostsWishes | null;
 }
 
 export interface ExposeOptions {
   readonly masquerade: boolean;
-  /** As in `AttachOptions`. */
+  /** Whether the requested addresses may also be in use elsewhere. */
   readonly anycast?: boolean;
-  /** See `ExposureRecord`. */
+  /** Whether the address is being assigned automatically rather than by the user. */
   readonly automatic?: boolean;
 }
 
@@ -34,27 +34,36 @@ export interface CallOptions {
 
 export interface AttachControl {
   /**
-   * May wait until the allocator has free addresses.
-   * @param addresses as in `AttachRequest`.
-   * @returns `a.b.c.d/n` each, now present on the workload.
+   * Attaches a workload, and returns the resulting addresses in CIDR notation. This may wait until
+   * the allocator has free addresses.
+   * @param addresses Address arguments, as in `AttachRequest`.
    */
   attach(
     target: string,
     addresses: readonly string[],
     options: AttachOptions & CallOptions,
   ): Promise<readonly string[]>;
-  /** See `gateway` of `AttachRequest`. @returns why the workload reaches nobody; null: it does. */
+  /**
+   * Makes this host the workload's default gateway and DNS server. Returns a warning if that does
+   * not give the workload external access, or null.
+   */
   leadOut(target: string, options: CallOptions): Promise<string | null>;
-  /** @returns the addresses that were removed. */
+  /** Removes addresses from a workload, and returns the ones that were removed. */
   detach(target: string, addresses: readonly string[]): Promise<readonly string[]>;
   list(): Promise<readonly AttachmentView[]>;
 
-  /** Idempotent. @param addresses as in `ExposeRequest`. @returns `a.b.c.d/n` each. */
+  /**
+   * Adds overlay addresses to the host, and returns them in CIDR notation. Idempotent.
+   * @param addresses Address arguments, as in `ExposeRequest`.
+   */
   expose(
     addresses: readonly string[],
     options: ExposeOptions & CallOptions,
   ): Promise<readonly string[]>;
-  /** Idempotent. @returns the addresses that are no longer exposed. */
+  /**
+   * Removes overlay addresses from the host, and returns the ones that are no longer exposed.
+   * Idempotent.
+   */
   hide(addresses: readonly string[]): Promise<AddressesReply>;
   exposures(): Promise<readonly ExposureView[]>;
 }

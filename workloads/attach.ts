@@ -1,7 +1,8 @@
 /**
- * What `weave attach`, `detach`, `expose`, `hide` and `ps` do. Each change has the same steps:
+ * Implements `weave attach`, `detach`, `expose`, `hide` and `ps`. Every change goes through the
+ * same steps:
  *
- *   address and interface (addresses/assign-addresses.ts) ─> book ─> names ─> gateway ─> disk
+ *    address and interface (addresses/assign-addresses.ts) ─> registry ─> DNS ─> gateway ─> disk
  */
 
 import { attachmentOf } from '../api/cni.js';
@@ -34,7 +35,10 @@ import type { Wish } from './registry/workload-book.js';
 import type { WorkloadStore } from './registry/workload-store.js';
 import type { MachineService } from './vms/machine-service.js';
 
-/** How long an address for this host may take; the workload has its own by then. */
+/**
+ * How long to wait for a gateway address for this host, after the workload has received its own
+ * address.
+ */
 const GATEWAY_TIMEOUT_MS = 5_000;
 
 export interface AttachmentsConfig {
@@ -45,7 +49,7 @@ export interface AttachmentsConfig {
   readonly hostRoot: string;
 }
 
-/** The host's addresses on the overlay, as stored by host/. Null means that it has yet to get one. */
+/** The host's stored overlay addresses. `exposures` is null if the host has never had one. */
 export interface StoredExposures {
   exposures: ExposureRecord[] | null;
 }
@@ -60,11 +64,11 @@ export interface AttachmentsDeps {
   readonly workloadStore: WorkloadStore;
   readonly store: StoredState<StoredExposures>;
   readonly probes: AddressProbes;
-  /** null: off. */
+  /** The address service, or null if IPAM is disabled. */
   readonly ipam: AddressService | null;
-  /** null: the allocator is off. */
+  /** The VM service, or null if IPAM is disabled. */
   readonly machines: MachineService | null;
-  /** null: off. */
+  /** The name service, or null if DNS is disabled. */
   readonly names: NameService | null;
 }
 
@@ -73,7 +77,10 @@ export class Attachments implements AttachControl {
   readonly #deps: AttachmentsDeps;
   readonly #addressing: Addressing;
   readonly reconciler: Reconciler;
-  /** Any user of this host may ask as often as they like. */
+  /**
+   * Lists the attachments. Concurrent calls share one scan, because any local user can call this at
+   * any rate.
+   */
   readonly list = singleFlight(() => this.#list());
 
   constructor(config: AttachmentsConfig, deps: AttachmentsDeps) {
@@ -109,27 +116,30 @@ export class Attachments implements AttachControl {
       nameless: names === null ? cidrs : [],
     });
     await dns?.workloadAttached(id, hostModules.twins.completeTexts(cidrs), names ?? []);
-    // A router that is killed now attaches it again at its next start.
+    // Flush before returning, so that the attachment survives a router crash.
     await workloadStore.flush();
     return cidrs;
   }
 
-  /** For the book: a container has started without what it had. */
+  /** Restores the addresses, names and /etc/hosts entries of a restarted container. */
   async attachAgain(
     container: string,
     addresses: readonly string[],
-    wish: Wish,
+    spec: Wish,
   ): Promise<readonly string[]> {
-    const { id, cidrs } = await this.#addressing.attach(container, addresses, wish);
+    const { id, cidrs } = await this.#addressing.attach(container, addresses, spec);
     const { names, hostModules } = this.#deps;
-    await names?.workloadAttached(id, hostModules.twins.completeTexts(cidrs), wish.names);
+    await names?.workloadAttached(id, hostModules.twins.completeTexts(cidrs), spec.names);
     const { engineSockets } = this.#config;
-    const surroundings = { engineSockets, log: this.#deps.env.log };
-    if (wish.hosts !== null) await restoreHosts(container, cidrs, wish.hosts, surroundings);
+    const restoreDeps = { engineSockets, log: this.#deps.env.log };
+    if (spec.hosts !== null) await restoreHosts(container, cidrs, spec.hosts, restoreDeps);
     return cidrs;
   }
 
-  /** Containers have a route and a resolver of their engine, or none on purpose. */
+  /**
+   * Makes this host the gateway of a network namespace. Containers are skipped, because their
+   * engine manages their default route and resolver.
+   */
   async leadOut(target: string, { signal }: CallOptions): Promise<string | null> {
     const { workloads, host, hostModules } = this.#deps;
     const { id, addresses } = await workloads.identify(target);
@@ -149,9 +159,10 @@ export class Attachments implements AttachControl {
       }
     } catch (error) {
       if (!(error instanceof RequestError)) throw error;
-      return `${target}: no default route and no name server: ${error.message}`;
+      return `${target} has no default route or DNS server: ${error.message}`;
     } finally {
-      // Without one now, it gets it as soon as this host has an address there.
+      // Record the routes even on failure, so that they are added once this host has an address in
+      // the subnet.
       if (!workloads.book.isLed(id)) workloads.lead(id, ROUTES_OUT);
     }
     await this.reconciler.check();
@@ -189,7 +200,8 @@ export class Attachments implements AttachControl {
     const mac = formatMac(bridge.mac);
     const own = { target: EXPOSE_IDENT, container: null, mac, cidrs: bridge.cidrs };
     const machines = this.#deps.machines?.list() ?? [];
-    // A container of others is seen in both ways.
+    // A container attached by another tool appears both as a workload and as a VM, so list it only
+    // once.
     const known = new Set(machines.map((machine) => machine.mac));
     const workloads = (await this.listWorkloads()).filter((one) => !known.has(one.mac));
     return [
@@ -199,7 +211,7 @@ export class Attachments implements AttachControl {
     ];
   }
 
-  /** Those with an interface that the router has made. */
+  /** Lists the workloads on the bridge, with their container IDs and names. */
   async listWorkloads() {
     const { host, hostModules } = this.#deps;
     const workloads = await host.attachments();
@@ -214,7 +226,7 @@ export class Attachments implements AttachControl {
     return workloads.map((workload) => {
       const id = idOf(workload);
       const container = id === undefined ? null : { id, name: names.get(id) ?? null };
-      // Other programs change the texts of interfaces; the book knows whose they are.
+      // Prefer the registry's ID, because other programs may overwrite interface aliases.
       return { ...workload, target: ports.get(workload.portName) ?? workload.target, container };
     });
   }
@@ -231,22 +243,22 @@ export class Attachments implements AttachControl {
   }
 
   /**
-   * After a start. An address that this host got by itself goes with `--no-expose`; one of a range
-   * that is no longer in force is replaced.
+   * Removes outdated exposed addresses at startup. An automatic address is removed if `--no-expose`
+   * is set, and an address from the previous range is replaced.
    */
-  async reviewExposures(formerRange: Cidr | null): Promise<void> {
+  async reviewExposures(previousRange: Cidr | null): Promise<void> {
     const { exposesItself, ipam } = this.#config;
     const isIn = (range: Cidr | null, cidr: string): boolean =>
       range !== null && cidrContains(range, parseCidr(cidr).address);
-    const isLeft = (cidr: string): boolean =>
-      ipam !== null && isIn(formerRange, cidr) && !isIn(ipam.universe, cidr);
+    const isOutdated = (cidr: string): boolean =>
+      ipam !== null && isIn(previousRange, cidr) && !isIn(ipam.universe, cidr);
     const exposures = this.#deps.host.exposures();
-    const wrong = exposures.filter(
-      ({ cidr, automatic }) => (automatic && !exposesItself) || isLeft(cidr),
+    const outdated = exposures.filter(
+      ({ cidr, automatic }) => (automatic && !exposesItself) || isOutdated(cidr),
     );
-    if (wrong.length === 0) return;
-    await this.hide(wrong.map(({ cidr }) => cidr));
-    if (exposesItself && wrong.length === exposures.length) {
+    if (outdated.length === 0) return;
+    await this.hide(outdated.map(({ cidr }) => cidr));
+    if (exposesItself && outdated.length === exposures.length) {
       this.#deps.store.update({ exposures: null });
     }
   }

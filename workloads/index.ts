@@ -91,7 +91,7 @@ export interface WorkloadsDeps {
   readonly shutdown: Pick<Shutdown, 'add'>;
 }
 
-/** The parts that other features use. A part that is disabled is null. */
+/** The components that other features use. A disabled component is null. */
 interface WorkloadParts {
   readonly workloads: BookRunner;
   readonly workloadStore: WorkloadStore;
@@ -105,7 +105,7 @@ interface WorkloadParts {
   readonly serving: Promise<void>;
 }
 
-/** The features that start after this one, and that its last phase calls. */
+/** The features that start later and are needed by `finishStart`. */
 interface LaterFeatures extends Pick<RenumberDeps, 'docker' | 'cni'> {
   readonly rules: { admit(id: string): Promise<void> };
 }
@@ -114,21 +114,23 @@ export interface Workloads extends Feature, WorkloadParts {
   /** Starts the periodic checks of gateways, bridge loops and warnings. */
   watch(loops: LoopListener): void;
   /**
-   * Starts to give the host its address and to reattach restarted containers.
-   * @param previousRange The result of `resolveRange`.
+   * Starts assigning the host's address and reattaching restarted containers.
+   * @param previousRange The previous range returned by `resolveRange`.
    */
   serve(previousRange: Cidr | null): Promise<void>;
   /** Starts the DHCP server and the renumbering of workloads whose addresses conflict. */
   finishStart(features: LaterFeatures): void;
-  /** Stops giving the host an address. This is the first step of `weave reset`. */
+  /**
+   * Stops the automatic assignment of the host's address. This is the first step of `weave reset`.
+   */
   stopExposing(): void;
   /** Stops tracking workloads and serving names, before `weave reset` removes the interfaces. */
   discard(): Promise<void>;
 }
 
 /**
- * Returns the allocator configuration that is in force, which differs from the given one while
- * workloads have addresses in an earlier range, and the range of the previous run, if any.
+ * Returns the effective allocator configuration and the previous run's range, if any. The effective
+ * range differs from the configured one while workloads still use an earlier range.
  */
 export function resolveRange(
   config: { readonly ipam: IpamConfig | null; readonly kubernetes: object | null },
@@ -174,16 +176,16 @@ export async function startWorkloads(
         ownAddress: ownAddress(host.exposures(), hostAddress),
       }),
     watch: (loops) => {
-      env.scheduler.every(5000, 'gateways of workloads', () => attachments.reconciler.check());
+      env.scheduler.every(5000, 'workload gateway check', () => attachments.reconciler.check());
       watchLoops(config.bridge, { env, host, facts: loops });
       // Warnings must reach the log even if no client asks for a report.
-      env.scheduler.every(30_000, 'the state of addresses and names', () => void review());
+      env.scheduler.every(30_000, 'IPAM and DNS health check', () => void review());
     },
     serve: async (previousRange) => {
       await attachments.reviewExposures(previousRange);
       hostAddress?.start();
-      shutdown.add('address of this host', () => hostAddress?.stop());
-      workloads.use({ attach: (id, cidrs, wish) => attachments.attachAgain(id, cidrs, wish) });
+      shutdown.add('host address assignment', () => hostAddress?.stop());
+      workloads.use({ attach: (id, cidrs, spec) => attachments.attachAgain(id, cidrs, spec) });
     },
     finishStart: (features) => {
       dhcp = startDhcp(config, deps, parts, features);
@@ -191,7 +193,7 @@ export async function startWorkloads(
     },
     stopExposing: () => hostAddress?.stop(),
     discard: async () => {
-      // The interfaces are about to disappear although no workload has ended.
+      // Stop the registry, or it would mistake the removal of the interfaces for workloads exiting.
       workloads.stop();
       names?.forgetHosts();
       await names?.stop();
@@ -205,7 +207,7 @@ async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise
   const connector = new Connector(bridge, { ...hostModules, portSecurity: host.portSecurity });
   const weaveAttach = new WeaveAttach(connector, hostModules);
   const workloadStore = new WorkloadStore({ dbPrefix, localPeer, sections }, env);
-  shutdown.add('stored workloads', () => workloadStore.close());
+  shutdown.add('workload store', () => workloadStore.close());
   const namespaceExists = (target: string): boolean => targetExists(target, hostModules.netns);
   const workloads = new BookRunner(config, {
     env,
@@ -233,7 +235,7 @@ async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise
   serving.catch(() => {});
   // The registry starts after its listeners, which read the state of the host as they start.
   workloads.start();
-  shutdown.add('book of workloads', () => workloads.stop());
+  shutdown.add('workload registry', () => workloads.stop());
 
   const services = { connector, ipam, machines, names };
   const attachments = new Attachments(config, { ...shared, ...services, weaveAttach });
@@ -278,7 +280,10 @@ async function startNames(
   return service;
 }
 
-/** Returns null if this host doesn't get an address automatically. */
+/**
+ * Creates the component that assigns this host's address. Returns null if automatic assignment is
+ * disabled.
+ */
 function createHostAddress(
   { exposesItself }: WorkloadsConfig,
   { env, store, peering }: WorkloadsDeps,

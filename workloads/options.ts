@@ -8,19 +8,19 @@ import { bridgeOptions, ipv6RouterOptions } from '../host/options.js';
 export const workloadOptions = {
   ...bridgeOptions,
   'no-expose': flag(
-    'do not give this host an address and a name on the overlay',
+    'do not automatically give this host an overlay address and DNS name',
     'WEAVE_NO_EXPOSE',
   ),
-  'no-dhcp': flag('give virtual machines on the bridge no addresses', 'WEAVE_NO_DHCP'),
+  'no-dhcp': flag('disable the DHCP server for virtual machines on the bridge', 'WEAVE_NO_DHCP'),
   ...ipv6RouterOptions,
-  'no-masq-local': flag('keep the source address of outside traffic to workloads of this host'),
+  'no-masq-local': flag('preserve the source address of external traffic to local workloads'),
 };
 
 export function buildWorkloadsConfig(values: ValuesOf<typeof workloadOptions>) {
   return {
-    /** This host gets an address and a name on the overlay by itself. */
+    /** Whether this host automatically gets an overlay address and DNS name. */
     exposesItself: !values['no-expose'],
-    /** Virtual machines on the bridge get addresses. */
+    /** Whether to run the DHCP server for VMs on the bridge. */
     answersDhcp: !values['no-dhcp'],
     noMasqLocal: values['no-masq-local'],
   };

@@ -27,7 +27,8 @@ import type { AttachControl } from './attach-control.js';
 import type { NamesControl } from './names/names-control.js';
 import { nameRoutes } from './names/routes.js';
 
-const EXPECTED = 'expected an address with prefix, 10.2.1.5/24, or net:default or net:10.2.1.0/24';
+const EXPECTED =
+  'expected an address with a prefix length (10.2.1.5/24), net:default or net:10.2.1.0/24';
 const addressText = z.string(EXPECTED).regex(ADDRESS_FORM, EXPECTED);
 const targetText = z
   .string('expected the name or path of a network namespace, a process id or a container id')
@@ -37,7 +38,7 @@ const addressList = z
   .array(addressText, 'expected a list of addresses')
   .max(MAX_ADDRESSES_PER_REQUEST, `expected at most ${MAX_ADDRESSES_PER_REQUEST} addresses`);
 
-/** Only limits the length. The syntax is checked later. */
+/** This schema only limits the name's length. Its syntax is checked later. */
 const nameText = z.string().min(1, 'expected a name').max(254, 'expected at most 254 characters');
 
 const attachRequest = z.strictObject({

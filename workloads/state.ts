@@ -3,7 +3,7 @@ import { z } from 'zod';
 import { parseCidr } from '../core/ip.js';
 
 export const addressesState = z.object({
-  /** The allocation range that is in force. See addresses/kept-range.ts. */
+  /** The allocation range in effect. See `effectiveIpamConfig`. */
   range: z
     .object({ universe: z.string(), defaultSubnet: z.string(), isUsed: z.boolean() })
     .nullable()
@@ -12,7 +12,10 @@ export const addressesState = z.object({
 
 export type AddressesState = z.infer<typeof addressesState>;
 
-/** @throws {DecodeError} if the stored range is not in CIDR notation. */
+/**
+ * Validates the stored range.
+ * @throws {DecodeError} If it is not in CIDR notation.
+ */
 export function checkRange(range: AddressesState['range']): void {
   if (range !== null) [range.universe, range.defaultSubnet].map(parseCidr);
 }

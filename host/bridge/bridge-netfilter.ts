@@ -1,22 +1,26 @@
 /**
- * Packets between workloads of one host pass the packet filter only with the kernel module
- * br_netfilter, and if their bridge says so. Network policies need it, and kube-proxy, which has to
- * see what pods answer to others of their node. The sysctls `net.bridge.bridge-nf-call-…` would do
- * the same for all bridges of the host, so they are left to others.
+ * Keeps netfilter enabled for bridged traffic. Packets between workloads on the same host only
+ * traverse the firewall if br_netfilter is loaded and enabled for their bridge. Network policies
+ * need this, and so does kube-proxy, which must see replies between pods on the same node.
+ *
+ * The option is set on the Weave bridge only, because the `net.bridge.bridge-nf-call-*` sysctls
+ * would affect every bridge on the host.
  */
 import { errorText } from '../../core/errors.js';
 import type { HostModules } from '../linux/host-modules.js';
 
 const MODULE = 'br_netfilter';
-/** Exists if the module is loaded. */
+/** A sysctl that exists only while br_netfilter is loaded. */
 const SYSCTL = 'net/bridge/bridge-nf-call-iptables';
 
 export class BridgeNetfilter {
   readonly #bridge: string;
   readonly #deps: Pick<HostModules, 'ip' | 'netns' | 'sysctl' | 'env'>;
   #hasTriedModule = false;
-  #isOn = false;
-  /** Why packets bypass the packet filter, and the remedy; null: they don't. */
+  #isEnabled = false;
+  /**
+   * The reason why bridged packets bypass the firewall and how to fix it, or null if they do not.
+   */
   fault: string | null = null;
 
   constructor(bridge: string, deps: Pick<HostModules, 'ip' | 'netns' | 'sysctl' | 'env'>) {
@@ -25,8 +29,9 @@ export class BridgeNetfilter {
   }
 
   /**
-   * To be called each second, since the kernel tells nobody about changes.
-   * @returns whether another program had switched it off.
+   * Enables netfilter on the bridge if necessary. Call this every second, because the kernel sends
+   * no notification when the option changes.
+   * @returns Whether another program had disabled the option.
    */
   check(): boolean {
     const { ip, netns } = this.#deps;
@@ -34,31 +39,28 @@ export class BridgeNetfilter {
     try {
       this.fault = this.#loadModule();
       const bridge = ip.link(netns.host, this.#bridge);
-      const wasOn = this.#isOn;
-      // One that is made anew has no options yet.
-      this.#isOn = bridge !== null;
+      const wasEnabled = this.#isEnabled;
+      // A recreated bridge starts with default options, so setting them does not count as a repair.
+      this.#isEnabled = bridge !== null;
       if (bridge === null || bridge.filtersPackets) return false;
       ip.change(netns.host, [{ setBridge: this.#bridge, filtersPackets: true }]);
-      if (!wasOn) return false;
-      const text = 'packets between workloads bypassed the packet filter; repaired';
+      if (!wasEnabled) return false;
+      const text = 'netfilter was disabled on the bridge; re-enabled it';
       log.warn(text, { bridge: this.#bridge });
       return true;
     } catch (error) {
-      this.fault = `packets of the bridge ${this.#bridge} bypass the packet filter: ${errorText(error)}`;
+      this.fault = `packets on bridge ${this.#bridge} bypass the firewall: ${errorText(error)}`;
       return false;
     }
   }
 
   #loadModule(): string | null {
     const { netns, sysctl } = this.#deps;
-    const isThere = (): boolean => sysctl.read(netns.host, SYSCTL) !== null;
-    if (isThere()) return null;
+    const isLoaded = (): boolean => sysctl.read(netns.host, SYSCTL) !== null;
+    if (isLoaded()) return null;
     if (!this.#hasTriedModule) netns.loadModule(MODULE);
     this.#hasTriedModule = true;
-    if (isThere()) return null;
-    return (
-      `the kernel module ${MODULE} is not loaded; run "modprobe ${MODULE}", and have the host load ` +
-      'it when it boots, e.g. by a file in /etc/modules-load.d'
-    );
+    if (isLoaded()) return null;
+    return `the kernel module ${MODULE} is not loaded; run "modprobe ${MODULE}", and add it to a file in /etc/modules-load.d to load it at boot`;
   }
 }

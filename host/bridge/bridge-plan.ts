@@ -1,6 +1,6 @@
 /**
- * Plans how to get a Weave bridge with the right settings: create one, adopt the one of an earlier
- * run or of Weave Net 2, or refuse.
+ * Plans the setup of the Weave bridge. The plan either creates a bridge or adopts the one left by a
+ * previous run or by Weave Net 2.
  * Source: docs/reference/host-network.md 1, 2, 3.
  */
 import { ATTACHMENT_PREFIX } from '../../api/cni.js';
@@ -15,61 +15,64 @@ import {
 import type { IpChange } from '../linux/ip-change.js';
 import { type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
 
-/** RFC 791: every link carries packets of 68 bytes. */
+/** The minimum IPv4 MTU (RFC 791). */
 export const MIN_BRIDGE_MTU = 68;
 
 export interface BridgeOptions {
   readonly bridge: string;
   readonly tapName: string;
-  /** Bytes of IP packet; null: keep an existing bridge's, else 1376. */
+  /** The MTU in bytes. If null, an existing bridge keeps its MTU and a new bridge gets 1376. */
   readonly mtu: number | null;
-  /** `aa:bb:cc:dd:ee:ff`, the peer name, which is also the address of the bridge. */
+  /** The peer name in the form `aa:bb:cc:dd:ee:ff`. It is also the bridge's MAC address. */
   readonly peerMac: string;
 }
 
 export interface BridgePlan {
-  /** Indexes of interfaces to remove first. */
+  /** Indexes of the interfaces to delete before the changes are applied. */
   readonly removed: readonly number[];
-  /** The bridge is brought up later, once its sysctls are set. */
+  /** Link changes to apply. The bridge is brought up separately, after its sysctls are set. */
   readonly changes: readonly IpChange[];
   readonly adopted: boolean;
-  /** To be pinned. */
+  /** The MTU to set explicitly, so that the kernel does not derive it from the bridge's ports. */
   readonly mtuBytes: number;
-  /** Constant texts for the log. */
+  /** Warnings to log. */
   readonly warnings: readonly string[];
 }
 
 export interface BridgeFacts {
   readonly links: readonly LinkState[];
-  /** The data plane of this router has the TAP device open. */
+  /** Whether this router's data plane has the TAP device open. */
   readonly ownsTap: boolean;
-  /** Some process captures packets on this link. */
+  /** Returns whether any process is capturing packets on the link. */
   readonly isCaptured: (link: LinkState) => boolean;
 }
 
-/** @throws {WeaveError} `bridge-type-differs`, `bridge-name-taken`, `router-running` */
-export function planBridge(options: BridgeOptions, facts: BridgeFacts): BridgePlan {
+/**
+ * Returns the changes needed to create or adopt the bridge.
+ * @throws {WeaveError} `bridge-type-differs`, `bridge-name-taken` or `router-running`.
+ */
+export function planBridge(options: BridgeOptions, observed: BridgeFacts): BridgePlan {
   const { bridge } = options;
-  const existing = facts.links.find((link) => link.name === bridge);
-  refuseForeign(bridge, existing);
-  refuseSecondRouter(options, facts);
-  const original = removeOriginalPort(bridge, facts);
+  const existing = observed.links.find((link) => link.name === bridge);
+  rejectNonBridge(bridge, existing);
+  rejectSecondRouter(options, observed);
+  const legacyCleanup = removeLegacyPort(bridge, observed);
   const mtuBytes = Math.min(options.mtu ?? existing?.mtu ?? DEFAULT_MTU, MAX_BRIDGE_MTU);
   if (existing !== undefined) {
-    return { ...original, changes: repairsOf(existing), adopted: true, mtuBytes };
+    return { ...legacyCleanup, changes: repairsOf(existing), adopted: true, mtuBytes };
   }
   const changes = [
     { addBridge: bridge, mac: options.peerMac, mtu: mtuBytes },
-    // If the bridge was deleted, workloads still have their interfaces, without a master.
-    ...facts.links.filter(isOrphan).map((link) => adoptionOf(link, bridge)),
+    // If the old bridge was deleted, the workloads' veths still exist and must be reattached.
+    ...observed.links.filter(isOrphan).map((link) => adoptionOf(link, bridge)),
   ];
-  return { ...original, changes, adopted: false, mtuBytes };
+  return { ...legacyCleanup, changes, adopted: false, mtuBytes };
 }
 
 /**
- * With spanning tree, the trees of all hosts become one, which closes ports to the overlay. And a
- * bridge that asks for groups by itself filters those of IPv6, too, and so neighbour discovery.
- * @returns what gives an existing bridge the options it needs.
+ * Returns the changes that disable STP and the multicast querier on an existing bridge. With STP,
+ * the bridges of all hosts would form one spanning tree and block overlay ports. With a querier,
+ * the bridge would also filter IPv6 multicast, which neighbour discovery depends on.
  */
 export const repairsOf = ({
   name,
@@ -79,32 +82,33 @@ export const repairsOf = ({
   stp || multicastQuerier ? [{ openBridge: name }] : [];
 
 /**
- * Without an address of its own, a bridge has that of one of its ports, and another one whenever
- * they change. Setting the address that it has already makes it the bridge's own, but the kernel
- * then forgets all neighbours of the host: it asks for them at once, while the new router has no
- * connection yet, and again a second later. So it is not set where it is surely the bridge's own:
- * it has ports, and none of them has this address. One without ports takes that of its first.
- * @param links as they were before.
+ * Returns the change that sets the bridge's MAC address to the peer name, if it is needed. Without
+ * an explicit address, a bridge borrows one from a port and changes it as ports come and go.
+ *
+ * Setting the address, even to its current value, flushes the host's neighbour entries. After a
+ * restart that delays traffic by a second, because the first ARP request is sent before the mesh
+ * has reconnected. The change is therefore skipped if the address is clearly explicit already: the
+ * bridge has ports, and none of them has this address.
+ * @param links The host's links before the bridge was set up.
  */
 export function pinMac(
   { bridge, peerMac }: Pick<BridgeOptions, 'bridge' | 'peerMac'>,
   links: readonly Pick<LinkState, 'name' | 'mac' | 'master'>[],
 ): IpChange[] {
-  // `--name` may be an address for groups, which no interface can have.
-  const isGroup = (Number.parseInt(peerMac.slice(0, 2), 16) & 1) === 1;
-  const hasIt = links.some(({ name, mac }) => name === bridge && mac === peerMac);
+  // `--name` may be a multicast address, which cannot be assigned to an interface.
+  const isMulticast = (Number.parseInt(peerMac.slice(0, 2), 16) & 1) === 1;
+  const hasPeerMac = links.some(({ name, mac }) => name === bridge && mac === peerMac);
   const ports = links.filter(({ master }) => master === bridge);
-  const isOwn = hasIt && ports.length > 0 && ports.every(({ mac }) => mac !== peerMac);
-  return isGroup || isOwn ? [] : [{ setLink: bridge, mac: peerMac }];
+  const isExplicit = hasPeerMac && ports.length > 0 && ports.every(({ mac }) => mac !== peerMac);
+  return isMulticast || isExplicit ? [] : [{ setLink: bridge, mac: peerMac }];
 }
 
-function refuseForeign(bridge: string, existing: LinkState | undefined): void {
+function rejectNonBridge(bridge: string, existing: LinkState | undefined): void {
   if (existing === undefined || existing.kind === 'bridge') return;
   if (existing.kind === 'openvswitch') {
     throw new WeaveError(
       'bridge-type-differs',
-      `"${bridge}" is not a bridge but a kernel datapath (bridge type "fastdp" of Weave Net 2); ` +
-        'remove it with "weave reset" of that version',
+      `"${bridge}" is an Open vSwitch datapath (Weave Net 2 bridge type "fastdp"), not a bridge; remove it by running Weave Net 2's "weave reset"`,
     );
   }
   throw new WeaveError(
@@ -113,16 +117,19 @@ function refuseForeign(bridge: string, existing: LinkState | undefined): void {
   );
 }
 
-/** The kernel would refuse to open the TAP device twice as well; this gives a better error. */
-function refuseSecondRouter({ bridge, tapName }: BridgeOptions, facts: BridgeFacts): void {
-  const tap = facts.links.find((link) => link.name === tapName);
-  const inUse = tap?.up === true && tap.carrier && !facts.ownsTap;
-  const capture = facts.links.find((link) => link.name === ORIGINAL_CAPTURE_PORT);
-  const captured = capture !== undefined && facts.isCaptured(capture);
+/**
+ * Throws if another router is using the bridge. Opening the TAP device would fail too, but with a
+ * less helpful error.
+ */
+function rejectSecondRouter({ bridge, tapName }: BridgeOptions, observed: BridgeFacts): void {
+  const tap = observed.links.find((link) => link.name === tapName);
+  const inUse = tap?.up === true && tap.carrier && !observed.ownsTap;
+  const capture = observed.links.find((link) => link.name === ORIGINAL_CAPTURE_PORT);
+  const captured = capture !== undefined && observed.isCaptured(capture);
   if (!inUse && !captured) return;
   const why = inUse
     ? `device "${tapName}" is open`
-    : `Weave Net 2 captures on "${ORIGINAL_CAPTURE_PORT}"`;
+    : `Weave Net 2 is capturing packets on "${ORIGINAL_CAPTURE_PORT}"`;
   throw new WeaveError(
     'router-running',
     `another router is already using the bridge "${bridge}" (${why}); stop it first`,
@@ -130,10 +137,11 @@ function refuseSecondRouter({ bridge, tapName }: BridgeOptions, facts: BridgeFac
 }
 
 /**
- * Removes the port that connects the bridge with the original's capture device or kernel datapath.
- * Beside our TAP device it could duplicate every frame. The original recreates it when it starts.
+ * Plans the removal of the port that connects the bridge to Weave Net 2's pcap device or kernel
+ * datapath. Together with the TAP device, that port could duplicate every frame. Weave Net 2
+ * recreates it on startup.
  */
-function removeOriginalPort(
+function removeLegacyPort(
   bridge: string,
   { links }: BridgeFacts,
 ): Pick<BridgePlan, 'removed' | 'warnings'> {
@@ -145,18 +153,21 @@ function removeOriginalPort(
   return {
     removed: [port.index],
     warnings: viaDatapath
-      ? ['the kernel datapath of Weave Net 2 is still there until the next boot; it does nothing']
+      ? ['the Weave Net 2 kernel datapath is no longer used and will disappear at the next reboot']
       : [],
   };
 }
 
-/** The host's end of a workload's pair, which somebody has taken off its bridge. */
+/**
+ * Returns whether the link is the host end of a workload's veth pair and is not attached to any
+ * bridge.
+ */
 export function isOrphan({ name, kind, master }: LinkState): boolean {
   const prefixes = [WORKLOAD_PORT_PREFIX, ...ENDPOINT_PORT_PREFIXES];
   return kind === 'veth' && !master && prefixes.some((prefix) => name.startsWith(prefix));
 }
 
-/** Puts it back; the kernel has forgotten its options as a port. */
+/** Returns the change that reattaches a veth to the bridge and restores its port options. */
 export const adoptionOf = ({ name, alias }: LinkState, bridge: string): IpChange => ({
   setLink: name,
   master: bridge,

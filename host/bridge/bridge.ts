@@ -1,6 +1,6 @@
 /**
- * The bridge on this host and its port to the data plane, the TAP device. HostNetwork's queue calls
- * the methods one at a time.
+ * Manages this host's bridge and the TAP device that connects it to the data plane. The methods are
+ * not reentrant, so `HostNetwork` calls them through its queue.
  */
 import { WeaveError } from '../../core/errors.js';
 import { type Mac, parseMac } from '../../core/mac.js';
@@ -18,12 +18,15 @@ import {
 } from './bridge-plan.js';
 import { neighbourSettings, portSettings, roomForNeighbours } from './sysctls.js';
 
-/** Frames to further addresses reach all ports. More than any cluster has pods in use. */
+/**
+ * Maximum size of the bridge's forwarding database. Frames to addresses that do not fit are
+ * flooded.
+ */
 const MAX_LEARNED_ADDRESSES = 65_536;
 
 /**
- * @returns the MAC address of the bridge, or null if there is none. An earlier run or Weave Net 2
- *   has set it to the peer name, which can thus be recovered.
+ * Returns the bridge's MAC address, or null if there is no bridge. A previous run or Weave Net 2
+ * will have set it to the peer name, so the name can be recovered from it.
  */
 export function readBridgeMac(
   bridge: string,
@@ -37,12 +40,12 @@ export class Bridge {
   readonly #options: BridgeOptions;
   readonly #deps: HostModules;
   #ownsTap = false;
-  /** The port to the overlay, if it is not the TAP device. */
+  /** The device that connects the bridge to the overlay, or null if the TAP device does. */
   #kernelPort: string | null = null;
-  /** Which `setUp` has changed; null: it is as before. */
+  /** The bridge's MTU before `setUp` changed it, or null if it was not changed. */
   formerMtu: number | null = null;
 
-  /** The TAP device is the port again. */
+  /** Called when the kernel port disappears and the TAP device takes over as the overlay port. */
   onKernelPortLost: () => void = () => {};
 
   constructor(options: BridgeOptions, deps: HostModules) {
@@ -55,7 +58,10 @@ export class Bridge {
     return ip.links(netns.host);
   }
 
-  /** @throws {WeaveError} `bridge-missing` */
+  /**
+   * Returns the bridge and all of the host's links.
+   * @throws {WeaveError} `bridge-missing` if the bridge does not exist.
+   */
   require(): { bridge: LinkState; links: LinkState[] } {
     const links = this.links();
     const { bridge: name } = this.#options;
@@ -66,8 +72,8 @@ export class Bridge {
 
   /**
    * Creates or adopts the bridge and brings it up.
-   * @returns whether Weave Net 2 had it last.
-   * @throws {WeaveError} see planBridge
+   * @returns Whether the bridge was last used by Weave Net 2.
+   * @throws {WeaveError} See `planBridge`.
    */
   async setUp(): Promise<boolean> {
     const { ip, netns, sysctl } = this.#deps;
@@ -91,7 +97,7 @@ export class Bridge {
       netns.host,
       roomForNeighbours((key) => sysctl.read(netns.host, key)),
     );
-    // Once the bridge is up, workloads are told of a new address.
+    // Bring the bridge up first, so that a MAC address change is announced to the workloads.
     const isUp = links.some(({ name, up }) => name === bridge && up);
     const bringUp: IpChange[] = isUp ? [] : [{ setLink: bridge, up: true }];
     ip.change(netns.host, [...bringUp, ...pinMac(this.#options, links)]);
@@ -103,12 +109,12 @@ export class Bridge {
   }
 
   /**
-   * Makes the open TAP device a port of the bridge. Its MTU is the largest possible, whatever the
-   * bridge's: packets that are too large must reach the data plane, which answers them with ICMP
-   * errors. The bridge would drop them silently.
-   * @param kernelPort another device that is to be the port instead, and gives the TAP device what
-   *   the kernel can't forward. With both on the bridge frames would arrive twice.
-   * @throws {WeaveError} `tap-missing`
+   * Attaches the open TAP device to the bridge. The device always gets the maximum MTU, because
+   * oversized packets must reach the data plane, which replies with an ICMP error. The bridge would
+   * drop them silently.
+   * @param kernelPort A device to attach instead of the TAP device. It passes any frames that the
+   *   kernel cannot forward to the TAP device. Attaching both would duplicate frames.
+   * @throws {WeaveError} `tap-missing` if the TAP device does not exist.
    */
   async attachTap(kernelPort = this.#kernelPort): Promise<void> {
     const { ip, netns, sysctl } = this.#deps;
@@ -116,7 +122,10 @@ export class Bridge {
     const { links } = this.require();
     const tap = links.find((link) => link.name === tapName);
     if (tap === undefined) {
-      throw new WeaveError('tap-missing', `the device "${tapName}" of the data plane is missing`);
+      throw new WeaveError(
+        'tap-missing',
+        `the data plane's TAP device "${tapName}" does not exist`,
+      );
     }
     this.#ownsTap = true;
     this.#kernelPort = kernelPort;
@@ -124,7 +133,8 @@ export class Bridge {
     sysctl.writeAll(netns.host, devices.flatMap(portSettings));
     const port = links.find((link) => link.name === (kernelPort ?? tapName));
     const changes: IpChange[] = [{ setLink: kernelPort ?? tapName, group: HOST_PORT_GROUP }];
-    // After a restart all of it is as the last run has left it.
+    // After a restart these settings are usually still in place, so only the differences are
+    // applied.
     if (tap.mtu !== MAX_BRIDGE_MTU) changes.push({ setLink: tapName, mtu: MAX_BRIDGE_MTU });
     if (port !== tap && tap.master !== null) changes.push({ setLink: tapName, master: null });
     if (port?.master !== bridge || !port.up) {
@@ -141,36 +151,37 @@ export class Bridge {
   }
 
   /**
-   * @returns whether the TAP device had to be attached again: it had left the bridge, or somebody
-   *   had lowered its MTU, and with it what passes without a word.
+   * Reattaches the overlay port if it was detached or brought down, or if the TAP device's MTU was
+   * lowered. Returns whether a repair was needed.
    */
   async repairTap(links: readonly LinkState[]): Promise<boolean> {
     const { bridge, tapName } = this.#options;
     const tap = links.find((link) => link.name === tapName);
-    // A missing TAP device is made again by the data plane, not here.
+    // The data plane recreates the TAP device if it is missing.
     if (!this.#ownsTap || tap === undefined) return false;
     const port = links.find((link) => link.name === (this.#kernelPort ?? tapName));
     if (port === undefined) {
       const fields = { device: this.#kernelPort };
       this.#deps.env.log.error(
-        'the VXLAN device is gone; all frames go through the router',
+        'VXLAN device was deleted; falling back to userspace forwarding',
         fields,
       );
       this.#kernelPort = null;
       this.onKernelPortLost();
     } else {
-      const isAlone = port === tap || tap.master === null;
-      const isWhole = tap.mtu === MAX_BRIDGE_MTU;
-      if (port.master === bridge && port.up && tap.up && isAlone && isWhole) return false;
+      const isOnlyOverlayPort = port === tap || tap.master === null;
+      const hasMaxMtu = tap.mtu === MAX_BRIDGE_MTU;
+      if (port.master === bridge && port.up && tap.up && isOnlyOverlayPort && hasMaxMtu)
+        return false;
     }
     await this.attachTap();
     return true;
   }
 
   /**
-   * @returns whether the bridge was down or had other options and had to be repaired. Network
-   *   managers set interfaces down that they do not know; it cuts all workloads off, also from each
-   *   other.
+   * Brings the bridge back up and restores its options. Returns whether a repair was needed. Some
+   * network managers bring down interfaces that they do not recognise, which disconnects every
+   * workload.
    */
   async repairState(links: readonly LinkState[]): Promise<boolean> {
     const { ip, netns } = this.#deps;
@@ -181,10 +192,10 @@ export class Bridge {
     const options = repairsOf(found);
     if (up && options.length === 0) return false;
     if (!up)
-      log.warn('the bridge was set down by other software; bringing it up again', { bridge });
+      log.warn('bridge was brought down by another program; bringing it back up', { bridge });
     if (options.length > 0) {
       const text =
-        'options of the bridge that cut workloads off were set by other software; repaired';
+        'another program enabled STP or the multicast querier on the bridge; disabling it';
       log.warn(text, { bridge });
     }
     if (!up) options.push({ setLink: bridge, up: true });
@@ -192,7 +203,10 @@ export class Bridge {
     return true;
   }
 
-  /** @returns whether interfaces of workloads had left the bridge and had to be put back. */
+  /**
+   * Reattaches workload interfaces that were detached from the bridge. Returns whether there were
+   * any.
+   */
   async repairPorts(links: readonly LinkState[]): Promise<boolean> {
     const { ip, netns } = this.#deps;
     const { log } = this.#deps.env;
@@ -200,7 +214,10 @@ export class Bridge {
     const lost = links.filter(isOrphan);
     if (lost.length === 0) return false;
     const ports = lost.map(({ name }) => name).join(' ');
-    log.warn('workloads were taken off the bridge by other software; putting them back', { ports });
+    log.warn(
+      'workload interfaces were detached from the bridge by another program; reattaching them',
+      { ports },
+    );
     ip.change(
       netns.host,
       lost.map((link) => adoptionOf(link, bridge)),
@@ -208,15 +225,16 @@ export class Bridge {
     return true;
   }
 
-  /** Complains of faults that only the administrator should repair. */
+  /**
+   * Raises a warning if hairpin mode is enabled on the overlay port. The administrator must fix
+   * this.
+   */
   reportFaults(links: readonly LinkState[]): void {
     const { tapName } = this.#options;
     const port = this.#kernelPort ?? tapName;
     const hairpin = links.some((link) => link.name === port && link.hairpin);
-    // It begins with the text of the original.
-    const text =
-      `Hairpin mode enabled on "${port}": frames from other hosts are sent back to them and loop; ` +
-      `run "bridge link set dev ${port} hairpin off"`;
+    // The message starts with the same words as in Weave Net 2.
+    const text = `Hairpin mode enabled on "${port}": frames from other hosts are reflected back and will loop; run "bridge link set dev ${port} hairpin off"`;
     this.#deps.env.health.set('hairpin mode', hairpin ? text : null);
   }
 }

@@ -1,12 +1,12 @@
-/** Reacts to events of the TAP device and of the data plane that reads it. */
+/** Handles events from the TAP device and the data plane that reads it. */
 import { errorCode, errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 import type { DeviceEvent } from '../../fastdp/io/messages.js';
 
 export interface DeviceEventDeps {
-  /** Makes a new device a port of the bridge. */
+  /** Attaches a newly created TAP device to the bridge. */
   readonly attachTap: () => Promise<void>;
-  /** Stops the router, which is useless without the data plane. */
+  /** Stops the router after the data plane has failed. */
   readonly onEnd: (fault: string) => void;
   readonly log: Logger;
 }
@@ -17,7 +17,7 @@ export function handleDeviceEvent(event: DeviceEvent, deps: DeviceEventDeps): vo
     case 'tap-opened':
       attachTap().catch((error: unknown) => {
         const fields = { code: errorCode(error), error: errorText(error) };
-        log.error('new TAP device could not be attached to the bridge', fields);
+        log.error('failed to attach the new TAP device to the bridge', fields);
       });
       return;
     case 'loop-ended':

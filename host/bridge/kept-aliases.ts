@@ -1,6 +1,6 @@
 /**
- * The alias of a port says whose it is, for people and for lists. Monitoring tools set aliases of
- * all interfaces, too: ours are put back.
+ * Restores the interface aliases of workload ports. An alias identifies the workload behind a port,
+ * but some monitoring tools overwrite the aliases of all interfaces.
  */
 
 import { isWorkloadPort } from '../linux/interface-names.js';
@@ -8,7 +8,9 @@ import type { IpChange } from '../linux/ip-change.js';
 import type { LinkState } from '../linux/link-state.js';
 
 export class KeptAliases {
-  /** By index of the interface: those that they came with. BOUNDED by the ports of the bridge. */
+  /**
+   * The first alias seen on each port, by interface index. BOUNDED by the number of bridge ports.
+   */
   #known: ReadonlyMap<number, string> = new Map();
 
   review(bridge: string, links: readonly LinkState[]): IpChange[] {

@@ -1,6 +1,7 @@
 /**
- * Lists the workloads on the bridge, whether this run, an earlier one or Weave Net 2 attached them.
- * A workload is a veth on the bridge whose other end is in another namespace; Docker is not asked.
+ * Lists the workloads on the bridge, including those attached by a previous run or by Weave Net 2.
+ * Any veth on the bridge whose peer is in another network namespace counts as a workload. The
+ * container engine is not queried.
  * Source: docs/reference/cli.md 9 (`ps`).
  */
 
@@ -11,10 +12,12 @@ import type { HostModules, KnownNetns, NetnsHandle } from '../linux/host-modules
 import { type Attachment, type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
 import type { Bridge } from './bridge.js';
 
-/** To reach a namespace whose process ended while it was being looked at. */
+/**
+ * Maximum number of scans. A scan is repeated if a process exits before its namespace is opened.
+ */
 const MAX_ATTEMPTS = 3;
-/** Looked at before the event loop goes on with others. */
-const NETNS_AT_ONCE = 16;
+/** Number of namespaces to scan before yielding to the event loop. */
+const NETNS_BATCH_SIZE = 16;
 
 interface Match {
   readonly known: KnownNetns;
@@ -32,8 +35,9 @@ export class Attachments {
   }
 
   /**
-   * Complete: who is missing loses its names.
-   * @throws {Error} if this host lacks file descriptors or memory.
+   * Returns all attached workloads. The list is never partial, because the caller removes the DNS
+   * names of workloads that are missing from it.
+   * @throws {Error} If the host is out of file descriptors or memory.
    */
   async list(): Promise<Attachment[]> {
     const { netns } = this.#deps;
@@ -51,29 +55,32 @@ export class Attachments {
   }
 
   /**
-   * Workloads that had the bridge's MTU get its present one. Weave Net 2 gave them 65 535, more than
-   * a TAP device takes: such packets would be dropped silently.
-   * @param former that of the bridge; null: it is as before.
+   * Applies the bridge's current MTU to workloads that still have its previous MTU. Also lowers the
+   * MTU of 65,535 that Weave Net 2 set, because the TAP device would silently drop packets that
+   * large.
+   * @param previousMtu The bridge's previous MTU, or null if it has not changed.
    */
-  async followMtu(former: number | null): Promise<void> {
+  async followMtu(previousMtu: number | null): Promise<void> {
     const { ip, netns } = this.#deps;
     const { log } = this.#deps.env;
     const { bridge, links } = this.#bridge.require();
-    const isDue = ({ mtu }: LinkState): boolean => mtu === former || mtu > MAX_BRIDGE_MTU;
-    if (!links.some((link) => link.master === bridge.name && isDue(link))) return;
+    const needsUpdate = ({ mtu }: LinkState): boolean =>
+      mtu === previousMtu || mtu > MAX_BRIDGE_MTU;
+    if (!links.some((link) => link.master === bridge.name && needsUpdate(link))) return;
     const { mtu } = bridge;
     for (const { known, port, link } of await this.#matches()) {
-      if (!isDue(link) && !isDue(port)) continue;
+      if (!needsUpdate(link) && !needsUpdate(port)) continue;
       await this.#inside(known, async (handle) => {
         ip.change(handle, [{ setLink: link.name, mtu }]);
         ip.change(netns.host, [{ setLink: port.name, mtu }]);
-        log.info('a workload got the MTU of the bridge', { target: known.target, mtu });
+        log.info('updated workload MTU to match the bridge', { target: known.target, mtu });
       });
     }
   }
 
   /**
-   * Removes our packet-filter rules from all workloads. To be called before interfaces are removed.
+   * Removes the router's nftables table from every workload. Call this before deleting the
+   * interfaces.
    */
   async removeRules(): Promise<void> {
     const { nft } = this.#deps;
@@ -96,13 +103,13 @@ export class Attachments {
   }
 
   /**
-   * Moves ports whose other end is found from `unknown` to `found`.
-   * @returns false if a namespace could not be reached by the process that stood for it: others may
-   *   be left in it.
+   * Finds the peer interface of each port, and moves the matched ports from `unknown` to `found`.
+   * @returns False if a namespace could not be opened because its process exited. The namespace may
+   *   still contain other processes, so the caller should scan again.
    */
   async #matchAll(unknown: Set<LinkState>, found: Match[]): Promise<boolean> {
     const { ip, netns } = this.#deps;
-    // So that each namespace is asked for its id once: a host has hundreds of both.
+    // Group the ports by namespace ID, so that each namespace is queried only once.
     const byNetns = new Map<number | null, LinkState[]>();
     for (const port of unknown) {
       byNetns.set(port.peerNetnsId, [...(byNetns.get(port.peerNetnsId) ?? []), port]);
@@ -110,14 +117,14 @@ export class Attachments {
     let isComplete = true;
     for (const [index, known] of netns.list().entries()) {
       if (unknown.size === 0) break;
-      // Hundreds of them take longer than others may have to wait.
-      if (index % NETNS_AT_ONCE === NETNS_AT_ONCE - 1) await new Promise(setImmediate);
+      // Yield regularly, because scanning hundreds of namespaces would block the event loop.
+      if (index % NETNS_BATCH_SIZE === NETNS_BATCH_SIZE - 1) await new Promise(setImmediate);
       if (known.inode === netns.host.inode) continue;
       const isReached = await this.#inside(known, async (handle) => {
-        const leading = byNetns.get(netns.idOf(handle)) ?? [];
-        if (leading.length === 0) return;
+        const netnsPorts = byNetns.get(netns.idOf(handle)) ?? [];
+        if (netnsPorts.length === 0) return;
         const inside = ip.links(handle);
-        for (const port of leading) {
+        for (const port of netnsPorts) {
           const link = inside.find((other) => other.index === port.peerIndex);
           if (link !== undefined) found.push({ known, port, link });
           unknown.delete(port);
@@ -129,8 +136,9 @@ export class Attachments {
   }
 
   /**
-   * Errors are not reported: a workload may end while it is being listed.
-   * @returns false if the namespace is no longer to be found there.
+   * Runs `work` with the namespace open. Most errors are only logged, because a workload may exit
+   * during the scan.
+   * @returns False if the path no longer refers to the namespace.
    */
   async #inside(known: KnownNetns, work: (handle: NetnsHandle) => Promise<void>): Promise<boolean> {
     const { netns } = this.#deps;
@@ -143,7 +151,10 @@ export class Attachments {
       return true;
     } catch (error) {
       if (isShortage(error)) throw error;
-      log.debug('workload not reachable', { target: known.target, error: errorText(error) });
+      log.debug('failed to inspect workload namespace', {
+        target: known.target,
+        error: errorText(error),
+      });
       return handle !== null;
     } finally {
       handle?.close();

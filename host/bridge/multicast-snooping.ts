@@ -1,23 +1,24 @@
 /**
- * The bridge sends an IPv4 group only to ports that listen to it, which is the kernel's multicast
- * snooping. Each copy takes the kernel a microsecond, and with a hundred workloads a camera would
- * keep several processors busy.
+ * Maintains IGMP snooping on the bridge, so that IPv4 multicast is only sent to ports that have
+ * joined the group. Each copy of a frame costs about a microsecond, so flooding one video stream to
+ * a hundred workloads would occupy several CPUs.
  *
- * - It leaves groups out while it hears queries, which come from the router every minute. So it
- *   floods when no router runs. Ports whose workloads have reported nothing for 260 s are left out.
- * - 224.0.0.0/24 always reaches all ports. So do IPv6 groups, as the bridge hears no queries for
- *   them (host/firewall/anti-spoofing-rules.ts): neighbour discovery relies on them.
- * - Some ports get every group, see below.
+ * - The bridge only filters while it sees IGMP queries, which the router sends every minute. It
+ *   floods if no router is running. A membership expires after 260 s without a report.
+ * - 224.0.0.0/24 is always flooded. So is IPv6 multicast, which neighbour discovery depends on,
+ *   because MLD queries are hidden from the bridge (host/firewall/anti-spoofing-rules.ts).
+ * - Some ports receive every group; see `needsAllGroups`.
  *
- * Source: net/bridge/br_multicast.c of the kernel, RFC 4541.
+ * Source: net/bridge/br_multicast.c in the kernel, RFC 4541.
  */
 import { isWorkloadPort, WORKLOAD_PORT_PREFIX } from '../linux/interface-names.js';
 import type { IpChange } from '../linux/ip-change.js';
 import type { LinkState } from '../linux/link-state.js';
 
 /**
- * The kernel turns snooping off when its table of groups is full. What the table has left must have
- * ended before it counts again, or those who listened elsewhere would be left out.
+ * How long to wait before re-enabling snooping, which the kernel disables when its multicast
+ * database is full. The stale entries must expire first, or members that joined in the meantime
+ * would miss traffic.
  */
 const PAUSE_MS = 300_000;
 
@@ -25,17 +26,20 @@ type Port = Pick<LinkState, 'name' | 'alias' | 'master' | 'getsAllGroups'>;
 
 export class MulticastSnooping {
   #offSinceMs: number | null = null;
-  /** Of containers that Weave Net 2 attached. */
+  /** Whether the bridge has containers that were attached by Weave Net 2. */
   hasOriginals = false;
 
-  /** To be called every few seconds. @param links of the host. @returns what has to change. */
+  /**
+   * Returns the changes needed to keep snooping working. Call this every few seconds with all of
+   * the host's links.
+   */
   review(
     { name, multicastSnooping }: Pick<LinkState, 'name' | 'multicastSnooping'>,
     links: readonly Port[],
     nowMs: number,
   ): IpChange[] {
     const ports = links.filter(({ master }) => master === name);
-    this.hasOriginals = ports.some(isOfOriginal);
+    this.hasOriginals = ports.some(isLegacyPort);
     const changes: IpChange[] = ports
       .filter((port) => !port.getsAllGroups && needsAllGroups(port))
       .map((port) => ({ setLink: port.name, getsAllGroups: true }));
@@ -48,11 +52,15 @@ export class MulticastSnooping {
 }
 
 /**
- * Containers attached by Weave Net 2 drop the router's queries by iptables, so their reports end.
- * Their ports have no alias.
+ * Returns whether the port belongs to a container attached by Weave Net 2. Such ports have no
+ * alias. The container's iptables rules drop the router's IGMP queries, so it stops reporting its
+ * groups.
  */
-const isOfOriginal = ({ name, alias }: Pick<LinkState, 'name' | 'alias'>): boolean =>
+const isLegacyPort = ({ name, alias }: Pick<LinkState, 'name' | 'alias'>): boolean =>
   name.startsWith(WORKLOAD_PORT_PREFIX) && alias === '';
 
-/** Others than ours lead to hosts, or to virtual machines, some of which ignore such queries. */
-const needsAllGroups = (port: Port): boolean => !isWorkloadPort(port.name) || isOfOriginal(port);
+/**
+ * Returns whether the port must receive all multicast. Ports that do not belong to a workload
+ * connect to other hosts or to VMs, and some of those ignore the router's queries.
+ */
+const needsAllGroups = (port: Port): boolean => !isWorkloadPort(port.name) || isLegacyPort(port);

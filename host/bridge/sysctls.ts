@@ -1,10 +1,13 @@
-/** Sysctls of our interfaces and of the host: ARP timers, neighbour table size, IPv6. */
+/**
+ * Sysctl settings for the router's interfaces and the host: ARP timers, neighbour table size and
+ * IPv6.
+ */
 import { type Cidr, isIpv6 } from '../../core/ip.js';
 
 /**
- * Sysctls with which reused addresses are noticed fast, and router advertisements from the overlay
- * are ignored. Source: docs/reference/host-network.md 5.
- * @param addresses that the interface is to have.
+ * Returns the sysctls that make an interface detect reused IP addresses quickly and ignore router
+ * advertisements from the overlay. Source: docs/reference/host-network.md 5.
+ * @param addresses The addresses that will be assigned to the interface.
  */
 export function neighbourSettings(
   interfaceName: string,
@@ -12,62 +15,75 @@ export function neighbourSettings(
 ): [key: string, value: string][] {
   const ipv6 = `net/ipv6/conf/${interfaceName}`;
   const ipv6Settings: [string, string][] = [
-    // Container engines turn IPv6 off where they give no such addresses.
+    // Container engines disable IPv6 in containers to which they assign no IPv6 address.
     [`${ipv6}/disable_ipv6`, '0'],
     [`${ipv6}/ndisc_notify`, '1'],
-    ...noticeFast('ipv6', interfaceName),
+    ...shortNeighbourTimers('ipv6', interfaceName),
   ];
   return [
-    ...noticeFast('ipv4', interfaceName),
-    // Otherwise removing an address also removes the others of the same network.
+    ...shortNeighbourTimers('ipv4', interfaceName),
+    // Without this, deleting a primary address also deletes the other addresses in its subnet.
     [`net/ipv4/conf/${interfaceName}/promote_secondaries`, '1'],
-    // The kernel announces an address when its interface comes up or its MAC address changes.
+    // Send a gratuitous ARP when the interface comes up or its MAC address changes.
     [`net/ipv4/conf/${interfaceName}/arp_notify`, '1'],
     noRouterAdvertisements(interfaceName),
     ...(addresses.some(({ address }) => isIpv6(address)) ? ipv6Settings : []),
   ];
 }
 
-const noticeFast = (family: string, interfaceName: string): [key: string, value: string][] =>
+const shortNeighbourTimers = (
+  family: string,
+  interfaceName: string,
+): [key: string, value: string][] =>
   Object.entries({ base_reachable_time: 5, delay_first_probe_time: 2, ucast_solicit: 1 }).map(
     ([name, value]) => [`net/${family}/neigh/${interfaceName}/${name}`, `${value}`],
   );
 
 /**
- * How many neighbours the kernel remembers, for this host and all its workloads together. From the
- * first number on it forgets those of five seconds ago, above the second it knows nobody new: then
- * the host loses its own gateway, too. By default they are 512 and 1,024. On the overlay everybody
- * is a neighbour, so a hundred workloads with some ten partners each are too many, and so is one
- * that tries all addresses.
+ * Amounts by which to raise the limits of the neighbour table, which the host shares with all of
+ * its workloads. Above `gc_thresh2` (default 512), the kernel evicts entries older than five
+ * seconds. Above `gc_thresh3` (default 1,024), it adds no entries, and the host can lose even its
+ * gateway.
+ *
+ * The overlay is a single L2 segment, so the defaults are exceeded by a hundred workloads with ten
+ * peers each, or by one address scan.
  */
-const MORE_NEIGHBOURS = { gc_thresh2: 32_769, gc_thresh3: 65_537 };
+const NEIGHBOUR_LIMIT_INCREASE = { gc_thresh2: 32_769, gc_thresh3: 65_537 };
 
-/** @param read the present value; null in namespaces other than the first, which have none. */
+/**
+ * Computes new values for the neighbour table limits.
+ * @param read Returns a sysctl's value, or null outside the initial namespace, where these sysctls
+ *   do not exist.
+ */
 function neighbourLimits(
   read: (key: string) => string | null,
-  change: (present: number, more: number) => number | null,
+  change: (current: number, increase: number) => number | null,
 ): [key: string, value: string][] {
   return ['ipv4', 'ipv6'].flatMap((family) =>
-    Object.entries(MORE_NEIGHBOURS).flatMap(([name, more]): [string, string][] => {
+    Object.entries(NEIGHBOUR_LIMIT_INCREASE).flatMap(([name, increase]): [string, string][] => {
       const key = `net/${family}/neigh/default/${name}`;
-      const present = read(key);
-      const value = present === null ? null : change(Number(present), more);
+      const current = read(key);
+      const value = current === null ? null : change(Number(current), increase);
       return value === null ? [] : [[key, `${value}`]];
     }),
   );
 }
 
-/** @returns what has to be raised. A neighbour takes half a kilobyte, while it is there. */
+/**
+ * Returns the neighbour table limits that need raising. Each entry in use costs about 512 bytes.
+ */
 export const roomForNeighbours = (read: (key: string) => string | null) =>
-  neighbourLimits(read, (present, more) => (present >= more - 1 ? null : present + more));
+  neighbourLimits(read, (current, increase) =>
+    current >= increase - 1 ? null : current + increase,
+  );
 
 /**
- * @returns the limits as they were before `roomForNeighbours`. Those that it has made are odd, and
- *   those that people and distributions choose are even.
+ * Returns the limits as they were before `raisedNeighbourLimits` was applied. Raised limits are
+ * recognisable because they are odd, whereas administrators and distributions choose even values.
  */
 export const formerNeighbourLimits = (read: (key: string) => string | null) =>
-  neighbourLimits(read, (present, more) =>
-    present % 2 === 1 && present > more && present < 2 * more ? present - more : null,
+  neighbourLimits(read, (current, increase) =>
+    current % 2 === 1 && current > increase && current < 2 * increase ? current - increase : null,
   );
 
 function noRouterAdvertisements(interfaceName: string): [key: string, value: string] {
@@ -75,7 +91,7 @@ function noRouterAdvertisements(interfaceName: string): [key: string, value: str
 }
 
 /**
- * Sysctls of a port of the bridge, which must not send IPv6 packets of its own into the overlay.
+ * Returns the sysctls that stop a bridge port from sending its own IPv6 packets into the overlay.
  */
 export function portSettings(interfaceName: string): [key: string, value: string][] {
   return [

@@ -1,21 +1,22 @@
 /**
- * What may enter the bridge from the port of a workload, as a table of the bridge family. It judges
- * by port, before the bridge learns an address and before any other filter sees the frame.
+ * Builds the nftables bridge table that filters frames entering the bridge. Frames are filtered by
+ * ingress port, before the bridge learns their source address and before any other filter sees
+ * them.
  *
- *   any port           no router advertisements, redirects and answers of DHCPv6, also not those of
- *                      other hosts: they would set up the IPv6 of all workloads
- *   every workload     broadcasts, groups and new addresses a second have limits that nobody needs
- *   pod of Kubernetes  its own MAC and addresses only, in ARP and neighbour discovery, too; no
- *                      priority tags, which receivers take for no tag at all; no router adverts
- *   closed pod         ARP only, both ways, until its network policies are laid
- *   any other port     TCP connections in segments that pass the bridge: virtual machines have an
- *                      MTU of 1500 unless told otherwise, and a bridge drops what is too long.
- *                      Few frames while the host's own come back through it: that is a loop.
- *                      Filed by name: not every kernel tells a rule which bridge it is
+ *    all ports       Drop IPv6 router advertisements, redirects and DHCPv6 replies, including those
+ *                    from other hosts, because they could reconfigure every workload.
+ *    workloads       Rate-limit broadcast, multicast and new source MAC addresses.
+ *    pods            Allow only the pod's own MAC and IP addresses, including in ARP and NDP.
+ *                    Drop priority tags (VLAN 0), which receivers treat as untagged.
+ *    closed pods     Allow only ARP, in both directions, until network policies are applied.
+ *    external ports  Clamp the TCP MSS, because VMs default to an MTU of 1500 and the bridge drops
+ *                    oversized frames. Rate-limit a port that returns the host's own frames, which
+ *                    indicates a loop. These ports are matched by name, because some kernels
+ *                    cannot match on the bridge.
  *
- * The sets hold one element for each port; comments in `pods` name the pod, for the next router. No
- * rule refers to a device, so that rules stay when ports come and go. The chains for closed ports
- * have hooks while there is one only, since each packet would have to pass them.
+ * Ports are stored as set elements, so the rules do not change when ports come and go. The element
+ * comments in `pods` identify each pod for the next run of the router. The chains for closed ports
+ * are hooked only while a port is closed, because every packet has to traverse them.
  * Source: nft(8); RFC 826, 4861, 5227; IEEE 802.1Q.
  */
 import { INTERFACE_PREFIX, PORT_TABLE } from '../../api/host-resources.js';
@@ -36,118 +37,138 @@ import {
   toKernel,
 } from './port-elements.js';
 import { LOOPED_LIMIT, PORT_LIMITS, type PortLimits } from './traffic-limit.js';
-/** What workloads/vms/bridge-loop-watch.ts sends. `to` is a locally administered group. */
+/**
+ * The loop detection probe sent by workloads/vms/bridge-loop-watch.ts. `to` is a locally
+ * administered multicast address.
+ */
 export const LOOP_PROBE = { to: '03:57:4e:4c:4f:50', everyMs: 4000 } as const;
-/** Some probes may get lost. */
+/** How long a port stays marked as looped. This spans several probes, because some may be lost. */
 const LOOPED_LIFETIME = `${(4 * LOOP_PROBE.everyMs) / 1000}s`;
-/** As long as a bridge remembers an address. */
+/** Timeout for source entries, equal to the bridge's default ageing time. */
 const SOURCE_LIFETIME = '5m';
-/** How long people see what was dropped. */
+/** How long the drop counters of a port are kept. */
 const COUNTER_LIFETIME = '1d';
-/** A bridge remembers no more either. */
+/**
+ * Maximum number of source MAC addresses, equal to the size of the bridge's forwarding database.
+ */
 const MAX_SOURCES = 65_536;
 /**
- * A bridge has 1 023 ports at most, and a pod few addresses. The kernel finds elements faster where
- * it knows how many there can be.
+ * Size of the pod address set. A bridge has at most 1,023 ports, and each pod has only a few
+ * addresses. Declaring a size lets the kernel choose a faster set implementation.
  */
 const MAX_ADDRESSES = 8192;
-/** Of virtual machines, and of a network behind a port. */
-const MAX_CARDS = 8192;
-/** For each port, so that none fills the set. */
-const CARD_RATE = '50/second burst 100 packets';
 /**
- * Entries of the sets that the kernel fills: ports that have sent something, or too much. They end
- * by themselves, since each pod has a port of another name.
+ * Maximum number of NICs tracked behind external ports, such as VMs and devices on a bridged LAN.
+ */
+const MAX_NICS = 8192;
+/** Per-port limit on updates to the NIC set, so that a single port cannot fill it. */
+const NIC_UPDATE_RATE = '50/second burst 100 packets';
+/**
+ * Size of the dynamic per-port sets that hold rate limits and drop counters. Their entries expire,
+ * because every new pod has a new port name.
  */
 const MAX_PORTS = 16_384;
-const filledByKernel = (lifetime: string): string =>
+const dynamicPortSet = (lifetime: string): string =>
   `type ifname; size ${MAX_PORTS}; flags dynamic,timeout; timeout ${lifetime};`;
 
 /**
- * Headers behind which the start of a fragmented packet can hide what the packet is: hop-by-hop and
- * destination options, routing, fragment, ESP, authentication, mobility, HIP, shim6. By number, as
- * `nft` finds most names only where /etc/protocols is, which container images lack.
+ * IPv6 extension headers that can hide the upper-layer protocol of a fragmented packet: hop-by-hop
+ * options, routing, fragment, ESP, AH, destination options, mobility, HIP and shim6. They are given
+ * as numbers because `nft` resolves names through /etc/protocols, which container images lack.
  */
-const EXTENSIONS = '{ 0, 43, 44, 50, 51, 60, 135, 139, 140 }';
+const IPV6_EXTENSION_HEADERS = '{ 0, 43, 44, 50, 51, 60, 135, 139, 140 }';
 
-const ARP_FORM = 'arp htype 1 arp ptype ip arp hlen 6 arp plen 4 meta length <= 46';
+const VALID_ARP = 'arp htype 1 arp ptype ip arp hlen 6 arp plen 4 meta length <= 46';
 
 /**
- * Also behind an empty VLAN tag, which receivers take away. Without a protocol, `nft` adds a look
- * at the type of the frame, and that is the tag's.
+ * Matches the ICMPv6 type, even behind a priority tag (VLAN 0). Without the explicit protocol,
+ * `nft` adds an EtherType check that tagged frames would fail.
  */
 const ICMPV6_TYPE = 'meta l4proto 58 icmpv6 type';
 
-/** What TCP assumes without the option: a path with less is none. */
-const LEAST_SEGMENT = 536;
+/** The default TCP MSS, used as the lower bound for MSS clamping. */
+const MIN_MSS = 536;
 
-/** @param to the chain that counts and drops what is above the limit. */
-const limitOf = (set: 'broadcasts' | 'multicasts', limits: PortLimits, to = 'flood'): string =>
+/**
+ * Returns a per-port rate limit rule. Excess frames go to the chain `to`, which counts and drops
+ * them.
+ */
+const rateLimitRule = (
+  set: 'broadcasts' | 'multicasts',
+  limits: PortLimits,
+  to = 'flood',
+): string =>
   `update @${set} { iifname limit rate over ${limits[set]}/second burst ${limits[set]} packets } ` +
   `goto ${to}`;
 
 /**
- * What the bridge sends to listeners only: see host/bridge/multicast-snooping.ts. A broadcast is 1.
+ * Matches multicast that is subject to IGMP snooping (see host/bridge/multicast-snooping.ts).
+ * Packet type 1 is broadcast and 2 is multicast.
  */
-const IS_FILTERED = 'meta pkttype 2 ip daddr 224.0.1.0-239.255.255.255';
+const IS_SNOOPED = 'meta pkttype 2 ip daddr 224.0.1.0-239.255.255.255';
 
 /**
- * Queries that the bridge must not hear, as it would leave out listeners: any for IPv6 groups,
- * after which it filters these, too, and one for a single IPv4 group, which it wants reported at
- * once. It reads only what is sent to a group address, while receivers take any.
+ * Rules that hide MLD queries and group-specific IGMP queries from the bridge's snooping. An MLD
+ * query would make the bridge filter IPv6 multicast, and a group-specific query would make it
+ * expire members that do not reply immediately. The destination is rewritten to broadcast, which
+ * snooping ignores but receivers still accept.
  */
 const HIDDEN_QUERIES = [
   `${ICMPV6_TYPE} 130`,
-  // Type 17, with a group. Names are only known where /etc/protocols is.
+  // Protocol 2 is IGMP, and type 17 is a membership query. Protocol names would need
+  // /etc/protocols.
   'ip protocol 2 @th,0,8 17 @th,32,32 != 0',
 ].map((query) => `${query} ether daddr set ff:ff:ff:ff:ff:ff`);
 const HIDE_QUERIES = 'meta pkttype 2 jump queries';
 
-/** Neither ICMP, which may hold errors, nor the answer of a DHCP server. */
+/** Matches packets that need no further inspection, which excludes ICMP and DHCP server replies. */
 const IS_PLAIN = 'meta l4proto != 1 th sport != 67';
 const OWN_IPV4 = 'ether type ip iifname . ether saddr . ip saddr @ipv4';
-/** No port of a pod gets into this set. By number, which is faster and is not given twice. */
+/**
+ * Accepts known sources on non-pod ports. It matches the interface index, which is faster than the
+ * name and is not reused.
+ */
 const FROM_WORKLOAD = 'iif . ether saddr @sources accept';
 
-const IS_NOTED = `update @card-rates { iifname limit rate ${CARD_RATE} }`;
+const WITHIN_NIC_RATE = `update @card-rates { iifname limit rate ${NIC_UPDATE_RATE} }`;
 
-/** An option that asks for less stays as it is. */
-const limitOfSegments = (etherType: string, bytes: number): string =>
+/** Returns a rule that clamps the TCP MSS. A smaller MSS is left unchanged. */
+const clampMssRule = (etherType: string, bytes: number): string =>
   `ether type ${etherType} tcp flags & syn == syn tcp option maxseg size set ${bytes}`;
 
-const chainsOf = (
+const buildChains = (
   limits: PortLimits,
   { isForPods, allowsRouters, bridge: { mtu, mac } }: PortRules,
 ): Readonly<Record<string, readonly string[]>> => ({
-  // Two rules each: the kernel leaves a rule whose set is full.
+  // Counting and dropping are separate rules, because the kernel aborts a rule if its set is full.
   unknown: ['update @unknown { iifname counter }', 'drop'],
-  'set-up': [
-    // In a VLAN, which is another network.
+  'ipv6-router': [
+    // Frames with a non-zero VLAN ID belong to a different network.
     'ether type { 0x8100, 0x88a8 } @ll,116,12 != 0 return',
     'update @routers { iifname counter }',
     'drop',
   ],
   'not-ipv4': [
     'meta protocol ip6 goto ipv6',
-    // Two tags, which hide what they are about. An empty one in front has no use.
-    'meta protocol { 0x8100, 0x88a8 } goto set-up',
+    // Stacked VLAN tags hide the payload, and an outer tag with VLAN ID 0 has no legitimate use.
+    'meta protocol { 0x8100, 0x88a8 } goto ipv6-router',
   ],
   ipv6: [
-    `${ICMPV6_TYPE} { nd-router-advert, nd-redirect } goto set-up`,
-    // From the port of servers to that of clients.
-    'udp sport 547 udp dport 546 goto set-up',
-    // Nearly all others begin with something. A first fragment without that much could become one
-    // of these: before Linux 5.11, receivers put it together.
+    `${ICMPV6_TYPE} { nd-router-advert, nd-redirect } goto ipv6-router`,
+    // DHCPv6 replies, from the server port to the client port.
+    'udp sport 547 udp dport 546 goto ipv6-router',
+    // Drop first fragments that are too short to contain the start of the transport header. Before
+    // Linux 5.11, receivers would reassemble them, possibly into one of the messages above.
     'th sport != 0 return',
-    'meta protocol ip6 frag frag-off 0 goto set-up',
+    'meta protocol ip6 frag frag-off 0 goto ipv6-router',
   ],
   flood: ['update @flood { iifname counter }', 'drop'],
   'group-flood': ['update @group-flood { iifname counter }', 'drop'],
-  // An ICMP error is about a packet that its sender has received. Others would pass every policy as
-  // "related" to a connection, and could make its path MTU small. One that is cut before it names
-  // its receiver is no use to anybody.
+  // A pod may only send ICMP errors about packets addressed to itself. A forged error would bypass
+  // network policies as "related" traffic, and could lower the path MTU of another connection.
+  // Errors that are truncated before the inner destination address are dropped too.
   'own-ipv4': [
-    // Whoever answers DHCP chooses the gateway and name server of others.
+    // A rogue DHCP server could set the gateway and DNS server of other workloads.
     'udp sport 67 udp dport 68 goto unknown',
     'icmp type { destination-unreachable, source-quench, redirect, time-exceeded, ' +
       'parameter-problem } goto error-ipv4',
@@ -161,19 +182,20 @@ const chainsOf = (
   ],
   'error-ipv6': ['iifname . ether saddr . @th,256,128 @targets accept', 'goto unknown'],
   'check-arp': [
-    `meta pkttype != 1-2 ${limitOf('broadcasts', limits)}`,
-    `${ARP_FORM} arp operation { request, reply } iifname . ether saddr . arp saddr ip @ipv4 ` +
+    `meta pkttype != 1-2 ${rateLimitRule('broadcasts', limits)}`,
+    `${VALID_ARP} arp operation { request, reply } iifname . ether saddr . arp saddr ip @ipv4 ` +
       'iifname . arp saddr ether . arp saddr ip @ipv4 accept',
-    // Whoever looks whether an address is free has none yet.
-    `${ARP_FORM} arp operation request arp saddr ip 0.0.0.0 iifname . ether saddr @macs ` +
+    // ARP probes (RFC 5227) have a sender address of 0.0.0.0.
+    `${VALID_ARP} arp operation request arp saddr ip 0.0.0.0 iifname . ether saddr @macs ` +
       'iifname . arp saddr ether @macs accept',
     'goto unknown',
   ],
   'check-ipv6': [
     'icmpv6 type { nd-router-advert, nd-redirect } goto unknown',
-    // The packet filter of the host joins fragments, so that the receiver can't refuse them.
+    // Drop NDP behind extension headers. The host reassembles fragments, so the receiver could not
+    // reject fragmented NDP itself.
     'ip6 nexthdr != icmpv6 icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } goto unknown',
-    `frag nexthdr ${EXTENSIONS} goto unknown`,
+    `frag nexthdr ${IPV6_EXTENSION_HEADERS} goto unknown`,
     'icmpv6 type nd-neighbor-advert iifname . ether saddr . @th,64,128 != @targets goto unknown',
     'iifname . ether saddr . ip6 saddr @ipv6 goto own-ipv6',
     'ip6 saddr :: icmpv6 type nd-neighbor-solicit ' +
@@ -183,16 +205,18 @@ const chainsOf = (
     'goto unknown',
   ],
   others: [
-    // Also on other bridges: a machine speaks before its new port is filed, and may not repeat it.
-    `${ARP_FORM} ${IS_NOTED} update @cards { iifname . ether saddr . arp saddr ip }`,
-    `udp sport 68 udp dport 67 ${IS_NOTED} update @cards { iifname . ether saddr . ip saddr }`,
+    // Record NICs on every bridge, because a VM may send its only ARP or DHCP request before its
+    // new port has been added to the set.
+    `${VALID_ARP} ${WITHIN_NIC_RATE} update @nics { iifname . ether saddr . arp saddr ip }`,
+    `udp sport 68 udp dport 67 ${WITHIN_NIC_RATE} update @nics { iifname . ether saddr . ip saddr }`,
     'iifname != @others accept',
     `ether saddr ${mac} update @looped { iifname } drop`,
     `ether daddr ${LOOP_PROBE.to} drop`,
-    // Frames for one receiver circle, too. Not those for this host, whose users may come this way.
+    // Unicast frames loop too. Frames addressed to this host are exempt, so that it stays
+    // reachable.
     `iifname @looped ether daddr != ${mac} jump in-loop`,
     HIDE_QUERIES,
-    `meta pkttype 1-2 ${limitOf('broadcasts', limits)}`,
+    `meta pkttype 1-2 ${rateLimitRule('broadcasts', limits)}`,
     'jump segments',
     'accept',
   ],
@@ -201,58 +225,58 @@ const chainsOf = (
       'goto flood',
   ],
   segments: [
-    limitOfSegments('ip', Math.max(mtu - 40, LEAST_SEGMENT)),
-    limitOfSegments('ip6', Math.max(mtu - 60, LEAST_SEGMENT)),
+    clampMssRule('ip', Math.max(mtu - 40, MIN_MSS)),
+    clampMssRule('ip6', Math.max(mtu - 60, MIN_MSS)),
   ],
   enter: [
     ...(allowsRouters ? [] : ['meta protocol != ip jump not-ipv4']),
-    // First what nearly all frames are: those of other hosts, and those of workloads for one
-    // receiver, unless they are to be looked at closely. Names are slow to compare.
+    // Fast path for the most common frames: traffic from other hosts, and unicast from workloads
+    // that needs no further inspection. These rules come first because name comparisons are slow.
     `meta iifgroup ${HOST_PORT_GROUP} accept`,
     ...(isForPods ? [`meta pkttype other ${IS_PLAIN} ${OWN_IPV4} accept`] : []),
     `meta iifgroup ${WORKLOAD_PORT_GROUP} meta pkttype other ${FROM_WORKLOAD}`,
     `iifname != "${INTERFACE_PREFIX}*" goto others`,
     `iifname "${HOST_PORT_PREFIX}*" accept`,
-    // Of ports without the group, which an earlier version has made.
+    // Ports created by an earlier version are not in the interface group.
     `meta pkttype other ${FROM_WORKLOAD}`,
-    'meta pkttype 1-2 jump to-many',
+    'meta pkttype 1-2 jump group-traffic',
     `${OWN_IPV4} goto own-ipv4`,
     FROM_WORKLOAD,
     'iifname != @pods goto workload',
     'ether type ip goto unknown',
     'ether type arp goto check-arp',
     'ether type ip6 goto check-ipv6',
-    // VLAN 0. Older versions of `nft` do not take the names of these fields.
+    // Drop VLAN 0. Raw offsets are used because older versions of `nft` reject the field names.
     'ether type 0x8100 @ll,116,12 0 goto unknown',
     'ether type 0x88a8 @ll,116,12 0 goto unknown',
     'iifname . ether saddr @macs accept',
     'goto unknown',
   ],
-  'to-many': [
+  'group-traffic': [
     HIDE_QUERIES,
-    `${IS_FILTERED} ${limitOf('multicasts', limits, 'group-flood')}`,
-    `${IS_FILTERED} return`,
-    `meta pkttype 2 ${limitOf('broadcasts', limits, 'group-flood')}`,
-    `meta pkttype 1 ${limitOf('broadcasts', limits)}`,
+    `${IS_SNOOPED} ${rateLimitRule('multicasts', limits, 'group-flood')}`,
+    `${IS_SNOOPED} return`,
+    `meta pkttype 2 ${rateLimitRule('broadcasts', limits, 'group-flood')}`,
+    `meta pkttype 1 ${rateLimitRule('broadcasts', limits)}`,
   ],
   queries: HIDDEN_QUERIES,
   workload: [
     `update @new-sources { iifname limit rate over ${limits.newSources}/second ` +
       `burst ${limits.newSources * 10} packets } goto flood`,
     'update @sources { iif . ether saddr } accept',
-    // The set is full, which must not cut off anybody.
+    // Accept the frame even if the set is full, so that no workload loses connectivity.
     'accept',
   ],
   'from-closed': [
     'iifname != @closed accept',
     'ether type arp accept',
-    'update @shut { iifname counter }',
+    'update @blocked { iifname counter }',
     'drop',
   ],
   'to-closed': ['oifname != @closed accept', 'ether type arp accept', 'drop'],
 });
 
-/** These chains are there while a port is closed only. */
+/** Base chains that exist only while at least one port is closed. */
 const CLOSED_HOOKS: readonly ChainHook[] = [
   { name: 'closed-in', hook: 0, priority: -249, chain: 'from-closed' },
   { name: 'closed-out', hook: 4, priority: -250, chain: 'to-closed' },
@@ -260,43 +284,47 @@ const CLOSED_HOOKS: readonly ChainHook[] = [
 const HOOK_NAMES: Readonly<Record<number, string>> = { 0: 'prerouting', 4: 'postrouting' };
 
 /**
- * Before br_netfilter (0) and before address translation of the bridge (-300) matters to nobody.
+ * The ingress hook. It runs before br_netfilter (priority 0). Its order relative to bridge NAT
+ * (-300) does not matter.
  */
-const ENTER = 'type filter hook prerouting priority -250; policy accept;';
+const INGRESS_HOOK = 'type filter hook prerouting priority -250; policy accept;';
 
 const SETS: Readonly<Record<string, string>> = {
   pods: 'type ifname;',
   macs: 'type ifname . ether_addr;',
   ipv4: `type ifname . ether_addr . ipv4_addr; size ${MAX_ADDRESSES};`,
   ipv6: 'type ifname . ether_addr . ipv6_addr;',
-  // The same addresses, as fields inside ICMP: the receiver of a packet that an error is about, and
-  // what neighbour discovery speaks of.
+  // The same addresses, typed as raw ICMP payload fields: the inner destination of an ICMP error,
+  // and the target of an NDP message.
   receivers: 'typeof iifname . ether saddr . @th,192,32;',
   targets: 'typeof iifname . ether saddr . @th,64,128;',
   others: 'type ifname;',
   sources:
     `type iface_index . ether_addr; size ${MAX_SOURCES}; flags dynamic,timeout; ` +
     `timeout ${SOURCE_LIFETIME};`,
-  // Who uses which address behind the ports that are not ours.
-  cards: `type ifname . ether_addr . ipv4_addr; size ${MAX_CARDS}; flags dynamic,timeout; timeout 10s;`,
-  'card-rates': filledByKernel(SOURCE_LIFETIME),
-  looped: filledByKernel(LOOPED_LIFETIME),
-  'loop-frames': filledByKernel(SOURCE_LIFETIME),
-  broadcasts: filledByKernel(SOURCE_LIFETIME),
-  multicasts: filledByKernel(SOURCE_LIFETIME),
-  'new-sources': filledByKernel(SOURCE_LIFETIME),
-  unknown: filledByKernel(COUNTER_LIFETIME),
-  flood: filledByKernel(COUNTER_LIFETIME),
-  'group-flood': filledByKernel(COUNTER_LIFETIME),
-  routers: filledByKernel(COUNTER_LIFETIME),
+  // The MAC and IPv4 addresses recently seen on each external port.
+  nics: `type ifname . ether_addr . ipv4_addr; size ${MAX_NICS}; flags dynamic,timeout; timeout 10s;`,
+  'card-rates': dynamicPortSet(SOURCE_LIFETIME),
+  looped: dynamicPortSet(LOOPED_LIFETIME),
+  'loop-frames': dynamicPortSet(SOURCE_LIFETIME),
+  broadcasts: dynamicPortSet(SOURCE_LIFETIME),
+  multicasts: dynamicPortSet(SOURCE_LIFETIME),
+  'new-sources': dynamicPortSet(SOURCE_LIFETIME),
+  unknown: dynamicPortSet(COUNTER_LIFETIME),
+  flood: dynamicPortSet(COUNTER_LIFETIME),
+  'group-flood': dynamicPortSet(COUNTER_LIFETIME),
+  routers: dynamicPortSet(COUNTER_LIFETIME),
   closed: 'type ifname; flags timeout;',
-  shut: filledByKernel(COUNTER_LIFETIME),
+  blocked: dynamicPortSet(COUNTER_LIFETIME),
 };
 
-/** Sets whose keys are fields inside ICMP. */
+/** Sets that are keyed on ICMP payload fields. */
 const ICMP_SETS: readonly string[] = ['receivers', 'targets'];
 
-/** What stands for the chains that use them where `nft` is older than 1.0.3 and can't. */
+/**
+ * Replacement chains for `nft` versions before 1.0.3, which cannot look up raw payload fields in a
+ * set.
+ */
 const OLD_CHAINS: Readonly<Record<string, readonly string[]>> = {
   'error-ipv4': ['goto unknown'],
   'error-ipv6': ['goto unknown'],
@@ -305,12 +333,12 @@ const OLD_CHAINS: Readonly<Record<string, readonly string[]>> = {
   queries: [],
 };
 
-/** The bridge as the rules need it. */
+/** The bridge properties that the rules depend on. */
 export interface GuardedBridge {
   readonly mtu: number;
-  /** Names of its ports that are not ours. */
+  /** Names of the bridge ports that the router did not create. */
   readonly otherPorts: readonly string[];
-  /** Some of those are network cards, VLANs or bonds. */
+  /** Whether any of `otherPorts` is a NIC, VLAN or bond rather than a VM. */
   readonly hasNetworks: boolean;
   readonly mac: string;
 }
@@ -322,27 +350,30 @@ export const EMPTY_BRIDGE: GuardedBridge = {
   hasNetworks: false,
 };
 
-/** What the table shall hold. */
+/** The desired state of the table. */
 export interface PortRules {
   readonly ports: readonly PodPort[];
   readonly bridge: GuardedBridge;
-  /** Some port is closed, for its policies or because it sends too much. */
+  /**
+   * Whether any port is closed, either pending its network policies or for exceeding a traffic
+   * limit.
+   */
   readonly hasClosed: boolean;
-  /** Most workloads are pods, whose frames pass fewer rules then. */
+  /** Whether to add a fast path for pods, for hosts on which most workloads are pods. */
   readonly isForPods: boolean;
-  /** Pods can send neither ICMP errors nor IPv6 then. */
+  /** Whether `nft` is older than 1.0.3, in which case pods cannot send ICMP errors or IPv6. */
   readonly isOldNft: boolean;
-  /** `--allow-ipv6-routers` */
+  /** Whether workloads may act as IPv6 routers (`--allow-ipv6-routers`). */
   readonly allowsRouters: boolean;
 }
 
-/** Makes the table anew, in one transaction. */
+/** Returns an `nft` script that recreates the table in a single transaction. */
 export function portRuleset(rules: PortRules, limits: PortLimits = PORT_LIMITS): string {
   const { hasClosed, isOldNft } = rules;
   const table = `bridge ${PORT_TABLE}`;
   const sets = Object.entries(SETS).filter(([name]) => !isOldNft || !ICMP_SETS.includes(name));
   const chains = Object.entries({
-    ...chainsOf(limits, rules),
+    ...buildChains(limits, rules),
     ...(isOldNft ? OLD_CHAINS : {}),
   });
   const elements = new Map<string, string[]>();
@@ -353,7 +384,7 @@ export function portRuleset(rules: PortRules, limits: PortLimits = PORT_LIMITS):
     ...[`add table ${table}`, `delete table ${table}`, `add table ${table}`],
     ...sets.map(([name, form]) => `add set ${table} ${name} { ${form} }`),
     ...chains.map(
-      ([name]) => `add chain ${table} ${name}${name === 'enter' ? ` { ${ENTER} }` : ''}`,
+      ([name]) => `add chain ${table} ${name}${name === 'enter' ? ` { ${INGRESS_HOOK} }` : ''}`,
     ),
     ...chains.flatMap(([name, bodies]) =>
       bodies.map((body) => `add rule ${table} ${name} ${body}`),
@@ -368,11 +399,15 @@ export function portRuleset(rules: PortRules, limits: PortLimits = PORT_LIMITS):
   return `${lines.join('\n')}\n`;
 }
 
-/** From one content of the table to another. A pod's port must not wait for the program `nft`. */
+/**
+ * Returns the update from `before` to `after`, or null if nothing changed. Port changes are
+ * returned as set elements to be sent over netlink, so that starting a pod does not wait for an
+ * `nft` process.
+ */
 export function portChange(before: PortRules, after: PortRules): string | ElementChange | null {
-  const inRules = ({ bridge, isOldNft }: PortRules) => `${bridge.mtu} ${bridge.mac} ${isOldNft}`;
-  if (inRules(before) !== inRules(after)) return portRuleset(after);
-  // Most ports are the same objects.
+  const ruleInputs = ({ bridge, isOldNft }: PortRules) => `${bridge.mtu} ${bridge.mac} ${isOldNft}`;
+  if (ruleInputs(before) !== ruleInputs(after)) return portRuleset(after);
+  // Unchanged ports keep their object identity, so they can be skipped cheaply.
   const [had, has] = [new Set(before.ports), new Set(after.ports)];
   const old = keyed({ ...before, ports: before.ports.filter((port) => !has.has(port)) });
   const fresh = keyed({ ...after, ports: after.ports.filter((port) => !had.has(port)) });
@@ -383,7 +418,7 @@ export function portChange(before: PortRules, after: PortRules): string | Elemen
       ? {}
       : { hooks: { chains: CLOSED_HOOKS, isHooked: after.hasClosed } };
   if (added.length + removed.length === 0 && !('hooks' in hooks)) return null;
-  // The element of a penalty ends by itself, and must not stand for one that doesn't.
+  // Delete any existing penalty element first, because its timeout would reopen the port.
   const penalties = added.filter(({ set }) => set === 'closed');
   return { removed: [...removed, ...penalties], added, ...hooks };
 }
@@ -398,7 +433,7 @@ const allElements = ({ ports, bridge, isOldNft }: PortRules): PortElement[] => [
   ...bridge.otherPorts.map((port) => nameElement('others', port)),
 ];
 
-/** Closes a port for a while. */
+/** Returns a set element that closes the port for `timeoutMs`. */
 export const penalty = (port: string, timeoutMs: number): SetElement => ({
   ...toKernel(nameElement('closed', port)),
   timeoutMs,

@@ -1,76 +1,91 @@
 /**
- * Keeps tables of the kernel equal to what their owner wants: a machine that says when to apply
- * which transaction and when to look at the tables. Level-triggered: events only mark that
- * something changed, and every transaction is made from the full state at that moment.
+ * A state machine that keeps nftables tables in sync with a desired state. It decides when to apply
+ * a transaction and when to verify the tables. It is level-triggered: events only mark the state as
+ * dirty, and each transaction is compiled from the complete current state.
  *
  *   starting ──handleFound──▶ waiting ──handleSynced──▶ enforcing
  *
- * - waiting: the full state is not known yet. Tables of an earlier run stay as they are; without
- *   any, the start rules are applied.
- * - enforcing: at most one action is in flight. A change waits a few milliseconds for others but
- *   never longer, so that a stream of changes delays none of them.
+ * - waiting: The complete state is not known yet. Tables from a previous run are left in place. If
+ *   there are none, the startup rules are applied.
+ * - enforcing: At most one action is in flight. Changes are batched for a few milliseconds, counted
+ *   from the first change, so a steady stream of changes cannot delay a transaction.
  *
- * A transaction is all or nothing in the kernel. After one that failed, the next one replaces the
- * tables in full, and so it does after a foreign change. What tells one is the fingerprint of the
- * tables, noted at the first check after our last transaction. Until then each notice is damage.
+ * Transactions are atomic. After a failed transaction or an external change, the next transaction
+ * replaces the tables completely. External changes are detected by comparing a fingerprint of the
+ * tables, which is recorded at the first check after each transaction. Until it has been recorded,
+ * any change notification triggers a repair.
  */
 import { earliest, type Timeout } from '../../core/clock.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import type { ElementChange } from '../linux/host-modules.js';
 
-/** How a state becomes rules: pure functions. `State` is compared by nobody here. */
+/** Pure functions that turn a state into nftables rules. `State` is opaque to the enforcer. */
 export interface Rules<State> {
-  /** What holds until the full state is known, if the kernel has nothing of an earlier run. */
+  /**
+   * Returns the state to enforce until the complete state is known. It is only used if no previous
+   * run left tables behind.
+   */
   start(): State;
-  /** From everything as it is now. */
+  /** Returns the current desired state. */
   compile(): State;
-  /** A script for `nft` that makes the tables anew, whatever was there. */
+  /** Returns an `nft` script that replaces the tables completely. */
   renderAll(state: State): string;
-  /** From one state to the other; null if they are alike. */
+  /** Returns the update from one state to the other, or null if they are equivalent. */
   renderChange(before: State, after: State): string | ElementChange | null;
   /**
-   * The kernel refuses the rules. @returns whether `compile` now leaves out what it refuses, so
-   * that the next try is made at once.
+   * Called when the kernel rejects the rules. Returns true if `compile` will now omit the rejected
+   * rules, in which case the transaction is retried immediately.
    */
   adapt?(error: unknown): boolean;
 }
 
 export interface RulesObserver<State> {
   /**
-   * The kernel has this state.
-   * @param run.full whether the tables were made anew; null: nothing had to be changed.
-   * @param run.waitedMs from the first change it contains to the kernel's answer.
+   * Called when the kernel's tables match `run.state`.
+   * @param run.full Whether the tables were replaced completely, or null if no change was needed.
+   * @param run.waitedMs The time from the first change in the batch to the kernel's reply.
    */
   applied?(run: {
     readonly state: State;
     readonly full: boolean | null;
     readonly waitedMs: number;
   }): void;
-  /** It is tried again. */
+  /** Called when a transaction or a check fails. The enforcer will retry. */
   failed?(fault: { readonly code: string; readonly error: string }): void;
-  /** @param repair.sinceMs from the notice of foreign work to the kernel's answer. */
+  /**
+   * Called after an external change has been reverted.
+   * @param repair.sinceMs The time from detecting the change to the kernel's reply.
+   */
   repaired?(repair: { readonly sinceMs: number }): void;
 }
 
 export type EnforcerAction =
   | { readonly kind: 'apply'; readonly change: string | ElementChange }
-  /** Read the fingerprint of the tables and answer with `handleRead`. */
+  /** Asks the caller to read the tables' fingerprint and pass it to `handleRead`. */
   | { readonly kind: 'read' };
 
-/** Without any notice the tables are read this often. For 1,000 policies that takes some 50 ms. */
+/**
+ * Interval between periodic checks of the tables. A check takes about 50 ms with 1,000 policies.
+ */
 const CHECK_INTERVAL_MS = 30_000;
-/** The kernel may put the elements of a set in order for so long after a change. */
+/**
+ * Minimum delay between a transaction and a check. The kernel may reorder set elements during this
+ * time.
+ */
 const QUIET_MS = 1000;
 const FIRST_RETRY_MS = 50;
 const LAST_RETRY_MS = 10_000;
-/** Two repairs are at least this far apart, so that a fight with another program costs little. */
+/** Minimum interval between repairs, which limits the CPU spent competing with another program. */
 const REPAIR_INTERVAL_MS = 200;
 
 interface Run<State> {
   readonly state: State;
   readonly full: boolean;
   readonly sinceMs: number;
-  /** When the damage was noticed that it repairs. */
+  /**
+   * When the external change that this transaction repairs was detected, or null if it is not a
+   * repair.
+   */
   readonly damagedMs: number | null;
 }
 
@@ -83,23 +98,29 @@ export class Enforcer<State> {
   readonly #observer: RulesObserver<State>;
   readonly #gatherMs: number;
   #phase: 'starting' | 'waiting' | 'enforcing' = 'starting';
-  /** What the kernel has; null: unknown, or not made by this process. */
+  /**
+   * The state last applied to the kernel, or null if it is unknown or was applied by a previous
+   * run.
+   */
   #kernel: State | null = null;
-  /** Of the tables as they were laid; null: not read since the last transaction. */
+  /**
+   * The fingerprint of the applied tables, or null if it has not been read since the last
+   * transaction.
+   */
   #fingerprint: string | null = null;
-  /** The first change that is in no transaction yet. */
+  /** The time of the oldest change that is not yet part of a transaction. */
   #changedMs: number | null = null;
-  /** The first notice of foreign work that nothing has covered yet. */
+  /** The time of the oldest unhandled notification of an external change. */
   #touchedMs: number | null = null;
   #damagedMs: number | null = null;
   #inFlight: Run<State> | Reading | null = null;
-  #fault: unknown = null;
+  #lastError: unknown = null;
   #failures = 0;
   #notBeforeMs = 0;
   #checkMs = 0;
   #lastRepairMs = Number.NEGATIVE_INFINITY;
 
-  /** @param gatherMs how long a change waits for others that come with it. */
+  /** @param gatherMs How long to wait for further changes before starting a transaction. */
   constructor(rules: Rules<State>, observer: RulesObserver<State>, gatherMs: number) {
     this.#rules = rules;
     this.#observer = observer;
@@ -110,7 +131,7 @@ export class Enforcer<State> {
     return this.#phase;
   }
 
-  /** Nothing is in flight, waits or failed: the kernel has what is wanted. */
+  /** Whether the kernel has the desired state and no work is pending or in flight. */
   get isSettled(): boolean {
     return (
       this.#phase === 'enforcing' &&
@@ -120,12 +141,12 @@ export class Enforcer<State> {
     );
   }
 
-  /** Why the last transaction failed; null: it did not. */
+  /** The error from the last transaction, or null if it succeeded. */
   get fault(): unknown {
-    return this.#fault;
+    return this.#lastError;
   }
 
-  /** The answer to whether tables of ours exist when the process starts. */
+  /** Records whether the tables already existed when the process started. */
   handleFound(present: boolean, nowMs: number): void {
     if (this.#phase !== 'starting') return;
     this.#phase = 'waiting';
@@ -133,57 +154,63 @@ export class Enforcer<State> {
     if (!present) this.#changedMs = nowMs;
   }
 
-  /** The full state is known. */
+  /** Starts enforcing. Call this once the complete state is known. */
   handleSynced(nowMs: number): void {
     if (this.#phase === 'enforcing') return;
     this.#phase = 'enforcing';
     this.#changedMs ??= nowMs;
   }
 
-  /** Something changed. Before the full state is known this has no effect. */
+  /** Marks the desired state as changed. This has no effect until the complete state is known. */
   handleChange(nowMs: number): void {
     if (this.#phase === 'enforcing') this.#changedMs ??= nowMs;
   }
 
-  /** The same, and somebody waits for it: the next try comes at once, whatever failed before. */
+  /**
+   * Like `handleChange`, but also cancels the retry backoff because a caller is waiting for the
+   * result.
+   */
   handleAwaited(nowMs: number): void {
     this.handleChange(nowMs);
-    this.#fault = null;
+    this.#lastError = null;
     this.#notBeforeMs = nowMs;
   }
 
-  /** Somebody else changed our tables, or notices were lost. */
+  /** Records that another process changed the tables, or that change notifications were lost. */
   handleTouched(nowMs: number): void {
     this.#touchedMs ??= nowMs;
   }
 
   handleApplied(nowMs: number): void {
-    const { state, full, sinceMs, damagedMs } = this.#takeFlight() as Run<State>;
+    const { state, full, sinceMs, damagedMs } = this.#takeInFlight() as Run<State>;
     this.#checkMs = Math.max(this.#checkMs, nowMs + QUIET_MS);
     this.#kernel = state;
     this.#fingerprint = null;
-    this.#fault = null;
+    this.#lastError = null;
     this.#failures = 0;
     this.#observer.applied?.({ state, full, waitedMs: nowMs - sinceMs });
     if (damagedMs !== null) this.#observer.repaired?.({ sinceMs: nowMs - damagedMs });
   }
 
-  /** The kernel refused, or the tool failed: what stands in the kernel is not known any more. */
+  /** Records a failed transaction. The contents of the kernel's tables are unknown afterwards. */
   handleApplyFailed(error: unknown, nowMs: number): void {
-    const run = this.#takeFlight() as Run<State>;
+    const run = this.#takeInFlight() as Run<State>;
     this.#damagedMs ??= run.damagedMs;
     this.#changedMs = Math.min(this.#changedMs ?? run.sinceMs, run.sinceMs);
     this.#fail(error, nowMs);
-    // Others may have removed what was to be changed.
+    // Retry an incremental update immediately, because another process may have deleted its target.
     if (!run.full || this.#rules.adapt?.(error) === true) this.#notBeforeMs = nowMs;
   }
 
-  /** @param fingerprint empty: none of the tables is there. */
+  /**
+   * Compares the tables' fingerprint with the expected value. An empty string means that none of
+   * the tables exist.
+   */
   handleRead(fingerprint: string, nowMs: number): void {
-    const { noticedMs } = this.#takeFlight() as Reading;
+    const { noticedMs } = this.#takeInFlight() as Reading;
     this.#checkMs = nowMs + CHECK_INTERVAL_MS;
     if (fingerprint !== '') {
-      // Those of an earlier run stay for now.
+      // Tables from a previous run are left in place for now.
       if (this.#kernel === null || fingerprint === this.#fingerprint) return;
       if (this.#fingerprint === null) {
         if (this.#touchedMs === null) this.#fingerprint = fingerprint;
@@ -194,18 +221,18 @@ export class Enforcer<State> {
   }
 
   handleReadFailed(error: unknown, nowMs: number): void {
-    this.#takeFlight();
+    this.#takeInFlight();
     this.#checkMs = nowMs + QUIET_MS;
     this.#observer.failed?.({ code: errorCode(error), error: errorText(error) });
   }
 
-  /** The next wake-up; null while an action is in flight. */
+  /** Returns the next timeout, or null while an action is in flight. */
   nextTimeout(): Timeout | null {
     if (this.#inFlight !== null || this.#phase === 'starting') return null;
     const wait = (atMs: number | null, reason: string): Timeout | null =>
       atMs === null ? null : { atMs: Math.max(atMs, this.#notBeforeMs), reason };
     const changeMs = this.#changedMs === null ? null : this.#changedMs + this.#gatherMs;
-    // Tables that are about to be made anew need no check.
+    // Skip the check if the tables are about to be replaced.
     const isUnknown = this.#kernel === null && changeMs !== null;
     return earliest(
       earliest(wait(this.#touchedMs, 'touched'), wait(changeMs, 'change')),
@@ -213,15 +240,19 @@ export class Enforcer<State> {
     );
   }
 
-  /** What is to be done now; the caller answers with the `handle…` of that kind. */
+  /**
+   * Returns the action that is due, if any. The caller reports its result to the matching `handle…`
+   * method.
+   */
   pollAction(nowMs: number): EnforcerAction | null {
     const due = this.nextTimeout();
     if (due === null || due.atMs > nowMs) return null;
     const touchedMs = this.#touchedMs;
     this.#touchedMs = null;
-    const isOfEarlierRun = this.#phase === 'waiting' && this.#kernel === null;
-    if (touchedMs !== null && this.#fingerprint === null && !isOfEarlierRun) {
-      // There is nothing to compare with. Tables that are about to be made anew need no repair.
+    const isFromPreviousRun = this.#phase === 'waiting' && this.#kernel === null;
+    if (touchedMs !== null && this.#fingerprint === null && !isFromPreviousRun) {
+      // There is no fingerprint to compare, so assume damage, unless the tables are about to be
+      // replaced anyway.
       if (this.#kernel !== null) this.#noteDamage(touchedMs, nowMs);
       return this.pollAction(nowMs);
     }
@@ -264,7 +295,7 @@ export class Enforcer<State> {
   }
 
   #fail(error: unknown, nowMs: number): void {
-    this.#fault = error;
+    this.#lastError = error;
     this.#kernel = null;
     this.#fingerprint = null;
     this.#changedMs ??= nowMs;
@@ -274,9 +305,9 @@ export class Enforcer<State> {
     this.#observer.failed?.({ code: errorCode(error), error: errorText(error) });
   }
 
-  #takeFlight(): Run<State> | Reading {
+  #takeInFlight(): Run<State> | Reading {
     const flight = this.#inFlight;
-    if (flight === null) throw new Error('nothing is in flight');
+    if (flight === null) throw new Error('no nftables action is in flight');
     this.#inFlight = null;
     return flight;
   }

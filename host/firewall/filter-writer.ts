@@ -1,7 +1,7 @@
 /**
- * The one writer of the host's nftables tables. Each owner of tables gives pure functions from its
- * state to rules; enforcer.ts says when they are laid, and here it happens. They stay when the
- * process ends.
+ * Applies all changes to the host's nftables tables. The owner of a table supplies pure functions
+ * that render its state as rules. enforcer.ts decides when to apply them, and this file performs
+ * the I/O. The tables remain after the process exits.
  */
 import type { Clock } from '../../core/clock.js';
 import { WeaveError } from '../../core/errors.js';
@@ -12,7 +12,7 @@ export interface KeptTables<State> {
   readonly tables: readonly TableName[];
   readonly rules: Rules<State>;
   readonly observer?: RulesObserver<State>;
-  /** How long a change waits for others that come with it. */
+  /** How long to wait for further changes before starting a transaction. */
   readonly gatherMs?: number;
 }
 
@@ -26,32 +26,36 @@ export class FilterWriter {
     this.#deps = deps;
   }
 
-  /** Nothing happens before its `start`. */
+  /** Registers tables to keep in sync. Nothing is applied until `start` is called on the result. */
   keep<State>(tables: KeptTables<State>): KeptRules<State> {
     const kept = new KeptRules(tables, this.#deps);
     this.#kept.add(kept);
     return kept;
   }
 
-  /** A script of its own, as one transaction. @throws {WeaveError} `nft-failed` */
+  /**
+   * Applies a one-off `nft` script as a single transaction.
+   * @throws {WeaveError} `nft-failed` if the script is rejected.
+   */
   apply(script: string): Promise<void> {
     return this.#deps.nft.apply(this.#deps.netns.host, script);
   }
 
-  /** The rules stay. */
+  /** Stops maintaining all tables, and leaves their rules in place. */
   async stop(): Promise<void> {
     await Promise.all([...this.#kept].map((kept) => kept.stop()));
   }
 }
 
-const stopping = (): WeaveError => new WeaveError('stopping', 'the packet filter is not kept now');
+const stopping = (): WeaveError =>
+  new WeaveError('stopping', 'cannot update nftables rules because the router is stopping');
 
 interface Waiter {
   readonly resolve: () => void;
   readonly reject: (error: unknown) => void;
 }
 
-/** Tables of one owner. */
+/** Keeps one owner's nftables tables in sync with its desired state. */
 export class KeptRules<State> {
   readonly #tables: readonly TableName[];
   readonly #deps: FilterDeps;
@@ -61,8 +65,8 @@ export class KeptRules<State> {
   #waiters: Waiter[] = [];
   #endWatch: (() => Promise<void>) | null = null;
   #isRunning = false;
-  /** Ends with the script that is being applied. */
-  #answered: Promise<void> = Promise.resolve();
+  /** Resolves when the `nft` script in progress has finished. */
+  #pendingScript: Promise<void> = Promise.resolve();
 
   constructor({ tables, rules, observer = {}, gatherMs = 3 }: KeptTables<State>, deps: FilterDeps) {
     this.#tables = tables;
@@ -79,17 +83,20 @@ export class KeptRules<State> {
     return this.#isRunning;
   }
 
-  /** The kernel has what is wanted. */
+  /** Whether the kernel's tables match the desired state. */
   get isSettled(): boolean {
     return this.#enforcer.isSettled;
   }
 
-  /** Why the last transaction failed; null: it did not. */
+  /** The error from the last transaction, or null if it succeeded. */
   get fault(): unknown {
     return this.#enforcer.fault;
   }
 
-  /** Tables of an earlier run stay until `handleSynced`, which may come before. Idempotent. */
+  /**
+   * Starts maintaining the tables. Tables from a previous run are kept until `handleSynced` has
+   * been called, which may happen before `start`. Idempotent.
+   */
   start(): void {
     if (this.#isRunning) return;
     this.#isRunning = true;
@@ -98,13 +105,13 @@ export class KeptRules<State> {
       this.#enforcer.handleTouched(this.#clock.nowMs());
       this.#drive();
     });
-    // It was stopped meanwhile.
+    // The tables may have changed while they were not being watched.
     if (this.phase === 'enforcing') this.#enforcer.handleTouched(this.#clock.nowMs());
-    else this.#enforcer.handleFound(this.#isThere(), this.#clock.nowMs());
+    else this.#enforcer.handleFound(this.#tablesExist(), this.#clock.nowMs());
     this.#drive();
   }
 
-  /** The full state is known: from now on it is enforced. */
+  /** Starts enforcing the desired state. Call this once the complete state is known. */
   handleSynced(): void {
     this.#enforcer.handleSynced(this.#clock.nowMs());
     this.#drive();
@@ -116,8 +123,9 @@ export class KeptRules<State> {
   }
 
   /**
-   * Resolves when the kernel has what is wanted now.
-   * @throws {WeaveError} if it refuses; `stopping` unless this runs.
+   * Resolves once the kernel's tables match the current desired state.
+   * @throws {WeaveError} If the kernel rejects the rules, or `stopping` if the tables are not being
+   *   maintained.
    */
   async settle(): Promise<void> {
     if (!this.#isRunning) throw stopping();
@@ -127,20 +135,21 @@ export class KeptRules<State> {
     await settled;
   }
 
-  /** The rules stay. May be started again. */
+  /** Stops maintaining the tables, and leaves the rules in place. `start` may be called again. */
   async stop(): Promise<void> {
     this.#isRunning = false;
     clearTimeout(this.#timer);
     for (const { reject } of this.#waiters.splice(0)) reject(stopping());
-    await this.#answered;
+    await this.#pendingScript;
     await this.#endWatch?.();
   }
 
-  #isThere(): boolean {
+  #tablesExist(): boolean {
     try {
       return this.#read() !== '';
     } catch {
-      // Nobody knows, and what is there must not go yet.
+      // If the tables cannot be read, assume that they exist so that they are not replaced too
+      // early.
       return true;
     }
   }
@@ -150,7 +159,7 @@ export class KeptRules<State> {
     return nft.fingerprint(netns.host, this.#tables);
   }
 
-  /** Does what is due, and comes back when the next thing is. */
+  /** Performs all actions that are due, and sets a timer for the next one. */
   #drive(): void {
     clearTimeout(this.#timer);
     if (!this.#isRunning) return;
@@ -165,15 +174,17 @@ export class KeptRules<State> {
     if (isSettled) for (const { resolve } of this.#waiters.splice(0)) resolve();
     const next = this.#enforcer.nextTimeout();
     if (next === null) return;
-    // The next try comes later.
+    // Fail the waiting callers now instead of making them wait for the retry.
     if (fault !== null) for (const { reject } of this.#waiters.splice(0)) reject(fault);
     const waitMs = Math.max(0, next.atMs - this.#clock.nowMs());
     this.#timer = setTimeout(() => this.#drive(), waitMs);
-    // Nobody waits for a look at the tables.
+    // A periodic check should not keep the process alive.
     if (next.reason === 'check') this.#timer.unref();
   }
 
-  /** A script takes a while, all else happens at once. */
+  /**
+   * Performs an action. Scripts are applied asynchronously, and all other actions are synchronous.
+   */
   #perform(action: EnforcerAction): void {
     const { nft, netns } = this.#deps;
     if (action.kind === 'read') {
@@ -186,11 +197,11 @@ export class KeptRules<State> {
     }
     const { change } = action;
     if (typeof change === 'string') {
-      this.#answered = nft.apply(netns.host, change).then(
+      this.#pendingScript = nft.apply(netns.host, change).then(
         () => this.#enforcer.handleApplied(this.#clock.nowMs()),
         (error: unknown) => this.#enforcer.handleApplyFailed(error, this.#clock.nowMs()),
       );
-      void this.#answered.then(() => this.#drive());
+      void this.#pendingScript.then(() => this.#drive());
       return;
     }
     try {

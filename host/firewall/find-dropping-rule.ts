@@ -1,7 +1,7 @@
 /**
- * What the packet filter of this host does with a packet. Nothing here knows what rules mean: a
- * packet like the one in question passes them, and the kernel reports which one refuses it. Each
- * takes about a millisecond, and stops behind the last chain.
+ * Finds the firewall rule that drops a given packet. Instead of interpreting the rules, it injects
+ * a probe packet and reads the kernel's nftrace events. A probe takes about a millisecond, and is
+ * normally discarded after the last chain.
  */
 import { PROBE_TABLE } from '../../api/host-resources.js';
 import type { PacketQuestion, PacketRefusal, PacketVerdict } from '../../api/packet-filter.js';
@@ -32,20 +32,20 @@ import {
   spoilChecksum,
 } from './probe-packet.js';
 
-/** Where a packet enters the kernel. */
-interface Entry {
-  /** null: this host sends it. */
+/** The point at which a probe packet is injected. */
+interface InjectionPoint {
+  /** The ingress interface, or null for a locally generated packet. */
   readonly device: string | null;
-  /** Ethernet address. */
+  /** The destination MAC address. */
   readonly destination: string;
   readonly source?: string;
-  /** Between ports of the bridge. */
+  /** Whether the packet is bridged rather than routed. */
   readonly isSwitched?: boolean;
 }
 
 const HEADER_BYTES = 14;
-/** Locally administered. */
-const NOBODY = '02:57:4e:00:00:01';
+/** A locally administered MAC address, used when the real address is unknown. */
+const PLACEHOLDER_MAC = '02:57:4e:00:00:01';
 const BRIDGE_FILTERS: Readonly<Record<Family, string>> = {
   4: 'net/bridge/bridge-nf-call-iptables',
   6: 'net/bridge/bridge-nf-call-ip6tables',
@@ -57,20 +57,23 @@ export interface Surroundings {
   readonly workloads: readonly Attachment[];
 }
 
-/** @throws {RequestError} `packet-filter-unknown` where the kernel can't tell. */
+/**
+ * Traces a probe for each query through the firewall, and returns the verdicts.
+ * @throws {RequestError} `packet-filter-unknown` if the kernel cannot trace packets.
+ */
 export async function askPacketFilter(
-  questions: readonly PacketQuestion[],
-  surroundings: Surroundings,
+  queries: readonly PacketQuestion[],
+  topology: Surroundings,
   deps: HostModules,
 ): Promise<PacketVerdict[]> {
   const { nft, netns } = deps;
   const verdicts: PacketVerdict[] = [];
-  const families = [...new Set(questions.map(familyOfQuestion))];
+  const families = [...new Set(queries.map(queryFamily))];
   try {
     await nft.apply(netns.host, families.map(probeRules).join(''));
-    for (const question of questions) verdicts.push(await ask(question, surroundings, deps));
+    for (const query of queries) verdicts.push(await probe(query, topology, deps));
   } catch (error) {
-    const text = `this kernel does not tell what its packet filter does: ${errorText(error)}`;
+    const text = `cannot trace packets through the firewall on this kernel: ${errorText(error)}`;
     throw new RequestError('packet-filter-unknown', text, 503);
   } finally {
     await nft.apply(netns.host, families.map(removeProbeRules).join('')).catch(() => {});
@@ -78,50 +81,55 @@ export async function askPacketFilter(
   return verdicts;
 }
 
-const familyOfQuestion = ({ from, to }: PacketQuestion): Family =>
+const queryFamily = ({ from, to }: PacketQuestion): Family =>
   familyOf(parseIp(from ?? to ?? '127.0.0.1'));
 
-async function ask(
-  question: PacketQuestion,
-  surroundings: Surroundings,
+async function probe(
+  query: PacketQuestion,
+  topology: Surroundings,
   deps: HostModules,
 ): Promise<PacketVerdict> {
-  const { protocol } = question;
-  const host = new Host(surroundings, deps);
-  const from = host.addressFor(question.from, question.to);
-  const to = host.addressFor(question.to, question.from);
-  const flow: Flow = { ...question, from, to };
+  const { protocol } = query;
+  const host = new Host(topology, deps);
+  const from = host.addressFor(query.from, query.to);
+  const to = host.addressFor(query.to, query.from);
+  const flow: Flow = { ...query, from, to };
   const entry = host.entryOf(flow);
   if (entry === 'unfiltered') return { refusal: null, source: from };
-  // No card leads there, which is no fault of the filter.
+  // There is no route to the source, so the firewall is not to blame.
   if (entry === null) return { refusal: null, source: null };
   const outer = entry.isSwitched || host.has(to) ? undefined : host.linkTo(to);
-  // A datagram without a connection would only puzzle the router that gets it.
+  // Keep locally generated UDP probes on this host, because they would only confuse the remote
+  // router.
   if (outer === undefined || (entry.device === null && protocol === 'udp')) {
     const passage = await follow(entry, probePacket(flow, ProbeId.stops), deps);
-    return verdictOf(passage, false, deps);
+    return toVerdict(passage, false, deps);
   }
-  // The kernel knows the answer only if the first packet of the connection has left.
+  // Conntrack only recognises a reply if the first packet of the connection has left the host.
   const first = probePacket(flow, ProbeId.leaves);
-  // The other end ignores it, as its answer would come before ours.
+  // Corrupt the checksum so that the remote host ignores the probe. Its reply would race with the
+  // simulated reply.
   if (entry.device === null) spoilChecksum(first);
   const request = await follow(entry, first, deps);
-  if (request.end === null) return verdictOf(request, false, deps);
+  if (request.end === null) return toVerdict(request, false, deps);
   const answer = probePacket(answerTo(request.end, protocol), ProbeId.stops, true);
   const back = await follow({ device: outer.name, destination: outer.mac }, answer, deps);
-  return back.end === null ? verdictOf(back, true, deps) : verdictOf(request, false, deps);
+  return back.end === null ? toVerdict(back, true, deps) : toVerdict(request, false, deps);
 }
 
 class Host {
-  readonly #surroundings: Surroundings;
+  readonly #topology: Surroundings;
   readonly #deps: HostModules;
 
-  constructor(surroundings: Surroundings, deps: HostModules) {
-    this.#surroundings = surroundings;
+  constructor(topology: Surroundings, deps: HostModules) {
+    this.#topology = topology;
     this.#deps = deps;
   }
 
-  /** @param other end of the connection. @returns this host's own address for it if `text` is null. */
+  /**
+   * Parses `text` as an IP address. If `text` is null, returns this host's source address for
+   * reaching `other`.
+   */
   addressFor(text: string | null, other: string | null): Ip {
     if (text !== null) return parseIp(text);
     const address = parseIp(other ?? '127.0.0.1');
@@ -131,25 +139,28 @@ class Host {
     return global ?? ofFamily[0] ?? address;
   }
 
-  /** The interface that leads there. */
+  /** Returns the egress interface for an address. */
   linkTo(address: Ip): LinkState | undefined {
     const { ip, netns } = this.#deps;
     const name = ip.deviceTo(netns.host, address);
-    return this.#surroundings.links.find((link) => link.name === name);
+    return this.#topology.links.find((link) => link.name === name);
   }
 
   has(address: Ip): boolean {
-    const { links } = this.#surroundings;
+    const { links } = this.#topology;
     return links.some(({ addresses }) => addresses.some((one) => one.address === address));
   }
 
-  /** @returns `unfiltered`: such packets do not pass the filter; null: no way leads back there. */
-  entryOf({ from, to }: Flow): Entry | 'unfiltered' | null {
+  /**
+   * Returns where to inject a flow's packets. Returns `unfiltered` if they bypass the firewall, or
+   * null if there is no route to their source.
+   */
+  entryOf({ from, to }: Flow): InjectionPoint | 'unfiltered' | null {
     if (this.has(from)) return { device: null, destination: '' };
-    const { bridge, links, workloads } = this.#surroundings;
-    const receiver = workloads.find(({ cidrs }) => cidrs.some((one) => isOf(one, to)));
+    const { bridge, links, workloads } = this.#topology;
+    const receiver = workloads.find(({ cidrs }) => cidrs.some((one) => hasAddress(one, to)));
     const sender = workloads.find(({ cidrs }) =>
-      cidrs.some((one) => isOf(one, from) && cidrContains(networkOf(parseCidr(one)), to)),
+      cidrs.some((one) => hasAddress(one, from) && cidrContains(networkOf(parseCidr(one)), to)),
     );
     if (this.has(to) || (receiver === undefined && sender === undefined)) {
       const link = this.linkTo(from);
@@ -160,38 +171,41 @@ class Host {
       links.find(({ name }) => name === bridge)?.filtersPackets === true ||
       sysctl.read(netns.host, BRIDGE_FILTERS[familyOf(to)]) === '1';
     if (!isFiltered) return 'unfiltered';
-    // Unless a workload of this host sends it, it comes from another one.
+    // A packet that is not from a local workload arrives through the overlay port.
     const uplink = links.find(({ master, kind }) => master === bridge && kind !== 'veth');
     const device = sender?.portName ?? uplink?.name;
     if (device === undefined) return 'unfiltered';
-    const ends = { source: sender?.mac ?? NOBODY, destination: receiver?.mac ?? NOBODY };
+    const ends = {
+      source: sender?.mac ?? PLACEHOLDER_MAC,
+      destination: receiver?.mac ?? PLACEHOLDER_MAC,
+    };
     return { device, ...ends, isSwitched: true };
   }
 }
 
-const isOf = (cidr: string, address: Ip): boolean => parseCidr(cidr).address === address;
+const hasAddress = (cidr: string, address: Ip): boolean => parseCidr(cidr).address === address;
 
-interface Passage {
-  /** The packet behind the last chain; null: it did not get there. */
+interface TraceResult {
+  /** The packet as it left the last chain, or null if it did not get that far. */
   readonly end: Buffer | null;
   readonly refusedBy: TraceStep | null;
   readonly isRouted: boolean;
 }
 
 async function follow(
-  { device, destination, source = NOBODY }: Entry,
+  { device, destination, source = PLACEHOLDER_MAC }: InjectionPoint,
   packet: Uint8Array,
   { packets, netns }: HostModules,
-): Promise<Passage> {
-  const isOurs = ({ table }: TraceStep): boolean => table === PROBE_TABLE;
-  const endOf = (steps: readonly TraceStep[]): Passage => {
-    // Others may be tracing packets of their own.
-    const id = steps.find(isOurs)?.id;
+): Promise<TraceResult> {
+  const isProbeStep = ({ table }: TraceStep): boolean => table === PROBE_TABLE;
+  const endOf = (steps: readonly TraceStep[]): TraceResult => {
+    // Ignore trace events for packets that other programs are tracing.
+    const id = steps.find(isProbeStep)?.id;
     const own = steps.filter((step) => step.id === id);
     const last = own.find(
-      (step) => isOurs(step) && LAST_CHAINS.includes(step.chain) && step.packet.length > 0,
+      (step) => isProbeStep(step) && LAST_CHAINS.includes(step.chain) && step.packet.length > 0,
     );
-    const refusedBy = own.find((step) => step.isDrop && !isOurs(step)) ?? null;
+    const refusedBy = own.find((step) => step.isDrop && !isProbeStep(step)) ?? null;
     const untilThen = own.slice(0, refusedBy === null ? own.length : own.indexOf(refusedBy) + 1);
     const first = untilThen.findLast(({ packet }) => packet.length > 0);
     return { end: last?.packet ?? null, refusedBy, isRouted: first?.isRouted === true };
@@ -213,8 +227,8 @@ function frameFor(destination: string, source: string, packet: Uint8Array): Uint
   return frame;
 }
 
-async function verdictOf(
-  { end, refusedBy, isRouted }: Passage,
+async function toVerdict(
+  { end, refusedBy, isRouted }: TraceResult,
   isAnswer: boolean,
   { nft, netns }: HostModules,
 ): Promise<PacketVerdict> {

@@ -1,6 +1,7 @@
 /**
- * Scripts for `nft` that have chains of other programs accept our packets, and what the rules there
- * mean. foreign-chains.ts applies them. Source: docs/reference/host-network.md 6; nft(8).
+ * Analyses nftables chains that belong to other programs, and builds the `nft` scripts that make
+ * them accept overlay traffic. foreign-chains.ts applies the scripts.
+ * Source: docs/reference/host-network.md 6; nft(8).
  */
 
 import { NFT_TABLE } from '../../api/host-resources.js';
@@ -9,14 +10,14 @@ import type { ListedChain, ListedRule } from '../../core/nftables.js';
 import type { LinkState } from '../linux/link-state.js';
 
 export interface ChainPlace {
-  /** `family table chain`, as in scripts. */
+  /** The chain's full name as written in `nft` scripts: `family table chain`. */
   readonly key: string;
   readonly family: 'ip' | 'ip6' | 'inet';
   readonly table: string;
   readonly name: string;
 }
 
-/** A base chain, not ours, that decides what passes this host, or what it receives. */
+/** Another program's base chain that filters forwarded or incoming packets. */
 export interface ForeignChain extends ChainPlace {
   readonly hook: 'prerouting' | 'forward' | 'input';
   readonly dropsByDefault: boolean;
@@ -24,23 +25,23 @@ export interface ForeignChain extends ChainPlace {
 
 export interface Allowance {
   readonly bridge: string;
-  /** `aa:bb:…` */
+  /** The bridge's MAC address, in colon-separated form. */
   readonly bridgeMac: string;
-  /** Interfaces of workloads and containers that ask for names. */
+  /** The interfaces on which DNS queries from workloads and containers arrive. */
   readonly askers: readonly string[];
-  /** Exposed networks of both families, as text. */
+  /** The exposed IPv4 and IPv6 networks, in CIDR notation. */
   readonly networks: readonly string[];
-  /** Where the name service listens on this host; null: it is off. */
+  /** The port of the local DNS server, or null if DNS is disabled. */
   readonly dnsPort: number | null;
 }
 
-/** Each costs two rules for every packet that this host receives. */
+/** Maximum number of Docker bridges to allow DNS from. Each adds two rules to the input path. */
 const MAX_DOCKER_BRIDGES = 64;
 
 /**
- * Containers of Docker ask the name service, too.
- * @param dockerBridges `--docker-bridge`
- * @returns the interfaces from which names are asked, with that of the overlay first.
+ * Returns the interfaces on which DNS queries are accepted: the Weave bridge, followed by Docker's
+ * bridges.
+ * @param dockerBridges The value of `--docker-bridge`.
  */
 export function askersAmong(
   links: readonly Pick<LinkState, 'name' | 'kind'>[],
@@ -48,11 +49,13 @@ export function askersAmong(
   dockerBridges: readonly string[],
 ): readonly string[] {
   const names = links.filter(({ kind }) => kind === 'bridge').map(({ name }) => name);
-  const ofDocker = names.filter((name) => name !== bridge && isDockerBridge(name, dockerBridges));
-  return [bridge, ...ofDocker.sort().slice(-MAX_DOCKER_BRIDGES)];
+  const dockerBridgeNames = names.filter(
+    (name) => name !== bridge && isDockerBridge(name, dockerBridges),
+  );
+  return [bridge, ...dockerBridgeNames.sort().slice(-MAX_DOCKER_BRIDGES)];
 }
 
-/** By the kernel's numbers. Source: linux/netfilter.h. */
+/** Address families by their kernel numbers. Source: linux/netfilter.h. */
 const FAMILIES = new Map([
   [1, 'inet'],
   [2, 'ip'],
@@ -63,10 +66,13 @@ const HOOKS = new Map([
   [1, 'input'],
   [2, 'forward'],
 ] as const);
-/** Names that need no quotes in scripts. Others do not occur in practice. */
+/** Matches names that need no quoting in `nft` scripts. Other names do not occur in practice. */
 const PLAIN_NAME = /^[A-Za-z_][\w./-]*$/;
 
-/** @returns null for families that no rules of ours are in, and for names that need quotes. */
+/**
+ * Returns a reference to the chain, or null if its family is unsupported or its name would need
+ * quoting.
+ */
 export function placeOf({ family: number, table, name }: ListedChain): ChainPlace | null {
   const family = FAMILIES.get(number as 1);
   if (family === undefined || !PLAIN_NAME.test(table) || !PLAIN_NAME.test(name)) return null;
@@ -83,11 +89,12 @@ export function foreignChains(chains: readonly ListedChain[]): ForeignChain[] {
 }
 
 /**
- * @returns whether packets that match no other rule are dropped, by policy or by the last rule. At
- *   `prerouting`: those to whose senders no route leads, as with `IPv6_rpfilter` of firewalld.
+ * Returns whether the chain drops unmatched packets, through either its policy or its last rule.
+ * For a `prerouting` chain, returns whether it does reverse path filtering, like firewalld's
+ * `IPv6_rpfilter`.
  */
 export function refusesByDefault(chain: ForeignChain, rules: readonly ListedRule[]): boolean {
-  if (chain.hook === 'prerouting') return checksRoutes(chain, rules);
+  if (chain.hook === 'prerouting') return filtersReversePath(chain, rules);
   const last = rules.at(-1);
   return chain.dropsByDefault || (last !== undefined && refusesAll(last));
 }
@@ -97,15 +104,20 @@ function refusesAll({ steps }: ListedRule): boolean {
   return isOpen && REFUSAL.test(steps.at(-1) ?? '');
 }
 
-/** The host needs no route to workloads whose packets it only switches (br_netfilter). */
-function checksRoutes(chain: ForeignChain, rules: readonly ListedRule[]): boolean {
-  const asking = rules.filter(({ steps }) => steps.includes('fib'));
+/**
+ * Returns whether the chain does reverse path filtering. With br_netfilter, this drops bridged
+ * packets from workloads to which the host has no route.
+ */
+function filtersReversePath(chain: ForeignChain, rules: readonly ListedRule[]): boolean {
+  const fibRules = rules.filter(({ steps }) => steps.includes('fib'));
   const isRefusing = ({ steps }: ListedRule): boolean => REFUSAL.test(steps.at(-1) ?? '');
-  return !isOfIptables(chain) && asking.some((rule) => chain.dropsByDefault || isRefusing(rule));
+  return (
+    !isIptablesChain(chain) && fibRules.some((rule) => chain.dropsByDefault || isRefusing(rule))
+  );
 }
 
 const HARMLESS = /^(counter|log|comment)$/;
-/** `REJECT` is an extension of iptables. */
+/** Matches verdicts that refuse a packet. `REJECT` is the iptables extension. */
 const REFUSAL = /^(drop|reject|REJECT)$/;
 
 const POSTROUTING = 4;
@@ -114,78 +126,88 @@ export const replacesSources = ({ table, hook }: ListedChain): boolean =>
   table !== NFT_TABLE && hook?.type === 'nat' && hook.number === POSTROUTING;
 
 /**
- * Our rules are in a chain of their own beside the foreign one, where a single rule leads to it.
- * Its name is what all programs keep when they save, sort or restore rules; many lose comments.
+ * Returns the chain that holds the router's accept rules for a foreign chain. The foreign chain
+ * itself only gets a jump to it. Rules are identified by chain name because many tools lose
+ * comments when they save and restore rules.
  */
 export function ownChain(bridge: string, { family, table, name }: ForeignChain): ChainPlace {
   const own = `${ownPrefix(bridge)}${name}`;
   return { key: `${family} ${table} ${own}`, family, table, name: own };
 }
 
-/** No name of an interface has a slash. */
+/**
+ * Returns the name prefix of the router's chains. It is unambiguous because interface names cannot
+ * contain a slash.
+ */
 export const ownPrefix = (bridge: string): string => `${bridge}/`;
 
-/** To the chain of that name. */
+/** Returns a predicate that matches rules that jump to the named chain. */
 export const leadsTo =
   (chain: string) =>
   ({ steps }: ListedRule): boolean =>
     steps.includes(`jump ${chain}`);
 
-/** Chains of Weave Net 2 for network policies. */
-const ORIGINAL_POLICIES = /^jump WEAVE-NPC(-EGRESS)?$/;
+/** Matches jumps to Weave Net 2's network policy chains. */
+const LEGACY_POLICY_JUMP = /^jump WEAVE-NPC(-EGRESS)?$/;
 
 /**
- * Weave Net 2 leaves its network policies when it ends. They drop what is for, and perhaps from,
- * each workload that has come since.
- * @returns the rules that lead packets there, and the one that drops what is not allowed there.
+ * Returns the jumps to Weave Net 2's network policy chains, and the rule that drops the remaining
+ * traffic. Weave Net 2 leaves these rules behind when it exits, and they block workloads that are
+ * created later.
  */
 export function originalPolicyRules(rules: readonly ListedRule[], bridge: string): ListedRule[] {
-  const leads = rules.filter(({ steps }) => steps.some((step) => ORIGINAL_POLICIES.test(step)));
-  if (leads.length === 0) return [];
+  const policyJumps = rules.filter(({ steps }) =>
+    steps.some((step) => LEGACY_POLICY_JUMP.test(step)),
+  );
+  if (policyJumps.length === 0) return [];
   const dropsAll = `oifname, == ${bridge}, drop`;
   const drops = rules.filter(
     ({ steps }) => steps.filter((step) => step !== 'counter').join(', ') === dropsAll,
   );
-  return [...leads, ...drops];
+  return [...policyJumps, ...drops];
 }
 
-/** @returns a text that is equal if and only if the rules are. Handles and counters are ignored. */
+/** Returns a string that is equal for equal rule lists. Handles and counters are ignored. */
 export const fingerprint = (rules: readonly ListedRule[]): string =>
   rules.map(({ digest }) => digest).join();
 
 /**
- * Chains that refuse what somebody has named: sources that a load balancer does not serve, broken
- * connections of services, whatever the user of Docker wants. They are led to from the top.
+ * Matches jumps to guard chains, whose drops are deliberate and must not be bypassed. These are
+ * kube-proxy's chains (load balancer source ranges, invalid connections) and `DOCKER-USER`.
  */
 const GUARDS = /^jump (KUBE-.*|DOCKER-USER)$/;
 
 const isGuard = ({ steps }: ListedRule): boolean => steps.some((step) => GUARDS.test(step));
 
-/** Those above the one that refuses everything: rules below it have no effect. */
-function reached(rules: readonly ListedRule[]): readonly ListedRule[] {
+/** Returns the rules that precede the first unconditional drop. Later rules are unreachable. */
+function reachableRules(rules: readonly ListedRule[]): readonly ListedRule[] {
   const end = rules.findIndex(refusesAll);
   return end < 0 ? rules : rules.slice(0, end);
 }
 
-/** @returns the handle of the last rule that leads to such a chain; null: there is none. */
+/** Returns the handle of the last jump to a guard chain, or null if there is none. */
 export const lastGuard = (rules: readonly ListedRule[]): number | null =>
-  reached(rules).findLast(isGuard)?.handle ?? null;
+  reachableRules(rules).findLast(isGuard)?.handle ?? null;
 
-/** @returns whether exactly one rule leads to the chain, behind the guards. */
+/**
+ * Returns whether there is exactly one jump to `chain`, and it is reachable and follows all guard
+ * jumps.
+ */
 export function isInPlace(rules: readonly ListedRule[], chain: string): boolean {
   const [first, ...others] = rules.filter(leadsTo(chain));
-  const end = reached(rules).findLastIndex((rule) => rule === first || isGuard(rule));
+  const end = reachableRules(rules).findLastIndex((rule) => rule === first || isGuard(rule));
   return first !== undefined && others.length === 0 && rules[end] === first;
 }
 
-/** If one of the rules has been deleted since, the script fails. */
+/** Returns a script that deletes the rules. The script fails if any of them no longer exists. */
 export const deletionScript = ({ key }: ChainPlace, rules: readonly ListedRule[]): string =>
   rules.map(({ handle }) => `delete rule ${key} handle ${handle}\n`).join('');
 
 /**
- * Replaces our rules beside one chain, in one transaction.
- * @param jumps all rules that lead to ours.
- * @param guard result of `lastGuard`, behind which ours come; null: they come first.
+ * Returns a script that replaces the router's accept rules for a foreign chain in one transaction.
+ * @param jumps The existing jumps to the router's chain.
+ * @param guard The handle from `lastGuard`, after which the jump is added. If null, the jump is
+ *   inserted at the top.
  */
 export function allowanceScript(
   chain: ForeignChain,
@@ -209,51 +231,54 @@ function acceptRules(chain: ForeignChain, wanted: Allowance): string[] {
   return [`iifname "${wanted.bridge}" ether daddr != ${wanted.bridgeMac}`];
 }
 
-/** @returns whether a chain that drops by default hinders workloads. */
+/** Returns whether a default-drop chain needs accept rules for overlay traffic. */
 export function needsRules({ hook, family }: ForeignChain, wanted: Allowance): boolean {
   const { dnsPort, networks } = wanted;
   if (hook !== 'input') return true;
-  // Without an IPv6 address on the overlay this host is not asked for names over IPv6.
+  // The host receives no DNS queries over IPv6 unless it has an IPv6 overlay address.
   return dnsPort !== null && (family !== 'ip6' || networks.some(isIpv6Network));
 }
 
 const isIpv6Network = (network: string): boolean => network.includes(':');
 
-/** Workloads need the names of the mesh from this host, and nothing else. */
+/**
+ * Returns the accept rules for an input chain. DNS is the only host service that workloads need.
+ */
 function inputRules(chain: ForeignChain, wanted: Allowance): string[] {
   const { askers, dnsPort } = wanted;
   if (!needsRules(chain, wanted)) return [];
   const names = askers.flatMap((device) =>
     ['udp', 'tcp'].map((protocol) => `iifname "${device}" ${protocol} dport ${dnsPort}`),
   );
-  // What ARP is for IPv4, which passes no such chain. Firewalls made with iptables let it in.
+  // Unlike ARP, IPv6 neighbour discovery traverses input chains. iptables-based firewalls already
+  // allow it.
   const discovery = 'icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert }';
   const neighbours = `iifname "${wanted.bridge}" ${discovery}`;
   const hasIpv6 = chain.family !== 'ip' && wanted.networks.some(isIpv6Network);
-  return hasIpv6 && !isOfIptables(chain) ? [...names, neighbours] : names;
+  return hasIpv6 && !isIptablesChain(chain) ? [...names, neighbours] : names;
 }
 
 function forwardRules(chain: ForeignChain, { bridge, networks }: Allowance): string[] {
-  // With br_netfilter loaded, frames switched by the bridge also pass this hook.
-  const switched = `iifname "${bridge}" oifname "${bridge}"`;
+  // With br_netfilter loaded, bridged frames also traverse the forward hook.
+  const bridged = `iifname "${bridge}" oifname "${bridge}"`;
   const ipv6 = chain.family === 'ip' ? [] : networks.filter(isIpv6Network);
-  // Nothing routes IPv6 between the overlay and other networks then.
-  if (chain.family === 'ip6' && ipv6.length === 0) return [switched];
+  // Without an exposed IPv6 network, no IPv6 traffic is routed to or from the overlay.
+  if (chain.family === 'ip6' && ipv6.length === 0) return [bridged];
   const ipv4 = chain.family === 'ip6' ? [] : networks.filter((one) => !isIpv6Network(one));
   const rules = [
-    switched,
+    bridged,
     ...ipv4.map((network) => `oifname "${bridge}" ip daddr ${network}`),
     ...ipv6.map((network) => `oifname "${bridge}" ip6 daddr ${network}`),
     `iifname "${bridge}"`,
   ];
-  // iptables-nft cannot list a table that contains nft's form of this match. Without the rule,
-  // replies to workloads outside all exposed networks are dropped; but these cannot send packets
-  // out anyway.
-  if (!isOfIptables(chain)) rules.push(`oifname "${bridge}" ct state established,related`);
+  // Omit this rule in iptables-nft tables, because iptables cannot list a table that contains a
+  // native `ct state` match. The rule only matters for workloads outside all exposed networks,
+  // which cannot send traffic out anyway.
+  if (!isIptablesChain(chain)) rules.push(`oifname "${bridge}" ct state established,related`);
   return rules;
 }
 
 const IPTABLES_TABLES = ['filter', 'mangle', 'raw', 'security'];
 
-const isOfIptables = ({ family, table, name }: ForeignChain): boolean =>
+const isIptablesChain = ({ family, table, name }: ForeignChain): boolean =>
   family !== 'inet' && IPTABLES_TABLES.includes(table) && name === name.toUpperCase();

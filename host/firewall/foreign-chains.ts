@@ -1,12 +1,12 @@
 /**
- * Keeps accept rules for the overlay in chains of other programs that drop by default: `FORWARD`
- * and `INPUT` of Docker and ufw, made with iptables-nft, and the final reject of firewalld. In
- * nftables a packet must pass every base chain of a hook, so accepting it in our own table is not
- * enough. Of what arrives for this host, only questions of workloads for names are let in.
+ * Maintains accept rules for the overlay in other programs' default-drop chains, such as the
+ * iptables-nft `FORWARD` and `INPUT` chains of Docker and ufw, and firewalld's chains. In nftables
+ * a packet must be accepted by every base chain on a hook, so an accept in the router's own table
+ * is not enough. Input chains are only opened for DNS queries from workloads.
  *
- * Our rules are in chains of their own (`ownChain`). All other rules are left alone, and so are the
- * tables of iptables-legacy: if these drop packets of workloads, the status says so. HostNetwork's
- * queue calls the methods one at a time.
+ * The accept rules live in separate chains (`acceptChainFor`). iptables-legacy tables are never
+ * modified; if they drop workload traffic, `weave status` shows a warning. The methods are not
+ * reentrant, so `HostNetwork` calls them through its queue.
  * Source: docs/reference/host-network.md 6, 7; nft(8).
  */
 import { NPC_NFT_TABLE } from '../../api/host-resources.js';
@@ -33,7 +33,7 @@ import {
   replacesSources,
 } from './foreign-chain-scripts.js';
 
-/** Chains beyond this number are ignored. Hosts have a handful. */
+/** Maximum number of foreign chains to manage. A typical host has only a few. */
 const MAX_CHAINS = 32;
 
 export class ForeignChains {
@@ -42,11 +42,14 @@ export class ForeignChains {
   readonly #dnsPort: number | null;
   readonly #expectNpc: boolean;
   readonly #deps: HostModules;
-  /** What each chain was to have, and the fingerprint of our rules then. BOUNDED by MAX_CHAINS. */
+  /**
+   * The settings last applied to each chain, and the fingerprint of the resulting rules. BOUNDED by
+   * MAX_CHAINS.
+   */
   readonly #applied = new Map<string, { readonly text: string; readonly fingerprint: string }>();
   #hasNat = false;
   #legacy: LegacyFilter | null = null;
-  /** Whether some chain has dropped what arrives for this host by default; null: not looked yet. */
+  /** Whether any input chain has been seen to drop by default, or null before the first check. */
   #wasInputClosed: boolean | null = null;
 
   constructor(
@@ -71,10 +74,10 @@ export class ForeignChains {
   }
 
   /**
-   * Makes every chain that drops by default accept the overlay's traffic.
-   * @param networks exposed networks of both families.
-   * @param links of this host, for the bridges of Docker's networks.
-   * @returns whether rules were missing.
+   * Adds accept rules for overlay traffic to every chain that drops by default.
+   * @param networks The exposed IPv4 and IPv6 networks.
+   * @param links The host's links, used to find Docker's bridges.
+   * @returns Whether any rules were changed.
    */
   async apply(networks: readonly string[], links: readonly LinkState[]): Promise<boolean> {
     let repaired = false;
@@ -88,8 +91,9 @@ export class ForeignChains {
     const { nft, netns } = this.#deps;
     const listed = nft.listChains(netns.host);
     this.#hasNat = listed.some(replacesSources);
-    const chains = chosen(listed);
-    // Until ours are there, those of the original hold for the pods that it knew.
+    const chains = managedChains(listed);
+    // Keep Weave Net 2's policy rules until the new ones are applied, because they still protect
+    // existing pods.
     const arePoliciesReplaced =
       !this.#expectNpc || listed.some(({ table }) => table === NPC_NFT_TABLE);
     for (const known of [...this.#applied.keys()]) {
@@ -103,11 +107,12 @@ export class ForeignChains {
         const others = rules.filter((rule) => !leadsTo(ownChain(this.#bridge, chain).name)(rule));
         const isClosed = refusesByDefault(chain, others);
         if (chain.hook === 'input' && isClosed) isInputClosed = true;
-        if (arePoliciesReplaced && (await this.#removeOriginal(chain, others))) repaired = true;
+        if (arePoliciesReplaced && (await this.#removeLegacyPolicies(chain, others)))
+          repaired = true;
         const isNeeded = isClosed && needsRules(chain, wanted);
         const hasChanged = isNeeded
-          ? await this.#open(chain, rules, wanted)
-          : await this.#leave(chain, listed);
+          ? await this.#ensureAcceptRules(chain, rules, wanted)
+          : await this.#removeAcceptRules(chain, listed);
         if (hasChanged) repaired = true;
       } catch (error) {
         if (!this.#isTrusted(chain, networks)) refused.push(this.#refusalText(chain, error));
@@ -116,30 +121,29 @@ export class ForeignChains {
     this.#legacy = this.#readLegacy(refused);
     if (this.#legacy?.dropsInput === true) isInputClosed = true;
     this.#wasInputClosed = this.#wasInputClosed === true || isInputClosed;
-    const legacy = this.#legacy === null ? [] : this.#faultsOf(this.#legacy);
-    // firewalld has several chains, and one remedy.
+    const legacy = this.#legacy === null ? [] : this.#legacyWarnings(this.#legacy);
+    // Remove duplicates, because several firewalld chains produce the same warning.
     this.#deps.env.health.set('other firewalls', [...new Set([...legacy, ...refused])]);
     return repaired;
   }
 
   /**
-   * Whether no chain has dropped what arrives here by default since the start, not even before a
-   * firewall was loaded anew. Rules often let in new connections of a port only, and with them
-   * nothing that is not tracked.
+   * Whether no input chain has dropped by default at any time since startup. Firewalls often open a
+   * port for new connections only, so untracked packets are only safe if this is true.
    */
   get isInputOpen(): boolean {
     return this.#wasInputClosed === false;
   }
 
-  /** Whether rules of others may replace the sources of packets. */
+  /** Whether another program's rules may apply source NAT. */
   get hasNat(): boolean {
     return this.#hasNat || this.#legacy !== null;
   }
 
-  /** Whether the administrator has let workloads through a firewalld that owns its table. */
+  /** Returns whether firewalld is already configured to accept workload traffic in this chain. */
   #isTrusted({ family, table, name, hook }: ForeignChain, networks: readonly string[]): boolean {
     if (table !== 'firewalld') return false;
-    // `IPv6_rpfilter` drops packets from where no route leads.
+    // `IPv6_rpfilter` drops packets without a return route, which an exposed IPv6 network provides.
     if (hook === 'prerouting') return networks.some((network) => network.includes(':'));
     const { nft, netns } = this.#deps;
     const zones = nft.readRules(netns.host, { family, table, name: `${name}_ZONES` });
@@ -151,41 +155,39 @@ export class ForeignChains {
   #refusalText({ key, table, hook }: ForeignChain, error: unknown): string {
     const bridge = this.#bridge;
     if (table !== 'firewalld') {
-      return (
-        `the chain "${key}" of other software drops packets of workloads and cannot be changed ` +
-        `(${errorText(error)}); allow the traffic of "${bridge}" in the configuration of that software`
-      );
+      return `nftables chain "${key}" drops workload traffic and cannot be modified (${errorText(error)}); allow traffic on "${bridge}" in the firewall that owns the chain`;
     }
     const fix =
       hook === 'prerouting'
-        ? '"weave expose", or set IPv6_rpfilter=no in its configuration'
+        ? '"weave expose", or set IPv6_rpfilter=no in firewalld.conf'
         : `"firewall-cmd --permanent --zone=trusted --change-interface=${bridge} && firewall-cmd --reload"`;
-    return `firewalld drops packets of workloads, and no other program can change that; run ${fix}`;
+    return `firewalld drops workload traffic, and its rules are locked against changes; run ${fix}`;
   }
 
   /**
-   * Rules of iptables-legacy also apply, but `nft` can neither show nor change them. Docker makes
-   * them drop what is forwarded where `iptables` is the legacy one, as on Ubuntu 20.04.
+   * Reads the iptables-legacy filter table, which `nft` can neither list nor modify. Docker sets
+   * its `FORWARD` policy to drop on hosts that use legacy iptables, such as Ubuntu 20.04.
    */
-  #readLegacy(faults: string[]): LegacyFilter | null {
+  #readLegacy(warnings: string[]): LegacyFilter | null {
     const { netns } = this.#deps;
     try {
       return netns.legacyFilter(netns.host);
     } catch (error) {
-      const what = 'rules of iptables-legacy, which may drop packets of workloads, cannot be read';
-      faults.push(`${what}: ${errorText(error)}`);
+      const what = 'failed to read iptables-legacy rules, which may drop workload traffic';
+      warnings.push(`${what}: ${errorText(error)}`);
       return null;
     }
   }
 
-  /** What such rules drop of workloads, and which commands let it through. */
-  #faultsOf({ dropsForwarded, acceptedFrom, droppedTo, ...input }: LegacyFilter): string[] {
+  /**
+   * Returns warnings about iptables-legacy rules that drop workload traffic, with the commands that
+   * fix them.
+   */
+  #legacyWarnings({ dropsForwarded, acceptedFrom, droppedTo, ...input }: LegacyFilter): string[] {
     const bridge = this.#bridge;
     if (droppedTo.has(bridge)) {
       return [
-        'rules that Weave Net 2 has left in iptables-legacy drop packets for new workloads, and the ' +
-          `router cannot change them; run "iptables-legacy -D FORWARD -o ${bridge} -j DROP" and ` +
-          '"iptables-legacy -F WEAVE-NPC-EGRESS", or reboot this host',
+        `iptables-legacy rules left by Weave Net 2 drop traffic to new workloads, and the router cannot change them; run "iptables-legacy -D FORWARD -o ${bridge} -j DROP" and "iptables-legacy -F WEAVE-NPC-EGRESS", or reboot this host`,
       ];
     }
     const [forward, toHost] = ['FORWARD', 'INPUT'].map((chain) => `iptables-legacy -I ${chain}`);
@@ -197,15 +199,12 @@ export class ForeignChains {
     return [
       ...(dropsForwarded && !acceptedFrom.has(bridge)
         ? [
-            'iptables-legacy drops what is forwarded on this host, packets of workloads among them, ' +
-              `and the router cannot change that; run "${forward} -i ${bridge} -j ACCEPT" and ` +
-              `"${forward} -o ${bridge} -j ACCEPT"`,
+            `iptables-legacy drops forwarded packets, including workload traffic, and the router cannot change its rules; run "${forward} -i ${bridge} -j ACCEPT" and "${forward} -o ${bridge} -j ACCEPT"`,
           ]
         : []),
       ...(input.dropsInput && port !== null && !isOpen
         ? [
-            'iptables-legacy drops what arrives at this host, questions of workloads for names among ' +
-              'them, and the router cannot change that; run ' +
+            'iptables-legacy drops incoming packets, including DNS queries from workloads, and the router cannot change its rules; run ' +
               ['udp', 'tcp']
                 .map((l4) => `"${toHost} -i ${bridge} -p ${l4} --dport ${port} -j ACCEPT"`)
                 .join(' and '),
@@ -214,20 +213,20 @@ export class ForeignChains {
     ];
   }
 
-  /** @returns whether there was something of the original's network policies. */
-  async #removeOriginal(chain: ForeignChain, rules: readonly ListedRule[]): Promise<boolean> {
+  /** Removes Weave Net 2's network policy rules from the chain. Returns whether there were any. */
+  async #removeLegacyPolicies(chain: ForeignChain, rules: readonly ListedRule[]): Promise<boolean> {
     const { nft, netns } = this.#deps;
     const { log } = this.#deps.env;
-    const former = originalPolicyRules(rules, this.#bridge);
-    if (former.length === 0) return false;
-    await nft.apply(netns.host, deletionScript(chain, former));
-    const text = 'removed rules of Weave Net 2 that drop packets of workloads that it did not know';
-    log.info(text, { chain: chain.key, rules: former.length });
+    const legacyRules = originalPolicyRules(rules, this.#bridge);
+    if (legacyRules.length === 0) return false;
+    await nft.apply(netns.host, deletionScript(chain, legacyRules));
+    const text = 'removed Weave Net 2 network policy rules that would block new workloads';
+    log.info(text, { chain: chain.key, rules: legacyRules.length });
     return true;
   }
 
-  /** @returns whether it was not open, or not in our way. */
-  async #open(
+  /** Installs or updates the accept rules for a chain. Returns whether anything changed. */
+  async #ensureAcceptRules(
     chain: ForeignChain,
     rules: readonly ListedRule[],
     wanted: Allowance,
@@ -250,8 +249,10 @@ export class ForeignChains {
     return true;
   }
 
-  /** A chain that does not drop by default needs no rules of ours. */
-  async #leave(chain: ForeignChain, listed: readonly ListedChain[]): Promise<boolean> {
+  /**
+   * Removes the accept rules for a chain that no longer needs them. Returns whether there were any.
+   */
+  async #removeAcceptRules(chain: ForeignChain, listed: readonly ListedChain[]): Promise<boolean> {
     const { key } = ownChain(this.#bridge, chain);
     this.#applied.delete(chain.key);
     const own = listed.find((one) => placeOf(one)?.key === key);
@@ -261,7 +262,7 @@ export class ForeignChains {
   }
 }
 
-/** Removes a chain of ours beside others, and what leads to it, wherever others have put that. */
+/** Deletes one of the router's accept chains, along with every jump to it in the same table. */
 export async function removeOwnChain(
   own: ListedChain,
   listed: readonly ListedChain[],
@@ -277,5 +278,5 @@ export async function removeOwnChain(
   await nft.apply(netns.host, `${lines.join('')}flush chain ${key}\ndelete chain ${key}\n`);
 }
 
-const chosen = (chains: readonly ListedChain[]): ForeignChain[] =>
+const managedChains = (chains: readonly ListedChain[]): ForeignChain[] =>
   foreignChains(chains).slice(0, MAX_CHAINS);

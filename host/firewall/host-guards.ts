@@ -1,17 +1,23 @@
-/** Rules against forged ICMP errors, and against local users who pose as the router. */
+/**
+ * Firewall rules that block forged ICMP errors and stop local users from impersonating the router.
+ */
 import { networkTexts } from '../../core/host-cidr.js';
 import { type Cidr, type Family, type Ip, ipBytes } from '../../core/ip.js';
 import { VXLAN_PRIORITY } from '../../fastdp/kernel/map-layout.js';
 
-/** Ways that carry less are rare, and routers find out by themselves what passes there. */
-const LEAST_PATH_MTU = 1280;
+/**
+ * The smallest path MTU accepted from ICMP errors. Smaller MTUs are rare, and the routers' own
+ * probing detects them.
+ */
+const MIN_PATH_MTU = 1280;
 
 /**
- * One forged ICMP error makes the kernel send small packets only to another host, for ten minutes.
- * So no workload tells this host about the way there, and nobody that it is very narrow. That is
- * believed for TCP alone, where the kernel checks numbers that only the two ends know. (With IPv6
- * the kernel never believes in less than 1280.) The error is about a packet whose IP header begins
- * 8 bytes behind the start of the ICMP header.
+ * Returns rules that drop forged ICMP errors about the path to a neighbour. A single forged error
+ * would lower the kernel's path MTU for ten minutes.
+ *
+ * Errors from workloads are always dropped. Errors that claim an MTU below 1280 are only accepted
+ * for TCP, where the kernel validates the sequence number. For IPv6, the kernel enforces this
+ * minimum itself. The quoted IP header starts 8 bytes into the ICMP message.
  */
 export function pathGuard(
   family: Family,
@@ -28,20 +34,21 @@ export function pathGuard(
   }
   const toNeighbour = `@th,192,32 { ${list} }`;
   const [code, mtu, protocol] = ['@th,8,8', '@th,48,16', '@th,136,8'];
-  const isNarrow = `${code} 4 ${mtu} < ${LEAST_PATH_MTU} ${protocol} != 6`;
+  const isMtuTooSmall = `${code} 4 ${mtu} < ${MIN_PATH_MTU} ${protocol} != 6`;
   return [
     `icmp type { destination-unreachable, redirect } ${toNeighbour} ${fromWorkloads} counter drop`,
-    `icmp type destination-unreachable ${isNarrow} ${toNeighbour} counter drop`,
+    `icmp type destination-unreachable ${isMtuTooSmall} ${toNeighbour} counter drop`,
   ];
 }
 
 /**
- * Hosts in trusted subnets know this one by its address alone. They would take datagrams of its
- * users for frames of its router, and those of containers to which its NAT (at 100) gives that
- * address. The router runs as root.
+ * Returns rules that allow only the router, which runs as root, to send to the mesh's UDP ports in
+ * trusted subnets. Hosts there identify this host by source address alone. They would otherwise
+ * accept datagrams from unprivileged users, or from masqueraded containers, as overlay traffic. The
+ * chain runs after source NAT (priority 100).
  *
- * A frame that the kernel has put into VXLAN still belongs to the user whose program has sent it,
- * if that runs on this host. It is known by a priority that users can't set.
+ * A packet that the kernel encapsulates in VXLAN keeps the UID of the local process that sent it.
+ * Such packets are recognised by a priority value that unprivileged users cannot set.
  */
 export function ownNameGuard(
   ip: string,

@@ -1,11 +1,10 @@
 /**
- * Packet-filter rules as nftables scripts. They are in tables `ip weave` and `ip6 weave` that only
- * the router uses, so rules of other programs are not touched. Each script replaces its part
- * completely, and can be applied repeatedly. (One of family inet needs IPv6 in the kernel.)
+ * Builds the nftables scripts for the router's own tables, `ip weave` and `ip6 weave`. Each script
+ * replaces its table completely, so it is idempotent. A single `inet` table is not used because it
+ * requires IPv6 support in the kernel.
  *
- * Packets between workloads pass these rules, too, where br_netfilter is loaded. So names of
- * interfaces, which are slow to compare, come last, and connections are tracked only if there is
- * something to masquerade.
+ * With br_netfilter loaded, packets between workloads also traverse these rules. To keep that path
+ * fast, interface names are compared last, and connection tracking is only used if NAT requires it.
  * Source: docs/reference/host-network.md 4, 6, 7; nft(8).
  */
 
@@ -18,91 +17,98 @@ import { ownNameGuard, pathGuard } from './host-guards.js';
 
 export interface Exposure {
   readonly cidr: Cidr;
-  /** Traffic that leaves or enters the exposed network gets the host's address as its source. */
+  /** Whether to masquerade traffic that enters or leaves the exposed network. */
   readonly masquerade: boolean;
 }
 
-/** Networks of `weave route`, of IPv4. */
+/** The IPv4 LANs configured with `weave route`. */
 export interface Lans {
-  /** This host is their gateway. */
+  /** LANs for which this host is the gateway. */
   readonly offered: readonly Cidr[];
-  /** Through other hosts. */
+  /** LANs that are reached through other hosts. */
   readonly reached: readonly Cidr[];
 }
 export const NO_LANS: Lans = { offered: [], reached: [] };
 
-/** Where names are served, if clients ask another port. */
+/**
+ * Describes the redirect from the port that DNS clients use to the port that the server listens on.
+ */
 export interface NameServerPlace {
-  /** Of this host. */
+  /** The local addresses to which clients send queries. */
   readonly addresses: readonly string[];
   readonly port: number;
   readonly clientPort: number;
 }
 
 export interface HostRulesetInput {
-  /** The kernel has IPv6. */
+  /** Whether the kernel supports IPv6. */
   readonly hasIpv6?: boolean;
   readonly bridge: string;
-  /** `aa:bb:…` */
+  /** The bridge's MAC address, in colon-separated form. */
   readonly bridgeMac: string;
-  /** TCP ports on 127.0.0.1 to protect: those of the API. */
+  /** The API's TCP ports on 127.0.0.1, which must only be reachable from this host. */
   readonly apiPorts: readonly number[];
-  /** `--port`, where routers talk to each other: TCP and UDP there, and UDP one above. */
+  /**
+   * The mesh port (`--port`). Routers use it for TCP and UDP, and also use the next port for UDP.
+   */
   readonly meshPort: number;
   readonly exposures: readonly Exposure[];
-  /** Bridges of Docker's networks that are there now. */
+  /** The bridges of the Docker networks that currently exist. */
   readonly containerBridges?: readonly string[];
-  /** Other hosts of the mesh. */
+  /** The underlay addresses of the other hosts in the mesh. */
   readonly neighbours?: readonly Ip[];
   /**
-   * Ranges `FIRST-LAST` of workloads on this host. Traffic to them is not masqueraded: their
-   * replies pass this host anyway. null: all traffic is masqueraded.
+   * Address ranges (`FIRST-LAST`) of local workloads. Traffic to them is not masqueraded, because
+   * their replies pass through this host anyway. If null, all traffic is masqueraded.
    */
   readonly keepSourcesTo?: readonly string[] | null;
   readonly nameServer?: NameServerPlace | null;
   readonly lans?: Lans;
-  /** Network policies are enforced, here and on other hosts. */
+  /** Whether network policies are enforced in the cluster. */
   readonly hasPolicies?: boolean;
-  /** `--trusted-subnets`: data between this host and those there is not encrypted. */
+  /** Subnets to which data traffic is not encrypted (`--trusted-subnets`). */
   readonly trustedSubnets?: readonly Cidr[];
-  /** Rules of others may replace the addresses of what passes this host. */
+  /** Whether another program's rules may apply NAT to forwarded traffic. */
   readonly hasForeignNat?: boolean;
-  /** The kernel exchanges VXLAN with other hosts, and no firewall needs to know its connections. */
+  /**
+   * Whether VXLAN traffic can bypass conntrack, which requires that no firewall relies on tracking
+   * it.
+   */
   readonly hasFreeVxlan?: boolean;
-  /** The interface over which most VXLAN of other hosts arrives; null: none does. */
+  /** The interface that receives most VXLAN traffic from other hosts, or null if there is none. */
   readonly underlay?: Pick<LinkState, 'name' | 'index'> | null;
 }
 
-/** How the two families differ in rules. */
+/** The nftables keywords and constants for each address family. */
 const FAMILIES = {
   4: { ip: 'ip', type: 'ipv4_addr', multicast: MULTICAST_NETWORK },
   6: { ip: 'ip6', type: 'ipv6_addr', multicast: 'ff00::/8' },
 } as const;
-type Names = (typeof FAMILIES)[Family];
+type FamilySyntax = (typeof FAMILIES)[Family];
 
-/** @returns the rules of the host. They replace the whole tables in one transaction. */
+/** Returns a script that replaces the host's tables in one transaction. */
 export function hostRuleset(input: HostRulesetInput): string {
   const families = input.hasIpv6 === true ? ([4, 6] as const) : ([4] as const);
-  return families.map((family) => tableOf(family, inputOf(family, input))).join('');
+  return families.map((family) => renderTable(family, filterByFamily(family, input))).join('');
 }
 
-/** What concerns one family. */
-function inputOf(family: Family, input: HostRulesetInput): HostRulesetInput {
+/** Returns the input with only the addresses of the given family. */
+function filterByFamily(family: Family, input: HostRulesetInput): HostRulesetInput {
   const { exposures, neighbours = [], trustedSubnets = [], keepSourcesTo = null } = input;
   const { nameServer = null } = input;
-  const isOf = (text: string): boolean => isIpv6(text as Ip) === (family === 6);
+  const isInFamily = (text: string): boolean => isIpv6(text as Ip) === (family === 6);
   return {
     ...input,
-    exposures: exposures.filter(({ cidr }) => isOf(cidr.address)),
+    exposures: exposures.filter(({ cidr }) => isInFamily(cidr.address)),
     lans: family === 4 ? (input.lans ?? NO_LANS) : NO_LANS,
-    neighbours: neighbours.filter(isOf),
-    trustedSubnets: trustedSubnets.filter(({ address }) => isOf(address)),
-    keepSourcesTo: keepSourcesTo?.filter(isOf) ?? null,
-    nameServer: nameServer && { ...nameServer, addresses: nameServer.addresses.filter(isOf) },
+    neighbours: neighbours.filter(isInFamily),
+    trustedSubnets: trustedSubnets.filter(({ address }) => isInFamily(address)),
+    keepSourcesTo: keepSourcesTo?.filter(isInFamily) ?? null,
+    nameServer: nameServer && { ...nameServer, addresses: nameServer.addresses.filter(isInFamily) },
   };
 }
 
-function tableOf(family: Family, input: HostRulesetInput): string {
+function renderTable(family: Family, input: HostRulesetInput): string {
   const names = FAMILIES[family];
   const { ip } = names;
   const { bridge, apiPorts, meshPort, exposures, containerBridges = [], neighbours = [] } = input;
@@ -112,53 +118,55 @@ function tableOf(family: Family, input: HostRulesetInput): string {
   const bridges = [...new Set([bridge, ...DOCKER_BRIDGES, ...containerBridges])];
   const workloads = `{ "${bridges.join('", "')}" }`;
   const fromWorkloads = `iifname ${workloads}`;
-  // Docker's networks have it, too, and a host that has something tracks connections anyway.
+  // Docker networks use NAT too. If the host has any NAT rules, conntrack is active anyway.
   const hasOtherNat = input.hasForeignNat === true || containerBridges.length > 0;
-  const nameService = nameChains(ip, input.nameServer ?? null);
+  const dnsRedirect = dnsRedirectChains(ip, input.nameServer ?? null);
   const isTracking =
-    masqueraded.length + nameService.length + lans.offered.length > 0 || hasOtherNat;
-  // Of any protocol: the kernel compares one number fastest, and few packets have this one.
+    masqueraded.length + dnsRedirect.length + lans.offered.length > 0 || hasOtherNat;
+  // Match the port regardless of protocol. A single comparison is fastest, and few packets match
+  // it.
   const toPeers = [meshPort, meshPort + 1].map((port) => `th dport ${port}`);
   const lines = [
-    // `delete` fails without a table, hence `add` before it.
+    // Add the table first, because `delete` fails if it does not exist.
     `add table ${ip} ${NFT_TABLE}`,
     `delete table ${ip} ${NFT_TABLE}`,
     `table ${ip} ${NFT_TABLE} {`,
-    ...(isTracking ? switchedPairs(names, input) : []),
+    ...(isTracking ? bridgedPairRules(names, input) : []),
     'chain input {',
-    // After 100, where answers get back the source that this host's NAT has replaced.
+    // Run after priority 100, where NAT restores the source address of replies.
     'type filter hook input priority 110; policy accept;',
-    // They get here with `route_localnet`, which kube-proxy and the CNI plugin portmap set. IPv6
-    // has no such setting.
+    // External packets can reach 127.0.0.0/8 if `route_localnet` is set, as it is by kube-proxy and
+    // the portmap CNI plugin. IPv6 has no equivalent setting.
     ...(family === 4 ? ['ip daddr 127.0.0.0/8 iif != lo goto loopback'] : []),
     ...fastVxlan(family, input, bridges),
-    // A workload that can talk to routers could join the mesh, or send frames in a peer's name.
+    // Block workloads from the mesh ports, where they could join the mesh or impersonate a peer.
     ...toPeers.map((match) => `${match} ${fromWorkloads} goto peers`),
     ...pathGuard(family, neighbours, fromWorkloads),
     '}',
     ...(family === 4 ? loopbackChain(apiPorts, fromWorkloads, isTracking) : []),
     'chain forward {',
     'type filter hook forward priority filter; policy accept;',
-    // Nor with those of other hosts, which would take it for this one.
+    // Block the mesh ports of other hosts too, because masqueraded traffic would appear to come
+    // from this host.
     ...toPeers.map((match) => `${match} goto other-hosts`),
     ...(isTracking ? ['ct state new jump switched'] : []),
     ...(input.hasPolicies === true
-      ? masqueraded.flatMap((network) => keepSources(ip, bridge, network, keepSourcesTo))
+      ? masqueraded.flatMap((network) => clearMasqueradeMark(ip, bridge, network, keepSourcesTo))
       : []),
     '}',
     'chain other-hosts {',
-    // A server among the workloads answers to whatever port its client has.
+    // Allow replies, because a workload's client may happen to use a mesh port as its source port.
     ...(isTracking ? ['ct direction reply return'] : []),
     ...bridges.map((from) => `iifname "${from}" oifname != "${from}" goto peers`),
     '}',
-    // Where routers talk to each other. Without its first packet there is no connection of TCP.
+    // Drops traffic to the mesh ports. For TCP, dropping the SYN is sufficient.
     'chain peers {',
     `tcp dport ${meshPort} tcp flags & (syn | ack) == syn counter drop`,
     `udp dport ${meshPort}-${meshPort + 1} counter drop`,
     '}',
     ...ownNameGuard(ip, trustedSubnets, meshPort, isTracking),
-    ...nameService,
-    ...(isTracking ? keptSources(ip) : []),
+    ...dnsRedirect,
+    ...(isTracking ? preserveSourceChain(ip) : []),
     ...lanChains(bridge, lans, exposures, isTracking),
     ...(masqueraded.length === 0 ? [] : natChain(names, masqueraded, keepSourcesTo)),
     ...(isTracking && input.hasFreeVxlan === true
@@ -170,8 +178,9 @@ function tableOf(family: Family, input: HostRulesetInput): string {
 }
 
 /**
- * Machines on the same link would reach the API, and workloads all that listens there alone. What a
- * workload answers over a port of this host has such a source, too.
+ * Returns the chain that filters external packets to 127.0.0.0/8. Without it, hosts on the same
+ * link could reach the API, and workloads could reach any service bound to loopback. Packets with a
+ * loopback source are allowed, because a workload's replies through a published port have one.
  */
 const loopbackChain = (
   apiPorts: readonly number[],
@@ -180,15 +189,16 @@ const loopbackChain = (
 ): string[] => [
   'chain loopback {',
   ...apiPorts.map((port) => `tcp dport ${port} counter drop`),
-  // But what this host leads there, as nodes of kind and k3d do with questions for names.
+  // Allow traffic that this host redirects to loopback, as kind and k3d nodes do for DNS.
   ...(isTracking ? ['ct status dnat return'] : []),
   `${fromWorkloads} ip saddr != 127.0.0.0/8 counter drop`,
   '}',
 ];
 
 /**
- * Lets go of VXLAN that no other rule of the chain is about, before names are compared: none of its
- * interfaces leads to workloads. An index is not given twice.
+ * Returns a fast-path rule that accepts VXLAN from the underlay interface before any interface
+ * names are compared. This is safe because the underlay is not a workload bridge and interface
+ * indexes are not reused.
  */
 function fastVxlan(
   family: Family,
@@ -196,16 +206,16 @@ function fastVxlan(
   bridges: readonly string[],
 ): string[] {
   if (underlay === null || bridges.includes(underlay.name)) return [];
-  // 17 is UDP, and this form the fastest for it.
+  // Protocol 17 is UDP. Matching the header field directly is the fastest form.
   const isUdp = family === 4 ? 'ip protocol 17' : 'ip6 nexthdr 17';
   return [`th dport ${meshPort + 1} iif ${underlay.index} ${isUdp} accept`];
 }
 
 /**
- * VXLAN has a source port for each flow, and answers have others. So each connection between
- * workloads of two hosts would take three places in the kernel's table of connections, and a full
- * table drops packets of everybody. Others than hosts of the mesh may use the same port for
- * something else, perhaps through a NAT of this host, which needs their connections.
+ * Returns chains that exempt VXLAN traffic with neighbours from conntrack. VXLAN uses a different
+ * source port for each flow and direction, so every overlay connection would use three conntrack
+ * entries, and a full table drops packets for the whole host. Traffic with other hosts is still
+ * tracked, because it may use the same port for another purpose and depend on NAT.
  */
 function untrackedVxlan(ip: string, port: number, neighbours: readonly Ip[]): string[] {
   if (neighbours.length === 0) return [];
@@ -219,35 +229,40 @@ function untrackedVxlan(ip: string, port: number, neighbours: readonly Ip[]): st
 }
 
 /**
- * Docker's default bridge, whose containers were kept away from the original's router, too, and the
- * way out for containers on networks of plugins.
+ * Docker's default bridge and its gateway bridge for plugin networks. Containers on both are
+ * blocked from the mesh ports. Weave Net 2 also did this for docker0.
  */
 const DOCKER_BRIDGES = ['docker0', 'docker_gwbridge'];
 
 /**
- * Notes who talks to whom over the bridge without this host as a router: with br_netfilter loaded,
- * which Docker does, such packets pass the chains for masquerading, too, where nothing tells them
- * from routed ones. So rules like `-s 10.0.0.0/8 -j MASQUERADE`, meant for the way to the Internet,
- * would hide workloads from each other, as would ours if an exposed address has a longer prefix.
+ * Returns the set and chain that record address pairs whose traffic is bridged rather than routed.
+ * With br_netfilter, which Docker loads, bridged packets also traverse the NAT chains, where they
+ * cannot be distinguished from routed packets. A rule such as `-s 10.0.0.0/8 -j MASQUERADE` would
+ * then hide workloads' addresses from each other. So would the router's own rules, if an exposed
+ * address has a longer prefix.
  */
-const switchedPairs = ({ ip, type }: Names, { bridge, bridgeMac }: HostRulesetInput): string[] => [
-  `set ${SWITCHED} {`,
+const bridgedPairRules = (
+  { ip, type }: FamilySyntax,
+  { bridge, bridgeMac }: HostRulesetInput,
+): string[] => [
+  `set ${BRIDGED_PAIRS_SET} {`,
   `type ${type} . ${type}; flags dynamic, timeout; timeout 10s; size 65535;`,
   '}',
   'chain switched {',
-  // Whom a rule has led elsewhere may need another source, so that the answer comes back.
+  // Connections with DNAT may need source NAT so that replies return through this host.
   'ct status dnat return',
   `iifname "${bridge}" oifname "${bridge}" ether daddr != ${bridgeMac} ` +
-    `update @${SWITCHED} { ${ip} saddr . ${ip} daddr }`,
+    `update @${BRIDGED_PAIRS_SET} { ${ip} saddr . ${ip} daddr }`,
   '}',
 ];
-const SWITCHED = 'switched-pairs';
+const BRIDGED_PAIRS_SET = 'switched-pairs';
 
 /**
- * Port 53 itself stays free, as a name server of this host, or a container that publishes the port,
- * takes it on all addresses. These rules come before those of such containers.
+ * Returns chains that redirect DNS queries to the DNS server's real port. The server leaves port 53
+ * free, because a local resolver or a container's published port may bind it on all addresses.
+ * These chains run before the container engine's DNAT rules.
  */
-function nameChains(ip: string, server: NameServerPlace | null): string[] {
+function dnsRedirectChains(ip: string, server: NameServerPlace | null): string[] {
   const isOutside = (address: string): boolean => !address.startsWith('127.') && address !== '::1';
   const addresses = server?.addresses.filter(isOutside) ?? [];
   if (server === null || addresses.length === 0) return [];
@@ -263,29 +278,33 @@ function nameChains(ip: string, server: NameServerPlace | null): string[] {
   ]);
 }
 
-/** Where the source has been decided on, the kernel asks no later chain. */
-const keptSources = (ip: string): string[] => [
+/**
+ * Returns a chain that preserves the source address of bridged traffic. It applies a no-op SNAT,
+ * after which the kernel skips all later NAT chains.
+ */
+const preserveSourceChain = (ip: string): string[] => [
   'chain keep-sources {',
   'type nat hook postrouting priority 0; policy accept;',
-  // The same two may also talk by way of a service.
+  // The same pair of addresses may also communicate through a Service, which may need masquerading.
   'ct status dnat return',
-  `${ip} saddr . ${ip} daddr @${SWITCHED} snat to ${ip} saddr`,
+  `${ip} saddr . ${ip} daddr @${BRIDGED_PAIRS_SET} snat to ${ip} saddr`,
   '}',
 ];
 
 /**
- * kube-proxy masquerades what pods send to services if it was told another network of the pods, as
- * by `kubeadm init --pod-network-cidr`, or to do so always. Then policies on other hosts take a pod
- * for its host. So its mark is removed on the way from workloads of this host to those of others:
+ * Returns a rule that clears kube-proxy's masquerade mark on traffic from local to remote
+ * workloads. kube-proxy masquerades Service traffic if its cluster CIDR differs from the overlay
+ * range (`kubeadm init --pod-network-cidr`) or if it masquerades everything. Network policies on
+ * other hosts would then see the node's address instead of the pod's.
  *
- * - One that reaches itself through a service needs another address.
- * - Others answer directly, and only on the host of the client does the bridge (br_netfilter, which
- *   policies need, too) put the address of the service back.
+ * - Local destinations keep the mark, because a pod that reaches itself through a Service needs
+ *   SNAT.
+ * - Remote destinations reply directly, and br_netfilter on the client's host reverses the DNAT.
  *
  * Source: kube-proxy, `--iptables-masquerade-bit`.
- * @param local ranges of workloads of this host.
+ * @param local The address ranges of local workloads.
  */
-function keepSources(
+function clearMasqueradeMark(
   ip: string,
   bridge: string,
   network: string,
@@ -300,9 +319,10 @@ function keepSources(
 }
 
 /**
- * Machines of a LAN know no route to the overlay, so its gateway masquerades. Other hosts don't:
- * the gateway judges workloads by their addresses. Nor do they redirect workloads to the gateway,
- * which these would keep after another one has taken over.
+ * Returns the chains for `weave route`. The gateway masquerades traffic to its LAN, because LAN
+ * devices have no route to the overlay. Other hosts preserve the source address, because the
+ * gateway filters workloads by address. ICMP redirects are suppressed, because workloads would keep
+ * using the old gateway after a failover.
  */
 function lanChains(
   bridge: string,
@@ -331,9 +351,9 @@ function lanChains(
   ];
 }
 
-/** @param local ranges to which the source address is kept. */
+/** Returns the masquerade chain. Traffic to the `local` ranges keeps its source address. */
 const natChain = (
-  names: Names,
+  names: FamilySyntax,
   networks: readonly string[],
   local: readonly string[],
 ): string[] => [
@@ -344,8 +364,11 @@ const natChain = (
   '}',
 ];
 
-/** Rules for one exposed network. Traffic between two of them is masqueraded as well. */
-function masqueradeRules({ ip, multicast }: Names, network: string): string[] {
+/**
+ * Returns the masquerade rules for one exposed network. Traffic between two exposed networks is
+ * masqueraded too.
+ */
+function masqueradeRules({ ip, multicast }: FamilySyntax, network: string): string[] {
   return [
     `${ip} saddr ${network} ${ip} daddr ${multicast} return`,
     `${ip} daddr ${network} ${ip} saddr != ${network} masquerade`,
@@ -353,7 +376,7 @@ function masqueradeRules({ ip, multicast }: Names, network: string): string[] {
   ];
 }
 
-/** @param addresses all of the interface. */
+/** Returns the multicast source filter for a workload interface, given all of its addresses. */
 export const multicastGuard = (
   interfaceName: string,
   addresses: readonly Cidr[],
@@ -361,7 +384,7 @@ export const multicastGuard = (
   table: NFT_TABLE,
   chain: guardChain(interfaceName),
   interfaceName,
-  // Neighbours that speak IPv6 find each other by multicast.
+  // Only IPv4 is filtered, because IPv6 neighbour discovery relies on multicast.
   networks: networkTexts(addresses.filter(({ address }) => !isIpv6(address))).map(parseCidr),
 });
 

@@ -1,6 +1,7 @@
 /**
- * Packet-filter rules: written by the `nft` program in transactions, and read by netlink, as `nft`
- * also reads the elements of others' sets, which takes seconds if there are many. Source: nft(8).
+ * Reads and writes nftables rules. Scripts are applied by running `nft`. Rules are read over
+ * netlink, because `nft` also fetches the elements of other programs' sets, which can take seconds.
+ * Source: nft(8).
  */
 
 import { errorText, WeaveError } from '../../core/errors.js';
@@ -29,13 +30,13 @@ const MULTICAST = parseCidr(MULTICAST_NETWORK);
 const IGMP = 2;
 const NFPROTO_IPV4 = 2;
 const NFPROTO_BRIDGE = 7;
-/** Source: linux/netfilter.h. */
+/** Address family numbers. Source: linux/netfilter.h. */
 const FAMILIES = { inet: 1, ip: NFPROTO_IPV4, bridge: NFPROTO_BRIDGE, ip6: 10 } as const;
 
-/** For what changes with each pod, in the namespace in which that happens. */
+/** The cached netlink socket for per-pod set updates, and the inode of its network namespace. */
 let elements: { readonly inode: number; readonly socket: NftablesElements } | null = null;
 
-function elementsOf({ path, inode }: NetnsHandle): NftablesElements {
+function elementSocket({ path, inode }: NetnsHandle): NftablesElements {
   if (elements !== null && elements.inode === inode) return elements.socket;
   if (elements !== null) ownPorts.delete(elements.socket.port);
   elements?.socket.close();
@@ -46,30 +47,36 @@ function elementsOf({ path, inode }: NetnsHandle): NftablesElements {
 }
 
 /**
- * By which this process changes rules: its own sockets, and runs of `nft`, whose ports are their
- * process ids.
+ * The netlink port IDs from which this process changes rules: its own sockets, and its `nft` child
+ * processes, whose port ID is their PID.
  */
 const ownPorts = new Set<number>();
-/** By namespace. */
-const watched = new Map<number, ForeignChanges>();
+/** The change watchers, by network namespace inode. */
+const watched = new Map<number, ExternalChangeWatcher>();
 
 interface Listener {
   readonly tables: readonly TableName[];
   readonly onTouched: () => void;
 }
 
-/** Tells what others change. A thread of the runtime's pool waits for the kernel. */
-class ForeignChanges {
+/**
+ * Notifies listeners when another process changes their tables. A thread-pool thread waits for the
+ * kernel's events.
+ */
+class ExternalChangeWatcher {
   readonly #listeners = new Set<Listener>();
   #events: NftablesEvents | null = null;
   #waiting: Promise<void> = Promise.resolve();
 
-  /** @param netns of these changes. A handle that was used before may have been closed. */
+  /**
+   * Adds a listener, and returns a function that removes it. The namespace is passed on every call
+   * because an earlier handle may have been closed.
+   */
   listen(netns: NetnsHandle, listener: Listener): () => Promise<void> {
     this.#listeners.add(listener);
     if (this.#events === null) {
       this.#events = insideNetns(netns, () => new NftablesEvents());
-      void this.#follow(this.#events);
+      void this.#watchLoop(this.#events);
     }
     return async () => {
       if (!this.#listeners.delete(listener) || this.#listeners.size > 0) return;
@@ -78,37 +85,42 @@ class ForeignChanges {
     };
   }
 
-  async #follow(events: NftablesEvents): Promise<void> {
+  async #watchLoop(events: NftablesEvents): Promise<void> {
     while (this.#listeners.size > 0) {
       this.#waiting = events.wait();
       await this.#waiting;
-      this.look();
+      this.dispatchEvents();
     }
     this.#events = null;
     events.close();
   }
 
-  /** All that has happened is told by now. */
-  look(): void {
+  /** Reads all pending events and notifies the affected listeners. */
+  dispatchEvents(): void {
     const changes = this.#events?.take();
     if (changes === undefined) return;
     const foreign = changes?.filter(({ port }) => !ownPorts.has(port));
-    const isOf = ({ tables }: Listener): boolean =>
+    const isAffected = ({ tables }: Listener): boolean =>
       foreign === undefined ||
       tables.some(({ family, name }) =>
         foreign.some((change) => change.table === name && change.family === FAMILIES[family]),
       );
-    for (const listener of [...this.#listeners].filter(isOf)) listener.onTouched();
+    for (const listener of [...this.#listeners].filter(isAffected)) listener.onTouched();
   }
 }
 
-/** An error comes with the message that it is about, which is a rule at most. */
-const ANSWER_BYTES = 8192;
+/**
+ * Size of the reply buffer. A netlink error quotes the failed message, which is at most one rule.
+ */
+const REPLY_BUFFER_BYTES = 8192;
 const GUARD_HOOK = { hook: 1, priority: 0 } as const;
 
-/** In the namespace of a workload, of which there are too many to keep sockets. */
+/**
+ * Commits a batch in a workload's namespace. The socket is temporary, because there are too many
+ * workloads to keep one open for each.
+ */
 function commit(netns: NetnsHandle, batch: NftablesBatch, what: string): void {
-  const open = () => NetfilterSocket.open([], NETLINK_NETFILTER, ANSWER_BYTES);
+  const open = () => NetfilterSocket.open([], NETLINK_NETFILTER, REPLY_BUFFER_BYTES);
   const socket = insideNetns(netns, open);
   try {
     batch.commit(socket, what);
@@ -124,7 +136,7 @@ export const nftTool: NftTool = {
     const chain = { table, name };
     const batch = new NftablesBatch(NFPROTO_IPV4).addTable(table);
     batch.addChain({ ...chain, ...GUARD_HOOK }).deleteRules(chain);
-    // Queries for groups come from 0.0.0.0, and without them memberships end after some minutes.
+    // Accept IGMP, because queries come from 0.0.0.0 and group memberships expire without them.
     batch.addRule(chain, [...isOfProtocol(IGMP), accept]);
     const multicast = [
       ...isInNetwork('destination', toIpv4Cidr(MULTICAST)),
@@ -133,7 +145,7 @@ export const nftTool: NftTool = {
     for (const network of networks) {
       batch.addRule(chain, [...multicast, ...isInNetwork('source', toIpv4Cidr(network)), accept]);
     }
-    commit(netns, batch.addRule(chain, [...multicast, counter, drop]), `rules of ${name}`);
+    commit(netns, batch.addRule(chain, [...multicast, counter, drop]), `update of chain ${name}`);
   },
 
   removeChain(netns, table, name): void {
@@ -143,20 +155,20 @@ export const nftTool: NftTool = {
     const isThere = name === null || chains.some((chain) => chain.name === name);
     if (chains.length === 0 || !isThere) return;
     const batch = new NftablesBatch(NFPROTO_IPV4);
-    // Somebody may have deleted it just now.
+    // Add the table before deleting it, in case another process has just deleted it.
     if (name === null || chains.length === 1) batch.addTable(table).deleteTable(table);
     else batch.deleteRules({ table, name }).deleteChain({ table, name });
-    commit(netns, batch, `removal from table ${table}`);
+    commit(netns, batch, `cleanup of table ${table}`);
   },
 
   changeElements: (netns, { removed, added, hooks }) =>
-    elementsOf(netns).change(removed, added, hooks),
+    elementSocket(netns).change(removed, added, hooks),
 
-  listElements: (netns, table, set) => elementsOf(netns).list(set, table),
+  listElements: (netns, table, set) => elementSocket(netns).list(set, table),
 
   async apply(netns, script): Promise<void> {
     const result = await run(netns, ['-f', '-'], script);
-    if (result.exitCode !== 0) throw failed(result);
+    if (result.exitCode !== 0) throw nftError(result);
   },
 
   fingerprint: (netns, tables) =>
@@ -167,7 +179,7 @@ export const nftTool: NftTool = {
   watch: (netns, tables, onTouched) => {
     let changes = watched.get(netns.inode);
     if (changes === undefined) {
-      changes = new ForeignChanges();
+      changes = new ExternalChangeWatcher();
       watched.set(netns.inode, changes);
     }
     return changes.listen(netns, { tables, onTouched });
@@ -179,7 +191,8 @@ export const nftTool: NftTool = {
     const family = Object.entries(FAMILIES).find(([, one]) => one === number)?.[0] ?? `${number}`;
     const place = `${family} ${table} ${chain}`;
     if (handle === null) return { chain: place, rule: null };
-    // Of one chain, `nft` also reads the elements of all sets beside it.
+    // List the whole ruleset tersely, because listing a single chain makes `nft` fetch all set
+    // elements in its table.
     const { stdout } = await run(netns, ['-t', '-a', 'list', 'ruleset']);
     const ruleset = `\n${stdout}`.split(`\ntable ${family} ${table} {`).at(-1) ?? '';
     const rules = ruleset.slice(ruleset.indexOf(`\n\tchain ${chain} {`)).split('\n');
@@ -211,13 +224,13 @@ async function run(
       ...(input === undefined ? {} : { input }),
     });
   } finally {
-    for (const changes of watched.values()) changes.look();
+    for (const changes of watched.values()) changes.dispatchEvents();
     ownPorts.delete(port);
   }
 }
 
-function failed({ stderr, exitCode }: ProgramResult): WeaveError {
-  // The first line has the reason; below it the program quotes the script.
+function nftError({ stderr, exitCode }: ProgramResult): WeaveError {
+  // The first line of stderr gives the reason. The remaining lines quote the script.
   const reason = stderr.split('\n')[0] ?? '';
   return new WeaveError('nft-failed', `nft: ${reason === '' ? `exit ${exitCode}` : reason}`);
 }

@@ -1,11 +1,14 @@
-/** Sends packets through the packet filter, and reads what the kernel reports about them. */
+/** Injects packets into the firewall and collects the kernel's trace events for them. */
 import type { TraceStep } from '../../core/nftables.js';
 import { receiveFrame, sendPacket } from '../../sys/ethernet/inject-packet.js';
 import { PacketTrace } from '../../sys/netlink/packet-trace.js';
 import type { PacketTool } from '../linux/host-modules.js';
 import { insideNetns } from '../linux/inside-netns.js';
 
-/** The kernel reports at once, but a busy one handles what it receives a little later. */
+/**
+ * How long to wait for more trace events. They normally arrive immediately, but a busy kernel may
+ * defer packet processing.
+ */
 const WAIT_MS = 50;
 const MAX_WAITS = 6;
 

@@ -1,26 +1,29 @@
 /**
- * Ports of pods as elements of the sets in table `bridge weave-ports`: written by `nft` or by
- * netlink, and read by a router that starts again. Source: linux/netfilter/nf_tables.h, nft(8).
+ * Converts between pod ports and the set elements in the table `bridge weave-ports`. Elements are
+ * written with `nft` or over netlink, and are read back when the router restarts.
+ * Source: linux/netfilter/nf_tables.h, nft(8).
  */
 import { PORT_TABLE } from '../../api/host-resources.js';
 import { type Ip, ipBytes, ipFromBytes, isIpv6, isLinkLocal } from '../../core/ip.js';
 import { formatMac, type Mac } from '../../core/mac.js';
 import type { ListedElement, SetElement } from '../../core/nftables.js';
 
-/** A port of a pod on the bridge. Each change makes another object. */
+/** A pod's port on the bridge. Instances are immutable, so a changed port is a new object. */
 export interface PodPort {
-  /** Of the interface on the host. */
+  /** The name of the host-side interface. */
   readonly name: string;
   readonly mac: Mac;
-  /** Of both families. Every interface also has a link-local one. */
+  /** The pod's IPv4 and IPv6 addresses, excluding the link-local address. */
   readonly addresses: readonly Ip[];
-  /** The pod's UID, or `NAMESPACE/NAME`; empty: only its addresses are known. */
+  /** The pod's UID or `NAMESPACE/NAME`. Empty if the pod is known only by its addresses. */
   readonly pod: string;
-  /** Nothing but ARP passes until the pod's policies are laid. */
+  /** Whether all traffic except ARP is blocked until the pod's network policies are applied. */
   readonly isClosed: boolean;
 }
 
-/** One field of a key: as `nft` reads it, and as the kernel does, padded to four bytes. */
+/**
+ * One field of a set key, both in `nft` syntax and as kernel bytes padded to a multiple of four.
+ */
 interface KeyPart {
   readonly text: string;
   readonly bytes: Uint8Array;
@@ -45,10 +48,10 @@ export const toKernel = ({ set, parts, comment }: PortElement): SetElement => ({
 
 const NAME_BYTES = 16;
 const MAC_END = NAME_BYTES + 8;
-/** The longest comment of an element that the kernel's tools take. */
+/** The maximum length of an element comment in nftables. */
 const MAX_COMMENT_CHARS = 127;
 
-/** An element that is the name of a port. */
+/** Returns a set element whose key is a port name. */
 export const nameElement = (set: string, port: string): PortElement => ({
   set,
   parts: [namePart(port)],
@@ -60,14 +63,20 @@ function namePart(name: string): KeyPart {
   return { text: JSON.stringify(name), bytes };
 }
 
-/** Names that could end a text of the script early are given to no interface and to no pod. */
+/**
+ * Returns whether a name is safe to quote in an `nft` script. Real interface and pod names always
+ * are.
+ */
 const isPlain = (text: string): boolean => /^[A-Za-z0-9_.:/-]*$/.test(text);
 
-/** @returns the text under which a pod is filed; empty: by its address only. */
+/**
+ * Returns the element comment that identifies a pod, or an empty string if its name cannot be
+ * stored.
+ */
 const podText = (pod: string): string =>
   isPlain(pod) && pod.length <= MAX_COMMENT_CHARS ? pod : '';
 
-/** What the sets hold for a port. */
+/** Returns all set elements for a pod's port. */
 export function elementsOf({ name, mac, addresses, pod, isClosed }: PodPort): PortElement[] {
   const macBytes = Buffer.alloc(8);
   macBytes.writeUIntBE(mac, 0, 6);
@@ -91,7 +100,10 @@ export function elementsOf({ name, mac, addresses, pod, isClosed }: PodPort): Po
   ];
 }
 
-/** 16 bytes; the IPv6 address that Linux gives an interface by itself. RFC 4291 appendix A. */
+/**
+ * Returns the 16-byte EUI-64 link-local address that Linux derives from a MAC address (RFC 4291
+ * appendix A).
+ */
 export function linkLocalAddress(mac: Mac): Buffer {
   const bytes = Buffer.alloc(16);
   bytes.writeUInt16BE(0xfe80);
@@ -105,9 +117,12 @@ export function linkLocalAddress(mac: Mac): Buffer {
 const nameIn = ({ key }: ListedElement): string => textIn(key.subarray(0, NAME_BYTES));
 const textIn = (bytes: Buffer): string => bytes.toString('latin1').replace(/\0+$/, '');
 
-/** @param list the elements of a set. @returns the pods that an earlier run has filed. */
+/**
+ * Reconstructs the pod ports that a previous run stored in the kernel's sets.
+ * @param list Returns the elements of the named set.
+ */
 export function filedPorts(list: (set: string) => readonly ListedElement[]): PodPort[] {
-  // Others have sent too much and are closed for some seconds.
+  // Skip elements with a timeout, which are temporary penalties for exceeding a traffic limit.
   const waiting = list('closed').filter(({ expires }) => !expires);
   const closed = new Set(waiting.map(nameIn));
   const macs = new Map(list('macs').map((one) => [nameIn(one), one.key.readUIntBE(NAME_BYTES, 6)]));
@@ -133,14 +148,14 @@ export function filedPorts(list: (set: string) => readonly ListedElement[]): Pod
   });
 }
 
-/** A network card behind a port that is not ours. */
+/** A NIC that was seen behind an external bridge port. */
 export interface SeenCard {
   readonly port: string;
   readonly mac: Mac;
   readonly address: Ip;
 }
 
-/** @returns who has used which address in the last seconds. */
+/** Decodes the set of MAC and IP addresses recently seen on external ports. */
 export const cardsIn = (elements: readonly ListedElement[]): SeenCard[] =>
   elements.map((one) => ({
     port: nameIn(one),
@@ -148,6 +163,6 @@ export const cardsIn = (elements: readonly ListedElement[]): SeenCard[] =>
     address: ipFromBytes(one.key.subarray(MAC_END, MAC_END + 4)),
   }));
 
-/** @returns what rules have counted, by port. */
+/** Returns the packet counter of each element, by port name. */
 export const countsIn = (elements: readonly ListedElement[]): ReadonlyMap<string, number> =>
   new Map(elements.map((one) => [nameIn(one), one.packets]));

@@ -1,8 +1,8 @@
 /**
- * The ports of this host's pods: what may be sent there, and which of them are closed until their
- * network policies are laid. Everything is decided here; the kernel's table follows, and remembers
- * the pods for a router that starts again. A pod's port is added by netlink, in less than a
- * millisecond and before its interface is up.
+ * Port security for local pods. It tracks which source addresses each port may use, and which ports
+ * are closed until their network policies are applied. The kernel's table mirrors this state, and
+ * restores it after a router restart. A pod's port is added over netlink before its interface comes
+ * up, which takes less than a millisecond.
  */
 import { PORT_TABLE } from '../../api/host-resources.js';
 import type { ReportPorts } from '../../api/report.js';
@@ -26,17 +26,17 @@ import { cardsIn, countsIn, filedPorts, type PodPort, type SeenCard } from './po
 import { TrafficLimit } from './traffic-limit.js';
 
 export interface PortSecurityOptions {
-  /** `--port-security`: whether pods may send with their own addresses only. */
+  /** Whether pods may only send from their own addresses (`--port-security`). */
   readonly checksPods: boolean;
-  /** `--expect-npc`: new pods stay closed until their policies are laid. */
+  /** Whether new pods are isolated until their network policies are applied (`--expect-npc`). */
   readonly expectNpc: boolean;
-  /** `--allow-ipv6-routers`: workloads may set up the IPv6 of others. Default: false. */
+  /** Whether workloads may act as IPv6 routers (`--allow-ipv6-routers`). Defaults to false. */
   readonly allowsRouters?: boolean;
 }
 
-/** Repairs, five seconds apart, after which somebody has to look why a pod is still closed. */
-const LONG_CLOSED = 12;
-/** A workload that sends too much is closed for so long. */
+/** Number of consecutive checks, five seconds apart, after which a closed port raises a warning. */
+const CLOSED_WARNING_CHECKS = 12;
+/** How long a port stays closed after it exceeds a traffic limit. */
 const PENALTY_MS = 10_000;
 
 type DropReason = ReportPorts['Dropped'][number]['Reason'];
@@ -45,11 +45,13 @@ export class PortSecurity {
   readonly #options: PortSecurityOptions;
   readonly #deps: Pick<HostModules, 'nft' | 'netns' | 'env'>;
   readonly #rules: KeptRules<PortRules>;
-  /** By the port's name. BOUNDED by the pods of this host. */
+  /** Pod ports by name. BOUNDED by the number of pods on this host. */
   readonly #ports = new Map<string, PodPort>();
-  /** Names of closed ports → at how many repairs in a row. BOUNDED as #ports. */
+  /** The number of consecutive checks for which each port has been closed. BOUNDED by `#ports`. */
   #closedFor: ReadonlyMap<string, number> = new Map();
-  /** Added since the last repair began: the list of interfaces that it has may be older. */
+  /**
+   * Ports added since the last check began. They may be missing from that check's interface list.
+   */
   #recent = new Set<string>();
   readonly #traffic = new TrafficLimit();
   #penaltyEndMs = Number.NEGATIVE_INFINITY;
@@ -57,7 +59,7 @@ export class PortSecurity {
   #state: 'starting' | 'on' | 'failed' = 'starting';
   #isOldNft = false;
   #bridge = EMPTY_BRIDGE;
-  /** Called after each change of the ports. */
+  /** Called whenever the pod ports change. */
   onPorts: () => void = () => {};
 
   constructor(
@@ -87,7 +89,7 @@ export class PortSecurity {
         },
         repaired: ({ sinceMs }) => {
           onRepaired();
-          const text = 'rules for ports of pods were changed by other software; laid them again';
+          const text = 'port security rules were modified by another program; restored them';
           deps.env.log.warn(text, { sinceMs });
         },
       },
@@ -96,9 +98,11 @@ export class PortSecurity {
   }
 
   /**
-   * Takes up what an earlier run left in the kernel and lays the rules.
-   * @param present names of the host's interfaces. A port that others took off the bridge comes back.
-   * @param attached workloads on the bridge; pods of versions without this table are among them.
+   * Restores the ports that a previous run left in the kernel, and applies the rules.
+   * @param present The names of all host interfaces, including ports that are temporarily detached
+   *   from the bridge.
+   * @param attached Lists the workloads on the bridge. It is used to find pods attached by versions
+   *   without port security.
    */
   async setUp(
     present: ReadonlySet<string>,
@@ -107,15 +111,15 @@ export class PortSecurity {
   ): Promise<void> {
     const { checksPods, expectNpc } = this.#options;
     this.#bridge = bridge;
-    const filed = checksPods ? this.#filed().filter(({ name }) => present.has(name)) : [];
-    const isUnfiled = (name: string): boolean =>
-      name.startsWith(WORKLOAD_PORT_PREFIX) && !filed.some((port) => port.name === name);
-    // They were open and stay so; policies know them by their addresses.
-    const unfiled =
-      checksPods && expectNpc && [...present].some(isUnfiled)
-        ? (await attached()).flatMap(podPortOf).filter(({ name }) => isUnfiled(name))
+    const stored = checksPods ? this.#storedPorts().filter(({ name }) => present.has(name)) : [];
+    const isUntracked = (name: string): boolean =>
+      name.startsWith(WORKLOAD_PORT_PREFIX) && !stored.some((port) => port.name === name);
+    // Pods that are missing from the table stay open. Network policies identify them by address.
+    const untracked =
+      checksPods && expectNpc && [...present].some(isUntracked)
+        ? (await attached()).flatMap(toPodPorts).filter(({ name }) => isUntracked(name))
         : [];
-    for (const port of [...filed, ...unfiled]) {
+    for (const port of [...stored, ...untracked]) {
       this.#ports.set(port.name, expectNpc ? port : { ...port, isClosed: false });
     }
     this.#rules.start();
@@ -123,7 +127,10 @@ export class PortSecurity {
     this.onPorts();
   }
 
-  /** Before the interface is up. @throws {WeaveError} if the kernel did not take it. */
+  /**
+   * Adds a pod's port. Call this before the interface is brought up.
+   * @throws {WeaveError} If the kernel rejects the update.
+   */
   async add(port: Omit<PodPort, 'isClosed'>): Promise<void> {
     if (!this.#options.checksPods) return;
     const known = this.#ports.get(port.name);
@@ -132,27 +139,30 @@ export class PortSecurity {
     const isClosed = isSame ? known.isClosed : this.#options.expectNpc && isOn;
     this.#ports.set(port.name, { ...port, isClosed });
     this.#recent.add(port.name);
-    // The kernel refuses the rules, as the status says. Once it takes them, this pod has them, too,
-    // and is not cut off for that.
+    // If the table could not be installed, `weave status` already shows a warning. The pod starts
+    // anyway, and its rules are applied once the kernel accepts the table.
     if (!isOn) return;
-    // A pod must not start without them.
+    // Wait for the rules, because the pod must not start without them.
     await this.#rules.settle();
     this.onPorts();
   }
 
-  /** After the interface has gone. Idempotent. */
+  /** Removes a pod's port. Call this after the interface has been deleted. Idempotent. */
   async delete(name: string): Promise<void> {
     if (!this.#ports.delete(name)) return;
     await this.#settle();
     this.onPorts();
   }
 
-  /** Of pods on this host; null: they are not filed. */
+  /** Returns the ports of local pods, or null if port security is disabled or not active. */
   ports(): readonly PodPort[] | null {
     return this.#options.checksPods && this.#state === 'on' ? [...this.#ports.values()] : null;
   }
 
-  /** Once their policies are laid. Those that are gone or have changed are left out. */
+  /**
+   * Opens ports whose network policies have been applied. Ports that have since been removed or
+   * changed are skipped.
+   */
   open(ports: readonly PodPort[]): void {
     const closed = ports.filter((port) => port.isClosed && this.#ports.get(port.name) === port);
     if (closed.length === 0) return;
@@ -161,7 +171,11 @@ export class PortSecurity {
     this.onPorts();
   }
 
-  /** To be called every few seconds. @param present as for `setUp`. */
+  /**
+   * Forgets deleted ports and closes ports that exceed the traffic limits. Call this every few
+   * seconds.
+   * @param present The names of all host interfaces.
+   */
   async review(present: ReadonlySet<string>, bridge = this.#bridge): Promise<void> {
     this.#bridge = bridge;
     const recent = this.#recent;
@@ -175,10 +189,13 @@ export class PortSecurity {
     );
     const flooding = this.#findFlooding(present);
     await this.#settle();
-    if (flooding.length > 0) this.#punish(flooding);
+    if (flooding.length > 0) this.#blockTemporarily(flooding);
   }
 
-  /** Closes ports that send too much. What waits for its policies must not get an end. */
+  /**
+   * Returns the ports that exceed the traffic limits. Ports that are waiting for their policies are
+   * excluded, because the penalty's timeout would reopen them.
+   */
   #findFlooding(present: ReadonlySet<string>): string[] {
     const { netns } = this.#deps;
     const traffic = netns.traffic(netns.host);
@@ -191,17 +208,19 @@ export class PortSecurity {
     return flooding;
   }
 
-  #punish(names: readonly string[]): void {
+  #blockTemporarily(names: readonly string[]): void {
     const { nft, netns } = this.#deps;
     const { log } = this.#deps.env;
     try {
       const added = names.map((name) => penalty(name, PENALTY_MS));
       nft.changeElements(netns.host, { removed: [], added });
-      const text = 'workloads that send too much are closed for ten seconds';
+      const text = 'workloads exceeded the traffic limit; blocking their ports for 10 s';
       log.warn(text, { ports: names.join(' ') });
     } catch (error) {
-      // The table has just gone; it comes back.
-      log.debug('ports that send too much could not be closed', { error: errorText(error) });
+      // The table was just deleted, and the enforcer will restore it.
+      log.debug('failed to block ports that exceeded the traffic limit', {
+        error: errorText(error),
+      });
     }
   }
 
@@ -219,11 +238,11 @@ export class PortSecurity {
 
   #adaptToOldNft(error: unknown): boolean {
     const text = errorText(error);
-    // The first is what 1.0.2 says, the second 0.9.3.
+    // `nft` 1.0.2 reports the first error, and 0.9.3 reports the second.
     if (this.#isOldNft || !/variable sized data types|syntax error/.test(text)) return false;
     this.#isOldNft = true;
-    const told = 'nft is older than 1.0.3: pods can send neither ICMP errors nor IPv6';
-    this.#deps.env.log.info(told, { error: text });
+    const message = 'nft is older than 1.0.3, so pods cannot send ICMP errors or IPv6 packets';
+    this.#deps.env.log.info(message, { error: text });
     return true;
   }
 
@@ -233,46 +252,50 @@ export class PortSecurity {
     } catch {
       this.#state = 'failed';
     }
-    this.#complain();
+    this.#updateHealth();
   }
 
-  /** Whether the kernel has the table, perhaps from an earlier run. */
+  /** Returns whether the table exists in the kernel, possibly from a previous run. */
   hasTable(): boolean {
     return this.#list((list) => list('flood')) !== null;
   }
 
-  /** What pods may send with, by the names of their ports, as the kernel has it. */
+  /** Returns the allowed source addresses of each pod port, as read from the kernel. */
   addressesByPort(): ReadonlyMap<string, readonly Ip[]> {
-    return new Map(this.#filed().map(({ name, addresses }) => [name, addresses]));
+    return new Map(this.#storedPorts().map(({ name, addresses }) => [name, addresses]));
   }
 
-  /** Who has used which address behind other ports than ours, in the last seconds. */
+  /** Returns the MAC and IP addresses seen on external ports in the last few seconds. */
   cards(): readonly SeenCard[] {
-    return this.#list((list) => cardsIn(list('cards'))) ?? [];
+    return this.#list((list) => cardsIn(list('nics'))) ?? [];
   }
 
-  /** At the last repair. */
+  /** The bridge's state at the last check. */
   get bridge(): GuardedBridge {
     return this.#bridge;
   }
 
-  /** Through which frames of this host have come back in the last seconds. */
+  /**
+   * Returns the external ports on which this host's own frames were recently received, which
+   * indicates a loop.
+   */
   loopedPorts(): readonly string[] {
     const looped = this.#list((list) => countsIn(list('looped')));
     return this.#bridge.otherPorts.filter((port) => looped?.has(port));
   }
 
-  #filed(): readonly PodPort[] {
+  #storedPorts(): readonly PodPort[] {
     return this.#list((list) => filedPorts(list)) ?? [];
   }
 
-  /** @returns null if there is no such table. */
+  /** Reads from the table's sets. Returns null if the table does not exist. */
   #list<T>(read: (list: (set: string) => readonly ListedElement[]) => T): T | null {
     const { nft, netns } = this.#deps;
     try {
       return read((set) => nft.listElements(netns.host, PORT_TABLE, set));
     } catch (error) {
-      // Without a file descriptor nobody knows what is there, and the rules of pods must not go.
+      // Running out of file descriptors must not be mistaken for a missing table, or the pods'
+      // rules would be lost.
       if (isShortage(error)) throw error;
       return null;
     }
@@ -293,31 +316,31 @@ export class PortSecurity {
         ...dropped('unknown', 'unknown-source'),
         ...dropped('flood', 'rate-limit'),
         ...dropped('group-flood', 'multicast-limit'),
-        ...dropped('shut', 'closed'),
+        ...dropped('blocked', 'closed'),
         ...dropped('routers', 'ipv6-router'),
       ],
     };
   }
 
-  #complain(): void {
+  #updateHealth(): void {
     const { health } = this.#deps.env;
     if (this.#state === 'failed') {
       const why = errorText(this.#rules.fault);
-      const text = `pods can send with any address: the kernel refuses the rules for their ports: ${why}`;
+      const text = `port security is inactive, so pods can spoof addresses: the kernel rejected the nftables rules: ${why}`;
       health.set('ports of pods', text);
       return;
     }
-    const count = [...this.#closedFor.values()].filter((repairs) => repairs >= LONG_CLOSED).length;
-    const pods = count === 1 ? 'a pod of this node has' : `${count} pods of this node have`;
-    const text =
-      `${pods} had no network for more than a minute, as network policies are not laid for them yet: ` +
-      '"weave status npc" says why';
+    const count = [...this.#closedFor.values()].filter(
+      (repairs) => repairs >= CLOSED_WARNING_CHECKS,
+    ).length;
+    const pods = count === 1 ? '1 pod on this node has' : `${count} pods on this node have`;
+    const text = `${pods} been isolated for more than a minute, waiting for network policies to be applied; run "weave status npc" for details`;
     health.set('ports of pods', count === 0 ? null : text);
   }
 }
 
 /** @returns nothing for workloads that no runtime of Kubernetes attached. */
-function podPortOf({ target, portName, mac, cidrs }: Attachment): PodPort[] {
+function toPodPorts({ target, portName, mac, cidrs }: Attachment): PodPort[] {
   if (!target.startsWith('cni:')) return [];
   const addresses = cidrs.map((cidr) => parseCidr(cidr).address);
   return [{ name: portName, mac: parseMac(mac), addresses, pod: '', isClosed: false }];

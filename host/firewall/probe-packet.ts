@@ -1,22 +1,27 @@
 /**
- * Packets that ask the packet filter of this host what it does with their like. A table of our own
- * has the kernel report their way, and stops them at its end. Source: nft(8), RFC 791,
- * RFC 8200.
+ * Builds the probe packets used to test the host's firewall, and a temporary nftables table that
+ * traces them and drops them after the last chain.
+ * Source: nft(8), RFC 791, RFC 8200.
  *
- *   prerouting, output: trace ── all other chains ── input, postrouting: stop
+ *    prerouting, output: trace ── all other chains ── input, postrouting: drop
  */
 import { PROBE_TABLE } from '../../api/host-resources.js';
 import { type Family, familyOf, type Ip, ipBytes, ipFromBytes } from '../../core/ip.js';
 import { completeChecksum, foldSum, sumWords } from '../../fastdp/packet/checksum.js';
 
-/** IPv4 identification or IPv6 flow label of a probe that the last chain stops, or lets leave. */
+/**
+ * The IPv4 ID or IPv6 flow label of a probe. It determines whether the last chain drops the probe
+ * or lets it leave the host.
+ */
 export const ProbeId = { stops: 0xbeef, leaves: 0xbef0 } as const;
-/** It is forwarded by one host at most. Ordinary packets with such a number are very rare. */
+/**
+ * The TTL of a probe, which allows one forwarding hop. Normal packets rarely have such a low TTL.
+ */
 const TTL = 2;
-/** Of IPv4, and begun on this host. */
+/** Returns whether an IPv4 packet is a probe generated on this host. */
 export const isProbe = (packet: Buffer): boolean =>
   packet[8] === TTL && Object.values<number>(ProbeId).includes(packet.readUInt16BE(4));
-/** Before and after the chains of all others. */
+/** Hook priorities that run before and after all other chains. */
 const [FIRST, LAST] = [-2_000_000_000, 2_000_000_000];
 
 const TABLES: Readonly<Record<Family, { family: string; ttl: string; id: string }>> = {
@@ -24,9 +29,9 @@ const TABLES: Readonly<Record<Family, { family: string; ttl: string; id: string 
   6: { family: 'ip6', ttl: 'ip6 hoplimit', id: 'ip6 flowlabel' },
 };
 
-export function probeRules(of: Family): string {
-  const { family, ttl, id } = TABLES[of];
-  return `${removeProbeRules(of)}
+export function probeRules(ipFamily: Family): string {
+  const { family, ttl, id } = TABLES[ipFamily];
+  return `${removeProbeRules(ipFamily)}
 table ${family} ${PROBE_TABLE} {
   chain prerouting {
     type filter hook prerouting priority ${FIRST}; policy accept;
@@ -49,12 +54,12 @@ table ${family} ${PROBE_TABLE} {
 `;
 }
 
-export function removeProbeRules(of: Family): string {
-  const table = `table ${TABLES[of].family} ${PROBE_TABLE}\n`;
+export function removeProbeRules(ipFamily: Family): string {
+  const table = `table ${TABLES[ipFamily].family} ${PROBE_TABLE}\n`;
   return `add ${table}delete ${table}`;
 }
 
-/** Chains in which a packet arrives that nothing has refused. */
+/** The final chains of the probe table. A probe that reaches one was accepted by the firewall. */
 export const LAST_CHAINS: readonly string[] = ['input', 'postrouting'];
 
 export interface Flow {
@@ -66,7 +71,7 @@ export interface Flow {
 }
 
 const PROTOCOLS = { tcp: 6, udp: 17 } as const;
-/** Length of the IP header, and where its addresses are. */
+/** The IP header length and the offsets of the source and destination addresses, by family. */
 const HEADERS = {
   4: { bytes: 20, from: 12, to: 16 },
   6: { bytes: 40, from: 8, to: 24 },
@@ -76,8 +81,8 @@ const UDP_BYTES = 8;
 const SYN = 2;
 const SYN_ACK = 0x12;
 
-/** The first packet of a connection, or the first answer. @returns it from the IP header on. */
-export function probePacket(flow: Flow, id: number, isAnswer = false): Uint8Array {
+/** Builds the first packet of a connection or the first reply, starting at the IP header. */
+export function probePacket(flow: Flow, id: number, isReply = false): Uint8Array {
   const { protocol, from, fromPort, to, toPort } = flow;
   const header = HEADERS[familyOf(from)];
   const isTcp = protocol === 'tcp';
@@ -104,8 +109,8 @@ export function probePacket(flow: Flow, id: number, isAnswer = false): Uint8Arra
   view.setUint16(at + 2, toPort);
   if (isTcp) {
     view.setUint32(at + 4, 1);
-    view.setUint32(at + 8, isAnswer ? 2 : 0);
-    view.setUint16(at + 12, (TCP_BYTES / 4) * 0x1000 + (isAnswer ? SYN_ACK : SYN));
+    view.setUint32(at + 8, isReply ? 2 : 0);
+    view.setUint16(at + 12, (TCP_BYTES / 4) * 0x1000 + (isReply ? SYN_ACK : SYN));
     view.setUint16(at + 14, 0xffff);
   } else view.setUint16(at + 4, UDP_BYTES);
   const pseudo = sumWords(view, header.from, 2 * (header.to - header.from));
@@ -115,23 +120,25 @@ export function probePacket(flow: Flow, id: number, isAnswer = false): Uint8Arra
   return bytes;
 }
 
-const headerOf = (packet: Uint8Array) => HEADERS[(packet[0] as number) >> 4 === 6 ? 6 : 4];
+const headerLayout = (packet: Uint8Array) => HEADERS[(packet[0] as number) >> 4 === 6 ? 6 : 4];
 
-/** Of the transport header. This host does not look at it in what it sends itself. */
+/**
+ * Corrupts a packet's TCP checksum. The local host does not verify checksums on outgoing packets.
+ */
 export function spoilChecksum(packet: Uint8Array): void {
-  const at = headerOf(packet).bytes + 16;
+  const at = headerLayout(packet).bytes + 16;
   packet[at] = (packet[at] as number) ^ 0x55;
 }
 
-/** @param packet from the IP header on. */
+/** Returns the source address of an IP packet. */
 export function senderOf(packet: Uint8Array): Ip {
-  const { from, to } = headerOf(packet);
+  const { from, to } = headerLayout(packet);
   return ipFromBytes(packet.subarray(from, to));
 }
 
-/** @param packet a probe as it left this host. @returns the flow of its answer. */
+/** Returns the flow of the reply to a probe, given the probe as it left this host. */
 export function answerTo(packet: Buffer, protocol: Flow['protocol']): Flow {
-  const { from, to, bytes } = headerOf(packet);
+  const { from, to, bytes } = headerLayout(packet);
   return {
     protocol,
     from: ipFromBytes(packet.subarray(to, 2 * to - from)),

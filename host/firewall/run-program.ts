@@ -9,7 +9,7 @@ import { insideNetns } from '../linux/inside-netns.js';
 export interface ProgramResult {
   readonly exitCode: number;
   readonly stdout: string;
-  /** Trimmed. */
+  /** The standard error output, with surrounding whitespace removed. */
   readonly stderr: string;
 }
 
@@ -18,22 +18,26 @@ export interface ProgramRun {
   readonly args: readonly string[];
   readonly netns: NetnsHandle;
   readonly input?: string;
-  /** Debian package with the program, for the error if it is missing. */
+  /**
+   * The Debian package that provides the program. It is named in the error if the program is
+   * missing.
+   */
   readonly debianPackage: string;
   readonly onStart?: (pid: number) => void;
 }
 
 /**
- * Another program may hold the kernel's lock for a while, and tens of thousands of rules take
- * seconds on a busy host. If a run that is only slow were ended, the next one would be no faster.
+ * The timeout is generous because another process may hold the nftables lock, and large rulesets
+ * take seconds on a busy host. Killing a slow run would not help, as the retry would be just as
+ * slow.
  */
 const TIMEOUT_MS = 120_000;
-/** Enough for several thousand interfaces with all details. */
+/** The output limit, which is enough for a detailed listing of several thousand interfaces. */
 const MAX_OUTPUT_BYTES = 64 * 1024 * 1024;
 
 /**
- * @returns the result also if the exit code is not 0.
- * @throws {WeaveError} `tool-missing`, `tool-timeout`, `tool-output-too-long`, `tool-failed`
+ * Runs a program and returns its result, even if the exit code is non-zero.
+ * @throws {WeaveError} `tool-missing`, `tool-timeout`, `tool-output-too-long` or `tool-failed`.
  */
 export function runProgram(run: ProgramRun): Promise<ProgramResult> {
   return new Promise((resolve, reject) => {
@@ -56,7 +60,10 @@ export function runProgram(run: ProgramRun): Promise<ProgramResult> {
     child.on('close', (exitCode, signal) => {
       clearTimeout(timer);
       if (failure === null && (stdout.isFull() || stderr.isFull())) {
-        failure = new WeaveError('tool-output-too-long', `"${run.program}" printed too much`);
+        failure = new WeaveError(
+          'tool-output-too-long',
+          `"${run.program}" exceeded the output size limit`,
+        );
       }
       if (failure === null && exitCode === null) {
         failure = new WeaveError('tool-failed', `"${run.program}" was killed by ${signal}`);
@@ -68,7 +75,7 @@ export function runProgram(run: ProgramRun): Promise<ProgramResult> {
   });
 }
 
-/** The child process inherits the namespace of the thread that forks it. */
+/** Spawns the program. The child inherits the network namespace of the calling thread. */
 function start({ program, args, netns, input }: ProgramRun): ChildProcess {
   const path = `${process.env['PATH'] ?? ''}:/usr/sbin:/sbin:/usr/bin:/bin`;
   const env = { PATH: path, LC_ALL: 'C' };

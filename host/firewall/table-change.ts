@@ -1,30 +1,40 @@
 /**
- * nftables tables as data, and the transaction from one content to another. What stays isn't
- * touched: while a chain is replaced by a new one at the same hook, a packet can miss both.
+ * Describes nftables tables as data, and computes the transaction between two versions. Unchanged
+ * objects are left alone, because a packet can miss both the old and the new chain while a base
+ * chain is being replaced.
  */
 import type { TableName } from '../linux/host-modules.js';
 
 export interface Table extends TableName {
-  /** A type with a colon is that of a map. A name always has the same type. */
+  /**
+   * Sets and maps by name. A type that contains a colon denotes a map. A set's type must never
+   * change.
+   */
   readonly sets: Readonly<Record<string, { type: string; elements: readonly string[] }>>;
-  /** A name always has the same hook. */
+  /** Chains by name. A chain's hook must never change. */
   readonly chains: Readonly<Record<string, { hook?: string; rules: readonly string[] }>>;
 }
 
-/** Whether they are there or not. */
+/** Returns a script that deletes the tables. It succeeds even if they do not exist. */
 export const deleteTables = (tables: readonly TableName[]): string =>
   tables
     .map(({ family, name }) => `add table ${family} ${name}\ndelete table ${family} ${name}\n`)
     .join('');
 
-/** @param before null: the tables are made anew, whatever is there. @returns empty: no change. */
+/**
+ * Returns the script that turns `before` into `after`, or an empty string if they are equal. If
+ * `before` is null, the tables are recreated.
+ */
 export function tableChange(before: readonly Table[] | null, after: readonly Table[]): string {
-  const lines = after.flatMap((table, at) => changeOf(before?.[at] ?? null, table));
+  const lines = after.flatMap((table, at) => diffTable(before?.[at] ?? null, table));
   return (before === null ? deleteTables(after) : '') + lines.map((line) => `${line}\n`).join('');
 }
 
-/** Objects are added before what refers to them, and removed after it. */
-function changeOf(before: Table | null, after: Table): string[] {
+/**
+ * Returns the commands that update one table. Objects are added before, and deleted after, the
+ * rules that refer to them.
+ */
+function diffTable(before: Table | null, after: Table): string[] {
   const table = `${after.family} ${after.name}`;
   const { sets = {}, chains = {} } = before ?? {};
   const lines = before === null ? [`add table ${table}`] : [];
@@ -47,15 +57,15 @@ function changeOf(before: Table | null, after: Table): string[] {
       if (list !== '') lines.push(`${verb} element ${table} ${name} { ${list} }`);
     }
   }
-  const goneChains = Object.keys(chains).filter((name) => !(name in after.chains));
-  const goneSets = Object.keys(sets).filter((name) => !(name in after.sets));
+  const removedChains = Object.keys(chains).filter((name) => !(name in after.chains));
+  const removedSets = Object.keys(sets).filter((name) => !(name in after.sets));
   return [
     ...lines,
     ...changed.flatMap(([name, { rules }]) =>
       rules.map((rule) => `add rule ${table} ${name} ${rule}`),
     ),
-    ...goneChains.map((name) => `flush chain ${table} ${name}`),
-    ...goneChains.map((name) => `delete chain ${table} ${name}`),
-    ...goneSets.map((name) => `delete set ${table} ${name}`),
+    ...removedChains.map((name) => `flush chain ${table} ${name}`),
+    ...removedChains.map((name) => `delete chain ${table} ${name}`),
+    ...removedSets.map((name) => `delete set ${table} ${name}`),
   ];
 }

@@ -1,18 +1,26 @@
-/** How much a workload may send. anti-spoofing-rules.ts enforces the limits for floods. */
+/**
+ * Rate limits for workload traffic. anti-spoofing-rules.ts enforces the broadcast and multicast
+ * limits.
+ */
 import type { PortTraffic } from '../linux/host-modules.js';
 
-/** Per port and second. */
+/** The maximum frames and bytes per second that a port may send. */
 export const TRAFFIC_LIMITS = { frames: 1_000_000, bytes: 12_500_000_000 } as const;
 
-/** Per port and second. */
+/** Per-port rate limits, in frames per second. */
 export interface PortLimits {
-  /** With ARP, and groups that reach all ports. What is above is lost. As many may come at once. */
+  /**
+   * The limit for broadcast, including ARP, and for flooded multicast. The burst size equals the
+   * rate.
+   */
   readonly broadcasts: number;
-  /** Frames to IPv4 groups, which the bridge sends to listeners only. The same. */
+  /**
+   * The limit for IPv4 multicast that is subject to IGMP snooping. The burst size equals the rate.
+   */
   readonly multicasts: number;
   /**
-   * MAC addresses that a workload outside Kubernetes begins to use. Ten times as many may come at
-   * once, e.g. of virtual machines behind one workload.
+   * The limit for new source MAC addresses from a workload that is not a pod. The burst size is ten
+   * times the rate, to allow for VMs behind one workload.
    */
   readonly newSources: number;
 }
@@ -22,19 +30,17 @@ export const PORT_LIMITS: PortLimits = {
   multicasts: 50_000,
   newSources: 100,
 };
-/**
- * Frames a second of a port in a loop. A frame that circles in a LAN is faster, and gets dropped.
- */
+/** The maximum frames per second accepted from a port that is part of a bridge loop. */
 export const LOOPED_LIMIT = 1000;
 
 /**
- * Finds ports above TRAFFIC_LIMITS. The kernel counts what each port receives anyway, whereas rules
- * that do would cost each packet more than all other rules together.
+ * Detects ports that exceed `TRAFFIC_LIMITS`. It polls the kernel's interface counters, because
+ * per-packet limit rules would cost more than all other rules combined.
  */
 export class TrafficLimit {
   #last: PortTraffic = { atMs: 0, ports: new Map() };
 
-  /** @returns the ports that were above a limit since the call before. */
+  /** Returns the ports that exceeded a limit since the previous call. */
   check(now: PortTraffic): string[] {
     const last = this.#last;
     this.#last = now;

@@ -1,7 +1,8 @@
 /**
- * `weave route`: networks behind hosts. A gateway stores its offers, and writes them on a page of
- * the network's book. Every other host routes each network to the reachable gateway with the lowest
- * name, or says on its page why it doesn't.
+ * Implements `weave route`, which routes to LANs behind other hosts. A gateway stores the networks
+ * that it offers and publishes them in the mesh's record store. Every other host routes each
+ * network through the reachable gateway with the lowest peer name, or publishes the reason why it
+ * does not.
  */
 import { z } from 'zod';
 import { faultOf } from '../../api/faults.js';
@@ -33,33 +34,43 @@ import type { HostModules } from '../linux/host-modules.js';
 import { isDefaultRoute, type RouteState } from '../linux/link-state.js';
 import type { LanGatewayState } from './state.js';
 
-/** Of one gateway, and those that a host takes of all gateways. */
+/** Maximum number of networks that one gateway may offer. */
 const MAX_OFFERS = 32;
 const MAX_ROUTES = 256;
-/** Checks after which the routes of this host are read again. */
+/** Number of checks without changes after which the host's routing table is read again. */
 const MAX_IDLE_CHECKS = 6;
-/** Larger ones would take the Internet away from all hosts. */
+/**
+ * The shortest prefix allowed. A larger network would divert much of every host's Internet traffic.
+ */
 const MIN_PREFIX_BITS = 8;
-/** Clouds tell each machine its secrets there. */
+/**
+ * This range is never routed, because cloud metadata services expose instance credentials in it.
+ */
 const LINK_LOCAL = parseCidr('169.254.0.0/16');
-/** Connections that this host begins have no source yet. */
+/**
+ * Matches locally initiated connections, which have no source address at the time of the route
+ * lookup.
+ */
 const NO_SOURCE = parseCidr('0.0.0.0/32');
 
-const pageSchema = z.object({
-  /** Of a gateway, on the overlay. */
+const recordSchema = z.object({
+  /** The gateway's overlay addresses. */
   addresses: z.array(z.string().refine((text) => toIp(text) !== null)).max(MAX_OFFERS),
   offers: z.array(z.string().refine(canParse(parseNetwork))).max(MAX_OFFERS),
-  /** Networks of others to which this host has its own route, or none. */
+  /**
+   * Networks offered by other hosts that this host does not route through the overlay. `keeps`
+   * lists those for which it has its own route, and `lacks` those whose gateway it cannot reach.
+   */
   keeps: z.array(z.string()).max(MAX_ROUTES),
   lacks: z.array(z.string()).max(MAX_ROUTES),
 });
-type RoutePage = z.infer<typeof pageSchema>;
-const BLANK: RoutePage = { addresses: [], offers: [], keeps: [], lacks: [] };
+type RouteRecord = z.infer<typeof recordSchema>;
+const EMPTY_RECORD: RouteRecord = { addresses: [], offers: [], keeps: [], lacks: [] };
 
 export interface RouteServiceOptions {
   readonly bridge: string;
   readonly dockerBridges: readonly string[];
-  /** Of the allocator; null: it is off. */
+  /** The IPAM range, or null if IPAM is disabled. */
   readonly range: Cidr | null;
 }
 
@@ -69,52 +80,61 @@ export interface RouteServiceDeps {
   readonly hostModules: HostModules;
   readonly store: StoredState<LanGatewayState>;
   readonly env: Env;
-  /** Their pages have arrived, or none are expected. Until then the routes of the last run stay. */
+  /**
+   * Returns whether the records of other hosts have arrived, or none are expected. Until then, the
+   * previous run's routes are left in place.
+   */
   readonly knowsOthers: () => boolean;
 }
 
 export class RouteService {
   readonly #options: RouteServiceOptions;
   readonly #deps: RouteServiceDeps;
-  /** With our own. BOUNDED by the hosts in the topology. */
-  readonly #pages = new Map<PeerName, RoutePage>();
+  /**
+   * The route record of each host, including this one. BOUNDED by the number of hosts in the
+   * topology.
+   */
+  readonly #records = new Map<PeerName, RouteRecord>();
   readonly #queue = new SerialQueue();
-  #lastLook = '';
+  #lastInputs = '';
   #idleChecks = 0;
   readonly #endChecks: () => void;
 
-  /** Before the mesh starts. */
+  /** Construct the service before the mesh starts, so that no record is missed. */
   constructor(options: RouteServiceOptions, deps: RouteServiceDeps) {
     this.#options = options;
     this.#deps = deps;
     deps.mesh.book.follow(SUBJECT.routes, {
       decode: decodePage,
-      onPages: (host, [page]) => (page ? this.#pages.set(host, page) : this.#pages.delete(host)),
+      onPages: (host, [record]) =>
+        record ? this.#records.set(host, record) : this.#records.delete(host),
     });
-    this.#endChecks = deps.env.scheduler.every(500, 'routes to other networks', () =>
-      this.#check(),
-    );
+    this.#endChecks = deps.env.scheduler.every(500, 'LAN route check', () => this.#check());
   }
 
-  /** The routes stay. */
+  /** Stops the periodic check, and leaves the kernel routes in place. */
   async stop(): Promise<void> {
     this.#endChecks();
     await this.#queue.run('', async () => {});
   }
 
-  /** @throws {RequestError} */
+  /**
+   * Starts or stops offering a network.
+   * @throws {RequestError} If the network is invalid or this host cannot be its gateway.
+   */
   async change({ network: text, action }: RouteRequest): Promise<void> {
     const { store } = this.#deps;
     const network = parseNetwork(text);
     const name = formatCidr(network);
     const others = store.state.routes.filter((one) => one !== name);
-    const fault =
+    const problem =
       action === 'remove'
-        ? others.length === store.state.routes.length && `this host doesn't offer ${name}`
+        ? others.length === store.state.routes.length &&
+          `this host does not offer a route to ${name}`
         : others.length >= MAX_OFFERS
-          ? `a host offers at most ${MAX_OFFERS} networks`
-          : this.#offerFault(network);
-    if (fault) throw new RequestError('route-refused', `${fault}; nothing was changed`, 409);
+          ? `a host can offer routes to at most ${MAX_OFFERS} networks`
+          : this.#offerProblem(network);
+    if (problem) throw new RequestError('route-refused', `${problem}; nothing was changed`, 409);
     store.update({ routes: action === 'add' ? [...others, name] : others });
     await Promise.all([store.flush(), this.#check()]);
   }
@@ -125,20 +145,20 @@ export class RouteService {
       network,
       gateways: gateways.map((name) => topology.peers.get(name)?.nickname ?? ''),
       exceptions: [...topology.peers].flatMap(([name, { nickname }]) => {
-        const { keeps, lacks } = this.#pages.get(name) ?? BLANK;
-        if (!book.isAuthor(name)) return `${nickname} runs Weave Net 2, and gets no route`;
-        if (keeps.includes(network))
-          return `${nickname} has its own route to ${network} and keeps it`;
+        const { keeps, lacks } = this.#records.get(name) ?? EMPTY_RECORD;
+        if (!book.isAuthor(name))
+          return `${nickname} runs Weave Net 2, which does not support this route`;
+        if (keeps.includes(network)) return `${nickname} uses its own route to ${network} instead`;
         if (!lacks.includes(network)) return [];
-        return `${nickname} has no address beside the gateway: run 'weave expose' there`;
+        return `${nickname} has no overlay address in the gateway's subnet; run 'weave expose' on that host`;
       }),
     }));
   }
 
-  /** By network, the lowest name first. */
+  /** Returns the reachable gateways for each network, sorted by peer name. */
   #gateways(): Map<string, PeerName[]> {
     const all = new Map<string, PeerName[]>();
-    for (const [name, { offers }] of [...this.#pages].sort(([a], [b]) => a - b)) {
+    for (const [name, { offers }] of [...this.#records].sort(([a], [b]) => a - b)) {
       if (offers.length === 0 || !this.#deps.mesh.canReach(name)) continue;
       for (const network of offers.filter((one) => all.has(one) || all.size < MAX_ROUTES)) {
         all.set(network, [...(all.get(network) ?? []), name]);
@@ -149,12 +169,12 @@ export class RouteService {
 
   async #check(): Promise<void> {
     const { store, knowsOthers } = this.#deps;
-    const isIdle = this.#pages.size + store.state.routes.length === 0;
-    const look = JSON.stringify([[...this.#gateways()], store.state.routes, knowsOthers()]);
-    if (look === this.#lastLook && (isIdle || ++this.#idleChecks < MAX_IDLE_CHECKS)) return;
+    const isIdle = this.#records.size + store.state.routes.length === 0;
+    const inputs = JSON.stringify([[...this.#gateways()], store.state.routes, knowsOthers()]);
+    if (inputs === this.#lastInputs && (isIdle || ++this.#idleChecks < MAX_IDLE_CHECKS)) return;
     this.#idleChecks = 0;
     await this.#queue.run('', () => this.#apply());
-    this.#lastLook = look;
+    this.#lastInputs = inputs;
   }
 
   async #apply(): Promise<void> {
@@ -163,13 +183,13 @@ export class RouteService {
     const [own, links, exposed] = [this.#ownRoutes(), ip.links(netns.host), this.#exposed()];
     const offers = this.#offers();
     const addresses = offers.length === 0 ? [] : exposed.map(({ address }) => address);
-    const page: RoutePage = {
+    const record: RouteRecord = {
       addresses: addresses.slice(0, MAX_OFFERS),
       offers,
       keeps: [],
       lacks: [],
     };
-    const isBeside = (address: Ip): boolean =>
+    const isOnLink = (address: Ip): boolean =>
       exposed.some((cidr) => cidrContains(cidr, address)) &&
       exposed.every((cidr) => cidr.address !== address);
     const routes: RouteState[] = [];
@@ -177,15 +197,15 @@ export class RouteService {
       if (offers.includes(text)) continue;
       const destination = parseNetwork(text);
       const gateway = gateways
-        .flatMap((name) => this.#pages.get(name)?.addresses as Ip[])
-        .find(isBeside);
-      if (this.#isOfOverlay(destination) || covers(own, destination)) page.keeps.push(text);
-      else if (gateway === undefined) page.lacks.push(text);
+        .flatMap((name) => this.#records.get(name)?.addresses as Ip[])
+        .find(isOnLink);
+      if (this.#overlapsOverlay(destination) || covers(own, destination)) record.keeps.push(text);
+      else if (gateway === undefined) record.lacks.push(text);
       else routes.push({ destination, gateway, device: this.#options.bridge });
     }
     const reached = routes.map(({ destination }) => destination);
     await host.setLans({ offered: offers.map(parseNetwork), reached });
-    this.#say(page);
+    this.#publish(record);
     if (!knowsOthers()) return;
     const smaller = own.filter(({ destination }) => covers(routes, destination));
     const containers = links
@@ -196,48 +216,50 @@ export class RouteService {
     if (isChanged) host.routes.check();
   }
 
-  /** Those of the stored ones to which this host can lead now. */
+  /**
+   * Returns the stored networks that this host can currently route to, and warns about the rest.
+   */
   #offers(): string[] {
     const { store, env } = this.#deps;
     const stored = store.state.routes.filter(canParse(parseNetwork));
-    const faults = stored.map((text) => this.#offerFault(parseNetwork(text)));
-    const told = faults.flatMap((fault, at) =>
-      fault ? `${stored[at]} is not offered: ${fault}` : [],
+    const problems = stored.map((text) => this.#offerProblem(parseNetwork(text)));
+    const warnings = problems.flatMap((problem, at) =>
+      problem ? `not offering a route to ${stored[at]}: ${problem}` : [],
     );
-    env.health.set('offered networks', told);
-    return stored.filter((_, at) => faults[at] === null);
+    env.health.set('offered networks', warnings);
+    return stored.filter((_, at) => problems[at] === null);
   }
 
-  #say(page: RoutePage): void {
+  #publish(record: RouteRecord): void {
     const { book, topology } = this.#deps.mesh;
-    const [self, text] = [topology.self.name, JSON.stringify(page)];
-    if (text === JSON.stringify(this.#pages.get(self) ?? BLANK)) return;
-    const isBlank = text === JSON.stringify(BLANK);
-    if (isBlank) this.#pages.delete(self);
-    else this.#pages.set(self, page);
+    const [self, text] = [topology.self.name, JSON.stringify(record)];
+    if (text === JSON.stringify(this.#records.get(self) ?? EMPTY_RECORD)) return;
+    const isBlank = text === JSON.stringify(EMPTY_RECORD);
+    if (isBlank) this.#records.delete(self);
+    else this.#records.set(self, record);
     book.write(SUBJECT.routes, 0, utf8(isBlank ? '' : text));
   }
 
-  /** @returns why this host can't be its gateway now; null: it can. */
-  #offerFault(network: Cidr): string | null {
+  /** Returns the reason why this host cannot be a gateway for the network, or null if it can. */
+  #offerProblem(network: Cidr): string | null {
     const { ip, sysctl, netns } = this.#deps.hostModules;
     const name = formatCidr(network);
-    if (this.#isOfOverlay(network)) return `${name} overlaps with the overlay`;
-    if (this.#exposed().length === 0) return "this host isn't on the overlay: run 'weave expose'";
-    // By its default route, packets could go round between two gateways.
-    const leadsThere = (route: RouteState): boolean =>
+    if (this.#overlapsOverlay(network)) return `${name} overlaps the overlay network`;
+    if (this.#exposed().length === 0) return "this host has no overlay address; run 'weave expose'";
+    // Default routes are ignored, because packets could loop between two gateways.
+    const reachesNetwork = (route: RouteState): boolean =>
       covers([route], network) &&
       !['', this.#options.bridge].includes(route.device) &&
       ip.link(netns.host, route.device)?.carrier === true;
-    if (!this.#ownRoutes().some(leadsThere)) {
-      return `this host has no route to ${name}; a default route doesn't count`;
+    if (!this.#ownRoutes().some(reachesNetwork)) {
+      return `this host has no route to ${name}, other than a default route`;
     }
     if (sysctl.read(netns.host, 'net/ipv4/ip_forward') === '1') return null;
     const fix = faultOf('forwarding-off').fix('net.ipv4.ip_forward', 0, 'connected');
-    return `this host doesn't forward packets: run '${fix}'`;
+    return `IP forwarding is disabled on this host; run '${fix}'`;
   }
 
-  #isOfOverlay(network: Cidr): boolean {
+  #overlapsOverlay(network: Cidr): boolean {
     return [this.#options.range ?? [], this.#exposed()]
       .flat()
       .some((one) => overlaps(one, network));
@@ -254,7 +276,10 @@ export class RouteService {
   }
 }
 
-/** VPNs write a default route as two halves. */
+/**
+ * Returns whether any route contains the network. /1 routes are ignored, because VPNs use a pair of
+ * them as a default route.
+ */
 const covers = (routes: readonly RouteState[], { address, prefixLength }: Cidr): boolean =>
   routes.some(
     ({ destination }) =>
@@ -263,36 +288,42 @@ const covers = (routes: readonly RouteState[], { address, prefixLength }: Cidr):
       cidrContains(destination, address),
   );
 
-/** @throws {RequestError} `network-invalid` */
+/**
+ * Parses a network that is to be routed.
+ * @throws {RequestError} `network-invalid` if it is malformed, too large, reserved or not IPv4.
+ */
 function parseNetwork(text: string): Cidr {
   const invalid = (why: string): RequestError =>
-    new RequestError('network-invalid', `${excerpt(text)} can't be routed: ${why}`);
+    new RequestError('network-invalid', `cannot route ${excerpt(text)}: ${why}`);
   if (!canParse(parseCidr)(text)) throw invalid('expected a network like 192.168.1.0/24');
   const network = networkOf(parseCidr(text));
-  if (isIpv6(network.address)) throw invalid('only networks of IPv4 can');
+  if (isIpv6(network.address)) throw invalid('only IPv4 networks are supported');
   if (network.prefixLength < MIN_PREFIX_BITS) {
     throw invalid(
-      `it would replace the default route of all hosts; /${MIN_PREFIX_BITS} is the largest`,
+      `it would override the default route on every host; the shortest prefix allowed is /${MIN_PREFIX_BITS}`,
     );
   }
   const reserved = overlaps(network, LINK_LOCAL)
-    ? 'link-local addresses are in it'
+    ? 'it contains link-local addresses'
     : reservedPart(network);
   if (reserved !== null) throw invalid(reserved);
   return network;
 }
 
-/** @throws {DecodeError} */
-export function decodePage(content: Uint8Array): RoutePage {
+/**
+ * Decodes a host's route record.
+ * @throws {DecodeError} If the record is malformed.
+ */
+export function decodePage(content: Uint8Array): RouteRecord {
   try {
-    const page = pageSchema.parse(JSON.parse(fromUtf8(content)));
-    const addresses = page.addresses.flatMap((text) => toIp(text) ?? []);
+    const record = recordSchema.parse(JSON.parse(fromUtf8(content)));
+    const addresses = record.addresses.flatMap((text) => toIp(text) ?? []);
     return {
-      ...page,
+      ...record,
       addresses,
-      offers: page.offers.map((text) => formatCidr(parseNetwork(text))),
+      offers: record.offers.map((text) => formatCidr(parseNetwork(text))),
     };
   } catch {
-    throw new DecodeError('routes-invalid', "a host's routes can't be read");
+    throw new DecodeError('routes-invalid', 'malformed route record');
   }
 }

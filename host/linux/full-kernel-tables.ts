@@ -1,64 +1,74 @@
 /**
- * Notices tables of the kernel that are full. Whatever needs a new entry gets lost then, while
- * everything that has one goes on, so only some workloads or connections fail, and only at times.
+ * Detects overflows of the kernel's neighbour and conntrack tables. When a table is full, existing
+ * entries keep working but new ones fail, which causes intermittent failures that are hard to
+ * diagnose.
  */
 
-/** null: this host does not tell. */
+/**
+ * Usage of the neighbour and conntrack tables. A field is null if the kernel does not report it.
+ */
 export interface TableReadings {
-  /** How often there was no room for a neighbour, since the host has booted. */
+  /** The number of neighbour table overflows since boot. */
   readonly neighbourOverflows: number | null;
   readonly maxNeighbours: number | null;
   readonly connections: number | null;
   readonly maxConnections: number | null;
 }
 
-/** Such a table empties and fills again; it is told of for five minutes after the last time. */
-const TOLD_CHECKS = 60;
-const FULL = 0.95;
+/**
+ * Number of checks (five minutes) for which a warning is kept, because a table tends to drain and
+ * fill repeatedly.
+ */
+const WARNING_CHECKS = 60;
+const FULL_RATIO = 0.95;
 
 export class FullTables {
   #overflows: number | null = null;
-  /** Sentence → for how many checks more. BOUNDED: one for each table. */
-  readonly #told = new Map<'neighbours' | 'connections', { text: string; checksLeft: number }>();
+  /**
+   * The active warning for each table, and the number of checks until it expires. BOUNDED by the
+   * number of tables.
+   */
+  readonly #warnings = new Map<
+    'neighbours' | 'connections',
+    { text: string; checksLeft: number }
+  >();
 
-  /** To be called every five seconds. @returns a sentence for each table that has been full. */
+  /** Returns a warning for each table that was recently full. Call this every five seconds. */
   check(readings: TableReadings): readonly string[] {
     const { neighbourOverflows: overflows, maxNeighbours } = readings;
     const { connections, maxConnections } = readings;
-    for (const [table, told] of this.#told) {
-      told.checksLeft -= 1;
-      if (told.checksLeft === 0) this.#told.delete(table);
+    for (const [table, warning] of this.#warnings) {
+      warning.checksLeft -= 1;
+      if (warning.checksLeft === 0) this.#warnings.delete(table);
     }
-    const hasOverflown = this.#overflows !== null && (overflows ?? 0) > this.#overflows;
+    const hasOverflowed = this.#overflows !== null && (overflows ?? 0) > this.#overflows;
     this.#overflows = overflows;
-    if (hasOverflown) {
-      this.#tell(
+    if (hasOverflowed) {
+      this.#warn(
         'neighbours',
-        "the kernel's table of neighbours is full, so some workloads do not reach each other or this " +
-          `host: raise net.ipv4.neigh.default.gc_thresh3${isNow(maxNeighbours)} and gc_thresh2`,
+        `the kernel's neighbour table is full, so some workloads cannot reach each other or this host; raise net.ipv4.neigh.default.gc_thresh3${currentLimit(maxNeighbours)} and gc_thresh2`,
       );
     }
-    // With a limit of 0 there is none.
-    if (connections !== null && maxConnections && connections >= FULL * maxConnections) {
-      this.#tell(
+    // A maximum of 0 means unlimited.
+    if (connections !== null && maxConnections && connections >= FULL_RATIO * maxConnections) {
+      this.#warn(
         'connections',
-        "the kernel's table of connections is full, so new connections fail: raise " +
-          `net.netfilter.nf_conntrack_max${isNow(maxConnections)}`,
+        `the kernel's conntrack table is full, so new connections fail; raise net.netfilter.nf_conntrack_max${currentLimit(maxConnections)}`,
       );
     }
-    return [...this.#told.values()].map(({ text }) => text);
+    return [...this.#warnings.values()].map(({ text }) => text);
   }
 
-  #tell(table: 'neighbours' | 'connections', text: string): void {
-    this.#told.set(table, { text, checksLeft: TOLD_CHECKS });
+  #warn(table: 'neighbours' | 'connections', text: string): void {
+    this.#warnings.set(table, { text, checksLeft: WARNING_CHECKS });
   }
 }
 
-const isNow = (limit: number | null): string => (limit === null ? '' : ` (now ${limit})`);
+const currentLimit = (limit: number | null): string => (limit === null ? '' : ` (now ${limit})`);
 
 /**
- * @param text of /proc/net/stat/arp_cache: names of columns, then a line for each processor with
- *   hexadecimal numbers.
+ * Returns the total of the `table_fulls` column in /proc/net/stat/arp_cache, or null if the column
+ * is missing. The file has a header line, followed by one line of hexadecimal counters per CPU.
  */
 export function parseOverflows(text: string): number | null {
   const [names, ...lines] = text.trim().split('\n');

@@ -1,7 +1,7 @@
 /**
- * The parts of the host that this folder uses: interfaces, packet filter, network namespaces,
- * sysctls and container engines. io/ implements them with real processes and files, tests with
- * plain values. Every failure is a `WeaveError` with a stable code.
+ * Interfaces to the host's links, firewall, network namespaces, sysctls and container engines.
+ * host/linux/ and host/firewall/ provide the real implementations, and tests substitute fakes.
+ * Errors carry a stable code.
  */
 
 import type { ContainerEngines } from '../../core/containers.js';
@@ -22,101 +22,124 @@ import type { IpChange } from './ip-change.js';
 import type { LinkState, RouteState } from './link-state.js';
 
 /**
- * A network namespace that is held open, so that it can neither disappear nor be confused with
- * another one (by a reused pid) between two steps.
+ * An open handle to a network namespace. It keeps the namespace alive, and is not affected by PID
+ * reuse.
  */
 export interface NetnsHandle {
   /**
-   * Path for setns, valid while the handle is open; null for the router's own namespace.
+   * A path for `setns` that is valid while the handle is open, or null for the router's own
+   * namespace.
    */
   readonly path: string | null;
-  /** Inode number: 32 bits, unique among the existing namespaces. */
+  /** The namespace's 32-bit inode number, which is unique among existing namespaces. */
   readonly inode: number;
-  /** Idempotent. */
+  /** Closes the handle. Idempotent. */
   close(): void;
 }
 
-/** A veth pair between a bridge of the host and a namespace. Both ends are down at first. */
+/**
+ * Describes a veth pair between a host bridge and a namespace. Both ends are created in the down
+ * state.
+ */
 export interface PairPlan {
-  /** The end on the bridge. */
+  /** The name of the host end, which is attached to the bridge. */
   readonly port: string;
   readonly bridge: string;
-  /** The other end, and where it is to be. */
+  /** The name of the peer end, which is created in `netns`. */
   readonly name: string;
   readonly netns: NetnsHandle;
-  /** Of the other end; null: any. */
+  /** The MAC address of the peer end, or null for a random address. */
   readonly mac: Mac | null;
-  /** Of both; null: that of the bridge. */
+  /** The MTU of both ends, or null to use the bridge's MTU. */
   readonly mtu: number | null;
-  /** Text stored with the port, at most 255 bytes. */
+  /** The interface alias of the host end, at most 255 bytes. */
   readonly alias?: string;
 }
 
 export interface UnderlayPlan {
-  /** Name of the interface that leads into the overlay. */
+  /** The name of the overlay bridge. */
   readonly bridge: string;
-  /** Networks of the overlay itself. */
+  /** The overlay's own subnets. */
   readonly overlay: readonly Cidr[];
-  /** The first of the router's ports. */
+  /** The lowest of the router's consecutive ports. */
   readonly meshPort: number;
-  /** At which other hosts are called. */
+  /** The remote ports used to connect to other hosts. */
   readonly peerPorts: readonly number[];
 }
 
 export interface LanPlan {
-  /** Of IPv4. */
+  /** The IPv4 routes to install. */
   readonly routes: readonly RouteState[];
-  /** Only packets from these follow them. */
+  /** The source networks to which the routes apply. */
   readonly sources: readonly Cidr[];
 }
 
-/** Interfaces, addresses and routes. */
+/** Reads and changes interfaces, addresses and routes. */
 export interface IpTool {
-  /** All interfaces. @throws {SysError} */
+  /**
+   * Returns all interfaces in the namespace.
+   * @throws {SysError} If the netlink request fails.
+   */
   links(netns: NetnsHandle): LinkState[];
-  /** @param which name or index. @returns null if there is none. @throws {SysError} */
+  /**
+   * Returns the interface with the given name or index, or null if there is none.
+   * @throws {SysError} If the netlink request fails.
+   */
   link(netns: NetnsHandle, which: string | number): LinkState | null;
-  /** Of the main table. @param family IPv4 unless given. @throws {SysError} */
+  /**
+   * Returns the routes in the main table. The family defaults to IPv4.
+   * @throws {SysError} If the netlink request fails.
+   */
   routes(netns: NetnsHandle, family?: Family): RouteState[];
   /**
-   * @returns name of the interface over which packets to the address leave, by all tables and
-   *   rules; empty: none.
+   * Returns the name of the egress interface for an address, taking policy routing into account.
+   * Returns an empty string if there is no route.
    */
   deviceTo(netns: NetnsHandle, address: Ip): string;
   /**
-   * In order, up to the first failure. The effects of earlier changes remain.
-   * @throws {WeaveError} `ip-failed` with the interface and the reason.
+   * Applies the changes in order, and stops at the first failure without rolling back.
+   * @throws {WeaveError} `ip-failed`, naming the interface and the cause.
    */
   change(netns: NetnsHandle, changes: readonly IpChange[]): void;
-  /** @returns what the port is. @throws {SysError} `EEXIST`; {WeaveError} `ip-failed` */
+  /**
+   * Creates a veth pair, and returns the index and MAC address of its host end.
+   * @throws {SysError} `EEXIST` if either name is in use.
+   * @throws {WeaveError} `ip-failed` for any other failure.
+   */
   addPair(plan: PairPlan): Pick<LinkState, 'index' | 'mac'>;
   /**
-   * Removes an interface of the host, with its other end. Others go on meanwhile: it takes the
-   * kernel some milliseconds. Resolves when it is gone, whoever removed it. @throws {SysError}
+   * Deletes a host interface and its veth peer. This is asynchronous because it takes the kernel
+   * several milliseconds. It also succeeds if the interface is already gone.
+   * @throws {SysError} If the netlink request fails.
    */
   remove(index: number): Promise<void>;
   /**
-   * Gives a bridge an MTU of its own, even if it is the present one. Until then it follows its
-   * ports. @throws {SysError}
+   * Sets a bridge's MTU explicitly, so that the kernel stops deriving it from the bridge's ports.
+   * @throws {SysError} If the netlink request fails.
    */
   pinMtu(netns: NetnsHandle, bridge: string, mtuBytes: number): void;
   /**
-   * Answers machines outside the overlay over the default route, although the address that this
-   * host has there leads to theirs. Idempotent. @param own null: as without such an address.
-   * @param hasOtherRoutes the default route may have changed since the last call.
-   * @throws {SysError}
+   * Installs routing rules that send replies to external clients over the default route, even if
+   * their addresses are within the overlay range. Idempotent.
+   * @param own This host's overlay address, or null to remove the rules.
+   * @param hasOtherRoutes Whether the default route may have changed since the last call.
+   * @throws {SysError} If the netlink request fails.
    */
   leadAnswers(netns: NetnsHandle, own: Cidr | null, hasOtherRoutes: boolean): void;
   /**
-   * Leads what carries the overlay past routes into the overlay; null: as without a router. To be
-   * called at the start, and when routes have changed. Idempotent. @throws {SysError}
+   * Installs routing rules that keep the mesh's own traffic off the overlay, or removes them if
+   * `plan` is null. Call this at startup and whenever routes change. Idempotent.
+   * @throws {SysError} If the netlink request fails.
    */
   keepUnderlay(netns: NetnsHandle, plan: UnderlayPlan | null): void;
-  /** Makes these the routes of `weave route`. @returns whether they were others. @throws {SysError} */
+  /**
+   * Replaces the routes of `weave route`, and returns whether anything changed.
+   * @throws {SysError} If the netlink request fails.
+   */
   leadToLans(netns: NetnsHandle, plan: LanPlan): boolean;
 }
 
-/** As `nft` writes it. */
+/** Identifies an nftables table by family and name. */
 export interface TableName {
   readonly family: 'ip' | 'ip6' | 'inet' | 'bridge';
   readonly name: string;
@@ -128,18 +151,18 @@ export interface ChainName {
   readonly name: string;
 }
 
-/** Of tables of family `bridge`, in one transaction. */
+/** An atomic update to the set elements of `bridge` family tables. */
 export interface ElementChange {
-  /** What is removed need not be there. */
+  /** Elements to delete. Elements that do not exist are ignored. */
   readonly removed: readonly SetElement[];
   readonly added: readonly SetElement[];
-  /** Makes packets pass these chains, or not any more. */
+  /** Base chains to hook or unhook in the same transaction. */
   readonly hooks?: { readonly chains: readonly ChainHook[]; readonly isHooked: boolean };
 }
 
 /**
- * Rules inside a workload: multicast enters an interface from its own networks only. Each interface
- * has a chain.
+ * A filter inside a workload that only accepts multicast from an interface's own subnets. Each
+ * interface has its own chain.
  */
 export interface MulticastGuard {
   readonly table: string;
@@ -149,104 +172,142 @@ export interface MulticastGuard {
 }
 
 export interface NftTool {
-  /** Without starting a program. Replaces the rules of that interface. @throws {WeaveError} */
+  /**
+   * Replaces an interface's multicast filter, using netlink.
+   * @throws {WeaveError} `nft-failed` if the kernel rejects it.
+   */
   guardMulticast(netns: NetnsHandle, guard: MulticastGuard): void;
   /**
-   * Removes a chain of family `ip`, and the table with its last chain; all of it without a chain.
-   * Idempotent, and without starting a program. @throws {WeaveError} `nft-failed`
+   * Deletes a chain from an `ip` family table, using netlink. The table is deleted too if this was
+   * its last chain, or if `chain` is null. Idempotent.
+   * @throws {WeaveError} `nft-failed` if the kernel rejects it.
    */
   removeChain(netns: NetnsHandle, table: string, chain: string | null): void;
-  /** Applies a script as one transaction. @throws {WeaveError} `nft-failed` */
+  /**
+   * Applies an `nft` script as a single transaction.
+   * @throws {WeaveError} `nft-failed` if the script is rejected.
+   */
   apply(netns: NetnsHandle, script: string): Promise<void>;
   /**
-   * What tells one content of tables from another: flags, chains, rules and sets with their
-   * elements; empty if none of the tables is there. @throws {SysError}
+   * Returns a digest of the tables' flags, chains, rules, sets and elements, or an empty string if
+   * none of the tables exist.
+   * @throws {SysError} If the netlink request fails.
    */
   fingerprint(netns: NetnsHandle, tables: readonly TableName[]): string;
   /**
-   * Calls back when another program has changed one of the tables, or perhaps. @returns how to end
-   * that.
+   * Calls `onTouched` whenever another process may have changed one of the tables. Returns a
+   * function that stops watching.
    */
   watch(
     netns: NetnsHandle,
     tables: readonly TableName[],
     onTouched: () => void,
   ): () => Promise<void>;
-  /** Elements of a set of family `bridge`. @throws {SysError} `ENOENT` if there is no such set. */
+  /**
+   * Returns the elements of a set in a `bridge` family table.
+   * @throws {SysError} `ENOENT` if the set does not exist.
+   */
   listElements(netns: NetnsHandle, table: string, set: string): readonly ListedElement[];
-  /** Without starting a program. @throws {SysError} */
+  /**
+   * Adds and deletes set elements over netlink, without running `nft`.
+   * @throws {SysError} If the kernel rejects the update.
+   */
   changeElements(netns: NetnsHandle, change: ElementChange): void;
-  /** @returns all chains of all families. @throws {SysError} */
+  /**
+   * Returns the chains of all tables in all families.
+   * @throws {SysError} If the netlink request fails.
+   */
   listChains(netns: NetnsHandle): readonly ListedChain[];
-  /** @returns the chain as `FAMILY TABLE CHAIN`, and the rule as `nft` writes it. */
+  /** Returns the chain of a trace step as `FAMILY TABLE CHAIN`, and its rule in `nft` syntax. */
   describeRule(
     netns: NetnsHandle,
     step: Pick<TraceStep, 'family' | 'table' | 'chain' | 'handle'>,
   ): Promise<{ readonly chain: string; readonly rule: string | null }>;
-  /** @returns the rules of a chain; none if it is missing. @throws {SysError} */
+  /**
+   * Returns the rules of a chain, or an empty list if the chain does not exist.
+   * @throws {SysError} If the netlink request fails.
+   */
   readRules(netns: NetnsHandle, chain: ChainName): readonly ListedRule[];
 }
 
 export interface PacketTool {
   /**
-   * Has a packet pass the kernel. @param device receives it, a frame; null: this host sends it, an
-   * IPv4 packet. @param isOver whether these steps are enough.
-   * @returns the steps of all packets that are traced. @throws {SysError}
+   * Injects a packet, and returns the trace events of all packets traced in the meantime.
+   * @param packet An Ethernet frame to be received on `device`, or an IP packet to be sent from
+   *   this host if `device` is null.
+   * @param isComplete Returns whether enough events have been collected.
+   * @throws {SysError} If the packet cannot be injected.
    */
   follow(
     netns: NetnsHandle,
     packet: { readonly bytes: Uint8Array; readonly device: string | null },
-    isOver: (steps: readonly TraceStep[]) => boolean,
+    isComplete: (steps: readonly TraceStep[]) => boolean,
   ): Promise<readonly TraceStep[]>;
 }
 
 export interface NetnsTool {
-  /** The namespace of the router, or the one that tests put in its place. */
+  /** The router's own namespace, or a substitute in tests. */
   readonly host: NetnsHandle;
-  /** @throws {WeaveError} `netns-not-found`, `netns-invalid`; see also `isShortage`. */
+  /**
+   * Opens the namespace at `path`. Resource exhaustion errors are rethrown unchanged (see
+   * `isShortage`).
+   * @throws {WeaveError} `netns-not-found` or `netns-invalid`.
+   */
   open(path: string): NetnsHandle;
-  /** Path of a namespace made by `ip netns add`, or null. */
+  /** Returns the path of a namespace created by `ip netns add`, or null if there is none. */
   findNamed(name: string): string | null;
-  /** Path of the namespace of a process, or null if there is no such process. */
+  /** Returns the path of a process's network namespace, or null if there is no such process. */
   findProcess(pid: number): string | null;
-  /** Name of a namespace made by `ip netns add`, or null. */
+  /** Returns the `ip netns` name of a namespace, or null if it has none. */
   nameOf(inode: number): string | null;
-  /** Full id of the container that a process belongs to, or null. */
+  /** Returns the full ID of the container that a process runs in, or null if there is none. */
   containerOf(pid: number): string | null;
   /**
-   * @returns what `peerNetnsId` is for interfaces of the host whose other end is in this namespace,
-   *   as interface indexes alone are not unique; null: there are none.
+   * Returns the namespace's ID (nsid) as seen from the host, or null if it has none. It matches the
+   * `peerNetnsId` of host interfaces whose peer is in that namespace.
    */
   idOf(netns: NetnsHandle): number | null;
-  /** @returns all namespaces that have a name or a process, each once. See also `isShortage`. */
+  /**
+   * Returns every namespace that has a name or a process, without duplicates. Throws if the host is
+   * out of file descriptors or memory.
+   */
   list(): readonly KnownNetns[];
   /**
-   * Sends gratuitous ARP requests for the addresses of an interface that is up, as soon as its port
-   * on the bridge forwards.
+   * Sends gratuitous ARP requests for an interface's addresses, after waiting for its bridge port
+   * to start forwarding.
    */
   announce(netns: NetnsHandle, interfaceName: string): Promise<void>;
-  /** Has the kernel load a module, by a program of the host's own, if this process may do that. */
+  /**
+   * Asks the kernel to load a module through the host's modprobe. This has no effect without the
+   * required privileges.
+   */
   loadModule(name: string): void;
-  /** @returns what all interfaces have received. */
+  /** Returns the receive counters of all interfaces. */
   traffic(netns: NetnsHandle): PortTraffic;
-  /** @returns whether some process captures packets on this interface. */
+  /** Returns whether any process is capturing packets on the interface. */
   isCaptured(netns: NetnsHandle, interfaceIndex: number): boolean;
-  /** How full tables of the kernel are. */
+  /** Returns the usage of the kernel's neighbour and conntrack tables. */
   readTables(netns: NetnsHandle): TableReadings;
-  /** @returns null if there is no table `filter` of iptables-legacy. @throws {SysError} */
+  /**
+   * Returns a summary of the iptables-legacy `filter` table, or null if it does not exist.
+   * @throws {SysError} If the table cannot be read.
+   */
   legacyFilter(netns: NetnsHandle): LegacyFilter | null;
 }
 
-/** What the table `filter` of iptables-legacy does. */
+/** A summary of the iptables-legacy `filter` table. */
 export interface LegacyFilter {
-  /** What no rule decides on is dropped. */
+  /** Whether the `INPUT` chain drops unmatched packets. */
   readonly dropsInput: boolean;
   readonly dropsForwarded: boolean;
-  /** Interfaces from which some rule accepts packets. */
+  /** Input interfaces for which there is an accept rule. */
   readonly acceptedFrom: ReadonlySet<string>;
-  /** Interfaces to which some rule lets nothing pass. */
+  /** Output interfaces for which a rule drops all packets. */
   readonly droppedTo: ReadonlySet<string>;
-  /** UDP ports of this host that rules open; `from` is an interface, or empty for any. */
+  /**
+   * The UDP port ranges that are open on this host. `from` is the input interface, or empty for
+   * any.
+   */
   readonly openPorts: readonly {
     readonly from: string;
     readonly first: number;
@@ -255,39 +316,43 @@ export interface LegacyFilter {
 }
 
 export interface KnownNetns {
-  /** In /run/netns; null: only a process stands for it. */
+  /** The namespace's name in /run/netns, or null if it is only reachable through a process. */
   readonly name: string | null;
-  /** Its name, else a process id. */
+  /** The namespace's name if it has one, and otherwise the PID of a process in it. */
   readonly target: string;
   readonly path: string;
   readonly inode: number;
 }
 
-/** What ports have received from their workloads since they were made. */
+/** The cumulative receive counters of each port, sampled at `atMs`. */
 export interface PortTraffic {
   readonly atMs: number;
   readonly ports: ReadonlyMap<string, { readonly frames: number; readonly bytes: number }>;
 }
 
 export interface SysctlTool {
-  /** @param key path below `sys`, e.g. `net/ipv4/ip_forward`. @returns trimmed; null: absent. */
+  /**
+   * Returns the trimmed value of a sysctl, or null if it does not exist.
+   * @param key The path relative to /proc/sys, such as `net/ipv4/ip_forward`.
+   */
   read(netns: NetnsHandle, key: string): string | null;
   /**
-   * Sets what differs. Never throws: traffic does not depend on these settings.
+   * Writes the sysctls whose values differ. Failures raise a warning instead of throwing, because
+   * forwarding does not depend on these settings.
    */
   writeAll(netns: NetnsHandle, settings: readonly (readonly [key: string, value: string])[]): void;
 }
 
-/** All of the above; made by host/create-host-modules.ts. */
+/** The dependencies for accessing the host, as created by `createHostDeps`. */
 export interface HostModules {
   readonly ip: IpTool;
   readonly nft: NftTool;
   readonly packets: PacketTool;
   readonly netns: NetnsTool;
   readonly sysctl: SysctlTool;
-  /** The host speaks IPv6, be it for itself alone. */
+  /** Whether the kernel supports IPv6, even if the overlay does not use it. */
   readonly hasIpv6: boolean;
-  /** Which IPv6 addresses interfaces on the overlay have here. */
+  /** Maps overlay IPv4 addresses to their derived IPv6 addresses. */
   readonly twins: Ipv6Twins;
   readonly engines: ContainerEngines;
   readonly env: Env;

@@ -1,7 +1,10 @@
-/** Runs code in the network namespace of a handle. */
+/** Runs code inside a given network namespace. */
 import { withNetns } from '../../sys/netns.js';
 import type { NetnsHandle } from './host-modules.js';
 
-/** @param work must be synchronous: the calling thread is in the namespace for that long. */
+/**
+ * Runs `work` in the namespace. It must be synchronous, because the calling thread switches
+ * namespace for the duration.
+ */
 export const insideNetns = <T>(netns: NetnsHandle, work: () => T): T =>
   netns.path === null ? work() : withNetns(netns.path, work);

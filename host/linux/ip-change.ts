@@ -1,41 +1,41 @@
-/** Changes of interfaces, addresses and routes. ip-tool.ts makes them. */
+/** Types that describe changes to interfaces, addresses and routes. ip-tool.ts applies them. */
 import type { Cidr, Ip } from '../../core/ip.js';
 
-/** What is not named stays as it is. */
+/** Link attributes to set. Omitted attributes are left unchanged. */
 export interface LinkSettings {
   readonly mtu?: number;
-  /** `aa:bb:…` */
+  /** The MAC address, in colon-separated form. */
   readonly mac?: string;
-  /** Text stored with the interface, at most 255 bytes. */
+  /** The interface alias, at most 255 bytes. */
   readonly alias?: string;
-  /** The bridge it is a port of; null: none. */
+  /** The bridge to attach the interface to, or null to detach it. */
   readonly master?: string | null;
-  /** Of the port of a bridge: frames may leave where they came from. */
+  /** Whether the bridge may send a frame back out of the port on which it arrived. */
   readonly hairpin?: boolean;
-  /** The same: multicast snooping leaves nothing out. */
+  /** Makes the bridge port receive all multicast, regardless of snooping. */
   readonly getsAllGroups?: true;
-  /** A number by which packet filters find interfaces. */
+  /** The interface group, which firewall rules can match. */
   readonly group?: number;
   readonly up?: true;
 }
 
 export type IpChange =
-  /** Without spanning tree and multicast snooping. */
+  /** Creates a bridge with STP and multicast snooping disabled. */
   | { readonly addBridge: string; readonly mac: string; readonly mtu: number }
-  /** Turns off what can cut ports off: spanning tree, and queries for groups by the bridge. */
+  /** Disables STP and the multicast querier, either of which can disconnect ports. */
   | { readonly openBridge: string }
   | {
       readonly setBridge: string;
-      /** Packets between its ports pass the packet filter, whatever sysctls say. */
+      /** Whether bridged packets traverse netfilter, regardless of the global sysctls. */
       readonly filtersPackets?: boolean;
-      /** How many MAC addresses it remembers (Linux 6.7). */
+      /** The maximum number of learned MAC addresses (Linux 6.7 or later). */
       readonly maxLearned?: number;
-      /** Sends groups only to ports that listen, while it hears queries. */
+      /** Enables multicast snooping. */
       readonly snoopsMulticast?: true;
     }
   | ({ readonly setLink: string } & LinkSettings)
   | { readonly addAddress: Cidr; readonly dev: string }
   | { readonly deleteAddress: Cidr; readonly dev: string }
-  /** Without a gateway the destination is on the link. */
+  /** Adds a route. If `gateway` is null, the destination is on-link. */
   | { readonly addRoute: Cidr; readonly gateway: Ip | null; readonly dev: string }
   | { readonly deleteRoute: Cidr; readonly gateway: Ip | null; readonly dev: string };

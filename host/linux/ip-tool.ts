@@ -1,4 +1,4 @@
-/** Interfaces, addresses and routes by netlink. Source: rtnetlink(7). */
+/** Implements `IpTool` over netlink. Source: rtnetlink(7). */
 
 import { closeSync, constants, openSync } from 'node:fs';
 import { errorText, WeaveError } from '../../core/errors.js';
@@ -16,7 +16,7 @@ import { leadAnswers } from './reply-routes.js';
 import { UnderlayRoutes } from './underlay-routes.js';
 import { withNetlink } from './with-netlink.js';
 
-/** @param host in which pairs begin, and interfaces are removed. */
+/** Creates an `IpTool` that creates veth pairs and deletes interfaces in the `host` namespace. */
 export function createIpTool(host: NetnsHandle): IpTool {
   const underlay = new UnderlayRoutes();
   const removal = new LinkRemoval(() => insideNetns(host, () => new RouteNetlink()));
@@ -32,7 +32,7 @@ export function createIpTool(host: NetnsHandle): IpTool {
     change: (netns, changes) => {
       if (changes.length === 0) return;
       withNetlink(netns, (netlink) => {
-        for (const change of changes) make(netlink, change);
+        for (const change of changes) applyChange(netlink, change);
       });
     },
     addPair: (plan) => withNetlink(host, (netlink) => addPair(netlink, plan)),
@@ -40,7 +40,7 @@ export function createIpTool(host: NetnsHandle): IpTool {
   };
 }
 
-function make(netlink: RouteNetlink, change: IpChange): void {
+function applyChange(netlink: RouteNetlink, change: IpChange): void {
   try {
     if ('addBridge' in change) netlink.addBridge({ ...change, name: change.addBridge });
     else if ('openBridge' in change) netlink.openBridge(netlink.link(change.openBridge).index);
@@ -62,7 +62,7 @@ function make(netlink: RouteNetlink, change: IpChange): void {
       else netlink.deleteAddress(device, change.deleteAddress);
     }
   } catch (error) {
-    throw failed(nameOf(change), error);
+    throw ipError(nameOf(change), error);
   }
 }
 
@@ -73,9 +73,9 @@ function nameOf(change: IpChange): string {
   return 'setLink' in change ? change.setLink : change.dev;
 }
 
-const BRIDGE_FULL = 'the bridge has 1023 ports, and the kernel allows no more';
+const BRIDGE_FULL = "the bridge has reached the kernel's limit of 1023 ports";
 
-function failed(interfaceName: string, error: unknown): WeaveError {
+function ipError(interfaceName: string, error: unknown): WeaveError {
   const reason = failedWith(error, Errno.EXFULL) ? BRIDGE_FULL : errorText(error);
   return new WeaveError('ip-failed', `interface "${interfaceName}": ${reason}`, { cause: error });
 }
@@ -102,18 +102,18 @@ function addPair(netlink: RouteNetlink, plan: PairPlan): Pick<Link, 'index' | 'm
     const { index: master, mtu: bridgeMtu } = netlink.link(bridge);
     const mtu = plan.mtu ?? Math.min(bridgeMtu, MAX_BRIDGE_MTU);
     netlink.addVeth({ name: port, peerName: name, peerNetnsFd: fd, peerMac: mac, mtu, master });
-    const made = netlink.link(port);
-    if (alias !== undefined) nameOrDelete(netlink, made.index, alias);
-    return made;
+    const created = netlink.link(port);
+    if (alias !== undefined) setAliasOrDelete(netlink, created.index, alias);
+    return created;
   } catch (error) {
-    // Which of the two names is taken, the caller knows.
-    throw failedWith(error, Errno.EEXIST) ? error : failed(port, error);
+    // Pass EEXIST through, because only the caller can tell which of the two names is in use.
+    throw failedWith(error, Errno.EEXIST) ? error : ipError(port, error);
   } finally {
     closeSync(fd);
   }
 }
 
-function nameOrDelete(netlink: RouteNetlink, index: number, alias: string): void {
+function setAliasOrDelete(netlink: RouteNetlink, index: number, alias: string): void {
   try {
     netlink.setAlias(index, alias);
   } catch (error) {

@@ -1,7 +1,8 @@
 /**
- * Routes to networks behind other hosts (`weave route`), in a table of their own. Only some sources
- * follow it. Machines of such a network that call this host at its own address are answered the way
- * they came, or an administrator would be locked out. underlay-routes.ts keeps the mesh out of it.
+ * Maintains a separate routing table for the LANs behind other hosts (`weave route`). The table
+ * only applies to certain source addresses. A LAN device that connects to this host's underlay
+ * address therefore still gets its reply over the underlay, so an administrator is not locked out.
+ * underlay-routes.ts keeps mesh traffic out of this table.
  */
 import { LAN_TABLE, ROUTING_PROTOCOL } from '../../api/host-resources.js';
 import { formatCidr, parseCidr } from '../../core/ip.js';
@@ -10,26 +11,29 @@ import type { LanPlan, NetnsHandle } from './host-modules.js';
 import { fill } from './underlay-routes.js';
 import { withNetlink } from './with-netlink.js';
 
-/** After the rules of others, as for VPNs, and before those of reply-routes.ts. */
+/**
+ * The rule priority. It comes after other programs' rules, such as a VPN's, and before the rules in
+ * reply-routes.ts.
+ */
 const PRIORITY = 32_760;
 
-/** See `IpTool.leadToLans`. */
+/** Replaces the LAN routes and their routing rules. Returns whether anything changed. */
 export const leadToLans = (netns: NetnsHandle, { routes, sources }: LanPlan): boolean =>
   withNetlink(netns, (netlink) => {
     const wanted = routes.map(({ destination, gateway, device }): Route => {
       return { destination, gateway, device: device === '' ? 0 : netlink.link(device).index };
     });
-    const isFilled = fill(netlink, netlink.routes(4, LAN_TABLE), wanted, LAN_TABLE);
+    const routesChanged = fill(netlink, netlink.routes(4, LAN_TABLE), wanted, LAN_TABLE);
     const present = netlink.rules(4).filter(({ table }) => table === LAN_TABLE);
     const texts = routes.length === 0 ? [] : [...new Set(sources.map(formatCidr))];
     const had = present.map(({ source }) => formatCidr(source));
-    const gone = present.filter(
+    const removed = present.filter(
       (_, at) => !texts.includes(had[at] ?? '') || had.indexOf(had[at] ?? '') < at,
     );
-    const fresh = texts.filter((text) => !had.includes(text));
-    for (const rule of gone) netlink.deleteRule(rule);
-    for (const text of fresh) netlink.addRule(ruleFrom(text));
-    return isFilled || gone.length + fresh.length > 0;
+    const added = texts.filter((text) => !had.includes(text));
+    for (const rule of removed) netlink.deleteRule(rule);
+    for (const text of added) netlink.addRule(ruleFrom(text));
+    return routesChanged || removed.length + added.length > 0;
   });
 
 const ruleFrom = (source: string): RoutingRule => ({
@@ -42,7 +46,7 @@ const ruleFrom = (source: string): RoutingRule => ({
   protocol: ROUTING_PROTOCOL,
 });
 
-/** @returns rules and routes that `leadToLans` has made, for people. */
+/** Returns human-readable descriptions of the installed LAN routes and rules. */
 export const lanRoutes = (netns: NetnsHandle): string[] =>
   withNetlink(netns, (netlink) => [
     ...netlink
@@ -52,5 +56,5 @@ export const lanRoutes = (netns: NetnsHandle): string[] =>
       ),
     ...netlink
       .routes(4, LAN_TABLE)
-      .map(({ destination }) => `${formatCidr(destination)} by a host`),
+      .map(({ destination }) => `${formatCidr(destination)} via a LAN gateway`),
   ]);

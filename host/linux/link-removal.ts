@@ -1,7 +1,7 @@
 /**
- * Deletes interfaces in batches, without blocking other work. A deletion takes the kernel some
- * milliseconds, regardless of the number of interfaces, so those that are requested while one is
- * running are deleted together afterwards.
+ * Deletes interfaces in batches without blocking the event loop. A deletion takes the kernel
+ * several milliseconds regardless of the number of interfaces, so requests that arrive during one
+ * deletion are combined into the next.
  */
 import { randomInt } from 'node:crypto';
 import { Errno } from '../../sys/libc.js';
@@ -9,31 +9,34 @@ import { failedWith } from '../../sys/netlink/netlink.js';
 import type { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import { WORKLOAD_PORT_GROUP } from './interface-names.js';
 
-/** The calls used of a netlink socket in the namespace of the interfaces. */
+/** The netlink operations needed to delete interfaces. */
 export type RemovalNetlink = Pick<RouteNetlink, 'setGroup' | 'deleteGroup' | 'close'>;
 
-/** After those that ports are in. */
+/** The lowest interface group used for deletion batches. It is above the groups that ports use. */
 const FIRST_GROUP = WORKLOAD_PORT_GROUP + 1;
 const GROUPS_END = 2 ** 31;
 
 export class LinkRemoval {
   readonly #open: () => RemovalNetlink;
-  /** Interface indexes for the next deletion. BOUNDED by the interfaces of the host. */
+  /** The interface indexes in the next batch. BOUNDED by the number of host interfaces. */
   #waiting = new Set<number>();
   #next: Promise<void> | null = null;
   #running: Promise<void> = Promise.resolve();
 
-  /** @param open a socket for one batch. */
+  /** @param open Opens a netlink socket for one batch. */
   constructor(open: () => RemovalNetlink) {
     this.#open = open;
   }
 
-  /** Resolves when the interface is gone, whoever removed it. @throws {SysError} */
+  /**
+   * Deletes an interface. This also succeeds if the interface is already gone.
+   * @throws {SysError} If the deletion fails.
+   */
   async remove(index: number): Promise<void> {
     this.#waiting.add(index);
     if (this.#next === null) {
       this.#next = this.#running.then(() => this.#removeWaiting());
-      // A failure is reported to the callers of this batch only.
+      // A failure only affects the callers in this batch.
       this.#running = this.#next.catch(() => {});
     }
     await this.#next;
@@ -43,11 +46,12 @@ export class LinkRemoval {
     const indexes = this.#waiting;
     this.#waiting = new Set();
     this.#next = null;
-    // A new group each time, so that leftovers of a failed deletion are not deleted with the next.
+    // Use a new group for each batch, so that interfaces left over from a failed batch are not
+    // deleted later.
     const group = randomInt(FIRST_GROUP, GROUPS_END);
     const netlink = this.#open();
     try {
-      for (const index of indexes) ifThere(() => netlink.setGroup(index, group));
+      for (const index of indexes) ignoreMissing(() => netlink.setGroup(index, group));
       await netlink.deleteGroup(group);
     } catch (error) {
       if (!failedWith(error, Errno.ENODEV)) throw error;
@@ -57,8 +61,8 @@ export class LinkRemoval {
   }
 }
 
-/** Ignores a missing interface: one end of a pair disappears with the namespace of the other. */
-function ifThere(work: () => void): void {
+/** Runs `work` and ignores ENODEV, because a veth disappears together with its peer's namespace. */
+function ignoreMissing(work: () => void): void {
   try {
     work();
   } catch (error) {

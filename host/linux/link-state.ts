@@ -1,79 +1,80 @@
-/** What the router needs to know about interfaces and routes. links.ts reads it. */
+/** Types that describe the state of interfaces and routes. links.ts reads them from the kernel. */
 import { type Cidr, formatCidr, type Ip } from '../../core/ip.js';
 
-/** Largest MTU of a TAP device: 65 535 minus an Ethernet header. */
+/** The largest MTU of a TAP device: 65,535 minus the Ethernet header. */
 export const MAX_BRIDGE_MTU = 65521;
 
 export interface LinkState {
   readonly index: number;
   readonly name: string;
-  /** `bridge`, `veth`, `tun`, `openvswitch` …; empty for hardware. */
+  /** The link type, such as `bridge`, `veth` or `tun`. Empty for physical devices. */
   readonly kind: string;
   readonly mac: string;
   readonly mtu: number;
   readonly up: boolean;
-  /** Lower layer is up. For a TAP device: some process has it open. */
+  /** Whether the link has carrier. A TAP device has carrier while a process has it open. */
   readonly carrier: boolean;
-  /** Name of the bridge it is a port of, or null. */
+  /** The name of the bridge that the interface is attached to, or null. */
   readonly master: string | null;
-  /** Of a veth: index of the other end, in that end's namespace; null for others. */
+  /** The index of the veth peer within the peer's namespace, or null if this is not a veth. */
   readonly peerIndex: number | null;
-  /** Of a veth whose other end is in the same namespace: that end's name. */
+  /** The name of the veth peer if it is in the same namespace, or null. */
   readonly peerName: string | null;
   /**
-   * Of a veth whose other end is in another namespace: the id that the kernel has given to that
-   * namespace within this one; null for others.
+   * The ID (nsid) of the veth peer's namespace, or null if there is no peer in another namespace.
    */
   readonly peerNetnsId: number | null;
   readonly hairpin: boolean;
-  /** Of a port: multicast snooping leaves nothing out. */
+  /** Whether this bridge port receives all multicast, regardless of snooping. */
   readonly getsAllGroups: boolean;
-  /** Number of its group, 0 by default. */
+  /** The interface group, which is 0 by default. */
   readonly group: number;
-  /** Text stored with the device; `attach` stores the target there. */
+  /** The interface alias. `weave attach` stores the workload's target in it. */
   readonly alias: string;
-  /** Of a bridge. */
+  /** Whether this is a bridge with STP enabled. */
   readonly stp: boolean;
   readonly multicastSnooping: boolean;
-  /** It asks for groups by itself. */
+  /** Whether this is a bridge that sends its own IGMP and MLD queries. */
   readonly multicastQuerier: boolean;
-  /** Packets between its ports pass the packet filter, whatever sysctls say. */
+  /**
+   * Whether this is a bridge whose traffic traverses netfilter regardless of the global sysctls.
+   */
   readonly filtersPackets: boolean;
-  /** Global scope, in the kernel's order: first those of IPv4. */
+  /** The global-scope addresses in the kernel's order, with IPv4 first. */
   readonly addresses: readonly Cidr[];
 }
 
-/** A workload with an interface on the bridge. host/bridge/list-workloads.ts finds it. */
+/** A workload with an interface on the bridge, as found by host/bridge/list-workloads.ts. */
 export interface Attachment {
-  /** The target given at attach, else the name of its namespace or a process id. */
+  /** The target given to `weave attach`, or else the namespace's name or a PID. */
   readonly target: string;
-  /** Identifies the workload in the allocator. */
+  /** The workload's ID in the address allocator. */
   readonly ident: string;
   readonly netnsPath: string;
   readonly interfaceName: string;
-  /** The interface on the host. */
+  /** The name of the host-side interface. */
   readonly portName: string;
   readonly mac: string;
   readonly mtuBytes: number;
-  /** Container engines set the interface up once it has its addresses. */
+  /** Whether the interface is up. Container engines bring it up after assigning its addresses. */
   readonly isUp: boolean;
-  /** All of the interface, of both families. */
+  /** The interface's IPv4 and IPv6 addresses. */
   readonly cidrs: readonly string[];
 }
 
-/** A route of the main table. */
+/** A route in the main table. */
 export interface RouteState {
-  /** With a prefix length of 0: the default route. */
+  /** The destination network. A prefix length of 0 denotes the default route. */
   readonly destination: Cidr;
-  /** Name of the interface; empty for routes that lead nowhere. */
+  /** The name of the egress interface. Empty for blackhole and unreachable routes. */
   readonly device: string;
-  /** null: the destination is reached directly. */
+  /** The next hop, or null if the destination is on-link. */
   readonly gateway: Ip | null;
 }
 
 export const isDefaultRoute = ({ destination }: RouteState): boolean =>
   destination.prefixLength === 0;
 
-/** As `ip route` prints it: single addresses without a prefix length. */
+/** Formats a destination as `ip route` does, omitting a /32 prefix length. */
 export const formatDestination = (destination: Cidr): string =>
   formatCidr(destination).replace(/\/32$/, '');

@@ -1,4 +1,4 @@
-/** Reads interfaces and routes of a network namespace by netlink, without starting a program. */
+/** Reads the interfaces and routes of a network namespace over netlink. */
 import type { Family, Ip } from '../../core/ip.js';
 import { Errno } from '../../sys/libc.js';
 import { failedWith } from '../../sys/netlink/netlink.js';
@@ -9,21 +9,28 @@ import { withNetlink } from './with-netlink.js';
 
 type NameOf = (index: number) => string | null;
 
-/** @throws {SysError} */
+/**
+ * Returns all interfaces in the namespace.
+ * @throws {SysError} If the netlink request fails.
+ */
 export const readLinks = (netns: NetnsHandle): LinkState[] =>
   withNetlink(netns, (netlink) => {
     const links = netlink.links();
     const names = new Map(links.map(({ index, name }) => [index, name]));
     const addresses = netlink.addresses();
-    return links.map((link) => stateOf(link, (index) => names.get(index) ?? null, addresses));
+    return links.map((link) => toLinkState(link, (index) => names.get(index) ?? null, addresses));
   });
 
-/** Takes as long on a host with hundreds of interfaces. @throws {SysError} */
+/**
+ * Returns one interface by name or index, or null if it does not exist. This avoids listing all
+ * interfaces.
+ * @throws {SysError} If the netlink request fails.
+ */
 export const readLink = (netns: NetnsHandle, which: string | number): LinkState | null =>
   withNetlink(netns, (netlink) => {
     const link = find(netlink, which);
     if (link === null) return null;
-    return stateOf(link, (index) => find(netlink, index)?.name ?? null, netlink.addresses());
+    return toLinkState(link, (index) => find(netlink, index)?.name ?? null, netlink.addresses());
   });
 
 function find(netlink: RouteNetlink, which: string | number): Link | null {
@@ -36,8 +43,8 @@ function find(netlink: RouteNetlink, which: string | number): Link | null {
   }
 }
 
-// Without spreads, which would take longer than all the rest.
-const stateOf = (
+// The fields are copied explicitly, because object spread would dominate the run time.
+const toLinkState = (
   link: Link,
   nameOf: NameOf,
   addresses: readonly InterfaceAddress[],
@@ -66,7 +73,10 @@ const stateOf = (
     .map(({ address, prefixLength }) => ({ address, prefixLength })),
 });
 
-/** @throws {SysError} */
+/**
+ * Returns the routes in the main table.
+ * @throws {SysError} If the netlink request fails.
+ */
 export const readRoutes = (netns: NetnsHandle, family: Family = 4): RouteState[] =>
   withNetlink(netns, (netlink) => {
     const routes = netlink.routes(family);
@@ -80,8 +90,9 @@ export const readRoutes = (netns: NetnsHandle, family: Family = 4): RouteState[]
   });
 
 /**
- * Setting the present value does not count as a change (br_change_mtu in the kernel), so another
- * value is set first. @throws {SysError}
+ * Sets a bridge's MTU explicitly. A different value is set first, because the kernel ignores a
+ * request for the current value (see `br_change_mtu`).
+ * @throws {SysError} If the netlink request fails.
  */
 export const pinMtu = (netns: NetnsHandle, bridge: string, mtuBytes: number): void =>
   withNetlink(netns, (netlink) => {
@@ -90,7 +101,9 @@ export const pinMtu = (netns: NetnsHandle, bridge: string, mtuBytes: number): vo
     netlink.setMtu(index, mtuBytes);
   });
 
-/** @returns name of the interface over which packets to the address leave; empty: none. */
+/**
+ * Returns the name of the egress interface for an address, or an empty string if there is no route.
+ */
 export const readDeviceTo = (netns: NetnsHandle, address: Ip): string =>
   withNetlink(netns, (netlink) => {
     try {

@@ -1,4 +1,6 @@
-/** Network namespaces of this host, by files and setns. Source: namespaces(7), ip-netns(8). */
+/**
+ * Implements `NetnsTool` using procfs, /run/netns and `setns`. Source: namespaces(7), ip-netns(8).
+ */
 import {
   closeSync,
   constants,
@@ -20,17 +22,25 @@ import { insideNetns } from './inside-netns.js';
 import { withNetlink } from './with-netlink.js';
 
 const NAMED_DIRS = ['/run/netns', '/var/run/netns'];
-/** Seen from a container, those of the host are below the root of its first process. */
+/**
+ * Returns the directories that contain named namespaces. From inside a container, the host's
+ * directory is reached through the root of the host's PID 1.
+ */
 const namedDirsOf = (procPath: string): readonly string[] =>
   procPath === '/proc' ? NAMED_DIRS : [...NAMED_DIRS, `${procPath}/1/root/run/netns`];
-/** The kernel may put off a change of carrier for a second. Source: linux/net/core/link_watch.c. */
+/**
+ * How long to wait for a port to start forwarding. The kernel may delay a carrier change by up to a
+ * second. Source: linux/net/core/link_watch.c.
+ */
 const PORT_WAIT_MS = 1500;
 const PORT_POLL_MS = 2;
 
 export interface NetnsToolOptions {
-  /** `--proc-path`: /proc of the host. */
+  /** The mount point of the host's /proc (`--proc-path`). */
   readonly procPath: string;
-  /** Namespace to use instead of the router's own, for tests with several hosts. */
+  /**
+   * A network namespace to use instead of the router's own. Tests use it to simulate several hosts.
+   */
   readonly hostNetnsPath?: string;
 }
 
@@ -48,7 +58,7 @@ export function createNetnsTool({ procPath, hostNetnsPath }: NetnsToolOptions): 
     nameOf: (inode) => nameOf(namedDirs, inode),
     containerOf: (pid) => {
       const id = containerOf(`${procPath}/${pid}/cgroup`);
-      // If the router runs in a container, its own child processes are not a workload.
+      // If the router runs in a container, that container is not a workload.
       return id === containerOf(`${procPath}/self/cgroup`) ? null : id;
     },
     idOf: (netns) => insideNetns(host, () => idOf(netns)),
@@ -60,7 +70,7 @@ export function createNetnsTool({ procPath, hostNetnsPath }: NetnsToolOptions): 
       }
       withNetlink(netns, (netlink) => netlink.announce(netlink.link(interfaceName)));
     },
-    // It looks for a module of that name when it is asked for an interface that does not exist.
+    // Looking up a non-existent interface makes the kernel try to load a module with that name.
     // Source: linux/net/core/dev_ioctl.c, `dev_load`.
     loadModule: (name) => void libc.ifNameToIndex(name),
     traffic: (netns) =>
@@ -68,7 +78,7 @@ export function createNetnsTool({ procPath, hostNetnsPath }: NetnsToolOptions): 
         atMs: performance.now(),
         ports: netlink.received(),
       })),
-    // `thread-self`, since only this thread is in the namespace.
+    // Use `thread-self`, because only this thread has entered the namespace.
     isCaptured: (netns, interfaceIndex) =>
       insideNetns(netns, () => readFileSync('/proc/thread-self/net/packet', 'utf8'))
         .split('\n')
@@ -80,7 +90,7 @@ export function createNetnsTool({ procPath, hostNetnsPath }: NetnsToolOptions): 
   };
 }
 
-/** It or its port has a carrier, but frames would still be lost. */
+/** Returns whether the interface or its bridge port has carrier but is not yet operational. */
 function isComingUp(host: NetnsHandle, netns: NetnsHandle, interfaceName: string): boolean {
   const link = withNetlink(netns, (netlink) => netlink.link(interfaceName));
   const port = link.kind === 'veth' ? withNetlink(host, (all) => all.link(link.peerIndex)) : link;
@@ -89,10 +99,10 @@ function isComingUp(host: NetnsHandle, netns: NetnsHandle, interfaceName: string
 
 function readTables(): TableReadings {
   const numberIn = (key: string): number | null => {
-    const text = readIfThere(`/proc/sys/net/${key}`);
+    const text = tryRead(`/proc/sys/net/${key}`);
     return text === null ? null : Number(text);
   };
-  const statistics = readIfThere('/proc/thread-self/net/stat/arp_cache');
+  const statistics = tryRead('/proc/thread-self/net/stat/arp_cache');
   return {
     neighbourOverflows: statistics === null ? null : parseOverflows(statistics),
     maxNeighbours: numberIn('ipv4/neigh/default/gc_thresh3'),
@@ -101,7 +111,7 @@ function readTables(): TableReadings {
   };
 }
 
-function readIfThere(path: string): string | null {
+function tryRead(path: string): string | null {
   try {
     return readFileSync(path, 'utf8');
   } catch {
@@ -109,7 +119,9 @@ function readIfThere(path: string): string | null {
   }
 }
 
-/** Without legacy tables the file does not exist. Only root can read it. */
+/**
+ * Returns the names of the iptables-legacy tables, or none if the list is missing or unreadable.
+ */
 function readLegacyTables(): string[] {
   try {
     return readFileSync('/proc/thread-self/net/ip_tables_names', 'utf8').split('\n');
@@ -125,7 +137,7 @@ function ownNetns(): NetnsHandle {
 function openNetns(path: string): NetnsHandle {
   let fd: number;
   try {
-    // Non-blocking, since a path given by a user may be a FIFO without a writer.
+    // Open without blocking, because a user-supplied path could be a FIFO with no writer.
     fd = openSync(path, constants.O_RDONLY | constants.O_NONBLOCK);
   } catch (error) {
     if (isShortage(error)) throw error;
@@ -134,7 +146,7 @@ function openNetns(path: string): NetnsHandle {
   }
   let isOpen = true;
   const handle: NetnsHandle = {
-    // By the descriptor, so that all later steps use the same namespace.
+    // Refer to the namespace by file descriptor, so that it cannot change between steps.
     path: `/proc/${process.pid}/fd/${fd}`,
     inode: fstatSync(fd).ino,
     close: () => {
@@ -166,10 +178,13 @@ function nameOf(dirs: readonly string[], inode: number): string | null {
   return null;
 }
 
-/** All engines put the container's id into the name of its cgroup. Source: cgroups(7). */
+/**
+ * Returns the container ID in a process's cgroup path, where container engines put it. Source:
+ * cgroups(7).
+ */
 function containerOf(cgroupFile: string): string | null {
   try {
-    // The last id is that of the innermost container.
+    // With nested containers, the last ID is the innermost one.
     return (
       readFileSync(cgroupFile, 'utf8')
         .match(/[0-9a-f]{64}/g)
@@ -180,7 +195,9 @@ function containerOf(cgroupFile: string): string | null {
   }
 }
 
-/** Must run in the host's namespace, in which the id is valid. */
+/**
+ * Returns the ID (nsid) of a namespace. IDs are relative, so this must run in the host's namespace.
+ */
 function idOf(netns: NetnsHandle): number | null {
   if (netns.path === null) return null;
   const fd = openSync(netns.path, constants.O_RDONLY);
@@ -191,10 +208,10 @@ function idOf(netns: NetnsHandle): number | null {
   }
 }
 
-/** Process ids by number. An `Intl.Collator` would cost the start 15 ms. */
+/** Compares PIDs numerically. An `Intl.Collator` would add 15 ms to startup. */
 const byNumber = (a: string, b: string): number => a.length - b.length || (a < b ? -1 : 1);
 
-/** Names take precedence over process ids. */
+/** Lists all namespaces, identifying each by its name if it has one, and otherwise by a PID. */
 function listNetns(namedDirs: readonly string[], procPath: string): KnownNetns[] {
   const byInode = new Map<number, KnownNetns>();
   const add = (name: string | null, target: string, path: string): void => {

@@ -1,13 +1,15 @@
 /**
- * A host with an address on the overlay looks for its whole range there. Machines outside may have
- * addresses of that range, too. If they call this host, they must be answered the way they came, or
- * an administrator is locked out. So only what has no source yet, or that on the overlay, follows
- * the main table; all other answers follow a copy of the default route:
+ * Keeps this host reachable by external clients whose addresses fall within the overlay range. Once
+ * the host has an overlay address, it routes the whole range to the bridge. Replies to those
+ * clients would be lost, which could lock out an administrator.
  *
- *   from 0.0.0.0 to RANGE            main      connections that this host begins
- *   from ITS ADDRESS to RANGE        main
- *   to RANGE, sent by this host      main      only smaller networks, e.g. of a VPN
- *   to RANGE, sent by this host      TABLE     default via …
+ * These rules send only new connections and packets from the overlay address to the bridge. All
+ * other replies use a copy of the default route:
+ *
+ *    from 0.0.0.0 to RANGE            main      locally initiated connections
+ *    from OVERLAY_ADDRESS to RANGE    main
+ *    to RANGE, sent by this host      main      more specific routes only, such as a VPN's
+ *    to RANGE, sent by this host      TABLE     default via …
  */
 import {
   ANSWER_TABLE,
@@ -20,51 +22,56 @@ import { type Route, type RoutingRule, RT_TABLE_MAIN } from '../../sys/netlink/r
 import type { NetnsHandle } from './host-modules.js';
 import { withNetlink } from './with-netlink.js';
 
-/** Directly before the main table, so that rules of others, as for VPNs, come first. */
+/** The rules come just before the main table, so that other programs' rules take precedence. */
 const FIRST_PRIORITY = 32_762;
 const NO_ADDRESS = parseCidr('0.0.0.0/32');
 const ANY_ADDRESS = parseCidr('0.0.0.0/0');
 
 /**
- * Idempotent.
- * @param own address of this host on the overlay; null: the routes go.
- * @param hasOtherRoutes the default route may have changed since the last call. To read a long list
- *   of routes takes milliseconds. @throws {SysError}
+ * Installs or removes the reply routing rules. Idempotent.
+ * @param overlayAddress This host's overlay address, or null to remove the rules.
+ * @param routesChanged Whether the default route may have changed since the last call. If not, the
+ *   slow read of the routing table is skipped.
+ * @throws {SysError} If a netlink request fails.
  */
-export const leadAnswers = (netns: NetnsHandle, own: Cidr | null, hasOtherRoutes: boolean): void =>
+export const leadAnswers = (
+  netns: NetnsHandle,
+  overlayAddress: Cidr | null,
+  routesChanged: boolean,
+): void =>
   withNetlink(netns, (netlink) => {
     const rules = ownRules(netlink.rules(4));
-    const expected = own === null ? [] : rulesFor(own);
-    const isSame = textOf(rules, []) === textOf(expected, []);
-    if (isSame && (own === null || !hasOtherRoutes)) return;
+    const expected = overlayAddress === null ? [] : rulesFor(overlayAddress);
+    const isSame = serialise(rules, []) === serialise(expected, []);
+    if (isSame && (overlayAddress === null || !routesChanged)) return;
     const routes = netlink.routes(4, ANSWER_TABLE);
-    const known = netlink
+    const defaultRoute = netlink
       .routes(4)
       .find(({ destination, device }) => !destination.prefixLength && device);
-    const isNeeded = own !== null && known !== undefined;
-    const wanted = isNeeded ? [known] : [];
+    const isNeeded = overlayAddress !== null && defaultRoute !== undefined;
+    const wanted = isNeeded ? [defaultRoute] : [];
     const wantedRules = isNeeded ? expected : [];
-    if (textOf(rules, routes) === textOf(wantedRules, wanted)) return;
+    if (serialise(rules, routes) === serialise(wantedRules, wanted)) return;
     for (const rule of rules) netlink.deleteRule(rule);
     for (const route of routes) netlink.deleteRoute(route, ANSWER_TABLE);
     for (const route of wanted) netlink.addRoute(route, ANSWER_TABLE);
     for (const rule of wantedRules) netlink.addRule(rule);
   });
 
-/** @returns rules and routes that `leadAnswers` has made, for people. */
+/** Returns human-readable descriptions of the installed reply routes and rules. */
 export const answerRoutes = (netns: NetnsHandle): string[] =>
   withNetlink(netns, (netlink) => [
     ...ownRules(netlink.rules(4)).map(({ priority }) => `rule ${priority}`),
     ...netlink.routes(4, ANSWER_TABLE).map(({ destination }) => formatCidr(destination)),
   ]);
 
-function rulesFor(own: Cidr): readonly RoutingRule[] {
-  const destination = networkOf(own);
+function rulesFor(overlayAddress: Cidr): readonly RoutingRule[] {
+  const destination = networkOf(overlayAddress);
   const any = { source: ANY_ADDRESS, isOwn: false, table: RT_TABLE_MAIN, longerThan: null };
   return [
     { ...any, source: NO_ADDRESS },
-    { ...any, source: { address: own.address, prefixLength: 32 } },
-    { ...any, isOwn: true, longerThan: own.prefixLength },
+    { ...any, source: { address: overlayAddress.address, prefixLength: 32 } },
+    { ...any, isOwn: true, longerThan: overlayAddress.prefixLength },
     { ...any, isOwn: true, table: ANSWER_TABLE },
   ].map((rule, i) => {
     return { ...rule, destination, priority: FIRST_PRIORITY + i, protocol: ROUTING_PROTOCOL };
@@ -72,9 +79,10 @@ function rulesFor(own: Cidr): readonly RoutingRule[] {
 }
 
 /**
- * Whoever restores rules as others do, by `ip rule add`, loses their protocol. Then the one that
- * leads to our table says which range the others are about. A user's rule that leads all of it to
- * the main table, past that of a VPN, is none of them.
+ * Returns the routing rules that this module installed. Rules that were restored with `ip rule add`
+ * have lost their protocol tag, so they are also recognised by the range in the rule for the reply
+ * table. A user's rule that sends the whole range to the main table, to bypass a VPN, is not
+ * included.
  */
 export function ownRules(rules: readonly RoutingRule[]): RoutingRule[] {
   const ranges = rules
@@ -90,7 +98,7 @@ export function ownRules(rules: readonly RoutingRule[]): RoutingRule[] {
   );
 }
 
-const textOf = (rules: readonly RoutingRule[], routes: readonly Route[]): string =>
+const serialise = (rules: readonly RoutingRule[], routes: readonly Route[]): string =>
   JSON.stringify([
     rules.map(({ priority, source, destination, isOwn, table, longerThan }) => {
       return [priority, source, destination, isOwn, table, longerThan];

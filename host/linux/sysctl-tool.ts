@@ -1,6 +1,6 @@
 /**
- * Sysctls below `net/`. The files refer to the network namespace of the calling thread, whichever
- * /proc they are opened through. Source: proc(5).
+ * Reads and writes `net.*` sysctls. They apply to the calling thread's network namespace,
+ * regardless of which procfs mount is used. Source: proc(5).
  */
 import { readFileSync, writeFileSync } from 'node:fs';
 import { errorCode } from '../../core/errors.js';
@@ -8,28 +8,33 @@ import type { Health } from '../../core/health.js';
 import type { SysctlTool } from './host-modules.js';
 import { insideNetns } from './inside-netns.js';
 
-/** Keys end in the name of a setting; what comes before it names an interface. */
+/** Returns the last component of a sysctl key, which omits the interface name. */
 const settingOf = (key: string): string => key.slice(key.lastIndexOf('/') + 1);
 
 export function createSysctlTool(procPath: string, health: Health): SysctlTool {
   const pathOf = (key: string): string => `${procPath}/sys/${key}`;
-  /** Setting → why it could not be changed. BOUNDED by the settings of this program. */
-  const refusals = new Map<string, string>();
+  /**
+   * The error code for each setting that could not be written. BOUNDED by the number of settings
+   * that the router uses.
+   */
+  const failures = new Map<string, string>();
 
-  /** Only writes what differs, since all of /proc/sys may be read-only, e.g. in a container. */
+  /**
+   * Writes a sysctl only if its value differs, because /proc/sys may be read-only in a container.
+   */
   const write = (key: string, value: string): void => {
     try {
       if (readFileSync(pathOf(key), 'utf8').trim() === value) return;
       writeFileSync(pathOf(key), value);
     } catch (error) {
       const code = errorCode(error);
-      // The kernel has no IPv6, or is older than the setting.
+      // The kernel has no IPv6 support, or is too old to have this setting.
       if (code === 'ENOENT') return;
-      refusals.set(settingOf(key), code);
-      const codes = [...new Set(refusals.values())].join(', ');
+      failures.set(settingOf(key), code);
+      const codes = [...new Set(failures.values())].join(', ');
       health.set(
         'host settings',
-        `host settings could not be changed (${codes}): ${[...refusals.keys()].join(', ')}`,
+        `failed to set sysctls (${codes}): ${[...failures.keys()].join(', ')}`,
       );
     }
   };

@@ -1,8 +1,8 @@
 /**
- * The mesh never runs through itself. A route that leads over the overlay, such as a default route
- * through another host's exit, is for the traffic of this host, and not for the datagrams that
- * carry the overlay. While there is one, what this host sends from or to the router's ports follows
- * a table with all other routes, and with those that the new one has replaced.
+ * Prevents the mesh's own traffic from being routed into the overlay. A user may add a route over
+ * the overlay, such as a default route through another host. While such a route exists, local
+ * traffic to and from the router's ports uses a separate table. That table contains all other
+ * routes, including any that the overlay route replaced.
  */
 import { ANSWER_TABLE, ROUTING_PROTOCOL, UNDERLAY_TABLE } from '../../api/host-resources.js';
 import {
@@ -27,25 +27,32 @@ import type { Link, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import type { NetnsHandle, UnderlayPlan } from './host-modules.js';
 import { withNetlink } from './with-netlink.js';
 
-/** Before all rules of others that lead to the main table, and after those for one source. */
+/**
+ * The default priority of the first rule. It comes before other rules that select the main table,
+ * and after typical source-based rules.
+ */
 const FIRST_PRIORITY = 32_750;
-/** Each kind of rule has one. */
+/** The number of priorities used, one for each kind of rule. */
 const PRIORITIES = 3;
 const FAMILIES = [4, 6] as const;
 const ANY: Readonly<Record<Family, Cidr>> = { 4: parseCidr('0.0.0.0/0'), 6: parseCidr('::/0') };
 
-/** The mesh, VXLAN, discovery on the local network. */
+/** The number of consecutive router ports: the mesh, VXLAN and LAN discovery. */
 const PORTS = 3;
 const LOOPBACK = 1;
 const KNOWN_TABLES = [...KERNEL_TABLES, ANSWER_TABLE, UNDERLAY_TABLE];
-/** Each is a rule that this host's packets pass. */
+/**
+ * Maximum number of underlay addresses to add rules for. Each rule slows down local route lookups.
+ */
 const MAX_OWN_ADDRESSES = 16;
 
-/** Remembers the routes that others replace. */
+/**
+ * Maintains the underlay routing table, and remembers underlay routes in case they are replaced.
+ */
 export class UnderlayRoutes {
   #known: readonly Route[] = [];
 
-  /** See `IpTool.keepUnderlay`. */
+  /** Updates the underlay table and its rules, or removes them if `plan` is null. */
   keep(netns: NetnsHandle, plan: UnderlayPlan | null): void {
     withNetlink(netns, (netlink) => {
       this.#known = FAMILIES.flatMap((family) => this.#keepFamily(netlink, family, plan));
@@ -59,43 +66,52 @@ export class UnderlayRoutes {
     const all = netlink.routes(family).filter((route) => route.device !== 0);
     const others = all.filter((route) => !overlay.has(route.device));
     const over = all.filter((route) => overlay.has(route.device));
-    // Workloads may use these ports, too.
-    const toOverlay = over.filter((route) => isOfOverlay(route.destination, plan));
-    const leading = rulesOver(netlink, family, overlay, plan);
-    const isTaken = over.length > toOverlay.length || leading.length > 0;
+    // Keep the routes to the overlay's own subnets, because workloads may use the same port
+    // numbers.
+    const toOverlay = over.filter((route) => isOverlaySubnet(route.destination, plan));
+    const overlayRules = rulesOver(netlink, family, overlay, plan);
+    const isDiverted = over.length > toOverlay.length || overlayRules.length > 0;
     const devices = new Set(links.flatMap(({ index }) => (overlay.has(index) ? [] : index)));
-    // After a restart only the table knows.
+    // After a restart, the replaced routes are only known from the kernel's table.
     const kept = (this.#known.length > 0 ? this.#known : before).filter(
       ({ destination, device }) => familyOf(destination.address) === family && devices.has(device),
     );
-    const last = { ...NOWHERE, destination: ANY[family] };
-    const wanted = isTaken ? unique([...others, ...toOverlay, ...kept, last]) : [];
+    const last = { ...UNREACHABLE, destination: ANY[family] };
+    const wanted = isDiverted ? unique([...others, ...toOverlay, ...kept, last]) : [];
     fill(netlink, before, wanted, UNDERLAY_TABLE);
-    const own = isTaken ? ownAddresses(netlink, family, devices) : [];
-    const first = Math.min(FIRST_PRIORITY, ...leading.map((rule) => rule.priority - PRIORITIES));
-    const rules = isTaken && plan !== null ? rulesFor(family, plan, own, Math.max(first, 1)) : [];
+    const own = isDiverted ? ownAddresses(netlink, family, devices) : [];
+    const first = Math.min(
+      FIRST_PRIORITY,
+      ...overlayRules.map((rule) => rule.priority - PRIORITIES),
+    );
+    const rules =
+      isDiverted && plan !== null ? rulesFor(family, plan, own, Math.max(first, 1)) : [];
     setRules(netlink, family, rules);
-    if (isTaken) return wanted.filter((route) => route.device !== 0);
-    // Users delete the default route first, and add the other one later.
+    if (isDiverted) return wanted.filter((route) => route.device !== 0);
+    // Remember a deleted default route, because users typically delete it before adding its
+    // replacement.
     return unique([...others, ...kept.filter(({ destination }) => destination.prefixLength === 0)]);
   }
 }
 
-/** @returns rules and routes that `keep` has made, for people. */
+/** Returns human-readable descriptions of the installed underlay routes and rules. */
 export const underlayRoutes = (netns: NetnsHandle): string[] =>
   withNetlink(netns, (netlink) =>
     FAMILIES.flatMap((family) => [
       ...ownRules(netlink, family).map(({ priority }) => `rule ${priority}`),
       ...netlink
         .routes(family, UNDERLAY_TABLE)
-        .map(({ destination }) => `${formatCidr(destination)} past the overlay`),
+        .map(({ destination }) => `${formatCidr(destination)} via the underlay`),
     ]),
   );
 
 const ownRules = (netlink: RouteNetlink, family: Family): readonly RoutingRule[] =>
   netlink.rules(family).filter(({ table }) => table === UNDERLAY_TABLE);
 
-/** The bridge, interfaces on top of it such as VLANs, and tunnels to an address on the overlay. */
+/**
+ * Returns the indexes of the bridge, of interfaces stacked on it such as VLANs, and of tunnels to
+ * overlay addresses.
+ */
 function overlayDevices(links: readonly Link[], plan: UnderlayPlan | null): ReadonlySet<number> {
   const bridge = links.find(({ name }) => name === plan?.bridge);
   const isOver = ({ index, peerIndex, peerNetnsId, remote }: Link): boolean =>
@@ -105,7 +121,10 @@ function overlayDevices(links: readonly Link[], plan: UnderlayPlan | null): Read
   return new Set(links.filter(isOver).map(({ index }) => index));
 }
 
-/** Those of users that lead to another table with such a route. */
+/**
+ * Returns the user's routing rules that select a table which routes external traffic over the
+ * overlay.
+ */
 const rulesOver = (
   netlink: RouteNetlink,
   family: Family,
@@ -118,10 +137,10 @@ const rulesOver = (
     .filter(({ table }) =>
       netlink
         .routes(family, table)
-        .some((route) => overlay.has(route.device) && !isOfOverlay(route.destination, plan)),
+        .some((route) => overlay.has(route.device) && !isOverlaySubnet(route.destination, plan)),
     );
 
-const isOfOverlay = (destination: Cidr, plan: UnderlayPlan | null): boolean =>
+const isOverlaySubnet = (destination: Cidr, plan: UnderlayPlan | null): boolean =>
   isLinkLocal(destination) ||
   (plan?.overlay ?? []).some(
     (network) =>
@@ -129,10 +148,13 @@ const isOfOverlay = (destination: Cidr, plan: UnderlayPlan | null): boolean =>
       cidrContains(network, destination.address),
   );
 
-/** Without it, a host without another way would call its peers over the overlay. */
-const NOWHERE = { device: 0, gateway: null };
+/**
+ * The target of the fallback unreachable route. Without it, a host with no underlay route would
+ * dial its peers over the overlay.
+ */
+const UNREACHABLE = { device: 0, gateway: null };
 
-/** The first to each destination. */
+/** Returns only the first route to each destination. */
 function unique(routes: readonly Route[]): Route[] {
   const found = new Map<string, Route>();
   for (const route of routes) {
@@ -142,7 +164,10 @@ function unique(routes: readonly Route[]): Route[] {
   return [...found.values()];
 }
 
-/** Makes a table that has `before` have the first route to each destination. @returns whether it changed. */
+/**
+ * Updates a routing table from `before` to `wanted`, keeping the first route to each destination.
+ * Returns whether anything changed.
+ */
 export function fill(
   netlink: RouteNetlink,
   before: readonly Route[],
@@ -150,15 +175,15 @@ export function fill(
   table: number,
 ): boolean {
   const routes = unique(wanted);
-  const [old, now] = [new Set(before.map(textOf)), new Set(routes.map(textOf))];
-  const gone = before.filter((route) => !now.has(textOf(route)));
-  const fresh = routes.filter((route) => !old.has(textOf(route)));
-  for (const route of gone) netlink.deleteRoute(route, table);
-  for (const route of fresh) netlink.addRoute(route, table);
-  return gone.length + fresh.length > 0;
+  const [old, now] = [new Set(before.map(routeKey)), new Set(routes.map(routeKey))];
+  const removed = before.filter((route) => !now.has(routeKey(route)));
+  const added = routes.filter((route) => !old.has(routeKey(route)));
+  for (const route of removed) netlink.deleteRoute(route, table);
+  for (const route of added) netlink.addRoute(route, table);
+  return removed.length + added.length > 0;
 }
 
-/** Of this host in the underlay. */
+/** Returns this host's underlay addresses. */
 const ownAddresses = (
   netlink: RouteNetlink,
   family: Family,
@@ -178,35 +203,37 @@ function rulesFor(
 ): readonly RoutingRule[] {
   const ports: PortRange = { first: meshPort, last: meshPort + PORTS - 1 };
   const lanes = { first: lanePort(meshPort, 1), last: lanePort(meshPort, MAX_LANES) };
-  // The kernel takes no rule with the last of all ports.
+  // The kernel rejects port ranges that include port 65535.
   const sources = lanes.last < 65_535 ? [ports, lanes] : [ports];
   const others = peerPorts.filter((port) => port < ports.first || port > ports.last);
-  const called = [ports, ...others.map((port) => ({ first: port, last: port }))];
-  // What containers send to such ports elsewhere follows the user's route.
+  const dialled = [ports, ...others.map((port) => ({ first: port, last: port }))];
+  // Match only locally generated packets. Containers' traffic to the same ports follows the user's
+  // route.
   const any = { source: ANY[family], destination: ANY[family], isOwn: true, longerThan: null };
   const rule = { ...any, table: UNDERLAY_TABLE, protocol: ROUTING_PROTOCOL };
   return [
     ...sources.map((range) => ({ ...rule, priority: first, sourcePorts: range })),
-    ...called.map((range) => ({ ...rule, priority: first + 1, destinationPorts: range })),
-    // A strict reverse-path filter asks without ports for the way back to who calls this host.
+    ...dialled.map((range) => ({ ...rule, priority: first + 1, destinationPorts: range })),
+    // Strict reverse path filtering looks up the return route without port numbers, so also match
+    // by source address.
     ...own.map((source) => ({ ...rule, priority: first + 2, source })),
   ];
 }
 
 function setRules(netlink: RouteNetlink, family: Family, wanted: readonly RoutingRule[]): void {
   const present = ownRules(netlink, family);
-  // After a restart the router may have another port.
-  if (textOfAll(present) === textOfAll(wanted)) return;
+  // Compare the full rules, because the router's port may have changed since the last run.
+  if (rulesKey(present) === rulesKey(wanted)) return;
   for (const rule of present) netlink.deleteRule(rule);
   for (const rule of wanted) netlink.addRule(rule);
 }
 
-const textOfAll = (rules: readonly RoutingRule[]): string =>
+const rulesKey = (rules: readonly RoutingRule[]): string =>
   JSON.stringify(
     rules.map(({ priority, source, sourcePorts, destinationPorts }) => [
       ...[priority, formatCidr(source), sourcePorts, destinationPorts],
     ]),
   );
 
-const textOf = ({ destination, device, gateway }: Route): string =>
+const routeKey = ({ destination, device, gateway }: Route): string =>
   `${formatCidr(destination)} ${device} ${gateway}`;

@@ -1,9 +1,13 @@
-/** Asks the kernel about the interfaces of a network namespace, or changes them. */
+/** Provides a temporary rtnetlink socket in a given network namespace. */
 import { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import type { NetnsHandle } from './host-modules.js';
 import { insideNetns } from './inside-netns.js';
 
-/** @param work must be synchronous. @throws {SysError} and what `work` throws. */
+/**
+ * Calls `work` with a netlink socket in the namespace, and then closes the socket. `work` must be
+ * synchronous.
+ * @throws {SysError} If the socket cannot be opened.
+ */
 export function withNetlink<T>(netns: NetnsHandle, work: (netlink: RouteNetlink) => T): T {
   const netlink = insideNetns(netns, () => new RouteNetlink());
   try {

@@ -1,7 +1,7 @@
 /**
- * Addresses of this host on the overlay, and the host's packet-filter table. The table is always
- * replaced as a whole, so damage by other software is repaired by applying it again. HostNetwork's
- * queue calls the methods one at a time.
+ * Manages this host's overlay addresses (`weave expose`) and its nftables tables. The tables are
+ * always replaced as a whole, which also repairs changes made by other programs. The methods are
+ * not reentrant, so `HostNetwork` calls them through its queue.
  * Source: docs/reference/host-network.md 6, 7.
  */
 
@@ -33,44 +33,47 @@ import type { HostModules } from '../linux/host-modules.js';
 import { KERNEL_PORT_NAME } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
 
-/** Every forwarded packet passes the rules of all exposures. */
+/** Maximum number of exposed addresses. Each one adds rules to the forwarding path. */
 const MAX_EXPOSURES = 256;
 
-/** An exposed address as it is stored. */
+/** The stored form of an exposed address. */
 export interface ExposureRecord {
-  /** An IPv4 address brings its IPv6 twin. */
+  /** The address in CIDR notation. An IPv4 address implies its derived IPv6 address. */
   readonly cidr: string;
   readonly masquerade: boolean;
-  /** Nobody has asked for it, and no workload depends on it: see addresses/host-address.ts. */
+  /**
+   * Whether the address was assigned automatically, not by the user. See
+   * workloads/addresses/host-address.ts.
+   */
   readonly automatic: boolean;
 }
 
-/** What this host has on the overlay, also after a reboot. The kernel is made to follow it. */
+/** Persistent storage for the exposed addresses. The bridge is reconciled to match it. */
 export interface ExposureStore {
-  /** @returns null if nothing was decided for this host yet. */
+  /** Returns the stored addresses, or null if none have ever been chosen for this host. */
   read(): readonly ExposureRecord[] | null;
-  /** Written to disk by the time that the caller reports success. */
+  /** Replaces the stored addresses. The caller flushes them to disk before it reports success. */
   write(exposures: readonly ExposureRecord[]): void;
 }
 
-/** @returns why the host must not have the address now; null: it may. */
+/** Returns the reason why the host cannot use an address, or null if it can. */
 export type AddressCheck = (cidr: Cidr) => string | null;
 
-/** Others know where they lead. */
+/** Global unicast IPv6 addresses are routable, so they are not masqueraded. */
 const GLOBAL_IPV6 = parseCidr('2000::/3');
 
 export interface ExposureOptions {
   readonly bridge: string;
-  /** `--docker-bridge` */
+  /** The names of Docker's bridges (`--docker-bridge`). */
   readonly dockerBridges: readonly string[];
   readonly apiPorts: readonly number[];
   readonly meshPort: number;
-  /** Where the name service listens on this host; null: it is off. */
+  /** The port of the local DNS server, or null if DNS is disabled. */
   readonly dnsPort: number | null;
   readonly store: ExposureStore;
-  /** Network policies are enforced, or will be. */
+  /** Whether network policies are enabled. */
   readonly expectNpc: boolean;
-  /** See `HostRulesetInput`. */
+  /** Subnets to which data traffic is not encrypted (`--trusted-subnets`). */
   readonly trustedSubnets: readonly Cidr[];
 }
 
@@ -78,18 +81,24 @@ export class Exposures {
   readonly #options: ExposureOptions;
   readonly #bridge: Bridge;
   readonly #deps: HostModules;
-  /** By CIDR text. BOUNDED by MAX_EXPOSURES. */
+  /** The exposed addresses, keyed by CIDR. BOUNDED by MAX_EXPOSURES. */
   readonly #exposures = new Map<string, Exposure & { readonly automatic: boolean }>();
-  /** Exposed addresses that the host can't have now, with the reason. BOUNDED likewise. */
+  /**
+   * The exposed addresses that currently cannot be assigned, with the reason for each. BOUNDED by
+   * MAX_EXPOSURES.
+   */
   #withheld: ReadonlyMap<string, string> = new Map();
-  /** The table of the host, as the script that makes it. */
+  /** The host's nftables tables. Their state is the `nft` script that creates them. */
   readonly #rules: KeptRules<string>;
   #neighbours: readonly Ip[] = [];
   #lans = NO_LANS;
   #nameServer: NameServerPlace | null = null;
-  /** Why the kernel refuses the rules for `#nameServer`, which are left out then; null: it doesn't. */
-  #nameServerFault: string | null = null;
-  /** null: the option is off. */
+  /**
+   * The error with which the kernel rejected the DNS redirect rules, or null. While it is set,
+   * those rules are omitted.
+   */
+  #dnsRedirectError: string | null = null;
+  /** The address ranges that are exempt from masquerading, or null if the option is disabled. */
   #keepSourcesTo: readonly string[] | null = null;
   readonly #foreign: ForeignChains;
 
@@ -116,12 +125,12 @@ export class Exposures {
         compile,
         renderAll: (script) => script,
         renderChange: (before, after) => (before === after ? null : after),
-        adapt: (error) => this.#goWithoutNames(error),
+        adapt: (error) => this.#disableDnsRedirect(error),
       },
       observer: {
         repaired: ({ sinceMs }) => {
           onRepaired();
-          const text = 'packet-filter rules were changed by other software; applied them again';
+          const text = 'nftables rules were modified by another program; restored them';
           deps.env.log.warn(text, { table: NFT_TABLE, sinceMs });
         },
       },
@@ -138,14 +147,16 @@ export class Exposures {
   }
 
   /**
-   * Gives the bridge the addresses that this host had. Others on it are for whoever set them, as
-   * keepalived does, unless this is the first start beside them.
-   * @param isOriginal Weave Net 2 had the bridge last, and has perhaps exposed others.
+   * Restores the stored addresses on the bridge. Other addresses, such as those set by keepalived,
+   * are left alone. If nothing is stored yet, the bridge's current addresses are adopted as
+   * exposed.
+   * @param isLegacyBridge Whether Weave Net 2 last used the bridge, in which case its current
+   *   addresses replace the stored ones.
    */
-  adopt(isOriginal: boolean, check: AddressCheck): void {
+  adopt(isLegacyBridge: boolean, check: AddressCheck): void {
     const { log } = this.#deps.env;
     const { bridge } = this.#bridge.require();
-    const stored = isOriginal ? null : this.#options.store.read();
+    const stored = isLegacyBridge ? null : this.#options.store.read();
     const found = this.#deps.twins
       .reduce(bridge.addresses)
       .filter((cidr) => !isLinkLocal(cidr))
@@ -154,7 +165,8 @@ export class Exposures {
       this.#exposures.set(cidr, { cidr: parseCidr(cidr), ...rest });
       log.info('Re-exposing', { cidr, bridge: bridge.name, masquerade: rest.masquerade });
     }
-    if (isOriginal || (stored === null && found.length > 0)) this.#options.store.write(this.list());
+    if (isLegacyBridge || (stored === null && found.length > 0))
+      this.#options.store.write(this.list());
     const { ip, netns, twins } = this.#deps;
     const { stale } = twins.review(
       bridge.addresses,
@@ -164,10 +176,10 @@ export class Exposures {
       netns.host,
       stale.map((one) => ({ deleteAddress: one, dev: bridge.name })),
     );
-    this.#place(bridge, check);
+    this.#restoreMissing(bridge, check);
   }
 
-  /** After `adopt`. */
+  /** Starts maintaining the host's nftables tables. Call this after `adopt`. */
   async layRules(): Promise<void> {
     this.#rules.start();
     await this.#applyRules();
@@ -181,7 +193,10 @@ export class Exposures {
     const { bridge } = this.#bridge.require();
     const before = this.#exposures.get(key);
     if (before === undefined && this.#exposures.size >= MAX_EXPOSURES) {
-      throw new RequestError('too-many-addresses', `at most ${MAX_EXPOSURES} exposed addresses`);
+      throw new RequestError(
+        'too-many-addresses',
+        `a host can have at most ${MAX_EXPOSURES} exposed addresses`,
+      );
     }
     const added = this.#missing(bridge, cidr);
     this.#add(bridge, added);
@@ -201,11 +216,11 @@ export class Exposures {
     try {
       await netns.announce(netns.host, bridge.name);
     } catch (error) {
-      log.warn('exposed address could not be announced', { address: key, error: errorText(error) });
+      log.warn('failed to announce exposed address', { address: key, error: errorText(error) });
     }
   }
 
-  /** Succeeds also if the address is not exposed. */
+  /** Removes an exposed address. This succeeds even if the address is not exposed. */
   async hide(text: string): Promise<void> {
     const { ip, netns, sysctl, twins } = this.#deps;
     const cidr = parseHostCidr(text);
@@ -220,8 +235,8 @@ export class Exposures {
       isIpv6(one.address) ? hasAddress(leaving, one) : hasCidr(leaving, one),
     );
     if (present.length > 0) {
-      // Sets promote_secondaries, without which the kernel also removes other addresses of the
-      // network.
+      // Set promote_secondaries first, or the kernel would also delete the other addresses in the
+      // subnet.
       sysctl.writeAll(netns.host, neighbourSettings(bridge.name));
       ip.change(
         netns.host,
@@ -233,46 +248,53 @@ export class Exposures {
     await this.#applyRules();
   }
 
-  /** @returns whether rules of ours were missing in chains of other programs. */
+  /**
+   * Reconciles the host's firewall rules. Returns whether any rules in other programs' chains had
+   * to be changed.
+   */
   async repairRules(links: readonly LinkState[]): Promise<boolean> {
     await this.#rules.settle();
-    this.#complain();
+    this.#updateHealth();
     return this.#foreign.apply(this.#networks(), links);
   }
 
-  /** Whether the bridge lacks an exposed address. */
+  /** Returns whether any exposed address is missing from the bridge. */
   isIncomplete(bridge: LinkState): boolean {
     return [...this.#exposures.values()].some(({ cidr }) => this.#missing(bridge, cidr).length > 0);
   }
 
-  /** Restores exposed addresses that other software removed from the bridge. @returns how many. */
+  /**
+   * Restores exposed addresses that another program removed from the bridge, and returns how many
+   * were restored.
+   */
   repairAddresses(bridge: LinkState, check: AddressCheck): number {
-    const placed = this.#place(bridge, check);
+    const restored = this.#restoreMissing(bridge, check);
     const text =
-      'exposed address was removed from the bridge; adding it again (to remove it, use weave hide)';
-    for (const cidr of placed) this.#deps.env.log.warn(text, { cidr, bridge: bridge.name });
-    return placed.length;
+      'exposed address was removed from the bridge; restoring it (use "weave hide" to remove it)';
+    for (const cidr of restored) this.#deps.env.log.warn(text, { cidr, bridge: bridge.name });
+    return restored.length;
   }
 
-  /** @returns the addresses that were missing on the bridge. */
-  #place(bridge: LinkState, check: AddressCheck): string[] {
+  /** Adds the missing exposed addresses that pass `check`, and returns the ones that were added. */
+  #restoreMissing(bridge: LinkState, check: AddressCheck): string[] {
     const lost = [...this.#exposures].flatMap(([text, { cidr }]) => {
       const missing = this.#missing(bridge, cidr);
       return missing.length === 0 ? [] : [{ text, cidr, missing }];
     });
     const withheld = new Map<string, string>();
     for (const { text, cidr, missing } of lost) {
-      const fault = check(cidr);
-      if (fault === null) this.#add(bridge, missing);
-      else withheld.set(text, fault);
+      const problem = check(cidr);
+      if (problem === null) this.#add(bridge, missing);
+      else withheld.set(text, problem);
     }
     this.#withheld = withheld;
     return lost.map(({ text }) => text).filter((text) => !withheld.has(text));
   }
 
   /**
-   * @returns what the bridge lacks of an exposed address. Linux takes an IPv6 address only once,
-   *   whatever its prefix.
+   * Returns which of an exposed address and its derived IPv6 address are missing from the bridge.
+   * IPv6 addresses are compared without their prefix length, because Linux allows each one only
+   * once.
    */
   #missing({ addresses }: LinkState, exposed: Cidr): readonly Cidr[] {
     return this.#deps.twins
@@ -289,7 +311,10 @@ export class Exposures {
     );
   }
 
-  /** @param ranges `a.b.c.d-e.f.g.h`, of workloads on this host. */
+  /**
+   * Exempts traffic to local workloads from masquerading. Each range has the form
+   * `a.b.c.d-e.f.g.h`.
+   */
   async keepSourcesTo(ranges: readonly string[]): Promise<void> {
     if (this.#keepSourcesTo?.join() === ranges.join()) return;
     this.#keepSourcesTo = ranges;
@@ -305,11 +330,14 @@ export class Exposures {
   async setNameServer(server: NameServerPlace): Promise<void> {
     if (JSON.stringify(server) === JSON.stringify(this.#nameServer)) return;
     this.#nameServer = server;
-    this.#nameServerFault = null;
+    this.#dnsRedirectError = null;
     await this.#applyRules();
   }
 
-  /** Other hosts of the mesh; `repairRules` makes them known to the packet filter. */
+  /**
+   * Sets the underlay addresses of the other hosts. The next `repairRules` call applies them to the
+   * firewall.
+   */
   setNeighbours(addresses: readonly Ip[]): void {
     this.#neighbours = [...new Set(addresses)].sort();
   }
@@ -318,39 +346,41 @@ export class Exposures {
     return this.#neighbours;
   }
 
-  #complain(): void {
+  #updateHealth(): void {
     const { health } = this.#deps.env;
     const withheld = [...this.#withheld.values()].map(
-      (why) => `this host can't have an address that was exposed: ${why}`,
+      (why) => `cannot restore an exposed address on this host: ${why}`,
     );
     health.set('exposed addresses', withheld);
-    const names =
-      `workloads can't ask for names: the packet filter refuses to redirect port 53 ` +
-      `(${this.#nameServerFault}). Set dns-listen-address to an address and port 53`;
-    health.set('redirect of port 53', this.#nameServerFault === null ? null : names);
+    const names = `workloads cannot resolve names because the kernel rejected the port 53 redirect (${this.#dnsRedirectError}); set dns-listen-address to an address with port 53`;
+    health.set('redirect of port 53', this.#dnsRedirectError === null ? null : names);
   }
 
-  /** None is left on this host. */
+  /** Clears the in-memory list of exposed addresses. */
   forget(): void {
     this.#exposures.clear();
   }
 
   async #applyRules(): Promise<void> {
-    // `layRules` comes later, and those of an earlier run are in force.
+    // During startup, the previous run's rules stay in place until `installRules` is called.
     if (!this.#rules.isRunning) return;
     await this.#rules.settle();
     const knewNat = this.#foreign.hasNat;
     await this.#foreign.apply(this.#networks(), this.#bridge.require().links);
-    // Our rules depend on it, and at the start nobody has looked yet.
+    // The router's rules depend on whether other NAT rules exist, which is only known after the
+    // first scan.
     if (this.#foreign.hasNat !== knewNat) await this.#rules.settle();
-    this.#complain();
+    this.#updateHealth();
   }
 
-  /** Some kernels have no NAT, and all other rules matter more. */
-  #goWithoutNames(error: unknown): boolean {
-    const hadNames = this.#leadsToNames;
-    this.#nameServerFault = hadNames ? errorText(error) : null;
-    return hadNames;
+  /**
+   * Retries without the DNS redirect, because some kernels lack NAT support and the other rules are
+   * more important.
+   */
+  #disableDnsRedirect(error: unknown): boolean {
+    const hadRedirect = this.#hasDnsRedirect;
+    this.#dnsRedirectError = hadRedirect ? errorText(error) : null;
+    return hadRedirect;
   }
 
   #scriptFor(links: readonly LinkState[]): string {
@@ -368,32 +398,36 @@ export class Exposures {
       trustedSubnets,
       containerBridges,
       bridgeMac: links.find(({ name }) => name === bridge)?.mac ?? '',
-      exposures: this.#completed(),
+      exposures: this.#withDerivedIpv6(),
       lans: this.#lans,
       keepSourcesTo: this.#keepSourcesTo,
       hasPolicies: expectNpc,
       neighbours: this.#neighbours,
       hasIpv6: this.#deps.hasIpv6,
-      nameServer: this.#leadsToNames ? this.#nameServer : null,
+      nameServer: this.#hasDnsRedirect ? this.#nameServer : null,
       hasForeignNat: this.#foreign.hasNat,
       hasFreeVxlan: this.#foreign.isInputOpen && hasKernelPort,
       underlay: hasKernelPort ? this.#underlayAmong(others) : null,
     });
   }
 
-  /** The interface that leads to other hosts, which are rarely behind several. */
+  /** Returns the interface through which other hosts are reached. Most hosts have only one. */
   #underlayAmong(links: readonly LinkState[]): LinkState | null {
     const { ip, netns } = this.#deps;
     const [neighbour] = this.#neighbours;
     const device = neighbour === undefined ? null : ip.deviceTo(netns.host, neighbour);
-    // Neighbours are known after half a minute. Most hosts have one such interface.
+    // Neighbours are not known for the first 30 s, so fall back to the first interface with an
+    // address.
     const isUnderlay = ({ name, addresses }: LinkState): boolean =>
       device === null ? addresses.length > 0 : name === device;
     return links.find(isUnderlay) ?? null;
   }
 
-  /** With their twins. Those that others have a route to need no masquerading. */
-  #completed(): readonly Exposure[] {
+  /**
+   * Returns the exposed addresses together with their derived IPv6 addresses. Global IPv6 addresses
+   * are never masqueraded.
+   */
+  #withDerivedIpv6(): readonly Exposure[] {
     const { twins } = this.#deps;
     return [...this.#exposures.values()].flatMap(({ cidr, masquerade }) =>
       twins.complete([cidr]).map((one) => {
@@ -402,11 +436,11 @@ export class Exposures {
     );
   }
 
-  get #leadsToNames(): boolean {
-    return this.#nameServerFault === null && (this.#nameServer?.addresses ?? []).length > 0;
+  get #hasDnsRedirect(): boolean {
+    return this.#dnsRedirectError === null && (this.#nameServer?.addresses ?? []).length > 0;
   }
 
   #networks(): string[] {
-    return networkTexts(this.#completed().map(({ cidr }) => cidr));
+    return networkTexts(this.#withDerivedIpv6().map(({ cidr }) => cidr));
   }
 }

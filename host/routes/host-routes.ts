@@ -1,4 +1,4 @@
-/** What the overlay and the other networks of this host take from each other by routes. */
+/** Detects and mitigates routing conflicts between the overlay and the host's other networks. */
 import { errorText } from '../../core/errors.js';
 import { hasCidr, parseHostCidr } from '../../core/host-cidr.js';
 import {
@@ -22,15 +22,15 @@ import {
   widerRouteFault,
 } from './route-conflicts.js';
 
-/** On a host with more, such as a router of the internet, they are not read at each change. */
+/** Route checks are disabled on hosts with more routes than this, such as Internet routers. */
 const MAX_ROUTES = 20_000;
-/** Each is a rule that this host's packets pass. */
+/** Maximum number of distinct peer ports. Each one needs a routing rule. */
 const MAX_PEER_PORTS = 16;
 
 export interface HostRoutesDeps extends Pick<HostModules, 'ip' | 'netns' | 'twins' | 'env'> {
-  /** Of this host on the overlay. */
+  /** Returns this host's overlay addresses. */
   readonly exposures: () => readonly ExposureRecord[];
-  /** Other hosts of the mesh. */
+  /** Returns the underlay addresses of the other hosts in the mesh. */
   readonly neighbours: () => readonly Ip[];
 }
 
@@ -38,8 +38,8 @@ export class HostRoutes {
   readonly #bridge: string;
   readonly #meshPort: number;
   readonly #deps: HostRoutesDeps;
-  #areMany = false;
-  /** BOUNDED by MAX_PEER_PORTS. */
+  #hasTooManyRoutes = false;
+  /** The remote ports used to dial peers. BOUNDED by MAX_PEER_PORTS. */
   #peerPorts: readonly number[] = [];
 
   constructor(
@@ -51,21 +51,24 @@ export class HostRoutes {
     this.#deps = deps;
   }
 
-  /** @param ports at which other hosts are called. */
+  /** Sets the remote ports used to dial peers, and updates the routing rules if they changed. */
   setPeerPorts(ports: readonly number[]): void {
     const before = `${this.#peerPorts}`;
     this.#peerPorts = [...new Set(ports)].sort((a, b) => a - b).slice(0, MAX_PEER_PORTS);
     if (`${this.#peerPorts}` !== before) this.check();
   }
 
-  /** To be called when addresses or routes of this host have changed. */
+  /**
+   * Checks for conflicts and updates the routing rules. Call this whenever the host's addresses or
+   * routes change.
+   */
   check(): void {
-    if (this.#areMany) return;
+    if (this.#hasTooManyRoutes) return;
     const { ip, netns } = this.#deps;
     const { health } = this.#deps.env;
     const all = this.#routes();
     const foreign = this.#foreign(all);
-    this.#areMany = foreign.length > MAX_ROUTES;
+    this.#hasTooManyRoutes = foreign.length > MAX_ROUTES;
     const exposed = this.#exposed();
     this.#restore(exposed, all);
     const parts = divertedParts(exposed, foreign);
@@ -76,7 +79,10 @@ export class HostRoutes {
     this.leadAnswers(true);
   }
 
-  /** Network managers flush routes that they don't know. The kernel makes ours with the address. */
+  /**
+   * Restores the overlay's subnet routes, which network managers sometimes flush. Re-adding an
+   * address makes the kernel recreate its route.
+   */
   #restore(exposed: readonly Cidr[], routes: readonly RouteState[]): void {
     const { ip, netns } = this.#deps;
     const { log } = this.#deps.env;
@@ -86,58 +92,62 @@ export class HostRoutes {
       (cidr) => cidr.prefixLength < bitsOf(cidr.address) && !hasCidr(destinations, networkOf(cidr)),
     );
     const bridge = bare.length === 0 ? null : ip.link(netns.host, dev);
-    // In a VRF, its routes are in another table.
+    // If the bridge is in a VRF, its routes are not in the main table.
     const hasRoutes = bridge?.up && bridge.master === null;
     const lost = hasRoutes ? bridge.addresses.filter((cidr) => hasCidr(bare, cidr)) : [];
     if (lost.length === 0) return;
-    log.warn('the route to the overlay was removed by other software; adding it again');
+    log.warn('overlay route was removed by another program; restoring it');
     ip.change(netns.host, [
       ...lost.map((cidr) => ({ deleteAddress: cidr, dev })),
       ...lost.map((cidr) => ({ addAddress: cidr, dev })),
     ]);
   }
 
-  /** A default route over the overlay would cut this host off from all others. */
+  /**
+   * Keeps mesh traffic on the underlay. Otherwise a default route over the overlay would disconnect
+   * this host.
+   */
   #keepUnderlay(exposed: readonly Cidr[]): void {
     const { ip, netns } = this.#deps;
     const { health } = this.#deps.env;
     const ports = { meshPort: this.#meshPort, peerPorts: this.#peerPorts };
     const plan = { bridge: this.#bridge, overlay: exposed, ...ports };
-    let fault: string | null = null;
+    let warning: string | null = null;
     try {
       ip.keepUnderlay(netns.host, plan);
     } catch (error) {
-      fault =
-        'routes over the overlay may cut this host off from all others: ' +
-        `rules for routing can't be set (${errorText(error)})`;
+      warning = `failed to install routing rules (${errorText(error)}); a route over the overlay may disconnect this host from its peers`;
     }
-    health.set('routes of the underlay', fault);
+    health.set('routes of the underlay', warning);
   }
 
   /**
-   * Clients outside the overlay with an address of its range still reach this host. Not where
-   * workloads reach the world through it, whose addresses look the same.
+   * Keeps this host reachable by external clients whose addresses are within the overlay range.
+   * This only applies if all overlay addresses are automatic, because an explicitly exposed host
+   * may route traffic for workloads, which look the same as those clients.
    */
-  leadAnswers(hasOtherRoutes = false): void {
+  leadAnswers(routesChanged = false): void {
     const { ip, netns, exposures } = this.#deps;
     const { health } = this.#deps.env;
     const all = exposures();
-    const isWanted = !this.#areMany && all.every(({ automatic }) => automatic);
-    // Machines outside have none of our IPv6 addresses.
+    const isWanted = !this.#hasTooManyRoutes && all.every(({ automatic }) => automatic);
+    // Only IPv4 needs this, because external clients never have addresses in the overlay's IPv6
+    // prefix.
     const own = isWanted ? all.find(({ cidr }) => !isIpv6(parseCidr(cidr).address)) : undefined;
-    let fault: string | null = null;
+    let warning: string | null = null;
     try {
-      ip.leadAnswers(netns.host, own === undefined ? null : parseCidr(own.cidr), hasOtherRoutes);
+      ip.leadAnswers(netns.host, own === undefined ? null : parseCidr(own.cidr), routesChanged);
     } catch (error) {
-      fault =
-        'machines outside the overlay with addresses of its range may fail to reach this host: ' +
-        `rules for routing can't be set (${errorText(error)}); 'weave hide' lets them`;
+      warning = `failed to install routing rules (${errorText(error)}); external clients with addresses in the overlay range may be unable to reach this host until you run 'weave hide'`;
     }
-    // Where there are none, nothing has to be removed either.
-    health.set('answers over the default route', own === undefined ? null : fault);
+    // Without an overlay address no rules are needed, so a failure is harmless.
+    health.set('answers over the default route', own === undefined ? null : warning);
   }
 
-  /** @returns the exposed network in which this host looks for the address; null: elsewhere. */
+  /**
+   * Returns the exposed network that contains the address, or null if the address is not routed to
+   * the bridge.
+   */
   overlayNetworkOf(address: Ip): Cidr | null {
     const { ip, netns } = this.#deps;
     const network = this.#exposed()
@@ -147,7 +157,7 @@ export class HostRoutes {
     return ip.deviceTo(netns.host, address) === this.#bridge ? network : null;
   }
 
-  /** @returns who has an address outside of the overlay, in words; null: nobody we know. */
+  /** Describes the host that uses the address on the underlay, or returns null if none is known. */
   machineWith(address: Ip): string | null {
     const { ip, netns, neighbours } = this.#deps;
     const own = ip
@@ -157,10 +167,10 @@ export class HostRoutes {
           link.name !== this.#bridge && link.addresses.some((one) => one.address === address),
       );
     if (own !== undefined) return `this host on "${own.name}"`;
-    return neighbours().includes(address) ? 'another host of the mesh' : null;
+    return neighbours().includes(address) ? 'another host in the mesh' : null;
   }
 
-  /** For several addresses at the present state of this host. */
+  /** Returns a function that checks addresses against a snapshot of the host's current routes. */
   addressCheck(): AddressCheck {
     const { ip, netns, neighbours } = this.#deps;
     const others = ip.links(netns.host).filter(({ name }) => name !== this.#bridge);
@@ -169,18 +179,24 @@ export class HostRoutes {
     return (cidr) => networkFault(cidr, foreign, own, neighbours());
   }
 
-  /** @returns why an address that nobody has asked for would take something; null: it doesn't. */
+  /**
+   * Returns the reason why an automatic address would shadow part of a wider route, or null if it
+   * would not.
+   */
   widerFault(cidr: Cidr): string | null {
     return widerRouteFault(cidr, this.#foreign());
   }
 
-  /** @returns a sentence for each address that this host reaches over another interface. */
+  /** Returns a message for each address that is covered by a route through another interface. */
   clashes(cidrs: readonly string[]): string[] {
     const foreign = this.#foreign();
     return cidrs.flatMap((text) => routesElsewhere(parseHostCidr(text), foreign));
   }
 
-  /** @returns fragments like `10.40.0.0/16 over "eth1"`. */
+  /**
+   * Describes the host's other routes that overlap the network, for example `10.40.0.0/16 over
+   * "eth1"`.
+   */
   into(network: Cidr): string[] {
     return routesInto(network, this.#foreign());
   }

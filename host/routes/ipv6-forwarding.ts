@@ -1,6 +1,6 @@
 /**
- * Whether this host forwards IPv6 between the overlay and other networks. The router never switches
- * that on, since it concerns all networks of the host.
+ * Checks whether this host forwards IPv6 between the overlay and other networks. The router never
+ * enables forwarding itself, because the setting affects all of the host's networks.
  */
 import type { HostModules } from '../linux/host-modules.js';
 import { isDefaultRoute } from '../linux/link-state.js';
@@ -19,9 +19,9 @@ export class Ipv6Forwarding {
   }
 
   /**
-   * A host that forwards IPv6 forgets the default route that routers have told it, unless its
-   * interface is set to listen to them all the same: that comes first.
-   * @returns a sentence; null: it is on, or there is nowhere to forward to.
+   * A warning that IPv6 forwarding is disabled, or null if it is enabled or there is no IPv6
+   * default route. The suggested command sets `accept_ra` to 2 first, because enabling forwarding
+   * would otherwise discard default routes learned from router advertisements.
    */
   get fault(): string | null {
     const { ip, netns } = this.#deps;
@@ -32,10 +32,7 @@ export class Ipv6Forwarding {
       .map((device) => `net/ipv6/conf/${device}/accept_ra`)
       .filter((key) => this.#read(key) === '1')
       .map((key) => `${key}=2`);
-    return (
-      'IPv6 forwarding is off: workloads reach no other networks through this host, nor do other ' +
-      `machines reach them. If they should, run "sysctl -w ${[...settings, `${ALL_IPV6}=1`].join(' ')}"`
-    );
+    return `IPv6 forwarding is disabled, so this host does not route IPv6 between workloads and other networks. To enable it, run "sysctl -w ${[...settings, `${ALL_IPV6}=1`].join(' ')}"`;
   }
 
   #read(key: string): string | null {

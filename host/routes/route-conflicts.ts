@@ -1,18 +1,22 @@
-/** Routes of this host that an address on the bridge gets in the way of, or the other way round. */
+/** Finds conflicts between overlay addresses and the host's other routes. */
 import { type Cidr, cidrContains, formatCidr, type Ip, isIpv6, networkOf } from '../../core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4 } from '../../core/ipv4.js';
 import { formatDestination, isDefaultRoute, type RouteState } from '../linux/link-state.js';
 
-/** Of the routes that take something from one network. */
+/** Maximum number of conflicting routes to report for each network. */
 const MAX_SHOWN = 5;
 
-/** Interfaces of Flannel, Calico, Cilium, kube-router, Antrea and OVN, which outlive their pods. */
-const OF_OTHER_NETWORKS = /^(cni0|flannel|cali|vxlan\.calico|tunl0|cilium|kube-bridge|antrea|ovn)/;
+/**
+ * Matches the interfaces of Flannel, Calico, Cilium, kube-router, Antrea and OVN, which remain
+ * after their pods are deleted.
+ */
+const OTHER_CNI_INTERFACES =
+  /^(cni0|flannel|cali|vxlan\.calico|tunl0|cilium|kube-bridge|antrea|ovn)/;
 
 const isSame = (a: Cidr, b: Cidr): boolean =>
   a.address === b.address && a.prefixLength === b.prefixLength;
 
-/** @returns fragments like `10.40.0.0/16 over "eth1"`. */
+/** Describes the routes that overlap the network, for example `10.40.0.0/16 over "eth1"`. */
 export function routesInto(network: Cidr, foreign: readonly RouteState[]): string[] {
   return foreign
     .filter((route) => !isDefaultRoute(route))
@@ -24,31 +28,32 @@ export function routesInto(network: Cidr, foreign: readonly RouteState[]): strin
     .map(
       ({ destination, device }) =>
         `${formatDestination(destination)} ` +
-        (device === '' ? '(which leads nowhere: "ip route" shows it)' : `over "${device}"`) +
-        (OF_OTHER_NETWORKS.test(device)
-          ? ' (of another pod network: uninstall that, and reboot this host)'
+        (device === ''
+          ? '(a blackhole or unreachable route; see "ip route")'
+          : `over "${device}"`) +
+        (OTHER_CNI_INTERFACES.test(device)
+          ? ' (belongs to another pod network; uninstall it and reboot this host)'
           : ''),
     );
 }
 
-/** @returns a sentence for each route that leads the address elsewhere. */
+/** Returns a message for each route that sends the address to another interface. */
 export function routesElsewhere(cidr: Cidr, foreign: readonly RouteState[]): string[] {
   return foreign
     .filter((route) => !isDefaultRoute(route) && cidrContains(route.destination, cidr.address))
     .map(({ destination, device }) => {
-      const how = device === '' ? 'does not reach at all' : `reaches over "${device}"`;
+      const how = device === '' ? 'treats as unreachable' : `reaches over "${device}"`;
       return `${formatCidr(cidr)} is in ${formatDestination(destination)}, which this host ${how}`;
     });
 }
 
 /**
- * With an address on the bridge, this host sends everything for its network there. That must not be
- * the network of another interface, nor contain the router to the rest of the world: the host would
- * lose its connections, those with peers and that of the user included.
- * @param foreign routes over other interfaces than the bridge.
- * @param own addresses of this host on them.
- * @param routers of the mesh that this host is connected to.
- * @returns why not; null: nothing is in the way.
+ * Returns the reason why the address cannot be added to the bridge, or null if it can. The host
+ * would route the address's whole subnet to the bridge. That subnet must not belong to another
+ * interface or contain the default gateway or a peer, or the host would lose its connections.
+ * @param foreign The routes through interfaces other than the bridge.
+ * @param own This host's addresses on those interfaces.
+ * @param routers The underlay addresses of the connected peers.
  */
 export function networkFault(
   cidr: Cidr,
@@ -59,15 +64,16 @@ export function networkFault(
   const network = networkOf(cidr);
   const shown = formatCidr(network);
   const refuse = (why: string): string => {
-    const text = `${formatCidr(cidr)}: ${why}; with this address it would lose its connections there`;
-    return `${text}. Choose one from another network`;
+    const text = `${formatCidr(cidr)}: ${why}, so this address would break existing connections`;
+    return `${text}. Choose an address in a different subnet`;
   };
   const same = foreign.find(({ destination }) => isSame(destination, network));
   if (same !== undefined) return refuse(`this host reaches ${shown} over "${same.device}"`);
   for (const { gateway, device } of foreign.filter(isDefaultRoute)) {
     if (gateway === null || !cidrContains(network, gateway)) continue;
-    // A longer prefix wins. One of 32 bits, as in some clouds, is for the router only, while other
-    // hosts have addresses like this one's.
+    // A more specific route to the gateway takes precedence. A /32 route, as used in some clouds,
+    // only protects the gateway, so it is not enough if the host's own underlay address is in the
+    // subnet.
     const hasNeighbours = own.some(({ address }) => cidrContains(network, address));
     const isSafe = foreign.some(
       ({ destination, gateway: next }) =>
@@ -77,7 +83,7 @@ export function networkFault(
         cidrContains(destination, gateway),
     );
     if (isSafe) continue;
-    return refuse(`this host needs the router ${gateway} in ${shown} over "${device}"`);
+    return refuse(`the default gateway ${gateway} on "${device}" is in ${shown}`);
   }
   const lost = routers.find(
     (address) =>
@@ -87,13 +93,13 @@ export function networkFault(
           destination.prefixLength > network.prefixLength && cidrContains(destination, address),
       ),
   );
-  return lost === undefined ? null : refuse(`the host ${lost} of the mesh is in ${shown}`);
+  return lost === undefined ? null : refuse(`the underlay address of peer ${lost} is in ${shown}`);
 }
 
 /**
- * An address that nobody has asked for takes no part of another network, e.g. of a VPN's 10.0.0.0/8.
- * @param foreign as for `networkFault`.
- * @returns why not; null: nothing is in the way.
+ * Returns the reason why an automatic address would shadow part of a wider route, such as a VPN's
+ * 10.0.0.0/8, or null if it would not.
+ * @param foreign The routes through interfaces other than the bridge.
  */
 export function widerRouteFault(cidr: Cidr, foreign: readonly RouteState[]): string | null {
   const network = networkOf(cidr);
@@ -106,17 +112,13 @@ export function widerRouteFault(cidr: Cidr, foreign: readonly RouteState[]): str
   );
   if (wider === undefined) return null;
   const shown = formatCidr(network);
-  return (
-    `this host reaches ${formatDestination(wider.destination)}, which contains ${shown}, over ` +
-    `"${wider.device}". If ${shown} is not in use there, run 'weave expose'`
-  );
+  return `${shown} is part of this host's route to ${formatDestination(wider.destination)} over "${wider.device}". If ${shown} is unused on that network, run 'weave expose'`;
 }
 
 /**
- * Finds routes that have come later, e.g. with a VPN or another Wi-Fi, and take a part of the
- * overlay from this host.
- * @param exposed addresses of this host on the overlay.
- * @returns a sentence for each.
+ * Returns a warning for each route that diverts part of the overlay, such as one added later by a
+ * VPN or a Wi-Fi network.
+ * @param exposed This host's overlay addresses.
  */
 export function divertedParts(exposed: readonly Cidr[], foreign: readonly RouteState[]): string[] {
   const networks = [...new Map(exposed.map((cidr) => [formatCidr(networkOf(cidr)), cidr]))];
@@ -129,19 +131,16 @@ export function divertedParts(exposed: readonly Cidr[], foreign: readonly RouteS
       )
       .slice(0, MAX_SHOWN)
       .map(({ destination, device }) => {
-        const way = device === '' ? 'does not reach' : `reaches over "${device}"`;
-        return (
-          `${formatDestination(destination)}, a part of the overlay's network ${shown}, is what ` +
-          `this host now ${way}: it cannot talk to workloads there`
-        );
+        const routing = device === '' ? 'marked as unreachable' : `routed over "${device}"`;
+        return `${formatDestination(destination)} is part of the overlay network ${shown} but is ${routing}, so this host cannot reach workloads in it`;
       }),
   );
 }
 
 /**
- * Rules for routing come before the main table, as VPNs make them that accept routes of others.
- * @param deviceTo tells the interface over which packets to an address leave.
- * @returns a sentence for each network that they take from the overlay.
+ * Returns a warning for each overlay network that is diverted by a policy routing rule. VPNs add
+ * such rules, which take precedence over the main table.
+ * @param deviceTo Returns the egress interface for an address.
  */
 export function ruledAway(
   exposed: readonly Cidr[],
@@ -149,15 +148,14 @@ export function ruledAway(
   deviceTo: (address: Ip) => string,
 ): string[] {
   return exposed.flatMap((cidr) => {
-    // Of a smaller network, this could be an address of the host's own.
+    // In a smaller subnet, the test address could be one of the host's own.
     if (isIpv6(cidr.address) || cidr.prefixLength > 29) return [];
     const neighbour = formatIpv4(((toIpv4(cidr.address) ^ 2) >>> 0) as Ipv4);
     const device = deviceTo(neighbour);
-    // Its own addresses, and those of no other interface, lead to the loopback.
+    // Local addresses are routed to the loopback interface, which is not a conflict.
     if (device === bridge || device === 'lo' || device === '') return [];
     return [
-      `a rule for routing ("ip rule") sends what is for the overlay's network ` +
-        `${formatCidr(networkOf(cidr))} over "${device}": this host cannot talk to workloads there`,
+      `a policy routing rule (see "ip rule") sends the overlay network ${formatCidr(networkOf(cidr))} over "${device}", so this host cannot reach workloads in it`,
     ];
   });
 }

@@ -118,14 +118,14 @@ const STORIES: Readonly<Record<string, Story>> = {
   },
   'a hidden host says what its workloads lack': async (p1) => {
     await p1.ok('weave hide');
-    await sees(p1, 'weave status', /no default route and no name server/);
+    await sees(p1, 'weave status', /no default route or DNS server/);
     await p1.ok('weave expose');
     await pings(p1, 'w2');
   },
   'another range is not taken while workloads have addresses': async (p1) => {
     await p1.ok(`cp ${SETTINGS} /root/before; echo 'ipalloc-range: 10.99.0.0/16' >> ${SETTINGS}
       systemctl reload weave`);
-    await sees(p1, 'weave status', /10\.99\.0\.0\/16 is not in force/);
+    await sees(p1, 'weave status', /ignoring ipalloc-range 10\.99\.0\.0\/16/);
     await pings(p1, 'w2');
     await p1.ok(`cp /root/before ${SETTINGS}; systemctl reload weave`);
   },

@@ -1,5 +1,5 @@
 /**
- * Parses the addresses that users ask for: a certain one, or one that the allocator chooses.
+ * Parses address arguments, which request either a specific address or an allocation from a subnet.
  * Source: docs/reference/cli.md 3.
  */
 
@@ -11,32 +11,36 @@ import { parseSubnet } from '../../ipam/space/range.js';
 
 export type AddressArgument =
   | { readonly kind: 'exact'; readonly cidr: Cidr }
-  /** Chosen by the allocator from a subnet; null: the default subnet. */
+  /** Any free address in `subnet`, or in the default subnet if that is null. */
   | { readonly kind: 'any'; readonly subnet: Cidr | null };
 
 /**
- * @param words `net:default`, `net:a.b.c.d/n`, `a.b.c.d/n` or `ip:a.b.c.d/n`, or the same with IPv6;
- *   an empty list means `net:default`.
- * @throws {RequestError} with a text for the user
+ * Parses arguments of the form `net:default`, `net:CIDR`, `ip:CIDR` or `CIDR`, in IPv4 or IPv6. An
+ * empty list means `net:default`.
+ * @throws {RequestError} If an argument is invalid.
  */
-export function parseAddressArguments(words: readonly string[]): AddressArgument[] {
-  if (words.length === 0) return [{ kind: 'any', subnet: null }];
-  return words.map((word): AddressArgument => {
-    if (word === 'net:default') return { kind: 'any', subnet: null };
-    if (word.startsWith('net:')) {
-      const text = word.slice('net:'.length);
+export function parseAddressArguments(args: readonly string[]): AddressArgument[] {
+  if (args.length === 0) return [{ kind: 'any', subnet: null }];
+  return args.map((arg): AddressArgument => {
+    if (arg === 'net:default') return { kind: 'any', subnet: null };
+    if (arg.startsWith('net:')) {
+      const text = arg.slice('net:'.length);
       return {
         kind: 'any',
         subnet: IPV6_NETWORK.test(text) ? parseCidr(text) : parseNetwork(text),
       };
     }
-    return { kind: 'exact', cidr: parseHostCidr(word.replace(/^ip:/, '')) };
+    return { kind: 'exact', cidr: parseHostCidr(arg.replace(/^ip:/, '')) };
   });
 }
 
 const IPV6_NETWORK = /^[0-9a-f.]*:[0-9a-f:.]*\/\d{1,3}$/i;
 
-/** @throws {RequestError} `cidr-invalid`, `ipam-subnet-invalid`, with the original's text */
+/**
+ * Parses an IPv4 subnet.
+ * @throws {RequestError} `cidr-invalid` or `ipam-subnet-invalid`, with the same message as Weave
+ *   Net 2.
+ */
 export function parseNetwork(text: string): Cidr {
   if (IPV6_NETWORK.test(text)) {
     throw new RequestError('cidr-invalid', `invalid Non-IPv4 address not supported: ${text}`);

@@ -1,9 +1,8 @@
 /**
- * Asks the overlay network whether somebody uses an address before it is handed out: the allocator
- * knows only what was given by it, not what somebody has set by hand, nor what a peer has
- * forgotten. Whoever uses an address answers an ARP probe at once, so silence for a moment means
- * that it is free. The next candidates are asked at the same time, so that most allocations need
- * not wait.
+ * Checks with ARP probes whether an address is in use on the overlay before it is allocated. The
+ * allocator does not know about addresses that were configured manually or that a peer has
+ * forgotten. An address counts as free if there is no reply within a short timeout. The next
+ * candidates are probed in advance, so most allocations do not have to wait.
  */
 
 import { setTimeout as delay, setImmediate as nextRound } from 'node:timers/promises';
@@ -14,25 +13,36 @@ import { formatMac, type Mac } from '../../core/mac.js';
 import type { HostRoutes } from '../../host/routes/host-routes.js';
 import { type ArpAnswer, ArpProbeSocket } from '../../sys/ethernet/arp-probe.js';
 
-/** An answer from a host of the same site takes a millisecond or two. */
+/**
+ * The default probe timeout. A reply from a host at the same site takes one or two milliseconds.
+ */
 const WAIT_MS = 20;
-/** For an address that a user chose there is no second source of knowledge. */
+/**
+ * The probe timeout for a user-specified address. It is longer because the probe may be the only
+ * check.
+ */
 const FIXED_WAIT_MS = 100;
 const POLL_MS = 2;
-/** The kernel removes the namespace of a container that has ended a moment later. */
-const PATIENCE_MS = 3_000;
+/**
+ * How long to keep probing an address that is in use. An exited container's namespace may keep
+ * replying briefly.
+ */
+const RETRY_PERIOD_MS = 3_000;
 const PAUSE_MS = 200;
-/** For so long silence counts: enough for many containers that start together. */
+/** How long a probe result is cached, which covers a burst of container starts. */
 const VALID_MS = 2_000;
 const PING_WAIT_MS = 1_000;
 const PING_SPIN_MS = 3;
-/** Each probe is a broadcast: few for a container now and then, more while many start. */
+/**
+ * Bounds on the number of addresses probed in advance. Each probe is a broadcast, so the number
+ * only grows during bursts of allocations.
+ */
 const MIN_AHEAD = 4;
 const MAX_AHEAD = 128;
-const MAX_ASKED = 4096;
-/** Of one address. */
-const MAX_USERS = 16;
-const COMPLAINT = 'address probes';
+const MAX_PROBED = 4096;
+/** Maximum number of MAC addresses recorded for one IP address. */
+const MAX_OWNERS = 16;
+const WARNING_KEY = 'address probes';
 
 export interface ProbeSocket {
   ask(address: Ip): void;
@@ -43,7 +53,7 @@ export interface ProbeSocket {
 export interface AddressProbesDeps {
   readonly env: Env;
   readonly host: { readonly routes: Pick<HostRoutes, 'machineWith'> };
-  /** For tests. */
+  /** Overrides the probe socket in tests. */
   readonly open?: () => ProbeSocket;
   readonly sleep?: (ms: number) => Promise<void>;
 }
@@ -52,31 +62,38 @@ export class AddressProbes {
   readonly #deps: AddressProbesDeps;
   readonly #open: () => ProbeSocket;
   readonly #sleep: (ms: number) => Promise<void>;
-  /** To the next round of the event loop. */
-  readonly #turn: () => Promise<void>;
+  /** Yields to the event loop. */
+  readonly #yield: () => Promise<void>;
   #socket: ProbeSocket | null = null;
-  /** When addresses were asked last, oldest first. BOUNDED by MAX_ASKED. */
-  readonly #askedMs = new Map<Ip, number>();
-  /** Those of #askedMs that somebody answered for. */
-  readonly #answers = new Map<Ip, Set<Mac>>();
-  /** BOUNDED by the calls of `whoUses` under way. */
+  /** The time at which each address was last probed, oldest first. BOUNDED by MAX_PROBED. */
+  readonly #probedMs = new Map<Ip, number>();
+  /** The MAC addresses that replied for each probed address. */
+  readonly #replies = new Map<Ip, Set<Mac>>();
+  /**
+   * The addresses for which a caller is awaiting a reply. BOUNDED by the number of concurrent
+   * calls.
+   */
   readonly #awaited = new Set<Ip>();
   #ahead = MIN_AHEAD;
-  /** Answered from what was known, since the last question. */
+  /** The number of cached results used since the last probe was sent. */
   #used = 0;
-  /** An answer came that nobody waits for: the address may have been handed out. */
-  onLateAnswer: (answer: ArpAnswer) => void = () => {};
+  /**
+   * Called for a reply that arrives after the timeout, when the address may already have been
+   * allocated.
+   */
+  onLateAnswer: (reply: ArpAnswer) => void = () => {};
 
   constructor(bridge: string, deps: AddressProbesDeps) {
     this.#deps = deps;
     this.#open = deps.open ?? (() => new ArpProbeSocket(bridge));
     this.#sleep = deps.sleep ?? ((ms) => delay(ms));
-    this.#turn = deps.sleep ? () => this.#sleep(1) : () => nextRound();
+    this.#yield = deps.sleep ? () => this.#sleep(1) : () => nextRound();
   }
 
   /**
-   * @param next so many addresses that may be wanted soon
-   * @returns the MAC address of whoever uses it; null: nobody answered
+   * Returns the MAC address that is using the IP address, or null if there is no reply.
+   * @param next Returns up to `count` addresses that are likely to be allocated next, so that they
+   *   can be probed in advance.
    */
   async whoUses(
     address: Ip,
@@ -86,42 +103,44 @@ export class AddressProbes {
     this.collect();
     const { clock } = this.#deps.env;
     if (!this.#isKnown(address)) {
-      const last = [...this.#askedMs.keys()].at(-1);
+      const last = [...this.#probedMs.keys()].at(-1);
       if (last === undefined || !this.#isKnown(last)) this.#ahead = MIN_AHEAD;
-      this.#ask([address, ...next(this.#ahead)]);
+      this.#probe([address, ...next(this.#ahead)]);
     } else if (++this.#used >= this.#ahead / 4) {
-      // Before they run out, so that nobody has to wait.
-      this.#ask(next(this.#ahead).filter((one) => !this.#isKnown(one)));
+      // Probe more candidates before the cached results run out, so that later allocations do not
+      // wait.
+      this.#probe(next(this.#ahead).filter((one) => !this.#isKnown(one)));
     }
-    const untilMs = (this.#askedMs.get(address) ?? Number.NEGATIVE_INFINITY) + waitMs;
+    const untilMs = (this.#probedMs.get(address) ?? Number.NEGATIVE_INFINITY) + waitMs;
     if (clock.nowMs() < untilMs) this.#ahead = Math.min(2 * this.#ahead, MAX_AHEAD);
     this.#awaited.add(address);
-    while (!this.#answers.has(address) && clock.nowMs() < untilMs) {
+    while (!this.#replies.has(address) && clock.nowMs() < untilMs) {
       await this.#sleep(POLL_MS);
       this.collect();
     }
     this.#awaited.delete(address);
-    const [user] = this.#answers.get(address) ?? [];
+    const [user] = this.#replies.get(address) ?? [];
     return user ?? null;
   }
 
-  /** All that answer for an address that is in use already. */
+  /** Probes an address, and returns every MAC address that replies. */
   async usersOf(address: Ip): Promise<readonly Mac[]> {
     this.#awaited.add(address);
-    this.#ask([address]);
+    this.#probe([address]);
     await this.#sleep(WAIT_MS);
     this.collect();
     this.#awaited.delete(address);
-    const users = this.#answers.get(address) ?? [];
+    const users = this.#replies.get(address) ?? [];
     this.forget(address);
     return [...users];
   }
 
   /**
-   * The same, with patience: a container that has just ended answers for a moment more.
+   * Like `findOwner`, but retries for a few seconds while the address is in use, because a
+   * container that has just exited may still reply.
    */
   async whoUsesForLong(address: Ip): Promise<Mac | null> {
-    const untilMs = this.#deps.env.clock.nowMs() + PATIENCE_MS;
+    const untilMs = this.#deps.env.clock.nowMs() + RETRY_PERIOD_MS;
     for (;;) {
       this.forget(address);
       const mac = await this.whoUses(address, () => [], FIXED_WAIT_MS);
@@ -131,58 +150,59 @@ export class AddressProbes {
   }
 
   /**
-   * For every way to ask for a certain address. Also works while the allocator is off.
-   * @throws {RequestError} `address-in-use`
+   * Verifies that a user-specified address is not in use. This works even if IPAM is disabled.
+   * @throws {RequestError} `address-in-use` if it is.
    */
   async expectUnused(cidr: Cidr): Promise<void> {
-    const machine = this.#deps.host.routes.machineWith(cidr.address);
-    if (machine !== null) {
-      const text = `${formatCidr(cidr)} can't be used: it is the address of ${machine}`;
+    const owner = this.#deps.host.routes.machineWith(cidr.address);
+    if (owner !== null) {
+      const text = `cannot use ${formatCidr(cidr)}: it is the address of ${owner}`;
       throw new RequestError('address-in-use', text, 409);
     }
     const mac = await this.whoUsesForLong(cidr.address);
     if (mac === null) return;
-    const text =
-      `${formatCidr(cidr)} is in use already: an interface with MAC ${formatMac(mac)} answers for ` +
-      'it; detach it there first, or give the option anycast if that is intended';
+    const text = `${formatCidr(cidr)} is already in use by an interface with MAC ${formatMac(mac)}; detach that interface first, or use the anycast option to share the address`;
     throw new RequestError('address-in-use', text, 409);
   }
 
-  /** Asks once, and takes the time. @returns null if nobody has answered within a second */
+  /**
+   * Sends one ARP probe and measures the RTT. Returns null if there is no reply within a second.
+   */
   async ping(address: Ip): Promise<{ readonly mac: Mac; readonly milliseconds: number } | null> {
     const { clock } = this.#deps.env;
     const startMs = clock.nowMs();
     this.#awaited.add(address);
-    this.#ask([address]);
+    this.#probe([address]);
     let nowMs = startMs;
     for (; nowMs - startMs < PING_WAIT_MS; nowMs = clock.nowMs()) {
       this.collect();
-      const [mac] = this.#answers.get(address) ?? [];
+      const [mac] = this.#replies.get(address) ?? [];
       if (mac !== undefined) {
         this.#awaited.delete(address);
         return { mac, milliseconds: clock.nowMs() - startMs };
       }
-      // Most answers come within a millisecond, which a timer would round up.
-      await (nowMs - startMs < PING_SPIN_MS ? this.#turn() : this.#sleep(1));
+      // Spin at first, because most replies arrive within a millisecond and a timer would inflate
+      // the RTT.
+      await (nowMs - startMs < PING_SPIN_MS ? this.#yield() : this.#sleep(1));
     }
     this.#awaited.delete(address);
     return null;
   }
 
-  /** What was said about an address does not count any more. */
+  /** Discards the cached probe result for an address. */
   forget(address: Ip): void {
-    this.#askedMs.delete(address);
-    this.#answers.delete(address);
+    this.#probedMs.delete(address);
+    this.#replies.delete(address);
   }
 
-  /** Takes note of late answers. */
+  /** Reads and records all pending ARP replies. */
   collect(): void {
-    const answers = this.#withSocket((socket) => socket.receive()) ?? [];
-    for (const answer of answers) {
-      if (!this.#askedMs.has(answer.address)) continue;
-      const users = this.#answers.get(answer.address) ?? new Set();
-      if (users.size < MAX_USERS) this.#answers.set(answer.address, users.add(answer.mac));
-      if (!this.#awaited.has(answer.address)) this.onLateAnswer(answer);
+    const replies = this.#withSocket((socket) => socket.receive()) ?? [];
+    for (const reply of replies) {
+      if (!this.#probedMs.has(reply.address)) continue;
+      const users = this.#replies.get(reply.address) ?? new Set();
+      if (users.size < MAX_OWNERS) this.#replies.set(reply.address, users.add(reply.mac));
+      if (!this.#awaited.has(reply.address)) this.onLateAnswer(reply);
     }
   }
 
@@ -192,42 +212,46 @@ export class AddressProbes {
   }
 
   #isKnown(address: Ip): boolean {
-    const askedMs = this.#askedMs.get(address);
-    return askedMs !== undefined && this.#deps.env.clock.nowMs() - askedMs < VALID_MS;
+    const probedMs = this.#probedMs.get(address);
+    return probedMs !== undefined && this.#deps.env.clock.nowMs() - probedMs < VALID_MS;
   }
 
-  #ask(addresses: readonly Ip[]): void {
+  #probe(addresses: readonly Ip[]): void {
     const nowMs = this.#deps.env.clock.nowMs();
     this.#used = 0;
     for (const address of addresses) {
       this.forget(address);
-      const isAsked = this.#withSocket((socket) => {
+      const isSent = this.#withSocket((socket) => {
         socket.ask(address);
         return true;
       });
-      if (isAsked === null) return;
-      this.#askedMs.set(address, nowMs);
+      if (isSent === null) return;
+      this.#probedMs.set(address, nowMs);
     }
-    for (const address of this.#askedMs.keys()) {
-      if (this.#askedMs.size <= MAX_ASKED) break;
+    for (const address of this.#probedMs.keys()) {
+      if (this.#probedMs.size <= MAX_PROBED) break;
       this.forget(address);
     }
   }
 
-  /** The bridge may have been replaced. @returns null if it does not work at all */
+  /**
+   * Calls `use` with the probe socket, reopening it once on failure in case the bridge was
+   * recreated. Returns null if both attempts fail.
+   */
   #withSocket<T>(use: (socket: ProbeSocket) => T): T | null {
     const { health } = this.#deps.env;
     for (let attempt = 1; ; attempt++) {
       try {
         this.#socket ??= this.#open();
         const result = use(this.#socket);
-        health.set(COMPLAINT, null);
+        health.set(WARNING_KEY, null);
         return result;
       } catch (error) {
         this.close();
         if (attempt === 1) continue;
-        const text = 'addresses are handed out without asking the network who uses them';
-        health.set(COMPLAINT, `${text}: ${errorText(error)}`);
+        const text =
+          'cannot send ARP probes, so addresses are allocated without checking for conflicts';
+        health.set(WARNING_KEY, `${text}: ${errorText(error)}`);
         return null;
       }
     }

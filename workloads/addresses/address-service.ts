@@ -1,9 +1,9 @@
 /**
- * Connects the allocator (ipam/) with the rest of the router. It starts before the mesh and stops
- * after it.
+ * Connects the allocator (ipam/) to the rest of the router. The service starts before the mesh and
+ * stops after it.
  *
- *   mesh ── gossip, reachable peers ──> allocator <── attach, control API
- *   book of workloads ── ended ─────────────┘
+ *    mesh ── gossip, reachable peers ──> allocator <── attach, control API
+ *    workload registry ── exits ─────────────┘
  */
 
 import { isDeepStrictEqual } from 'node:util';
@@ -33,22 +33,24 @@ import type { IpamConfig } from './options.js';
 import { formatRenumbered, type Renumbering } from './renumber.js';
 import type { IpamReportInput } from './report.js';
 
-/** Those who use addresses that no allocator gave out are asked whether they still do. */
-const STRANGERS_INTERVAL_MS = 30_000;
+/**
+ * How often to check whether unmanaged addresses, which no allocator assigned, are still in use.
+ */
+const UNMANAGED_CHECK_INTERVAL_MS = 30_000;
 
 export interface AddressServiceOptions {
   readonly config: IpamConfig;
   readonly localPeer: PeerName;
   readonly nickname: string;
   readonly dbPrefix: string;
-  /** Traffic from outside to workloads of this host keeps its source address. */
+  /** Whether external traffic to local workloads keeps its source address. */
   readonly keepSources: boolean;
 }
 
 export interface AddressServiceDeps {
   readonly env: Env;
   readonly mesh: Mesh;
-  /** null: the network has no password. */
+  /** The members' keys, or null if the network has no password. */
   readonly members: KeyBook | null;
   readonly host: HostNetwork;
   readonly hostModules: HostModules;
@@ -56,13 +58,13 @@ export interface AddressServiceDeps {
   readonly workloadStore: Pick<WorkloadStore, 'leasedAddresses'>;
   readonly store: StoredState<AddressesState>;
   readonly probes: AddressProbes;
-  /** Number of targets, including those whose names do not resolve yet. */
+  /** Returns the number of configured peers, including those whose names have not resolved yet. */
   readonly targetCount: () => number;
 }
 
 export class AddressService implements IpamControl {
   readonly defaultSubnet;
-  /** All addresses that it gives out. */
+  /** The whole allocation range. */
   readonly universe;
   readonly runner: IpamRunner;
   readonly workloads: BookRunner;
@@ -71,12 +73,12 @@ export class AddressService implements IpamControl {
   readonly #localPeer: PeerName;
   readonly #config: IpamConfig;
   #endChecks: () => void = () => {};
-  #lookedMs = 0;
-  /** Addresses in use here that others own, until their workloads have others. */
-  #strays: readonly StrandedStatus[] = [];
+  #lastUnmanagedCheckMs = 0;
+  /** Local addresses that lie in another peer's range and are waiting to be renumbered. */
+  #stranded: readonly StrandedStatus[] = [];
   #renumbering: Renumbering | null = null;
   #isRenumbering = false;
-  /** Traffic from outside to workloads of this host keeps its source address. */
+  /** Whether external traffic to local workloads keeps its source address. */
   readonly keepsSources: boolean;
 
   constructor(options: AddressServiceOptions, deps: AddressServiceDeps) {
@@ -127,9 +129,9 @@ export class AddressService implements IpamControl {
       prober: deps.probes,
       twins: deps.hostModules.twins,
     });
-    this.runner.onArrived = (strays) => {
-      this.#strays = strays;
-      if (strays.length === 0) mesh.onPending();
+    this.runner.onArrived = (stranded) => {
+      this.#stranded = stranded;
+      if (stranded.length === 0) mesh.onPending();
       else void this.#renumber();
     };
     mesh.dataHold = () => this.#dataHold();
@@ -137,23 +139,31 @@ export class AddressService implements IpamControl {
     this.workloads = workloads;
   }
 
-  /** Before the mesh starts, with the bridge in place. @throws {WeaveError} e.g. `state-newer` */
+  /**
+   * Loads the stored state and starts the allocator. Call this after the bridge is set up and
+   * before the mesh starts.
+   * @throws {WeaveError} If the state cannot be loaded, for example `state-newer`.
+   */
   async start(): Promise<void> {
     const { mesh, host, hostModules, workloads } = this.#deps;
     const { scheduler } = this.#deps.env;
     const snapshot = this.#store.load();
-    const filed = filedHolders(snapshot, this.#deps.workloadStore.leasedAddresses());
-    const { claims, ports } = await findPreClaims(host, filed, hostModules.twins);
+    const storedOwners = filedHolders(snapshot, this.#deps.workloadStore.leasedAddresses());
+    const { claims, ports } = await findPreClaims(host, storedOwners, hostModules.twins);
     this.runner.start(snapshot, claims, mesh.registerChannel(this.runner.channel));
     workloads.use({ addresses: this.runner });
     const watched = this.runner.list().filter((holder) => holder.watched);
     await workloads.begin(new Map(watched.map(({ ident }) => [ident, ports.get(ident) ?? null])));
-    // Deferred, since the mesh calls this while it is changing its own state.
+    // Defer the call, because the mesh invokes this callback in the middle of updating its own
+    // state.
     mesh.onPeersChanged(() => setImmediate(() => this.runner.handlePeersChanged()));
-    this.#endChecks = scheduler.every(5000, 'addresses in use', () => this.#check());
+    this.#endChecks = scheduler.every(5000, 'address check', () => this.#check());
   }
 
-  /** If a container seems dead, its engine is asked: news of its start may come a moment late. */
+  /**
+   * Verifies that the workload is running, and starts tracking it. If it appears to have exited,
+   * the container engine is queried, because its start event may be delayed.
+   */
   async expectRunning(ident: string): Promise<void> {
     const { workloads } = this;
     const { engines } = this.#deps.hostModules;
@@ -168,7 +178,7 @@ export class AddressService implements IpamControl {
     workloads.expect(ident);
   }
 
-  /** Once workloads can be changed; what waits for it is done now. */
+  /** Enables renumbering once workloads can be reconfigured, and performs any that is pending. */
   async renumberWith(renumbering: Renumbering): Promise<void> {
     this.#renumbering = renumbering;
     await this.#renumber();
@@ -188,36 +198,38 @@ export class AddressService implements IpamControl {
 
   async stop(): Promise<void> {
     this.#endChecks();
-    this.#keepRange();
+    this.#saveRange();
     await this.runner.stop();
     await this.#store.close();
   }
 
   #dataHold(): string | null {
-    // Others may have arrived meanwhile, without any: the last one still has its old address.
-    const isBusy = this.#isRenumbering || this.#strays.length > 0;
-    if (isBusy) return 'workloads here get other addresses first';
-    return this.runner.isArriving ? 'addresses are compared first' : null;
+    // Check both, because a later merge can clear the list while a workload is still being
+    // renumbered.
+    const isBusy = this.#isRenumbering || this.#stranded.length > 0;
+    if (isBusy) return 'local workloads are being renumbered';
+    return this.runner.isArriving ? 'the address conflict check is in progress' : null;
   }
 
   async #renumber(): Promise<void> {
     if (this.#renumbering === null || this.#isRenumbering) return;
     this.#isRenumbering = true;
-    // Others may come meanwhile, if this host is alone again and meets somebody else.
-    while (this.#strays.length > 0) {
-      const strays = this.#strays;
+    // Loop, because this host may merge with another network while renumbering is in progress.
+    while (this.#stranded.length > 0) {
+      const stranded = this.#stranded;
       const { duplicates } = this.runner.status();
       const taken = new Set(duplicates.map(({ cidr }) => formatIpv4(cidr.address)));
-      await this.#renumbering.replace(strays, taken);
-      if (this.#strays === strays) this.#strays = [];
+      await this.#renumbering.replace(stranded, taken);
+      if (this.#stranded === stranded) this.#stranded = [];
     }
     this.#isRenumbering = false;
     this.#deps.mesh.onPending();
   }
 
   /**
-   * At a start, addresses are allocated to whoever has them. One that was set by hand, as that of a
-   * virtual router, may since have moved to another host, where it was found in the same way.
+   * Releases duplicate addresses that are no longer configured locally. Addresses found at startup
+   * are claimed automatically, and a manually configured one, such as a VRRP address, may since
+   * have moved to another host.
    */
   async #releaseMoved(): Promise<void> {
     const { duplicates } = this.runner.status();
@@ -236,16 +248,16 @@ export class AddressService implements IpamControl {
     }
   }
 
-  async #lookForStrangers(): Promise<void> {
+  async #checkUnmanaged(): Promise<void> {
     const { probes } = this.#deps;
     const { clock } = this.#deps.env;
     probes.collect();
-    if (clock.nowMs() - this.#lookedMs < STRANGERS_INTERVAL_MS) return;
-    this.#lookedMs = clock.nowMs();
+    if (clock.nowMs() - this.#lastUnmanagedCheckMs < UNMANAGED_CHECK_INTERVAL_MS) return;
+    this.#lastUnmanagedCheckMs = clock.nowMs();
     await this.runner.lookForStrangers((address) => probes.usersOf(address));
   }
 
-  #keepRange(): void {
+  #saveRange(): void {
     const { store } = this.#deps;
     const isUsed = this.runner.list().some(({ ident }) => ident !== EXPOSE_IDENT);
     const range = keptRange(this.#config, isUsed);
@@ -253,12 +265,13 @@ export class AddressService implements IpamControl {
   }
 
   async #check(): Promise<void> {
-    this.#keepRange();
+    this.#saveRange();
     await this.#releaseMoved();
-    await this.#lookForStrangers();
+    await this.#checkUnmanaged();
     if (!this.keepsSources) return;
     const own = this.runner.status().entries.filter(({ peer }) => peer === this.#localPeer);
-    // No entry wraps around the end of the address space: such a range has two entries.
+    // Ring entries never wrap around the end of the address space, because such a range is split in
+    // two.
     const { host, hostModules } = this.#deps;
     const ranges = own.flatMap(({ token, size }) => {
       const ends = [token, token + size - 1].map((end) => {

@@ -1,4 +1,4 @@
-/** Which addresses are in use on this host, whoever has set them. */
+/** Finds the overlay addresses that are in use on this host, regardless of who configured them. */
 
 import { type Cidr, type Ip, parseCidr } from '../../core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../core/ipv4.js';
@@ -13,14 +13,18 @@ export type InspectedHost = Pick<HostNetwork, 'bridgeState' | 'attachments'> & {
   readonly portSecurity: Pick<PortSecurity, 'addressesByPort'>;
 };
 
-type Filed = ReadonlyMap<Ip, { readonly ident: string; readonly watched: boolean }>;
+type StoredOwners = ReadonlyMap<Ip, { readonly ident: string; readonly watched: boolean }>;
 
 /**
- * @param snapshot of the allocator; null: it has lost it.
- * @param leased `a.b.c.d/n` of container engines. They keep those of stopped containers, too, so
- *   the end of a container must not free them.
+ * Returns the stored owner of each address.
+ * @param snapshot The allocator's stored state, or null if there is none.
+ * @param leased The CIDRs leased to container engines. Engines keep the addresses of stopped
+ *   containers, so these are not released when a container exits.
  */
-export const filedHolders = (snapshot: IpamSnapshot | null, leased: readonly string[]): Filed =>
+export const filedHolders = (
+  snapshot: IpamSnapshot | null,
+  leased: readonly string[],
+): StoredOwners =>
   new Map([
     ...leased.map((text): [Ip, { ident: string; watched: boolean }] => {
       const { address } = parseCidr(text);
@@ -35,15 +39,16 @@ export const filedHolders = (snapshot: IpamSnapshot | null, leased: readonly str
   ]);
 
 /**
- * Finds the addresses that are in use on this host at the start: those of the bridge and of
- * everything attached to it. Workloads may be able to give themselves addresses, and must not take
- * those of others by that, nor the whole range: a pod has the addresses that its port lets through,
- * any other workload at most as many unfiled ones as can be attached.
- * @param filed holders by address, as the allocator stored them; they win over what the host tells.
+ * Finds the addresses in use on the bridge and its workloads at startup, so that they can be
+ * claimed. A workload that can configure its own addresses must not be able to take another's
+ * address or exhaust the range. A pod is therefore limited to the addresses that port security
+ * allows, and any other workload to `MAX_WORKLOAD_ADDRESSES` unrecorded addresses.
+ * @param storedOwners The stored owner of each address, which takes precedence over what is found
+ *   on the host.
  */
 export async function findPreClaims(
   host: InspectedHost,
-  filed: Filed,
+  storedOwners: StoredOwners,
   twins: Ipv6Twins,
 ): Promise<{ readonly claims: PreClaim[]; readonly ports: ReadonlyMap<string, string> }> {
   const claims: PreClaim[] = [];
@@ -54,17 +59,17 @@ export async function findPreClaims(
   }
   const attachments = await host.attachments();
   const present = new Set(attachments.map(({ ident }) => ident));
-  const ofPods = host.portSecurity.addressesByPort();
+  const podAddresses = host.portSecurity.addressesByPort();
   for (const { ident: found, portName, cidrs } of attachments) {
-    const allowed = ofPods.get(portName)?.map((address) => twins.ipv4Of(address));
-    let unfiled = 0;
+    const allowed = podAddresses.get(portName)?.map((address) => twins.ipv4Of(address));
+    let unrecorded = 0;
     for (const cidr of addressesIn(cidrs)) {
       if (allowed?.includes(cidr.address) === false) continue;
-      const holder = filed.get(cidr.address);
-      // virtual-machines/ allocates what is used there, under another identifier.
-      if (holder === undefined && !isOwnPort(portName)) continue;
-      if (holder === undefined && ++unfiled > MAX_WORKLOAD_ADDRESSES) continue;
-      const { ident, watched } = holder ?? { ident: found, watched: true };
+      const owner = storedOwners.get(cidr.address);
+      // workloads/vms/ claims the addresses on external ports under a different ID.
+      if (owner === undefined && !isOwnPort(portName)) continue;
+      if (owner === undefined && ++unrecorded > MAX_WORKLOAD_ADDRESSES) continue;
+      const { ident, watched } = owner ?? { ident: found, watched: true };
       if (ident !== found && present.has(ident)) continue;
       claims.push({ ident, cidr: toIpv4Cidr(cidr), watched });
       ports.set(ident, portName);
@@ -73,7 +78,10 @@ export async function findPreClaims(
   return { claims, ports };
 }
 
-/** The addresses that interfaces on this host have now, as the allocator knows them, by holder. */
+/**
+ * Returns the addresses currently configured on this host's interfaces, by owner, in the
+ * allocator's IPv4 form.
+ */
 export async function findUsed(
   host: Pick<HostNetwork, 'bridgeState' | 'attachments'>,
   twins: Ipv6Twins,
@@ -89,8 +97,8 @@ export async function findUsed(
 }
 
 /**
- * @returns those that their holder here has no longer. A holder without an interface may use them
- *   elsewhere, or is about to start.
+ * Returns the allocated addresses that are no longer on their owner's interface. Owners without an
+ * interface are skipped, because they may be about to start or may use the address elsewhere.
  */
 export function leftAddresses(
   held: readonly { readonly ident: string; readonly cidr: Cidr }[],

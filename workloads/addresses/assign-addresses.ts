@@ -1,12 +1,12 @@
 /**
- * Attaches workloads, and exposes this host, with addresses as users ask for them. Coordinates the
+ * Assigns the requested addresses when a workload is attached or the host is exposed. It
+ * coordinates the allocator and the host network, and rolls one back if the other fails.
  * allocator and the host's network: when one fails, the other is rolled back.
  *
  *   attach, expose: identify workload ─> allocate or claim ─> interface
  *   detach, hide:   identify workload ─> interface ─> release
- *
- * Exact addresses also work while the allocator is off. An IPv6 address stands for the IPv4 address
- * that the allocator knows, and says that the interface gets this one only.
+ * Specific addresses also work if IPAM is disabled. An IPv6 address is tracked as its corresponding
+ * IPv4 address, and requests an IPv6-only interface.
  * Source: docs/reference/cli.md 3, 4.
  */
 import type { Env } from '../../core/env.js';
@@ -28,7 +28,7 @@ import type { AddressService } from './address-service.js';
 
 export interface AddressingDeps {
   readonly env: Env;
-  /** null: off. */
+  /** The address service, or null if IPAM is disabled. */
   readonly ipam: Pick<AddressService, 'defaultSubnet' | 'runner'> | null;
   readonly host: HostNetwork;
   readonly weaveAttach: WeaveAttach;
@@ -37,20 +37,20 @@ export interface AddressingDeps {
   readonly twins: Ipv6Twins;
 }
 
-interface Holder {
+interface AddressOwner {
   readonly ident: string;
   readonly watched: boolean;
-  /** What it has already. */
+  /** The addresses that the owner already has. */
   readonly addresses: readonly Cidr[];
 }
 
-/** A workload with the addresses that it got or lost. */
+/** A workload and the addresses that were added to or removed from it. */
 export interface ChangedWorkload {
-  /** Its line in the book. */
+  /** The workload's ID in the registry. */
   readonly id: string;
-  /** `a.b.c.d/n` */
+  /** The affected addresses, in CIDR notation. */
   readonly cidrs: readonly string[];
-  /** It has lost its interface with them. */
+  /** Whether these were the workload's last addresses, so that its interface was removed too. */
   readonly isLast: boolean;
 }
 
@@ -58,47 +58,55 @@ type ObtainOptions = RequestOptions & { readonly anycast?: boolean };
 
 export class Addressing {
   readonly #deps: AddressingDeps;
-  /** Serialises attach and detach of one identifier. BOUNDED by the connections of the API. */
+  /**
+   * Serialises attach and detach operations per workload. BOUNDED by the number of API connections.
+   */
   readonly #queue = new SerialQueue();
 
   constructor(deps: AddressingDeps) {
     this.#deps = deps;
   }
 
-  /** @returns the addresses as they are on the workload now. @throws {RequestError} */
+  /**
+   * Obtains the requested addresses and attaches the workload with them.
+   * @throws {RequestError} If the target or an address is invalid or unavailable.
+   */
   async attach(
     target: string,
-    words: readonly string[],
+    args: readonly string[],
     options: AttachOptions & RequestOptions,
   ): Promise<ChangedWorkload> {
     const { host, weaveAttach, workloads } = this.#deps;
     const { log } = this.#deps.env;
-    const wanted = this.#parse(words);
+    const wanted = this.#parse(args);
     const { id, portName, addresses } = await workloads.identify(target);
-    const holder = { ident: id, watched: true, addresses };
+    const owner = { ident: id, watched: true, addresses };
     workloads.expect(id, addresses.length === 0 ? null : portName);
-    const cidrs = await this.#withAddresses(wanted, holder, options, async (cidrs) => {
+    const cidrs = await this.#withAddresses(wanted, owner, options, async (cidrs) => {
       const attached = await weaveAttach.attach(target, cidrs, options);
       workloads.expect(id, portName);
       for (const clash of host.routes.clashes(attached)) {
-        log.warn('attached address conflicts with a route of this host', { target, clash });
+        log.warn('attached address conflicts with a host route', { target, clash });
       }
       return attached;
     });
     return { id, cidrs, isLast: false };
   }
 
-  /** @returns the addresses that were removed. @throws {RequestError} */
-  async detach(target: string, words: readonly string[]): Promise<ChangedWorkload> {
+  /**
+   * Removes addresses from a workload and releases them. Returns the removed addresses.
+   * @throws {RequestError} If the workload has none of the addresses.
+   */
+  async detach(target: string, args: readonly string[]): Promise<ChangedWorkload> {
     const { weaveAttach, workloads } = this.#deps;
-    const wanted = this.#parse(words);
+    const wanted = this.#parse(args);
     const { id } = await workloads.identify(target);
     return await this.#queue.run(id, async () => {
-      // Only now: an attach may have been under way.
+      // Read the addresses inside the queue, because an attach may have been in progress.
       const { addresses, isHalfAttached } = await workloads.identify(target);
       const chosen = this.#choose(wanted, addresses);
       const left = this.#leftOver(wanted, id, chosen);
-      // An empty list removes all addresses, and the interface.
+      // Passing an empty list would remove all addresses and the interface.
       const isPresent = chosen.length > 0 || isHalfAttached;
       const removed = isPresent ? await weaveAttach.detach(target, chosen.map(formatCidr)) : [];
       if (removed.length === 0 && left.length === 0 && !isHalfAttached) {
@@ -114,25 +122,31 @@ export class Addressing {
     });
   }
 
-  /** @returns the addresses, now on the bridge. @throws {RequestError} */
+  /**
+   * Obtains the requested addresses, adds them to the bridge and returns them.
+   * @throws {RequestError} If an address is invalid or unavailable.
+   */
   async expose(
-    words: readonly string[],
+    args: readonly string[],
     options: ExposeOptions & RequestOptions,
   ): Promise<readonly string[]> {
     const { host } = this.#deps;
-    const wanted = this.#parse(words);
+    const wanted = this.#parse(args);
     const addresses = host.exposures().map(({ cidr }) => parseCidr(cidr));
-    const holder = { ident: EXPOSE_IDENT, watched: false, addresses };
-    return await this.#withAddresses(wanted, holder, options, async (cidrs) => {
+    const owner = { ident: EXPOSE_IDENT, watched: false, addresses };
+    return await this.#withAddresses(wanted, owner, options, async (cidrs) => {
       for (const cidr of cidrs) await host.expose(cidr, options);
       return cidrs;
     });
   }
 
-  /** @returns the addresses that are no longer exposed, including those that were not before. */
-  async hide(words: readonly string[]): Promise<readonly string[]> {
+  /**
+   * Removes addresses from the bridge and releases them. The result includes addresses that were
+   * not exposed.
+   */
+  async hide(args: readonly string[]): Promise<readonly string[]> {
     const { host } = this.#deps;
-    const wanted = this.#parse(words);
+    const wanted = this.#parse(args);
     return await this.#queue.run(EXPOSE_IDENT, async () => {
       const present = host.exposures().map(({ cidr }) => parseCidr(cidr));
       const chosen = this.#choose(wanted, present);
@@ -143,8 +157,8 @@ export class Addressing {
     });
   }
 
-  #parse(words: readonly string[]): readonly AddressArgument[] {
-    const wanted = parseAddressArguments(words);
+  #parse(args: readonly string[]): readonly AddressArgument[] {
+    const wanted = parseAddressArguments(args);
     for (const argument of wanted) {
       const cidr = argument.kind === 'exact' ? argument.cidr : argument.subnet;
       const ipv4 = cidr && this.#deps.twins.expectIpv4Of(cidr);
@@ -162,12 +176,12 @@ export class Addressing {
   }
 
   /**
-   * Obtains addresses, which may take long, and uses them; if that fails, new ones are given back.
-   * Only the second half is serialised, so that a detach never waits for an allocation.
+   * Obtains addresses and passes them to `use`. Newly allocated addresses are released on failure.
+   * Only `use` is serialised, so that a detach never waits for a slow allocation.
    */
   async #withAddresses(
     wanted: readonly AddressArgument[],
-    holder: Holder,
+    owner: AddressOwner,
     options: ObtainOptions,
     use: (cidrs: readonly string[]) => Promise<readonly string[]>,
   ): Promise<readonly string[]> {
@@ -175,37 +189,40 @@ export class Addressing {
     try {
       const cidrs: Cidr[] = [];
       for (const argument of wanted) {
-        const got = await this.#obtain(argument, holder, options);
+        const got = await this.#obtain(argument, owner, options);
         if (got.fresh) fresh.push(got.cidr);
         if (!cidrs.some(({ address }) => address === got.cidr.address)) cidrs.push(got.cidr);
       }
-      return await this.#queue.run(holder.ident, () => {
-        this.#assertHeld(holder.ident, cidrs);
+      return await this.#queue.run(owner.ident, () => {
+        this.#assertHeld(owner.ident, cidrs);
         return use(cidrs.map(formatCidr));
       });
     } catch (error) {
-      for (const cidr of fresh) this.#deps.ipam?.runner.giveBack(holder.ident, cidr);
+      for (const cidr of fresh) this.#deps.ipam?.runner.giveBack(owner.ident, cidr);
       throw error;
     }
   }
 
-  /** A detach may have released them in the meantime. @throws {RequestError} `address-released` */
+  /**
+   * Verifies that a concurrent detach has not released the addresses.
+   * @throws {RequestError} `address-released` if it has.
+   */
   #assertHeld(ident: string, cidrs: readonly Cidr[]): void {
     const { ipam } = this.#deps;
     const lost = cidrs.find(
       ({ address }) => ipam !== null && ipam.runner.holderOf(address) !== ident,
     );
     if (lost === undefined) return;
-    const text = `${formatCidr(lost)} was released by another request at the same time; try again`;
+    const text = `${formatCidr(lost)} was released by a concurrent request; try again`;
     throw new RequestError('address-released', text, 409);
   }
 
-  async #obtain(argument: AddressArgument, holder: Holder, options: ObtainOptions) {
+  async #obtain(argument: AddressArgument, owner: AddressOwner, options: ObtainOptions) {
     const { ipam, probes } = this.#deps;
-    const { ident, watched, addresses } = holder;
+    const { ident, watched, addresses } = owner;
     if (argument.kind === 'any') {
       const { subnet } = argument;
-      // #parse refuses this kind while the allocator is off.
+      // `#parse` rejects this kind of argument if IPAM is disabled.
       return await (ipam as AddressService).runner.allocate({ ident, subnet, watched }, options);
     }
     const { cidr } = argument;
@@ -215,24 +232,27 @@ export class Addressing {
       if (isUnused) await probes.expectUnused(cidr);
       return { cidr, fresh: false };
     }
-    // Optimistic: users who choose an address themselves do not wait for other peers to agree.
+    // Claim optimistically, so that a request for a specific address does not wait for other peers.
     const request = { ident, cidr, watched, optimistic: true, anycast };
     return { cidr, fresh: await ipam.runner.claim(request, { ...options, isUnused }) };
   }
 
-  /** Whether the allocator knows them as one. */
+  /** Returns whether two addresses map to the same IPv4 address in the allocator. */
   #isSame(a: Ip, b: Ip): boolean {
     const { twins } = this.#deps;
     return twins.ipv4Of(a) === twins.ipv4Of(b);
   }
 
-  /** @returns the present addresses that are meant, and all exact ones, present or not. */
+  /**
+   * Returns the addresses that the arguments select. Specific addresses are included even if they
+   * are not configured.
+   */
   #choose(wanted: readonly AddressArgument[], present: readonly Cidr[]): Cidr[] {
     const { ipam, twins } = this.#deps;
     const chosen = new Map<string, Cidr>();
     for (const argument of wanted) {
       if (argument.kind === 'exact') {
-        // An interface has both addresses by one name.
+        // An IPv4 address and its derived IPv6 address are both identified by the IPv4 form.
         const name = formatCidr(twins.expectIpv4Of(argument.cidr));
         const cidr = present.find((one) => formatCidr(twins.expectIpv4Of(one)) === name);
         chosen.set(name, cidr ?? argument.cidr);
@@ -249,15 +269,15 @@ export class Addressing {
     return [...chosen.values()];
   }
 
-  /** @returns addresses that the identifier holds but that are on no interface. */
+  /** Returns the addresses that are allocated to `ident` but not configured on any interface. */
   #leftOver(wanted: readonly AddressArgument[], ident: string, chosen: readonly Cidr[]): Cidr[] {
     const { ipam, twins } = this.#deps;
     if (ipam === null) return [];
-    const filed = wanted.flatMap((argument) =>
+    const allocated = wanted.flatMap((argument) =>
       argument.kind === 'any' ? ipam.runner.lookup(ident, argument.subnet) : [],
     );
     const seen = new Set(chosen.map(({ address }) => twins.ipv4Of(address)));
-    return filed.filter(({ address }) => {
+    return allocated.filter(({ address }) => {
       const isNew = !seen.has(address);
       seen.add(address);
       return isNew;
@@ -265,17 +285,18 @@ export class Addressing {
   }
 
   /**
-   * The bridge may have an address with two prefixes, e.g. after a change of the network's size. It
-   * stays allocated until both have gone. @param before addresses of the interface.
+   * Releases the removed addresses. An address stays allocated while the interface still has it
+   * with another prefix length, as can happen after the subnet is resized.
+   * @param before The interface's addresses before the removal.
    */
   async #release(removed: readonly Cidr[], before: readonly Cidr[]): Promise<void> {
     const runner = this.#deps.ipam?.runner;
     const gone = new Set(removed.map(formatCidr));
     const left = before.filter((cidr) => !gone.has(formatCidr(cidr)));
     for (const { address } of removed) {
-      const holder = runner?.holderOf(address) ?? null;
+      const owner = runner?.holderOf(address) ?? null;
       const isKept = left.some((cidr) => cidr.address === address);
-      if (holder !== null && !isKept) await runner?.free(holder, address);
+      if (owner !== null && !isKept) await runner?.free(owner, address);
     }
   }
 }

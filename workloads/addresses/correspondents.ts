@@ -1,4 +1,4 @@
-/** With whom this host talks over the networks that it has without us. */
+/** Finds the remote addresses that this host currently communicates with. */
 import { readFileSync } from 'node:fs';
 import { isIPv4 } from 'node:net';
 import { type Ip, ipFromBytes, parseIp } from '../../core/ip.js';
@@ -6,14 +6,15 @@ import { nameServersOf } from '../../dns/resolv-conf.js';
 
 const TABLES = ['/proc/self/net/tcp', '/proc/self/net/tcp6'];
 const ESTABLISHED = '01';
-/** Of IPv4 addresses in the table of IPv6, in the order of this machine. */
+/** The prefix of an IPv4-mapped address in /proc/net/tcp6, in little-endian word order. */
 const MAPPED = '0000000000000000FFFF0000';
 
-/** systemd-resolved keeps those that it asks in the second one. */
+/** Resolver configuration files. systemd-resolved lists its upstream servers in the second file. */
 const RESOLVERS = ['/etc/resolv.conf', '/run/systemd/resolve/resolv.conf'];
 
 /**
- * @returns the IPv4 addresses of its name servers, and at the other ends of its TCP connections.
+ * Returns the IPv4 addresses of the host's DNS servers and of the remote ends of its established
+ * TCP connections.
  */
 export function correspondents(
   tables: readonly string[] = TABLES.map(read),
@@ -25,7 +26,7 @@ export function correspondents(
     const [, , remote = '', state] = line.trim().split(/\s+/);
     const address = remote.split(':')[0]?.replace(new RegExp(`^${MAPPED}`), '') ?? '';
     if (state !== ESTABLISHED || address.length !== 8) continue;
-    // Both processors that we run on have the lowest byte first.
+    // Both supported CPU architectures are little-endian.
     found.add(ipFromBytes(Buffer.from(address, 'hex').reverse()));
   }
   return [...found];
@@ -35,7 +36,7 @@ function read(path: string): string {
   try {
     return readFileSync(path, 'latin1');
   } catch {
-    // Without IPv6 there is no second one.
+    // Some files are optional. For example, tcp6 does not exist without IPv6.
     return '';
   }
 }

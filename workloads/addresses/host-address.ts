@@ -1,7 +1,7 @@
 /**
- * Gives this host an address on the overlay by itself, once in its life: from then on it has what
- * is stored (host/routes/exposures.ts), also nothing after `weave hide`. No start waits for it, as an
- * address may have to wait for other hosts.
+ * Automatically assigns this host an overlay address, once only. After that, the stored exposures
+ * (host/routes/exposures.ts) apply, so `weave hide` is permanent. This runs in the background,
+ * because allocation may have to wait for other hosts.
  */
 
 import type { Env } from '../../core/env.js';
@@ -13,24 +13,24 @@ import type { IpamStatus } from '../../ipam/interfaces.js';
 import { cidrSize } from '../../ipam/space/range.js';
 import type { ExposeOptions } from '../attach-control.js';
 
-/** Hosts take at most this part of the range by themselves; the rest is for workloads. */
-const SHARE_OF_HOSTS = 1 / 16;
-const COMPLAINT = 'address of this host';
-/** Where nothing is to be done, a look every five seconds will do. */
-const LOOK_EVERY = 10;
+/** The fraction of the range that hosts may take automatically. The rest is left for workloads. */
+const MAX_HOST_FRACTION = 1 / 16;
+const WARNING_KEY = 'address of this host';
+/** While idle, only every tenth check is performed, which is one every five seconds. */
+const IDLE_CHECK_RATIO = 10;
 
 export interface MeshFacts {
-  /** Peers that this router was told to connect to. */
+  /** The number of peers that this router is configured to connect to. */
   readonly targets: number;
-  /** Hosts in the mesh, this one included. */
+  /** The number of hosts in the mesh, including this one. */
   readonly hosts: number;
-  /** A neighbour runs Weave Net 2, where hosts get addresses only when they are told to. */
+  /** Whether any neighbour runs Weave Net 2, where hosts only get an address on request. */
   readonly hasOriginals: boolean;
 }
 
 export type Step =
   | { readonly kind: 'rest' }
-  /** For other hosts, one of which may own the whole range. */
+  /** Wait for other hosts to connect, because one of them may own the whole range. */
   | { readonly kind: 'wait' }
   | { readonly kind: 'take' };
 
@@ -40,7 +40,7 @@ export function nextStep(
   { targets, hosts, hasOriginals }: MeshFacts,
 ): Step {
   const size = Math.min(cidrSize(universe), cidrSize(defaultSubnet));
-  const isCrowded = hosts > size * SHARE_OF_HOSTS;
+  const isCrowded = hosts > size * MAX_HOST_FRACTION;
   if (exposures !== null || hasOriginals || isCrowded) return { kind: 'rest' };
   return { kind: targets > 0 && hosts === 1 ? 'wait' : 'take' };
 }
@@ -54,9 +54,9 @@ export interface HostAddressDeps {
     addresses: readonly string[],
     options: ExposeOptions & { readonly signal: AbortSignal },
   ) => Promise<readonly string[]>;
-  /** Addresses of hosts that this one talks to over other networks. */
+  /** Returns the remote addresses that this host currently communicates with. */
   readonly correspondents: () => readonly Ip[];
-  /** Decides for good that this host gets none by itself. */
+  /** Permanently disables automatic address assignment on this host. */
   readonly renounce: () => void;
 }
 
@@ -64,25 +64,25 @@ export class HostAddress {
   readonly #deps: HostAddressDeps;
   readonly #end = new AbortController();
   #step: Step = { kind: 'wait' };
-  #rests = 0;
+  #idleChecks = 0;
 
   constructor(deps: HostAddressDeps) {
     this.#deps = deps;
-    deps.env.health.set(COMPLAINT, null);
+    deps.env.health.set(WARNING_KEY, null);
   }
 
-  /** Why this host got no address in this run, in a sentence. */
+  /** The reason why no address was assigned in this run, or null. */
   get fault(): string | null {
-    return this.#deps.env.health.of(COMPLAINT)[0] ?? null;
+    return this.#deps.env.health.of(WARNING_KEY)[0] ?? null;
   }
 
-  /** This host will have an address in a moment, or as soon as others can be reached. */
+  /** Whether an address is about to be assigned, or will be once other hosts are reachable. */
   get isComing(): boolean {
     return this.#deps.exposures() === null && this.#step.kind !== 'rest';
   }
 
   start(): void {
-    this.#deps.env.scheduler.every(500, 'the address of this host', () => this.check());
+    this.#deps.env.scheduler.every(500, 'host address assignment', () => this.check());
   }
 
   stop(): void {
@@ -92,23 +92,24 @@ export class HostAddress {
   async check(): Promise<void> {
     const { exposures, ipam, mesh, expose } = this.#deps;
     if (this.#end.signal.aborted) return;
-    if (this.#step.kind === 'rest' && ++this.#rests % LOOK_EVERY !== 0) return;
+    if (this.#step.kind === 'rest' && ++this.#idleChecks % IDLE_CHECK_RATIO !== 0) return;
     this.#step = nextStep(exposures(), ipam(), mesh());
     if (this.#step.kind !== 'take' || this.#findsConflict(ipam())) return;
     const options = { masquerade: false, automatic: true, signal: this.#end.signal };
     try {
       await expose([], options);
     } catch (error) {
-      // The way to the rest of the world is in the range.
+      // The range conflicts with one of the host's routes, such as its default gateway.
       if (errorCode(error) !== 'network-taken') throw error;
-      this.#renounce(errorText(error));
+      this.#giveUp(errorText(error));
     }
     this.#step = { kind: 'rest' };
   }
 
   /**
-   * With an address of the range, everything for it goes to the overlay. Where the range was chosen
-   * without a thought of the networks behind the default route, that may cut off the administrator.
+   * Gives up and returns true if the host is communicating with an external address inside the
+   * default subnet. An overlay address would divert that traffic to the bridge, which could
+   * disconnect the administrator.
    */
   #findsConflict(status: IpamStatus): boolean {
     const defaultSubnet = toCidr(status.defaultSubnet);
@@ -116,17 +117,16 @@ export class HostAddress {
     const lost = correspondents().find((address) => cidrContains(defaultSubnet, address));
     if (lost === undefined) return false;
     const network = formatCidr(defaultSubnet);
-    this.#renounce(
-      `it talks to ${lost}, which it would then look for there, since ${network} contains ` +
-        'it. Give all hosts another --ipalloc-range',
+    this.#giveUp(
+      `${lost} is in use on the underlay and is within ${network}. Set a different --ipalloc-range on all hosts`,
     );
     return true;
   }
 
-  #renounce(why: string): void {
+  #giveUp(why: string): void {
     const { renounce } = this.#deps;
     const { health } = this.#deps.env;
-    health.set(COMPLAINT, `this host gets no address on the overlay by itself: ${why}`);
+    health.set(WARNING_KEY, `not assigning an overlay address to this host: ${why}`);
     renounce();
     this.#step = { kind: 'rest' };
   }

@@ -2,18 +2,21 @@
 import type { Cidr } from '../../core/ip.js';
 import type { IpamRunner } from '../../ipam/io/runner.js';
 
-/** Calls reject with `RequestError` for errors that the client can correct. */
+/**
+ * The allocator operations used by the API. Errors that the client can correct are reported as
+ * `RequestError`.
+ */
 export interface IpamControl {
   readonly defaultSubnet: Cidr;
-  /** Traffic from outside to workloads of this host keeps its source address. */
+  /** Whether external traffic to local workloads keeps its source address. */
   readonly keepsSources: boolean;
   readonly runner: Pick<
     IpamRunner,
     'allocate' | 'claim' | 'explain' | 'free' | 'freeAll' | 'list' | 'lookup' | 'prime'
   >;
   /**
-   * The identifier is that of a workload, whose addresses are released when it has ended.
-   * @throws {RequestError} `ipam-cancelled` if it does not run
+   * Starts tracking `ident` as a workload, so that its addresses are released when it exits.
+   * @throws {RequestError} `ipam-cancelled` if the workload is not running.
    */
   expectRunning(ident: string): Promise<void>;
 }

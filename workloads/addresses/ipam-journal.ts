@@ -1,10 +1,10 @@
 /**
- * Journal of the changes to the allocator's state since the last snapshot. Each change is one line,
- * appended by one synchronous write. The checksum of a line also covers the checksum before it, so
- * that truncated, changed, missing and moved lines are detected.
+ * A journal of changes to the allocator's state since the last snapshot. Each change is one line,
+ * appended with a single synchronous write. Checksums are chained, so truncated, modified, missing
+ * and reordered lines are all detected.
  *
- *   sum {"schema":2,"base":ID of the snapshot,"after":ID of the snapshot before it}
- *   sum {"head":{ring, …},"set":[holders],"gone":[identifiers]}     absent keys: unchanged
+ *    sum {"schema":2,"base":SNAPSHOT_ID,"after":PREVIOUS_SNAPSHOT_ID}
+ *    sum {"head":{ring, …},"set":[owners],"gone":[IDs]}     omitted keys are unchanged
  */
 import { createHash } from 'node:crypto';
 import { constants } from 'node:fs';
@@ -28,7 +28,7 @@ const FLAGS =
 const headerSchema = z.object({
   schema: z.number(),
   base: z.string(),
-  /** That snapshot with all its changes is the snapshot `base`. */
+  /** The ID of the previous snapshot. Applying its changes to it yields the snapshot `base`. */
   after: z.string().nullable(),
 });
 const changeSchema = z.object({
@@ -46,17 +46,21 @@ export interface JournalReading {
   /** The snapshot with all complete changes applied. */
   readonly snapshot: IpamSnapshot;
   readonly changes: number;
-  /** Why reading stopped before the end. `torn`: the last write was interrupted. */
+  /**
+   * The reason why reading stopped early, or null. `torn` means that the last write was
+   * interrupted.
+   */
   readonly fault: 'torn' | 'damaged' | null;
   readonly why: string;
 }
 
 /**
- * @param text the journal
- * @param base id of `snapshot`. A journal for another snapshot is older and is ignored.
- * @param link what of the journal must be `base`: `after` if the snapshot of the journal is lost
- * and
- *   `snapshot` is the one before it with all its changes.
+ * Replays a journal on top of a snapshot. A journal that belongs to a different snapshot is
+ * ignored.
+ * @param text The contents of the journal.
+ * @param base The ID of `snapshot`.
+ * @param link The header field that must equal `base`. Use `after` to recover from the previous
+ *   snapshot when the journal's own snapshot is lost.
  */
 export function readJournal(
   text: string,
@@ -67,7 +71,7 @@ export function readJournal(
   const lines = text.split('\n');
   const rest = lines.pop() as string;
   const owned = new Map(snapshot.owned.map((holding) => [holding.ident, holding]));
-  let head: SnapshotHead = headOf(snapshot);
+  let head: SnapshotHead = snapshotHead(snapshot);
   let sum = '';
   let changes = 0;
   const result = (fault: JournalReading['fault'], why: string): JournalReading => ({
@@ -79,7 +83,7 @@ export function readJournal(
   for (const [index, line] of lines.entries()) {
     const json = line.slice(SUM_LENGTH + 1);
     const isLast = index === lines.length - 1 && rest === '';
-    const expected = sumOf(sum, json);
+    const expected = chainedChecksum(sum, json);
     if (line.slice(0, SUM_LENGTH + 1) !== `${expected} `) {
       return result(isLast ? 'torn' : 'damaged', `line ${index + 1}: checksum mismatch`);
     }
@@ -101,7 +105,10 @@ export function readJournal(
   return result(rest === '' ? null : 'torn', 'the last line is incomplete');
 }
 
-/** Writes a journal. Must not be used after an error; earlier changes remain intact. */
+/**
+ * Appends changes to a journal file. An instance must not be used after an error, but earlier
+ * changes remain intact.
+ */
 export class IpamJournal {
   readonly #file: FileHandle;
   #sum = '';
@@ -112,9 +119,9 @@ export class IpamJournal {
   }
 
   /**
-   * Creates an empty journal, replacing any other.
-   * @param base id of the snapshot that the changes belong to
-   * @param after id of the one before it
+   * Creates an empty journal, replacing any existing file.
+   * @param base The ID of the snapshot that the changes apply to.
+   * @param after The ID of the previous snapshot.
    */
   static async create(path: string, base: string, after: string | null): Promise<IpamJournal> {
     const journal = new IpamJournal(await open(path, FLAGS, 0o600));
@@ -133,7 +140,7 @@ export class IpamJournal {
     return this.#bytes;
   }
 
-  /** Resolves when the change is durable. */
+  /** Appends a change, and resolves once it is on disk. */
   async append({ head, holders }: IpamChange): Promise<void> {
     const set: Holding[] = [];
     const gone: string[] = [];
@@ -154,18 +161,18 @@ export class IpamJournal {
 
   async #append(value: object): Promise<void> {
     const json = JSON.stringify(value);
-    const sum = sumOf(this.#sum, json);
+    const sum = chainedChecksum(this.#sum, json);
     const line = Buffer.from(`${sum} ${json}\n`);
     const { bytesWritten } = await this.#file.write(line);
-    if (bytesWritten !== line.length) throw new Error('incomplete write');
+    if (bytesWritten !== line.length) throw new Error('incomplete write to the IPAM journal');
     this.#sum = sum;
     this.#bytes += line.length;
   }
 }
 
-function headOf({ owned: _, ...head }: IpamSnapshot): SnapshotHead {
+function snapshotHead({ owned: _, ...head }: IpamSnapshot): SnapshotHead {
   return head;
 }
 
-const sumOf = (before: string, json: string): string =>
+const chainedChecksum = (before: string, json: string): string =>
   createHash('sha256').update(before).update(json).digest('hex').slice(0, SUM_LENGTH);

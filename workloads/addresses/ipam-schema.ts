@@ -11,7 +11,7 @@ const peerName = z
 const cidr = z.tuple([u32, z.number().int().min(0).max(32)]);
 
 export type Holding = IpamSnapshot['owned'][number];
-/** Everything except the holdings. */
+/** The part of a snapshot that excludes the allocated addresses. */
 export type SnapshotHead = Omit<IpamSnapshot, 'owned'>;
 
 export const holdingSchema = z.object({
@@ -42,7 +42,7 @@ export const headSchema = z.object({
 });
 
 export interface StoredSnapshot extends IpamSnapshot {
-  /** Links the journal to this snapshot. */
+  /** A unique ID that links the journal to this snapshot. */
   readonly id: string;
 }
 

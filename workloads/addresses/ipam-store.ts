@@ -1,12 +1,13 @@
 /**
- * Stores the state of the allocator: owners of ranges and holders of addresses. A snapshot
- * (durable-file.ts) is followed by a journal of the changes since then (ipam-journal.ts), so that
- * most changes need only one short write.
+ * Persists the allocator's state, which consists of range ownership and allocated addresses. It is
+ * stored as a snapshot (durable-file.ts) plus a journal of later changes (ipam-journal.ts), so most
+ * changes need only one short write.
  *
- *   PREFIXipam.json  snapshot with an id     PREFIXipam.journal  that id, then change after change
+ *    PREFIXipam.json     the snapshot and its ID
+ *    PREFIXipam.journal  that ID, followed by one line per change
  *
- * A new snapshot, which makes the journal obsolete, is written at the first change after a start,
- * when the journal has become larger than the snapshot, and after a failed write.
+ * A new snapshot is written on the first change after startup, when the journal outgrows the
+ * snapshot, and after a failed write.
  */
 
 import { randomUUID } from 'node:crypto';
@@ -21,23 +22,26 @@ import type { IpamStore } from '../../ipam/io/runner.js';
 import { IpamJournal, readJournal } from './ipam-journal.js';
 import { type StoredSnapshot, snapshotSchema } from './ipam-schema.js';
 
-/** A smaller journal never causes a new snapshot. */
+/** The minimum journal size that triggers a new snapshot. */
 const MIN_LIMIT_BYTES = 256 * 1024;
 
 export class IpamFileStore implements IpamStore {
   readonly #file: DurableFile<StoredSnapshot>;
   readonly #journalPath: string;
   readonly #log: Logger;
-  /** null: the next change is written as a snapshot. */
+  /** The open journal, or null if the next change must be written as a snapshot. */
   #journal: IpamJournal | null = null;
-  /** The loaded state, if it includes changes from the journal. */
+  /** The loaded state if it includes changes from the journal, or null. */
   #merged: IpamSnapshot | null = null;
   #limitBytes = MIN_LIMIT_BYTES;
-  /** Of the snapshot in place. */
+  /** The ID of the current snapshot. */
   #id: string | null = null;
   readonly #previousFile: DurableFile<StoredSnapshot>;
 
-  /** @param dbPrefix `--db-prefix`; the files are this plus `ipam.json` and `ipam.journal`. */
+  /**
+   * @param options.dbPrefix The value of `--db-prefix`, to which `ipam.json` and `ipam.journal` are
+   *   appended.
+   */
   constructor(options: { dbPrefix: string }, deps: { log: Logger }) {
     this.#journalPath = `${options.dbPrefix}${StateFile.addressJournal}`;
     const path = `${options.dbPrefix}${StateFile.addresses}`;
@@ -47,16 +51,19 @@ export class IpamFileStore implements IpamStore {
     this.#log = deps.log;
   }
 
-  /** @throws {WeaveError} `state-newer`, `state-unreadable` */
+  /**
+   * Loads the stored state, or returns null if there is none.
+   * @throws {WeaveError} `state-newer` or `state-unreadable`.
+   */
   load(): IpamSnapshot | null {
     const exists = existsSync(this.#file.path);
     const stored = this.#file.load();
     if (stored === null) {
-      const rescued = exists ? this.#loadPrevious() : null;
-      // Useless without its snapshot, but kept in case somebody repairs that.
+      const recovered = exists ? this.#loadPrevious() : null;
+      // Keep the journal for manual recovery, although it cannot be used without its snapshot.
       this.#moveJournalAside('without-snapshot');
-      this.#merged = rescued;
-      return rescued;
+      this.#merged = recovered;
+      return recovered;
     }
     const { id, ...snapshot } = stored;
     this.#id = id;
@@ -65,10 +72,10 @@ export class IpamFileStore implements IpamStore {
     const reading = readJournal(text, id, snapshot);
     const { fault, why, changes } = reading;
     if (fault === 'torn') {
-      // Harmless: a change takes effect only after it has been written completely.
-      this.#log.warn('ignoring an incomplete last change of addresses', { error: why });
+      // This is harmless, because a change only takes effect after it has been written completely.
+      this.#log.warn('ignoring incomplete last entry in the IPAM journal', { error: why });
     } else if (fault === 'damaged') {
-      this.#log.error('stored changes of addresses are damaged; using those before the damage', {
+      this.#log.error('IPAM journal is corrupt; using only the entries before the corruption', {
         code: 'state-damaged',
         file: this.#journalPath,
         kept: this.#moveJournalAside('damaged'),
@@ -80,7 +87,10 @@ export class IpamFileStore implements IpamStore {
     return reading.snapshot;
   }
 
-  /** @throws {WeaveError} `state-unwritable`; the previous state remains intact. */
+  /**
+   * Writes a change to disk.
+   * @throws {WeaveError} `state-unwritable` on failure. The previous state remains intact.
+   */
   async save(change: IpamChange): Promise<void> {
     const journal = this.#journal;
     if (journal === null || journal.bytes > this.#limitBytes) {
@@ -89,28 +99,29 @@ export class IpamFileStore implements IpamStore {
     try {
       await journal.append(change);
     } catch (error) {
-      // An incomplete line may remain, which the next snapshot makes obsolete.
+      // A partial line may remain, so close the journal to force a new snapshot.
       await this.close();
       throw new WeaveError('state-unwritable', `${this.#journalPath}: ${errorText(error)}`);
     }
   }
 
   setAside(reason: 'other-peer' | 'other-range' | 'damaged'): void {
-    // A single complete file is easier to restore.
+    // Merge the journal into the snapshot first, because a single file is easier to restore.
     if (this.#merged !== null) this.#file.replaceSync({ ...this.#merged, id: randomUUID() });
     rmSync(this.#journalPath, { force: true });
     this.#removePrevious();
     const fields = { reason, file: this.#file.path, kept: this.#file.moveAside(reason) };
     if (reason === 'damaged') {
-      const text = 'stored owners of address ranges contradict each other; starting without them';
+      const text = 'stored IPAM range ownership is inconsistent; starting with empty state';
       this.#log.error(text, { code: 'state-damaged', ...fields });
       return;
     }
-    const text = 'stored addresses belong to another peer name or range; starting without them';
+    const text =
+      'stored IPAM state belongs to a different peer name or range; starting with empty state';
     this.#log.warn(text, fields);
   }
 
-  /** Must not be called during a write. */
+  /** Closes the journal. Do not call this while a write is in progress. */
   async close(): Promise<void> {
     const journal = this.#journal;
     this.#journal = null;
@@ -121,7 +132,7 @@ export class IpamFileStore implements IpamStore {
     await this.close();
     const id = randomUUID();
     const after = this.#id;
-    this.#keepSnapshot();
+    this.#backUpSnapshot();
     await this.#file.replace({ ...change.snapshot(), id });
     this.#id = id;
     this.#limitBytes = Math.max(MIN_LIMIT_BYTES, statSync(this.#file.path).size);
@@ -129,31 +140,34 @@ export class IpamFileStore implements IpamStore {
       const isFile = statSync(this.#journalPath, { throwIfNoEntry: false })?.isFile() === true;
       if (isFile) renameSync(this.#journalPath, previous(this.#journalPath));
       const journal = await IpamJournal.create(this.#journalPath, id, after);
-      // With the snapshot before this one, its journal and this change the state can be rebuilt.
+      // Also journal this change, so that the state can be rebuilt from the previous snapshot and
+      // the two journals.
       await journal.append(change);
       this.#journal = journal;
     } catch (error) {
-      // The snapshot is stored; the next change will be written as a snapshot, too.
+      // The snapshot was saved, so nothing is lost. The next change will also be written as a
+      // snapshot.
       const fields = { file: this.#journalPath, error: errorText(error) };
-      this.#log.warn('journal of addresses cannot be written; writing snapshots instead', fields);
+      this.#log.warn('failed to write the IPAM journal; writing snapshots instead', fields);
     }
   }
 
-  /**
-   * The snapshot in place gets a second name, under which it stays when the next one replaces it.
-   */
-  #keepSnapshot(): void {
+  /** Hard-links the current snapshot as a backup, so that it survives being replaced. */
+  #backUpSnapshot(): void {
     const kept = previous(this.#file.path);
     try {
       rmSync(kept, { force: true });
       if (existsSync(this.#file.path)) linkSync(this.#file.path, kept);
     } catch (error) {
       const fields = { file: kept, error: errorText(error) };
-      this.#log.warn('no second copy of the addresses can be kept', fields);
+      this.#log.warn('failed to back up the IPAM snapshot', fields);
     }
   }
 
-  /** The newest snapshot is damaged: the one before it with all changes since then is the same. */
+  /**
+   * Rebuilds the state from the previous snapshot and both journals, for when the current snapshot
+   * is corrupt.
+   */
   #loadPrevious(): IpamSnapshot | null {
     const stored = this.#previousFile.load();
     if (stored === null) return null;
@@ -166,7 +180,7 @@ export class IpamFileStore implements IpamStore {
       const { snapshot: last, changes } = readJournal(newer, id, reading.snapshot, 'after');
       reading = { snapshot: last, changes: reading.changes + changes };
     }
-    this.#log.warn('using the addresses of the previous copy, with the changes since', {
+    this.#log.warn('recovered IPAM state from the previous snapshot and journals', {
       file: this.#previousFile.path,
       changes: reading.changes,
       holders: reading.snapshot.owned.length,
@@ -179,7 +193,7 @@ export class IpamFileStore implements IpamStore {
       rmSync(previous(path), { force: true });
   }
 
-  /** @returns the new path, or null if there is no journal. */
+  /** Renames the journal and returns its new path, or null if there is no journal. */
   #moveJournalAside(suffix: string): string | null {
     return existsSync(this.#journalPath) ? moveAside(this.#journalPath, suffix) : null;
   }
@@ -187,7 +201,10 @@ export class IpamFileStore implements IpamStore {
 
 const previous = (path: string): string => `${path}.previous`;
 
-/** @returns null if there is no such file. @throws {WeaveError} `state-unreadable` */
+/**
+ * Returns a file's contents, or null if it does not exist.
+ * @throws {WeaveError} `state-unreadable` on any other error.
+ */
 function readText(path: string): string | null {
   try {
     return readFileSync(path, 'utf8');

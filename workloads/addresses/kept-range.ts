@@ -1,18 +1,18 @@
 /**
- * The range of addresses is the same on all hosts, and pods and Docker networks can't change theirs.
- * So settings don't change it while workloads have addresses of it: old and new ones, or this host
- * and the others, would lose each other.
+ * Prevents the allocation range from changing while workloads use it. The range must be the same on
+ * all hosts, and pods and Docker networks cannot be renumbered, so a change would split the
+ * network.
  */
 import { isDeepStrictEqual } from 'node:util';
 import { formatCidr, parseCidr } from '../../core/ip.js';
 import { defaultIpv6Range } from '../../core/ipv6-twins.js';
 import type { IpamConfig } from './options.js';
 
-/** As it is stored. */
+/** The stored form of the range in use. */
 export interface KeptRange {
   readonly universe: string;
   readonly defaultSubnet: string;
-  /** Workloads have addresses. */
+  /** Whether any workload has an address from the range. */
   readonly isUsed: boolean;
 }
 
@@ -22,22 +22,23 @@ export const keptRange = (config: IpamConfig, isUsed: boolean): KeptRange => ({
   isUsed,
 });
 
-/** @returns the settings as they can be in force, and a sentence if that isn't as they are given. */
+/**
+ * Returns the effective IPAM configuration, with a warning if the configured range had to be
+ * ignored.
+ */
 export function withKeptRange(
-  given: IpamConfig | null,
-  kept: KeptRange | null,
+  configured: IpamConfig | null,
+  stored: KeptRange | null,
 ): { readonly ipam: IpamConfig | null; readonly fault: string | null } {
-  if (given === null || kept?.isUsed !== true) return { ipam: given, fault: null };
-  const wanted = keptRange(given, true);
-  if (isDeepStrictEqual(wanted, kept)) return { ipam: given, fault: null };
-  const universe = parseCidr(kept.universe);
-  const isAuto = isDeepStrictEqual(given.ipv6Range, defaultIpv6Range(given.universe));
-  const ipv6Range = isAuto ? defaultIpv6Range(universe) : given.ipv6Range;
-  const option = wanted.universe === kept.universe ? 'defaultSubnet' : 'universe';
+  if (configured === null || stored?.isUsed !== true) return { ipam: configured, fault: null };
+  const wanted = keptRange(configured, true);
+  if (isDeepStrictEqual(wanted, stored)) return { ipam: configured, fault: null };
+  const universe = parseCidr(stored.universe);
+  const isAuto = isDeepStrictEqual(configured.ipv6Range, defaultIpv6Range(configured.universe));
+  const ipv6Range = isAuto ? defaultIpv6Range(universe) : configured.ipv6Range;
+  const option = wanted.universe === stored.universe ? 'defaultSubnet' : 'universe';
   const name = { universe: 'ipalloc-range', defaultSubnet: 'ipalloc-default-subnet' }[option];
-  const fault =
-    `${name} ${wanted[option]} is not in force: workloads have addresses of ${kept[option]}. To ` +
-    "change it, run 'weave reset' on all hosts, launch them again, and attach the workloads anew";
-  const defaultSubnet = parseCidr(kept.defaultSubnet);
-  return { ipam: { ...given, universe, defaultSubnet, ipv6Range }, fault };
+  const fault = `ignoring ${name} ${wanted[option]} because workloads still use addresses in ${stored[option]}. To change it, run 'weave reset' on all hosts, launch them again and reattach the workloads`;
+  const defaultSubnet = parseCidr(stored.defaultSubnet);
+  return { ipam: { ...configured, universe, defaultSubnet, ipv6Range }, fault };
 }

@@ -23,10 +23,10 @@ export const ipamMetrics: readonly MetricFamily<Report>[] = [
   ),
   gauge(
     'weave_ipam_unreachable_ratio',
-    'Share of the range owned by unreachable peers, 0 to 1.',
+    'Fraction of the allocation range owned by unreachable peers, from 0 to 1.',
     (report) => unreachable(report)?.share,
   ),
-  // The original's names, which contradict Prometheus' guidelines.
+  // Weave Net 2's metric names, which do not follow the Prometheus naming conventions.
   gauge(
     'weave_ipam_unreachable_count',
     'Deprecated: use weave_ipam_unreachable_peers.',
@@ -49,22 +49,22 @@ export const ipamMetrics: readonly MetricFamily<Report>[] = [
   ),
   gauge(
     'weave_ipam_conflicts',
-    'Ranges with conflicting owners.',
+    'Address ranges with conflicting owners.',
     ({ WeaveNet: own }) => own?.Ipam?.Conflicts.length,
   ),
   gauge(
     'weave_ipam_stranded',
-    'Addresses in use on this peer that belong to the range of another peer.',
+    "Addresses in use on this peer that belong to another peer's range.",
     ({ WeaveNet: own }) => own?.Ipam?.Stranded.length,
   ),
   gauge(
     'weave_ipam_duplicates',
-    'Addresses in use both on this peer and on another one.',
+    'Addresses in use on both this peer and another peer.',
     ({ WeaveNet: own }) => own?.Ipam?.Duplicates.length,
   ),
   gauge(
     'weave_ipam_held',
-    'Whether allocations are on hold, by reason; see weave ipam check.',
+    'Whether address allocation is paused, by reason; see weave ipam check.',
     ({ WeaveNet: own }) => {
       const ipam = own?.Ipam;
       return ipam == null
@@ -74,10 +74,10 @@ export const ipamMetrics: readonly MetricFamily<Report>[] = [
   ),
   gauge(
     'weave_ipam_ring_entries',
-    'Ranges in the ring.',
+    'Number of ranges in the IPAM ring.',
     ({ WeaveNet: own }) => own?.Ipam?.RingEntries,
   ),
-  counter('weave_ipam_events_total', 'Events of the allocator, by name.', ({ WeaveNet: own }) =>
+  counter('weave_ipam_events_total', 'Address allocator events, by type.', ({ WeaveNet: own }) =>
     each('event', own?.Ipam?.Counters),
   ),
   counter(
@@ -90,7 +90,7 @@ export const ipamMetrics: readonly MetricFamily<Report>[] = [
   ),
 ];
 
-/** Peers that cannot be reached and own ranges. */
+/** Returns the number of unreachable range owners and the fraction of the range that they own. */
 function unreachable({ IPAM: ipam }: Report) {
   if (ipam == null) return null;
   const lost = (ipam.Entries ?? []).filter((entry) => !entry.IsKnownPeer);

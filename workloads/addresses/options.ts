@@ -1,6 +1,6 @@
 /**
- * Parses the options of the allocator and combines them into its configuration. Error messages are
- * those of the original where it had any. Source: docs/reference/ipam.md 2.1, 10.1.
+ * Parses the allocator's options and builds its configuration. Error messages match Weave Net 2's
+ * where it had an equivalent. Source: docs/reference/ipam.md 2.1, 10.1.
  */
 
 import { parseDuration } from '../../core/duration.js';
@@ -21,21 +21,27 @@ import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-na
 import type { IpamInit } from '../../ipam/interfaces.js';
 import { parseSubnet } from '../../ipam/space/range.js';
 
-/** A shorter time would reclaim the ranges of peers that are only restarting. */
+/**
+ * The minimum reclaim timeout. A shorter one would take ranges from peers that are only restarting.
+ */
 const MIN_RECLAIM_MS = 5 * 60_000;
 const MAX_RECLAIM_MS = 365 * 24 * 3600_000;
-/** More than any mesh has. */
+/** The upper limit for `consensus=N`, which is larger than any real mesh. */
 const MAX_PEERS = 10_000;
 
-/** @returns null for an empty text. @throws {Error} with the reason. */
+/** Parses a subnet, or returns null for an empty string. Throws if the subnet is invalid. */
 function parseOptionalSubnet(text: string): Cidr | null {
   return text === '' ? null : toCidr(parseSubnet(text));
 }
 
-/** No interface can have them; the last one is for NAT64 (RFC 6052), which keeps it for itself. */
+/**
+ * IPv6 prefixes that cannot be assigned to interfaces: reserved, multicast and NAT64 (RFC 6052).
+ */
 const UNUSABLE_IPV6 = ['::/8', 'ff00::/8', '64:ff9b::/96'].map(parseCidr);
 
-/** @returns null for an empty text. @throws {Error} with what is expected. */
+/**
+ * Parses `--ipalloc-range6`, or returns null for an empty string. Throws if the prefix is unusable.
+ */
 function parseIpv6Range(text: string): Cidr | 'auto' | null {
   if (text === '' || text === 'auto') return text === '' ? null : text;
   const cidr = parseCidr(text);
@@ -51,8 +57,8 @@ function parseIpv6Range(text: string): Cidr | 'auto' | null {
 }
 
 /**
- * @param text `consensus`, `consensus=N`, `seed=NAME,NAME…`, `observer` or empty.
- * @throws {Error}
+ * Parses `--ipalloc-init`, which is `consensus`, `consensus=N`, `seed=NAME,NAME…`, `observer` or
+ * empty. Throws on any other value.
  */
 function parseIpamInit(text: string): IpamInit {
   const [mode = '', ...rest] = text.split('=');
@@ -70,7 +76,7 @@ function parseIpamInit(text: string): IpamInit {
     }
     case 'seed':
       if (parameter === null) throw fail('seed mode requires peer name list');
-      // As in the original, an empty list counts as none.
+      // As in Weave Net 2, an empty seed list falls back to consensus.
       if (parameter === '') return { mode: 'consensus', peers: null };
       return { mode: 'seed', peers: parameter.split(',').map((name) => parseSeed(name, fail)) };
     case 'observer':
@@ -90,37 +96,39 @@ function parseSeed(text: string, fail: (why: string) => Error): PeerName {
   }
 }
 
-/** @param text e.g. `30m` or `36h`; empty or 0: never. @throws {Error} with what is expected. */
+/**
+ * Parses a duration such as `30m` or `36h` into milliseconds. Returns null, meaning never, for 0 or
+ * an empty string. Throws if the duration is out of range.
+ */
 function parseReclaimAfter(text: string): number | null {
   if (text === '' || text === '0') return null;
   const ms = parseDuration(text);
   if (ms >= MIN_RECLAIM_MS && ms <= MAX_RECLAIM_MS) return ms;
   throw new Error(
-    `expected a time from 5m to 365d, like 30m or 24h, or 0 for never, got "${text.slice(0, 64)}"`,
+    `expected a duration from 5m to 365d, such as 30m or 24h, or 0 for never; got "${text.slice(0, 64)}"`,
   );
 }
 
 export const ipamOptions = {
   'ipalloc-range': value(
     checked(parseOptionalSubnet),
-    'range to allocate addresses from, the same on all hosts; empty = no allocation',
+    'IP range to allocate addresses from; must match on all hosts; empty disables allocation',
     '10.32.0.0/12',
     'WEAVE_IPALLOC_RANGE',
   ),
   'ipalloc-range6': value(
     checked(parseIpv6Range),
-    'IPv6 network that gives each address of the range an IPv6 address, the same on all hosts: /96 ' +
-      'or shorter; auto = a private one, made from the range; empty = no IPv6',
+    'IPv6 prefix (/96 or shorter) for the IPv6 addresses derived from the range; must match on all hosts; auto generates a private prefix; empty disables IPv6',
     'auto',
     'WEAVE_IPALLOC_RANGE6',
   ),
   'ipalloc-default-subnet': value(
     checked(parseOptionalSubnet),
-    'subnet for requests that name none (default: the whole range)',
+    'subnet to allocate from when a request does not specify one (default: the whole range)',
   ),
   'ipalloc-init': value(
     checked(parseIpamInit),
-    'how the range is first divided: consensus[=PEERS], seed=NAME,... or observer',
+    'how the range is initially divided: consensus[=PEERS], seed=NAME,... or observer',
     'consensus',
   ),
   'ipalloc-reclaim-after': value(
@@ -128,7 +136,7 @@ export const ipamOptions = {
     'reclaim the range of a peer that has been unreachable for this long; 0 = never',
     '0',
   ),
-  'ipalloc-allow-overlap': flag('start even if a route of this host overlaps the range'),
+  'ipalloc-allow-overlap': flag('start even if the range overlaps a host route'),
 };
 
 const NEED_RANGE = [
@@ -138,8 +146,9 @@ const NEED_RANGE = [
 export type IpamConfig = NonNullable<ReturnType<typeof buildIpamConfig>>;
 
 /**
- * @param given names of the options that were set to a value.
- * @returns null if the allocator is off. @throws {ConfigError}
+ * Builds the allocator's configuration, or returns null if IPAM is disabled.
+ * @param given The names of the options that were set explicitly.
+ * @throws {ConfigError} If the options are inconsistent.
  */
 export function buildIpamConfig(values: ValuesOf<typeof ipamOptions>, given: ReadonlySet<string>) {
   const universe = values['ipalloc-range'];
@@ -162,21 +171,24 @@ export function buildIpamConfig(values: ValuesOf<typeof ipamOptions>, given: Rea
   return Object.freeze({
     universe,
     defaultSubnet: subnet ?? universe,
-    /** See core/ipv6-twins.ts; null: workloads get no IPv6 addresses. */
+    /** The prefix for derived IPv6 addresses, or null if workloads get no IPv6 addresses. */
     ipv6Range: ipv6Range === 'auto' ? defaultIpv6Range(universe) : ipv6Range,
     init: values['ipalloc-init'],
-    /** null: ranges of dead peers are reclaimed only by `weave rmpeer`. */
+    /**
+     * How long to wait before reclaiming an unreachable peer's ranges. If null, only `weave rmpeer`
+     * reclaims them.
+     */
     reclaimAfterMs: values['ipalloc-reclaim-after'],
-    /** Start even if a route of this host overlaps with the range. */
+    /** Whether to start even if the range overlaps a host route. */
     allowOverlap: values['ipalloc-allow-overlap'],
   });
 }
 
-/** @returns a warning if this peer is missing in its own seed list. */
+/** Returns a warning if this peer is missing from its own seed list. */
 export function ipamWarnings(config: IpamConfig | null, name: PeerName | null): string[] {
   if (config?.init.mode !== 'seed' || name === null || config.init.peers.includes(name)) return [];
   const own = formatPeerName(name);
   return [
-    `--ipalloc-init: ${own} (this peer) is not in the seed list, so it owns no addresses at first`,
+    `--ipalloc-init: ${own} (this peer) is not in the seed list, so it initially owns no addresses`,
   ];
 }

@@ -1,13 +1,12 @@
 /**
- * Gives workloads of this host other addresses, since theirs belong to the hosts that it joins.
- * No data flows before that is done, see ipam/arrival-gate.ts.
+ * Renumbers local workloads whose addresses belong to other peers in the network that this host is
+ * joining. No traffic is forwarded until renumbering is complete.
  *
- *   this host itself         exposed with another address, then the old one is hidden
- *   on a Docker network      its engine disconnects and connects it
- *   pod                      loses its interface if somebody else has the address: it can't change
- *   attached                 attached with another address, names follow, the old one is detached
- *   on no interface of ours  stays as it is: somebody uses it in a way that we don't know, and both
- *                            hosts show it if it is in use twice
+ *    this host           A new address is exposed, and then the old one is hidden.
+ *    Docker endpoint     The engine disconnects and reconnects the container.
+ *    pod                 Pods cannot change address, so the interface is deleted on a conflict.
+ *    attached workload   A new address is attached and takes over the names; the old one is detached.
+ *    no known interface  The address is left alone, and both hosts report any conflict.
  */
 
 import { ATTACHMENT_PREFIX } from '../../api/cni.js';
@@ -23,19 +22,22 @@ import { EXPOSE_IDENT, type StrandedStatus } from '../../ipam/interfaces.js';
 import type { AttachControl } from '../attach-control.js';
 import type { WorkloadBook } from '../registry/workload-book.js';
 
-/** Without an address by then, a workload loses its old one all the same. */
+/** How long to wait for a new address. After this, the old address is removed anyway. */
 const LIMIT_MS = 30_000;
-/** After one has waited in vain: no data flows before the last has had its turn. */
+/**
+ * The shorter timeout used after one allocation has timed out, because traffic is held until every
+ * workload is done.
+ */
 const NEXT_LIMIT_MS = 1_000;
-/** How long the status tells of it. */
+/** How long a renumbering is shown in `weave status`. */
 const SHOWN_MS = 10 * 60_000;
 const MAX_SHOWN = 20;
 
 export interface Renumbered {
-  /** As people know it. */
+  /** The workload's display name. */
   readonly workload: string;
   readonly before: string;
-  /** null: it has none now. */
+  /** The new address, or null if the workload did not get one. */
   readonly after: string | null;
   readonly atMs: number;
 }
@@ -53,12 +55,15 @@ export interface RenumberDeps {
     free(ident: string, address: Ip): Promise<void>;
   };
   readonly docker: {
-    /** @returns the new address; null: no engine gave it this one */
+    /**
+     * Reconnects the container that has the address. Returns its new address, or null if no engine
+     * assigned the old one.
+     */
     renumber(address: Ip): Promise<string | null>;
   } | null;
   readonly book: Pick<WorkloadBook, 'wishOf'>;
   readonly names: {
-    /** Names of the first address lead to the second one, too. */
+    /** Adds the new address to every DNS name that resolves to the old address. */
     follow(before: string, after: string): void;
   } | null;
   readonly cni: { discard(ident: string): Promise<void> };
@@ -67,7 +72,7 @@ export interface RenumberDeps {
 
 export class Renumbering {
   readonly #deps: RenumberDeps;
-  /** The latest. BOUNDED by MAX_SHOWN. */
+  /** The most recent renumberings. BOUNDED by MAX_SHOWN. */
   #done: Renumbered[] = [];
   #limitMs = LIMIT_MS;
 
@@ -75,87 +80,90 @@ export class Renumbering {
     this.#deps = deps;
   }
 
-  /** Of the last minutes. */
+  /** The renumberings of the last ten minutes. */
   get recent(): readonly Renumbered[] {
     return this.#done.filter(({ atMs }) => this.#deps.env.clock.nowMs() - atMs < SHOWN_MS);
   }
 
-  /** Never rejects. @param taken those that somebody else has for certain */
-  async replace(strays: readonly StrandedStatus[], taken: ReadonlySet<Ip>): Promise<void> {
+  /**
+   * Replaces each stranded address. Errors are logged rather than thrown.
+   * @param taken The addresses that are known to be in use on another host.
+   */
+  async replace(stranded: readonly StrandedStatus[], taken: ReadonlySet<Ip>): Promise<void> {
     const { log } = this.#deps.env;
     this.#limitMs = LIMIT_MS;
-    // First this host, through which workloads reach other networks.
+    // Renumber the host first, because it is the workloads' gateway.
     const order = (one: StrandedStatus): number => (one.ident === EXPOSE_IDENT ? 0 : 1);
-    for (const stray of [...strays].sort((a, b) => order(a) - order(b))) {
-      const address = formatIpv4(stray.cidr.address);
+    for (const conflict of [...stranded].sort((a, b) => order(a) - order(b))) {
+      const address = formatIpv4(conflict.cidr.address);
       try {
-        await this.#replaceOne(stray, taken.has(address));
+        await this.#replaceOne(conflict, taken.has(address));
       } catch (error) {
-        const fields = { address, holder: stray.ident, code: errorCode(error) };
-        log.error('could not replace an address that another host also has', {
+        const fields = { address, holder: conflict.ident, code: errorCode(error) };
+        log.error('failed to replace an address that conflicts with another host', {
           ...fields,
           error: errorText(error),
         });
-        await this.#release(stray);
+        await this.#release(conflict);
       }
     }
   }
 
-  async #replaceOne(stray: StrandedStatus, isTaken: boolean) {
+  async #replaceOne(conflict: StrandedStatus, isTaken: boolean) {
     const { host, docker, twins } = this.#deps;
-    const address = formatIpv4(stray.cidr.address);
-    const { prefixLength } = stray.cidr;
-    const isMeant = (text: string): boolean => {
+    const address = formatIpv4(conflict.cidr.address);
+    const { prefixLength } = conflict.cidr;
+    const matches = (text: string): boolean => {
       const ipv4 = twins.ipv4CidrOf(parseCidr(text));
       return ipv4?.address === address && ipv4.prefixLength === prefixLength;
     };
-    const exposure = host.exposures().find((one) => isMeant(one.cidr));
+    const exposure = host.exposures().find((one) => matches(one.cidr));
     if (exposure !== undefined) {
-      this.#note('this host', exposure.cidr, await this.#exposeAnew(stray, exposure));
+      this.#record('this host', exposure.cidr, await this.#renumberHost(conflict, exposure));
       return;
     }
-    const attachment = (await host.attachments()).find(({ cidrs }) => cidrs.some(isMeant));
+    const attachment = (await host.attachments()).find(({ cidrs }) => cidrs.some(matches));
     const held = twins.reduce((attachment?.cidrs ?? []).map(parseCidr)).map(formatCidr);
-    const cidr = held.find(isMeant) ?? `${address}/${prefixLength}`;
-    if (stray.ident.startsWith(ATTACHMENT_PREFIX)) {
-      if (isTaken) await this.#discardPod(stray.ident, cidr);
+    const cidr = held.find(matches) ?? `${address}/${prefixLength}`;
+    if (conflict.ident.startsWith(ATTACHMENT_PREFIX)) {
+      if (isTaken) await this.#discardPod(conflict.ident, cidr);
       return;
     }
     const byEngine = (await docker?.renumber(address)) ?? null;
-    const name = attachment === undefined ? stray.ident : await this.#nameOf(attachment);
-    if (byEngine !== null) this.#note(name, cidr, byEngine);
+    const name = attachment === undefined ? conflict.ident : await this.#nameOf(attachment);
+    if (byEngine !== null) this.#record(name, cidr, byEngine);
     else if (attachment !== undefined)
-      this.#note(name, cidr, await this.#attachAnew(stray, attachment, cidr));
+      this.#record(name, cidr, await this.#renumberWorkload(conflict, attachment, cidr));
   }
 
-  async #exposeAnew(stray: StrandedStatus, { cidr, ...options }: ExposureRecord) {
+  async #renumberHost(conflict: StrandedStatus, { cidr, ...options }: ExposureRecord) {
     const { control, names } = this.#deps;
-    await this.#release(stray);
+    await this.#release(conflict);
     const after = await this.#obtain(cidr, async (signal) => {
-      return await control.expose([networkWord(cidr)], { ...options, signal });
+      return await control.expose([subnetArgument(cidr)], { ...options, signal });
     });
     if (after !== null) names?.follow(cidr, after);
     await control.hide([cidr]);
     return after;
   }
 
-  async #attachAnew(stray: StrandedStatus, { target }: Attachment, cidr: string) {
+  async #renumberWorkload(conflict: StrandedStatus, { target }: Attachment, cidr: string) {
     const { control, book, names } = this.#deps;
-    const wish = book.wishOf(stray.ident);
+    const spec = book.wishOf(conflict.ident);
     const options = {
-      multicastRoute: wish?.multicastRoute ?? false,
-      names: wish?.nameless.includes(cidr) === true ? null : [],
+      multicastRoute: spec?.multicastRoute ?? false,
+      names: spec?.nameless.includes(cidr) === true ? null : [],
     };
-    await this.#release(stray);
+    await this.#release(conflict);
     const after = await this.#obtain(cidr, async (signal) => {
-      return await control.attach(target, [networkWord(cidr)], { ...options, signal });
+      return await control.attach(target, [subnetArgument(cidr)], { ...options, signal });
     });
     if (after !== null) names?.follow(cidr, after);
     await control.detach(target, [cidr]);
     return after;
   }
 
-  /** @returns null if there is none within the time. */
+  /** Requests a new address, and returns null if the request fails or times out. */
   async #obtain(
     before: string,
     ask: (signal: AbortSignal) => Promise<readonly string[]>,
@@ -167,7 +175,7 @@ export class Renumbering {
       if (signal.aborted) this.#limitMs = NEXT_LIMIT_MS;
       const fields = { before, code: errorCode(error), error: errorText(error) };
       this.#deps.env.log.error(
-        'found no free address for a workload whose own is in use elsewhere',
+        'failed to allocate a replacement for a conflicting workload address',
         fields,
       );
       return null;
@@ -176,10 +184,10 @@ export class Renumbering {
 
   async #discardPod(ident: string, cidr: string): Promise<void> {
     await this.#deps.cni.discard(ident);
-    this.#note(`pod ${ident.split(':')[2]?.slice(0, 12)}`, cidr, null);
+    this.#record(`pod ${ident.split(':')[2]?.slice(0, 12)}`, cidr, null);
   }
 
-  /** Its holder may be gone by now. */
+  /** Releases an address if it is still allocated. */
   async #release({ cidr }: StrandedStatus): Promise<void> {
     const address = formatIpv4(cidr.address);
     const { runner } = this.#deps;
@@ -191,23 +199,23 @@ export class Renumbering {
     return (await this.#deps.engines.names()).get(ident) ?? target;
   }
 
-  #note(workload: string, before: string, after: string | null): void {
+  #record(workload: string, before: string, after: string | null): void {
     const { clock, log } = this.#deps.env;
     this.#done = [...this.#done, { workload, before, after, atMs: clock.nowMs() }].slice(
       -MAX_SHOWN,
     );
     const fields = { workload, before, after: after ?? 'none' };
-    log.warn('changed the address of a workload; another host has the one it had', fields);
+    log.warn('renumbered a workload whose address conflicted with another host', fields);
   }
 }
 
-/** Of the same network. */
-const networkWord = (cidr: string): string => `net:${formatCidr(networkOf(parseCidr(cidr)))}`;
+/** Returns the `net:` argument that requests an address in the same subnet. */
+const subnetArgument = (cidr: string): string => `net:${formatCidr(networkOf(parseCidr(cidr)))}`;
 
-/** For the status. */
+/** Formats a renumbering for `weave status`. */
 export const formatRenumbered = ({ workload, before, after }: Renumbered): string => {
   const addressIn = (cidr: string): string => cidr.replace(/\/.*/, '');
   return after === null
-    ? `${workload}: ${addressIn(before)} -> none, as another host has it; start it anew`
+    ? `${workload}: ${addressIn(before)} -> none, because another host uses the address; restart the workload`
     : `${workload}: ${addressIn(before)} -> ${addressIn(after)}`;
 };

@@ -1,4 +1,7 @@
-/** The allocator in the report: keys of the original, and additional information. */
+/**
+ * Builds the IPAM sections of the status report: the fields defined by Weave Net 2, and the version
+ * 3 extras.
+ */
 import type { ReportIpam, ReportIpamExtras } from '../../api/report.js';
 import { mapOf } from '../../core/exact-json.js';
 import { formatCidr, formatIpv4 } from '../../core/ipv4.js';
@@ -12,9 +15,9 @@ export interface IpamReportInput {
   readonly findings: readonly IpamFinding[];
   readonly store: IpamStoreStatus;
   readonly counters: Readonly<Record<string, number>>;
-  /** `NAME: ADDRESS -> ADDRESS`, see addresses/renumber.ts. */
+  /** Recent renumberings in the form `NAME: OLD -> NEW`. See renumber.ts. */
   readonly renumbered: readonly string[];
-  /** Where workloads have their IPv6 addresses; null: nowhere. */
+  /** The prefix of the workloads' IPv6 addresses, or null if IPv6 is disabled. */
   readonly ipv6Range: string | null;
 }
 

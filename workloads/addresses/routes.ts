@@ -1,5 +1,6 @@
 /**
- * Routes of the allocator: paths, responses and error messages of the original, and `/ipam/check`.
+ * The allocator's HTTP routes. Apart from `/ipam/check`, the paths, responses and error messages
+ * match Weave Net 2.
  * Source: docs/reference/ipam.md 16, docs/reference/http-api.md 4;
  * test/vectors/data/http-api-calls.json.
  */
@@ -23,7 +24,7 @@ import { ANONYMOUS_IDENT } from '../../ipam/interfaces.js';
 import { parseNetwork } from './address-arguments.js';
 import type { IpamControl } from './ipam-control.js';
 
-/** Container ids have 64. */
+/** The maximum length of an identifier. Container IDs have 64 characters. */
 const MAX_IDENT_CHARS = 256;
 
 export function ipamRoutes(ipam: IpamControl): Route[] {
@@ -62,16 +63,16 @@ function allocationRoutes(ipam: IpamControl): Route[] {
   const holderOf = (request: HttpRequest) => {
     return { ident: identOf(request), watched: isOn(request, 'check-alive') };
   };
-  /** @throws {RequestError} if the workload for which the address is has ended */
+  /** Runs an allocator request, after checking that a watched workload is still running. */
   const run = async <T>({ ident, watched }: ReturnType<typeof holderOf>, ask: () => Promise<T>) => {
     if (watched && ident !== ANONYMOUS_IDENT) await ipam.expectRunning(ident);
     return await ask();
   };
   const allocate = async (request: HttpRequest, reply: HttpResponse, subnet: Cidr | null) => {
     const [holder, signal] = [holderOf(request), clientSignal(reply)];
-    return await answerWhenDone(reply, async () => {
-      const wish = { ...holder, subnet };
-      const { cidr } = await run(holder, () => ipam.runner.allocate(wish, { signal }));
+    return await respondOrCancel(reply, async () => {
+      const allocation = { ...holder, subnet };
+      const { cidr } = await run(holder, () => ipam.runner.allocate(allocation, { signal }));
       return sendText(reply, 200, formatCidr(cidr));
     });
   };
@@ -92,10 +93,10 @@ function allocationRoutes(ipam: IpamControl): Route[] {
       handle: async (request, reply) => {
         const [holder, signal] = [holderOf(request), clientSignal(reply)];
         const optimistic = isOn(request, 'noErrorOnUnknown');
-        const wish = { ...holder, cidr: cidrOf(request), optimistic };
-        return await answerWhenDone(reply, async () => {
+        const allocation = { ...holder, cidr: cidrOf(request), optimistic };
+        return await respondOrCancel(reply, async () => {
           await prefixed('Unable to claim: ', async () => {
-            await run(holder, () => ipam.runner.claim(wish, { signal }));
+            await run(holder, () => ipam.runner.claim(allocation, { signal }));
           });
           return sendText(reply, 204, '');
         });
@@ -193,12 +194,12 @@ function addressOf(request: HttpRequest): Ip {
   }
 }
 
-/** Errors of cancelled requests. Clients of the original expect status 200 for these. */
+/** The error codes of cancelled requests. Weave Net 2 clients expect status 200 for these. */
 const CANCELLED: ReadonlySet<string> = new Set(['ipam-cancelled', 'ipam-leaving']);
 const isCancelled = (error: unknown): boolean =>
   error instanceof RequestError && CANCELLED.has(error.code);
 
-async function answerWhenDone(reply: HttpResponse, work: () => Promise<void>) {
+async function respondOrCancel(reply: HttpResponse, work: () => Promise<void>) {
   try {
     return await work();
   } catch (error) {

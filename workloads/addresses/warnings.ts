@@ -15,7 +15,7 @@ export function reviewAddresses(
     'renumbered workloads',
     list === ''
       ? null
-      : `other hosts had the addresses of workloads here, which have new ones: ${list}`,
+      : `local workloads were renumbered because their addresses conflicted with other hosts: ${list}`,
   );
   health.set(
     'ring',

@@ -1,5 +1,5 @@
 /**
- * Derives the DNS name of a container from what its engine reports.
+ * Derives a container's DNS name from its name, hostname and labels.
  * Source: docs/reference/weavedns.md 10.1, docs/reference/docker.md 3.
  */
 import type { ContainerInfo } from '../../core/containers.js';
@@ -7,18 +7,18 @@ import { parseHostName } from '../../core/domain-name.js';
 import { replaceAllGo } from './go-regexp.js';
 import type { ContainerNaming } from './options.js';
 
-/** HOST_NAME_MAX of Linux. */
+/** The maximum hostname length on Linux (HOST_NAME_MAX). */
 const MAX_CHARS = 64;
 /**
- * Unless a host name is given, engines use the first characters of the id: of another container, if
- * this one shares the network of that.
+ * Matches an engine's default hostname, which is a short container ID. It may be the ID of another
+ * container whose network namespace is shared.
  */
 const SHORT_ID = /^[0-9a-f]{12}$/;
 
 /**
- * A fully qualified host name is used as it is. Otherwise the label, a host name that the user
- * chose or the container's name is rewritten and put into the domain.
- * @returns null if none of them is a valid name, or it would be too long for a host name.
+ * Returns a container's fully qualified DNS name, or null if the result would be invalid or too
+ * long. A fully qualified hostname is used unchanged. Otherwise the label, custom hostname or
+ * container name is rewritten, and the domain is appended.
  */
 export function containerFqdn(
   container: ContainerInfo,

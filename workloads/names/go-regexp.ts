@@ -1,15 +1,21 @@
 /**
- * Regular expressions and replacements as Go has them, for options that came with the original.
+ * Emulates Go's regular expression and replacement syntax, for options inherited from Weave Net 2.
  * Source: pkg.go.dev/regexp/syntax; pkg.go.dev/regexp, "Regexp.Expand", "Regexp.ReplaceAllString".
  */
 
-/** @returns an expression for `replaceAllGo`. @throws {SyntaxError} with the reason. */
+/**
+ * Compiles a Go regular expression for use with `replaceAllGo`.
+ * @throws {SyntaxError} If the expression is invalid.
+ */
 export function parseGoRegexp(text: string): RegExp {
   const [, flags = '', rest = ''] = /^(?:\(\?([ims]+)\))?(.*)$/s.exec(text) ?? [];
   return new RegExp(rest.replaceAll('(?P<', '(?<'), `g${[...new Set(flags)].join('')}`);
 }
 
-/** @param template with `$1`, `${1}`, `$name` or `${name}` for what a group has matched. */
+/**
+ * Replaces all matches, like Go's `ReplaceAllString`. The template may refer to groups as `$1`,
+ * `${1}`, `$name` or `${name}`.
+ */
 export function replaceAllGo(text: string, expression: RegExp, template: string): string {
   let result = '';
   let end = 0;

@@ -1,7 +1,7 @@
 /**
- * Names of hosts: each router registers the nickname of its host for the address that the host has
- * on the overlay, e.g. `p1.weave.local`. Two hosts may have the same nickname: one of them gets
- * another name, since one name for both would lead to either by chance.
+ * Registers this host's nickname as a DNS name for its overlay address, for example
+ * `p1.weave.local`. If two hosts have the same nickname, one of them gets a suffix so that each
+ * name resolves to a single host.
  */
 import { HOST_IDENT } from '../../api/workloads.js';
 import { canonical, isHostLabel } from '../../core/domain-name.js';
@@ -16,11 +16,11 @@ const MAX_LABEL_CHARS = 58;
 
 export interface HostNamesDeps {
   readonly names: Names;
-  /** Of this host now. */
+  /** Returns this host's current nickname. */
   readonly nickname: () => string;
-  /** Of this host on the overlay, at most one of each family. */
+  /** Returns this host's overlay addresses, at most one per address family. */
   readonly addresses: () => readonly string[];
-  /** Names of other hosts have arrived, or none are expected. */
+  /** Returns whether the names of other hosts have been received, or none are expected. */
   readonly knowsOthers: () => boolean;
   readonly log: Logger;
 }
@@ -28,9 +28,9 @@ export interface HostNamesDeps {
 export class HostNames {
   readonly #localPeer: PeerName;
   readonly #deps: HostNamesDeps;
-  /** Of the last run. */
-  #former: string | null = null;
-  /** `list()` of a revision of the table, which may have very many names. */
+  /** The host's DNS name in the previous run. */
+  #previousName: string | null = null;
+  /** The cached result of `list()` and the table revision that it is valid for. */
   #listed: { readonly revision: number; readonly hosts: readonly NamedHost[] } | null = null;
 
   constructor(localPeer: PeerName, deps: HostNamesDeps) {
@@ -38,12 +38,12 @@ export class HostNames {
     this.#deps = deps;
   }
 
-  /** @param hostname that of the last run. */
+  /** Records the name that the host had in the previous run. */
   restore(hostname: string): void {
-    this.#former = hostname;
+    this.#previousName = hostname;
   }
 
-  /** Makes the registered name that of the present addresses. */
+  /** Updates the host's DNS records to match its current addresses. */
   check(): void {
     const { names, addresses: find, knowsOthers, log } = this.#deps;
     const addresses = find();
@@ -60,10 +60,10 @@ export class HostNames {
     const missing = addresses.filter((address) => !known.includes(address));
     if (hostname === null || missing.length === 0) return;
     for (const address of missing) names.register(hostname, HOST_IDENT, parseAddress(address));
-    log.info('registered the name of this host', { hostname, addresses: missing.join(' ') });
+    log.info('registered DNS name for this host', { hostname, addresses: missing.join(' ') });
   }
 
-  /** At most one of each peer, in the order of their names. */
+  /** Returns the named hosts, at most one per peer, sorted by hostname. */
   list(): readonly NamedHost[] {
     const { names } = this.#deps;
     const { revision } = names.table;
@@ -71,7 +71,7 @@ export class HostNames {
     const hosts = new Map<PeerName, NamedHost>();
     for (const { hostname, containerId, type, data, origin, tombstone } of names.table.all()) {
       if (containerId !== HOST_IDENT || type !== 'A' || tombstone !== 0) continue;
-      // Another host could otherwise write lines of its own into /etc/hosts.
+      // Validate the label, or a malicious peer could inject lines into /etc/hosts.
       const label = hostname.slice(0, -names.domain.length - 1);
       if (!names.isLocal(hostname) || !isHostLabel(label)) continue;
       hosts.set(origin, { peer: origin, hostname, address: data });
@@ -82,8 +82,9 @@ export class HostNames {
   }
 
   /**
-   * Who comes later gets the other name, also after a restart.
-   * @param present the name that this host has.
+   * Chooses this host's DNS name. On a conflict the newcomer gets a suffix, which it keeps across
+   * restarts.
+   * @param present The host's current name, if any.
    */
   #choose(present: string | null): string | null {
     const localPeer = this.#localPeer;
@@ -91,8 +92,9 @@ export class HostNames {
     const label = hostLabel(nickname());
     if (label === null) return null;
     const end = formatPeerName(localPeer).replaceAll(':', '').slice(-4);
-    // Somebody else may have got the plain one meanwhile.
-    const former = this.#former === `${label}.${names.domain}` ? null : this.#former;
+    // Do not assume that the host still owns the plain name, because another host may have taken
+    // it.
+    const former = this.#previousName === `${label}.${names.domain}` ? null : this.#previousName;
     return chooseName(names, {
       label,
       present: present ?? former,
@@ -104,18 +106,21 @@ export class HostNames {
 }
 
 export interface NameWish {
-  /** First part of the name. */
+  /** The desired first label of the name. */
   readonly label: string;
-  /** The name that it has. */
+  /** The currently registered name, or null. */
   readonly present: string | null;
-  /** Makes another name of it. */
+  /** The suffix that makes the name unique on a conflict. */
   readonly end: string;
   readonly isOther: (entry: NameEntry) => boolean;
-  /** Of two that have met only now and both have the name, the other one keeps it. */
+  /**
+   * Returns whether the other entry keeps the name when both owners already have it, as after a
+   * merge.
+   */
   readonly isAhead: (entry: NameEntry) => boolean;
 }
 
-/** @returns a name that leads to one machine alone: who comes later gets another. */
+/** Returns the plain name if it is available, and otherwise the name with a unique suffix. */
 export function chooseName(
   names: Names,
   { label, present, end, isOther, isAhead }: NameWish,
@@ -127,7 +132,10 @@ export function chooseName(
   return others.some((entry) => present !== plain || isAhead(entry)) ? unique : plain;
 }
 
-/** @returns the first part of a host name as DNS allows it; null: nothing is left of it. */
+/**
+ * Converts the first part of a hostname to a valid DNS label. Returns null if no valid characters
+ * remain.
+ */
 export function hostLabel(nickname: string): string | null {
   const [first = ''] = nickname.toLowerCase().split('.');
   const label = first.replace(/[^a-z0-9]+/g, '-').slice(0, MAX_LABEL_CHARS);

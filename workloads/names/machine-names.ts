@@ -1,4 +1,4 @@
-/** Names of virtual machines: what each calls itself, in the domain of the network. */
+/** Registers each VM's self-reported hostname in the overlay's DNS domain. */
 import type { Ip } from '../../core/ip.js';
 import type { Names } from '../../dns/names.js';
 import { parseAddress } from '../../dns/record-data.js';
@@ -12,7 +12,7 @@ export class MachineNames {
     this.#names = names;
   }
 
-  /** What another host calls the machine, or has called it before it came here; null: nothing. */
+  /** Returns the label under which any host has registered the VM, or null if there is none. */
   labelOf(id: string): string | null {
     for (const { containerId, hostname } of this.#names.table.all()) {
       if (containerId === id) return hostLabel(hostname);
@@ -20,10 +20,7 @@ export class MachineNames {
     return null;
   }
 
-  /**
-   * Makes these addresses those of its name.
-   * @param label that it gives itself; null: it has no name.
-   */
+  /** Sets the VM's DNS records to the given addresses. A null `label` removes its name. */
   set(id: string, label: string | null, addresses: readonly Ip[]): void {
     const names = this.#names;
     const present = [...names.table.entriesOfContainer(id)];
@@ -40,7 +37,9 @@ export class MachineNames {
     }
   }
 
-  /** Machines made of one image have one name, which must not lead to any of them by chance. */
+  /**
+   * Chooses a unique name for a VM. VMs cloned from the same image often report the same hostname.
+   */
   #choose(id: string, label: string): string {
     const present = [...this.#names.table.entriesOfContainer(id)][0]?.hostname ?? null;
     return chooseName(this.#names, {

@@ -8,7 +8,7 @@ import { counter, each, gauge, histogram, type MetricFamily } from '../../core/m
 export const dnsMetrics: readonly MetricFamily<Report>[] = [
   gauge(
     'weave_dns_entries',
-    'Live names that originate here.',
+    'Live DNS entries registered by this peer.',
     ({ DNS: dns, Router: router }) =>
       dns &&
       (dns.Entries ?? []).filter((entry) => entry.Tombstone === 0 && entry.Origin === router.Name)
@@ -22,7 +22,7 @@ export const dnsMetrics: readonly MetricFamily<Report>[] = [
   ),
   counter(
     'weave_dns_forwarded_total',
-    'DNS queries forwarded to resolvers of the host.',
+    'DNS queries forwarded to upstream resolvers.',
     ({ WeaveNet: own }) => own?.Dns?.Forwarded,
   ),
   counter('weave_dns_drops_total', 'DNS queries dropped, by reason.', ({ WeaveNet: own }) =>
@@ -30,20 +30,20 @@ export const dnsMetrics: readonly MetricFamily<Report>[] = [
   ),
   counter(
     'weave_dns_upstream_failures_total',
-    'Failed queries to resolvers of the host, by reason.',
+    'Failed queries to upstream resolvers, by reason.',
     ({ WeaveNet: own }) => each('reason', own?.Dns?.UpstreamFailures),
   ),
-  counter('weave_dns_events_total', 'Events of the name table.', ({ WeaveNet: own }) =>
+  counter('weave_dns_events_total', 'DNS name table events, by type.', ({ WeaveNet: own }) =>
     each('event', own?.Dns?.Events),
   ),
   gauge(
     'weave_dns_known_entries',
-    'Live names of all peers.',
+    'Live DNS entries across all peers.',
     ({ WeaveNet: own }) => own?.Dns?.LiveEntries,
   ),
   gauge(
     'weave_dns_tombstones',
-    'Tombstones of removed names.',
+    'Tombstones for deleted DNS entries.',
     ({ WeaveNet: own }) => own?.Dns?.Tombstones,
   ),
   [

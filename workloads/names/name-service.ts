@@ -1,9 +1,9 @@
 /**
- * Connects the name service (dns/) with the rest of the router. Names are restored before the mesh
- * starts, since neighbours send at once what they remember of this peer.
+ * Connects the DNS service (dns/) to the rest of the router. Stored names are restored before the
+ * mesh starts, because neighbours immediately send back their copies of this peer's entries.
  *
- *   mesh ── gossip ──> names <── control API, attach, book of workloads
- *                        └──> DNS server ── other names ──> resolvers of the host
+ *    mesh ── gossip ──> names <── control API, attach, workload registry
+ *                         └──> DNS server ── external names ──> upstream resolvers
  */
 
 import { HOST_IDENT } from '../../api/workloads.js';
@@ -48,39 +48,42 @@ import type { DnsReportInput, NamedHost } from './report.js';
 import { addressOf, type FormerNames, WorkloadNames } from './workload-names.js';
 import { HostsFile } from './write-etc-hosts.js';
 
-/** After a start, other hosts are waited for this long: one of them may have our name. */
-const OTHERS_TIMEOUT_MS = 30_000;
+/**
+ * How long to wait for other hosts before registering this host's name, in case it is already
+ * taken.
+ */
+const PEER_SYNC_TIMEOUT_MS = 30_000;
 
 export interface NameServiceOptions {
   readonly config: DnsConfig;
   readonly localPeer: PeerName;
   readonly bridge: string;
-  /** `--docker-bridge` */
+  /** The names of Docker's bridges (`--docker-bridge`). */
   readonly dockerBridges: readonly string[];
-  /** Range from which addresses are allocated; null: the allocator is off. */
+  /** The allocation range, or null if IPAM is disabled. */
   readonly range: Cidr | null;
   readonly engineSockets: readonly string[];
-  /** This host gets a name by itself: its nickname in the mesh. */
+  /** Whether to register this host's nickname as a DNS name. */
   readonly namesHost: boolean;
-  /** The names of hosts go into `etc/hosts` there; null: nowhere. */
+  /** The root directory whose `etc/hosts` receives the hosts' names, or null to write no file. */
   readonly hostsRoot: string | null;
 }
 
 export interface NameServiceDeps {
   readonly env: Env;
   readonly mesh: Mesh;
-  /** null: without a password nobody has a key. */
+  /** The network's members, or null if it has no password. */
   readonly members: Members | null;
   readonly host: HostNetwork;
   readonly hostModules: Pick<HostModules, 'twins'>;
   readonly workloads: BookRunner;
   readonly workloadStore: WorkloadStore;
-  /** Number of peers that this router is to connect to. */
+  /** Returns the number of peers that this router is configured to connect to. */
   readonly targetCount: () => number;
 }
 
 export class NameService implements NamesControl {
-  /** A workload has its names. Its attach waits for this. */
+  /** Called after a workload's names have been registered. The attach waits for it to complete. */
   onNamed: (id: string) => Promise<void> = async () => {};
   readonly #options: NameServiceOptions;
   readonly #deps: NameServiceDeps;
@@ -126,7 +129,7 @@ export class NameService implements NamesControl {
         clock,
         random,
         log,
-        onAddresses: (addresses) => void this.#leadClients(addresses),
+        onAddresses: (addresses) => void this.#redirectClients(addresses),
       },
     );
     this.#workloads = new WorkloadNames(config.naming, {
@@ -161,14 +164,17 @@ export class NameService implements NamesControl {
     return this.#names.domain;
   }
 
-  /** Answers queries from now on. @throws {WeaveError} */
+  /**
+   * Starts answering DNS queries.
+   * @throws {WeaveError} If the server cannot start.
+   */
   async serve(): Promise<void> {
     await this.#server.start();
-    await this.#leadClients(this.#server.status().addresses);
+    await this.#redirectClients(this.#server.status().addresses);
   }
 
-  /** To the port on which the server listens, where it is another one than they ask. */
-  async #leadClients(addresses: readonly string[]): Promise<void> {
+  /** Redirects DNS queries to the server's port, if it differs from the port that clients use. */
+  async #redirectClients(addresses: readonly string[]): Promise<void> {
     const { port, clientPort } = this.#options.config.listen;
     if (port === clientPort) return;
     const { host } = this.#deps;
@@ -176,11 +182,17 @@ export class NameService implements NamesControl {
     try {
       await host.setNameServer({ addresses, port, clientPort });
     } catch (error) {
-      log.error('cannot serve names', { code: errorCode(error), error: errorText(error) });
+      log.error('failed to redirect DNS queries to the DNS server', {
+        code: errorCode(error),
+        error: errorText(error),
+      });
     }
   }
 
-  /** With the bridge in place and before the mesh starts. @throws {WeaveError} */
+  /**
+   * Restores the stored names and joins DNS gossip. Call this after the bridge is set up and before
+   * the mesh starts.
+   */
   async start(): Promise<void> {
     const { mesh, workloads, workloadStore } = this.#deps;
     const { clock, scheduler } = this.#deps.env;
@@ -192,14 +204,14 @@ export class NameService implements NamesControl {
     workloads.use({ names });
     registerNames(mesh, { names, clock });
     mesh.onPeerGone((name) => names.handlePeerGone(name, clock.nowMs()));
-    this.#endTable = scheduler.every(500, 'the table of names', () => {
+    this.#endTable = scheduler.every(500, 'DNS table maintenance', () => {
       const nowMs = clock.nowMs();
       if (names.nextTimeout().atMs <= nowMs) names.handleTimeout(nowMs);
     });
-    // It may have lines of a run without `--no-expose`.
+    // Remove any /etc/hosts entries left by a run without `--no-expose`.
     if (this.#hosts === null) this.forgetHosts();
     else {
-      this.#endHosts = scheduler.every(500, 'names of hosts', () => this.#checkHosts());
+      this.#endHosts = scheduler.every(500, 'host name registration', () => this.#checkHosts());
     }
     workloads.subscribe({
       handlePortsChanged: () => this.#learnNetworks(),
@@ -207,32 +219,38 @@ export class NameService implements NamesControl {
     });
   }
 
-  /** Hosts with a name on the overlay, this one included. */
+  /** The hosts that have a DNS name on the overlay, including this one. */
   get hosts(): readonly NamedHost[] {
     return this.#hosts?.list() ?? [];
   }
 
-  /** The router ends for longer: this host reaches no others then. */
+  /**
+   * Removes the overlay's hosts from /etc/hosts. Used when the router stops for more than a
+   * restart, which makes them unreachable.
+   */
   forgetHosts(): void {
     this.#endHosts();
     this.#hostsFile?.write([]);
   }
 
-  /** One within the range, where other hosts have theirs, comes first. */
+  /**
+   * Returns the addresses for this host's DNS name. An address in the allocation range is
+   * preferred, because other hosts can reach it.
+   */
   #ownAddresses(): readonly string[] {
     const { range } = this.#options;
     const exposed = this.#deps.host.exposures().map(({ cidr }) => cidr);
     const isShared = (cidr: string): boolean =>
       range !== null && cidrContains(range, parseCidr(cidr).address);
     const chosen = exposed.find(isShared) ?? exposed[0];
-    return this.#complete(chosen === undefined ? [] : [chosen]).map(addressOf);
+    return this.#withDerivedIpv6(chosen === undefined ? [] : [chosen]).map(addressOf);
   }
 
   #knowsOthers(): boolean {
     const { mesh, targetCount } = this.#deps;
     const { clock } = this.#deps.env;
     if (targetCount() === 0 || mesh.topology.peers.size > 1) return true;
-    return clock.nowMs() - this.#startedMs > OTHERS_TIMEOUT_MS;
+    return clock.nowMs() - this.#startedMs > PEER_SYNC_TIMEOUT_MS;
   }
 
   #checkHosts(): void {
@@ -240,7 +258,7 @@ export class NameService implements NamesControl {
     const exposed = this.#deps.host.exposures().map(({ cidr }) => networkOf(parseCidr(cidr)));
     const hosts = this.hosts;
     const isNamed = hosts.some(({ peer }) => peer === this.#options.localPeer);
-    // Until then, the file has the hosts of the last run.
+    // Keep the previous run's entries until this host has registered its own name.
     if (exposed.length > 0 && !isNamed) return;
     const reached = hosts.filter(({ address }) =>
       exposed.some((network) => cidrContains(network, parseIp(address))),
@@ -252,8 +270,8 @@ export class NameService implements NamesControl {
     this.#endHosts();
     this.#endTable();
     await this.#server.close();
-    // Another name server may answer there now.
-    await this.#leadClients([]);
+    // Remove the redirect, so that another DNS server can use port 53.
+    await this.#redirectClients([]);
   }
 
   report(): DnsReportInput {
@@ -271,34 +289,39 @@ export class NameService implements NamesControl {
   }
 
   /**
-   * The address that workloads should ask: of all that are served, the one most likely reachable.
-   * @throws {RequestError} `dns-not-served`: any other address would lead to another server.
+   * Returns the DNS server address that workloads should use.
+   * @throws {RequestError} `dns-not-served` if the server is not listening on any address that they
+   *   can reach.
    */
   address(): string {
     const address = this.servedAddress();
     if (address !== null) return address;
-    const text = 'the DNS server of this router listens on no address that workloads reach';
-    const hint = "give this host one on the overlay with 'weave expose'";
+    const text = 'the DNS server is not listening on any address that workloads can reach';
+    const hint = "run 'weave expose' to give this host an overlay address";
     throw new RequestError('dns-not-served', `${text}; ${hint}`, 503);
   }
 
-  /** The same, or null. */
+  /**
+   * Returns the listening address that workloads are most likely to reach, or null if there is
+   * none.
+   */
   servedAddress(): string | null {
     const { host } = this.#options.config.listen;
     const { addresses } = this.#server.status();
     if (host !== null && host !== '0.0.0.0' && host !== '::') return host;
     const served = localAddresses().filter(({ address }) => addresses.includes(address));
     const { bridge, dockerBridges } = this.#options;
-    const ofBridges = [...dockerBridges, 'docker0', bridge].flatMap((name) =>
+    const bridgeAddresses = [...dockerBridges, 'docker0', bridge].flatMap((name) =>
       served.filter(({ interfaceName, isIpv4 }) => isIpv4 && interfaceName === name),
     );
-    const chosen = ofBridges[0] ?? served.find(({ isInternal }) => !isInternal);
+    const chosen = bridgeAddresses[0] ?? served.find(({ isInternal }) => !isInternal);
     return chosen?.address ?? null;
   }
 
   /**
-   * @param gateway address of this host that a workload reaches.
-   * @returns where the workload can ask for names with an ordinary resolv.conf, or null.
+   * Returns the resolv.conf settings for a workload, or null if it cannot reach the DNS server on
+   * port 53.
+   * @param gateway This host's address in the workload's subnet.
    */
   resolverBeside(gateway: string): Resolver | null {
     const { host, clientPort } = this.#options.config.listen;
@@ -307,10 +330,13 @@ export class NameService implements NamesControl {
     return clientPort === 53 && isServed ? { address, search: this.domain } : null;
   }
 
-  /** For programs of this host. @throws {RequestError} as `address` */
+  /**
+   * Returns the DNS server's address and port for use by local programs.
+   * @throws {RequestError} `dns-not-served` if there is no usable address.
+   */
   addressAndPort(): string {
     const { port, clientPort } = this.#options.config.listen;
-    // No firewall is in the way there, and no other name server.
+    // Prefer loopback, where neither a firewall nor another DNS server can interfere.
     return port === clientPort ? this.#withPort(this.address()) : `127.0.0.1:${port}`;
   }
 
@@ -333,16 +359,19 @@ export class NameService implements NamesControl {
     const id = checkAlive ? await this.#identify(containerId) : containerId;
     const hostname = name ?? (checkAlive ? await this.#workloads.nameOf(containerId) : null);
     if (hostname === null)
-      throw new RequestError('name-missing', `${containerId} has no name; give one`);
+      throw new RequestError(
+        'name-missing',
+        `cannot derive a DNS name for ${containerId}; specify one`,
+      );
     const shown = hostname.replace(/\.$/, '');
     if (!this.#names.isLocal(hostname)) {
-      const text = `${shown} is not in the domain ${this.domain} of this network`;
+      const text = `${shown} is outside this network's DNS domain, ${this.domain}`;
       throw new RequestError('name-foreign', `${text}; nothing was added`);
     }
     this.#names.register(hostname, id, record);
     const exposed = this.#deps.host.exposures().find(({ cidr }) => addressOf(cidr) === record.data);
     if (id === EXPOSE_IDENT && exposed !== undefined) {
-      const addresses = this.#complete([exposed.cidr]).map(addressOf);
+      const addresses = this.#withDerivedIpv6([exposed.cidr]).map(addressOf);
       for (const one of addresses) this.#names.register(hostname, id, parseAddress(one));
     }
     if (checkAlive && (await this.#isDead(containerId))) {
@@ -354,9 +383,9 @@ export class NameService implements NamesControl {
       );
     }
     if (checkAlive && workloads.book.mayRun(id)) workloads.expect(id);
-    const fault = await workloadStore.saved();
-    if (fault === null) return;
-    const text = `${shown} was added, but a restart of the router would lose it: ${fault}`;
+    const saveError = await workloadStore.saved();
+    if (saveError === null) return;
+    const text = `${shown} was added but could not be saved, so it will be lost when the router restarts: ${saveError}`;
     throw new RequestError('names-unsaved', text, 503);
   }
 
@@ -369,11 +398,11 @@ export class NameService implements NamesControl {
     }
   }
 
-  #complete(cidrs: readonly string[]): readonly string[] {
+  #withDerivedIpv6(cidrs: readonly string[]): readonly string[] {
     return this.#deps.hostModules.twins.completeTexts(cidrs);
   }
 
-  /** See `WorkloadNames.attached`. */
+  /** Registers the DNS names of a newly attached workload. See `WorkloadNames.attached`. */
   async workloadAttached(
     id: string,
     cidrs: readonly string[],
@@ -381,21 +410,22 @@ export class NameService implements NamesControl {
     former: FormerNames | null = null,
   ): Promise<void> {
     await this.#workloads.attached(id, cidrs, names, former);
-    // To list all workloads for each one that comes would take long where there are many.
+    // Add the new subnets incrementally, because listing all workloads on every attach would be
+    // slow.
     const fresh = networksOf(cidrs).filter((network) => !hasCidr(this.#networks, network));
     this.#networks = [...this.#networks, ...fresh];
     await this.onNamed(id);
   }
 
-  /** @param id as in the book. */
+  /** Removes the DNS records for addresses that were detached from a workload. */
   workloadDetached(id: string, cidrs: readonly string[]): void {
     this.#workloads.detached(id, cidrs);
   }
 
-  /** What has the first address gets the second one: all its names lead there, too. */
+  /** Adds the new address to every local name that resolves to the old address. */
   follow(before: string, after: string): void {
-    const former = this.#complete([before]).map(addressOf);
-    const next = this.#complete([after]).map(addressOf);
+    const former = this.#withDerivedIpv6([before]).map(addressOf);
+    const next = this.#withDerivedIpv6([after]).map(addressOf);
     for (const { hostname, containerId, data } of this.#names.own()) {
       const address = next[former.indexOf(data)];
       if (address !== undefined) {
@@ -404,9 +434,12 @@ export class NameService implements NamesControl {
     }
   }
 
-  /** @param hidden addresses that the host no longer has on the overlay. */
+  /**
+   * Updates the DNS server after the host's overlay addresses have changed.
+   * @param hidden The addresses that were removed.
+   */
   async exposureChanged(hidden: readonly string[]): Promise<void> {
-    for (const cidr of this.#complete(hidden)) {
+    for (const cidr of this.#withDerivedIpv6(hidden)) {
       const record = parseAddress(addressOf(cidr));
       this.#names.remove({ containerId: EXPOSE_IDENT, record });
     }
@@ -419,7 +452,7 @@ export class NameService implements NamesControl {
     return container !== null && !container.isRunning;
   }
 
-  /** @returns the identifier in the book, however the workload is written. */
+  /** Resolves a target to its ID in the workload registry. */
   async #identify(target: string): Promise<string> {
     const { workloads } = this.#deps;
     const known = await workloads.identify(target).catch(() => null);
@@ -438,23 +471,23 @@ export class NameService implements NamesControl {
         type,
         data,
         attached: isHost || book.isAttached(containerId),
-        isTwin: this.#isTwin(data),
+        isTwin: this.#isDerivedIpv6(data),
       };
     });
   }
 
-  #isTwin(data: string): boolean {
+  #isDerivedIpv6(data: string): boolean {
     const address = toIp(data);
     return (
       address !== null && isIpv6(address) && this.#deps.hostModules.twins.ipv4Of(address) !== null
     );
   }
 
-  /** Registers the stored names again, except those of workloads that ended in the meantime. */
+  /** Re-registers the stored names, except those of workloads that have since exited. */
   #restore(): void {
     const { host, workloads, workloadStore } = this.#deps;
     const { log } = this.#deps.env;
-    const exposed = this.#complete(host.exposures().map(({ cidr }) => cidr)).map(addressOf);
+    const exposed = this.#withDerivedIpv6(host.exposures().map(({ cidr }) => cidr)).map(addressOf);
     for (const { hostname, containerId, attached, isTwin, ...record } of workloadStore.loaded
       .names) {
       if (containerId === HOST_IDENT) this.#hosts?.restore(hostname);
@@ -463,53 +496,59 @@ export class NameService implements NamesControl {
           ? exposed.includes(record.data)
           : workloads.book.isAttached(containerId);
       if (attached && !isPresent) continue;
-      // The network has another domain now, or another range for IPv6, or none.
-      if (!this.#names.isLocal(hostname) || (isTwin && !this.#isTwin(record.data))) continue;
+      // Skip records that no longer match the DNS domain or the IPv6 prefix.
+      if (!this.#names.isLocal(hostname) || (isTwin && !this.#isDerivedIpv6(record.data))) continue;
       try {
         this.#names.register(hostname, containerId, record);
       } catch (error) {
         if (!(error instanceof RequestError)) throw error;
-        log.warn('could not restore a stored name', { error: errorText(error) });
+        log.warn('failed to restore a stored DNS name', { error: errorText(error) });
       }
-      // It may have ended, which its engine will tell.
+      // Track the container, so that its names are removed if its engine reports that it has
+      // exited.
       if (isContainerId(containerId)) workloads.expect(containerId);
     }
   }
 
   /**
-   * Those that were attached while names were off, in another domain, or while their engine could
-   * not be asked for them. @param areContainers an engine was reached.
+   * Registers names for workloads that are already attached. They may have been attached while DNS
+   * was disabled, under another domain, or while their engine was unreachable.
+   * @param areContainers Whether to process containers, which requires a reachable engine, instead
+   *   of other workloads.
    */
   async #nameWorkloads(areContainers: boolean): Promise<void> {
     const { host, workloads } = this.#deps;
     const ports = workloads.book.ports();
     for (const { ident, portName, cidrs } of await host.attachments()) {
       const id = [ports.get(portName) ?? '', ident].find(isContainerId) ?? ident;
-      // Containers on networks of Docker get their names from docker-service.ts.
+      // Containers on Docker networks are named by the Docker plugin instead.
       if (isContainerId(id) !== areContainers || !portName.startsWith(WORKLOAD_PORT_PREFIX))
         continue;
-      const wish = workloads.book.wishOf(id);
-      // Others on its interface may be on their way through several, as those of keepalived.
-      const wished = wish?.cidrs.filter((cidr) => cidrs.includes(cidr));
-      const own = wished === undefined ? cidrs : this.#complete(wished);
-      await this.#workloads.attached(id, own, wish?.names ?? []);
+      const spec = workloads.book.wishOf(id);
+      // Only name the attached addresses. Others on the interface may be floating, such as
+      // keepalived's.
+      const requested = spec?.cidrs.filter((cidr) => cidrs.includes(cidr));
+      const own = requested === undefined ? cidrs : this.#withDerivedIpv6(requested);
+      await this.#workloads.attached(id, own, spec?.names ?? []);
     }
   }
 
-  /** Reverse lookups for networks of the overlay are never forwarded to other resolvers. */
+  /**
+   * Refreshes the list of overlay subnets. Reverse lookups for them are never forwarded upstream.
+   */
   async #learnNetworks(): Promise<void> {
     const { host } = this.#deps;
     const before = this.#networks;
     const [workloads, bridge] = await Promise.all([host.attachments(), host.bridgeState()]);
     const cidrs = [...bridge.cidrs, ...workloads.flatMap((workload) => workload.cidrs)];
     const { range } = this.#options;
-    // Of workloads that were attached while the others were listed.
+    // Keep the subnets of workloads that were attached while the list was being read.
     const recent = this.#networks.filter((network) => !before.includes(network));
     const shared = this.#deps.hostModules.twins.complete(range === null ? [] : [range]);
     this.#networks = [...shared, ...networksOf(cidrs), ...recent];
   }
 }
 
-/** @returns their networks, each once. */
+/** Returns the distinct subnets of the given addresses. */
 const networksOf = (cidrs: readonly string[]): Cidr[] =>
   [...new Set(cidrs.map((cidr) => formatCidr(networkOf(parseCidr(cidr)))))].map(parseCidr);

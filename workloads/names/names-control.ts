@@ -5,21 +5,26 @@ import type { RecordData } from '../../dns/record-data.js';
 
 export interface AddNameOptions {
   /**
-   * The identifier is that of a container: use its full id, and add nothing if it is not running.
+   * Whether the ID refers to a container. If so, it is expanded to the full ID, and the name is
+   * only added if the container is running.
    */
   readonly checkAlive: boolean;
 }
 
-/** Calls reject with `RequestError` for errors that the client can correct. */
+/**
+ * The DNS operations used by the API. Errors that the client can correct are reported as
+ * `RequestError`.
+ */
 export interface NamesControl {
-  /** With trailing dot. */
+  /** The DNS domain, with a trailing dot. */
   readonly domain: string;
-  /** Address of the DNS server for workloads. */
+  /** Returns the DNS server address that workloads should use. */
   address(): string;
   addressAndPort(): string;
   /**
-   * @param name fully qualified; ignored if it is outside our domain. null: the name derived from
-   *   the container.
+   * Registers a DNS record.
+   * @param name A fully qualified name within the domain, or null to derive the name from the
+   *   container.
    */
   add(
     containerId: string,
@@ -27,8 +32,8 @@ export interface NamesControl {
     name: string | null,
     options: AddNameOptions,
   ): Promise<void>;
-  /** Idempotent. */
+  /** Removes the matching local records. Idempotent. */
   remove(filter: NameFilter): Promise<void>;
-  /** @returns entries of all peers, including tombstones. */
+  /** Returns the entries of all peers, including tombstones. */
   list(): readonly NameEntry[];
 }

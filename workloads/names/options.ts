@@ -1,5 +1,5 @@
 /**
- * Parses the options of the name service and combines them into its configuration.
+ * Parses the DNS options and builds the name service's configuration.
  * Source: docs/reference/cli.md 6, docs/reference/weavedns.md 1, docs/reference/docker.md 3.
  */
 
@@ -20,35 +20,40 @@ import {
 } from '../../core/option-spec.js';
 import { parseGoRegexp } from './go-regexp.js';
 
-/** One day. Names of workloads change more often than that. */
+/** The maximum TTL is one day, because workload names change more often than that. */
 const MAX_DNS_TTL_S = 86_400;
 
 const MAX_TIMEOUT_MS = 60_000;
 
-/** How the DNS name of a container is derived, unless its host name is a full name. */
+/** How to derive a container's DNS name if its hostname is not fully qualified. */
 export interface ContainerNaming {
-  /** Label that contains the name; null: use the name of the container. */
+  /** The container label that holds the name, or null to use the hostname or container name. */
   readonly label: string | null;
-  /** For `replaceAllGo`, as the replacement is. */
+  /** The pattern that `replaceAllGo` replaces with `replacement`. */
   readonly match: RegExp;
   readonly replacement: string;
 }
 
-/** Where names are served. */
+/** The DNS server's listen address. */
 interface DnsAddress {
   readonly host: string | null;
   readonly port: number;
-  /** Where clients ask. Unless it is `port`, the packet filter leads them there. */
+  /**
+   * The port that clients query. If it differs from `port`, an nftables rule redirects the queries.
+   */
   readonly clientPort: number;
 }
 
 /**
- * On the addresses that workloads and containers reach, and without taking port 53 from a name
- * server of this host.
+ * The default listen address. It serves the bridges through a redirect, which leaves port 53 free
+ * for the host's own DNS server.
  */
 const ON_BRIDGES = { host: null, port: 6787, clientPort: 53 };
 
-/** @param text empty: the default. @throws {Error} with what is expected. */
+/**
+ * Parses `--dns-listen-address`. An empty string selects the default. Throws if the address is
+ * invalid.
+ */
 function parseDnsListenAddress(text: string): DnsAddress {
   if (text === '') return ON_BRIDGES;
   const address = parseListenAddress(text);
@@ -60,43 +65,50 @@ function parseDnsListenAddress(text: string): DnsAddress {
   return { host, port: address.port, clientPort: address.port };
 }
 
-/** Resolvers answer for these themselves. Source: RFC 6761. */
-const TAKEN_DOMAINS = /(^|\.)(localhost|(in-addr|ip6)\.arpa)\.$/;
+/** Matches special-use domains that resolvers handle themselves. Source: RFC 6761. */
+const RESERVED_DOMAINS = /(^|\.)(localhost|(in-addr|ip6)\.arpa)\.$/;
 
-/** @throws {Error} with the reason. */
+/** Parses and canonicalises `--dns-domain`. Throws if the domain is invalid or reserved. */
 function parseDnsDomain(text: string): string {
   const domain = canonical(parseHostName(text));
-  if (TAKEN_DOMAINS.test(domain)) throw new Error('expected a domain for names, like weave.local');
+  if (RESERVED_DOMAINS.test(domain))
+    throw new Error('expected a domain that is not reserved, such as weave.local');
   return domain;
 }
 
-/** `5s`, `500ms`, `1.5s`. @throws {Error} with what is expected. */
+/** Parses a duration such as `5s` or `500ms` into milliseconds. Throws if it is out of range. */
 function parseDnsTimeout(text: string): number {
   const ms = parseDuration(text);
   if (ms >= 1 && ms <= MAX_TIMEOUT_MS) return ms;
-  throw new Error(`expected a time up to 1m, like 5s or 500ms, got "${text.slice(0, 64)}"`);
+  throw new Error(
+    `expected a duration of up to 1m, such as 5s or 500ms; got "${text.slice(0, 64)}"`,
+  );
 }
 
 export const dnsOptions = {
-  'no-dns': flag('do not run the name server'),
-  'dns-domain': value(checked(parseDnsDomain), 'domain of the names', 'weave.local.'),
+  'no-dns': flag('disable the DNS server'),
+  'dns-domain': value(
+    checked(parseDnsDomain),
+    'DNS domain for workload and host names',
+    'weave.local.',
+  ),
   'dns-listen-address': value(
     checked(parseDnsListenAddress),
-    'address of the name server, UDP and TCP (default: port 53 on the bridges of workloads)',
+    'UDP and TCP listen address of the DNS server (default: port 53 on the workload bridges)',
   ),
-  'dns-ttl': value(integer(0, MAX_DNS_TTL_S), 'TTL of answers, in seconds', '1'),
+  'dns-ttl': value(integer(0, MAX_DNS_TTL_S), 'TTL of DNS answers, in seconds', '1'),
   'dns-allow': value(
     listOf('networks like 10.1.0.0/16 or 2001:db8::/64', parseSourceNetwork),
-    "networks that may query the name server besides this host's own",
+    "networks allowed to query the DNS server, in addition to this host's own",
   ),
   'resolv-conf': value(
     absolutePath,
-    'lists the resolvers for other names; empty = none',
+    'file that lists the upstream DNS resolvers; empty disables forwarding',
     '/etc/resolv.conf',
   ),
   'dns-fallback-timeout': value(
     checked(parseDnsTimeout),
-    'timeout of queries forwarded to those resolvers',
+    'timeout for queries to upstream DNS resolvers',
     '5s',
   ),
   'hostname-from-label': value(anything, 'container label that holds the host name'),
@@ -105,24 +117,28 @@ export const dnsOptions = {
     'regular expression applied to container names',
     '(.*)',
   ),
-  'hostname-replacement': value(anything, 'turns the match into the host name', '$1'),
+  'hostname-replacement': value(
+    anything,
+    'replacement for --hostname-match that produces the host name',
+    '$1',
+  ),
 };
 
 export type DnsConfig = NonNullable<ReturnType<typeof buildDnsConfig>>;
 
-/** @returns null if the name service is off. */
+/** Builds the name service's configuration, or returns null if DNS is disabled. */
 export function buildDnsConfig(values: ValuesOf<typeof dnsOptions>) {
   if (values['no-dns']) return null;
   const label = values['hostname-from-label'];
   return Object.freeze({
-    /** Canonical. */
+    /** The DNS domain in canonical form. */
     domain: values['dns-domain'],
     listen: Object.freeze(values['dns-listen-address']),
     ttlSeconds: values['dns-ttl'],
     upstreamTimeoutMs: values['dns-fallback-timeout'],
-    /** Lists the resolvers for other names; null: other names are not resolved. */
+    /** The file that lists the upstream resolvers, or null if queries are not forwarded. */
     resolvConfPath: values['resolv-conf'] === '' ? null : values['resolv-conf'],
-    /** Networks that may query in addition to those of this host. */
+    /** The networks allowed to send queries, in addition to this host's own. */
     allowed: Object.freeze(values['dns-allow'].map(formatCidr)),
     naming: Object.freeze<ContainerNaming>({
       label: label === '' ? null : label,

@@ -1,4 +1,7 @@
-/** The name service in the report: keys of the original, and additional information. */
+/**
+ * Builds the DNS sections of the status report: the fields defined by Weave Net 2, and the version
+ * 3 extras.
+ */
 import type { ReportDns, ReportDnsExtras } from '../../api/report.js';
 import { mapOf } from '../../core/exact-json.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
@@ -7,25 +10,28 @@ import { DURATION_BUCKETS_S } from '../../dns/dns-counters.js';
 import type { DnsServerStatus } from '../../dns/io/dns-server.js';
 import { isLive, type NameEntry, orderInLists } from '../../dns/name-entry.js';
 
-/** A host with a name on the overlay. */
+/** A host that has a DNS name on the overlay. */
 export interface NamedHost {
   readonly peer: PeerName;
-  /** With the final dot. */
+  /** The fully qualified name, with a trailing dot. */
   readonly hostname: string;
-  /** `a.b.c.d` */
+  /** The host's IPv4 overlay address. */
   readonly address: string;
 }
 
 export interface DnsReportInput {
-  /** Canonical. */
+  /** The DNS domain in canonical form. */
   readonly domain: string;
   readonly ttlSeconds: number;
-  /** With port. */
+  /** The DNS server's address and port. */
   readonly address: string;
   readonly entries: readonly NameEntry[];
   readonly tombstones: number;
   readonly counters: Readonly<Record<string, number>>;
-  /** Names are refused since the clock of a peer is ahead by this much; null: they are not. */
+  /**
+   * The clock offset from a peer, in seconds, that is causing its names to be rejected. Null if
+   * there is no such problem.
+   */
   readonly clockSkewS: number | null;
   readonly server: DnsServerStatus;
 }
@@ -47,7 +53,7 @@ export function buildDnsReport(input: DnsReportInput): ReportDns {
   };
 }
 
-/** @returns an address as it is, other data with the type of its record. */
+/** Formats a record's data. Records other than A and AAAA are prefixed with their type. */
 function dataText({ type, data }: NameEntry): string {
   return type === 'A' || type === 'AAAA' ? data : `${type} ${printable(data)}`;
 }

@@ -1,5 +1,5 @@
 /**
- * Routes of the name service, with the error messages of the original.
+ * The name service's HTTP routes. Error messages match Weave Net 2.
  * Source: docs/reference/weavedns.md 11, test/vectors/data/http-api-calls.json.
  */
 import { ApiPath } from '../../api/http-paths.js';
@@ -42,7 +42,8 @@ export function nameRoutes(names: NamesControl): Route[] {
         handle: add,
       }),
     ),
-    // An overlooked parameter would remove more than intended.
+    // Unknown parameters are rejected, because ignoring a misspelt filter would delete too many
+    // records.
     ...[ApiPath.nameOf, ApiPath.namesOf, ApiPath.names].map(
       (path): Route => ({
         method: 'DELETE',
@@ -92,14 +93,17 @@ async function listNames(names: NamesControl, request: HttpRequest, reply: HttpR
 const viewOf = (entry: NameEntry) => ({
   ContainerID: entry.containerId,
   Origin: entry.origin,
-  // The original has only IPv4 addresses. Other records have additional fields.
+  // Weave Net 2 only has A records, so other record types use additional fields.
   ...(entry.type === 'A' ? { Addr: entry.data } : { Type: entry.type, Data: entry.data }),
   Hostname: entry.hostname,
   Version: entry.version,
   Tombstone: entry.tombstone,
 });
 
-/** Reads query and form, since an overlooked parameter would remove more than intended. */
+/**
+ * Builds the deletion filter from both the query string and the form body. Missing a parameter
+ * would delete too many records.
+ */
 function filterOf(request: HttpRequest): NameFilter {
   const { container } = request.params as Path;
   const [hostname, record] = [nameOf(request), recordOf(request)];

@@ -19,8 +19,7 @@ export function reviewNames(
   health.set(
     'resolv.conf',
     emptyResolvConf &&
-      `${emptyResolvConf} has no resolver that can be asked, except perhaps this DNS server ` +
-        `itself: workloads find no names outside of ${domain}`,
+      `${emptyResolvConf} lists no usable upstream resolver, so workloads cannot resolve names outside ${domain}`,
   );
   health.set('resolvers', [
     ...loops.map(
@@ -28,8 +27,7 @@ export function reviewNames(
     ),
     ...silent.map(
       (server) =>
-        `the resolver ${server} does not answer; workloads find names of other domains late or not ` +
-        'at all',
+        `the resolver ${server} is not responding; lookups of external names will be slow or fail`,
     ),
   ]);
   const skewS = clockSkewS ?? 0;
@@ -38,9 +36,7 @@ export function reviewNames(
     'clock',
     clockSkewS === null
       ? null
-      : `the clock of this host is ${minutes} minutes ${skewS > 0 ? 'behind' : 'ahead of'} that of ` +
-          'another one: names of other hosts are not found here until both are right. Where ' +
-          "'date' shows a wrong time, run 'timedatectl set-ntp true'",
+      : `this host's clock is ${minutes} minutes ${skewS > 0 ? 'behind' : 'ahead of'} a peer's, so names from other hosts may not resolve here. Check 'date' on each host, and run 'timedatectl set-ntp true' where it is wrong`,
   );
   const elsewhere = entries.find(
     (entry) => isLive(entry) && !isWithin(canonical(entry.hostname), domain),
@@ -48,7 +44,6 @@ export function reviewNames(
   health.set(
     'domain',
     elsewhere &&
-      `the host ${formatPeerName(elsewhere.origin)} has another --dns-domain than ${domain}: its ` +
-        `names, such as ${elsewhere.hostname}, are not found here`,
+      `host ${formatPeerName(elsewhere.origin)} uses a --dns-domain other than ${domain}, so its names, such as ${elsewhere.hostname}, do not resolve here`,
   );
 }

@@ -1,7 +1,6 @@
 /**
- * Registers the DNS names of workloads: those given by the user at attach, and the one derived from
- * a container. When a workload ends, the book (workloads/registry/workload-book.ts) has all of its
- * names removed.
+ * Registers the DNS names of workloads, both those given to `weave attach` and the one derived from
+ * the container. The workload registry removes all of a workload's names when it exits.
  * Source: docs/reference/weavedns.md 10.2, 10.3.
  */
 import { type ContainerInfo, isContainerId } from '../../core/containers.js';
@@ -15,16 +14,16 @@ import type { WorkloadBook } from '../registry/workload-book.js';
 import { containerFqdn } from './container-name.js';
 import type { ContainerNaming } from './options.js';
 
-/** What a container was called before it was renamed. */
+/** A container's names before it was renamed. */
 export interface FormerNames {
   readonly container: string;
-  /** Given at attach only because the container was called so. */
+  /** The names that were passed to the attach only because of the old container name. */
   readonly given: readonly string[];
 }
 
 export interface WorkloadNamesDeps {
   readonly names: Names;
-  /** null: no engine knows it. */
+  /** Inspects a container, or returns null if no engine knows it. */
   readonly inspect: (container: string) => Promise<ContainerInfo | null>;
   readonly book: Pick<WorkloadBook, 'wishOf'>;
   readonly twins: Ipv6Twins;
@@ -43,11 +42,11 @@ export class WorkloadNames {
   }
 
   /**
-   * @param id as in the book.
-   * @param cidrs that its interface has, of both families. Those that the book has as nameless get
-   *   none.
-   * @param given names given at attach. A container also gets the name derived from it.
-   * @param former removed, unless the container still has them for another reason.
+   * Registers a workload's names for its addresses.
+   * @param id The workload's ID in the registry.
+   * @param cidrs Its IPv4 and IPv6 addresses. Those that were attached without a name are skipped.
+   * @param given The names given to the attach. A container also gets its derived name.
+   * @param former The names from before a rename, which are removed unless they still apply.
    */
   async attached(
     id: string,
@@ -60,7 +59,8 @@ export class WorkloadNames {
     const nameless = twins.completeTexts(book.wishOf(id)?.nameless ?? []);
     const named = cidrs.filter((cidr) => !nameless.includes(cidr));
     for (const hostname of this.#ownNames(container)) {
-      // It may have been attached with names before.
+      // Remove the name from addresses that are now nameless, in case an earlier attach registered
+      // it.
       this.#remove({ hostname, containerId: id }, nameless);
     }
     const { domain } = this.#deps.names;
@@ -75,23 +75,23 @@ export class WorkloadNames {
     }
   }
 
-  /** @param cidrs each with its twin. */
+  /** Removes a workload's records for the given addresses and their derived IPv6 addresses. */
   detached(id: string, cidrs: readonly string[]): void {
     this.#remove({ containerId: id }, this.#deps.twins.completeTexts(cidrs));
   }
 
-  /** @returns the name derived from a container, or null. */
+  /** Returns the DNS name derived from a container, or null if there is none. */
   async nameOf(target: string): Promise<string | null> {
     return this.#ownNames(await this.#inspect(target))[0] ?? null;
   }
 
   #ownNames(container: ContainerInfo | null): readonly string[] {
     const { names, log } = this.#deps;
-    // A container that has ended may still have its port on the bridge.
+    // A container that has exited may still have a port on the bridge.
     if (container === null || !container.isRunning) return [];
     const name = containerFqdn(container, this.#naming, names.domain);
     if (name === null)
-      log.info('no DNS name can be derived from the container', { container: container.id });
+      log.info('cannot derive a DNS name for the container', { container: container.id });
     return name === null ? [] : [name];
   }
 
@@ -110,12 +110,15 @@ export class WorkloadNames {
     }
   }
 
-  /** A failing engine must not prevent an attach. */
+  /**
+   * Inspects a container. Errors are only logged, because an engine failure must not prevent an
+   * attach.
+   */
   async #inspect(target: string): Promise<ContainerInfo | null> {
     try {
       return await this.#deps.inspect(target);
     } catch (error) {
-      this.#deps.log.warn('could not ask the container engine for the name of a workload', {
+      this.#deps.log.warn('failed to get the workload name from the container engine', {
         target,
         error: errorText(error),
       });

@@ -1,7 +1,7 @@
 /**
- * Writes the hosts of the network into /etc/hosts of this host. That works beside systemd-resolved,
- * NetworkManager and whatever else looks after name servers, and names of others don't depend on
- * it.
+ * Writes the names of the overlay's hosts to this host's /etc/hosts. This works regardless of
+ * whether systemd-resolved, NetworkManager or another tool manages the resolver, and does not
+ * affect other lookups.
  */
 import { statSync } from 'node:fs';
 import { hostname } from 'node:os';
@@ -12,14 +12,14 @@ import { editFile } from '../../core/io/edit-file.js';
 import { hostFile, hostRootOf } from '../../core/io/netns-resolver.js';
 
 /**
- * @param hostRoot `--host-root`
- * @returns the folder with `etc`; null for a router in a network namespace of its own: the file
- *   belongs to the first one.
+ * Returns the root directory that contains the host's /etc. Returns null if the router runs in a
+ * separate network namespace, because /etc/hosts belongs to the initial one.
+ * @param hostRoot The value of `--host-root`.
  */
 export const findHostsRoot = (hostRoot: string): string | null =>
   hostRoot || hostRootOf(statSync('/proc/self/ns/net').ino);
 
-/** Changes with the file. */
+/** Returns a string that changes whenever the file is modified. */
 function versionOf(path: string): string {
   const stat = statSync(path, { throwIfNoEntry: false });
   return `${stat?.ino} ${stat?.size} ${stat?.ctimeMs}`;
@@ -28,7 +28,7 @@ function versionOf(path: string): string {
 export class HostsFile {
   readonly #root: string;
   readonly #health: Health;
-  /** The lines, and the version of the file that has them. */
+  /** The file's version and the lines last written, used to skip redundant writes. */
   #written = '';
 
   constructor(root: string, health: Health) {
@@ -36,7 +36,10 @@ export class HostsFile {
     this.#health = health;
   }
 
-  /** @param lines see `withMeshHosts`. Others may have written the file anew. */
+  /**
+   * Replaces the overlay's entries in /etc/hosts if they have changed or another program has
+   * rewritten the file.
+   */
   write(lines: readonly string[]): void {
     try {
       const path = hostFile(this.#root, HOSTS_FILE);
@@ -51,10 +54,8 @@ export class HostsFile {
       this.#health.set(HOSTS_FILE, null);
     } catch (error) {
       const isGone = lines.length === 0 && (error as NodeJS.ErrnoException).code === 'ENOENT';
-      const fault =
-        'names of hosts on the overlay are not found on this host: ' +
-        `${HOSTS_FILE} cannot be written: ${errorText(error)}`;
-      this.#health.set(HOSTS_FILE, isGone ? null : fault);
+      const warning = `overlay host names do not resolve on this host because ${HOSTS_FILE} cannot be written: ${errorText(error)}`;
+      this.#health.set(HOSTS_FILE, isGone ? null : warning);
     }
   }
 }

@@ -1,10 +1,10 @@
 /**
- * Drives the book of workloads (workload-book.ts): follows the ports of the bridge and the
- * container engines, and has done what the book decides.
+ * Drives the `WorkloadRegistry` state machine. It watches the bridge's ports and the container
+ * engines, and performs the registry's actions.
  *
- *   ports, engines, attach, API ──> book ──┬──> names are removed
- *                                          ├──> addresses are released
- *                                          └──> restarted containers are attached again
+ *    ports, engines, attach, API ──> registry ──┬──> remove names
+ *                                               ├──> release addresses
+ *                                               └──> reattach restarted containers
  */
 
 import { ATTACHMENT_PREFIX } from '../../api/cni.js';
@@ -27,34 +27,43 @@ import {
 } from './workload-book.js';
 import type { WorkloadStore } from './workload-store.js';
 
-/** Also finds workloads without a port, whose namespaces end unannounced. */
-const LOOK_INTERVAL_MS = 5000;
+/**
+ * The interval between full checks. They also detect the exit of workloads without a port, for
+ * which there is no event.
+ */
+const FULL_CHECK_INTERVAL_MS = 5000;
 
-/** A service that follows what happens to workloads, besides what the book decides. */
+/** Receives notifications about bridge ports and containers. */
 export interface WorkloadListener {
-  /** A port joined or left the bridge. A call that rejects is repeated a second later. */
+  /** Called when a port joins or leaves the bridge. If it rejects, it is retried a second later. */
   handlePortsChanged?(): Promise<void>;
-  /** An engine reports the start, the end or another name of a container. */
+  /** Called when an engine reports a container event, such as a start, exit or rename. */
   handleContainer?(event: ContainerEvent): void;
-  /** An engine was reached and its list read: `containerState` may have other answers now. */
+  /**
+   * Called after an engine's container list has been read, which may change the results of
+   * `containerState`.
+   */
   handleContainersListed?(): Promise<void>;
 }
 
-/** Who does what the book decides; absent while it is off or not ready. */
+/**
+ * The services that perform the registry's actions. A service is absent while it is disabled or not
+ * yet started.
+ */
 export interface BookExecutors {
   readonly addresses: Pick<IpamRunner, 'cancelOf' | 'holderOf' | 'workloadGone'>;
   readonly names: Pick<Names, 'remove'>;
-  /** Attaches a restarted container. */
+  /** Reattaches a restarted container. */
   readonly attach: (
     id: string,
     addresses: readonly string[],
-    wish: Wish,
+    spec: Wish,
   ) => Promise<readonly string[]>;
 }
 
 export interface BookRunnerOptions {
   readonly bridge: string;
-  /** Unix sockets with Docker's API. */
+  /** The paths of Unix sockets that serve the Docker API. */
   readonly engineSockets: readonly string[];
 }
 
@@ -63,27 +72,33 @@ export interface BookRunnerDeps {
   readonly workloadStore: Pick<WorkloadStore, 'loaded' | 'keep' | 'touch'>;
   readonly host: Pick<HostNetwork, 'attachments' | 'interfaceNames'>;
   readonly weaveAttach: Pick<WeaveAttach, 'identify'>;
-  /** See `BookView`. */
+  /** Returns whether a namespace name, path or PID refers to an existing network namespace. */
   readonly namespaceExists: (target: string) => boolean;
-  /** Names of the bridge's ports, sorted; null: there is no bridge. Default: the kernel's list. */
+  /**
+   * Returns the sorted names of the bridge's ports, or null if there is no bridge. Defaults to
+   * reading sysfs.
+   */
   readonly ports?: (bridge: string) => readonly string[] | null;
 }
 
 export class BookRunner {
   readonly #bridge: string;
   readonly #deps: BookRunnerDeps;
-  readonly #book: WorkloadBook;
+  readonly #registry: WorkloadBook;
   readonly #containers: ContainerWatch;
   #endChecks: () => void = () => {};
   #executors: Partial<BookExecutors> = {};
-  /** BOUNDED by the services of the router. */
+  /** BOUNDED by the number of services in the router. */
   readonly #listeners: WorkloadListener[] = [];
-  /** Containers that are being attached again. BOUNDED by the containers that start together. */
+  /**
+   * The reattachments in progress, by container ID. BOUNDED by the number of containers that start
+   * at the same time.
+   */
   readonly #attaching = new Map<string, Promise<void>>();
   #ports: string;
-  #lookedMs = 0;
+  #lastCheckMs = 0;
 
-  /** Must be created before others read the workloads, so that no change is missed. */
+  /** Construct the runner before other services list the workloads, so that no change is missed. */
   constructor({ bridge, engineSockets }: BookRunnerOptions, deps: BookRunnerDeps) {
     const { workloadStore, namespaceExists } = deps;
     const { log } = deps.env;
@@ -98,23 +113,23 @@ export class BookRunner {
       },
       log,
     );
-    this.#book = new WorkloadBook(workloadStore.loaded.workloads, {
+    this.#registry = new WorkloadBook(workloadStore.loaded.workloads, {
       containerState: (id, engine) => this.containerState(id, engine),
       engineOf: (id) => this.#containers.engineOf(id),
       namespaceExists,
     });
-    workloadStore.keep('workloads', () => [...this.#book.list()]);
+    workloadStore.keep('workloads', () => [...this.#registry.list()]);
   }
 
-  /** For questions; changes go through this class. */
+  /** A read-only view of the registry. All changes must go through this class. */
   get book(): Omit<
     WorkloadBook,
     'pollAction' | 'expect' | 'wish' | 'lead' | 'detach' | 'begin' | `handle${string}`
   > {
-    return this.#book;
+    return this.#registry;
   }
 
-  /** Adds to those who do what the book decides. */
+  /** Registers services that perform the registry's actions. */
   use(executors: Partial<BookExecutors>): void {
     this.#executors = { ...this.#executors, ...executors };
   }
@@ -123,33 +138,41 @@ export class BookRunner {
     this.#listeners.push(listener);
   }
 
-  /** With the bridge in place. @param holders as for `WorkloadBook.begin`. */
+  /**
+   * Reconciles the stored workloads with the host's interfaces at startup. The bridge must already
+   * exist.
+   * @param holders The IDs of the workloads that own addresses, mapped to their ports.
+   */
   async begin(holders: ReadonlyMap<string, string | null> = new Map()): Promise<void> {
     const interfaces = await this.#deps.host.interfaceNames();
-    this.#drive((nowMs) => this.#book.begin(holders, interfaces, nowMs));
+    this.#drive((nowMs) => this.#registry.begin(holders, interfaces, nowMs));
   }
 
-  /** Once all others are subscribed and ready. */
+  /** Starts watching ports and engines. Call this after all listeners have subscribed. */
   start(): void {
     const { scheduler } = this.#deps.env;
-    this.#endChecks = scheduler.every(1000, 'workloads on the bridge', () => this.check());
+    this.#endChecks = scheduler.every(1000, 'workload check', () => this.check());
     this.#containers.start();
   }
 
-  /** Idempotent. */
+  /** Stops watching ports and engines. Idempotent. */
   stop(): void {
     this.#endChecks();
     this.#containers.stop();
   }
 
-  /** @param id the full id. @returns null if no engine can tell. */
+  /**
+   * Returns the state of the container with the given full ID, or null if its engine is
+   * unreachable.
+   */
   containerState(id: string, engine: string | null = null): ContainerState | null {
     return this.#containers.stateOf(id, engine);
   }
 
   /**
-   * A workload can be written in several ways; its addresses tell which identifier was used first.
-   * @throws {RequestError} as `WeaveAttach.identify`
+   * Resolves a target to a workload. A workload can be named in several ways, so the ID that
+   * already owns its addresses takes precedence.
+   * @throws {RequestError} If the target is not a workload.
    */
   async identify(target: string): Promise<WorkloadIdentity & { readonly id: string }> {
     const found = await this.#deps.weaveAttach.identify(target);
@@ -159,45 +182,48 @@ export class BookRunner {
     return { ...found, id: first ?? found.ident };
   }
 
-  /** See `WorkloadBook.expect`. */
+  /** Marks a workload as running, and optionally records its port. */
   expect(id: string, port?: string | null): void {
-    this.#drive(() => this.#book.expect(id, port));
+    this.#drive(() => this.#registry.expect(id, port));
   }
 
-  /** See `WorkloadBook.wish`. */
-  wish(id: string, wish: Wish): void {
-    this.#drive(() => this.#book.wish(id, wish));
+  /** Merges `spec` into the workload's attach spec. */
+  wish(id: string, spec: Wish): void {
+    this.#drive(() => this.#registry.wish(id, spec));
   }
 
-  /** See `WorkloadBook.lead`. */
+  /** Records the workload's routes through this host. */
   lead(id: string, routes: readonly RouteOut[]): void {
-    this.#drive(() => this.#book.lead(id, routes));
+    this.#drive(() => this.#registry.lead(id, routes));
   }
 
-  /** See `WorkloadBook.detach`. */
+  /** Records that addresses were detached from the workload. */
   detach(id: string, cidrs: readonly string[], isLast: boolean): void {
-    this.#drive(() => this.#book.detach(id, cidrs, isLast));
+    this.#drive(() => this.#registry.detach(id, cidrs, isLast));
   }
 
-  /** A container has started. Resolves when it has what it had before, or cannot get it. */
+  /**
+   * Handles a container start. Resolves once the container has been reattached or the attempt has
+   * failed.
+   */
   async restarted(id: string): Promise<void> {
-    this.#drive((nowMs) => this.#book.handleContainer({ kind: 'started', id }, nowMs));
-    // It may have to be tried with other addresses.
+    this.#drive((nowMs) => this.#registry.handleContainer({ kind: 'started', id }, nowMs));
+    // Loop, because a failed attach may be retried with different addresses.
     for (let one = this.#attaching.get(id); one !== undefined; one = this.#attaching.get(id)) {
       await one;
     }
   }
 
-  /** Called every second. */
+  /** Checks the bridge's ports for changes. Called every second. */
   async check(): Promise<void> {
-    // While there is no bridge, the last known ports count.
+    // If the bridge is missing, keep using the last known ports.
     const ports = this.#readPorts() ?? this.#ports;
     const isChanged = ports !== this.#ports;
     const { clock } = this.#deps.env;
-    if (!isChanged && clock.nowMs() - this.#lookedMs < LOOK_INTERVAL_MS) return;
+    if (!isChanged && clock.nowMs() - this.#lastCheckMs < FULL_CHECK_INTERVAL_MS) return;
     const interfaces = await this.#deps.host.interfaceNames();
-    this.#lookedMs = clock.nowMs();
-    this.#drive((nowMs) => this.#book.handleInterfaces(interfaces, nowMs));
+    this.#lastCheckMs = clock.nowMs();
+    this.#drive((nowMs) => this.#registry.handleInterfaces(interfaces, nowMs));
     if (!isChanged) return;
     for (const listener of this.#listeners) await listener.handlePortsChanged?.();
     this.#ports = ports;
@@ -209,19 +235,19 @@ export class BookRunner {
   }
 
   #handleContainer(event: ContainerEvent): void {
-    // The listeners first: they may ask what the book had before.
+    // Notify the listeners first, so that they can still see the registry's previous state.
     for (const listener of this.#listeners) listener.handleContainer?.(event);
-    this.#drive((nowMs) => this.#book.handleContainer(event, nowMs));
+    this.#drive((nowMs) => this.#registry.handleContainer(event, nowMs));
   }
 
-  /** An engine's list was read: makes up for events that were missed. */
+  /** Resynchronises with an engine's container list, to compensate for missed events. */
   async handleListed(): Promise<void> {
     const listeners = this.#listeners.map((listener) => () => listener.handleContainersListed?.());
     for (const match of [() => this.#matchListed(), ...listeners]) {
       try {
         await match();
       } catch (error) {
-        this.#deps.env.log.warn('could not compare workloads with the containers of an engine', {
+        this.#deps.env.log.warn('failed to synchronise workloads with the container engine', {
           code: errorCode(error),
           error: errorText(error),
         });
@@ -232,15 +258,19 @@ export class BookRunner {
   async #matchListed(): Promise<void> {
     const attachments = await this.#deps.host.attachments();
     const present = new Map(attachments.map(({ portName, cidrs }) => [portName, cidrs]));
-    this.#drive((nowMs) => this.#book.handleListed(present, nowMs));
+    this.#drive((nowMs) => this.#registry.handleListed(present, nowMs));
   }
 
   #drive(input: (nowMs: number) => void): void {
     input(this.#deps.env.clock.nowMs());
-    for (let action = this.#book.pollAction(); action !== null; action = this.#book.pollAction()) {
+    for (
+      let action = this.#registry.pollAction();
+      action !== null;
+      action = this.#registry.pollAction()
+    ) {
       this.#perform(action);
     }
-    this.#deps.env.health.set('restarted containers', this.#book.faults());
+    this.#deps.env.health.set('restarted containers', this.#registry.faults());
   }
 
   #perform(action: WorkloadBookAction): void {
@@ -248,7 +278,8 @@ export class BookRunner {
     switch (action.type) {
       case 'ended':
         names?.remove({ containerId: action.id });
-        // What a pod waits for, its runtime ends; it may be adding the pod again.
+        // Only the runtime cancels a pod's pending requests, because it may already be adding the
+        // pod again.
         if (!action.id.startsWith(ATTACHMENT_PREFIX)) addresses?.cancelOf(action.id);
         return;
       case 'release-addresses':
@@ -267,24 +298,24 @@ export class BookRunner {
     }
   }
 
-  async #attach({ id, addresses, wish }: WorkloadBookAction & { type: 'attach' }): Promise<void> {
+  async #attach({ id, addresses, spec }: WorkloadBookAction & { type: 'attach' }): Promise<void> {
     const { log } = this.#deps.env;
-    const fields = { container: id.slice(0, 12), before: wish.cidrs.join(' ') };
+    const fields = { container: id.slice(0, 12), before: spec.cidrs.join(' ') };
     try {
       const { attach } = this.#executors;
       if (attach === undefined) throw new WeaveError('router-starting', 'the router is starting');
-      const cidrs = await attach(id, addresses, wish);
+      const cidrs = await attach(id, addresses, spec);
       const now = { ...fields, addresses: cidrs.join(' ') };
-      if (addresses === wish.cidrs) log.info('reattached a restarted container', now);
+      if (addresses === spec.cidrs) log.info('reattached a restarted container', now);
       else
         log.warn(
-          'reattached a restarted container with new addresses; others use those it had',
+          'reattached a restarted container with new addresses because its old ones are in use',
           now,
         );
-      this.#drive((nowMs) => this.#book.handleAttached(id, cidrs, nowMs));
+      this.#drive((nowMs) => this.#registry.handleAttached(id, cidrs, nowMs));
     } catch (error) {
       const refusal = { code: errorCode(error), text: errorText(error) };
-      this.#drive((nowMs) => this.#book.handleRefused(id, refusal, nowMs));
+      this.#drive((nowMs) => this.#registry.handleRefused(id, refusal, nowMs));
     }
   }
 }

@@ -1,7 +1,10 @@
-/** Ports of a bridge, read from sysfs: much cheaper than running `ip`. */
+/** Reads a bridge's ports from sysfs, which is much cheaper than listing all interfaces. */
 import { readdirSync } from 'node:fs';
 
-/** @returns null if there is no such bridge. Source: sysfs-class-net, brif. */
+/**
+ * Returns the sorted port names, or null if the bridge does not exist. Source: sysfs-class-net,
+ * brif.
+ */
 export function bridgePorts(bridge: string): readonly string[] | null {
   try {
     return readdirSync(`/sys/class/net/${bridge}/brif`).sort();

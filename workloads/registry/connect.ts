@@ -1,12 +1,12 @@
 /**
- * Connects workloads with the bridge, whoever asked for it: `weave attach`, a CNI runtime or a
- * Docker network. Their front ends only find the namespace and say what the interface is to be.
+ * Connects workloads to the bridge. `weave attach`, CNI and the Docker plugin all use this code,
+ * and only supply the namespace and the interface settings.
  *
- *   attach: veth pair ─> rules ─> port up ─> addresses ─> ARP announcement ─> routes
- *   detach: pair, rules
+ *    attach: veth pair ─> rules ─> port up ─> addresses ─> gratuitous ARP ─> routes
+ *    detach: delete the veth pair ─> delete the rules
  *
- * All of it by netlink, without starting a program: a fork holds the router up for some 10 ms. What
- * fails half-way is rolled back; what was interrupted, the next call completes.
+ * Everything is done over netlink, because forking a process blocks the router for about 10 ms. A
+ * failed attach is rolled back, and an interrupted attach is completed by the next call.
  */
 import { ATTACHMENT_PREFIX } from '../../api/cni.js';
 import { NFT_TABLE } from '../../api/host-resources.js';
@@ -29,52 +29,66 @@ import {
 import type { LinkState } from '../../host/linux/link-state.js';
 import type { RouteOut } from './workload-book.js';
 
-/** Limit of addresses of one workload, whose namespace has a rule for each. */
+/**
+ * Maximum number of addresses per workload. Each one may add a firewall rule in the workload's
+ * namespace.
+ */
 export const MAX_WORKLOAD_ADDRESSES = 256;
 
 export interface PlannedRoute {
   readonly destination: Cidr;
-  /** null: directly on the interface. */
+  /** The next hop, or null for an on-link route. */
   readonly gateway: Ip | null;
 }
 
 export interface ConnectPlan {
-  /** Of the workload; of the host if a container engine moves the interface from there. */
-  readonly netns: NetnsHandle;
-  /** In the workload. */
-  readonly interfaceName: string;
-  /** The end on the bridge; default: derived from the attachment of a pod, or the namespace. */
-  readonly portName?: string;
-  /** Text of the port: a pod's identifier `cni:…`, else what `weave ps` shows; empty: none. */
-  readonly alias: string;
   /**
-   * Of both families, see `Ipv6Twins.complete`. Others that the interface has already stay.
+   * The workload's namespace, or the host's if a container engine will move the interface later.
    */
+  readonly netns: NetnsHandle;
+  /** The name of the interface inside the workload. */
+  readonly interfaceName: string;
+  /**
+   * The name of the host end. By default it is derived from the pod's attachment ID or the
+   * namespace's inode.
+   */
+  readonly portName?: string;
+  /**
+   * The port's alias: `cni:…` for a pod, and otherwise the name shown by `weave ps`. May be empty.
+   */
+  readonly alias: string;
+  /** The IPv4 and IPv6 addresses to add. Existing addresses are kept. */
   readonly addresses: readonly Cidr[];
-  /** In this order. Programs may wait for the last one as the sign that the network is ready. */
+  /**
+   * The routes to add, in order. Applications may wait for the last route as a sign that the
+   * network is ready.
+   */
   readonly routes: readonly PlannedRoute[];
-  /** null: any. Like `mtu` for a new interface only. */
+  /** The MAC address for a new interface, or null for a random one. */
   readonly mac: Mac | null;
-  /** null: that of the bridge. */
+  /** The MTU for a new interface, or null to use the bridge's MTU. */
   readonly mtu: number | null;
-  /** Frames may come back: a pod may reach itself through a service. */
+  /** Whether to enable hairpin mode, which lets a pod reach itself through a Service. */
   readonly hairpin: boolean;
-  /** UID or `NAMESPACE/NAME` of the pod, which may send with its own addresses only; null: none. */
+  /**
+   * The pod's UID or `NAMESPACE/NAME`, which enables port security. Null if the workload is not a
+   * pod.
+   */
   readonly pod: string | null;
-  /** Only multicast of its own networks reaches the workload. */
+  /** Whether the workload only accepts multicast from its own subnets. */
   readonly guardsMulticast: boolean;
 }
 
-/** Both ends of a pair. */
+/** Both ends of a workload's veth pair. */
 export interface Connection {
-  /** On the bridge. */
+  /** The host end, which is attached to the bridge. */
   readonly port: Port;
-  /** In the workload. */
+  /** The end inside the workload. */
   readonly link: LinkState;
 }
 
 type Port = Pick<LinkState, 'index' | 'name' | 'mac' | 'alias' | 'master' | 'up'>;
-type Place = Pick<ConnectPlan, 'netns' | 'interfaceName' | 'guardsMulticast'> & {
+type InterfaceRef = Pick<ConnectPlan, 'netns' | 'interfaceName' | 'guardsMulticast'> & {
   readonly port: Port;
 };
 
@@ -85,12 +99,15 @@ export type ConnectorDeps = Pick<
   readonly portSecurity: Pick<PortSecurity, 'add' | 'delete' | 'ports'>;
 };
 
-/** Calls for one workload must come one after another; others run side by side. */
+/**
+ * Creates and removes workload interfaces. Calls for the same workload must be serialised, but
+ * different workloads may be handled concurrently.
+ */
 export class Connector {
   readonly #bridge: string;
   readonly #deps: ConnectorDeps;
-  /** BOUNDED by the calls under way. */
-  readonly #turns = new SerialQueue();
+  /** Staggers concurrent attaches. BOUNDED by the number of calls in progress. */
+  readonly #attachQueue = new SerialQueue();
 
   constructor(bridge: string, deps: ConnectorDeps) {
     this.#bridge = bridge;
@@ -98,16 +115,18 @@ export class Connector {
   }
 
   /**
-   * Makes the pair, or completes the one that is there.
-   * @returns how it is now, and destinations that the workload reaches over another interface.
-   * @throws {RequestError} `interface-foreign`; {WeaveError} `bridge-missing`, `ip-failed`
+   * Creates the veth pair, or finishes configuring an existing one.
+   * @returns Both ends of the pair, and the destinations that the workload already routes through
+   *   another interface.
+   * @throws {RequestError} `interface-foreign` if an interface name is taken.
+   * @throws {WeaveError} `bridge-missing` or `ip-failed`.
    */
   async attach(
     plan: ConnectPlan,
   ): Promise<Connection & { readonly routedElsewhere: readonly Cidr[] }> {
-    // After a boot dozens come at once, and each takes the kernel milliseconds. In between, the
-    // event loop goes on with others.
-    await this.#turns.run('', () => new Promise(setImmediate));
+    // Yield between attaches, because dozens arrive together after a boot and each blocks for
+    // several milliseconds.
+    await this.#attachQueue.run('', () => new Promise(setImmediate));
     const { log } = this.#deps.env;
     const { netns, interfaceName, alias, routes } = plan;
     const before = this.find(netns, interfaceName, alias);
@@ -115,15 +134,16 @@ export class Connector {
     const missing = this.#missing(present, plan.addresses);
     const port = before?.port ?? (await this.#addPair(plan));
     try {
-      const link = before?.link ?? this.#made(plan);
+      const link = before?.link ?? this.#createdLink(plan);
       const addresses = [...present, ...missing];
       await this.#openPort(plan, { port, link });
-      // An engine sets the interface up itself, and could not rename one that is up.
+      // Without addresses, leave the interface down. The engine needs to rename it, and then brings
+      // it up itself.
       if (plan.addresses.length > 0) await this.#setUp(plan, addresses, missing);
       const routedElsewhere = this.addRoutes(netns, interfaceName, routes);
       return { port, link: { ...link, addresses }, routedElsewhere };
     } catch (error) {
-      await this.#reduce({ ...plan, port }, present, missing).catch((second: unknown) => {
+      await this.#removeFrom({ ...plan, port }, present, missing).catch((second: unknown) => {
         log.debug('rollback step failed', { port: port.name, error: errorText(second) });
       });
       throw error;
@@ -131,28 +151,33 @@ export class Connector {
   }
 
   /**
-   * @param alias as in the plan: a pod's interface belongs to one attachment.
-   * @returns null: the workload has no interface of that name, or one of somebody else.
+   * Returns the workload's existing connection, or null if the interface does not exist or belongs
+   * to something else.
+   * @param alias The port's alias. A pod's interface only matches its own attachment.
    */
   find(netns: NetnsHandle, interfaceName: string, alias: string): Connection | null {
     const { ip, netns: namespaces } = this.#deps;
     const link = ip.link(netns, interfaceName);
     const port = link?.peerIndex == null ? null : ip.link(namespaces.host, link.peerIndex);
-    if (link === null || port?.peerIndex !== link.index || !this.#leadsTo(port, netns)) return null;
+    if (link === null || port?.peerIndex !== link.index || !this.#hasPeerIn(port, netns))
+      return null;
     const isOnBridge = port.master === this.#bridge || isOrphan(port);
-    return isOnBridge && isHolder(alias, port) ? { port, link } : null;
+    return isOnBridge && ownsPort(alias, port) ? { port, link } : null;
   }
 
-  /** Ports of this host's pods, whose rules are laid. */
+  /** Returns the ports of local pods that are covered by port security. */
   podPorts(): readonly PodPort[] {
     return this.#deps.portSecurity.ports() ?? [];
   }
 
-  /** @returns destinations to which a route over another interface exists, which stays. */
+  /**
+   * Adds the routes that are missing. Returns the destinations that were skipped because another
+   * interface already has a route to them.
+   */
   addRoutes(netns: NetnsHandle, dev: string, routes: readonly PlannedRoute[]): readonly Cidr[] {
     const { ip } = this.#deps;
     const elsewhere: Cidr[] = [];
-    // Most have one; the list is read again only if there are more.
+    // Re-reading the table for each route is cheap, because most workloads have only one.
     for (const { destination, gateway } of routes) {
       const text = formatCidr(destination);
       const same = ip
@@ -164,7 +189,10 @@ export class Connector {
     return elsewhere;
   }
 
-  /** Moves routes through this host to its present addresses. Those that others have set stay. */
+  /**
+   * Updates the workload's routes through this host to use the current gateway addresses. Routes
+   * added by other software are left alone.
+   */
   moveRoutes(
     netns: NetnsHandle,
     dev: string,
@@ -187,23 +215,23 @@ export class Connector {
     }
   }
 
-  /** Gives an interface that is there the IPv6 addresses that a new one would get. */
+  /** Updates an existing interface's derived IPv6 addresses to match the current prefix. */
   async renewTwins(
     netns: NetnsHandle,
     { port, link }: Connection,
-    wished: readonly Cidr[],
+    requested: readonly Cidr[],
   ): Promise<void> {
-    const { missing, stale } = this.#deps.twins.review(link.addresses, wished);
+    const { missing, stale } = this.#deps.twins.review(link.addresses, requested);
     const place = { netns, interfaceName: link.name, port, guardsMulticast: true };
     const all = [...link.addresses, ...missing];
     if (missing.length > 0) await this.#setUp(place, all, missing);
     const rest = all.filter((cidr) => !stale.includes(cidr));
-    if (stale.length > 0) await this.#reduce(place, rest, stale);
+    if (stale.length > 0) await this.#removeFrom(place, rest, stale);
   }
 
   /**
-   * `weave detach`. The interface goes with the last address.
-   * @param removed as the addresses of a plan.
+   * Removes IPv4 and IPv6 addresses from a workload. The interface is deleted along with its last
+   * address.
    */
   async removeAddresses(
     netns: NetnsHandle,
@@ -213,22 +241,23 @@ export class Connector {
     const gone = link.addresses.filter((cidr) => hasCidr(removed, cidr));
     const rest = link.addresses.filter((cidr) => !gone.includes(cidr));
     const place = { netns, interfaceName: link.name, port, guardsMulticast: true };
-    await this.#reduce(place, rest, gone);
+    await this.#removeFrom(place, rest, gone);
   }
 
-  async #reduce(
-    { netns, interfaceName: dev, port, guardsMulticast }: Place,
+  async #removeFrom(
+    { netns, interfaceName: dev, port, guardsMulticast }: InterfaceRef,
     rest: readonly Cidr[],
     removed: readonly Cidr[],
   ): Promise<void> {
     const { ip, nft, sysctl, twins } = this.#deps;
-    // IPv6 addresses that it has given itself need no overlay.
+    // Self-assigned IPv6 addresses do not count, so they do not keep the interface alive.
     if (twins.reduce(rest).length === 0) {
       await this.detach(port);
       if (guardsMulticast) nft.removeChain(netns, NFT_TABLE, guardChain(dev));
       return;
     }
-    // Interfaces made by Weave Net 2 lack promote_secondaries, and would lose further addresses.
+    // Interfaces created by Weave Net 2 lack promote_secondaries, so deleting one address could
+    // delete others.
     sysctl.writeAll(netns, neighbourSettings(dev));
     ip.change(
       netns,
@@ -237,13 +266,19 @@ export class Connector {
     if (guardsMulticast) nft.guardMulticast(netns, multicastGuard(dev, rest));
   }
 
-  /** Idempotent, and the namespace may be gone. Resolves when the pair is. */
+  /**
+   * Deletes the veth pair and its port security entry. Idempotent, and works even if the namespace
+   * is gone.
+   */
   async detach({ index, name }: Pick<Port, 'index' | 'name'>): Promise<void> {
     await this.#deps.ip.remove(index);
     await this.#deps.portSecurity.delete(name);
   }
 
-  /** One that is present with another prefix keeps that prefix. */
+  /**
+   * Returns the wanted addresses that are not yet present. An address that is present with a
+   * different prefix length is left unchanged.
+   */
   #missing(present: readonly Cidr[], wanted: readonly Cidr[]): readonly Cidr[] {
     const missing: Cidr[] = [];
     for (const cidr of wanted) {
@@ -255,7 +290,7 @@ export class Connector {
     throw new RequestError('too-many-addresses', text);
   }
 
-  #leadsTo(port: LinkState, netns: NetnsHandle): boolean {
+  #hasPeerIn(port: LinkState, netns: NetnsHandle): boolean {
     const { netns: namespaces } = this.#deps;
     if (netns.inode === namespaces.host.inode) return port.peerNetnsId === null;
     return port.peerNetnsId !== null && port.peerNetnsId === namespaces.idOf(netns);
@@ -285,23 +320,25 @@ export class Connector {
     }
     const former = ip.link(namespaces.host, name);
     const isTaken = ip.link(netns, interfaceName) !== null;
-    if (isTaken || (former !== null && !this.#leadsTo(former, netns))) {
+    if (isTaken || (former !== null && !this.#hasPeerIn(former, netns))) {
       throw new RequestError(
         'interface-foreign',
-        `the interface "${isTaken ? interfaceName : name}" exists already, but does not connect this ` +
-          `workload with the bridge "${this.#bridge}"; remove it or give it another name`,
+        `interface "${isTaken ? interfaceName : name}" already exists but does not connect this workload to the bridge "${this.#bridge}"; remove or rename it`,
         409,
       );
     }
-    // Its other end has been renamed there.
+    // The pair already exists, but its inner end was renamed. Replace it.
     if (former !== null) await ip.remove(former.index);
     return add();
   }
 
-  #made({ netns, interfaceName }: ConnectPlan): LinkState {
+  #createdLink({ netns, interfaceName }: ConnectPlan): LinkState {
     const link = this.#deps.ip.link(netns, interfaceName);
     if (link !== null) return link;
-    throw new WeaveError('ip-failed', `another program has just removed "${interfaceName}"`);
+    throw new WeaveError(
+      'ip-failed',
+      `interface "${interfaceName}" was deleted by another program during setup`,
+    );
   }
 
   async #openPort(plan: ConnectPlan, { port, link }: Connection): Promise<void> {
@@ -309,7 +346,7 @@ export class Connector {
     const { pod, alias, hairpin } = plan;
     const { name } = port;
     if (pod !== null) {
-      // The rules come before the first frame.
+      // Apply port security before the port comes up.
       const addresses = plan.addresses.map(({ address }) => address);
       await portSecurity.add({ name, mac: parseMac(link.mac), addresses, pod });
     }
@@ -321,14 +358,15 @@ export class Connector {
         hairpin,
         up: true,
         ...(port.master === null ? { master: this.#bridge } : {}),
-        // Another program may have changed it, or the router was killed before it had set it.
-        ...(port.alias !== alias && isPods(alias) ? { alias } : {}),
+        // Restore the alias in case another program changed it or the router was killed before
+        // setting it.
+        ...(port.alias !== alias && isPodAlias(alias) ? { alias } : {}),
       },
     ]);
   }
 
   async #setUp(
-    { netns, interfaceName: dev, guardsMulticast }: Omit<Place, 'port'>,
+    { netns, interfaceName: dev, guardsMulticast }: Omit<InterfaceRef, 'port'>,
     addresses: readonly Cidr[],
     missing: readonly Cidr[],
   ): Promise<void> {
@@ -341,18 +379,21 @@ export class Connector {
     try {
       await namespaces.announce(netns, dev);
     } catch (error) {
-      // Neighbours then notice the change later, by their own ARP probes.
+      // This is not fatal, because neighbours will eventually refresh their ARP entries.
       const fields = { addresses: addresses.map(formatCidr).join(' '), error: errorText(error) };
-      log.warn('addresses of a workload could not be announced', fields);
+      log.warn('failed to announce workload addresses', fields);
     }
   }
 }
 
-const isPods = (alias: string): boolean => alias.startsWith(ATTACHMENT_PREFIX);
+const isPodAlias = (alias: string): boolean => alias.startsWith(ATTACHMENT_PREFIX);
 
 const portNameFor = (alias: string, netns: NetnsHandle): string =>
-  isPods(alias) ? podPortName(alias) : workloadPortName(netns.inode);
+  isPodAlias(alias) ? podPortName(alias) : workloadPortName(netns.inode);
 
-/** A pod keeps its interface to itself, and others share theirs. */
-const isHolder = (alias: string, port: LinkState): boolean =>
-  isPods(alias) ? port.name === podPortName(alias) : !isPods(port.alias);
+/**
+ * Returns whether the port belongs to the attachment with this alias. A pod's interface is
+ * exclusive, whereas other attachments share one.
+ */
+const ownsPort = (alias: string, port: LinkState): boolean =>
+  isPodAlias(alias) ? port.name === podPortName(alias) : !isPodAlias(port.alias);

@@ -1,12 +1,13 @@
-/** Asks container engines for the main process, the full id and the name of containers. */
+/** Queries container engines for a container's main PID, full ID and name. */
 import type { ContainerEngines, RunningContainer } from '../../core/containers.js';
 import { RequestError } from '../../core/errors.js';
 import { engineGet } from './engine-api.js';
 import { isEngineAwake } from './engine-presence.js';
 
 /**
- * @param podNames of this node, `namespace/name` by the id of their sandbox; absent outside of a
- *   cluster.
+ * Creates a client that queries each engine socket in turn.
+ * @param podNames Returns the `namespace/name` of this node's pods by sandbox ID. Omitted outside
+ *   Kubernetes.
  */
 export function createContainerEngines(
   sockets: readonly string[],
@@ -16,8 +17,8 @@ export function createContainerEngines(
     description: sockets.length === 0 ? 'no engine configured' : `asked: ${sockets.join(', ')}`,
     async find(id): Promise<RunningContainer | null> {
       for (const socketPath of sockets.filter((path) => isEngineAwake(path))) {
-        const answer = await engineGet(socketPath, `/containers/${encodeURIComponent(id)}/json`);
-        if (answer !== null) return runningContainer(answer, id);
+        const response = await engineGet(socketPath, `/containers/${encodeURIComponent(id)}/json`);
+        if (response !== null) return runningContainer(response, id);
       }
       return null;
     },
@@ -32,7 +33,10 @@ export function createContainerEngines(
   };
 }
 
-/** A container has one name without further slashes; the others are links from containers. */
+/**
+ * Extracts ID and name pairs from a container list. Names with an inner slash are link aliases, and
+ * are skipped.
+ */
 function namesOf(list: unknown): [string, string][] {
   if (!Array.isArray(list)) return [];
   return (list as { Id?: unknown; Names?: unknown }[]).flatMap(({ Id: id, Names: names }) => {
@@ -41,11 +45,11 @@ function namesOf(list: unknown): [string, string][] {
   });
 }
 
-function runningContainer(answer: unknown, asked: string): RunningContainer {
-  const { Id: id, State: state } = answer as { Id?: unknown; State?: { Pid?: unknown } };
+function runningContainer(response: unknown, requestedId: string): RunningContainer {
+  const { Id: id, State: state } = response as { Id?: unknown; State?: { Pid?: unknown } };
   const pid = state?.Pid;
   if (typeof pid === 'number' && Number.isInteger(pid) && pid > 0) {
-    return { pid, id: typeof id === 'string' ? id : asked };
+    return { pid, id: typeof id === 'string' ? id : requestedId };
   }
-  throw new RequestError('container-not-running', `Container ${asked} is not running`);
+  throw new RequestError('container-not-running', `Container ${requestedId} is not running`);
 }

@@ -1,5 +1,5 @@
 /**
- * Asks container engines for everything from which a container's DNS name is made.
+ * Queries container engines for the properties from which a container's DNS name is derived.
  * Source: Docker Engine API, "Inspect a container".
  */
 import { z } from 'zod';
@@ -19,17 +19,16 @@ const inspection = z.object({
 });
 
 /**
- * @param target id, start of an id or name, as a user writes it.
- * @returns null if no engine is running or none knows the container.
- * @throws {WeaveError} `container-engine-failed`
+ * Inspects a container by ID, ID prefix or name. Returns null if no running engine knows it.
+ * @throws {WeaveError} `container-engine-failed` if a request fails.
  */
 export async function inspectContainer(
   sockets: readonly string[],
   target: string,
 ): Promise<ContainerInfo | null> {
   for (const socketPath of sockets.filter((path) => isEngineAwake(path))) {
-    const answer = await engineGet(socketPath, `/containers/${encodeURIComponent(target)}/json`);
-    const parsed = inspection.safeParse(answer);
+    const response = await engineGet(socketPath, `/containers/${encodeURIComponent(target)}/json`);
+    const parsed = inspection.safeParse(response);
     if (!parsed.success) continue;
     const { Id, Name, State, Config } = parsed.data;
     return {

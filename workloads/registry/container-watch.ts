@@ -1,7 +1,7 @@
 /**
- * Follows the starts and ends of containers at all engines. Whenever the stream of events is opened
- * again, the list of containers is read, which makes up for missed events. Source:
- * docs/reference/docker.md, docs/reference/ipam.md 13.
+ * Watches all container engines for container starts and exits. Each time an event stream is
+ * opened, the container list is read to compensate for missed events.
+ * Source: docs/reference/docker.md, docs/reference/ipam.md 13.
  */
 import { existsSync } from 'node:fs';
 import { z } from 'zod';
@@ -11,11 +11,14 @@ import type { Logger } from '../../core/log.js';
 import { type ContainerEvent, engineGet, followEvents } from './engine-api.js';
 import { isEngineUp } from './engine-presence.js';
 
-/** Backoff between attempts to reach an engine. */
+/** The initial backoff between attempts to connect to an engine. */
 const FIRST_DELAY_MS = 1000;
 const DELAY_GROWTH = 1.5;
 const MAX_DELAY_MS = 20_000;
-/** The same for one that is stopped: containers that start with it wait for their addresses. */
+/**
+ * The maximum backoff while an engine is stopped. It is short because containers that start with
+ * the engine are waiting for their addresses.
+ */
 const MAX_STOPPED_MS = 5_000;
 
 const STOPPED = new Set(['created', 'exited', 'dead', 'stopped']);
@@ -23,7 +26,10 @@ const containers = z.array(z.object({ Id: z.string(), State: z.string().default(
 
 export interface ContainerWatchHandlers {
   readonly onEvent: (event: ContainerEvent) => void;
-  /** An engine's list was read: `stateOf` may have other answers now. */
+  /**
+   * Called after an engine's container list has been read, which may change the results of
+   * `stateOf`.
+   */
   readonly onListed: () => void;
 }
 
@@ -31,8 +37,10 @@ export class ContainerWatch {
   readonly #engines: readonly Engine[];
 
   /**
-   * @param sockets Unix sockets with Docker's API. Those that do not exist yet are tried again.
-   * @param isUp whether an engine can be called; it is not called before.
+   * Creates a watcher for each engine.
+   * @param sockets The paths of Unix sockets that serve the Docker API. Missing sockets are polled
+   *   until they appear.
+   * @param isUp Returns whether an engine is running. No connection is made until it is.
    */
   constructor(
     sockets: readonly string[],
@@ -52,8 +60,9 @@ export class ContainerWatch {
   }
 
   /**
-   * @param id the full id. @param engine socket of the engine that had it last; null: not known.
-   * @returns null if that is unknown: its engine, or one that may have it, does not respond.
+   * Returns a container's state, or null if an engine that might have it is unreachable.
+   * @param id The full container ID.
+   * @param engine The socket of the engine that last had the container, or null if unknown.
    */
   stateOf(id: string, engine: string | null = null): ContainerState | null {
     const known = this.#engines.find(({ isRunning }) => isRunning?.has(id));
@@ -64,27 +73,33 @@ export class ContainerWatch {
     return asked.length === 0 || asked.some(({ isRunning }) => isRunning === null) ? null : 'gone';
   }
 
-  /** @returns the socket of the engine that has the container, or null. */
+  /** Returns the socket of the engine that has the container, or null if there is none. */
   engineOf(id: string): string | null {
     return this.#engines.find(({ isRunning }) => isRunning?.has(id))?.socketPath ?? null;
   }
 }
 
 class Engine {
-  /** By full id; null while the engine is not followed. BOUNDED by the containers of this host. */
+  /**
+   * Whether each container is running, by full ID. Null while disconnected from the engine. BOUNDED
+   * by the number of containers on this host.
+   */
   isRunning: Map<string, boolean> | null = null;
   readonly socketPath: string;
   readonly #handlers: ContainerWatchHandlers;
   readonly #log: Logger;
   readonly #isUp: (socketPath: string) => Promise<boolean>;
-  /** Changes with each start and stop. */
+  /** A generation counter that invalidates pending work after each start or stop. */
   #run = 0;
-  /** Events received while the list was being read. BOUNDED by the time limit of that (5 s). */
+  /**
+   * Events received while the container list was being read. BOUNDED by the 5 s timeout of that
+   * request.
+   */
   #early: ContainerEvent[] = [];
   #delayMs = FIRST_DELAY_MS;
   #timer: NodeJS.Timeout | null = null;
   #endStream: (() => void) | null = null;
-  #wasFollowed = false;
+  #wasConnected = false;
 
   constructor(
     socketPath: string,
@@ -98,24 +113,28 @@ class Engine {
     this.#isUp = isUp;
   }
 
-  /** One that has stopped may have removed its socket, and its containers are not gone. */
+  /**
+   * Returns whether the engine exists on this host. A stopped engine may remove its socket, but its
+   * containers still exist.
+   */
   isPresent(): boolean {
-    return this.#wasFollowed || existsSync(this.socketPath);
+    return this.#wasConnected || existsSync(this.socketPath);
   }
 
   start(): void {
     this.#timer = null;
     this.#run++;
-    if (existsSync(this.socketPath)) void this.#follow(this.#run);
+    if (existsSync(this.socketPath)) void this.#connect(this.#run);
     else this.#startLater(MAX_DELAY_MS);
   }
 
-  async #follow(run: number): Promise<void> {
-    // Without free file descriptors or processes nobody can tell. It is asked again soon.
+  async #connect(run: number): Promise<void> {
+    // The check can fail if the host is out of file descriptors or processes. Treat the engine as
+    // down and retry.
     const isUp = await this.#isUp(this.socketPath).catch(() => false);
     if (run !== this.#run) return;
     if (!isUp) {
-      // Looking for its process takes longer the more of them the host has.
+      // Back off, because searching for the engine's process is slow on hosts with many processes.
       this.#tryLater(MAX_STOPPED_MS);
       return;
     }
@@ -135,22 +154,25 @@ class Engine {
     this.isRunning = null;
   }
 
-  /** Called once the stream is open, so that no event is missed between list and stream. */
+  /**
+   * Reads the container list. This is done after the event stream is open, so that no event is
+   * missed.
+   */
   async #list(): Promise<void> {
     const stream = this.#endStream;
     try {
-      const answer = await engineGet(this.socketPath, '/containers/json?all=true');
+      const response = await engineGet(this.socketPath, '/containers/json?all=true');
       if (this.#endStream !== stream || stream === null) return;
-      const list = containers.parse(answer);
+      const list = containers.parse(response);
       this.isRunning = new Map(list.map(({ Id, State }) => [Id, !STOPPED.has(State)]));
-      this.#wasFollowed = true;
-      for (const event of this.#early.splice(0)) this.#note(event);
+      this.#wasConnected = true;
+      for (const event of this.#early.splice(0)) this.#applyEvent(event);
     } catch (error) {
       if (this.#endStream === stream) this.#handleEnd(errorText(error));
       return;
     }
     this.#delayMs = FIRST_DELAY_MS;
-    this.#log.info('following the events of a container engine', {
+    this.#log.info('watching container engine events', {
       socket: this.socketPath,
       containers: this.isRunning.size,
     });
@@ -159,11 +181,11 @@ class Engine {
 
   #handleEvent(event: ContainerEvent): void {
     if (this.isRunning === null) this.#early.push(event);
-    else this.#note(event);
+    else this.#applyEvent(event);
     this.#handlers.onEvent(event);
   }
 
-  #note({ kind, id }: ContainerEvent): void {
+  #applyEvent({ kind, id }: ContainerEvent): void {
     if (kind === 'destroyed') this.isRunning?.delete(id);
     else if (kind !== 'renamed') this.isRunning?.set(id, kind === 'started');
   }
@@ -172,7 +194,7 @@ class Engine {
     this.#endStream?.();
     this.#endStream = null;
     if (this.isRunning !== null) {
-      this.#log.warn('lost the event stream of a container engine; reconnecting', {
+      this.#log.warn('lost the container engine event stream; reconnecting', {
         socket: this.socketPath,
         error: reason,
       });

@@ -1,16 +1,19 @@
 /**
- * Client for the few calls needed of Docker's API, which podman and others speak as well.
+ * A minimal client for the Docker Engine API, which Podman and other engines also implement.
  * Source: Docker Engine API, "Inspect a container", "List containers", "Monitor events".
  */
 import { type ClientRequest, type IncomingMessage, request } from 'node:http';
 import { errorText, WeaveError } from '../../core/errors.js';
 
 const TIMEOUT_MS = 5000;
-/** The reply for one container has some dozen kilobytes, a list a few for each container. */
-const MAX_ANSWER_BYTES = 64 * 1024 * 1024;
-/** An event has some hundred bytes, plus the labels of its container. */
+/**
+ * The maximum response size. An inspection is tens of kilobytes, and a list is a few kilobytes per
+ * container.
+ */
+const MAX_RESPONSE_BYTES = 64 * 1024 * 1024;
+/** The maximum event size. An event is a few hundred bytes plus the container's labels. */
 const MAX_EVENT_BYTES = 1024 * 1024;
-/** Docker's names of events, each followed by podman's. */
+/** Maps Docker's and Podman's event names to event kinds. */
 const EVENTS: ReadonlyMap<string, ContainerEvent['kind']> = new Map([
   ['create', 'created'],
   ['start', 'started'],
@@ -24,7 +27,7 @@ const EVENTS: ReadonlyMap<string, ContainerEvent['kind']> = new Map([
 export interface ContainerEvent {
   readonly kind: 'created' | 'started' | 'died' | 'destroyed' | 'renamed';
   readonly id: string;
-  /** Of a renamed container, if the engine tells; podman does not. */
+  /** The previous name of a renamed container. Docker reports it, but Podman does not. */
   readonly formerName?: string;
 }
 
@@ -32,21 +35,21 @@ export interface EngineRequest {
   readonly method?: 'GET' | 'POST' | 'DELETE';
   readonly path: string;
   readonly json?: unknown;
-  /** Without any data from the engine. */
+  /** The idle timeout for the request. */
   readonly timeoutMs?: number;
 }
 
 export interface EventHandlers {
-  /** No event is missed from now on. */
+  /** Called once the stream is open. All later events will be delivered. */
   readonly onOpen: () => void;
   readonly onEvent: (event: ContainerEvent) => void;
-  /** Called once, and nothing after it. */
+  /** Called once when the stream ends. No other handler is called afterwards. */
   readonly onEnd: (reason: string) => void;
 }
 
 /**
- * @returns the parsed reply, or null if the engine does not know the object (400, 404).
- * @throws {WeaveError} `container-engine-failed`
+ * Sends a GET request and returns the parsed JSON, or null if the engine responds with 400 or 404.
+ * @throws {WeaveError} `container-engine-failed` on any other failure.
  */
 export async function engineGet(socketPath: string, path: string): Promise<unknown> {
   const text = await get(socketPath, path);
@@ -57,7 +60,7 @@ export async function engineGet(socketPath: string, path: string): Promise<unkno
   }
 }
 
-/** Follows the events of containers until the stream breaks or the returned function is called. */
+/** Streams container events until the connection ends or the returned function is called. */
 export function followEvents(socketPath: string, handlers: EventHandlers): () => void {
   const filters = encodeURIComponent(JSON.stringify({ type: ['container'] }));
   let ended = false;
@@ -82,10 +85,10 @@ export function followEvents(socketPath: string, handlers: EventHandlers): () =>
         const event = parseEvent(part);
         if (event !== null && !ended) handlers.onEvent(event);
       }
-      if (line.length > MAX_EVENT_BYTES) end('an event is too long');
+      if (line.length > MAX_EVENT_BYTES) end('container event exceeds the size limit');
     });
     response.on('error', (error) => end(error.message));
-    response.on('end', () => end(`${socketPath} ended the stream of events`));
+    response.on('end', () => end(`${socketPath} closed the event stream`));
   });
   call.on('error', (error) => end(error.message));
   call.end();
@@ -95,7 +98,7 @@ export function followEvents(socketPath: string, handlers: EventHandlers): () =>
   };
 }
 
-/** @returns null for other kinds of events, and for lines that are not an event. */
+/** Parses one line of the event stream. Returns null for irrelevant events and malformed lines. */
 function parseEvent(line: string): ContainerEvent | null {
   let event: {
     readonly Action?: unknown;
@@ -126,8 +129,8 @@ async function get(socketPath: string, path: string): Promise<string | null> {
 }
 
 /**
- * @returns status and text of the reply, whatever the status is.
- * @throws {WeaveError} `container-engine-failed`
+ * Sends a request, and returns the response's status and body even if the status is an error.
+ * @throws {WeaveError} `container-engine-failed` if the request fails or times out.
  */
 export function engineCall(
   socketPath: string,
@@ -139,13 +142,14 @@ export function engineCall(
       response.setEncoding('utf8');
       response.on('data', (chunk: string) => {
         body += chunk;
-        if (body.length > MAX_ANSWER_BYTES) call.destroy(new Error('the answer is too long'));
+        if (body.length > MAX_RESPONSE_BYTES)
+          call.destroy(new Error('response exceeds the size limit'));
       });
       response.on('error', (error) => reject(failed(error.message)));
       response.on('end', () => resolve({ status: response.statusCode ?? 0, body }));
     };
     const call = open(socketPath, path, onResponse, method);
-    call.setTimeout(timeoutMs, () => call.destroy(new Error(`no answer from ${socketPath}`)));
+    call.setTimeout(timeoutMs, () => call.destroy(new Error(`no response from ${socketPath}`)));
     call.on('error', (error) => reject(failed(error.message)));
     if (json === undefined) {
       call.end();
@@ -165,5 +169,5 @@ const open = (
   request({ socketPath, method, path, headers: { Host: 'localhost' }, agent: false }, onResponse);
 
 function failed(reason: string): WeaveError {
-  return new WeaveError('container-engine-failed', `cannot ask the container engine: ${reason}`);
+  return new WeaveError('container-engine-failed', `container engine request failed: ${reason}`);
 }

@@ -1,7 +1,8 @@
 /**
- * Whether an engine can be called without being started by that: systemd keeps Docker's socket open
- * while the engine is stopped, and starts it for the first connection. An administrator who has
- * stopped Docker wants it to stay so. Podman's service is meant to be started like this.
+ * Checks whether a container engine is running, without triggering socket activation. systemd keeps
+ * Docker's socket open while the engine is stopped, so connecting would restart an engine that the
+ * administrator stopped on purpose. Podman is exempt, because it is designed to be
+ * socket-activated.
  * Source: systemd.socket(5), docker.socket.
  */
 import { execFile } from 'node:child_process';
@@ -12,18 +13,28 @@ const UNIT = 'docker.service';
 const PROCESS = /^dockerd/;
 const SYSTEMCTL_TIMEOUT_MS = 2_000;
 
-/** Process id of the engine when it was last looked for. */
+/** The PID of dockerd when it was last found. */
 let lastPid = '';
-/** Of the newest process when there was no engine. Looking at all of them takes milliseconds. */
+/**
+ * The most recently allocated PID at the last scan that found no dockerd. The scan is skipped until
+ * this changes.
+ */
 let newestWithout = '';
 
-/** @param root where the file system of the host is, for tests. */
+/**
+ * Returns whether connecting to the socket is safe, meaning that it exists and will not start
+ * Docker.
+ * @param root The root of the host's file system, which tests override.
+ */
 export function isEngineAwake(socketPath: string, root = ''): boolean {
   const path = join(root, socketPath);
   return existsSync(path) && (!isActivated(path, root) || hasDockerProcess(root));
 }
 
-/** The same, and the engine is not about to stop: what it leaves waiting would start it anew. */
+/**
+ * Like `isEngineAwake`, but also returns false while Docker is shutting down, when a pending
+ * connection would restart it.
+ */
 export async function isEngineUp(socketPath: string): Promise<boolean> {
   if (!isEngineAwake(socketPath)) return false;
   return !isActivated(socketPath, '') || (await unitState()) !== 'deactivating';
@@ -31,7 +42,7 @@ export async function isEngineUp(socketPath: string): Promise<boolean> {
 
 function isActivated(path: string, root: string): boolean {
   try {
-    // With the package podman-docker, the socket of that name is a link to Podman's.
+    // Resolve symlinks, because the podman-docker package links docker.sock to Podman's socket.
     return basename(realpathSync(path)) === 'docker.sock' && commandOf('1', root) === 'systemd';
   } catch {
     return false;
@@ -49,7 +60,10 @@ function hasDockerProcess(root: string): boolean {
   return lastPid !== '';
 }
 
-/** Threads count, too, so an engine that has just started is not missed. Source: proc(5). */
+/**
+ * Returns the most recently allocated PID. Threads count too, so a newly started engine always
+ * changes it. Source: proc(5).
+ */
 function newestPid(root: string): string {
   try {
     return readFileSync(join(root, '/proc/loadavg'), 'utf8').trim().split(' ').at(-1) ?? '';
@@ -58,7 +72,7 @@ function newestPid(root: string): string {
   }
 }
 
-/** Empty if there is no such process. */
+/** Returns a process's command name, or an empty string if there is no such process. */
 function commandOf(pid: string, root: string): string {
   try {
     return readFileSync(join(root, '/proc', pid, 'comm'), 'utf8').trim();
@@ -67,11 +81,11 @@ function commandOf(pid: string, root: string): string {
   }
 }
 
-/** Empty if systemd does not tell. */
+/** Returns the `ActiveState` of Docker's systemd unit, or an empty string if it is unavailable. */
 function unitState(): Promise<string> {
-  const words = ['show', '--property=ActiveState', '--value', UNIT];
+  const args = ['show', '--property=ActiveState', '--value', UNIT];
   return new Promise((resolve) => {
-    execFile('systemctl', words, { timeout: SYSTEMCTL_TIMEOUT_MS }, (_error, stdout) =>
+    execFile('systemctl', args, { timeout: SYSTEMCTL_TIMEOUT_MS }, (_error, stdout) =>
       resolve(stdout.trim()),
     );
   });

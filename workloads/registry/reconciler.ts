@@ -1,9 +1,9 @@
 /**
- * Gives the workloads of this host what follows from the book and the host's present state
- * (wanted-configuration.ts): gateways, name server, IPv6 addresses. Whatever has changed one of
- * them, old workloads then have what a new one gets.
+ * Reconciles each workload's gateways, DNS server and IPv6 addresses with the desired
+ * configuration, which is derived from the registry and the host's current state. Existing
+ * workloads therefore end up configured like new ones.
  *
- *   attach, expose, hide, each 5 s ──> what differs ──> routes, /etc/netns/NAME/resolv.conf
+ *    attach, expose, hide, 5 s timer ──> diff ──> routes, /etc/netns/NAME/resolv.conf
  */
 
 import { ATTACHMENT_PREFIX } from '../../api/cni.js';
@@ -36,51 +36,64 @@ export interface ReconcilerDeps {
   readonly hostModules: Pick<HostModules, 'netns' | 'engines'>;
   readonly connector: Pick<Connector, 'find' | 'moveRoutes' | 'renewTwins'>;
   readonly twins: Ipv6Twins;
-  /** In which this host can get an address beside any workload; null: the allocator is off. */
+  /**
+   * The allocation range, in which this host can get a gateway address for any workload. Null if
+   * IPAM is disabled.
+   */
   readonly range: Cidr | null;
-  /** See `HostState`. */
+  /**
+   * Returns the resolver settings for a workload with the given gateway, or null if there are none.
+   */
   readonly resolverBeside: HostState['resolverBeside'];
-  /** Of a named namespace. @returns a fault, or null. */
+  /**
+   * Writes or removes a named namespace's resolv.conf. Returns an error message, or null on
+   * success.
+   */
   readonly setResolver: (name: string, resolver: Resolver | null) => string | null;
 }
 
-interface Due {
-  readonly line: StoredWorkload;
+interface DesiredState {
+  readonly entry: StoredWorkload;
   readonly wanted: Configuration;
-  /** By which it is known that this was done. */
+  /** A fingerprint of the desired configuration, used to skip workloads that are up to date. */
   readonly key: string;
 }
 
 export class Reconciler {
   readonly #deps: ReconcilerDeps;
   readonly #queue = new SerialQueue();
-  /** What each workload has, since it was looked at in this run. BOUNDED by the workloads. */
+  /**
+   * The fingerprint last applied to each workload in this run. BOUNDED by the number of workloads.
+   */
   #done = new Map<string, string>();
 
-  /** In the last check. BOUNDED likewise. */
+  /** The workloads that failed in the last check. BOUNDED by the number of workloads. */
   #failed: ReadonlySet<string> = new Set();
 
   constructor(deps: ReconcilerDeps) {
     this.#deps = deps;
   }
 
-  /** To be called when something may have changed, and every few seconds. */
+  /** Reconciles all workloads. Call this after any relevant change, and every few seconds. */
   async check(): Promise<void> {
     await this.#queue.run('', () => this.#check());
   }
 
-  /** @returns address of this host that is or would be the gateway of a workload; null: none. */
+  /**
+   * Returns the host address that is, or would be, the workload's gateway. Returns null if there is
+   * none.
+   */
   gatewayOf(id: string): string | null {
-    const line = this.#deps.workloads.book.attached().find((one) => one.id === id);
-    if (line === undefined) return null;
-    const { routes } = this.#due({ ...line, routes: ROUTES_OUT }, this.#state()).wanted;
+    const entry = this.#deps.workloads.book.attached().find((one) => one.id === id);
+    if (entry === undefined) return null;
+    const { routes } = this.#desiredState({ ...entry, routes: ROUTES_OUT }, this.#state()).wanted;
     return routes.flatMap(({ gateway }) => gateway ?? [])[0] ?? null;
   }
 
-  /** What a machine with this address is to be told, which configures itself. */
+  /** Returns the gateway and DNS settings to offer to a VM with this address. */
   async configurationOf(cidr: Cidr): Promise<Configuration> {
     const wanted = wantedConfiguration({ routes: ROUTES_OUT }, [cidr], this.#state());
-    await this.#openToWorld([{ wanted }]);
+    await this.#promoteGateways([{ wanted }]);
     return wanted;
   }
 
@@ -88,41 +101,43 @@ export class Reconciler {
     const { workloads, host } = this.#deps;
     const { health } = this.#deps.env;
     const state = this.#state();
-    const all = workloads.book.attached().map((line) => this.#due(line, state));
-    const due = all.filter(({ line, key }) => this.#done.get(line.id) !== key);
+    const all = workloads.book.attached().map((entry) => this.#desiredState(entry, state));
+    const due = all.filter(({ entry, key }) => this.#done.get(entry.id) !== key);
     this.#done = new Map(
-      all.filter((one) => !due.includes(one)).map(({ line, key }) => [line.id, key]),
+      all.filter((one) => !due.includes(one)).map(({ entry, key }) => [entry.id, key]),
     );
-    await this.#openToWorld(all);
-    const faults = new Map<string, string>();
+    await this.#promoteGateways(all);
+    const errors = new Map<string, string>();
     let attachments: readonly Attachment[] | null = null;
     for (const one of due) {
-      const { line, wanted, key } = one;
+      const { entry, wanted, key } = one;
       try {
-        if (!isNamespace(line)) attachments ??= await host.attachments();
+        if (!isNamespace(entry)) attachments ??= await host.attachments();
         await this.#apply(one, attachments ?? []);
-        this.#done.set(line.id, key);
-        if (line.routes.length > 0) workloads.lead(line.id, wanted.routes);
+        this.#done.set(entry.id, key);
+        if (entry.routes.length > 0) workloads.lead(entry.id, wanted.routes);
       } catch (error) {
-        faults.set(
-          line.id,
-          `${shown(line)}: can't set gateway and name server: ${errorText(error)}`,
+        errors.set(
+          entry.id,
+          `${displayName(entry)}: failed to set the gateway and DNS server: ${errorText(error)}`,
         );
       }
     }
-    // A single one may come of what ends just then.
-    const lasting = [...faults].filter(([id]) => this.#failed.has(id)).map(([, text]) => text);
-    this.#failed = new Set(faults.keys());
+    // Only report repeated failures, because a single one may be caused by a workload that is
+    // exiting.
+    const lasting = [...errors].filter(([id]) => this.#failed.has(id)).map(([, text]) => text);
+    this.#failed = new Set(errors.keys());
     health.set('configuration of workloads', lasting);
     health.set('gateway of workloads', this.#missingText(all));
   }
 
-  #due(line: StoredWorkload, state: HostState): Due {
-    const cidrs = this.#deps.twins.complete((line.wish?.cidrs ?? []).map(parseCidr));
-    // A pod keeps the routes of which its runtime was told.
-    const forwardsIpv6 = state.forwardsIpv6 || line.id.startsWith(ATTACHMENT_PREFIX);
-    const wanted = wantedConfiguration(line, cidrs, { ...state, forwardsIpv6 });
-    return { line, wanted, key: JSON.stringify([line.port, wanted]) };
+  #desiredState(entry: StoredWorkload, state: HostState): DesiredState {
+    const cidrs = this.#deps.twins.complete((entry.spec?.cidrs ?? []).map(parseCidr));
+    // A pod keeps the routes that were reported to its runtime, even if IPv6 forwarding is disabled
+    // later.
+    const forwardsIpv6 = state.forwardsIpv6 || entry.id.startsWith(ATTACHMENT_PREFIX);
+    const wanted = wantedConfiguration(entry, cidrs, { ...state, forwardsIpv6 });
+    return { entry, wanted, key: JSON.stringify([entry.port, wanted]) };
   }
 
   #state(): HostState {
@@ -135,8 +150,11 @@ export class Reconciler {
     };
   }
 
-  /** An address that was for the host alone has workloads that depend on it from now on. */
-  async #openToWorld(all: readonly Pick<Due, 'wanted'>[]): Promise<void> {
+  /**
+   * Converts automatic host addresses that workloads use as a gateway into regular, masqueraded
+   * exposures.
+   */
+  async #promoteGateways(all: readonly Pick<DesiredState, 'wanted'>[]): Promise<void> {
     const { host, twins } = this.#deps;
     const used = new Set(all.flatMap(({ wanted }) => wanted.routes.map(({ gateway }) => gateway)));
     for (const { cidr, automatic } of host.exposures()) {
@@ -145,55 +163,56 @@ export class Reconciler {
     }
   }
 
-  async #apply({ line, wanted }: Due, attachments: readonly Attachment[]): Promise<void> {
+  async #apply({ entry, wanted }: DesiredState, attachments: readonly Attachment[]): Promise<void> {
     const { hostModules, connector, setResolver } = this.#deps;
-    const { id, port, wish, routes } = line;
+    const { id, port, spec, routes } = entry;
     const place = attachments.find(({ portName }) => portName === port);
-    if (place === undefined && !isNamespace(line)) return;
+    if (place === undefined && !isNamespace(entry)) return;
     const { interfaceName: dev = WORKLOAD_INTERFACE, netnsPath = id } = place ?? {};
     const netns = await openTarget(netnsPath, hostModules);
     try {
       const isPod = id.startsWith(ATTACHMENT_PREFIX);
       const found = connector.find(netns, dev, isPod ? id : '');
       if (found?.port.name !== port) return;
-      // A pod can't get other addresses, and a Docker network gives its own.
-      if (!isPod && wish !== null) {
-        await connector.renewTwins(netns, found, wish.cidrs.map(parseCidr));
+      // Pods cannot change their addresses, and Docker networks assign their own.
+      if (!isPod && spec !== null) {
+        await connector.renewTwins(netns, found, spec.cidrs.map(parseCidr));
       }
       connector.moveRoutes(netns, dev, routes, wanted.routes);
     } finally {
       netns.close();
     }
-    const fault = routes.length > 0 ? setResolver(id, wanted.resolver) : null;
-    if (fault !== null) throw new Error(fault);
+    const failure = routes.length > 0 ? setResolver(id, wanted.resolver) : null;
+    if (failure !== null) throw new Error(failure);
   }
 
-  #missingText(all: readonly Due[]): string | null {
+  #missingText(all: readonly DesiredState[]): string | null {
     const { range } = this.#deps;
-    const isInRange = ({ wish }: StoredWorkload): boolean =>
-      (wish?.cidrs ?? []).some((cidr) => range && cidrContains(range, parseCidr(cidr).address));
+    const isInRange = ({ spec }: StoredWorkload): boolean =>
+      (spec?.cidrs ?? []).some((cidr) => range && cidrContains(range, parseCidr(cidr).address));
     const cut = all.filter(
-      ({ line, wanted: { routes } }) =>
-        isInRange(line) && routes.length > 0 && routes.every(({ gateway }) => gateway === null),
+      ({ entry, wanted: { routes } }) =>
+        isInRange(entry) && routes.length > 0 && routes.every(({ gateway }) => gateway === null),
     );
-    const [first, ...others] = cut.map(({ line }) => line);
+    const [first, ...others] = cut.map(({ entry }) => entry);
     if (first === undefined) return null;
-    const who = others.length === 0 ? shown(first) : `${shown(first)} and ${others.length} more`;
-    return missingGateway(who, first.wish?.cidrs ?? []);
+    const workloadName =
+      others.length === 0 ? displayName(first) : `${displayName(first)} and ${others.length} more`;
+    return missingGateway(workloadName, first.spec?.cidrs ?? []);
   }
 }
 
-/** @param cidrs of the workload. */
-export function missingGateway(who: string, [first]: readonly string[]): string {
-  const network = first === undefined ? 'its network' : formatCidr(networkOf(parseCidr(first)));
-  return (
-    `${who}: no default route and no name server, as this host has no address in ${network}. ` +
-    'Give it one: weave expose'
-  );
+/**
+ * Returns the warning for a workload that has no gateway. The suggested subnet is that of its first
+ * address.
+ */
+export function missingGateway(workloadName: string, [first]: readonly string[]): string {
+  const network = first === undefined ? 'its subnet' : formatCidr(networkOf(parseCidr(first)));
+  return `${workloadName}: no default route or DNS server, because this host has no address in ${network}. To add one, run 'weave expose'`;
 }
 
-const shown = ({ id }: StoredWorkload): string => id.slice(0, 64);
+const displayName = ({ id }: StoredWorkload): string => id.slice(0, 64);
 
-/** One with a name, a path or a process by which it is found. */
+/** Returns whether the workload is a plain network namespace, identified by name, path or PID. */
 const isNamespace = ({ id }: StoredWorkload): boolean =>
   !isContainerId(id) && !id.startsWith(ATTACHMENT_PREFIX);

@@ -1,4 +1,7 @@
-/** Engines write `/etc/hosts` of a container anew at each start, without what users had added. */
+/**
+ * Restores the entries that were added to a container's /etc/hosts, which the engine regenerates on
+ * every start.
+ */
 import type { HostsWishes } from '../../api/workloads.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { addToHosts } from '../../core/etc-hosts-of-container.js';
@@ -6,7 +9,10 @@ import { containerHosts } from '../../core/io/edit-container-hosts.js';
 import type { Logger } from '../../core/log.js';
 import { engineCall } from './engine-api.js';
 
-/** Never rejects: the container is attached in any case. @param cidrs `a.b.c.d/n` */
+/**
+ * Adds the stored entries back to a container's /etc/hosts. Errors are only logged, because the
+ * container is already attached.
+ */
 export async function restoreHosts(
   container: string,
   cidrs: readonly string[],
@@ -20,7 +26,7 @@ export async function restoreHosts(
     const addresses = own ? cidrs.map((cidr) => cidr.replace(/\/.*/, '')) : [];
     hosts?.change((text) => addToHosts(text, { names: hosts.names, addresses, others }));
   } catch (error) {
-    log.warn('/etc/hosts of a restarted container lacks what it had', {
+    log.warn('failed to restore /etc/hosts entries in a restarted container', {
       container: container.slice(0, 12),
       code: errorCode(error),
       error: errorText(error),

@@ -1,17 +1,21 @@
 /**
- * What the interface of a workload is to have, as it follows from its line in the book and the
- * present state of this host. reconciler.ts sees to it, at the attach and whenever one of them
- * changes, so that old workloads look like new ones.
+ * Computes a workload's desired routes and resolver from its registry entry and the host's current
+ * state. reconciler.ts applies the result on attach and whenever either input changes.
  */
 import type { Resolver } from '../../core/io/netns-resolver.js';
 import { type Cidr, cidrContains, familyOf, type Ip, parseCidr } from '../../core/ip.js';
 import type { RouteOut, StoredWorkload } from './workload-book.js';
 
 export interface HostState {
-  /** On the overlay, in the order in which they were exposed, each with its twin. */
+  /**
+   * The host's overlay addresses in the order in which they were exposed, each followed by its
+   * derived IPv6 address.
+   */
   readonly addresses: readonly Cidr[];
   readonly forwardsIpv6: boolean;
-  /** @returns where a workload with this gateway can ask for names; null: nowhere. */
+  /**
+   * Returns the resolver settings for a workload with the given gateway, or null if there are none.
+   */
   readonly resolverBeside: (gateway: Ip) => Resolver | null;
 }
 
@@ -20,13 +24,13 @@ export interface Configuration {
   readonly resolver: Resolver | null;
 }
 
-/** Default routes of both families. */
+/** The IPv4 and IPv6 default routes, with no gateway chosen yet. */
 export const ROUTES_OUT: readonly RouteOut[] = ['0.0.0.0/0', '::/0'].map((destination) => ({
   destination,
   gateway: null,
 }));
 
-/** @param cidrs of the workload, of both families. */
+/** Returns the routes and resolver for a workload that has the given IPv4 and IPv6 addresses. */
 export function wantedConfiguration(
   { routes }: Pick<StoredWorkload, 'routes'>,
   cidrs: readonly Cidr[],
@@ -34,13 +38,15 @@ export function wantedConfiguration(
 ): Configuration {
   const hasIpv4 = cidrs.some(({ address }) => familyOf(address) === 4);
   const gatewayOf = (family: 4 | 6): Ip | null => {
-    // With a route that leads nowhere, programs would wait before they try IPv4.
+    // Without IPv6 forwarding, an IPv6 route would only make applications wait before falling back
+    // to IPv4.
     if (family === 6 && hasIpv4 && !forwardsIpv6) return null;
-    // Each must see the other as a neighbour, and their prefixes may differ.
-    const isBeside = (own: Cidr): boolean =>
+    // The host and the workload must each be in the other's subnet, because their prefix lengths
+    // may differ.
+    const isOnLink = (own: Cidr): boolean =>
       familyOf(own.address) === family &&
       cidrs.some((cidr) => cidrContains(own, cidr.address) && cidrContains(cidr, own.address));
-    return addresses.find(isBeside)?.address ?? null;
+    return addresses.find(isOnLink)?.address ?? null;
   };
   const wanted = routes.map(({ destination }) => ({
     destination,

@@ -1,6 +1,6 @@
 /**
- * `weave attach`: finds the network namespace that users mean by a target, and gives it the
- * interface `ethwe`. Source: docs/reference/host-network.md 4.
+ * The interface-level part of `weave attach`. It resolves a target to a network namespace and
+ * configures the `ethwe` interface in it. Source: docs/reference/host-network.md 4.
  */
 import { RequestError } from '../../core/errors.js';
 import { hasCidr, MULTICAST_NETWORK, parseHostCidr } from '../../core/host-cidr.js';
@@ -10,21 +10,26 @@ import { WORKLOAD_INTERFACE, workloadPortName } from '../../host/linux/interface
 import type { Connector } from './connect.js';
 import { identifyTarget, openTarget } from './workload-target.js';
 
-/** A workload as the allocator needs it. */
+/** The properties of a workload that address allocation needs. */
 export interface WorkloadIdentity {
-  /** Identifies the holder of its addresses. */
+  /** The ID under which the workload's addresses are allocated. */
   readonly ident: string;
-  /** The host's end of its pair, which may not exist yet. */
+  /** The name of the host end of its veth pair, which may not exist yet. */
   readonly portName: string;
-  /** Present addresses of its interface, one for each of the allocator: see `Ipv6Twins.reduce`. */
+  /**
+   * The interface's current addresses, excluding IPv6 addresses derived from a listed IPv4 address.
+   */
   readonly addresses: readonly Cidr[];
-  /** It has the interface without an address, since something interrupted an attach. */
+  /** Whether the interface exists without an address, because an attach was interrupted. */
   readonly isHalfAttached: boolean;
 }
 
 const MULTICAST_ROUTE = { destination: parseCidr(MULTICAST_NETWORK), gateway: null };
 
-/** All methods throw `RequestError` for a target that is no workload. */
+/**
+ * Attaches and detaches workloads by target. Every method throws `RequestError` if the target is
+ * not a workload.
+ */
 export class WeaveAttach {
   readonly #connector: Connector;
   readonly #deps: HostModules;
@@ -34,7 +39,7 @@ export class WeaveAttach {
     this.#deps = deps;
   }
 
-  /** Changes nothing. */
+  /** Returns a target's identity and current addresses, without changing anything. */
   async identify(target: string): Promise<WorkloadIdentity> {
     const { netns, ident } = await identifyTarget(target, this.#deps);
     try {
@@ -52,9 +57,10 @@ export class WeaveAttach {
   }
 
   /**
-   * Idempotent; on failure the workload is as it was before.
-   * @param cidrs at least one. An IPv4 address brings its IPv6 twin.
-   * @returns them as they are on the workload now: one that was there keeps its prefix.
+   * Adds addresses to a workload, creating its interface if necessary. Idempotent, and rolled back
+   * on failure.
+   * @param cidrs At least one address. An IPv4 address implies its derived IPv6 address.
+   * @returns The addresses as configured. One that was already present keeps its prefix length.
    */
   async attach(
     target: string,
@@ -76,8 +82,9 @@ export class WeaveAttach {
         mtu: null,
         pod: null,
         guardsMulticast: true,
-        // Only pods call services that may lead back to themselves. Others would get their own
-        // broadcasts back, by which a bridge inside learns that all its ports are out here.
+        // Only pods need hairpin mode, to reach themselves through a Service. Other workloads would
+        // receive their own broadcasts, which would corrupt the forwarding database of any bridge
+        // inside them.
         hairpin: false,
       });
       if (routedElsewhere.length > 0) {
@@ -92,9 +99,11 @@ export class WeaveAttach {
   }
 
   /**
-   * @param cidrs with the exact prefix, and as `identify` gives them; an empty list means all.
-   * @returns the addresses removed. The interface goes with the last one.
-   * @throws {RequestError} `link-not-found`, `address-not-attached`: nothing was changed
+   * Removes addresses from a workload, and returns them. The interface is deleted along with its
+   * last address.
+   * @param cidrs The addresses exactly as returned by `identify`. An empty list means all of them.
+   * @throws {RequestError} `link-not-found` or `address-not-attached`, in which case nothing was
+   *   changed.
    */
   async detach(target: string, cidrs: readonly string[]): Promise<string[]> {
     const wanted = cidrs.map(parseHostCidr);
@@ -115,8 +124,8 @@ export class WeaveAttach {
           409,
         );
       }
-      const isMeant = (cidr: Cidr): boolean => wanted.length === 0 || hasCidr(wanted, cidr);
-      const removed = addresses.filter(isMeant);
+      const isSelected = (cidr: Cidr): boolean => wanted.length === 0 || hasCidr(wanted, cidr);
+      const removed = addresses.filter(isSelected);
       await this.#connector.removeAddresses(netns, found, twins.complete(removed));
       return removed.map(formatCidr);
     });
@@ -133,7 +142,7 @@ export class WeaveAttach {
 }
 
 /**
- * @returns the target as text of the port, for people, unless others could misread it. Ports
- *   without one count as made by Weave Net 2.
+ * Returns the port alias for a target, or an empty string if the target contains unsafe characters.
+ * Ports without an alias are treated as created by Weave Net 2.
  */
 const aliasOf = (target: string): string => (/^[\w.:@/+-]{1,200}$/.test(target) ? target : '');

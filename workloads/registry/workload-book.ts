@@ -1,34 +1,38 @@
 /**
- * The book of this host's workloads, one line each. Whether a workload runs is decided here alone:
- * its names, its addresses and its interface follow.
+ * The registry of this host's workloads. It is the only component that decides whether a workload
+ * is running, and the lifetime of the workload's names, addresses and interface follows from that.
  *
- *   attached ─> running ── port gone, or its engine says so ──> resting: its names are gone
- *                  ▲                                              │
- *                  │ started again: gets what it had              │ 30 s, or container removed
- *                  └──────────── stopped: has no addresses <──────┘
+ *    attached ─> running ── port gone, or engine reports exit ──> resting: names removed
+ *                   ▲                                              │
+ *                   │ restarted: reattached                        │ 30 s, or container removed
+ *                   └───────── stopped: addresses released <───────┘
  *
- * The line of a stopped container stays until its engine removes it. A state machine as in
- * docs/state-machines.md; book-runner.ts drives it. Source: docs/reference/ipam.md 13.
+ * A stopped container keeps its entry until its engine removes it. This is a sans-IO state machine
+ * (docs/state-machines.md), driven by `WorkloadRegistryRunner`.
+ * Source: docs/reference/ipam.md 13.
  */
 import type { HostsWishes } from '../../api/workloads.js';
 import { type ContainerState, isContainerId } from '../../core/containers.js';
 import { formatCidr, networkOf, parseCidr } from '../../core/ip.js';
 import type { ContainerEvent } from './engine-api.js';
 
-/** How a workload was attached: a container gets the same at each start. */
+/** How a workload was attached. A container is reattached in the same way each time it starts. */
 export interface Wish {
-  /** `a.b.c.d/n`; `net:a.b.c.d/n` or `net:default` for one that is still to be chosen. */
+  /**
+   * The addresses in CIDR notation, or `net:CIDR` or `net:default` for one that has not been
+   * allocated yet.
+   */
   readonly cidrs: readonly string[];
-  /** The user chose the addresses: others would be useless. */
+  /** Whether the user chose the addresses, in which case they must not be replaced with others. */
   readonly isExact: boolean;
   readonly multicastRoute: boolean;
-  /** Other workloads have the same addresses on purpose. */
+  /** Whether the addresses are intentionally shared with other workloads. */
   readonly anycast: boolean;
-  /** Given with `--name`. */
+  /** The DNS names given with `--name`. */
   readonly names: readonly string[];
-  /** Those of `cidrs` without any name, not even the container's own. */
+  /** The subset of `cidrs` that gets no DNS name, not even the container's own. */
   readonly nameless: readonly string[];
-  /** Its engine writes the file anew at each start. */
+  /** The entries to restore in /etc/hosts, which the engine regenerates on every start. */
   readonly hosts: HostsWishes | null;
 }
 
@@ -42,166 +46,185 @@ export const NO_WISH: Wish = {
   hosts: null,
 };
 
-/** A route of a workload through this host; wanted-configuration.ts chooses the gateway. */
+/** A workload's route through this host. The reconciler chooses the gateway. */
 export interface RouteOut {
   readonly destination: string;
-  /** Address of this host; null: it has none beside the workload now. */
+  /** This host's address, or null if the host has none in the workload's subnet. */
   readonly gateway: string | null;
 }
 
-/** A line as it is stored. */
+/** The stored form of a registry entry. */
 export interface StoredWorkload {
-  /** As the allocator files its addresses: a container's full id, or the name of a namespace. */
+  /**
+   * The ID under which its addresses are allocated, such as a full container ID or a namespace
+   * name.
+   */
   readonly id: string;
-  /** The end of its interface on the host; null: not known. */
+  /** The name of the host end of its veth pair, or null if unknown. */
   readonly port: string | null;
-  /** Socket of a container's engine, which alone can tell that it is gone; null: not known. */
+  /**
+   * The socket of the container's engine, or null if unknown. Only that engine can confirm the
+   * container's removal.
+   */
   readonly engine: string | null;
-  readonly wish: Wish | null;
+  readonly spec: Wish | null;
   readonly routes: readonly RouteOut[];
 }
 
 export type WorkloadBookAction =
-  /** Its names go, and requests of it that wait for an address are cancelled. */
+  /** Remove the workload's names and cancel its pending address requests. */
   | { readonly type: 'ended'; readonly id: string }
   | { readonly type: 'release-addresses'; readonly id: string }
-  /** The caller answers with `handleAttached` or `handleRefused`. */
+  /** Reattach the workload, and report the result with `handleAttached` or `handleRefused`. */
   | {
       readonly type: 'attach';
       readonly id: string;
       readonly addresses: readonly string[];
-      readonly wish: Wish;
+      readonly spec: Wish;
     }
-  /** `list()` has changed. */
+  /** Save the registry, because the result of `list()` has changed. */
   | { readonly type: 'save' };
 
-/** What the book asks the host, at any time. */
+/** The host state that the registry can query at any time. */
 export interface WorkloadBookView {
-  /** @param id the full container id. @returns null if its engine can't tell. */
+  /**
+   * Returns the state of the container with the given full ID, or null if its engine is
+   * unreachable.
+   */
   containerState(id: string, engine: string | null): ContainerState | null;
-  /** @returns the socket of the engine that has a container now; null: none. */
+  /**
+   * Returns the socket of the engine that currently has the container, or null if there is none.
+   */
   engineOf(id: string): string | null;
-  /** @param target a name in /run/netns, the path of a namespace, or a process id. */
+  /** Returns whether a name in /run/netns, a path or a PID refers to an existing namespace. */
   namespaceExists(target: string): boolean;
 }
 
-interface Line {
+interface Entry {
   readonly id: string;
   port: string | null;
   engine: string | null;
-  wish: Wish | null;
+  spec: Wish | null;
   routes: readonly RouteOut[];
   state: 'running' | 'resting' | 'stopped';
-  /** When it ended. */
+  /** The time at which the workload exited. */
   endedAtMs: number;
-  /** Its port is no sign of life before. */
+  /**
+   * The time before which an existing port is not taken as evidence that the workload is running.
+   */
   portCountsAtMs: number;
-  /** At the last look it seemed to have ended. */
+  /** Whether the workload appeared to have exited at the last check. */
   isDoubtful: boolean;
-  /** By `weave detach`, from all addresses, and it has not started anew since. */
+  /** Whether `weave detach` removed all of its addresses and it has not restarted since. */
   isDetached: boolean;
   attaching: 'no' | 'as-before' | 'anew';
-  /** Of the wish, as the attach that is under way began. */
-  asked: readonly string[];
-  /** It has started once more meanwhile. */
-  isBehind: boolean;
-  /** Why it runs without its addresses; null: it has them. */
+  /** The addresses in the attach spec when the current attach began. */
+  requested: readonly string[];
+  /** Whether the container restarted again during the current attach. */
+  needsReattach: boolean;
+  /** The reason why reattaching failed, or null if the workload has its addresses. */
   fault: string | null;
   retryAtMs: number;
 }
 
-/** Addresses of what has ended wait for so long, in case it comes back. */
-const REST_MS = 30_000;
+/** How long an exited workload keeps its addresses, in case it restarts. */
+const GRACE_PERIOD_MS = 30_000;
 /**
- * The kernel removes a namespace some seconds after its last process has ended. A port that stays
- * for longer belongs to other containers that share the namespace, and they keep its addresses.
+ * How long a port may outlive its container. The kernel removes a namespace a few seconds after its
+ * last process exits. A port that remains longer is shared with other containers, so its addresses
+ * stay allocated.
  */
 const SHARED_AFTER_MS = 10_000;
 const RETRY_MS = 15_000;
 
-/** Nobody needs to be told: it has ended again, or is looked for when the router is ready. */
-const QUIET = new Set(['container-not-running', 'target-not-found', 'router-starting']);
-const TAKEN = new Set([
+/**
+ * Attach errors that need no warning, because the container has exited again or the router will
+ * retry once it is ready.
+ */
+const SILENT_ERRORS = new Set(['container-not-running', 'target-not-found', 'router-starting']);
+const ADDRESS_TAKEN_ERRORS = new Set([
   ...['ipam-not-free', 'ipam-address-in-use', 'ipam-owned-by-peer'],
-  // Found out by asking for it; no allocator knows who has it.
+  // Detected by an ARP probe rather than by the allocator.
   'address-in-use',
 ]);
 
 export class WorkloadBook {
   readonly #view: WorkloadBookView;
-  /** BOUNDED by the workloads of this host. */
-  readonly #lines = new Map<string, Line>();
+  /** The entries by workload ID. BOUNDED by the number of workloads on this host. */
+  readonly #entries = new Map<string, Entry>();
   #actions: WorkloadBookAction[] = [];
 
   constructor(stored: readonly StoredWorkload[], view: WorkloadBookView) {
     this.#view = view;
-    for (const { id, port, engine, wish, routes } of stored) {
-      Object.assign(this.#lineOf(id), { port, engine, wish, routes });
+    for (const { id, port, engine, spec, routes } of stored) {
+      Object.assign(this.#getOrCreate(id), { port, engine, spec, routes });
     }
   }
 
-  /** Lines that must outlive the router. */
+  /** Returns the entries that must be persisted across router restarts. */
   list(): readonly StoredWorkload[] {
-    return [...this.#lines.values()]
-      .filter(({ port, wish }) => port !== null || wish !== null)
-      .map(({ id, port, engine, wish, routes }) => ({ id, port, engine, wish, routes }));
+    return [...this.#entries.values()]
+      .filter(({ port, spec }) => port !== null || spec !== null)
+      .map(({ id, port, engine, spec, routes }) => ({ id, port, engine, spec, routes }));
   }
 
-  /** Those that run, with an interface on the bridge. */
+  /** Returns the running workloads that have an interface on the bridge. */
   attached(): readonly StoredWorkload[] {
     return this.list().filter(({ id }) => this.isAttached(id));
   }
 
   wishOf(id: string): Wish | null {
-    return this.#lines.get(id)?.wish ?? null;
+    return this.#entries.get(id)?.spec ?? null;
   }
 
-  /** It reaches other networks through this host. */
+  /** Returns whether the workload uses this host as its gateway. */
   isLed(id: string): boolean {
-    return (this.#lines.get(id)?.routes ?? []).length > 0;
+    return (this.#entries.get(id)?.routes ?? []).length > 0;
   }
 
-  /** It runs, with an interface on the bridge. */
+  /** Returns whether the workload is running and has an interface on the bridge. */
   isAttached(id: string): boolean {
-    const line = this.#lines.get(id);
-    return line?.state === 'running' && line.port !== null;
+    const entry = this.#entries.get(id);
+    return entry?.state === 'running' && entry.port !== null;
   }
 
-  /** Identifiers of workloads by the names of their ports. */
+  /** Returns the workload IDs by port name. */
   ports(): ReadonlyMap<string, string> {
-    return new Map([...this.#lines.values()].flatMap(({ id, port }) => (port ? [[port, id]] : [])));
+    return new Map(
+      [...this.#entries.values()].flatMap(({ id, port }) => (port ? [[port, id]] : [])),
+    );
   }
 
-  /** It has ended and may come back. */
+  /** Returns whether the workload has exited but still holds its addresses in case it restarts. */
   isResting(id: string): boolean {
-    return this.#lines.get(id)?.state === 'resting';
+    return this.#entries.get(id)?.state === 'resting';
   }
 
   isDetached(id: string): boolean {
-    return this.#lines.get(id)?.isDetached === true;
+    return this.#entries.get(id)?.isDetached === true;
   }
 
-  /** @returns false if the identifier is certainly not that of a running workload. */
+  /** Returns false only if the workload is definitely not running. */
   mayRun(id: string): boolean {
     if (!isContainerId(id)) return this.#view.namespaceExists(id);
     return ['running', null].includes(this.#containerState(id));
   }
 
-  /** One sentence for each container that runs without its addresses. */
+  /** Returns a warning for each container that is running without its addresses. */
   faults(): readonly string[] {
-    return [...this.#lines.values()]
+    return [...this.#entries.values()]
       .filter(({ fault }) => fault !== null)
       .map(
         ({ id, fault }) =>
-          `the container ${id.slice(0, 12)} has restarted without its addresses on the ` +
-          `overlay, which is tried again: ${fault}`,
+          `failed to reattach restarted container ${id.slice(0, 12)} (will retry): ${fault}`,
       );
   }
 
   /**
-   * At the start. What ended while no router ran has no names and addresses any more.
-   * @param holders identifiers of workloads that have addresses, with their ports.
-   * @param interfaces names of the host's interfaces.
+   * Initialises the registry at startup, and releases workloads that exited while the router was
+   * down.
+   * @param holders The IDs of the workloads that own addresses, mapped to their ports.
+   * @param interfaces The names of the host's interfaces.
    */
   begin(
     holders: ReadonlyMap<string, string | null>,
@@ -209,38 +232,39 @@ export class WorkloadBook {
     nowMs: number,
   ): void {
     for (const [id, port] of holders) this.expect(id, port ?? undefined);
-    for (const line of [...this.#lines.values()]) {
-      const hasPort = line.port !== null && interfaces.has(line.port);
-      // A container may have started anew, and its engine may not answer yet.
-      if (!hasPort) line.port = null;
-      if (hasPort || (holders.has(line.id) && this.mayRun(line.id))) line.state = 'running';
-      else this.#release(line);
+    for (const entry of [...this.#entries.values()]) {
+      const hasPort = entry.port !== null && interfaces.has(entry.port);
+      // Forget a missing port. The container may have restarted, and its engine may not be
+      // reachable yet.
+      if (!hasPort) entry.port = null;
+      if (hasPort || (holders.has(entry.id) && this.mayRun(entry.id))) entry.state = 'running';
+      else this.#release(entry);
     }
     this.#retryMissing(nowMs);
   }
 
   /**
-   * Whoever gets an address or a name has a line from now on, and loses them when it ends.
-   * @param port null: it has none now; as before unless given.
+   * Marks a workload as running, so that its addresses and names are released when it exits.
+   * @param port The workload's port, or null if it has none. If omitted, the port is unchanged.
    */
   expect(id: string, port?: string | null | undefined): void {
-    const line = this.#lineOf(id);
-    if (port !== undefined && port !== line.port) {
-      // Ports are named after namespaces, whose numbers the kernel gives again at once.
-      for (const other of this.#lines.values()) if (other.port === port) other.port = null;
-      line.port = port;
+    const entry = this.#getOrCreate(id);
+    if (port !== undefined && port !== entry.port) {
+      // Port names are derived from namespace inode numbers, which the kernel reuses immediately.
+      for (const other of this.#entries.values()) if (other.port === port) other.port = null;
+      entry.port = port;
       this.#actions.push({ type: 'save' });
     }
-    line.state = 'running';
-    line.isDoubtful = false;
+    entry.state = 'running';
+    entry.isDoubtful = false;
   }
 
-  /** A workload was given something, besides what it has. */
+  /** Merges newly attached addresses and names into the workload's attach spec. */
   wish(id: string, given: Wish): void {
-    const line = this.#lineOf(id);
-    const before = line.wish;
-    line.isDetached = false;
-    line.wish = {
+    const entry = this.#getOrCreate(id);
+    const before = entry.spec;
+    entry.isDetached = false;
+    entry.spec = {
       ...given,
       cidrs: union(before?.cidrs, given.cidrs),
       names: union(before?.names, given.names),
@@ -249,110 +273,124 @@ export class WorkloadBook {
         ...given.nameless,
       ],
       isExact: given.isExact && before?.isExact !== false,
-      hosts: bothOf(before?.hosts ?? null, given.hosts),
+      hosts: mergeHosts(before?.hosts ?? null, given.hosts),
     };
     this.#actions.push({ type: 'save' });
   }
 
-  /** Its interface has these routes through this host now. */
+  /** Records the workload's current routes through this host. */
   lead(id: string, routes: readonly RouteOut[]): void {
-    const line = this.#lines.get(id);
-    if (line === undefined) return;
-    line.routes = routes;
+    const entry = this.#entries.get(id);
+    if (entry === undefined) return;
+    entry.routes = routes;
     this.#actions.push({ type: 'save' });
   }
 
-  /** @param cidrs removed from the workload. @param isLast its interface has gone with them. */
+  /**
+   * Records that addresses were removed from a workload.
+   * @param isLast Whether its interface was removed too.
+   */
   detach(id: string, cidrs: readonly string[], isLast: boolean): void {
-    const line = this.#lines.get(id);
-    if (line === undefined) return;
+    const entry = this.#entries.get(id);
+    if (entry === undefined) return;
     this.#actions.push({ type: 'save' });
-    if (isLast) Object.assign(line, { port: null, routes: [] });
-    if (isLast && isContainerId(id) && !this.#hasEngine(line)) this.#lines.delete(id);
-    if (line.wish === null) return;
-    const left = isLast ? [] : line.wish.cidrs.filter((cidr) => !cidrs.includes(cidr));
-    line.isDetached = left.length === 0;
-    line.wish = line.isDetached ? null : { ...line.wish, cidrs: left };
-    if (line.isDetached) line.fault = null;
+    if (isLast) Object.assign(entry, { port: null, routes: [] });
+    if (isLast && isContainerId(id) && !this.#hasEngine(entry)) this.#entries.delete(id);
+    if (entry.spec === null) return;
+    const left = isLast ? [] : entry.spec.cidrs.filter((cidr) => !cidrs.includes(cidr));
+    entry.isDetached = left.length === 0;
+    entry.spec = entry.isDetached ? null : { ...entry.spec, cidrs: left };
+    if (entry.isDetached) entry.fault = null;
   }
 
-  /** An engine reports the start or the end of a container. */
+  /** Handles a container event from an engine. */
   handleContainer({ kind, id }: Pick<ContainerEvent, 'kind' | 'id'>, nowMs: number): void {
     if (kind === 'renamed' || kind === 'created') return;
-    const line = this.#lines.get(id);
+    const entry = this.#entries.get(id);
     if (kind !== 'started') this.#actions.push({ type: 'ended', id });
-    if (line === undefined) return;
-    line.fault = null;
+    if (entry === undefined) return;
+    entry.fault = null;
     if (kind === 'died') {
-      line.state = 'resting';
-      line.endedAtMs = nowMs;
-      line.portCountsAtMs = nowMs + SHARED_AFTER_MS;
+      entry.state = 'resting';
+      entry.endedAtMs = nowMs;
+      entry.portCountsAtMs = nowMs + SHARED_AFTER_MS;
       return;
     }
-    line.isDetached = false;
+    entry.isDetached = false;
     if (kind === 'started') {
-      line.state = 'running';
-      line.portCountsAtMs = nowMs;
-      this.#attach(line);
+      entry.state = 'running';
+      entry.portCountsAtMs = nowMs;
+      this.#attach(entry);
     } else {
-      line.wish = null;
-      this.#release(line);
+      entry.spec = null;
+      this.#release(entry);
     }
   }
 
-  /** To be called every few seconds. @param interfaces names of all interfaces of the host. */
+  /**
+   * Checks which workloads are still running, given the names of all host interfaces. Call this
+   * every few seconds.
+   */
   handleInterfaces(interfaces: ReadonlySet<string>, nowMs: number): void {
-    for (const line of [...this.#lines.values()]) {
-      if (line.state === 'stopped') continue;
-      if (nowMs >= line.portCountsAtMs) this.#judge(line, this.#runs(line, interfaces), nowMs);
-      if (line.state !== 'resting' || nowMs - line.endedAtMs <= REST_MS) continue;
-      if (!this.#hasEngine(line)) line.wish = null;
-      this.#release(line);
+    for (const entry of [...this.#entries.values()]) {
+      if (entry.state === 'stopped') continue;
+      if (nowMs >= entry.portCountsAtMs)
+        this.#updateLiveness(entry, this.#isRunning(entry, interfaces), nowMs);
+      if (entry.state !== 'resting' || nowMs - entry.endedAtMs <= GRACE_PERIOD_MS) continue;
+      if (!this.#hasEngine(entry)) entry.spec = null;
+      this.#release(entry);
     }
     this.#retryMissing(nowMs);
   }
 
   /**
-   * An engine was reached, perhaps after a time without events.
-   * @param present addresses of workloads, `a.b.c.d/n`, by their ports.
+   * Resynchronises the registry after an engine's container list has been read, because events may
+   * have been missed.
+   * @param present The workloads' current CIDRs, by port name.
    */
   handleListed(present: ReadonlyMap<string, readonly string[]>, nowMs: number): void {
-    for (const line of [...this.#lines.values()]) {
-      const { id, wish } = line;
+    for (const entry of [...this.#entries.values()]) {
+      const { id, spec } = entry;
       if (!isContainerId(id)) continue;
-      if (line.engine === null) this.#actions.push({ type: 'save' });
-      line.engine ??= this.#view.engineOf(id);
+      if (entry.engine === null) this.#actions.push({ type: 'save' });
+      entry.engine ??= this.#view.engineOf(id);
       const state = this.#containerState(id);
-      const own = present.get(line.port ?? '');
-      // If it is here, an engine that is away has it.
-      if (state === 'gone' && line.engine === null && own !== undefined) continue;
+      const own = present.get(entry.port ?? '');
+      // The container's port still exists, so it must belong to an engine that is currently
+      // unreachable.
+      if (state === 'gone' && entry.engine === null && own !== undefined) continue;
       if (state === 'gone') this.handleContainer({ kind: 'destroyed', id }, nowMs);
-      if (state === 'stopped' && line.state === 'running') {
+      if (state === 'stopped' && entry.state === 'running') {
         this.handleContainer({ kind: 'died', id }, nowMs);
       }
-      if (state !== 'running' || wish === null || line.attaching !== 'no') continue;
-      // Another workload may have its address by now.
-      if (wish.cidrs.every((cidr) => own?.includes(cidr))) continue;
-      line.state = 'running';
-      this.#attach(line);
+      if (state !== 'running' || spec === null || entry.attaching !== 'no') continue;
+      // Reattach the container if an address is missing, because another workload could take that
+      // address.
+      if (spec.cidrs.every((cidr) => own?.includes(cidr))) continue;
+      entry.state = 'running';
+      this.#attach(entry);
     }
   }
 
-  /** An `attach` has succeeded. @param cidrs in the order of the addresses that were asked for. */
+  /**
+   * Handles a successful `attach` action.
+   * @param cidrs The resulting addresses, in the order in which they were requested.
+   */
   handleAttached(id: string, cidrs: readonly string[], nowMs: number): void {
-    const line = this.#lines.get(id);
-    if (line === undefined) return;
-    if (line.wish !== null) {
-      const { asked } = line;
-      const { nameless: unnamed } = line.wish;
-      const wordsFor = line.attaching === 'anew' ? networksOf : (same: readonly string[]) => same;
-      const words = wordsFor(asked);
-      const named = new Set(wordsFor(asked.filter((cidr) => !unnamed.includes(cidr))));
-      const nameless = cidrs.filter((_, index) => !named.has(words[index] ?? ''));
-      // The user may have attached it to more addresses meanwhile.
-      const added = line.wish.cidrs.filter((cidr) => !asked.includes(cidr));
-      line.wish = {
-        ...line.wish,
+    const entry = this.#entries.get(id);
+    if (entry === undefined) return;
+    if (entry.spec !== null) {
+      const { requested } = entry;
+      const { nameless: unnamed } = entry.spec;
+      const toArguments =
+        entry.attaching === 'anew' ? networksOf : (same: readonly string[]) => same;
+      const args = toArguments(requested);
+      const named = new Set(toArguments(requested.filter((cidr) => !unnamed.includes(cidr))));
+      const nameless = cidrs.filter((_, index) => !named.has(args[index] ?? ''));
+      // Keep any addresses that the user attached in the meantime.
+      const added = entry.spec.cidrs.filter((cidr) => !requested.includes(cidr));
+      entry.spec = {
+        ...entry.spec,
         cidrs: union(cidrs, added),
         nameless: union(
           nameless,
@@ -361,53 +399,58 @@ export class WorkloadBook {
       };
       this.#actions.push({ type: 'save' });
     }
-    line.fault = null;
-    this.#endAttach(line, nowMs);
+    entry.fault = null;
+    this.#endAttach(entry, nowMs);
   }
 
-  /** An `attach` has failed. What was to be attached stays: others may leave, or peers may come. */
+  /**
+   * Handles a failed `attach` action. The attach spec is kept, because a later retry may succeed.
+   */
   handleRefused(id: string, { code, text }: { code: string; text: string }, nowMs: number): void {
-    const line = this.#lines.get(id);
-    if (line === undefined) return;
-    const isReplaceable = line.wish?.isExact === false && line.attaching === 'as-before';
-    if (isReplaceable && TAKEN.has(code)) {
-      // It was stopped for so long that others have its addresses: it gets new ones.
-      line.attaching = 'anew';
-      this.#askToAttach(line);
+    const entry = this.#entries.get(id);
+    if (entry === undefined) return;
+    const isReplaceable = entry.spec?.isExact === false && entry.attaching === 'as-before';
+    if (isReplaceable && ADDRESS_TAKEN_ERRORS.has(code)) {
+      // Its old addresses were reallocated while it was stopped, so request new ones.
+      entry.attaching = 'anew';
+      this.#requestAttach(entry);
       return;
     }
-    // It may have been detached, or have ended, while it waited for an address.
-    const isWanted = line.wish !== null && line.state === 'running';
-    line.fault = isWanted && !QUIET.has(code) ? text : null;
-    this.#endAttach(line, nowMs);
+    // The workload may have been detached or have exited while it was waiting for an address.
+    const isWanted = entry.spec !== null && entry.state === 'running';
+    entry.fault = isWanted && !SILENT_ERRORS.has(code) ? text : null;
+    this.#endAttach(entry, nowMs);
   }
 
-  /** @returns what is to be done next, in this order; null: nothing. */
+  /** Returns the next pending action, or null if there is none. */
   pollAction(): WorkloadBookAction | null {
     return this.#actions.shift() ?? null;
   }
 
   #containerState(id: string): ContainerState | null {
-    return this.#view.containerState(id, this.#lines.get(id)?.engine ?? null);
+    return this.#view.containerState(id, this.#entries.get(id)?.engine ?? null);
   }
 
-  /** Else nobody starts the container again, or would tell that it is gone. */
-  #hasEngine(line: Line): boolean {
-    line.engine ??= this.#view.engineOf(line.id);
-    return line.engine !== null;
+  /**
+   * Returns whether the container's engine is known. Without one, neither a restart nor a removal
+   * would be reported.
+   */
+  #hasEngine(entry: Entry): boolean {
+    entry.engine ??= this.#view.engineOf(entry.id);
+    return entry.engine !== null;
   }
 
-  #lineOf(id: string): Line {
-    const known = this.#lines.get(id);
+  #getOrCreate(id: string): Entry {
+    const known = this.#entries.get(id);
     if (known !== undefined) {
       known.engine ??= this.#view.engineOf(id);
       return known;
     }
-    const line: Line = {
+    const entry: Entry = {
       id,
       port: null,
       engine: this.#view.engineOf(id),
-      wish: null,
+      spec: null,
       state: 'running',
       routes: [],
       endedAtMs: 0,
@@ -415,76 +458,77 @@ export class WorkloadBook {
       isDoubtful: false,
       isDetached: false,
       attaching: 'no',
-      isBehind: false,
-      asked: [],
+      needsReattach: false,
+      requested: [],
       fault: null,
       retryAtMs: 0,
     };
-    this.#lines.set(id, line);
-    return line;
+    this.#entries.set(id, entry);
+    return entry;
   }
 
-  #runs(line: Line, interfaces: ReadonlySet<string>): boolean {
-    const { id, port } = line;
+  #isRunning(entry: Entry, interfaces: ReadonlySet<string>): boolean {
+    const { id, port } = entry;
     if (port === null) return this.mayRun(id);
     if (interfaces.has(port)) return true;
-    // A running container gets its interface back. Without an engine there is no sign that it runs.
+    // Without its port, a workload only counts as running if its engine confirms it.
     if (!isContainerId(id) || this.#containerState(id) !== 'running') return false;
-    // It has lost this one only, and still runs if its engine falls silent.
-    line.port = null;
+    // Forget the port, so that the container still counts as running if its engine stops
+    // responding.
+    entry.port = null;
     return true;
   }
 
-  #judge(line: Line, runs: boolean, nowMs: number): void {
-    const wasDoubtful = line.isDoubtful;
-    line.isDoubtful = !runs;
-    if (runs) line.state = 'running';
-    if (runs || line.state === 'resting') return;
-    // Without a port, news of its start may come a moment late.
-    if (line.port === null && !wasDoubtful) return;
-    line.state = 'resting';
-    line.endedAtMs = nowMs;
-    this.#actions.push({ type: 'ended', id: line.id });
+  #updateLiveness(entry: Entry, isRunning: boolean, nowMs: number): void {
+    const wasDoubtful = entry.isDoubtful;
+    entry.isDoubtful = !isRunning;
+    if (isRunning) entry.state = 'running';
+    if (isRunning || entry.state === 'resting') return;
+    // Without a port, wait for a second check, because the start event may be delayed.
+    if (entry.port === null && !wasDoubtful) return;
+    entry.state = 'resting';
+    entry.endedAtMs = nowMs;
+    this.#actions.push({ type: 'ended', id: entry.id });
   }
 
-  #release(line: Line): void {
-    const { id, isDetached } = line;
-    // Another namespace of that name is another workload.
-    const wish = isContainerId(id) ? line.wish : null;
-    line.state = 'stopped';
-    line.port = null;
-    line.routes = [];
-    line.fault = null;
-    if (wish === null && !isDetached) this.#lines.delete(id);
+  #release(entry: Entry): void {
+    const { id, isDetached } = entry;
+    // Only containers keep their spec. A new namespace with the same name is a different workload.
+    const spec = isContainerId(id) ? entry.spec : null;
+    entry.state = 'stopped';
+    entry.port = null;
+    entry.routes = [];
+    entry.fault = null;
+    if (spec === null && !isDetached) this.#entries.delete(id);
     this.#actions.push({ type: 'release-addresses', id }, { type: 'save' });
   }
 
-  #attach(line: Line): void {
-    if (line.wish === null) return;
-    line.isBehind = line.attaching !== 'no';
-    if (line.isBehind) return;
-    line.attaching = 'as-before';
-    this.#askToAttach(line);
+  #attach(entry: Entry): void {
+    if (entry.spec === null) return;
+    entry.needsReattach = entry.attaching !== 'no';
+    if (entry.needsReattach) return;
+    entry.attaching = 'as-before';
+    this.#requestAttach(entry);
   }
 
-  #askToAttach(line: Line): void {
-    const { id, wish, attaching } = line;
-    if (wish === null) return;
-    line.asked = wish.cidrs;
-    const addresses = attaching === 'anew' ? networksOf(wish.cidrs) : wish.cidrs;
-    this.#actions.push({ type: 'attach', id, addresses, wish });
+  #requestAttach(entry: Entry): void {
+    const { id, spec, attaching } = entry;
+    if (spec === null) return;
+    entry.requested = spec.cidrs;
+    const addresses = attaching === 'anew' ? networksOf(spec.cidrs) : spec.cidrs;
+    this.#actions.push({ type: 'attach', id, addresses, spec });
   }
 
-  #endAttach(line: Line, nowMs: number): void {
-    line.attaching = 'no';
-    line.retryAtMs = nowMs + RETRY_MS;
-    if (line.isBehind) this.#attach(line);
+  #endAttach(entry: Entry, nowMs: number): void {
+    entry.attaching = 'no';
+    entry.retryAtMs = nowMs + RETRY_MS;
+    if (entry.needsReattach) this.#attach(entry);
   }
 
   #retryMissing(nowMs: number): void {
-    for (const line of this.#lines.values()) {
-      const isDue = line.fault !== null && line.attaching === 'no' && nowMs >= line.retryAtMs;
-      if (isDue) this.#attach(line);
+    for (const entry of this.#entries.values()) {
+      const isDue = entry.fault !== null && entry.attaching === 'no' && nowMs >= entry.retryAtMs;
+      if (isDue) this.#attach(entry);
     }
   }
 }
@@ -501,7 +545,7 @@ const union = (a: readonly string[] = [], b: readonly string[]): string[] => [
   ...new Set([...a, ...b]),
 ];
 
-function bothOf(a: HostsWishes | null, b: HostsWishes | null): HostsWishes | null {
+function mergeHosts(a: HostsWishes | null, b: HostsWishes | null): HostsWishes | null {
   if (a === null || b === null) return a ?? b;
   return { own: a.own || b.own, others: union(a.others, b.others) };
 }

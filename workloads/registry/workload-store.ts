@@ -1,7 +1,7 @@
 /**
- * The file with all that workloads must get again when they, their engine or the router start anew:
- * the lines of the book, DNS names, addresses lent to container engines. What others could use, the
- * allocator stores by itself (workloads/addresses/ipam-store.ts).
+ * Persists the workload state that must survive a restart of a workload, its engine or the router:
+ * registry entries, DNS names and addresses leased to container engines. The allocator stores its
+ * own state separately (workloads/addresses/ipam-store.ts).
  */
 
 import { z } from 'zod';
@@ -14,12 +14,12 @@ import type { PeerName } from '../../core/peer-name.js';
 import { RECORD_TYPES } from '../../dns/record-data.js';
 
 const texts = z.array(z.string()).readonly();
-/** See `StoredWorkload` in workload-book.ts. */
+/** The schema of `StoredWorkload`. */
 const workload = z.object({
   id: z.string(),
   port: z.string().nullable(),
   engine: z.string().nullable(),
-  wish: z
+  spec: z
     .object({
       cidrs: texts,
       names: texts,
@@ -32,20 +32,23 @@ const workload = z.object({
     .nullable(),
   routes: z.array(z.object({ destination: z.string(), gateway: z.string().nullable() })).readonly(),
 });
-/** See `Machine` in workloads/vms/machines.ts. */
+/** The schema of `StoredVm`. */
 const machine = z.object({ id: z.string(), label: z.string().nullable(), seenMs: z.number() });
 const name = z.object({
   hostname: z.string(),
   containerId: z.string(),
   type: z.enum(RECORD_TYPES),
   data: z.string(),
-  /** Belongs to an interface on the bridge, and is dropped if that is gone at the next start. */
+  /**
+   * Whether the name belongs to an interface on the bridge. If so, it is dropped at startup when
+   * that interface is gone.
+   */
   attached: z.boolean(),
-  /** An IPv6 address that stands for an IPv4 address: see core/ipv6-twins.ts. */
+  /** Whether the data is an IPv6 address derived from an IPv4 address. */
   isTwin: z.boolean(),
 });
 const content = z.object({
-  /** Who registered the names. */
+  /** The peer name under which the DNS names were registered. */
   peer: z.number(),
   workloads: z.array(workload),
   machines: z.array(machine),
@@ -55,7 +58,7 @@ const content = z.object({
 type Content = z.infer<typeof content>;
 export type StoredName = Readonly<z.infer<typeof name>>;
 type ReadonlyParts<State> = { readonly [Part in keyof State]: Readonly<State[Part]> };
-/** All but the peer, for readers. */
+/** A read-only view of the file's contents, without the peer name. */
 export type StoredWorkloads = ReadonlyParts<Omit<Content, 'peer'>>;
 
 /**
@@ -79,7 +82,7 @@ export interface SectionStore<State> extends Pick<WorkloadStore, 'touch' | 'save
 }
 
 export interface WorkloadStoreOptions {
-  /** `--db-prefix`; the file is this plus `workloads.json`. */
+  /** The value of `--db-prefix`, to which `workloads.json` is appended. */
   readonly dbPrefix: string;
   readonly localPeer: PeerName;
   /** The sections of all other features, including disabled ones. */
@@ -87,15 +90,20 @@ export interface WorkloadStoreOptions {
 }
 
 export class WorkloadStore {
-  /** What the file had at the start. */
+  /** The file's contents at startup. */
   readonly loaded: StoredWorkloads;
   readonly #file: DurableFile<Content>;
   readonly #save: DelayedSave;
-  /** A part that nobody keeps in this run stays as it was. */
-  readonly #keepers = new Map<PropertyKey, () => unknown>();
+  /**
+   * The functions that supply each key's current value. A key without one keeps its loaded value.
+   */
+  readonly #providers = new Map<PropertyKey, () => unknown>();
   readonly #sections: readonly StoreSection[];
 
-  /** @throws {WeaveError} `state-newer`, `state-unreadable` */
+  /**
+   * Loads the file.
+   * @throws {WeaveError} `state-newer` or `state-unreadable`.
+   */
   constructor(
     { dbPrefix, localPeer, sections }: WorkloadStoreOptions,
     { log, health }: Pick<Env, 'log' | 'health'>,
@@ -108,23 +116,23 @@ export class WorkloadStore {
       { path, content: z.object({ ...shape, ...content.shape }) },
       { log },
     );
-    this.#save = new DelayedSave('names and attachments of workloads', {
+    this.#save = new DelayedSave('workload names and attachments', {
       save: () => this.#file.replace(this.#content(localPeer)),
       health,
     });
     const { peer, ...stored } = this.#file.load() ?? empty;
     this.loaded = stored;
     if (peer === localPeer || stored.names.length === 0) return;
-    // They are of a host that this one is a copy of, or of this one before it got another name.
-    const text = 'stored names belong to another peer name; starting without them';
+    // Either this host is a clone, or its peer name has changed.
+    const text = 'stored DNS names belong to a different peer name; discarding them';
     log.warn(text, { file: path, kept: copyAside(path, 'other-peer') });
     this.loaded = { ...stored, names: [] };
     this.touch();
   }
 
-  /** @param current is called for each write. */
+  /** Registers the function that supplies the current value of a key for each write. */
   keep<Part extends keyof StoredWorkloads>(part: Part, current: () => StoredWorkloads[Part]): void {
-    this.#keepers.set(part, current);
+    this.#providers.set(part, current);
   }
 
   /** Returns the view of a section that was passed to the constructor. */
@@ -135,7 +143,7 @@ export class WorkloadStore {
     return {
       // The file was validated against the schema of this section when it was loaded.
       loaded: this.loaded as unknown as State,
-      keep: (part, current) => void this.#keepers.set(part, current),
+      keep: (part, current) => void this.#providers.set(part, current),
       touch: () => this.touch(),
       saved: () => this.saved(),
       flush: () => this.flush(),
@@ -147,12 +155,12 @@ export class WorkloadStore {
     return this.#sections.flatMap((section) => section.leasedAddresses?.(this.loaded) ?? []);
   }
 
-  /** To be called after each change. */
+  /** Schedules a write. Call this after every change. */
   touch(): void {
     this.#save.touch();
   }
 
-  /** @returns why all that is kept now is not on disk; null: it is. */
+  /** Waits for pending changes to be written. Returns an error message if that failed, or null. */
   saved(): Promise<string | null> {
     return this.#save.saved();
   }
@@ -162,7 +170,7 @@ export class WorkloadStore {
     await this.#save.flush();
   }
 
-  /** Writes pending changes; later ones belong to a router that has stopped. */
+  /** Writes pending changes, and ignores any later ones. */
   async close(): Promise<void> {
     await this.#save.flush();
     await this.#save.end();
@@ -170,7 +178,7 @@ export class WorkloadStore {
 
   #content(peer: PeerName): Content {
     const current = { ...this.loaded };
-    for (const [part, read] of this.#keepers) {
+    for (const [part, read] of this.#providers) {
       Object.assign(current, { [part]: read() });
     }
     return { ...(current as Omit<Content, 'peer'>), peer };

@@ -1,7 +1,7 @@
 /**
- * Finds the network namespace for a target such as `c1`, `/run/netns/c1`, `4711` or a container id.
- * Order: path, named namespace, process id, container. A name of digits only is therefore first
- * looked up among the named namespaces, as `ip` does.
+ * Resolves a target such as `c1`, `/run/netns/c1`, `4711` or a container ID to a network namespace.
+ * It tries a path, a named namespace, a PID and a container, in that order. As with `ip`, a numeric
+ * name is therefore looked up as a named namespace first.
  * Source: docs/reference/cli.md 9.
  */
 import type { ContainerEngines } from '../../core/containers.js';
@@ -9,7 +9,7 @@ import { isShortage, RequestError } from '../../core/errors.js';
 import type { NetnsHandle, NetnsTool } from '../../host/linux/host-modules.js';
 
 const MAX_TARGET_LENGTH = 4096;
-/** Digits of the largest process id (PID_MAX_LIMIT is 2^22). */
+/** The number of digits in the largest PID (PID_MAX_LIMIT is 2^22). */
 const MAX_PID_DIGITS = 7;
 
 export interface TargetDeps {
@@ -17,26 +17,26 @@ export interface TargetDeps {
   readonly engines: ContainerEngines;
 }
 
-/** The namespace of a target. */
+/** The namespace that a target resolves to. */
 interface Found {
   readonly path: string;
-  /** Full container id, or null. */
+  /** The full container ID, or null if the target is not a container. */
   readonly container: string | null;
 }
 
 /**
- * @returns the open namespace; the caller closes it.
- * @throws {RequestError} `target-invalid`, `target-not-found`, `container-*`; `host-netns` for the
- * host's own namespace.
+ * Opens a target's namespace. The caller must close the handle.
+ * @throws {RequestError} `target-invalid`, `target-not-found` or `container-*`, or `host-netns` if
+ *   it is the host's own namespace.
  */
 export async function openTarget(target: string, deps: TargetDeps): Promise<NetnsHandle> {
   return openFound(target, await find(target, deps), deps);
 }
 
 /**
- * Opens a target and identifies it. Workloads with a container id or a name in /run/netns have the
- * same identifier however the target is written.
- * @throws {RequestError} like `openTarget`
+ * Opens a target's namespace and returns the workload's ID. A container or named namespace gets the
+ * same ID however the target is written.
+ * @throws {RequestError} See `openTarget`.
  */
 export async function identifyTarget(
   target: string,
@@ -49,7 +49,7 @@ export async function identifyTarget(
   return { netns, ident };
 }
 
-/** @returns the id of the container, or the name, of a namespace that has one; else null. */
+/** Returns the container ID or name of a namespace, or null if it has neither. */
 function identOfNetns(
   { path, inode }: { readonly path: string; readonly inode: number },
   netns: NetnsTool,
@@ -59,9 +59,7 @@ function identOfNetns(
   return container ?? netns.nameOf(inode);
 }
 
-/**
- * @returns whether a name in /run/netns, a path or a process id belongs to an existing namespace.
- */
+/** Returns whether a name in /run/netns, a path or a PID refers to an existing namespace. */
 export function targetExists(target: string, netns: NetnsTool): boolean {
   if (!target.startsWith('/')) {
     const isPid = /^\d+$/.test(target) && target.length <= MAX_PID_DIGITS;
@@ -73,7 +71,8 @@ export function targetExists(target: string, netns: NetnsTool): boolean {
     netns.open(target).close();
     return true;
   } catch (error) {
-    // Nobody can tell, and who is taken for dead loses its addresses.
+    // On resource exhaustion, assume that the namespace exists, or the workload would lose its
+    // addresses.
     return isShortage(error);
   }
 }
@@ -84,8 +83,7 @@ function openFound(target: string, found: Found, deps: TargetDeps): NetnsHandle 
     handle.close();
     throw new RequestError(
       'host-netns',
-      `"${target}" uses the network of the host (as with --net=host) and cannot be attached; to ` +
-        'give the host an address, use "weave expose"',
+      `"${target}" uses the host's network namespace (as with --net=host) and cannot be attached; to give the host an address, use "weave expose"`,
     );
   }
   return handle;
@@ -103,8 +101,7 @@ async function find(target: string, { netns, engines }: TargetDeps): Promise<Fou
   if (target.includes('/')) {
     throw new RequestError(
       'target-invalid',
-      `"${target}": a path must start with "/"; a pod asks for an interface by its annotation ` +
-        'weave.works/network, or has one by the network of its cluster',
+      `"${target}": a path must start with "/"; to attach a pod, use the weave.works/network annotation or the cluster network`,
     );
   }
   const named = netns.findNamed(target);
@@ -117,8 +114,7 @@ async function find(target: string, { netns, engines }: TargetDeps): Promise<Fou
   if (running === null) {
     throw new RequestError(
       'target-not-found',
-      `"${target}" is neither the name of a network namespace, nor the id of a running process, ` +
-        `nor a container (${engines.description})`,
+      `"${target}" does not match a network namespace, a running process or a container (${engines.description})`,
     );
   }
   const path = netns.findProcess(running.pid);

@@ -1,9 +1,9 @@
 /**
- * Finds ports through which frames come back, as when two hosts have one LAN on their bridges. A
- * frame has no hop count, so it would circle for ever.
+ * Detects bridge loops, which occur when two hosts attach the same LAN to their bridges. Ethernet
+ * frames have no TTL, so they would circulate forever.
  *
- *   probe ──> bridge ──> overlay ──> other host ──> LAN ──> port: the packet filter drops it, and
- *                                                           throttles the port while probes come
+ *    probe ──> bridge ──> overlay ──> other host ──> LAN ──> local port: nftables drops the probe,
+ *                                                            and rate-limits the port
  */
 
 import { ByteWriter } from '../../core/bytes.js';
@@ -25,9 +25,12 @@ export interface LoopWatchDeps {
 }
 
 const TICK_MS = 1000;
-/** Each probe reaches all hosts, many of which have virtual machines, and these rarely loop. */
-const MACHINES_MS = 60_000;
-/** Source: IEEE 802, "local experimental 2". */
+/**
+ * The probe interval if all external ports are VMs. It is long because each probe reaches every
+ * host and VMs rarely cause loops.
+ */
+const VM_PROBE_INTERVAL_MS = 60_000;
+/** The IEEE 802 "local experimental 2" EtherType. */
 const ETHER_TYPE = 0x88b6;
 const MIN_PAYLOAD_BYTES = 46;
 
@@ -40,12 +43,15 @@ export function watchLoops(name: string, { host, facts, env }: LoopWatchDeps): v
     const looped = otherPorts.length === 0 ? [] : host.portSecurity.loopedPorts();
     facts.review(looped);
     const state = `${otherPorts} ${looped}`;
-    // At the next tick: the rules for a new port may not be laid yet.
+    // After a change, probe on the next tick, because the rules for a new port may not be applied
+    // yet.
     if (state !== known) nextMs = 0;
     const isDue = state === known && otherPorts.length > 0 && clock.nowMs() >= nextMs;
     known = state;
     if (!isDue) return;
-    nextMs = clock.nowMs() + (hasNetworks || looped.length > 0 ? LOOP_PROBE.everyMs : MACHINES_MS);
+    nextMs =
+      clock.nowMs() +
+      (hasNetworks || looped.length > 0 ? LOOP_PROBE.everyMs : VM_PROBE_INTERVAL_MS);
     const head = new ByteWriter().u48be(parseMac(LOOP_PROBE.to)).u48be(parseMac(mac));
     sendFrame(name, head.u16be(ETHER_TYPE).bytes(new Uint8Array(MIN_PAYLOAD_BYTES)).finish());
   });

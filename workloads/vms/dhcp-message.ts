@@ -1,6 +1,7 @@
 /**
- * DHCP for IPv4, as whole Ethernet frames: a machine asks before it has an address. Source: RFC
- * 791, 951, 2131, 2132.
+ * Parses and builds DHCPv4 messages as complete Ethernet frames, because clients do not have an IP
+ * address yet.
+ * Source: RFC 791, 951, 2131, 2132.
  */
 import { ByteReader, ByteWriter, fromUtf8, utf8 } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
@@ -9,7 +10,7 @@ import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { BROADCAST_MAC, type Mac } from '../../core/mac.js';
 import { foldSum, sumWords } from '../../fastdp/packet/checksum.js';
 
-/** Option 53. */
+/** The DHCP message types (option 53). */
 export const DhcpType = {
   discover: 1,
   offer: 2,
@@ -44,45 +45,46 @@ const ETHERNET_IPV4 = 0x0800;
 const [UDP, TTL] = [17, 64];
 const [IP_BYTES, UDP_BYTES] = [20, 8];
 const COOKIE = 0x6382_5363;
-/** Server name and boot file, which nobody uses here. */
+/** The size of the `sname` and `file` fields, which are unused. */
 const UNUSED_BYTES = 64 + 128;
-/** Older clients refuse shorter ones. */
+/** The minimum BOOTP message size. Older clients reject shorter messages. */
 const MIN_BOOTP_BYTES = 300;
-const FOR_EVERYBODY = 0x8000;
+const BROADCAST_FLAG = 0x8000;
 const ANY = '0.0.0.0' as Ip;
-const EVERYBODY = '255.255.255.255' as Ip;
-/** A stopped router costs nobody the address. */
+const BROADCAST_IP = '255.255.255.255' as Ip;
+/** The lease time. It is long so that VMs keep their addresses while the router is stopped. */
 const LEASE_S = 24 * 3600;
-/** Machines renew their lease in these intervals. */
+/** The lease renewal time (T1). */
 const RENEWAL_S = 600;
 /**
- * For which all routers search for other servers; locally administered. A server that pings each
- * address before it offers it then does so once, and one answer serves all routers.
+ * The locally administered client MAC address that all routers use to probe for other DHCP servers.
+ * Sharing it means that a server only reserves and pings one address, and one offer informs every
+ * router.
  */
 export const SEARCH_CARD = 0x02_57_4e_44_00_00 as Mac;
-/** For people who read the log of that server. */
+/** The vendor class of the probes, which identifies them in the other server's log. */
 const SEARCH_VENDOR = 'weave-net-search';
 
 export interface DhcpMessage {
-  /** One of `DhcpType`. */
+  /** The message type, as a `DhcpType` value. */
   readonly type: number;
   readonly isReply: boolean;
   readonly transaction: number;
-  /** Of the machine. */
+  /** The client's hardware address (`chaddr`). */
   readonly card: Mac;
-  /** Address that the machine uses already; null: none. */
+  /** The client's current address (`ciaddr`), or null if it has none. */
   readonly current: Ip | null;
-  /** Address that it would like to have; null: any. */
+  /** The requested IP address (option 50), or null. */
   readonly wanted: Ip | null;
-  /** Address of the server that is meant; null: all are. */
+  /** The server identifier (option 54), or null if the message is for all servers. */
   readonly server: Ip | null;
-  /** What the machine calls itself; empty: nothing. */
+  /** The client's hostname (option 12), or an empty string. */
   readonly hostName: string;
-  /** To be repeated in the answer (RFC 6842); empty: none. */
+  /** The client identifier (option 61), which replies must echo (RFC 6842). Empty if absent. */
   readonly client: Uint8Array;
 }
 
-/** What a machine is told, beside its address. */
+/** The network settings that are sent to a client along with its address. */
 export interface NetworkSettings {
   readonly prefixLength: number;
   readonly gateway: Ip | null;
@@ -96,23 +98,27 @@ export interface Sender {
   readonly address: Ip;
 }
 
-/** @param frame UDP in IPv4 without options, in Ethernet. @throws {DecodeError} */
+/**
+ * Parses a DHCP message from an Ethernet frame that contains IPv4 without options and UDP.
+ * @throws {DecodeError} If the message is malformed.
+ */
 export function parseDhcp(frame: Uint8Array): DhcpMessage {
   const reader = new ByteReader(frame, ETHERNET_HEADER_BYTES + IP_BYTES + UDP_BYTES);
   const isReply = reader.u8() === 2;
-  // Kind and size of the hardware address, and hops.
+  // Skip `htype`, `hlen` and `hops`.
   reader.bytes(3);
   const transaction = reader.u32be();
   reader.bytes(4);
-  const current = known(reader.bytes(4));
+  const current = unlessZero(reader.bytes(4));
   reader.bytes(12);
   const card = reader.u48be() as Mac;
   reader.bytes(10 + UNUSED_BYTES);
-  if (reader.u32be() !== COOKIE) throw new DecodeError('dhcp', 'BOOTP without options');
+  if (reader.u32be() !== COOKIE)
+    throw new DecodeError('dhcp', 'BOOTP message has no DHCP magic cookie');
   const options = readOptions(reader);
   const address = (option: number): Ip | null => {
     const bytes = options.get(option);
-    return bytes?.length === 4 ? known(bytes) : null;
+    return bytes?.length === 4 ? unlessZero(bytes) : null;
   };
   return {
     isReply,
@@ -127,7 +133,7 @@ export function parseDhcp(frame: Uint8Array): DhcpMessage {
   };
 }
 
-const known = (bytes: Uint8Array): Ip | null => {
+const unlessZero = (bytes: Uint8Array): Ip | null => {
   const address = ipFromBytes(bytes);
   return address === ANY ? null : address;
 };
@@ -143,8 +149,9 @@ function readOptions(reader: ByteReader): Map<number, Uint8Array> {
 }
 
 /**
- * The frame goes to the machine alone, also where the packet is for everybody: it can't answer ARP
- * yet. @param address null: the machine must give up the one that it asks for.
+ * Builds an offer or ACK for `address`, or a NAK if it is null. The frame is always sent to the
+ * client's MAC address, even if the IP destination is broadcast, because the client may not be able
+ * to answer ARP yet.
  */
 export function dhcpReply(
   { type, transaction, card, current, client }: DhcpMessage,
@@ -154,7 +161,7 @@ export function dhcpReply(
 ): Uint8Array {
   const granted = type === DhcpType.discover ? DhcpType.offer : DhcpType.ack;
   const { prefixLength, gateway, nameServer, domain, mtuBytes } = settings;
-  const mask = networkOf({ address: EVERYBODY, prefixLength }).address;
+  const mask = networkOf({ address: BROADCAST_IP, prefixLength }).address;
   const options: Options = [
     [Option.type, Uint8Array.of(address === null ? DhcpType.nak : granted)],
     [Option.server, ipBytes(from.address)],
@@ -162,7 +169,7 @@ export function dhcpReply(
   ];
   const lease: Options = [
     [Option.leaseTime, seconds(LEASE_S)],
-    // So that it soon asks the host beside it after a move.
+    // Short timers make a migrated VM contact its new host soon.
     [Option.renewal, seconds(RENEWAL_S)],
     [Option.rebinding, seconds(2 * RENEWAL_S)],
     [Option.mask, ipBytes(mask)],
@@ -173,11 +180,11 @@ export function dhcpReply(
   ];
   const head = { isReply: true, transaction, card, given: address, current: address && current };
   const message = bootp(head, address === null ? options : [...options, ...lease]);
-  const to = (address && current) ?? EVERYBODY;
-  return inFrame(message, { from, to, mac: card, ports: [SERVER_PORT, CLIENT_PORT] });
+  const to = (address && current) ?? BROADCAST_IP;
+  return toFrame(message, { from, to, mac: card, ports: [SERVER_PORT, CLIENT_PORT] });
 }
 
-/** Asks whether there is a server, without wanting an address. The answer goes to everybody. */
+/** Builds a DHCPDISCOVER that probes for other DHCP servers and requests a broadcast reply. */
 export function dhcpSearch(mac: Mac, transaction: number): Uint8Array {
   const head = { isReply: false, transaction, card: SEARCH_CARD, current: null, given: null };
   const message = bootp(head, [
@@ -186,7 +193,7 @@ export function dhcpSearch(mac: Mac, transaction: number): Uint8Array {
   ]);
   const from = { mac, address: ANY };
   const ports = [CLIENT_PORT, SERVER_PORT] as const;
-  return inFrame(message, { from, to: EVERYBODY, mac: BROADCAST_MAC, ports });
+  return toFrame(message, { from, to: BROADCAST_IP, mac: BROADCAST_MAC, ports });
 }
 
 const seconds = (value: number): Uint8Array => new ByteWriter(4).u32be(value).finish();
@@ -197,13 +204,13 @@ interface Head extends Pick<DhcpMessage, 'isReply' | 'transaction' | 'card' | 'c
   readonly given: Ip | null;
 }
 
-/** @param options those without a value are left out. */
+/** Encodes a BOOTP message. Options whose value is null are omitted. */
 function bootp(head: Head, options: Options): Uint8Array {
   const { isReply, transaction, card, current, given } = head;
   const writer = new ByteWriter(512)
     .bytes(Uint8Array.of(isReply ? 2 : 1, 1, 6, 0))
     .u32be(transaction)
-    .u32be(given === null ? FOR_EVERYBODY : 0)
+    .u32be(given === null ? BROADCAST_FLAG : 0)
     .bytes(ipBytes(current ?? ANY))
     .bytes(ipBytes(given ?? ANY))
     .u64be(0n)
@@ -216,15 +223,18 @@ function bootp(head: Head, options: Options): Uint8Array {
   return writer.u8(Option.end).finish();
 }
 
-interface Way {
+interface Endpoints {
   readonly from: Sender;
   readonly to: Ip;
   readonly mac: Mac;
   readonly ports: readonly [from: number, to: number];
 }
 
-/** Without a UDP checksum, which IPv4 doesn't ask for. */
-function inFrame(message: Uint8Array, { from, to, mac, ports }: Way): Uint8Array {
+/**
+ * Wraps a message in UDP, IPv4 and Ethernet headers. The UDP checksum is optional in IPv4, and is
+ * omitted.
+ */
+function toFrame(message: Uint8Array, { from, to, mac, ports }: Endpoints): Uint8Array {
   const padding = new Uint8Array(Math.max(0, MIN_BOOTP_BYTES - message.length));
   const bytes = UDP_BYTES + message.length + padding.length;
   const frame = new ByteWriter(1024)

@@ -1,13 +1,13 @@
 /**
- * Which address a virtual machine gets. Every host hears every question, and there is no table of
- * leases: the allocator holds what a machine has.
+ * Decides which address a VM gets over DHCP. Every host receives every broadcast request. There is
+ * no lease table, because the allocator records each VM's addresses.
  *
- *   question ──┬── held here ────────────────────────────────> answer at once
- *              └── machine beside us ── half a second ── obtain ──> answer
+ *    request ──┬── address allocated on this host ───────────────> reply immediately
+ *              └── VM is on this host ── wait 500 ms ── allocate ──> reply
  *
- * In that half second the host that holds its address answers, if there is one: the machine then
- * names that host to all. A state machine as in docs/state-machines.md, driven by
- * dhcp-service.ts.
+ * The delay lets another host that already holds the VM's address reply first. The VM's next
+ * request then names that server. This is a sans-IO state machine (docs/state-machines.md), driven
+ * by dhcp-service.ts.
  * Source: RFC 2131 section 4.3.
  */
 import type { Timeout } from '../../core/clock.js';
@@ -15,33 +15,33 @@ import type { Ip } from '../../core/ip.js';
 import type { Mac } from '../../core/mac.js';
 import { type DhcpMessage, DhcpType } from './dhcp-message.js';
 
-/** What the server asks, at any time. */
+/** The host state that the DHCP server can query at any time. */
 export interface LeaseView {
-  /** Of this host on the overlay. */
+  /** Returns this host's overlay address, or null if it has none. */
   readonly ownAddress: () => Ip | null;
-  /** That the card holds here. */
+  /** Returns the addresses allocated to the MAC address on this host. */
   readonly held: (card: Mac) => readonly Ip[];
-  /** It holds the address here, but somebody else has a better right to it. */
+  /** Returns whether a locally allocated address has lost a conflict with another host. */
   readonly isLost: (address: Ip) => boolean;
 }
 
 export type DhcpAction =
-  /** `address` null: the machine has to give up the one that it asks for. */
+  /** Reply to the client. If `address` is null, the reply is a NAK. */
   | { readonly type: 'answer'; readonly message: DhcpMessage; readonly address: Ip | null }
   /**
-   * The caller gets an address for the card and answers, if it can.
-   * @param wanted a machine that asks for a certain one takes no other.
+   * Allocate an address for the client, and reply if that succeeds. `wanted` is the address that
+   * the client requested, if any.
    */
   | { readonly type: 'obtain'; readonly message: DhcpMessage; readonly wanted: Ip | null }
-  /** Another machine answers for the address, the card says. */
+  /** The client sent DHCPDECLINE, because another device is using the address. */
   | { readonly type: 'declined'; readonly card: Mac; readonly address: Ip };
 
-const PATIENCE_MS = 500;
+const REPLY_DELAY_MS = 500;
 const MAX_WAITING = 1000;
 
 export class DhcpServer {
   readonly #view: LeaseView;
-  /** Questions that nobody has answered yet, oldest first. BOUNDED by MAX_WAITING. */
+  /** The pending requests by client MAC address, oldest first. BOUNDED by MAX_WAITING. */
   readonly #waiting = new Map<Mac, { readonly message: DhcpMessage; readonly atMs: number }>();
   readonly #actions: DhcpAction[] = [];
 
@@ -49,8 +49,11 @@ export class DhcpServer {
     this.#view = view;
   }
 
-  /** @param isBeside the machine is on this host. */
-  handleMessage(message: DhcpMessage, isBeside: boolean, nowMs: number): void {
+  /**
+   * Handles a DHCP message from a client.
+   * @param isLocal Whether the client is attached to this host.
+   */
+  handleMessage(message: DhcpMessage, isLocal: boolean, nowMs: number): void {
     const { type, card, server, current, wanted } = message;
     const own = this.#view.ownAddress();
     if (own === null) return;
@@ -58,20 +61,22 @@ export class DhcpServer {
       this.#waiting.delete(card);
       return;
     }
-    const asked = wanted ?? current;
+    const requested = wanted ?? current;
     const held = this.#view.held(card);
-    if (type === DhcpType.decline && asked !== null && held.includes(asked)) {
-      this.#actions.push({ type: 'declined', card, address: asked });
+    if (type === DhcpType.decline && requested !== null && held.includes(requested)) {
+      this.#actions.push({ type: 'declined', card, address: requested });
     } else if (type === DhcpType.discover) {
       const good = held.filter((address) => !this.#view.isLost(address));
-      const address = good.find((one) => one === asked) ?? good[0];
-      if (address !== undefined) this.#answer(message, address);
-      else if (isBeside) this.#wait(message, nowMs);
-    } else if (type === DhcpType.request && asked !== null) {
-      if (held.includes(asked)) this.#answer(message, this.#view.isLost(asked) ? null : asked);
-      // Only the host beside the machine knows for certain that it has another one.
-      else if (!isBeside) return;
-      else if (held.length > 0 || server !== null) this.#answer(message, null);
+      const address = good.find((one) => one === requested) ?? good[0];
+      if (address !== undefined) this.#reply(message, address);
+      else if (isLocal) this.#wait(message, nowMs);
+    } else if (type === DhcpType.request && requested !== null) {
+      if (held.includes(requested))
+        this.#reply(message, this.#view.isLost(requested) ? null : requested);
+      // Only the VM's own host can be sure that the requested address is wrong, so other hosts stay
+      // silent.
+      else if (!isLocal) return;
+      else if (held.length > 0 || server !== null) this.#reply(message, null);
       else this.#wait(message, nowMs);
     }
   }
@@ -87,20 +92,20 @@ export class DhcpServer {
 
   nextTimeout(): Timeout | null {
     const [first] = this.#waiting.values();
-    return first === undefined ? null : { atMs: first.atMs, reason: 'unanswered machine' };
+    return first === undefined ? null : { atMs: first.atMs, reason: 'pending DHCP request' };
   }
 
   pollAction(): DhcpAction | null {
     return this.#actions.shift() ?? null;
   }
 
-  #answer(message: DhcpMessage, address: Ip | null): void {
+  #reply(message: DhcpMessage, address: Ip | null): void {
     this.#waiting.delete(message.card);
     this.#actions.push({ type: 'answer', message, address });
   }
 
   #wait(message: DhcpMessage, nowMs: number): void {
-    const atMs = this.#waiting.get(message.card)?.atMs ?? nowMs + PATIENCE_MS;
+    const atMs = this.#waiting.get(message.card)?.atMs ?? nowMs + REPLY_DELAY_MS;
     if (this.#waiting.size < MAX_WAITING) this.#waiting.set(message.card, { message, atMs });
   }
 }

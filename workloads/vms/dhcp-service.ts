@@ -1,6 +1,6 @@
 /**
- * Gives virtual machines on the bridge their addresses by DHCP. dhcp-server.ts decides; here are
- * the frames, the allocator, and the search for other servers, which go first.
+ * Runs the DHCP server for VMs on the bridge. dhcp-server.ts makes the decisions. This file handles
+ * the I/O and the allocator, and probes for other DHCP servers, which take precedence.
  */
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
@@ -30,30 +30,35 @@ import { machineId } from './machines.js';
 
 export interface DhcpServiceOptions {
   readonly bridge: string;
-  /** Out of which addresses are allocated. */
+  /** The allocation range. */
   readonly range: Cidr;
 }
 
 export interface DhcpServiceDeps {
   readonly env: Env;
   readonly machines: Pick<MachineService, 'beside' | 'admit' | 'isNeeded' | 'note' | 'present'>;
-  /** Lays the rules for a machine, before it has its address. */
+  /** Applies a VM's access rules. It is called before the VM receives its address. */
   readonly protect: (id: string) => Promise<void>;
   readonly runner: IpamRunner;
   readonly mesh: Pick<MeshRunner, 'status'>;
   readonly host: Pick<HostNetwork, 'exposures'>;
   readonly hostModules: Pick<HostModules, 'ip' | 'netns'>;
-  /** Gateway and name server of a workload with this address. */
+  /** Returns the gateway and DNS settings for a workload with this address. */
   readonly configurationOf: (cidr: Cidr) => Promise<Configuration>;
 }
 
 const READ_MS = 200;
 const SEARCH_MS = 10 * 60_000;
-/** After the start one search follows the other: the server's host may just be restarting. */
+/**
+ * How long to probe continuously after startup, in case the other server's host is also restarting.
+ */
 const SETTLING_MS = 30_000;
-/** A server may ping an address before it offers it: dnsmasq took 3.2 s. */
-const ANSWER_MS = 4_000;
-/** Another server has ended if it is silent so often. */
+/**
+ * How long to wait for an offer. A server may ping an address before offering it, which took 3.2 s
+ * with dnsmasq.
+ */
+const PROBE_TIMEOUT_MS = 4_000;
+/** Number of consecutive unanswered probes after which the other server is considered gone. */
 const MAX_UNANSWERED = 5;
 const OBTAIN_MS = 10_000;
 
@@ -63,17 +68,20 @@ export class DhcpService {
   readonly #server: DhcpServer;
   #socket: DhcpSocket | null = null;
   #search = { number: 0, atMs: Number.NEGATIVE_INFINITY, ports: '', reach: 0 };
-  /** When the first search is over that has reached as many hosts as the last one. */
+  /** The time at which the first probe that covered the currently reachable hosts completes. */
   #certainMs = Number.POSITIVE_INFINITY;
-  /** Another server, which has answered the last question. */
+  /**
+   * The other DHCP server that was detected, and the transaction ID of the last probe that it
+   * answered.
+   */
   #other: { readonly address: Ip; readonly search: number } | null = null;
-  /** Searches in a row. */
+  /** The number of consecutive unanswered probes. */
   #unanswered = 0;
-  /** Nobody is answered before the first search is over. */
+  /** The time at which the first probe completes. No client is served before then. */
   #readyMs = Number.POSITIVE_INFINITY;
   #settledMs = Number.POSITIVE_INFINITY;
-  /** As of the last frames: see `MachineService.beside`. */
-  #beside: ReadonlyMap<Mac, number> = new Map();
+  /** The MAC addresses of local VMs and their port indexes, as of the last received frames. */
+  #localVms: ReadonlyMap<Mac, number> = new Map();
   #isUsed = false;
   #malformed = 0;
 
@@ -85,14 +93,15 @@ export class DhcpService {
       held: (card) => this.#held(machineId(card)).map(({ address }) => address),
       isLost: (address) => this.#isLost(address),
     });
-    deps.env.scheduler.every(READ_MS, 'questions of virtual machines', () => this.#take());
+    deps.env.scheduler.every(READ_MS, 'DHCP server', () => this.#poll());
   }
 
-  /** For the status; null: no machine of this host needs it. */
+  /** The server's state for `weave status`, or null if no local VM needs DHCP. */
   get state(): string | null {
     const isServed = this.#other !== null && this.#deps.machines.isNeeded;
     if (!this.#isUsed && !isServed) return null;
-    if (this.#other !== null) return `off: the DHCP server ${this.#other.address} answers`;
+    if (this.#other !== null)
+      return `off: another DHCP server is running at ${this.#other.address}`;
     return this.#ownAddress() === null ? "off: this host has no address; run 'weave expose'" : 'on';
   }
 
@@ -105,12 +114,12 @@ export class DhcpService {
     this.#socket = null;
   }
 
-  #take(): void {
+  #poll(): void {
     const { machines } = this.#deps;
     const { clock } = this.#deps.env;
     const nowMs = clock.nowMs();
     const frames = this.#receive();
-    if (frames.length > 0) this.#beside = machines.beside();
+    if (frames.length > 0) this.#localVms = machines.beside();
     for (const frame of frames) {
       try {
         this.#handle(parseDhcp(frame), nowMs);
@@ -123,34 +132,39 @@ export class DhcpService {
     }
     for (let one = this.#server.pollAction(); one !== null; one = this.#server.pollAction()) {
       void this.#perform(one).catch((error: unknown) => {
-        this.#deps.env.log.info('a virtual machine got no address', { error: errorText(error) });
+        this.#deps.env.log.info('failed to assign a DHCP address to a VM', {
+          error: errorText(error),
+        });
       });
     }
     const { atMs, number, ports } = this.#search;
-    if (nowMs - atMs < ANSWER_MS) return;
+    if (nowMs - atMs < PROBE_TIMEOUT_MS) return;
     this.#unanswered = this.#other?.search === number ? 0 : this.#unanswered + 1;
     if (this.#other !== null && this.#unanswered > 0) {
-      // It may have been busy.
+      // Probe again, because the server may just have been busy.
       if (this.#unanswered >= MAX_UNANSWERED) this.#other = null;
-      this.#searchOthers(nowMs);
+      this.#probeForServers(nowMs);
       return;
     }
     const isDue = nowMs - atMs >= SEARCH_MS && machines.isNeeded;
     const isNew = nowMs < this.#settledMs && this.#other === null;
-    if (isDue || isNew || ports !== machines.present) this.#searchOthers(nowMs);
+    if (isDue || isNew || ports !== machines.present) this.#probeForServers(nowMs);
   }
 
   /**
-   * Whether the search for other servers has covered the network: after a reboot, machines may ask
-   * before this host is connected. Those without an address wait until it has.
+   * Returns whether the probe for other servers has covered the whole mesh. After a reboot, VMs may
+   * send requests before this host has connected, so new allocations wait until then.
    */
   #isCertain(nowMs: number): boolean {
     const { reach, isPending } = this.#reach();
-    if (reach > this.#search.reach) this.#searchOthers(nowMs);
+    if (reach > this.#search.reach) this.#probeForServers(nowMs);
     return nowMs >= this.#certainMs && !(isPending && nowMs < this.#settledMs);
   }
 
-  /** @returns a number that grows with hosts and with connections that carry frames. */
+  /**
+   * Returns a measure of connectivity, which is the number of peers plus established connections,
+   * and whether any connection is pending.
+   */
   #reach(): { readonly reach: number; readonly isPending: boolean } {
     const { peers, connections } = this.#deps.mesh.status();
     const states = connections.map(({ state }) => state);
@@ -160,18 +174,21 @@ export class DhcpService {
 
   #handle(message: DhcpMessage, nowMs: number): void {
     const { isReply, server, card } = message;
-    // Also a late answer, or one to another router.
+    // Accept any reply to a probe, including late replies and replies to other routers.
     if (card === SEARCH_CARD && isReply && server !== null) {
       this.#other = { address: server, search: this.#search.number };
     }
     if (card === SEARCH_CARD || isReply) return;
-    const isBeside = this.#beside.has(card);
-    this.#isUsed ||= isBeside;
+    const isLocal = this.#localVms.has(card);
+    this.#isUsed ||= isLocal;
     if (this.#other !== null || nowMs < this.#readyMs) return;
-    this.#server.handleMessage(message, isBeside, nowMs);
+    this.#server.handleMessage(message, isLocal, nowMs);
   }
 
-  /** The bridge may have been replaced. */
+  /**
+   * Reads the pending frames. On error the socket is closed and later reopened, because the bridge
+   * may have been recreated.
+   */
   #receive(): readonly Uint8Array[] {
     try {
       this.#socket ??= new DhcpSocket(this.#options.bridge);
@@ -182,12 +199,12 @@ export class DhcpService {
     }
   }
 
-  #searchOthers(nowMs: number): void {
+  #probeForServers(nowMs: number): void {
     const number = 1 + randomBelow(this.#deps.env.random, 0xffff_fffe);
     const { reach } = this.#reach();
-    if (reach > this.#search.reach) this.#certainMs = nowMs + ANSWER_MS;
+    if (reach > this.#search.reach) this.#certainMs = nowMs + PROBE_TIMEOUT_MS;
     this.#search = { number, atMs: nowMs, ports: this.#deps.machines.present, reach };
-    this.#readyMs = Math.min(this.#readyMs, nowMs + ANSWER_MS);
+    this.#readyMs = Math.min(this.#readyMs, nowMs + PROBE_TIMEOUT_MS);
     this.#settledMs = Math.min(this.#settledMs, nowMs + SETTLING_MS);
     sendFrame(this.#options.bridge, dhcpSearch(parseMac(this.#bridge().mac), number));
   }
@@ -203,15 +220,18 @@ export class DhcpService {
     if (address === null && action.type === 'obtain') return;
     machines.note(message.card, hostLabel(message.hostName));
     await this.#deps.protect(machineId(message.card));
-    await this.#answer(message, address);
+    await this.#reply(message, address);
   }
 
-  /** @returns null: the machine can't have it, and gets no answer. */
+  /**
+   * Allocates an address for a client. Returns null if the request cannot be granted, in which case
+   * no reply is sent.
+   */
   async #obtain({ message, wanted }: DhcpAction & { type: 'obtain' }): Promise<Ip | null> {
     const { runner, machines } = this.#deps;
     const { card, type } = message;
     const ident = machineId(card);
-    const port = this.#beside.get(card);
+    const port = this.#localVms.get(card);
     if (this.#other !== null || port === undefined || !machines.admit(card, port)) return null;
     for (const { address } of this.#held(ident)) await runner.free(ident, address);
     const signal = AbortSignal.timeout(OBTAIN_MS);
@@ -222,26 +242,26 @@ export class DhcpService {
   }
 
   /**
-   * No ARP probe: a machine that is about to use the address would take that for a claim of ours.
-   * @returns false: others have it.
+   * Claims the address that a client requested, and returns false if it is unavailable. No ARP
+   * probe is sent, because a client that is about to use the address would treat it as a conflict.
    */
   async #claim(ident: string, address: Ip, signal: AbortSignal): Promise<boolean> {
     const { range } = this.#options;
     if (!cidrContains(range, address)) return false;
     const cidr = { address, prefixLength: range.prefixLength };
-    const wish = { ident, cidr, watched: false, optimistic: true };
-    return await this.#deps.runner.claim(wish, { signal }).then(
+    const claimRequest = { ident, cidr, watched: false, optimistic: true };
+    return await this.#deps.runner.claim(claimRequest, { signal }).then(
       () => true,
       () => false,
     );
   }
 
-  async #answer(message: DhcpMessage, address: Ip | null): Promise<void> {
+  async #reply(message: DhcpMessage, address: Ip | null): Promise<void> {
     const { configurationOf } = this.#deps;
     const own = this.#ownAddress();
     const cidr = this.#held(machineId(message.card)).find((one) => one.address === address);
     if (own === null || (address !== null && cidr === undefined)) return;
-    const { routes, resolver } = cidr ? await configurationOf(cidr) : NOTHING;
+    const { routes, resolver } = cidr ? await configurationOf(cidr) : EMPTY_CONFIGURATION;
     const { mac, mtu } = this.#bridge();
     const frame = dhcpReply(message, { mac: parseMac(mac), address: own }, address, {
       prefixLength: cidr?.prefixLength ?? 0,
@@ -257,7 +277,7 @@ export class DhcpService {
     return this.#deps.runner.lookup(ident, this.#options.range);
   }
 
-  /** The host that owns its range knows of another user. */
+  /** Returns whether the address is in another host's range and that host has allocated it too. */
   #isLost(address: Ip): boolean {
     const { stranded, duplicates } = this.#deps.runner.status();
     const isIt = ({ cidr }: { readonly cidr: { readonly address: number } }): boolean =>
@@ -273,9 +293,9 @@ export class DhcpService {
   #bridge() {
     const { ip, netns } = this.#deps.hostModules;
     const bridge = ip.links(netns.host).find(({ name }) => name === this.#options.bridge);
-    if (bridge === undefined) throw new Error(`there is no bridge ${this.#options.bridge}`);
+    if (bridge === undefined) throw new Error(`the bridge ${this.#options.bridge} does not exist`);
     return bridge;
   }
 }
 
-const NOTHING: Configuration = { routes: [], resolver: null };
+const EMPTY_CONFIGURATION: Configuration = { routes: [], resolver: null };

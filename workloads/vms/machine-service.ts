@@ -1,8 +1,8 @@
 /**
- * Follows the virtual machines on the bridge (machines.ts): what their cards use is allocated to
- * them, and nobody else gets it.
+ * Tracks the VMs on the bridge, and reserves the addresses that they use so that the allocator does
+ * not assign them to other workloads.
  *
- *   packet filter: cards ──> machines ──> allocator: hold, release ──> other hosts
+ *    nftables: observed NICs ──> VM registry ──> allocator: claim, release ──> other hosts
  */
 
 import type { AttachmentView } from '../../api/workloads.js';
@@ -32,7 +32,7 @@ import {
 
 export interface MachineServiceOptions {
   readonly bridge: string;
-  /** Out of which addresses are allocated. */
+  /** The allocation range. */
   readonly range: Cidr;
   readonly subnet: Cidr;
 }
@@ -43,31 +43,33 @@ export interface MachineServiceDeps {
   readonly probes: Pick<AddressProbes, 'usersOf'>;
   readonly host: Pick<HostNetwork, 'portSecurity' | 'reconcile'>;
   readonly hostModules: Pick<HostModules, 'ip' | 'netns'>;
-  /** null: the name service is off. */
+  /** The VMs' DNS names, or null if DNS is disabled. */
   readonly names: MachineNames | null;
   readonly workloadStore: Pick<WorkloadStore, 'loaded' | 'keep' | 'touch' | 'flush'>;
 }
 
-/** A machine that has just gone may be at another host, where it answers. */
-const LOOKED_FOR_MS = 30_000;
-/** Longer than a machine needs to move. */
+/** How long to probe for a VM that has disappeared, in case it has migrated to another host. */
+const MIGRATION_WINDOW_MS = 30_000;
+/** The interval between conflict checks. It is longer than a VM migration takes. */
 const REVIEW_MS = 10_000;
-/** That host takes the name over. */
-const NAMED_MS = 5_000;
+/**
+ * How long a VM's name is kept after it disappears, so that its new host can take the name over.
+ */
+const NAME_GRACE_MS = 5_000;
 
 export class MachineService {
   readonly #options: MachineServiceOptions;
   readonly #deps: MachineServiceDeps;
   readonly #machines: Machines;
   #isFirst = true;
-  /** Cards that another host has, too, at the last review. */
-  #twins: readonly Mac[] = [];
-  /** Names of the ports that are not ours, at the last look. */
+  /** The MAC addresses that were also active on another host at the last check. */
+  #duplicateMacs: readonly Mac[] = [];
+  /** The names of the external ports at the last poll, separated by spaces. */
   present = '';
-  /** Numbers of those behind which an address was refused. */
+  /** The indexes of the ports on which an address was refused. */
   #refused = new Set<number>();
 
-  /** With the allocator started. */
+  /** Construct the service after the allocator has started. */
   constructor(options: MachineServiceOptions, deps: MachineServiceDeps) {
     this.#options = options;
     this.#deps = deps;
@@ -81,11 +83,11 @@ export class MachineService {
       clock.wallMs(),
     );
     workloadStore.keep('machines', () => [...this.#machines.list()]);
-    scheduler.every(1000, 'virtual machines on the bridge', () => this.#look());
-    scheduler.every(REVIEW_MS, 'addresses of virtual machines', () => this.#review());
+    scheduler.every(1000, 'VM poll', () => this.#poll());
+    scheduler.every(REVIEW_MS, 'VM address conflict check', () => this.#review());
   }
 
-  /** All that hold addresses here, also while they are off. */
+  /** Returns all VMs that hold addresses on this host, including those that are shut down. */
   list(): readonly AttachmentView[] {
     return this.#machines.list().map(({ id, label }) => {
       const mac = formatMac(macOf(id));
@@ -96,14 +98,16 @@ export class MachineService {
   }
 
   /**
-   * Frees the addresses of a machine that does not come back. @param target its name or MAC address
-   * @returns them; null: there is no such machine. @throws {RequestError} `machine-on`
+   * Releases the addresses of a VM that is shut down, and returns them. Returns null if there is no
+   * such VM.
+   * @param target The VM's name or MAC address.
+   * @throws {RequestError} `machine-on` if the VM is still running.
    */
   async release(target: string): Promise<readonly string[] | null> {
     const found = this.list().find((one) => one.target === target || one.mac === target);
     if (found === undefined) return null;
     if (found.isOff !== true) {
-      const text = `${target} uses its address: switch it off first, or take its card off the bridge`;
+      const text = `${target} is still using its address; shut it down or detach its NIC from the bridge first`;
       throw new RequestError('machine-on', text, 409);
     }
     this.#perform(this.#machines.release(machineId(parseMac(found.mac))));
@@ -112,47 +116,53 @@ export class MachineService {
     return found.cidrs;
   }
 
-  /** By DHCP. @param label what it calls itself; null: nothing. */
+  /** Records that a VM was seen in a DHCP exchange, along with its hostname if it sent one. */
   note(card: Mac, label: string | null): void {
     this.#machines.note(machineId(card), label, this.#deps.env.clock.wallMs());
     this.#deps.workloadStore.touch();
   }
 
-  /** Before it gets an address by DHCP. @param port as from `beside` @returns it may. */
+  /**
+   * Returns whether the per-port and per-host limits allow the VM to get a DHCP address.
+   * @param port The interface index of the VM's port.
+   */
   admit(card: Mac, port: number): boolean {
     const isAdmitted = this.#machines.admit(machineId(card), port, this.#deps.env.clock.wallMs());
     if (!isAdmitted) this.#refused.add(port);
     return isAdmitted;
   }
 
-  /** There are machines here, or they may come. */
+  /** Whether this host has any external ports or known VMs. */
   get isNeeded(): boolean {
     return this.present !== '' || this.#machines.list().length > 0;
   }
 
-  /** @returns index of the interface that a card was last behind; null: none. */
+  /** Returns the index of the port on which a MAC address was last seen, or null. */
   portOf(card: Mac): number | null {
     return this.#machines.portOf(machineId(card));
   }
 
-  /** Cards in machines of this host that have spoken in the last seconds, with their ports. */
+  /**
+   * Returns the MAC addresses of local VMs seen in the last few seconds, mapped to their port
+   * indexes.
+   */
   beside(): ReadonlyMap<Mac, number> {
     const ports = this.#ports();
     const cards = ports.size === 0 ? [] : this.#deps.host.portSecurity.cards();
     return new Map(
       cards.flatMap(({ port, mac }) => {
-        const place = ports.get(port);
-        return place?.isMachine ? [[mac, place.index]] : [];
+        const portInfo = ports.get(port);
+        return portInfo?.isMachine ? [[mac, portInfo.index]] : [];
       }),
     );
   }
 
-  async #look(): Promise<void> {
+  async #poll(): Promise<void> {
     const { host, names } = this.#deps;
     const { clock } = this.#deps.env;
     const ports = this.#ports();
     const present = [...ports.keys()].join(' ');
-    // The packet filter has to know them before it limits them.
+    // Update the firewall first, because it can only rate-limit ports that it knows about.
     if (present !== this.present) await host.reconcile();
     this.present = present;
     const cards = present === '' ? [] : host.portSecurity.cards();
@@ -162,29 +172,29 @@ export class MachineService {
     if (actions.some(isStored)) this.#deps.workloadStore.touch();
     this.#reportRefused(ports);
     for (const { id, label, seenMs } of names === null ? [] : this.#machines.list()) {
-      const isThere = this.#machines.isOn(id) || clock.wallMs() - seenMs < NAMED_MS;
+      const isThere = this.#machines.isOn(id) || clock.wallMs() - seenMs < NAME_GRACE_MS;
       const addresses = isThere ? this.#held(id).map(({ address }) => address) : [];
       names?.set(id, label, addresses);
     }
-    await this.#followMoves();
+    await this.#detectMigrations();
   }
 
-  /** Until the machine is off: it goes on using what it was refused. */
+  /**
+   * Warns about ports that exceeded a limit. The warning stays until the port goes down, because
+   * the VM keeps using the refused address.
+   */
   #reportRefused(ports: ReadonlyMap<string, ForeignPort>): void {
     const refused = [...ports].filter(([, { index, isOn }]) => isOn && this.#refused.has(index));
     this.#refused = new Set(refused.map(([, { index }]) => index));
-    const text =
-      `the virtual machine at ${refused.map(([name]) => name).join(', ')} exceeds the limit of ` +
-      `${MAX_ADDRESSES_OF_PORT} addresses for a port or ${MAX_MACHINES} cards for a host: further ` +
-      "addresses aren't reserved, and DHCP gives it none. Use addresses outside --ipalloc-range, " +
-      "or detach old cards, which 'weave ps' lists";
+    const text = `the VM on port ${refused.map(([name]) => name).join(', ')} exceeds the limit of ${MAX_ADDRESSES_OF_PORT} addresses per port or ${MAX_MACHINES} NICs per host, so further addresses are neither reserved nor offered by DHCP. Use addresses outside --ipalloc-range, or detach the unused NICs listed by 'weave ps'`;
     this.#deps.env.health.set('addresses of a machine', refused.length === 0 ? null : text);
   }
 
   #ports(): ReadonlyMap<string, ForeignPort> {
     const { bridge } = this.#options;
     const { ip, netns } = this.#deps.hostModules;
-    // Most hosts have none, and the list of interfaces is long.
+    // Check sysfs first, because most hosts have no external ports and listing all interfaces is
+    // slow.
     if (bridgePorts(bridge)?.every(isOwnPort) !== false) return new Map();
     const links = ip.links(netns.host).filter((link) => link.master === bridge);
     return new Map(
@@ -206,7 +216,7 @@ export class MachineService {
         const { id, address } = action;
         const { prefixLength } = cidrContains(subnet, address) ? subnet : range;
         runner.adopt(id, { address, prefixLength });
-        // It may have come from another host.
+        // Reuse the VM's existing name, in case it has migrated from another host.
         if (names !== null) this.#machines.note(id, names.labelOf(id), clock.wallMs());
         return;
       }
@@ -223,15 +233,15 @@ export class MachineService {
   }
 
   /**
-   * A machine that has just gone may be at another host. It is asked until that host has heard the
-   * answer, and uses its address: then it is no longer ours.
+   * Probes VMs that recently disappeared, in case they have migrated. The ARP reply also makes the
+   * new host claim the address, after which it is released here.
    */
-  async #followMoves(): Promise<void> {
+  async #detectMigrations(): Promise<void> {
     const { runner, probes } = this.#deps;
     const { clock } = this.#deps.env;
     const nowMs = clock.wallMs();
     const isWanted = ({ id, seenMs }: Machine): boolean =>
-      !this.#machines.isOn(id) && (this.#isFirst || nowMs - seenMs < LOOKED_FOR_MS);
+      !this.#machines.isOn(id) && (this.#isFirst || nowMs - seenMs < MIGRATION_WINDOW_MS);
     const gone = this.#machines.list().filter(isWanted);
     this.#isFirst = false;
     const follow = async ({ id }: Machine): Promise<void> => {
@@ -244,28 +254,29 @@ export class MachineService {
     await Promise.all(gone.map(follow));
   }
 
-  /** What other hosts hold, too. */
+  /** Resolves or reports VM addresses that are also allocated on other hosts. */
   async #review(): Promise<void> {
     const { runner, probes } = this.#deps;
     const { health } = this.#deps.env;
     const { moved, duplicates } = runner.status();
     const left = moved.filter(({ ident }) => !this.#machines.isOn(ident));
     for (const { ident, cidr } of left) await runner.free(ident, formatIpv4(cidr.address));
-    const twins = moved.flatMap(({ ident }) => (this.#machines.isOn(ident) ? macOf(ident) : []));
-    // For a moment, that is a move.
-    const lasting = twins.filter((mac) => this.#twins.includes(mac));
-    this.#twins = twins;
+    const duplicateMacs = moved.flatMap(({ ident }) =>
+      this.#machines.isOn(ident) ? macOf(ident) : [],
+    );
+    // Only report duplicates that persist, because a migrating VM briefly appears on both hosts.
+    const lasting = duplicateMacs.filter((mac) => this.#duplicateMacs.includes(mac));
+    this.#duplicateMacs = duplicateMacs;
     health.set(
       'copied machines',
       lasting.map(
         (mac) =>
-          `two virtual machines have a network card ${formatMac(mac)}, one here and one at another ` +
-          'host, and so the same address: give one of the cards another MAC address',
+          `a VM on this host and a VM on another host share the MAC address ${formatMac(mac)}, and therefore the same IP address; change the MAC address of one of them`,
       ),
     );
     for (const { ident, cidr } of duplicates.filter((one) => this.#machines.isOn(one.ident))) {
       const address = formatIpv4(cidr.address);
-      // By DHCP it may have got another one since.
+      // The VM may have obtained a different address over DHCP in the meantime.
       const isUsed = (await probes.usersOf(address)).includes(macOf(ident));
       if (!isUsed) await runner.free(ident, address);
     }

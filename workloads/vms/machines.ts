@@ -1,65 +1,73 @@
 /**
- * The virtual machines of this host, known by their network cards. The packet filter notes which
- * card uses which address behind the ports that are not ours. Such an address belongs to the card:
- * the allocator holds it under the card's identifier, also while the machine is off.
+ * The registry of this host's VMs, which are identified by MAC address. nftables records which IP
+ * addresses each NIC uses on the external ports. The allocator reserves those addresses under the
+ * NIC's ID, even while the VM is shut down.
  *
- *   on ── its port goes ──> off ──┬── 30 days
- *   ▲                        │    ├── seen at another host       its addresses are free
- *   └──── it is seen again ──┘    └── weave detach
+ *    on ── port goes down ──> off ──┬── 30 days pass
+ *    ▲                         │    ├── seen on another host      addresses are released
+ *    └────── seen again ───────┘    └── weave detach
  *
- * Nothing here knows an address by itself: the allocator does. machine-service.ts drives it.
+ * The addresses themselves are stored only in the allocator. `VmService` drives this class.
  */
 import { type Cidr, cidrContains, type Ip } from '../../core/ip.js';
 import { formatMac, type Mac, parseMac } from '../../core/mac.js';
 import type { SeenCard } from '../../host/firewall/port-elements.js';
 import { MACHINE_PREFIX } from '../../ipam/interfaces.js';
 
-/** As it is stored. */
+/** The stored form of a VM. */
 export interface Machine {
-  /** Under which the allocator holds its addresses. */
+  /** The ID under which the VM's addresses are allocated. */
   readonly id: string;
-  /** What it calls itself, as the first part of its DNS name; null: nothing. */
+  /** The first label of the VM's DNS name, taken from its hostname. Null if unknown. */
   readonly label: string | null;
-  /** Wall clock; of one that is on: now. */
+  /** The wall-clock time at which the VM was last seen running. */
   readonly seenMs: number;
 }
 
-interface Line {
+interface Entry {
   label: string | null;
   seenMs: number;
-  /** Number of the interface that it was last seen behind; null: not since the router started. */
+  /**
+   * The index of the port on which the VM was last seen, or null if it has not been seen since
+   * startup.
+   */
   port: number | null;
-  /** false: it is off, or at another host. */
+  /** Whether the VM is running on this host. */
   isOn: boolean;
 }
 
-/** A port of the bridge that is not ours. */
+/** A bridge port that Weave Net did not create. */
 export interface ForeignPort {
   readonly index: number;
-  /** Somebody is at its other end. */
+  /** Whether the port has carrier. */
   readonly isOn: boolean;
-  /** No network card, VLAN or bond: those lead to a network with rules of its own. */
+  /** Whether the port connects a VM, as opposed to a network (NIC, VLAN or bond). */
   readonly isMachine: boolean;
 }
 
 export type MachineAction =
-  /** The card uses an address that nobody has here: it belongs to the card now. */
+  /** Reserve an address that the VM is using and that is not allocated on this host. */
   | { readonly type: 'hold'; readonly id: string; readonly address: Ip }
-  /** It uses the address of another workload of this host. */
+  /** Report that the NIC is using an address allocated to another local workload. */
   | { readonly type: 'contest'; readonly address: Ip; readonly mac: Mac }
-  /** Its port or this host has too many already. */
+  /** Report that the per-port or per-host limit has been reached. */
   | { readonly type: 'refuse'; readonly port: number }
-  /** All that it holds is free. */
+  /** Release all of the VM's addresses. */
   | { readonly type: 'release'; readonly id: string };
 
-/** For holidays, and for machines that run once a month. */
-const KEPT_MS = 30 * 24 * 3600 * 1000;
-/** Each holds at least one address. */
+/**
+ * How long a stopped VM keeps its addresses. This covers holidays and VMs that run once a month.
+ */
+const RETENTION_MS = 30 * 24 * 3600 * 1000;
+/** Maximum number of VMs per host. Each holds at least one address. */
 export const MAX_MACHINES = 1000;
-/** A machine can make up cards and addresses, but no port. */
+/**
+ * Maximum number of addresses per port. The limit is per port because a VM can forge MAC and IP
+ * addresses, but not its port.
+ */
 export const MAX_ADDRESSES_OF_PORT = 32;
 
-/** What the allocator holds on this host. */
+/** A read-only view of this host's allocations. */
 export interface Holdings {
   readonly holderOf: (address: Ip) => string | null;
   readonly countOf: (id: string) => number;
@@ -70,14 +78,15 @@ export const macOf = (id: string): Mac => parseMac(id.slice(MACHINE_PREFIX.lengt
 export const isMachineId = (id: string): boolean => id.startsWith(MACHINE_PREFIX);
 
 export class Machines {
-  /** BOUNDED by MAX_MACHINES. */
-  readonly #lines = new Map<string, Line>();
+  /** The VMs by ID. BOUNDED by MAX_VMS. */
+  readonly #entries = new Map<string, Entry>();
   readonly #range: Cidr;
   readonly #holdings: Holdings;
 
   /**
-   * @param range out of which addresses are allocated.
-   * @param held identifiers under which the allocator holds some.
+   * Restores the VMs that still hold addresses.
+   * @param range The allocation range.
+   * @param held The IDs of all address owners in the allocator.
    */
   constructor(
     range: Cidr,
@@ -91,108 +100,116 @@ export class Machines {
     const known = new Map(stored.map((machine) => [machine.id, machine]));
     for (const id of held.filter(isMachineId)) {
       const { label = null, seenMs = wallMs } = known.get(id) ?? {};
-      this.#lines.set(id, { label, seenMs, port: null, isOn: false });
+      this.#entries.set(id, { label, seenMs, port: null, isOn: false });
     }
   }
 
   list(): readonly Machine[] {
-    return [...this.#lines].map(([id, { label, seenMs }]) => ({ id, label, seenMs }));
+    return [...this.#entries].map(([id, { label, seenMs }]) => ({ id, label, seenMs }));
   }
 
   isOn(id: string): boolean {
-    return this.#lines.get(id)?.isOn === true;
+    return this.#entries.get(id)?.isOn === true;
   }
 
-  /** @returns index of the interface that it was last behind; null: none. */
+  /** Returns the index of the port on which the VM was last seen, or null. */
   portOf(id: string): number | null {
-    return this.#lines.get(id)?.port ?? null;
+    return this.#entries.get(id)?.port ?? null;
   }
 
-  /** It is about to get an address by DHCP, instead of those that it has. @returns it may. */
+  /**
+   * Registers a VM that is about to get a new address over DHCP. Returns false if a limit has been
+   * reached.
+   */
   admit(id: string, port: number, wallMs: number): boolean {
-    const isReplaced = this.#lines.get(id)?.port === port;
+    const isReplaced = this.#entries.get(id)?.port === port;
     if (!isReplaced && !this.#hasRoom(id, this.#usage().get(port))) return false;
     this.#place(id, port, wallMs);
     return true;
   }
 
   #hasRoom(id: string, used = 0): boolean {
-    // By the card, too: a machine can pose as one behind another port.
+    // Also apply the limit per MAC address, because a VM can impersonate one on another port.
     if (Math.max(used, this.#holdings.countOf(id)) >= MAX_ADDRESSES_OF_PORT) return false;
-    return this.#lines.has(id) || this.#lines.size < MAX_MACHINES;
+    return this.#entries.has(id) || this.#entries.size < MAX_MACHINES;
   }
 
-  /** Addresses behind each port. A card that has none is waiting for one. */
+  /**
+   * Returns the number of addresses on each port. A NIC that is still waiting for an address counts
+   * as one.
+   */
   #usage(): Map<number | null, number> {
     const usage = new Map<number | null, number>();
-    for (const [id, { port }] of this.#lines) {
+    for (const [id, { port }] of this.#entries) {
       usage.set(port, (usage.get(port) ?? 0) + Math.max(1, this.#holdings.countOf(id)));
     }
     return usage;
   }
 
   #place(id: string, port: number, wallMs: number): void {
-    const label = this.#lines.get(id)?.label ?? null;
-    this.#lines.set(id, { label, seenMs: wallMs, port, isOn: true });
+    const label = this.#entries.get(id)?.label ?? null;
+    this.#entries.set(id, { label, seenMs: wallMs, port, isOn: true });
   }
 
-  /** It has got an address, or tells its name. @param label null: as before. */
+  /** Records that a VM was seen, and updates its label unless `label` is null. */
   note(id: string, label: string | null, wallMs: number): void {
-    const line = this.#lines.get(id);
-    this.#lines.set(id, {
+    const entry = this.#entries.get(id);
+    this.#entries.set(id, {
       port: null,
       isOn: false,
-      ...line,
-      label: label ?? line?.label ?? null,
+      ...entry,
+      label: label ?? entry?.label ?? null,
       seenMs: wallMs,
     });
   }
 
   /**
-   * To be called every second.
-   * @param ports by their names. @param cards that were seen in the last seconds.
+   * Updates the VMs from the observed NICs, and returns the resulting actions. Call this every
+   * second.
+   * @param ports The external ports, by name.
+   * @param nics The NICs seen in the last few seconds.
    */
   look(
     ports: ReadonlyMap<string, ForeignPort>,
-    cards: readonly SeenCard[],
+    nics: readonly SeenCard[],
     wallMs: number,
   ): MachineAction[] {
     const actions: MachineAction[] = [];
-    // First, as what a card holds already counts for its port.
-    for (const { port, mac } of cards) {
-      const [id, place] = [machineId(mac), ports.get(port)];
-      if (place?.isMachine && place.isOn && this.#lines.has(id)) {
-        this.#place(id, place.index, wallMs);
+    // Place the known VMs first, so that their existing addresses count towards their port's limit.
+    for (const { port, mac } of nics) {
+      const [id, portInfo] = [machineId(mac), ports.get(port)];
+      if (portInfo?.isMachine && portInfo.isOn && this.#entries.has(id)) {
+        this.#place(id, portInfo.index, wallMs);
       }
     }
     const usage = this.#usage();
-    for (const { port, mac, address } of cards) {
-      const place = ports.get(port);
-      if (place === undefined || !cidrContains(this.#range, address)) continue;
+    for (const { port, mac, address } of nics) {
+      const portInfo = ports.get(port);
+      if (portInfo === undefined || !cidrContains(this.#range, address)) continue;
       const id = machineId(mac);
       const holder = this.#holdings.holderOf(address);
       if (holder !== null && holder !== id) actions.push({ type: 'contest', address, mac });
-      if (holder !== null || !place.isMachine) continue;
-      const used = usage.get(place.index) ?? 0;
+      if (holder !== null || !portInfo.isMachine) continue;
+      const used = usage.get(portInfo.index) ?? 0;
       if (!this.#hasRoom(id, used)) {
-        actions.push({ type: 'refuse', port: place.index });
+        actions.push({ type: 'refuse', port: portInfo.index });
         continue;
       }
-      usage.set(place.index, used + 1);
-      this.#place(id, place.index, wallMs);
+      usage.set(portInfo.index, used + 1);
+      this.#place(id, portInfo.index, wallMs);
       actions.push({ type: 'hold', id, address });
     }
     const on = new Set([...ports.values()].flatMap((port) => (port.isOn ? port.index : [])));
-    for (const [id, line] of this.#lines) {
-      line.isOn &&= line.port !== null && on.has(line.port);
-      if (line.isOn) line.seenMs = wallMs;
-      else if (wallMs - line.seenMs > KEPT_MS) actions.push(this.release(id));
+    for (const [id, entry] of this.#entries) {
+      entry.isOn &&= entry.port !== null && on.has(entry.port);
+      if (entry.isOn) entry.seenMs = wallMs;
+      else if (wallMs - entry.seenMs > RETENTION_MS) actions.push(this.release(id));
     }
     return actions;
   }
 
   release(id: string): MachineAction {
-    this.#lines.delete(id);
+    this.#entries.delete(id);
     return { type: 'release', id };
   }
 }

@@ -155,7 +155,7 @@ e2e('a host takes no address by which it would lose those it talks to', [], asyn
   });
   await start(h1);
   await waitFor('decision', DEADLINE_MS, async () => {
-    return (await h1.weaveOk('status')).includes('it talks to 10.32.7.7');
+    return (await h1.weaveOk('status')).includes('10.32.7.7 is in use on the underlay');
   });
   assert.equal((await call()).code, 0);
   // Whoever asks for one gets it.

@@ -112,7 +112,7 @@ e2e('domain, TTL and listen address are choices; a host without IPv6 works', TOO
   const foreign = await h1.weave('dns-add', '10.1.0.1', '-h', 'one.weave.local');
   assert.match(
     foreign.stderr,
-    /is not in the domain foo\.bar\.? of this network; nothing was added/,
+    /is outside this network's DNS domain, foo\.bar\.?; nothing was added/,
   );
   await waitFor('name on the other host', SPREAD_MS, async () => {
     return (await digShort(lab, h2.netns, h2.address, 'one.foo.bar')).length === 1;

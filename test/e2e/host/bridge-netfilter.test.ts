@@ -58,7 +58,7 @@ test('the kernel loads br_netfilter, and the bridge keeps its option', async (t)
   const said = (await uml.run(script(uml.modules), TIMEOUT_MS)).replaceAll('\r', '');
   assert.match(said, /before: .*No such file/);
   const whole = 'repaired: false fault: null\n';
-  const repair = 'packets between workloads bypassed the packet filter; repaired\n';
+  const repair = 'netfilter was disabled on the bridge; re-enabled it\n';
   assert.ok(said.includes(`${whole.repeat(3)}${repair}repaired: true fault: null\n`), said);
   assert.match(said, /after: 1/, said);
 });

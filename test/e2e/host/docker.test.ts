@@ -49,9 +49,7 @@ async function held(host: Host): Promise<string[]> {
 
 /** How often the router has begun to follow the daemon. */
 const follows = (host: Host): number =>
-  readFileSync(host.router?.logPath ?? '', 'utf8').split(
-    'following the events of a container engine',
-  ).length;
+  readFileSync(host.router?.logPath ?? '', 'utf8').split('watching container engine events').length;
 
 const lookup = async (host: Host, name: string): Promise<string> =>
   (await host.weave('dns-lookup', name)).stdout.trim();

@@ -333,12 +333,12 @@ test('an address waits while its network is that of a cable of this host', async
   assert.deepEqual(await rig.addresses(rig.host, 'weave'), []);
   assert.match(
     rig.health.all.join(),
-    /that was exposed: .* this host reaches 10\.2\.1\.0\/24 over "site"/,
+    /cannot restore an exposed address on this host: .* this host reaches 10\.2\.1\.0\/24 over "site"/,
   );
   await rig.ip('link', 'del', 'site');
   assert.equal(await network.reconcile(), true);
   assert.deepEqual(await rig.addresses(rig.host, 'weave'), [EXPOSED]);
-  assert.doesNotMatch(rig.health.all.join(), /that was exposed/);
+  assert.doesNotMatch(rig.health.all.join(), /cannot restore an exposed address/);
 });
 
 test('an address that somebody else gave the bridge is left to them', async (t) => {
@@ -416,16 +416,16 @@ test('a route that takes a part of the overlay later is in the status while it e
   await rig.ip('route', 'add', '10.0.0.0/8', 'via', '192.0.2.2');
   network.routes.check();
   const [warning = '', ...rest] = rig.health.all.filter((text) => !/forwarding/.test(text));
-  assert.match(warning, /^10\.40\.0\.0\/16, a part of .* 10\.32\.0\.0\/12, .* over "up0"/);
+  assert.match(warning, /^10\.40\.0\.0\/16 is part of .* 10\.32\.0\.0\/12 but .* over "up0"/);
   assert.deepEqual(rest, []);
   await rig.ip('route', 'del', '10.40.0.0/16');
   network.routes.check();
-  assert.doesNotMatch(rig.health.all.join(), /a part of|ip rule/);
+  assert.doesNotMatch(rig.health.all.join(), /is part of|ip rule/);
   // Tailscale has a table of its own, which is asked before the main one.
   await rig.ip('route', 'add', '10.0.0.0/8', 'via', '192.0.2.2', 'table', '52');
   await rig.ip('rule', 'add', 'priority', '5270', 'lookup', '52');
   network.routes.check();
-  assert.match(rig.health.all.join(), /\("ip rule"\) sends .* 10\.32\.0\.0\/12 over "up0"/);
+  assert.match(rig.health.all.join(), /\(see "ip rule"\) sends .* 10\.32\.0\.0\/12 over "up0"/);
 });
 
 test('an address that nobody has asked for leaves a VPN its network', async (t) => {
@@ -525,6 +525,6 @@ test('without NAT in the kernel, only names are missing', async (t) => {
   await network.setNameServer(server);
   await network.setUpRules();
   await network.expose('10.32.0.1/12', { masquerade: false });
-  assert.match(rig.health.all.join(), /workloads can't ask for names: .*no NAT/);
+  assert.match(rig.health.all.join(), /workloads cannot resolve names .*no NAT/);
   assert.equal(await network.reconcile(), false);
 });

@@ -485,7 +485,7 @@ test('a chain that refuses changes is warned about once and hinders nothing', as
   assert.equal(await network.reconcile(), false);
   const warnings = rig.logged.filter((line) => line.includes('inet owned f'));
   assert.equal(warnings.length, 1);
-  assert.match(warnings.join(), /^warn .*cannot be changed.*not permitted/);
+  assert.match(warnings.join(), /^warn .*cannot be modified.*not permitted/);
   await network.tearDown();
 });
 
@@ -541,7 +541,7 @@ test('rules of iptables-legacy are left alone and warned about', async (t) => {
   }
   const before = await legacy('-S');
   const network = await rig.up();
-  assert.match(rig.logged.join('\n'), /warn iptables-legacy drops what is forwarded/);
+  assert.match(rig.logged.join('\n'), /warn iptables-legacy drops forwarded packets/);
   assert.equal(await legacy('-S'), before);
   // Until the user has done what the warning says, or nothing is dropped any more.
   const [warning = ''] = rig.health.all;
@@ -583,7 +583,7 @@ test('where iptables-legacy drops questions for names, the status says what to d
   };
   assert.equal(await passes(), false);
   const warning = rig.health.all.find((text) => text.includes('iptables-legacy')) ?? '';
-  assert.match(warning, /questions of workloads for names/);
+  assert.match(warning, /DNS queries from workloads/);
   for (const [, command = ''] of warning.matchAll(/"iptables-legacy (.*?)"/g)) {
     await legacy(...command.split(' '));
   }
@@ -657,7 +657,7 @@ test('of such rules in iptables-legacy the status says what to do', async (t) =>
   }
   const network = await rig.up();
   const [warning = '', ...more] = rig.health.all;
-  assert.match(warning, /Weave Net 2 has left in iptables-legacy/);
+  assert.match(warning, /iptables-legacy rules left by Weave Net 2/);
   assert.deepEqual(more, []);
   for (const [, command = ''] of warning.matchAll(/"iptables-legacy (.*?)"/g)) {
     await legacy(...command.split(' '));

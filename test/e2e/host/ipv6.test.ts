@@ -97,7 +97,7 @@ test('where packets are too small for IPv6, workloads have IPv4', async (t) => {
   rig.ipv6Range = RANGE;
   await (await rig.up()).weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
   assert.deepEqual(await rig.addresses(a, 'ethwe', 6), []);
-  assert.match(rig.logged.join('\n'), /no IPv6 addresses here: the MTU is below 1280/);
+  assert.match(rig.logged.join('\n'), /not assigning IPv6 addresses .*: the MTU is below 1280/);
 });
 
 test('a host without IPv6 says so once, and its workloads have IPv4', async (t) => {
@@ -108,5 +108,8 @@ test('a host without IPv6 says so once, and its workloads have IPv4', async (t) 
   const network = await rig.up();
   await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
   assert.deepEqual(await rig.addresses(a, 'ethwe', 6), []);
-  assert.equal(rig.logged.filter((line) => line.includes('no IPv6 addresses here')).length, 1);
+  assert.equal(
+    rig.logged.filter((line) => line.includes('not assigning IPv6 addresses')).length,
+    1,
+  );
 });

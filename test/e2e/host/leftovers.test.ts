@@ -123,7 +123,7 @@ class Machine {
 
 /** A host for which others route has no rules for its answers, so there are two kinds of hosts. */
 const WORKLOADS = {
-  'attach blue': ['interfaces', 'nftables', 'rules in', 'lines in', 'name servers', 'CNI'],
+  'attach blue': ['interfaces', 'nftables', 'rules in', 'lines in', 'resolv.conf', 'CNI'],
   'attach 10.2.1.1/24 blue': ['interfaces', 'nftables', 'rules in', 'lines in', 'routes', 'CNI'],
 };
 
@@ -180,7 +180,7 @@ for (const [attach, kinds] of Object.entries(WORKLOADS)) {
     await machine.run(`kill -KILL ${pid}`);
     for (const script of Object.values(DISTURBANCES)) await machine.run(script);
     const blind = `setpriv --bounding-set -net_admin ${process.execPath} ${CLEAN_UP}`;
-    await assert.rejects(machine.run(blind), /cannot look for rules/);
+    await assert.rejects(machine.run(blind), /failed to list rules/);
     await machine.weave('reset --force');
     assert.deepEqual(await machine.leftovers(), ['']);
   });

@@ -84,7 +84,7 @@ e2e('without the allocator the network itself is asked', [], async (lab) => {
     if (answer.code === 0) await h2.weaveOk('detach', FIXED, w2.netns);
     return answer.code === 0 ? null : answer;
   });
-  assert.match(refused.stderr, /10\.99\.0\.7\/24 is in use already: .* MAC .* answers/);
+  assert.match(refused.stderr, /10\.99\.0\.7\/24 is already in use by an interface with MAC /);
   assert.equal(await h1.weaveOk('attach', FIXED, w1.netns), '10.99.0.7\n', 'its own it may have');
   await h2.weaveOk('attach', FIXED, '--anycast', w2.netns);
 });

@@ -127,7 +127,8 @@ e2e('another name or unused range starts afresh and keeps what was stored', [], 
   };
   const keepsOldFile = (): void => {
     const log = readFileSync(h1.router?.logPath ?? `${lab.folder}/h1.log`, 'utf8');
-    const text = /stored addresses belong to another peer name or range.*ipam\.json\.other-peer-1/;
+    const text =
+      /stored IPAM state belongs to a different peer name or range.*ipam\.json\.other-peer-1/;
     assert.match(log, text);
   };
   const own = [...init('consensus=1').args];
@@ -161,10 +162,7 @@ e2e('a range that a route of the host lies in is refused in one sentence', [], a
   assert.equal(await router.ended, 1);
   const log = readFileSync(router.logPath, 'utf8');
   const range = '--ipalloc-range 10.36.0.0/16';
-  assert.ok(
-    log.includes(`${range} overlaps with the route of this host to 10.36.4.0/24 over`),
-    log,
-  );
+  assert.ok(log.includes(`${range} overlaps this host's route to 10.36.4.0/24 over`), log);
   const { stdout } = await lab.exec(h1.netns, ['ip', '-o', 'link', 'show']);
   assert.doesNotMatch(stdout, /weave/, 'nothing was made');
   await h1.startRouter({ args: [...RANGE, '--ipalloc-allow-overlap'] });

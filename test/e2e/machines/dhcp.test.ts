@@ -117,7 +117,7 @@ e2e('a DHCP server in a workload goes first', ['dnsmasq', 'udhcpc'], async (lab)
     await machine.ask('udhcpc', `vm${index}`);
     assert.match((await machine.address()) ?? '', /^10\.36\.0\.2[1-5]\d$/);
     await waitFor('the status', 10_000, async () =>
-      /dhcp\n +Status: off: the DHCP server 10\.36\.0\.200 answers/.test(
+      /dhcp\n +Status: off: another DHCP server is running at 10\.36\.0\.200/.test(
         await host.weaveOk('status'),
       ),
     );

@@ -51,7 +51,7 @@ e2e('a machine that makes up addresses gets 32, and is named', [], async (lab) =
   const use = 'ip address add $a/24 dev eth0; ping -c1 -W0.01 -I $a 10.36.0.$((i + 100))';
   await machine.exec('sh', '-c', `for i in $(seq 100 139); do a=10.36.0.$i; ${use}; done`);
   await waitFor('word about it', 10_000, async () =>
-    (await h1.weaveOk('status')).includes('the virtual machine at tap1 exceeds the limit of 32'),
+    (await h1.weaveOk('status')).includes('the VM on port tap1 exceeds the limit of 32'),
   );
   assert.equal((await h1.weaveOk('ps')).match(/10\.36\.0\.1\d\d/g)?.length, 32);
 });

@@ -68,7 +68,7 @@ e2e('a guest keeps its address while 300 workloads come', ['linux.uml', 'udhcpc'
   const switchOffAgain = switchOn(h1, 2);
   assert.equal(await pingByName(), address);
   for (const host of hosts) assert.deepEqual(await findings(host), []);
-  assert.match((await h1.weave('detach', 'guest')).stderr, /switch it off first/);
+  assert.match((await h1.weave('detach', 'guest')).stderr, /shut it down/);
   await switchOffAgain();
   await waitFor('its release', 5_000, () => h1.weaveOk('detach', 'guest'));
   assert.ok(!(await h1.weaveOk('ps')).includes(MAC));

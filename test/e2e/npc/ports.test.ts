@@ -429,7 +429,7 @@ e2e('full tables of counters let nothing pass', [], async (lab) => {
   const [near, mallory, victim] = stage.pods;
   // Of pods that were on this host once.
   const former = Array.from({ length: 16_384 }, (_, index) => `"vethwepl${index}"`).join();
-  for (const set of ['unknown', 'flood', 'shut']) {
+  for (const set of ['unknown', 'flood', 'blocked']) {
     lab.nft(stage.host, `add element bridge weave-ports ${set} { ${former} }`);
   }
   const mark = stage.mark();

@@ -35,10 +35,7 @@ e2e('a read-only /proc/sys costs only a warning', ['unshare'], async (lab) => {
   const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
   await waitFor('first answer', DEADLINE_MS, () => w1.reaches(w2.address));
   const status = await hosts[0].weaveOk('status');
-  assert.match(
-    status,
-    /Warning: host settings could not be changed \(EROFS\): .*base_reachable_time/,
-  );
+  assert.match(status, /Warning: failed to set sysctls \(EROFS\): .*base_reachable_time/);
 });
 
 e2e('a full or read-only disk stops new addresses, nothing else', ['mount'], async (lab) => {
@@ -77,7 +74,7 @@ e2e('a full or read-only disk stops new addresses, nothing else', ['mount'], asy
   assert.equal(name.code, 1);
   assert.match(
     name.stderr,
-    /nine\.weave\.local was added, but a restart .* would lose it: .*ENOSPC/,
+    /nine\.weave\.local was added but could not be saved, .* router restarts: .*ENOSPC/,
   );
   await h1.weaveOk('connect', '198.51.100.77');
   assert.match(await h1.weaveOk('status'), /Warning: .* cannot be saved: .*ENOSPC/);

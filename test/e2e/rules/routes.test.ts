@@ -54,7 +54,7 @@ e2eOnBothPaths('all reach a LAN through one of its gateways', [], async (lab) =>
   assert.match(await refusal(LAN), /sysctl -w net.ipv4.ip_forward=1/);
   lab.sysctl(h1.netns, 'net/ipv4/ip_forward', '1');
   assert.match(await refusal('0.0.0.0/0'), /default route/);
-  assert.match(await refusal('10.0.0.0/8'), /overlaps with the overlay/);
+  assert.match(await refusal('10.0.0.0/8'), /overlaps the overlay/);
   assert.match(await refusal('192.168.2.0/24'), /has no route to/);
   assert.equal(await h3.weaveOk('route'), 'No routes are advertised.\n');
 
@@ -62,7 +62,7 @@ e2eOnBothPaths('all reach a LAN through one of its gateways', [], async (lab) =>
   await h2.weaveOk('route', 'add', LAN);
   const told =
     `All hosts and their workloads reach ${LAN} through host1, falling back to host2.\n` +
-    `host4 has its own route to ${LAN} and keeps it.\n`;
+    `host4 uses its own route to ${LAN} instead.\n`;
   await waitFor('the list', 5000, async () => (await h3.weaveOk('route')) === told);
   assert.equal(await print(web, printer), '192.168.1.1');
   assert.equal(await print(Member.of(h3), printer), '192.168.1.1');
@@ -84,7 +84,7 @@ e2eOnBothPaths('all reach a LAN through one of its gateways', [], async (lab) =>
   );
   assert.match(
     await h2.weaveOk('status'),
-    /192.168.1.0\/24 is not offered: this host has no route/,
+    /not offering a route to 192.168.1.0\/24: this host has no route/,
   );
   lab.ip(h2.netns, ['link set lan up']);
   await print(app, printer);

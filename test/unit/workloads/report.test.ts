@@ -226,9 +226,9 @@ test('names that are missing here, and resolvers that do not answer, are no secr
     server,
     clockSkewS: 1800,
   });
-  assert.match(file ?? '', /^\/etc\/resolv\.conf has no resolver that can be asked/);
-  assert.match(resolver ?? '', /^the resolver 192\.0\.2\.53 does not answer/);
-  assert.match(skew ?? '', /^the clock of this host is 30 minutes behind that of another one/);
-  assert.match(domain ?? '', /^the host 7a:00:00:00:00:02 has another --dns-domain.* b\.corp\./);
+  assert.match(file ?? '', /^\/etc\/resolv\.conf lists no usable upstream resolver/);
+  assert.match(resolver ?? '', /^the resolver 192\.0\.2\.53 is not responding/);
+  assert.match(skew ?? '', /^this host's clock is 30 minutes behind a peer's/);
+  assert.match(domain ?? '', /^host 7a:00:00:00:00:02 uses a --dns-domain other than.* b\.corp\./);
   assert.deepEqual(rest, []);
 });

@@ -111,10 +111,10 @@ test('pods that stay closed are named in the status, with who tells why', async 
   for (let i = 0; i < 11; i++) await security.review(BOTH);
   assert.deepEqual(stage.health.all, [], 'policies may take a moment');
   await security.review(BOTH);
-  assert.match(stage.health.all.join(), /^2 pods .* no network .*"weave status npc" says why/);
+  assert.match(stage.health.all.join(), /^2 pods .* isolated .*"weave status npc" for details/);
   security.open((security.ports() ?? []).slice(0, 1));
   await security.review(BOTH);
-  assert.match(stage.health.all.join(), /^a pod of this node has had no network/);
+  assert.match(stage.health.all.join(), /^1 pod on this node has been isolated/);
   security.open(security.ports() ?? []);
   await security.review(BOTH);
   assert.deepEqual(stage.health.all, []);

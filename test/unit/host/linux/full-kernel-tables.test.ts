@@ -28,9 +28,9 @@ test('what has been full lately is told, with the setting that helps', () => {
   assert.deepEqual(tables.check(EMPTY), []);
   assert.deepEqual(tables.check(EMPTY), []);
   const [neighbours] = tables.check({ ...EMPTY, neighbourOverflows: 8 });
-  assert.match(neighbours ?? '', /table of neighbours is full.*gc_thresh3 \(now 1024\)/);
+  assert.match(neighbours ?? '', /neighbour table is full.*gc_thresh3 \(now 1024\)/);
   const [, connections] = tables.check({ ...EMPTY, neighbourOverflows: 8, connections: 990 });
-  assert.match(connections ?? '', /table of connections is full.*nf_conntrack_max \(now 1000\)/);
+  assert.match(connections ?? '', /conntrack table is full.*nf_conntrack_max \(now 1000\)/);
   const later = Array.from({ length: 60 }, () => tables.check({ ...EMPTY, neighbourOverflows: 8 }));
   assert.deepEqual([later[57]?.length, later[59]], [2, []]);
 });

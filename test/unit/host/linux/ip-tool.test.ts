@@ -74,7 +74,10 @@ test('what the kernel calls an exchange is a bridge without a free port', (t) =>
     ip.addPair({ port: `a${n}`, bridge: 'br0', name: `b${n}`, netns, mac: null, mtu: null });
   }
   const others = numbers.map((n) => ({ setLink: `b${n}`, master: 'br0' }));
-  const full = { code: 'ip-failed', message: /^interface "b511": the bridge has 1023 ports/ };
+  const full = {
+    code: 'ip-failed',
+    message: /^interface "b511": the bridge has reached .* 1023 ports/,
+  };
   assert.throws(() => ip.change(netns, others), full);
 });
 

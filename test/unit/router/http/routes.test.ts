@@ -152,8 +152,8 @@ test('invalid input gets a 400 that names the field', async () => {
   const cases: readonly (readonly [unknown, RegExp])[] = [
     [{}, /target: /],
     [{ target: 'c' }, /^addresses: expected a list of addresses/],
-    [{ target: 'c', addresses: ['10.2.1.5'] }, /^addresses\.0: expected an address with prefix/],
-    [{ target: 'c', addresses: ['net:all'] }, /^addresses\.0: expected an address with prefix/],
+    [{ target: 'c', addresses: ['10.2.1.5'] }, /^addresses\.0: expected an address with a prefix/],
+    [{ target: 'c', addresses: ['net:all'] }, /^addresses\.0: expected an address with a prefix/],
     [{ target: 'c', addresses: ['10.2.1.5/24'], more: 1 }, /more/],
     [{ target: 'c', addresses: new Array(65).fill('10.2.1.5/24') }, /^addresses: /],
     [[], /object/],

@@ -140,7 +140,7 @@ test('options of the name service', () => {
     ['--dns-listen-address=10.0.0.1', /invalid DNS listen address "10.0.0.1"/],
     ['--dns-domain=a..b', /an empty label/],
     ['--dns-ttl=-1', /a number from 0 to 86400/],
-    ['--dns-fallback-timeout=5', /like 5s or 500ms/],
+    ['--dns-fallback-timeout=5', /such as 5s or 500ms/],
     ['--dns-allow=10.0.0.0', /networks like .* got "10.0.0.0"/],
     ['--hostname-match=(', /[Rr]egular expression|Unterminated/],
     ['--resolv-conf=x', /an absolute path or an empty value/],
@@ -343,7 +343,7 @@ test('errors for invalid options of the allocator', () => {
     '--ipalloc-init=seed': /seed mode requires peer name list/,
     '--ipalloc-init=seed=::1,x': /bad seed parameter: .*invalid peer name format: "x"/,
     '--ipalloc-init=observer=1': /observer mode takes no parameter/,
-    '--ipalloc-reclaim-after=10s': /expected a time from 5m to 365d/,
+    '--ipalloc-reclaim-after=10s': /expected a duration from 5m to 365d/,
   };
   for (const [option, message] of Object.entries(cases)) assert.match(refused([option]), message);
   const off = ['--ipalloc-range=', '--ipalloc-default-subnet=10.2.0.0/16'];

@@ -112,7 +112,7 @@ test('nobody can ask for the address that a machine has outside of the overlay',
   const { state, probes } = rig();
   await assert.rejects(
     probes.expectUnused(parseCidr('192.0.2.7/24')),
-    /^RequestError: 192\.0\.2\.7\/24 can't be used: it is the address of this host on "eth0"$/,
+    /^RequestError: cannot use 192\.0\.2\.7\/24: it is the address of this host on "eth0"$/,
   );
   assert.deepEqual(state.asked, []);
   await probes.expectUnused(parseCidr('192.0.2.8/24'));

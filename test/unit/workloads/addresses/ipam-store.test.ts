@@ -160,7 +160,7 @@ test('a journal changed anywhere gives a state that was stored, and is kept', as
   writeFileSync(rig.journal, damaged);
   assert.equal(text(rig.open().load()), states[0]);
   assert.deepEqual(rig.lines, [
-    'stored changes of addresses are damaged; using those before the damage',
+    'IPAM journal is corrupt; using only the entries before the corruption',
   ]);
   assert.deepEqual(readFileSync(`${rig.journal}.damaged-1`), damaged);
 });
@@ -215,7 +215,7 @@ test('without a journal, each change is written as a snapshot', async (t) => {
   mkdirSync(rig.journal);
   await rig.hold('a', 0x0a000001);
   await rig.hold('b', 0x0a000002);
-  assert.match(rig.lines[0] ?? '', /^journal of addresses cannot be written/);
+  assert.match(rig.lines[0] ?? '', /^failed to write the IPAM journal/);
   rmdirSync(rig.journal);
   assert.equal(text(rig.open().load()), text(rig.state()));
 });
@@ -253,7 +253,7 @@ test('a damaged snapshot is replaced by the one before and all changes since', a
   rig.lines.length = 0;
   const third = rig.open();
   assert.equal(text(third.load()), text(rig.state()));
-  assert.match(rig.lines.join(), /damaged.*,using the addresses of the previous copy/);
+  assert.match(rig.lines.join(), /damaged.*,recovered IPAM state from the previous snapshot/);
   // What is written next is whole again.
   await third.save(rig.change());
   await third.close();

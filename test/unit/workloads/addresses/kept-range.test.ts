@@ -17,9 +17,6 @@ test('the range that is in use stays in force, with its IPv6 addresses', () => {
     Array(2).fill('10.36.0.0/16'),
   );
   assert.deepEqual(ipam.ipv6Range, defaultIpv6Range(ipam.universe));
-  assert.match(
-    fault ?? '',
-    /^ipalloc-range 10\.50\.0\.0\/16 is not in force: .* 'weave reset' on all/,
-  );
+  assert.match(fault ?? '', /^ignoring ipalloc-range 10\.50\.0\.0\/16 .* 'weave reset' on all/);
   assert.equal(withKeptRange(given as IpamConfig, { ...kept, isUsed: false }).ipam, given);
 });

@@ -123,7 +123,7 @@ test('of a container that no engine has, nothing is left', () => {
 });
 
 test('what ended while no router ran loses its addresses at the start', () => {
-  const stored = { port: 'p1', engine: null, wish: null, routes: [] };
+  const stored = { port: 'p1', engine: null, spec: null, routes: [] };
   const { book, ports, done } = rig([
     { ...stored, id: 'blue' },
     { ...stored, id: 'gone', port: 'p2' },
@@ -206,7 +206,7 @@ test('a container that cannot be attached is in the status, and tried again', ()
   book.wish(ID, wish({ isExact: true }));
   happens('started');
   refuse('ipam-not-free');
-  assert.match(book.faults().join(), /^the container abababababab has .*: no way$/);
+  assert.match(book.faults().join(), /^failed to reattach .* abababababab .*: no way$/);
   assert.deepEqual(pass(15 * SECOND), ['attach abab 10.36.0.1/16']);
   refuse('ipam-not-free');
   pass(15 * SECOND);

@@ -25,7 +25,7 @@ const LINE = {
   id: 'c1',
   port: 'p1',
   engine: null,
-  wish: { ...NO_WISH, cidrs: ['10.2.1.1/24'] },
+  spec: { ...NO_WISH, cidrs: ['10.2.1.1/24'] },
   routes: [{ destination: '0.0.0.0/0', gateway: '10.2.1.9' }],
 };
 
