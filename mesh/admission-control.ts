@@ -1,10 +1,11 @@
 /**
- * Who may join: whether the peer has its name to itself (duplicate-peer-name.ts), is a member
- * (members/members-exchange.ts), and finds room (admission.ts). A session waits here from its
- * introduction on. Source: docs/reference/wire-protocol.md 3.10.
+ * Decides whether a peer may join the mesh. A session waits here after its handshake until three
+ * checks pass: no other host uses the peer's name (duplicate-peer-name.ts), the peer is a member
+ * (members/members-exchange.ts), and the admission rules accept it (admission.ts).
+ * Source: docs/reference/wire-protocol.md 3.10.
  *
- *   meet ─> holder of the name ─> members ─> decision ─> onAdmit
- *                   └────────────────┴───────────┴─────> refused
+ *    handshake ─> name check ─> membership check ─> admission rules ─> onAdmit
+ *                     └────────────────┴───────────────────┴─────────> refused
  */
 import { equalBytes } from '../core/bytes.js';
 import { earliest, type Timeout } from '../core/clock.js';
@@ -37,23 +38,23 @@ import {
 } from './peer/session-table.js';
 import { isInTheClear } from './peer/trusted-subnets.js';
 
-/** The state outside of the sessions that admission depends on. */
+/** The mesh state, other than sessions, that admission decisions depend on. */
 export interface SessionsView {
   readonly shortId: () => number | null;
   readonly nickname: () => string;
-  /** The peer has an entry in the topology. */
+  /** Whether the peer is in the topology or is a remembered neighbour. */
   readonly isKnown: (name: PeerName) => boolean;
-  /** There is no room for this peer in the topology. */
+  /** Whether the topology has no room for this peer. */
   readonly isTopologyFull: (name: PeerName) => boolean;
-  /** The peer has no other way into the mesh, or only a few links. */
+  /** Whether the peer has few links or no other path into the mesh. */
   readonly needsLink: (name: PeerName, uid: bigint) => boolean;
-  /** Of the peer's run in the topology; undefined: unknown. */
+  /** Returns the peer's UID in the topology, or undefined if the UID is unknown. */
   readonly uidOf: (name: PeerName) => bigint | undefined;
-  /** There is a route to the peer. */
+  /** Whether there is a route to the peer. */
   readonly isReachable: (name: PeerName) => boolean;
-  /** Where others reach the peer, as `ip:port`; empty: unknown. */
+  /** Returns the `ip:port` at which other peers reach this peer, or an empty string if unknown. */
   readonly addressOf: (name: PeerName) => string;
-  /** Names of the overlays that we offer, best first. */
+  /** Names of the overlays that this router offers, in order of preference. */
   readonly overlays: readonly string[];
 }
 
@@ -62,7 +63,7 @@ const NEW_PASSWORD = leaveLater(
   'the network has a new password; set it on this peer, which runs Weave Net 2',
 );
 
-/** The kernel of the other end says that the process no longer has the connection. */
+/** Close codes that mean the remote kernel has confirmed that the connection is closed. */
 const CLOSED_BY_PEER: ReadonlySet<string> = new Set(['closed-by-peer', 'socket-econnreset']);
 
 export interface AdmissionControlModules {
@@ -70,11 +71,11 @@ export interface AdmissionControlModules {
   readonly view: SessionsView;
   readonly names: NameClaims;
   readonly counters: MeshCounters;
-  /** Call `settle` soon. */
+  /** Asks the owner to call `flush` soon. */
   readonly onPending: () => void;
-  /** Save `members.state()`. */
+  /** Asks the owner to persist `members.state()`. */
   readonly onMembersChanged: () => void;
-  /** Hosts may have been removed. */
+  /** Called when the network password changes, which may mean that hosts were removed. */
   readonly onNewPassword: (nowMs: number) => void;
   readonly onAdmit: (
     session: Session,
@@ -83,21 +84,24 @@ export interface AdmissionControlModules {
     nowMs: number,
   ) => void;
   readonly close: (session: Session, reason: LeaveReason, nowMs: number) => void;
-  /** Carries out what has been done to the connection of a session. */
+  /** Processes the pending actions of a session's connection. */
   readonly drain: (session: Session, nowMs: number) => void;
-  /** The peer calls although we are connected: whether that connection still works. */
+  /** Probes an existing session for liveness when its peer opens a second connection. */
   readonly doubt: (existing: Session | undefined, nowMs: number) => void;
 }
 
 export class AdmissionControl {
   readonly #options: MeshOptions;
   readonly #modules: AdmissionControlModules;
-  /** null: the network has no password, so every host may join. */
+  /** The membership exchange, or null if the network has no password and any host may join. */
   readonly #exchange: MembersExchange | null;
-  /** The exchange has written to them: `settle` sends it. BOUNDED by the sessions. */
-  readonly #undrained = new Set<Session>();
-  /** Sessions that are, or have been, in the exchange. */
-  readonly #met = new WeakSet<Session>();
+  /**
+   * Sessions with membership messages that `flush` still has to send. BOUNDED by the number of
+   * sessions.
+   */
+  readonly #unflushed = new Set<Session>();
+  /** Sessions that have started the membership exchange. */
+  readonly #inExchange = new WeakSet<Session>();
   #passwordId: string;
 
   constructor(options: MeshOptions, modules: AdmissionControlModules) {
@@ -115,9 +119,10 @@ export class AdmissionControl {
       send: (connId, payload) => {
         const session = this.#modules.table.get(connId);
         session?.connection.send(TAG.members, payload);
-        if (session !== undefined) this.#undrained.add(session);
+        if (session !== undefined) this.#unflushed.add(session);
       },
-      onDecided: (connId, rejection, nowMs) => this.#handleMet(connId, rejection, nowMs),
+      onDecided: (connId, rejection, nowMs) =>
+        this.#handleMembershipResult(connId, rejection, nowMs),
       onChanged: (nowMs) => this.#handleMembersChanged(members, nowMs),
       isReachable: this.#modules.view.isReachable,
     });
@@ -128,30 +133,39 @@ export class AdmissionControl {
     return exchange;
   }
 
-  /** Tells neighbours what is new about members. To be called after each input. */
+  /** Sends membership updates to neighbours. Must be called after every input. */
   settle(nowMs: number): void {
     this.#exchange?.settle(nowMs);
-    for (const session of this.#undrained) {
-      this.#undrained.delete(session);
+    for (const session of this.#unflushed) {
+      this.#unflushed.delete(session);
       this.#modules.drain(session, nowMs);
     }
   }
 
-  /** First of all, so that a copy of a running host learns nothing. */
+  /**
+   * Starts admission for a session that has completed its handshake. The name check runs first, so
+   * that a clone of a running host receives no membership data.
+   */
   meet(session: Session, introduction: Introduction, nowMs: number): void {
-    if (!this.#awaitsName(introduction, nowMs)) this.#meetMember(session, introduction, nowMs);
+    if (!this.#waitForNameCheck(introduction, nowMs))
+      this.#checkMembership(session, introduction, nowMs);
   }
 
-  /** Finds out whether the peer is a member. Originals have proved the newest password instead. */
-  #meetMember(session: Session, introduction: Introduction, nowMs: number): void {
+  /**
+   * Checks whether the peer is a member. Legacy peers skip this check, because their handshake has
+   * already proved that they know the current password.
+   */
+  #checkMembership(session: Session, introduction: Introduction, nowMs: number): void {
     const { name, hostKey, features } = introduction;
     const isDecided =
-      name === this.#options.name || this.#met.has(session) || this.#isImpostor(introduction);
+      name === this.#options.name ||
+      this.#inExchange.has(session) ||
+      this.#isImpostor(introduction);
     if (this.#exchange === null || hostKey === null || isDecided) {
       this.#decide(session, introduction, nowMs);
       return;
     }
-    this.#met.add(session);
+    this.#inExchange.add(session);
     const digests = { own: session.membersDigest, theirs: features.get(MEMBERS_FEATURE) ?? '' };
     const host = { name, publicKey: hostKey };
     const isKnown = this.#exchange.meet(session.connId, host, digests, nowMs);
@@ -165,20 +179,22 @@ export class AdmissionControl {
     } catch (error) {
       if (!(error instanceof DecodeError)) throw error;
       this.#modules.counters.add('members-failed');
-      // Our caller is polling the session's actions and will find the end among them.
+      // The caller is already polling this session's actions, so it will see the close.
       session.connection.close(leaveForError(error), nowMs);
     }
   }
 
-  /** @param rejection null: the peer is a member */
-  #handleMet(connId: number, rejection: Rejection | null, nowMs: number): void {
+  /**
+   * Continues admission after the membership check. `rejection` is null if the peer is a member.
+   */
+  #handleMembershipResult(connId: number, rejection: Rejection | null, nowMs: number): void {
     const session = this.#modules.table.get(connId);
     const introduction = session?.connection.introduction ?? null;
     if (session === undefined || introduction === null) return;
     session.connection.leaveMeeting();
     if (rejection === null) this.#decide(session, introduction, nowMs);
-    else session.connection.close(leaveAsStranger(introduction, rejection), nowMs);
-    this.#undrained.add(session);
+    else session.connection.close(nonMemberReason(introduction, rejection), nowMs);
+    this.#unflushed.add(session);
   }
 
   #handleMembersChanged(members: Members, nowMs: number): void {
@@ -188,13 +204,16 @@ export class AdmissionControl {
     if (members.passwordId === this.#passwordId) return;
     this.#passwordId = members.passwordId;
     this.#modules.onNewPassword(nowMs);
-    // An original lets in who knows the old one; and a caller may be a removed host.
+    // Close all legacy sessions. They were authenticated only by the old password, which a removed
+    // host still knows.
     for (const session of [...this.#modules.table.all()]) {
       if (session.connection.isOriginal) this.#modules.close(session, NEW_PASSWORD, nowMs);
     }
   }
 
-  /** Another host has proved to have its name. It is refused when it calls again. */
+  /**
+   * Closes the session if the membership list now binds the peer's name to a different host key.
+   */
   #reviewName(session: AdmittedSession, members: Members, nowMs: number): void {
     const { introduction, remoteAddr } = session;
     const { name, hostKey } = introduction;
@@ -209,10 +228,10 @@ export class AdmissionControl {
     const { names, view } = this.#modules;
     const { uid } = names.own(nowMs);
     if (this.#isImpostor(introduction)) {
-      session.connection.refuse(leaveAsImpostor(introduction), nowMs);
+      session.connection.refuse(impostorReason(introduction), nowMs);
       return;
     }
-    if (this.#awaitsName(introduction, nowMs)) return;
+    if (this.#waitForNameCheck(introduction, nowMs)) return;
     const existing = this.#modules.table.byPeer(introduction.name);
     const decision = decideAdmission(
       { ...introduction, ...session, inTheClear: isInTheClear(session, introduction) },
@@ -226,7 +245,7 @@ export class AdmissionControl {
             : describeExisting(existing, introduction, session, this.#options.maxVersion >= 3),
         connectionCount: this.#modules.table.admittedCount,
         connLimit,
-        // Finding out takes current routes.
+        // This check needs up-to-date routes, so only run it at the connection limit.
         needsLink:
           connLimit > 0 &&
           this.#modules.table.admittedCount >= connLimit &&
@@ -245,37 +264,37 @@ export class AdmissionControl {
     if (decision.reason.code === 'duplicate-connection' && !session.outbound) {
       this.#modules.doubt(existing, nowMs);
     }
-    const isNamesake = introduction.name === name && introduction.uid !== uid;
-    const tells = isNamesake && introduction.seniorityMs !== null;
+    const hasOurName = introduction.name === name && introduction.uid !== uid;
+    const tells = hasOurName && introduction.seniorityMs !== null;
     const refusal = tells ? names.refusalFor(introduction.uid, nowMs) : null;
     const last = refusal && { tag: TAG.nameTaken, payload: refusal };
     session.connection.refuse(decision.reason, nowMs, last);
-    if (isNamesake) names.handleNamesake(introduction, session, nowMs);
+    if (hasOurName) names.handleNamesake(introduction, session, nowMs);
   }
 
-  /** Name and UID of a host are public, but only the host itself has its key. */
+  /** Returns true if the peer presents another host's name and UID without that host's key. */
   #isImpostor({ name, uid, hostKey }: Introduction): boolean {
     const there = this.#modules.table.byPeer(name)?.introduction;
-    const isRun = this.#modules.view.uidOf(name) === uid;
-    const known = isRun ? (this.#options.members?.keyOf(name) ?? null) : null;
+    const isKnownUid = this.#modules.view.uidOf(name) === uid;
+    const known = isKnownUid ? (this.#options.members?.keyOf(name) ?? null) : null;
     const key = there?.uid === uid ? there.hostKey : known;
     return key !== null && (hostKey === null || !equalBytes(key, hostKey));
   }
 
   /**
-   * Whether the topology, or a session, has another host with the peer's name that may be alive.
-   * Then the peer waits until it is known, see duplicate-peer-name.ts.
+   * Starts a name check if another host with the same peer name may still be alive. Returns true if
+   * the new peer must wait for the result (see duplicate-peer-name.ts).
    */
-  #awaitsName(newcomer: Introduction, nowMs: number): boolean {
+  #waitForNameCheck(newcomer: Introduction, nowMs: number): boolean {
     const { name, uid } = newcomer;
     const { names } = this.#modules;
     if (name === this.#options.name || this.#options.maxVersion < 3) return false;
-    const isOther = this.#runsOf(name).some((run) => run !== uid && !names.isGone(run, nowMs));
+    const isOther = this.#knownUids(name).some((run) => run !== uid && !names.isGone(run, nowMs));
     return isOther && names.ask(newcomer, nowMs);
   }
 
-  /** UIDs that a session or the topology has for the peer. */
-  #runsOf(name: PeerName): bigint[] {
+  /** Returns the UIDs that the session table and the topology have for this peer name. */
+  #knownUids(name: PeerName): bigint[] {
     const known = [
       this.#modules.table.byPeer(name)?.introduction.uid,
       this.#modules.view.uidOf(name),
@@ -283,7 +302,10 @@ export class AdmissionControl {
     return known.filter((uid) => uid !== undefined);
   }
 
-  /** Its name is another host's. @param answer of that host, see `NameClaims.ask` */
+  /**
+   * Refuses a waiting peer because another host keeps its name.
+   * @param answer The reply from the current owner of the name.
+   */
   refuseNamesake(uid: bigint, answer: Uint8Array, nowMs: number): void {
     for (const [session, introduction] of this.#waiting()) {
       if (introduction.uid !== uid) continue;
@@ -299,19 +321,22 @@ export class AdmissionControl {
     }
   }
 
-  /** Who had the name before is gone, or gives it up. */
+  /**
+   * Resumes admission for a waiting peer after the previous owner of its name has gone or released
+   * the name.
+   */
   admitNamesake(uid: bigint, nowMs: number): void {
     for (const [session, introduction] of this.#waiting()) {
       if (introduction.uid !== uid) continue;
-      for (const run of this.#runsOf(introduction.name)) {
+      for (const run of this.#knownUids(introduction.name)) {
         if (run !== uid) this.#modules.names.noteGone(run, nowMs);
       }
-      this.#meetMember(session, introduction, nowMs);
+      this.#checkMembership(session, introduction, nowMs);
       this.#modules.drain(session, nowMs);
     }
   }
 
-  /** Sessions that `#awaitsName` holds back. */
+  /** Returns the sessions that are waiting for a name check. */
   #waiting(): [Session, Introduction][] {
     return [...this.#modules.table.all()].flatMap((session): [Session, Introduction][] => {
       const { holding, isMeeting, introduction } = session.connection;
@@ -319,7 +344,10 @@ export class AdmissionControl {
     });
   }
 
-  /** No answer: the holder is dead, unless it is an original, which gives none. */
+  /**
+   * Handles a name check that timed out. The previous owner is presumed dead, unless it is a legacy
+   * peer, because legacy peers never reply.
+   */
   #handleUnanswered(uid: bigint, nowMs: number): void {
     for (const [session, introduction] of this.#waiting()) {
       const existing = this.#modules.table.byPeer(introduction.name);
@@ -332,13 +360,13 @@ export class AdmissionControl {
     this.admitNamesake(uid, nowMs);
   }
 
-  /** The session is in the table now. */
+  /** Notifies the membership layer that the session has been admitted. */
   welcome({ connId }: Session, { name, hostKey }: Introduction, nowMs: number): void {
     if (hostKey === null) this.#options.members?.welcomeOriginal(name);
     else this.#exchange?.welcome(connId, nowMs);
   }
 
-  /** The session has ended. */
+  /** Discards the membership exchange state of a closed session. */
   forget({ connId }: Session): void {
     this.#exchange?.forget(connId);
   }
@@ -351,7 +379,10 @@ export class AdmissionControl {
     return earliest(this.#exchange?.nextTimeout() ?? null, this.#modules.names.nextTimeout());
   }
 
-  /** A process that ends closes its connections, and the next one of that host need not wait. */
+  /**
+   * Updates the name checks when a session ends. If the peer closed the connection, its process has
+   * probably exited, so a restarted router on that host does not have to wait.
+   */
   noteGone(session: Session, reason: LeaveReason, nowMs: number): void {
     const { names } = this.#modules;
     const { introduction } = session.connection;
@@ -380,13 +411,13 @@ function describeExisting(
   return { connId, connectionUid, isLost };
 }
 
-const leaveAsImpostor = ({ name, nickname }: Introduction): LeaveReason =>
+const impostorReason = ({ name, nickname }: Introduction): LeaveReason =>
   leaveLater(
     'impostor',
-    `a host claims to be ${excerpt(nickname)} (${formatPeerName(name)}) but doesn't have its key`,
+    `a host claims to be ${excerpt(nickname)} (${formatPeerName(name)}) but does not have that host's key`,
   );
 
-function leaveAsStranger(
+function nonMemberReason(
   { name, nickname }: Introduction,
   { reason, byPeer }: Rejection,
 ): LeaveReason {

@@ -1,4 +1,4 @@
-/** Collects the status of the mesh for status pages, the report and metrics. */
+/** Builds the mesh status for `weave status`, `weave report` and metrics. */
 import { formatDuration } from '../core/duration.js';
 import { formatCidr } from '../core/ip.js';
 import { type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
@@ -23,7 +23,9 @@ import type {
 import { showLinkAddress } from './topology/link-address.js';
 import type { Topology } from './topology/topology.js';
 
-/** The components of the mesh, and the current time on both clocks. */
+/**
+ * The mesh components that the status is built from, and the current monotonic and wall clock time.
+ */
 export interface StatusSource {
   readonly topology: Topology;
   readonly sessions: Sessions;
@@ -32,14 +34,14 @@ export interface StatusSource {
   readonly gossip: Gossip;
   readonly overlays: OverlaySwitch;
   readonly direct: readonly DirectLinkStatus[];
-  /** See `Mesh.dataHold`; null also if nothing waits. */
+  /** Why traffic is being held (see `Mesh.dataHold`), or null if no link is held. */
   readonly dataHold: string | null;
   readonly counters: MeshCounters;
   readonly nowMs: number;
   readonly wallMs: number;
 }
 
-/** The fields that are empty for connections without a session. */
+/** Default field values for connections that have no session. */
 const NO_SESSION = {
   peer: null,
   encrypted: false,
@@ -74,7 +76,10 @@ export function buildMeshStatus(options: MeshOptions, source: StatusSource): Mes
   };
 }
 
-/** This router first. Links are listed lazily, because a large mesh has a million of them. */
+/**
+ * Lists all peers, starting with this router. Links are computed lazily, because a large mesh can
+ * have a million of them.
+ */
 function peerStatuses({ table }: Topology): PeerStatus[] {
   return [...table.peers.values()].map((entry) => {
     const { name, nickname, uid, version, shortId, connections: links } = entry;
@@ -98,7 +103,9 @@ function peerStatuses({ table }: Topology): PeerStatus[] {
   });
 }
 
-/** Admitted sessions, then targets without a session, then refused callers. */
+/**
+ * Lists admitted sessions, then dial targets without a session, then refused inbound connections.
+ */
 function connectionStatuses(source: StatusSource): ConnectionStatus[] {
   const { sessions, dialer, nowMs } = source;
   const statuses = [...sessions.table.admitted()].map((session) => sessionStatus(session, source));
@@ -133,22 +140,29 @@ function sessionStatus(session: AdmittedSession, source: StatusSource): Connecti
   };
 }
 
-/** Codes with which a router refuses us: it runs again, whatever it has said before. */
-const ANSWERS = /^(password-only-|wrong-password$|version-mismatch$)/;
+/**
+ * Error codes that prove the remote router is running, even if it last announced that it had
+ * stopped.
+ */
+const REFUSAL_CODES = /^(password-only-|wrong-password$|version-mismatch$)/;
 
-/** This host has no address of that family, or no route: others relay. */
-const OTHER_FAMILY = /^tcp-(enetunreach|eafnosupport)$/;
+/** Error codes that mean this host has no address or route in the target's address family. */
+const NO_ROUTE_CODES = /^tcp-(enetunreach|eafnosupport)$/;
 
-/** @returns null for targets that are connected or currently not needed. */
+/**
+ * Returns the status of a dial target, or null if the target is connected or not currently needed.
+ */
 function targetStatus(target: TargetStatus, source: StatusSource): ConnectionStatus | null {
   const { address, state, lastError, tryAtMs, isInMesh, direct } = target;
-  if (isInMesh && !direct && OTHER_FAMILY.test(lastError?.code ?? '')) return null;
+  if (isInMesh && !direct && NO_ROUTE_CODES.test(lastError?.code ?? '')) return null;
   const peer = target.peer === null ? null : { name: target.peer, nickname: target.nickname };
   const common = { ...NO_SESSION, address, peer, outbound: true, lastError };
-  const isCalled = state === 'attempting' || state === 'waiting';
-  const isExcused = isCalled && !ANSWERS.test(lastError?.code ?? '');
-  const excuse = peer === null || !isExcused ? null : excuseOf(peer.name, source.standings);
-  if (excuse !== null) return { ...common, state: 'stopped', lastError: excuse, retryAt: null };
+  const isDialling = state === 'attempting' || state === 'waiting';
+  const mayBeStopped = isDialling && !REFUSAL_CODES.test(lastError?.code ?? '');
+  const absenceReason =
+    peer === null || !mayBeStopped ? null : expectedAbsenceReason(peer.name, source.standings);
+  if (absenceReason !== null)
+    return { ...common, state: 'stopped', lastError: absenceReason, retryAt: null };
   switch (state) {
     case 'attempting':
       return { ...common, state: lastError === null ? 'connecting' : 'retrying', retryAt: null };
@@ -163,8 +177,13 @@ function targetStatus(target: TargetStatus, source: StatusSource): ConnectionSta
   }
 }
 
-/** Why it is no fault that a peer does not answer; null: it is one. */
-function excuseOf(peer: PeerName, standings: Standings): ConnectionStatus['lastError'] {
+/**
+ * Returns the reason why a peer is expected to be unreachable, or null if it should be reachable.
+ */
+function expectedAbsenceReason(
+  peer: PeerName,
+  standings: Standings,
+): ConnectionStatus['lastError'] {
   const standing = standings.of(peer);
   if (standing === 'here' || standing === 'missing') return null;
   const text =

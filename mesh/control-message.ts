@@ -1,10 +1,10 @@
 /**
- * Control messages: the contents of all frames of a session after the handshake.
- *
+ * Encodes and decodes control messages, which carry everything in a session after the handshake.
  *   tag u8 ‖ payload
  *
  * Gossip payloads are gob streams; payloads of overlay control have a fixed layout. The functions
- * here encode and decode payloads without the tag, which `Connection.send(tag, payload)` adds.
+ * Gossip payloads are gob streams, and overlay control payloads have a fixed layout. These
+ * functions handle the payload only. `Connection.send(tag, payload)` adds the tag.
  * Source: docs/reference/wire-protocol.md 3.8, 5.2, 9.4.
  */
 import { concatBytes } from '../core/bytes.js';
@@ -20,18 +20,23 @@ export const TAG = {
   gossipUnicast: 5,
   gossipBroadcast: 6,
   overlayControl: 7,
-  /** Ours, in sessions of protocol 3: who belongs to the network, see members/. */
+  /** Protocol 3 only: membership exchange (see members/). */
   members: 8,
-  /** Ours: another host has the peer name of the caller, see peer/duplicate-peer-name.ts. */
+  /**
+   * v3 peers only: another host already uses the initiator's peer name (see
+   * peer/duplicate-peer-name.ts).
+   */
   nameTaken: 9,
-  /** Ours, in encrypted sessions of protocol 3: see peer/rekeying.ts. */
+  /** Protocol 3 only: rekeying of an encrypted session (see peer/rekeying.ts). */
   freshKeys: 10,
 } as const;
 
-/** Its tag tells the kind. */
+/** A decoded gossip message. On the wire, the tag determines its kind. */
 export type GossipMessage = {
   readonly channel: string;
-  /** Gossip: the neighbour that sent it on this connection. Others: their original author. */
+  /**
+   * The sending neighbour for plain gossip, or the originating peer for broadcasts and unicasts.
+   */
   readonly source: PeerName;
   readonly payload: Uint8Array;
 } & (
@@ -46,13 +51,13 @@ export const GOSSIP_TAGS = {
 } as const;
 
 export interface OverlayControlMessage {
-  /** Index in the list of common overlays; 0 with old-style control messages. */
+  /** Index into the list of common overlays. Always 0 for old-style control messages. */
   readonly forwarderIndex: number;
   readonly subTag: number;
   readonly data: Uint8Array;
 }
 
-/** @param destination only of unicasts */
+/** Encodes a gossip payload. `destination` must be set for unicasts only. */
 export function encodeGossip({
   channel,
   source,
@@ -65,8 +70,8 @@ export function encodeGossip({
 }
 
 /**
- * For tags 4 to 6. The payload is a view of the input.
- * @throws {DecodeError} also if a peer name has more than 48 bits
+ * Decodes a message with tag 4, 5 or 6. The returned payload is a view of the input.
+ * @throws {DecodeError} If the message is malformed or a peer name exceeds 48 bits.
  */
 export function decodeGossip(tag: number, bytes: Uint8Array): GossipMessage {
   const decoder = new GobDecoder(bytes);
@@ -89,8 +94,10 @@ export interface TaggedPayload {
 }
 
 /**
- * @param oldStyle the peer sent no `Overlays` feature: the sub-tag (1 to 3) replaces the tag. A
- *   wrong value here crashes original routers, and so does an index outside of the list.
+ * Encodes an overlay control message. A wrong `oldStyle` value or an out-of-range index crashes
+ * Weave Net 2 routers.
+ * @param oldStyle Whether the peer omitted the `Overlays` feature. The sub-tag (1 to 3) then
+ *   replaces the tag.
  */
 export function encodeOverlayControl(
   message: OverlayControlMessage,
@@ -102,8 +109,9 @@ export function encodeOverlayControl(
 }
 
 /**
- * Decodes tags 1, 2, 3 and 7. If overlays were negotiated, the tag is ignored, as in the original.
- * @returns null for messages to ignore: fewer than two bytes, or tag 7 from an old-style peer
+ * Decodes a message with tag 1, 2, 3 or 7. If overlays were negotiated, the tag is ignored, as in
+ * Weave Net 2. Returns null if the message is shorter than two bytes, or has tag 7 and comes from
+ * an old-style peer.
  */
 export function decodeOverlayControl(
   tag: number,
@@ -118,7 +126,7 @@ export function decodeOverlayControl(
   return { forwarderIndex, subTag, data: payload.subarray(2) };
 }
 
-/** True for messages to the connection's overlay. */
+/** Returns true if messages with this tag are addressed to one of the connection's overlays. */
 export function isOverlayTag(tag: number): boolean {
   return (
     tag === TAG.overlayControl || (tag >= TAG.sleeveEstablished && tag <= TAG.sleevePmtuVerified)

@@ -1,7 +1,7 @@
 /**
- * The interface between gossip and the components that replicate their state with it: ipam and dns
- * implement `GossipChannel` and receive a `GossipSender`. Source: docs/reference/wire-protocol.md
- * 5.
+ * The interface between the gossip layer and the components that replicate state through it.
+ * Components such as IPAM and DNS implement `GossipChannel` and are given a `GossipSender`.
+ * Source: docs/reference/wire-protocol.md 5.
  */
 import type { PeerName } from '../core/peer-name.js';
 
@@ -11,92 +11,105 @@ import type { PeerName } from '../core/peer-name.js';
  */
 export interface GossipData {
   /**
-   * Called at the moment of sending. Each element becomes a separate message, and the next one is
-   * requested only when the connection is ready for it, so large data can be encoded in pieces.
+   * Encodes the data at send time. Each element becomes a separate message. The next element is
+   * requested only when the connection is ready, so large data can be encoded incrementally.
    */
   encode(): Iterable<Uint8Array>;
-  /** The same for neighbours that compare digests, which ask for what they lack. */
+  /** Encodes a compact form for neighbours that support digests and can request missing state. */
   encodeShort?(): Iterable<Uint8Array>;
-  /** Neighbours that compare digests are asked first, as they probably know most of it. */
+  /**
+   * Whether to compare digests instead of sending the data, because neighbours probably have most
+   * of it.
+   */
   readonly isBulk?: boolean;
-  /** Without what this neighbour has told us itself; null: nothing is left. */
+  /** Returns the data minus whatever came from this neighbour, or null if nothing remains. */
   newTo?(neighbour: PeerName): GossipData | null;
-  /** Merges with data of the same channel. May change and return `this`. */
+  /** Merges this data with other data from the same channel. May modify and return `this`. */
   merge(other: GossipData): GossipData;
   /**
-   * Approximate memory in use while it waits; absent if that is always little. When all connections
-   * together hold too much, those that hold most lose their oldest data.
+   * Approximate memory used while the data is queued, or undefined if it is always small. When the
+   * global limit is exceeded, the connections with the largest queues drop their oldest data.
    */
   readonly heldBytes?: number;
 }
 
-/** State that consists of independent parts, which neighbours can compare without sending them. */
+/** State that is split into independent parts, which neighbours can compare by digest. */
 export interface StateParts {
   /**
-   * By key, which is a 48-bit number such as a peer name. Peers that agree on a part have the same
-   * digest of it; 64 bits, as good as random. Absent: there is nothing that others could lack.
+   * Returns a uniformly distributed 64-bit digest of each part, keyed by a 48-bit number such as a
+   * peer name. Peers with identical parts have identical digests. Empty parts are omitted.
    */
   digests(): ReadonlyMap<number, bigint>;
-  /** What others need to agree on these parts; null: nothing. */
+  /** Returns the data for the given parts, or null if there is nothing to send. */
   stateOf(keys: ReadonlySet<number>): GossipData | null;
 }
 
 export interface GossipChannel {
-  /** e.g. `IPallocation`. */
+  /** The channel name on the wire, such as `IPallocation`. */
   readonly name: string;
   /**
-   * Merges the payload into our state.
-   * @returns what was new in it, to be sent to other neighbours; null if nothing was
-   * @throws {DecodeError | ProtocolError} it is counted and not passed on. The connection stays, as
-   *   the neighbour may only have relayed it, except for the topology.
+   * Merges the payload into the local state. Returns the new information for relaying to other
+   * neighbours, or null if there was none.
+   * @throws {DecodeError | ProtocolError} If the payload is invalid. The message is counted and
+   *   dropped. Except on the topology channel, the connection stays open, because the neighbour may
+   *   only have relayed the message.
    */
   onGossip(payload: Uint8Array, sender: PeerName, nowMs: number): GossipData | null;
-  /** As onGossip, but returns the data to relay along the source's broadcast route. */
+  /**
+   * Merges a broadcast like `onGossip`, and returns the data to relay along the source's broadcast
+   * tree.
+   */
   onGossipBroadcast(payload: Uint8Array, source: PeerName, nowMs: number): GossipData | null;
   onGossipUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void;
   /**
-   * Payloads that say the same together, each of which takes a few milliseconds at most. For those
-   * of LARGE_BYTES and more; absent: none of them takes long.
+   * Splits a payload of at least LARGE_BYTES into smaller payloads that each take a few
+   * milliseconds at most to process. Channels whose payloads are always quick to process omit this.
    */
   readonly cut?: (payload: Uint8Array) => Iterable<Uint8Array>;
-  /** Complete state, for periodic gossip and new connections. */
+  /** Returns the complete state, for periodic gossip and new connections. */
   completeState(): GossipData | null;
-  /** Absent: neighbours are sent the complete state each time. */
+  /** The state's parts, for digest comparison. If undefined, the complete state is always sent. */
   readonly parts?: StateParts | undefined;
-  /** The channel itself compares its parts with those of new neighbours that can do so. */
+  /** Whether the channel starts its own digest comparison with new neighbours. */
   readonly greets?: boolean;
 }
 
-/** Messages of a kind that a channel has no method for are ignored. */
+/** A channel with optional handlers. Messages that have no handler are ignored. */
 export type AnyChannel = Pick<GossipChannel, 'name'> & Partial<GossipChannel>;
 
-/** Sends on a channel; its owner receives this at registration. */
+/** Sends messages on a gossip channel. Returned when the channel is registered. */
 export interface GossipSender {
-  /** To one peer, relayed if necessary. @returns false if there is no route; it is dropped then. */
+  /**
+   * Sends a payload to one peer, through relays if necessary. Returns false if the message was
+   * dropped because there is no route or the queue is full.
+   */
   unicast(destination: PeerName, payload: Uint8Array): boolean;
   broadcast(data: GossipData): void;
-  /** To random neighbours. */
+  /** Sends data to a random subset of neighbours. */
   neighbours(data: GossipData): void;
 }
 
-/** Of a channel that isn't registered yet. */
+/** A no-op sender for channels that are not registered yet. */
 export const NO_SENDER: GossipSender = {
   unicast: () => false,
   broadcast: () => {},
   neighbours: () => {},
 };
 
-/** What the topology needs beyond that. */
+/** A gossip sender with the additional operations that the topology channel needs. */
 export interface LinkSender extends GossipSender {
-  /** To one neighbour, whether frames can be sent to it yet or not. */
+  /** Sends data to one neighbour, even if its data path is not established yet. */
   neighbour(peer: PeerName, data: GossipData): void;
   /**
-   * To random neighbours, but only so many of those that compare digests are asked what they lack,
-   * and no other is told. For news that is so much that several would send the same.
+   * Sends data to random neighbours. For bulk data, at most `count` digest-capable neighbours get a
+   * digest comparison and the rest of them get nothing, which avoids duplicate transfers.
    */
   some(data: GossipData, count: number): void;
-  /** Compares the state with that of neighbours, if they compare digests; null: with all. */
+  /**
+   * Starts a digest comparison with the given neighbours, or with all neighbours if `peers` is
+   * null.
+   */
   compare(peers: Iterable<PeerName> | null): void;
-  /** Asks a neighbour that compares digests for parts of the state. */
+  /** Requests specific parts of the state from a neighbour that supports digests. */
   fetch(peer: PeerName, keys: ReadonlySet<number>): void;
 }

@@ -1,6 +1,9 @@
-/** Counters of the mesh by stable name. Some names contain codes, so their number is limited. */
+/**
+ * Mesh event counters, keyed by stable name. Some names embed error codes, so the number of names
+ * is capped.
+ */
 
-/** Further names are counted as `other`. There are about fifty codes. */
+/** Maximum number of counter names. Any further names are counted as `other`. */
 const MAX_NAMES = 256;
 
 export class MeshCounters {

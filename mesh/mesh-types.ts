@@ -1,4 +1,4 @@
-/** Options and inputs of the mesh, and the actions that its runner carries out. */
+/** Types for the mesh's options and inputs, and for the actions that its runner performs. */
 import type { Clock } from '../core/clock.js';
 import type { Cidr, Ip } from '../core/ip.js';
 import type { Logger } from '../core/log.js';
@@ -16,60 +16,69 @@ import type { Cipher } from './peer/negotiate-cipher.js';
 export interface MeshOptions {
   readonly name: PeerName;
   readonly nickname: string;
-  /** Identifies this run of the router: random, never 0. */
+  /** A random non-zero ID that identifies this run of the router. */
   readonly uid: bigint;
-  /** 12 random bits; null (no short id) only in tests that imitate old peers. */
+  /** A random 12-bit short ID. Only tests that imitate old peers pass null. */
   readonly shortId: number | null;
   /** TCP and UDP port. Discovered peers are assumed to use the same one. */
   readonly port: number;
-  /** null: the network has no password, and sessions are not encrypted. */
+  /** The membership list, or null if the network has no password and sessions are unencrypted. */
   readonly members: Members | null;
   readonly minVersion: ProtocolVersion;
   readonly maxVersion: ProtocolVersion;
-  /** Dial addresses learnt from other peers. */
+  /** Whether to dial addresses learnt from other peers. */
   readonly discovery: boolean;
-  /** Maximum number of connections, inbound and outbound; 0: no limit. */
+  /** Maximum number of inbound and outbound connections, or 0 for no limit. */
   readonly connLimit: number;
-  /** With up to so many hosts, a connection to each of them; DEFAULT_EAGER unless given. */
+  /**
+   * The largest network size at which this router connects to every host. Defaults to
+   * DEFAULT_EAGER.
+   */
   readonly eager?: number;
   readonly trustedSubnets: readonly Cidr[];
-  /** Addresses of the overlay, over which no peer is to be reached. Default: none. */
+  /** Whether an address belongs to the overlay and so must not be used to reach a peer. */
   readonly isOwn?: ((ip: Ip) => boolean) | undefined;
-  /** Accepted ciphers for encrypted datagrams, best first; never empty. */
+  /** Accepted data plane ciphers, in order of preference. Must not be empty. */
   readonly ciphers: readonly Cipher[];
-  /** Additional keys for the feature map. Routers that do not know them ignore them. */
+  /** Additional feature map entries. Routers ignore keys that they do not recognise. */
   readonly extraFeatures: Readonly<Record<string, string>>;
 }
 
 export interface MeshModules {
   readonly random: Random;
-  /** Instead of those of the members, for simulations without a password. */
+  /** Overrides the members' host keys, for simulations without a password. */
   readonly keys?: KeyBook;
   readonly isSigned?: SignatureCheck;
-  /** Measures how long work takes, see RouteScheduler. The time of inputs is passed with them. */
+  /** Clock for timing expensive work (see RouteScheduler). Inputs carry their own timestamps. */
   readonly clock?: Clock;
-  /** Best first, e.g. fastdp before sleeve; not empty. The mesh sets their `onEvent`. */
+  /**
+   * The overlays in order of preference, such as fastdp before sleeve. Must not be empty. The mesh
+   * sets their `onEvent` callbacks.
+   */
   readonly overlays: readonly Overlay[];
   readonly log: Logger;
 }
 
-/** An accepted or dialled TCP connection. Addresses as `ip:port`. */
+/** An accepted or dialled TCP connection. Addresses are formatted as `ip:port`. */
 export interface NewSocket {
-  /** Unique in this process, never reused. */
+  /** A connection ID that is unique within this process and never reused. */
   readonly connId: number;
   readonly remoteAddr: string;
   readonly localAddr: string;
-  /** Of a dialled connection: as the `dial` action named it. Default: `remoteAddr`. */
+  /** The target key from the `dial` action, for outbound connections. Defaults to `remoteAddr`. */
   readonly target?: string;
-  /** Where the peer may reach this host as well, in both families; it may tell others. */
+  /** Other local IPv4 and IPv6 addresses to advertise to the peer, which may pass them on. */
   readonly ownAddresses?: readonly Ip[];
 }
 
 export type MeshAction =
   | DialAction
-  /** If the socket blocks, call handleBlocked before the next poll. */
+  /** Writes to a socket. If the socket blocks, call `handleBlocked` before polling again. */
   | { readonly type: 'write'; readonly connId: number; readonly bytes: Uint8Array }
-  /** @property graceful true: send pending writes, then end the connection. false: reset it. */
+  /**
+   * Closes a socket. A graceful close flushes pending writes first; otherwise the connection is
+   * reset.
+   */
   | {
       readonly type: 'close';
       readonly connId: number;
@@ -77,15 +86,21 @@ export type MeshAction =
       readonly graceful: boolean;
     }
   /**
-   * If nothing that was written to this connection is acknowledged within a second or two, its
-   * other end is gone: call handleSocketClosed then.
+   * Checks that the peer acknowledges outstanding data within a few seconds. If it does not, the
+   * runner calls `handleSocketClosed`.
    */
   | { readonly type: 'probe'; readonly connId: number }
-  /** Save `members.state()` for the next start. */
+  /** Asks the runner to persist `members.state()`. */
   | { readonly type: 'members-changed' }
-  /** Another host keeps our peer name. All sessions have ended; start again with another name. */
+  /**
+   * Reports that another host keeps this peer name. All sessions are closed, and the router must
+   * restart with a new name.
+   */
   | { readonly type: 'name-lost'; readonly holder: NameHolder }
-  /** Save these for the next start: direct peers, as the user wrote them, and neighbours. */
+  /**
+   * Asks the runner to persist the configured peers, as the user typed them, and the known
+   * neighbours.
+   */
   | {
       readonly type: 'targets-changed';
       readonly texts: readonly string[];

@@ -1,13 +1,14 @@
 /**
- * The control plane of one router as a single state machine: sessions, topology, gossip, overlays
- * and the dialer, wired together. Bytes, time and commands go in; `pollAction` returns what to
- * write, dial and close. Source: docs/reference/wire-protocol.md 3 to 9.
+ * The router's control plane as a single state machine that ties together sessions, topology,
+ * gossip, overlays and the dialer. It takes bytes, time and commands as input, and `pollAction`
+ * returns what to write, dial and close.
+ * Source: docs/reference/wire-protocol.md 3 to 9.
  *
  *   sockets ──> sessions ── admitted ──> topology.linkAdded, gossip, overlays
  *                        ── message ───> gossip or overlays
  *                        ── ended ─────> topology.linkRemoved, gossip, overlays, dialer
  *   overlays ── established, held ─────> topology.linkEstablished
- *   pollAction <── writes and closes, then dials, then gossip for sockets that can take it
+ *    pollAction <── writes and closes, then dials, then gossip for writable sockets
  */
 import { strict as assert } from 'node:assert';
 import { earliest, type Timeout } from '../core/clock.js';
@@ -48,22 +49,28 @@ import type { Routes } from './topology/routes.js';
 import { Topology } from './topology/topology.js';
 import { VersionLimits } from './topology/version-limits.js';
 
-/** All hosts find out at about the same time that another one is gone. */
+/**
+ * Delay before resynchronising after a peer name is released, so that all hosts have seen the
+ * release.
+ */
 const RELEASE_DELAY_MS = 1_000;
 
-const FAULT = leaveLater(
+const INTERNAL_ERROR = leaveLater(
   'internal-error',
   'internal error while handling a message from the peer; see the log of this router',
 );
 
 export class Mesh {
-  /** There are new actions that no call of the runner caused, e.g. after an event of an overlay. */
+  /**
+   * Called when actions become available outside a call from the runner, such as after an overlay
+   * event.
+   */
   onPending: () => void = () => {};
-  /** What each host says of itself. */
+  /** The replicated store of the records that each host publishes about itself. */
   readonly book: Book;
   /**
-   * Why no frames may be exchanged yet with a peer that has just connected; null: they may. Call
-   * `onPending` when the answer has changed.
+   * Returns the reason why traffic to newly connected peers must be held, or null if traffic may
+   * flow. Call `onPending` whenever the result changes.
    */
   dataHold: () => string | null = () => null;
   readonly #options: MeshOptions;
@@ -71,9 +78,12 @@ export class Mesh {
   readonly #topology: Topology;
   readonly #topologySender: LinkSender;
   readonly #standings: Standings;
-  /** What neighbours are told when this router stops. */
-  #lastWord: HostState = 'stopped';
-  /** Another host has our name now: a farewell would be taken for its own. */
+  /** The state that this router announces to its neighbours when it stops. */
+  #shutdownState: HostState = 'stopped';
+  /**
+   * Whether another host has taken over this peer name. If so, a shutdown announcement would be
+   * attributed to that host.
+   */
   #hasLostName = false;
   readonly #names: NameClaims;
   readonly #sessions: Sessions;
@@ -83,29 +93,32 @@ export class Mesh {
   readonly #overlays: OverlaySwitch;
   readonly #paths: SessionOverlays;
   readonly #relayed: RelayedPeers;
-  /** null: there is no password. */
-  readonly #cards: CardsChannel | null;
+  /** The channel that distributes member identities, or null without a password or protocol 3. */
+  readonly #identities: CardsChannel | null;
   readonly #peerGoneListeners: ((name: PeerName) => void)[] = [];
   readonly #peersChangedListeners: (() => void)[] = [];
-  /** BOUNDED by the actions that one input causes: the runner polls after each. */
+  /**
+   * Actions not yet polled. BOUNDED by the actions of one input, because the runner polls after
+   * each input.
+   */
   #actions: MeshAction[] = [];
   #nextAction = 0;
   #gossipAtMs: number | null = null;
-  /** As of the last comparison for this reason. */
+  /** The number of released peer names at the last resynchronisation. */
   #releasedNames = 0;
   #stopping = false;
-  /** Time of the last input. Polling has no time of its own and uses this one. */
+  /** Timestamp of the last input, which `pollAction` uses as the current time. */
   #nowMs = 0;
 
   constructor(options: MeshOptions, modules: MeshModules) {
-    assert(modules.overlays.length > 0, 'a mesh needs an overlay');
+    assert(modules.overlays.length > 0, 'the mesh requires at least one overlay');
     const { name, discovery, connLimit } = options;
     const eager = discovery ? (options.eager ?? DEFAULT_EAGER) : Number.POSITIVE_INFINITY;
     const chosen = new ChosenLinks({ self: name, eager, connLimit }, modules);
     const announced = discovery ? { [EAGER_FEATURE]: `${chosen.eager}` } : {};
     this.#options = {
       ...options,
-      // Older protocols have no fresh keys, without which the others wear their keys out.
+      // Protocols 1 and 2 cannot rekey, and all ciphers except NaCl need regular rekeying.
       ciphers: options.ciphers.filter((name) => options.maxVersion >= 3 || name === 'nacl'),
       extraFeatures: { ...options.extraFeatures, ...announced },
     };
@@ -135,7 +148,8 @@ export class Mesh {
       keyOf: (name) => options.members?.keyOf(name) ?? null,
       isNew: () => options.members?.isNew ?? true,
       uid: () => table.self.uid,
-      // We admit neighbours that may still refuse us.
+      // Only count established sessions, because a neighbour that we have admitted may still refuse
+      // us.
       isAlone: () => [...this.#sessions.table.admitted()].every(({ established }) => !established),
       knowsOnlyOriginals: () =>
         this.#sessions.table.originals().length === this.#sessions.table.admittedCount,
@@ -166,7 +180,7 @@ export class Mesh {
         this.#actions.push({ type: 'members-changed' });
         this.#relayed.handleMembersChanged();
         this.book.reviewSoon();
-        this.#cards?.tell(this.#keyless());
+        this.#identities?.tell(this.#keylessNeighbours());
         this.#compareAfterRelease();
       },
       onNewPassword: (nowMs) => topology.repeatSelf(nowMs),
@@ -235,61 +249,68 @@ export class Mesh {
     topology.awaitsMore = () => gossip.hasMore;
     this.book.sender = this.#messages.register(this.book);
     const { members, maxVersion } = options;
-    this.#cards = members === null || maxVersion < 3 ? null : new CardsChannel(members);
+    this.#identities = members === null || maxVersion < 3 ? null : new CardsChannel(members);
     const { pairing, direct } = this.#relayed;
-    for (const own of [this.#names, pairing, direct, this.#cards]) {
+    for (const own of [this.#names, pairing, direct, this.#identities]) {
       if (own !== null) own.sender = gossip.register(own);
     }
   }
 
-  /** Names, nicknames and links of all known peers. Not to be changed by callers. */
+  /** The names, nicknames and links of all known peers. Callers must not modify the table. */
   get topology(): PeerTable {
     return this.#topology.table;
   }
 
-  /** Whether there is a route for unicast gossip to the peer now. */
+  /** Returns true if unicast gossip currently has a route to the peer. */
   canReach(peer: PeerName): boolean {
     const routes = this.#topology.routes.forGossip(this.#nowMs);
     return peer === this.#options.name || routes.unicastHop(peer) !== undefined;
   }
 
-  /** Whether the peer is here, and if not, why. */
+  /** Returns whether the peer is present, or else the reason for its absence. */
   standingOf(peer: PeerName): Standing {
     return this.#standings.of(peer);
   }
 
-  /** The peer is absent, and that is no fault: its router was stopped, or it has left. */
+  /** Returns true if the peer is absent because it was stopped, has left or was removed. */
   isExcused(peer: PeerName): boolean {
     const standing = this.standingOf(peer);
     return standing !== 'here' && standing !== 'missing';
   }
 
-  /** By `weave reset` there, or `weave rmpeer` here. */
+  /**
+   * Returns true if the peer has run `weave reset`, or was removed with `weave rmpeer` on this
+   * host.
+   */
   isGoneForGood(peer: PeerName): boolean {
     return this.#standings.isGoneForGood(peer);
   }
 
-  /** Another host may have our name: what we own may be its own. */
+  /** Returns true if another host may have this peer name, and so may own the same resources. */
   isNameInDoubt(nowMs: number): boolean {
     return this.#names.isInDoubt(this.#sessions.table.originals().length > 0, nowMs);
   }
 
-  /** `--min-protocol-version` allows connections to Weave Net 2. */
+  /** Returns true if `--min-protocol-version` allows connections to Weave Net 2. */
   admitsOriginals(): boolean {
     return this.#options.minVersion < 3;
   }
 
-  /** Neighbours get our datagrams from another address than ours: a router in between has it. */
+  /**
+   * Returns true if this host is behind NAT, based on the source addresses that neighbours observe.
+   */
   isTranslated(): boolean {
     return this.#relayed.isTranslated();
   }
 
-  /** The number of direct peers, without addresses that turned out to be our own. */
+  /**
+   * Returns the number of configured peers, excluding addresses that turned out to be this host.
+   */
   targetCount(): number {
     return this.#neighbours.dialer.foreignDirectCount();
   }
 
-  /** The result of the last calculation. */
+  /** The most recently calculated routes. */
   get routes(): Routes {
     return this.#topology.routes.routes;
   }
@@ -310,14 +331,14 @@ export class Mesh {
   }
 
   /**
-   * The listener is called when peers have joined or left, or routes have changed, while an input
-   * is being processed.
+   * Registers a listener for peer and route changes. It is called while an input is being
+   * processed.
    */
   onPeersChanged(listener: () => void): void {
     this.#peersChangedListeners.push(listener);
   }
 
-  /** The listener is called when a peer was removed from the topology. */
+  /** Registers a listener that is called when a peer is removed from the topology. */
   onPeerGone(listener: (name: PeerName) => void): void {
     this.#peerGoneListeners.push(listener);
   }
@@ -332,39 +353,45 @@ export class Mesh {
     this.#sessions.handleDialed(socket, direct, nowMs);
   }
 
-  /** @param address whose failure is reported, if the target has several. */
+  /**
+   * Handles a failed dial. If the target has several addresses, `address` is the one that the error
+   * refers to.
+   */
   handleDialFailed(target: string, error: DialError, nowMs: number, address?: string): void {
     this.#nowMs = nowMs;
     this.#neighbours.dialer.handleAttemptFailed(target, error, nowMs, address);
   }
 
-  /** @param chunk copied; the caller may reuse it. Unknown ids are ignored. */
+  /** Handles received bytes. The chunk is copied, and unknown connection IDs are ignored. */
   handleBytes(connId: number, chunk: Uint8Array, nowMs: number): void {
     this.#nowMs = nowMs;
     this.#sessions.handleBytes(connId, chunk, nowMs);
   }
 
-  /** The caller is not a router. Another part of the program has taken over its socket. */
+  /** Releases an inbound connection whose socket has been taken over by the join protocol. */
   handleGuest(connId: number, nowMs: number): void {
     this.#nowMs = nowMs;
     this.#sessions.handleGuest(connId, nowMs);
   }
 
-  /** `handleBytes` threw something that it should not. The other connections go on. */
+  /**
+   * Closes a connection after `handleBytes` threw an unexpected error. Other connections are
+   * unaffected.
+   */
   handleFault(connId: number, nowMs: number): void {
     this.#nowMs = nowMs;
     this.#counters.add('internal-errors');
     const session = this.#sessions.table.get(connId);
-    if (session !== undefined) this.#sessions.close(session, FAULT, nowMs);
+    if (session !== undefined) this.#sessions.close(session, INTERNAL_ERROR, nowMs);
   }
 
-  /** @param error null for an orderly end by the peer */
+  /** Handles a closed socket. `error` is null if the peer closed the connection cleanly. */
   handleSocketClosed(connId: number, error: Error | null, nowMs: number): void {
     this.#nowMs = nowMs;
     this.#sessions.handleSocketClosed(connId, error, nowMs);
   }
 
-  /** The socket cannot send any more at the moment: gossip for it is held back and merged. */
+  /** Marks a socket as blocked, so that its gossip is held back and merged until it is writable. */
   handleBlocked(connId: number): void {
     const session = this.#sessions.table.get(connId);
     if (session !== undefined) session.blocked = true;
@@ -376,7 +403,7 @@ export class Mesh {
     if (session !== undefined) session.blocked = false;
   }
 
-  /** To be called after `onPending`, before polling. */
+  /** Updates the current time. Call this after `onPending` and before polling. */
   handlePending(nowMs: number): void {
     this.#nowMs = nowMs;
   }
@@ -410,7 +437,10 @@ export class Mesh {
     return earliest(next, { atMs: this.#gossipAtMs, reason: 'periodic gossip' });
   }
 
-  /** Call until null after every input. */
+  /**
+   * Returns the next action, or null if there is none. After every input, call this until it
+   * returns null.
+   */
   pollAction(): MeshAction | null {
     for (;;) {
       const action = this.#actions[this.#nextAction];
@@ -420,7 +450,7 @@ export class Mesh {
       }
       this.#actions = [];
       this.#nextAction = 0;
-      this.#settle();
+      this.#processPending();
       if (this.#actions.length > 0) continue;
       const dial = this.#stopping ? null : this.#neighbours.dialer.pollAction();
       if (dial !== null) return dial;
@@ -428,15 +458,15 @@ export class Mesh {
     }
   }
 
-  /** Adds direct peers, or replaces them all; open connections stay. */
+  /** Adds configured peers, or replaces the whole list. Existing connections stay open. */
   connect(items: readonly ConnectItem[], replace: boolean, nowMs: number): void {
     this.#nowMs = nowMs;
     this.#neighbours.connect(items, replace, nowMs);
   }
 
   /**
-   * Removes direct peers by their exact texts; open connections stay. No other host goes on
-   * calling the absent ones either, unless its user has named them.
+   * Removes configured peers, leaving existing connections open. If a peer is absent, other hosts
+   * stop dialling it too, unless they have it configured themselves.
    */
   forget(texts: readonly string[], nowMs: number): void {
     this.#nowMs = nowMs;
@@ -444,28 +474,31 @@ export class Mesh {
   }
 
   /**
-   * A user has removed a peer that is gone for good: no host calls it any more.
-   * @returns whether we did
+   * Marks an absent peer as permanently removed, so that all hosts stop dialling it. Returns true
+   * if the peer was a known neighbour.
    */
   removePeer(peer: PeerName, nowMs: number): boolean {
     this.#nowMs = nowMs;
     return this.#neighbours.remove(peer, nowMs);
   }
 
-  /** This host leaves for good, and says so when it stops. */
+  /** Makes the router announce on shutdown that this host is leaving permanently. */
   leave(): void {
-    this.#lastWord = 'left';
+    this.#shutdownState = 'left';
   }
 
-  /** Neighbours of the last run, called if gossip doesn't mention them. Before `start`. */
+  /**
+   * Restores the neighbours from the previous run, which are dialled if gossip does not mention
+   * them. Call before `start`.
+   */
   rememberNeighbours(peers: readonly KnownPeer[]): void {
     this.#neighbours.dialer.remember(peers);
   }
 
   /**
-   * Addresses, routes or links of this host have changed.
-   * @param lost IPv4 addresses that the host no longer has
-   * @param rerouted connections that the host would open from another address now
+   * Handles a change to the host's addresses, routes or links.
+   * @param lost The addresses that the host no longer has.
+   * @param rerouted The connections whose preferred source address has changed.
    */
   handleNetworkChange(lost: ReadonlySet<string>, rerouted: readonly number[], nowMs: number): void {
     this.#nowMs = nowMs;
@@ -474,13 +507,16 @@ export class Mesh {
     this.#neighbours.dialer.retryNow(nowMs);
   }
 
-  /** @param nickname of this host, from now on */
+  /** Changes this host's nickname. */
   rename(nickname: string, nowMs: number): void {
     this.#nowMs = nowMs;
     this.#topology.rename(nickname, nowMs);
   }
 
-  /** This machine has been copied while it ran: what it knows of its sessions is no longer true. */
+  /**
+   * Discards session keys and picks a new UID after this VM has been cloned or restored while
+   * running.
+   */
   handleCopied(nowMs: number): void {
     this.#nowMs = nowMs;
     this.#sessions.closeCopied(nowMs);
@@ -491,16 +527,19 @@ export class Mesh {
     this.#neighbours.dialer.retryNow(nowMs);
   }
 
-  /** Ends all sessions; nothing is accepted or dialled afterwards. */
+  /** Closes all sessions and stops accepting and dialling. */
   stop(nowMs: number): void {
     this.#nowMs = nowMs;
     this.#stopping = true;
     this.#neighbours.saveTargets();
-    if (!this.#hasLostName) this.#sayGoodbye(nowMs);
+    if (!this.#hasLostName) this.#announceShutdown(nowMs);
     this.#sessions.stop(nowMs);
   }
 
-  /** @param wallMs the wall clock at the same moment, for times that people read */
+  /**
+   * Returns the mesh status. `wallMs` is the current wall clock time, used for displayed
+   * timestamps.
+   */
   status(nowMs: number, wallMs: number): MeshStatus {
     return buildMeshStatus(this.#options, {
       topology: this.#topology,
@@ -554,7 +593,10 @@ export class Mesh {
     );
   }
 
-  /** We have refused what the host said that has the name now. */
+  /**
+   * Brings the next gossip round forward after a peer name is released, because records from the
+   * name's new owner were previously rejected.
+   */
   #compareAfterRelease(): void {
     const count = this.#options.members?.releasedNames ?? 0;
     if (count === this.#releasedNames || this.#gossipAtMs === null) return;
@@ -562,8 +604,8 @@ export class Mesh {
     this.#gossipAtMs = Math.min(this.#gossipAtMs, this.#nowMs + RELEASE_DELAY_MS);
   }
 
-  /** Neighbours without a key. */
-  #keyless(): PeerName[] {
+  /** Returns the neighbours that have no host key. */
+  #keylessNeighbours(): PeerName[] {
     return [...this.#sessions.table.admitted()]
       .map(({ introduction }) => introduction)
       .filter(({ hostKey }) => hostKey === null)
@@ -577,7 +619,7 @@ export class Mesh {
     this.stop(this.#nowMs);
   }
 
-  /** Adds an admitted peer to topology, gossip and overlays. */
+  /** Adds an admitted peer to the topology, the gossip layer and the overlays. */
   #handleAdmitted(session: AdmittedSession, cipher: DataCipher, nowMs: number): void {
     const { connId, remoteAddr, outbound, introduction } = session;
     const { name, nickname, uid, shortId } = introduction;
@@ -591,9 +633,9 @@ export class Mesh {
       outbound,
       ipv4: publicIpv4(introduction.addresses),
     };
-    const isStranger = this.#topology.linkAdded({ ...link, comparesDigests: digests }, nowMs);
+    const needsFullState = this.#topology.linkAdded({ ...link, comparesDigests: digests }, nowMs);
     this.#gossip.addConnection(connId, digests, nowMs);
-    this.#gossip.greet(connId, outbound, isStranger);
+    this.#gossip.greet(connId, outbound, needsFullState);
     this.#neighbours.handleAdmitted(session, nowMs);
     this.#relayed.direct?.forget(name);
     this.#paths.open(session, cipher);
@@ -638,8 +680,11 @@ export class Mesh {
     }
   }
 
-  /** Starts sessions of waiting callers and processes events of overlays. */
-  #settle(): void {
+  /**
+   * Flushes pending work, starts sessions for queued inbound connections, and processes overlay
+   * events.
+   */
+  #processPending(): void {
     this.#paths.settle(this.#nowMs);
     this.#sessions.admission.settle(this.#nowMs);
     for (;;) {
@@ -650,8 +695,8 @@ export class Mesh {
     }
   }
 
-  #sayGoodbye(nowMs: number): void {
-    this.#standings.say(this.#lastWord);
+  #announceShutdown(nowMs: number): void {
+    this.#standings.say(this.#shutdownState);
     const pages = this.book.pagesOf(this.#options.name, SUBJECT.host);
     for (const payload of encodePages(pages)) {
       this.#messages.sendAtOnce(this.book.name, payload, nowMs);

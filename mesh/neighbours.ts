@@ -1,6 +1,6 @@
 /**
- * The neighbours of this router: whom it calls (peer/dial.ts), which connections it can do without
- * (topology/chosen-links.ts), and what the next run should know of both.
+ * Manages this router's neighbours: which peers to dial (peer/dial.ts), which connections to close
+ * as unnecessary (topology/chosen-links.ts), and which peers to remember across restarts.
  */
 import { earliest, type Timeout } from '../core/clock.js';
 import { formatEndpoint, ipOf } from '../core/ip.js';
@@ -19,7 +19,7 @@ import type { PeerTable } from './topology/peer-table.js';
 
 const UNUSED = leaveLater(
   'unused',
-  'no workload uses this connection, and the peer is reachable through others',
+  'no workload is using this connection, and the peer is reachable through other peers',
 );
 
 export interface NeighboursModules {
@@ -30,7 +30,7 @@ export interface NeighboursModules {
   readonly standings: Standings;
   readonly nowMs: () => number;
   readonly canReach: (peer: PeerName) => boolean;
-  /** What happened, by stable name. */
+  /** Increments the counter for an event. */
   readonly count: (event: string) => void;
   readonly onTargets: (action: Extract<MeshAction, { type: 'targets-changed' }>) => void;
 }
@@ -39,7 +39,7 @@ export class Neighbours {
   readonly dialer: Dialer;
   readonly #self: PeerName;
   readonly #modules: NeighboursModules;
-  /** See `#targetsKey`. */
+  /** The value of `#targetsKey` when the targets were last saved. */
   #savedTargets = '';
 
   constructor(options: MeshOptions, modules: NeighboursModules) {
@@ -75,33 +75,36 @@ export class Neighbours {
     this.#modules.chosen.start(nowMs);
   }
 
-  /** Adds direct peers, or replaces them all; open connections stay. */
+  /** Adds configured peers, or replaces the whole list. Existing connections stay open. */
   connect(items: readonly ConnectItem[], replace: boolean, nowMs: number): void {
     this.dialer.connect(items, replace, nowMs);
     this.saveTargets();
   }
 
-  /** See `Mesh.forget`. */
+  /** Removes configured peers, and announces that the absent ones have left. */
   forget(texts: readonly string[], nowMs: number): void {
     for (const peer of this.dialer.forget(texts, nowMs)) this.#dismiss(peer, 'left');
     this.saveTargets();
   }
 
-  /** See `Mesh.removePeer`. */
+  /** Marks an absent peer as removed. Returns true if the peer was a known neighbour. */
   remove(peer: PeerName, nowMs: number): boolean {
     if (this.#modules.topology.peers.has(peer)) return false;
-    const wasCalled = this.dialer.knows(peer);
+    const wasKnown = this.dialer.knows(peer);
     this.#dismiss(peer, 'removed');
     this.dialer.refresh(nowMs);
     this.saveTargets();
-    return wasCalled;
+    return wasKnown;
   }
 
-  /** Whether a full router should accept the peer: it has few links, or none that lead to us. */
+  /**
+   * Returns true if the peer should be accepted despite the connection limit, for example because
+   * it has few links or no route to this router.
+   */
   needsLink(name: PeerName, uid: bigint): boolean {
     const { topology, canReach, chosen } = this.#modules;
     const entry = topology.peers.get(name);
-    // After a restart the links in the table are those of the last run.
+    // A different UID means that the peer has restarted, so its links in the table are stale.
     if (entry === undefined || entry.uid !== uid || !canReach(name)) return true;
     const others = entry.connections.size - (entry.connections.has(this.#self) ? 1 : 0);
     return chosen.isNeedy(name, others, topology.peers);
@@ -119,21 +122,21 @@ export class Neighbours {
     if (isAdmitted(session) && !reason.byUs) {
       this.#modules.chosen.noteEnded(session.introduction.name, nowMs);
     }
-    const there = connection.introduction?.name ?? null;
-    const peer = there === this.#self ? null : there;
+    const remoteName = connection.introduction?.name ?? null;
+    const peer = remoteName === this.#self ? null : remoteName;
     if (outbound) this.dialer.handleEnded(target, reason, peer, nowMs, remoteAddr);
     else if (isAdmitted(session)) this.dialer.refresh(nowMs);
   }
 
-  /** Workloads exchange frames with others at the peer. */
+  /** Records that local workloads are exchanging frames with workloads on the peer. */
   noteTraffic(peer: PeerName, nowMs: number): void {
     if (this.#modules.chosen.noteTraffic(peer, nowMs)) this.dialer.refresh(nowMs);
   }
 
-  /** The peer has left the topology. */
+  /** Handles a peer that has left the topology. */
   handleGone(peer: PeerName, nowMs: number): void {
     this.#modules.chosen.forget(peer);
-    // A former neighbour that gossip no longer mentions is called from now on.
+    // Start dialling the peer if it is a former neighbour.
     this.dialer.refreshSoon(nowMs);
   }
 
@@ -141,7 +144,7 @@ export class Neighbours {
     return earliest(this.dialer.nextTimeout(), this.#modules.chosen.nextTimeout());
   }
 
-  /** Ends connections that neither end needs, when it is time for that. */
+  /** Closes connections that neither end needs, if a review is due. */
   review(nowMs: number): void {
     const { chosen, sessions, topology, count } = this.#modules;
     if (nowMs < (chosen.nextTimeout()?.atMs ?? Infinity)) return;
@@ -153,7 +156,7 @@ export class Neighbours {
       count('links-unused');
       sessions.close(session, UNUSED, nowMs);
     }
-    // The choice changes with time, so the dialer looks again.
+    // The set of chosen peers changes over time, so refresh the dial targets.
     if (topology.peers.size > chosen.eager) this.dialer.refresh(nowMs);
   }
 
@@ -166,12 +169,14 @@ export class Neighbours {
     });
   }
 
-  /** From time to time: once for a whole mesh that joins. */
+  /**
+   * Saves the known neighbours if they have changed. This is called periodically to batch writes.
+   */
   saveNeighbours(): void {
     if (this.#targetsKey() !== this.#savedTargets) this.saveTargets();
   }
 
-  /** Changes when a neighbour joins, moves or is removed. */
+  /** Returns a fingerprint of the known neighbours and configured peers, for detecting changes. */
   #targetsKey(): string {
     const neighbours = this.dialer.knownPeers().map(({ name, address }) => `${name} ${address}`);
     return [...neighbours.sort(), ...this.dialer.directTexts()].join();

@@ -1,8 +1,8 @@
 /**
- * Runs the overlays of each connection side by side and chooses the one to use
+ * Runs a connection's overlays in parallel and selects the one to use
  * (docs/reference/wire-protocol.md 9). All overlays that both ends support are prepared and
- * confirmed together. The connection is established as soon as one of them is, and ends when the
- * last one has failed. Overlays that carry only some of the frames count for neither.
+ * confirmed together. The connection is established as soon as one overlay works, and closes when
+ * all have failed. Partial overlays, which carry only some frames, are ignored for both decisions.
  *
  *   commonOverlays -> prepare -> confirm -> (established | failed)* -> stop
  *
@@ -21,7 +21,9 @@ import {
   type PairKey,
 } from './overlay.js';
 
-/** Old-style messages use the sub-tag as the message's tag; only these tags are free for it. */
+/**
+ * The sub-tags that are valid in old-style messages, where the sub-tag is sent as the message tag.
+ */
 const OLD_STYLE_TAGS: ReadonlySet<number> = new Set([1, 2, 3]);
 
 export type OverlaySwitchAction =
@@ -31,88 +33,89 @@ export type OverlaySwitchAction =
       readonly tag: number;
       readonly payload: Uint8Array;
     }
-  /** The first overlay works, or works again after `held`. */
+  /** An overlay has started working, either for the first time or after `held`. */
   | { readonly type: 'established'; readonly connId: number; readonly overlay: string }
-  /** None works in both directions at present; they go on trying. */
+  /** No overlay currently works in both directions. The overlays keep retrying. */
   | { readonly type: 'held'; readonly connId: number; readonly reason: string }
-  /** Frames take another overlay than before. */
+  /** Traffic has moved to a different overlay. */
   | {
       readonly type: 'switched';
       readonly connId: number;
       readonly overlay: string;
-      /** Why not a better one; null: there is none. */
+      /** Why the preferred overlay is not in use, or null if it is. */
       readonly fault: string | null;
     }
-  /** No overlay is left; the connection must end with this reason. */
+  /** All overlays have failed, and the connection must be closed with this reason. */
   | {
       readonly type: 'exhausted';
       readonly connId: number;
       readonly code: string;
       readonly reason: string;
     }
-  /** All overlays can open what is sealed with the key of this epoch. */
+  /** All overlays are ready to decrypt with this epoch's key. */
   | { readonly type: 'key-ready'; readonly connId: number; readonly epoch: number }
-  /** See `OverlayEvent`. */
+  /** The neighbour has reported this host's observed address (see `OverlayEvent`). */
   | Extract<OverlayEvent, { type: 'seen' }>
   | PeerEvent;
 
-/** About a peer that need not be a neighbour; passed on as it came. */
+/** An overlay event about a peer that is not necessarily a neighbour. It is forwarded unchanged. */
 export type PeerEvent = Extract<
   OverlayEvent,
   { type: 'active' | 'pair-wanted' | 'pair-too-big' | 'branches-wanted' }
 >;
 
-/** The overlay in use, for status pages. */
+/** The overlay that a connection is using, for status output. */
 export interface OverlayChoice {
   readonly overlay: string;
-  /** Why this one was chosen; a sentence. */
+  /** A sentence that explains why this overlay was chosen. */
   readonly reason: string;
-  /** Why it is not the best one that we offer; null: it is. */
+  /** Why the preferred overlay is not in use, or null if it is. */
   readonly fault: string | null;
   readonly attributes: OverlayAttributes;
 }
 
 /**
- * Rate limit for overlay control messages of one peer: a burst, then one per 10 ms. A path MTU
- * search, the busiest legitimate use, needs about ten a second. Each message is forwarded to the
- * data plane's thread, and no peer may fill its queue.
+ * Per-peer rate limit for overlay control messages: this burst size, then one message per 10 ms.
+ * Path MTU discovery, the busiest legitimate use, needs about ten per second. The limit stops a
+ * peer from filling the data plane thread's queue.
  */
 export const CONTROL_BURST = 256;
 const CONTROL_INTERVAL_MS = 10;
-/** The longest that any overlay knows has 66 bytes. */
+/** Maximum size of an overlay control message. The longest valid message is 66 bytes. */
 export const MAX_CONTROL_BYTES = 1024;
 
 interface Candidate {
   readonly overlay: Overlay;
-  /** `held`: it has been established, or might be, and goes on trying. */
+  /** The overlay's state. `held` means that it is not working at the moment but keeps retrying. */
   state: 'prepared' | 'established' | 'held' | 'failed';
-  /** Why it is held or has failed. */
+  /** Why the overlay is held or has failed. */
   fault: string;
   attributes: OverlayAttributes;
-  /** It has not answered `renewKey` yet. */
+  /** Whether the overlay has yet to acknowledge `renewKey`. */
   awaitsKey: boolean;
 }
 
-interface Switched {
+interface ConnectionOverlays {
   readonly connId: number;
-  /** In the order of our own list; the index is the `forwarderIndex` of control messages. */
+  /** The common overlays in local preference order. Control messages refer to them by index. */
   readonly candidates: readonly Candidate[];
   readonly oldStyle: boolean;
   readonly controlBudget: TokenBucket;
-  /** Datagrams are sealed. */
+  /** Whether datagrams are encrypted. */
   readonly hasKey: boolean;
-  /** Of the key that overlays are being given; null: none. */
+  /** The epoch of the key being installed in the overlays, or null if no rekey is in progress. */
   newEpoch: number | null;
   established: boolean;
   exhausted: boolean;
-  /** The overlay that frames took last; null: none so far. */
+  /** The name of the most recently used overlay, or null if none has been used. */
   used: string | null;
 }
 
 /**
- * The overlays that both ends support, in our order. In the original each end numbers them by its
- * own list, so all routers must use the same order, `fastdp sleeve` (C1).
- * @param theirs null if the peer announced none: it uses sleeve then.
+ * Returns the overlays that both ends support, in local preference order. In Weave Net 2 each end
+ * numbers overlays by its own list, so all routers must use the order `fastdp sleeve`
+ * (wire-protocol.md C1).
+ * @param theirs The peer's overlays, or null if it announced none, which implies sleeve.
  */
 export function commonOverlays(
   ours: readonly string[],
@@ -124,9 +127,12 @@ export function commonOverlays(
 
 export class OverlaySwitch {
   readonly #overlays: readonly Overlay[];
-  /** By connection id. BOUNDED by the admitted connections. */
-  readonly #connections = new Map<number, Switched>();
-  /** BOUNDED by the events of one call to an overlay: the owner polls after every input. */
+  /** Overlay state by connection ID. BOUNDED by the number of admitted connections. */
+  readonly #connections = new Map<number, ConnectionOverlays>();
+  /**
+   * Actions not yet polled. BOUNDED by the events of one overlay call, because the owner polls
+   * after every input.
+   */
   readonly #actions: OverlaySwitchAction[] = [];
   readonly #onPending: () => void;
   readonly #counters = {
@@ -141,7 +147,10 @@ export class OverlaySwitch {
     'overlay-failed': 0,
   };
 
-  /** @param modules.onPending called after an event of an overlay: `pollAction` has new results. */
+  /**
+   * Subscribes to the overlays' events. `onPending` is called whenever `pollAction` may have new
+   * results.
+   */
   constructor(modules: { readonly overlays: readonly Overlay[]; readonly onPending: () => void }) {
     this.#overlays = modules.overlays;
     this.#onPending = modules.onPending;
@@ -153,12 +162,12 @@ export class OverlaySwitch {
     }
   }
 
-  /** The overlays that we announce, best first. */
+  /** Names of the overlays that this router announces, in order of preference. */
   get names(): readonly string[] {
     return this.#overlays.map((overlay) => overlay.name);
   }
 
-  /** By stable name. */
+  /** Event counters, keyed by stable name. */
   get counters(): Readonly<Record<string, number>> {
     return this.#counters;
   }
@@ -167,7 +176,10 @@ export class OverlaySwitch {
     return this.#actions.shift() ?? null;
   }
 
-  /** @param theirs the overlays that the peer announced; null: none, use old-style messages. */
+  /**
+   * Prepares every common overlay for a new connection.
+   * @param theirs The overlays that the peer announced, or null if it uses old-style messages.
+   */
   prepare(peering: OverlayPeering, theirs: readonly string[] | null): void {
     const common = commonOverlays(this.names, theirs);
     const candidates = common.map(
@@ -192,7 +204,7 @@ export class OverlaySwitch {
       used: null,
     });
     for (const { overlay } of candidates) {
-      // Each overlay gets its own copy of the key, because each wipes it when it ends.
+      // Each overlay gets its own copy of the key, because overlays wipe their key when they stop.
       overlay.prepare({ ...peering, sessionKey: peering.sessionKey?.slice() ?? null });
     }
   }
@@ -204,9 +216,9 @@ export class OverlaySwitch {
   }
 
   /**
-   * Forwards a message with tag 1, 2, 3 or 7 to its overlay. If overlays were announced, the tag
-   * has no meaning (C3). A message for an unknown overlay is counted and ignored; the original
-   * crashes (C2).
+   * Forwards a message with tag 1, 2, 3 or 7 to its overlay. If overlays were announced, the tag is
+   * ignored (wire-protocol.md C3). A message for an unknown overlay, which would crash Weave Net 2,
+   * is counted and dropped (C2).
    */
   handleControl(connId: number, tag: number, payload: Uint8Array, nowMs: number): void {
     const connection = this.#connections.get(connId);
@@ -227,7 +239,10 @@ export class OverlaySwitch {
     else candidate.overlay.handleControl(connId, message.subTag, message.data);
   }
 
-  /** `key-ready` follows. @param key of the session; secret, copied */
+  /**
+   * Gives a copy of a new session key to each overlay. A `key-ready` action follows once all have
+   * installed it.
+   */
   renewKey(connId: number, epoch: number, key: Uint8Array): void {
     const connection = this.#connections.get(connId);
     if (connection === undefined) return;
@@ -242,7 +257,7 @@ export class OverlaySwitch {
     this.#noteKeys(connection);
   }
 
-  /** The other end can open what is sealed with the new key. */
+  /** Switches the overlays to encrypting with the new key, once the peer can decrypt with it. */
   useNewKey(connId: number): void {
     const { hasKey = false, candidates = [] } = this.#connections.get(connId) ?? {};
     for (const { overlay, state } of candidates) {
@@ -279,17 +294,17 @@ export class OverlaySwitch {
     for (const overlay of this.#overlays) overlay.forgetPeer(peer);
   }
 
-  /** The overlay in use; null for unknown connections. */
+  /** Returns the overlay in use, or null if the connection is unknown or has no usable overlay. */
   choice(connId: number): OverlayChoice | null {
     const connection = this.#connections.get(connId);
     if (connection === undefined) return null;
-    const inUse = chosen(connection.candidates);
+    const inUse = selectOverlay(connection.candidates);
     if (inUse === undefined) return null;
     return {
       overlay: inUse.overlay.name,
-      reason: explain(connection, inUse),
-      fault: this.#faultOf(connection, inUse),
-      attributes: { ...inUse.attributes, ...aboutLanes(connection.candidates) },
+      reason: explainChoice(connection, inUse),
+      fault: this.#fallbackReason(connection, inUse),
+      attributes: { ...inUse.attributes, ...laneAttributes(connection.candidates) },
     };
   }
 
@@ -301,7 +316,7 @@ export class OverlaySwitch {
     const connection = this.#connections.get(event.connId);
     const index = connection?.candidates.findIndex((other) => other.overlay === overlay) ?? -1;
     const candidate = connection?.candidates[index];
-    // Events of another thread may still arrive after the end of the connection.
+    // Events from the data plane thread may still arrive after the connection has closed.
     if (connection === undefined || candidate === undefined || candidate.state === 'failed') return;
     switch (event.type) {
       case 'established':
@@ -335,7 +350,11 @@ export class OverlaySwitch {
     this.#noteSwitch(connection);
   }
 
-  #sharePathMtu({ connId, candidates }: Switched, from: Candidate, pathMtu?: number): void {
+  #sharePathMtu(
+    { connId, candidates }: ConnectionOverlays,
+    from: Candidate,
+    pathMtu?: number,
+  ): void {
     if (pathMtu === undefined) return;
     for (const candidate of candidates) {
       if (candidate !== from && candidate.state !== 'failed') {
@@ -344,7 +363,7 @@ export class OverlaySwitch {
     }
   }
 
-  #noteKeys(connection: Switched): void {
+  #noteKeys(connection: ConnectionOverlays): void {
     const { connId, newEpoch: epoch, candidates } = connection;
     const isAwaited = candidates.some(({ state, awaitsKey }) => state !== 'failed' && awaitsKey);
     if (epoch === null || isAwaited) return;
@@ -352,27 +371,27 @@ export class OverlaySwitch {
     this.#actions.push({ type: 'key-ready', connId, epoch });
   }
 
-  #noteSwitch(connection: Switched): void {
-    const inUse = chosen(connection.candidates);
+  #noteSwitch(connection: ConnectionOverlays): void {
+    const inUse = selectOverlay(connection.candidates);
     if (inUse?.state !== 'established' || inUse.overlay.name === connection.used) return;
     const isFirst = connection.used === null;
     connection.used = inUse.overlay.name;
     if (isFirst) return;
     this.#counters['overlay-switched']++;
-    const fault = this.#faultOf(connection, inUse);
+    const fault = this.#fallbackReason(connection, inUse);
     const { connId } = connection;
     this.#actions.push({ type: 'switched', connId, overlay: inUse.overlay.name, fault });
   }
 
-  #faultOf({ candidates }: Switched, inUse: Candidate): string | null {
+  #fallbackReason({ candidates }: ConnectionOverlays, inUse: Candidate): string | null {
     const best = this.#overlays[0] as Overlay;
     if (inUse.overlay === best) return null;
     const candidate = candidates.find(({ overlay }) => overlay === best);
-    if (candidate === undefined) return 'the other end does not offer it';
-    return candidate.fault || 'no heartbeat so far';
+    if (candidate === undefined) return 'the peer does not support it';
+    return candidate.fault || 'no heartbeat received yet';
   }
 
-  #establish(connection: Switched, candidate: Candidate): void {
+  #establish(connection: ConnectionOverlays, candidate: Candidate): void {
     candidate.state = 'established';
     if (connection.established || candidate.overlay.isPartial === true) return;
     connection.established = true;
@@ -381,7 +400,7 @@ export class OverlaySwitch {
     this.#actions.push({ type: 'established', connId, overlay: candidate.overlay.name });
   }
 
-  #hold(connection: Switched, candidate: Candidate, reason: string): void {
+  #hold(connection: ConnectionOverlays, candidate: Candidate, reason: string): void {
     candidate.state = 'held';
     candidate.fault = reason;
     this.#counters['overlay-held']++;
@@ -392,7 +411,7 @@ export class OverlaySwitch {
     this.#actions.push({ type: 'held', connId: connection.connId, reason });
   }
 
-  #fail(connection: Switched, candidate: Candidate, code: string, reason: string): void {
+  #fail(connection: ConnectionOverlays, candidate: Candidate, code: string, reason: string): void {
     candidate.state = 'failed';
     candidate.fault = reason;
     this.#counters['overlay-failed']++;
@@ -405,7 +424,7 @@ export class OverlaySwitch {
     this.#actions.push({ type: 'exhausted', connId: connection.connId, code, reason });
   }
 
-  #send(connection: Switched, index: number, subTag: number, data: Uint8Array): void {
+  #send(connection: ConnectionOverlays, index: number, subTag: number, data: Uint8Array): void {
     const { connId, oldStyle } = connection;
     if (oldStyle && !OLD_STYLE_TAGS.has(subTag)) {
       this.#counters['overlay-control-not-sendable']++;
@@ -416,8 +435,10 @@ export class OverlaySwitch {
   }
 }
 
-/** The first established one in list order, else the first that may become it. */
-function chosen(all: readonly Candidate[]): Candidate | undefined {
+/**
+ * Returns the first established overlay, or else the first overlay that could still be established.
+ */
+function selectOverlay(all: readonly Candidate[]): Candidate | undefined {
   const candidates = all.filter(({ overlay }) => overlay.isLane !== true);
   return (
     candidates.find(({ state }) => state === 'established') ??
@@ -426,8 +447,8 @@ function chosen(all: readonly Candidate[]): Candidate | undefined {
   );
 }
 
-/** How many work, and the names of those whose datagrams don't arrive. */
-function aboutLanes(candidates: readonly Candidate[]): OverlayAttributes {
+/** Returns status attributes with the number of working lanes and the names of blocked lanes. */
+function laneAttributes(candidates: readonly Candidate[]): OverlayAttributes {
   const namesOf = (wanted: Candidate['state']): string[] =>
     candidates.flatMap(({ overlay, state }) =>
       overlay.isLane === true && state === wanted ? overlay.name : [],
@@ -436,11 +457,11 @@ function aboutLanes(candidates: readonly Candidate[]): OverlayAttributes {
   return { ...(lanes > 0 && { lanes }), ...(blocked !== '' && { blocked }) };
 }
 
-function explain(connection: Switched, inUse: Candidate): string {
+function explainChoice(connection: ConnectionOverlays, inUse: Candidate): string {
   const name = inUse.overlay.name;
   const faults = connection.candidates.flatMap(({ overlay, state, fault }) => {
     if (state === 'failed') return [`${overlay.name} failed: ${fault}`];
-    return state === 'held' ? [`${overlay.name} does not work at present: ${fault}`] : [];
+    return state === 'held' ? [`${overlay.name} is currently not working: ${fault}`] : [];
   });
   const suffix = faults.length === 0 ? '' : ` (${faults.join('; ')})`;
   if (inUse.state !== 'established') {
@@ -456,5 +477,5 @@ function explain(connection: Switched, inUse: Candidate): string {
   if (connection.oldStyle) return `${name} works; the peer announces no other overlay${suffix}.`;
   if (connection.candidates.length === 1)
     return `${name} is the only overlay that both ends support.`;
-  return `${name} is the best overlay that works${suffix}.`;
+  return `${name} is the best working overlay${suffix}.`;
 }

@@ -1,98 +1,111 @@
 /**
- * The interface between the mesh and a data path. fastdp implements it; the mesh knows nothing
- * about the sockets, devices and threads behind it. All arguments can be structured-cloned, since
- * the data path may run on another thread. Calls never throw and never block; results arrive as
- * `OverlayEvent`.
+ * The interface between the mesh and a data path such as fastdp. The mesh knows nothing about the
+ * data path's sockets, devices or threads. All arguments must be structured-cloneable, because the
+ * data path may run on another thread. Methods never throw or block, and results arrive as
+ * `OverlayEvent`s.
  */
 import type { Endpoint } from '../core/ip.js';
 import type { PeerName } from '../core/peer-name.js';
 
-/** The overlay of peers that announce none. */
+/** The overlay assumed for peers that do not announce any. */
 export const OLD_STYLE_OVERLAY = 'sleeve';
 
 /**
- * How datagrams are encrypted. The original supports `nacl` only. `none` means plaintext: there is
- * no password, or both ends trust the network between them.
+ * The cipher for datagrams. Weave Net 2 only supports `nacl`. `none` means plaintext, which is used
+ * when there is no password or both ends are in trusted subnets.
  */
 export type DataCipher = 'none' | 'nacl' | 'aes-256-gcm' | 'aegis-256';
 
-/** The properties of an admitted TCP connection that overlays need. They never change. */
+/** The immutable properties of an admitted connection that overlays need. */
 export interface OverlayPeering {
-  /** Local id of the connection, unique in this process, never reused. */
+  /** A local connection ID that is unique within this process and never reused. */
   readonly connId: number;
   readonly localPeer: PeerName;
   readonly remotePeer: PeerName;
-  /** XOR of both ends' connection ids; authenticates heartbeats. */
+  /** The XOR of both ends' connection IDs, which authenticates heartbeats. */
   readonly connectionUid: bigint;
-  /** We opened the TCP connection. Part of the nonces. */
+  /** Whether this router opened the TCP connection. This flag is part of the nonces. */
   readonly outbound: boolean;
   /**
-   * Address of our end of the TCP connection, from which datagrams leave; empty: there is none, and
-   * the kernel chooses.
+   * The local address of the TCP connection, used as the source of datagrams. If empty, the kernel
+   * chooses.
    */
   readonly localIp: string;
   readonly remoteIp: string;
-  /** The peer's UDP port; null for inbound connections, which learn it from a heartbeat. */
+  /**
+   * The peer's UDP port, or null for inbound connections, which learn the port from a heartbeat.
+   */
   readonly remotePort: number | null;
-  /** Where else the peer may be, in both families: all are asked until one answers. */
+  /** The peer's alternative IPv4 and IPv6 endpoints, which are all probed until one responds. */
   readonly others?: readonly Endpoint[];
-  /** There is no TCP connection. */
+  /** Whether this is a hole-punched link, which has no TCP connection. */
   readonly isDirect?: boolean;
   /** The cipher that both ends agreed on. */
   readonly cipher: DataCipher;
   /**
-   * The other end is also a TypeScript router and accepts frames without a final transport
-   * checksum. Default: false. Always true with ciphers that original routers do not support.
+   * Whether the peer is a v3 peer that accepts frames with partial transport checksums. Defaults to
+   * false. Always true for ciphers that Weave Net 2 does not support.
    */
   readonly openChecksums?: boolean;
   /**
-   * Frames are in the clear because of the network in which the other end is: they must go to no
-   * other address, whoever sends heartbeats from there. Default: false.
+   * Whether datagrams must only go to `remoteIp`, even if heartbeats arrive from elsewhere. This is
+   * set when encryption is off because the peer is in a trusted subnet. Defaults to false.
    */
   readonly isPinned?: boolean;
-  /** 32 bytes, of epoch 1; null if and only if the cipher is `none`. Secret. */
+  /** The secret 32-byte key for epoch 1. It is null if and only if the cipher is `none`. */
   readonly sessionKey: Uint8Array | null;
 }
 
-/** Forwarding tables computed from the topology; they replace the previous ones completely. */
+/**
+ * Forwarding tables computed from the topology. Each update replaces the previous tables
+ * completely.
+ */
 export interface ForwardingTables {
   /** All peers in the topology. Frames from or to other peers are dropped. */
   readonly peers: ReadonlySet<PeerName>;
-  /** Strict routes: destination peer → next hop. No entry for this router. */
+  /** The next hop for each destination peer, over established links. This router has no entry. */
   readonly unicast: ReadonlyMap<PeerName, PeerName>;
   /**
-   * Peers to which frames go without a relay, whatever `unicast` says; none if it is absent.
-   * Broadcasts and multicast streams keep the way of the topology, which doesn't have these links.
+   * Peers that receive unicast frames directly, overriding `unicast`. Broadcast and multicast
+   * traffic still follows the topology, which does not include these links.
    */
   readonly direct?: ReadonlySet<PeerName>;
-  /** Strict routes: original source peer → neighbours to which we forward its broadcasts. */
+  /**
+   * For each source peer, the neighbours to which its broadcasts are forwarded over established
+   * links.
+   */
   readonly broadcast: ReadonlyMap<PeerName, readonly PeerName[]>;
-  /** Peers that may be named in VXLAN headers, ourselves included; none if it is absent. */
+  /** The short IDs that may appear in VXLAN headers, by peer, including this router. */
   readonly shortIds?: ReadonlyMap<PeerName, number>;
-  /** Peers behind relays, to which frames of this host never go unsealed; none if it is absent. */
+  /** Relayed peers to which this host must only send end-to-end encrypted frames. */
   readonly sealed?: ReadonlySet<PeerName>;
 }
 
-/** What two hosts have agreed on to seal the frames that others relay between them. */
+/** The end-to-end key with which two hosts encrypt frames that other peers relay. */
 export interface PairKey {
   readonly cipher: Exclude<DataCipher, 'none' | 'nacl'>;
-  /** 32 bytes. Secret; copied. */
+  /** The secret 32-byte key. The overlay copies it. */
   readonly key: Uint8Array;
-  /** 0 to 255: names the key in frames. */
+  /** A number from 0 to 255 that identifies the key in frames. */
   readonly epoch: number;
-  /** The other end has the key, so frames may be sealed with it. Else its first frame shows it. */
+  /**
+   * Whether the peer is known to have the key. If not, the key is used for sending only after the
+   * peer has sent a frame with it.
+   */
   readonly isReady: boolean;
 }
 
-/** Shown in status after the overlay's name; keys sorted when printed. */
+/** Attributes shown after the overlay's name in status output, sorted by key. */
 export type OverlayAttributes = Readonly<Record<string, string | number | boolean>>;
 
 export type OverlayEvent =
-  /** The peer acknowledged our heartbeat, so both directions work, for the first time or again. */
+  /** The peer has acknowledged a heartbeat, so the overlay now works in both directions. */
   | { readonly type: 'established'; readonly connId: number }
-  /** The overlay does not work at present and goes on trying; others are to be used meanwhile. */
+  /**
+   * The overlay is not working but keeps retrying. Other overlays should be used in the meantime.
+   */
   | { readonly type: 'held'; readonly connId: number; readonly reason: string }
-  /** Send this to the peer's overlay over TCP. */
+  /** A control message to send to the peer's overlay over TCP. */
   | {
       readonly type: 'control';
       readonly connId: number;
@@ -103,14 +116,20 @@ export type OverlayEvent =
       readonly type: 'attributes';
       readonly connId: number;
       readonly attributes: OverlayAttributes;
-      /** Largest IP packet that reaches the neighbour, if the overlay has found out. */
+      /** The path MTU to the neighbour, if the overlay has discovered it. */
       readonly pathMtu?: number;
     }
-  /** Answers `renewKey`: what the neighbour seals with the key of this epoch can be opened. */
+  /** Acknowledges `renewKey`: the overlay can now decrypt with this epoch's key. */
   | { readonly type: 'key-ready'; readonly connId: number; readonly epoch: number }
-  /** Packets, or large ones, may no longer reach the neighbour; for overlays with `testPath`. */
+  /**
+   * The path to the neighbour may be down or its MTU may have shrunk. Triggers `testPath` on the
+   * overlays.
+   */
   | { readonly type: 'path-in-doubt'; readonly connId: number }
-  /** The overlay cannot be used for this connection. `code` is stable, `reason` is for people. */
+  /**
+   * The overlay cannot be used for this connection. `code` is stable, and `reason` is
+   * human-readable.
+   */
   | {
       readonly type: 'failed';
       readonly connId: number;
@@ -118,17 +137,20 @@ export type OverlayEvent =
       readonly reason: string;
     }
   /**
-   * Workloads here exchange frames with others at this peer, directly or through others. Repeated
-   * every ACTIVE_INTERVAL_MS while they do.
+   * Local workloads are exchanging frames with this peer, directly or through relays. The event
+   * repeats every ACTIVE_INTERVAL_MS while traffic continues.
    */
   | { readonly type: 'active'; readonly peer: PeerName }
-  /** Frames to or from this peer need a key. Repeated every second while they do. */
+  /**
+   * Frames to or from this peer need an end-to-end key. The event repeats every second until there
+   * is one.
+   */
   | { readonly type: 'pair-wanted'; readonly peer: PeerName }
-  /** Where the neighbour gets our datagrams from, as it says. */
+  /** The neighbour has reported the source address that it observes on our datagrams. */
   | { readonly type: 'seen'; readonly connId: number; readonly endpoint: Endpoint }
-  /** For streams that we relay: `setBranches` is to follow. */
+  /** Requests a `setBranches` call, for relaying multicast streams from this source. */
   | { readonly type: 'branches-wanted'; readonly source: PeerName }
-  /** A sealed frame that we relay is too large for its next hop, which takes packets of `mtu`. */
+  /** An encrypted frame that this router is relaying exceeds the next hop's MTU. */
   | {
       readonly type: 'pair-too-big';
       readonly source: PeerName;
@@ -139,44 +161,49 @@ export type OverlayEvent =
 export const ACTIVE_INTERVAL_MS = 30_000;
 
 export interface Overlay {
-  /** Its name in the `Overlays` feature, e.g. `sleeve`. */
+  /** The overlay's name in the `Overlays` feature, such as `sleeve`. */
   readonly name: string;
-  /** It leaves some frames to the other overlays of the connection, which needs one of them. */
+  /**
+   * Whether the overlay carries only some frames, so that the connection also needs a full overlay.
+   */
   readonly isPartial?: boolean;
-  /** Partial, and it takes a share of another overlay's flows instead of replacing it. */
+  /** Whether this is a partial overlay that carries a share of another overlay's flows. */
   readonly isLane?: boolean;
   /** Creates state for the connection. Datagrams from the peer are still ignored. */
   prepare(peering: OverlayPeering): void;
-  /** The connection is in the topology: heartbeats may start. */
+  /** Signals that the connection is in the topology, so heartbeats may start. */
   confirm(connId: number): void;
-  /** A control message from the peer's overlay arrived over TCP. Its content is untrusted. */
+  /** Handles a control message that the peer's overlay sent over TCP. The content is untrusted. */
   handleControl(connId: number, subTag: number, data: Uint8Array): void;
   /**
-   * The neighbour will seal with this key soon (peer/rekeying.ts). `key-ready` must follow.
-   * Without this method an overlay has no keys.
-   * @param key 32 bytes; the overlay wipes it.
+   * Installs a key that the neighbour will start encrypting with soon (peer/rekeying.ts). The
+   * overlay must respond with `key-ready`. Overlays without encryption omit this method.
+   * @param key The 32-byte key, which the overlay must wipe after use.
    */
   renewKey?(connId: number, epoch: number, key: Uint8Array): void;
-  /** The neighbour can open what is sealed with the key given last: seal with it from now on. */
+  /**
+   * Starts encrypting with the most recently installed key, which the neighbour can now decrypt
+   * with.
+   */
   useNewKey?(connId: number): void;
-  /** The connection ended. Unknown ids are ignored. */
+  /** Discards the state of a closed connection. Unknown IDs are ignored. */
   stop(connId: number): void;
-  /** To find out at once whether large packets still reach the neighbour. */
+  /** Immediately probes whether large packets still reach the neighbour. */
   testPath?(connId: number): void;
-  /** What another overlay has found out about the way to the neighbour, in bytes of IP packet. */
+  /** Passes on the path MTU that another overlay has discovered for this neighbour. */
   setPathMtu?(connId: number, pathMtu: number): void;
   setForwarding(tables: ForwardingTables): void;
-  /** For frames that others relay to and from the peer. */
+  /** Installs the end-to-end key for relayed frames to and from the peer. */
   setPairKey?(peer: PeerName, key: PairKey): void;
-  /** The largest packet that relays can bring to the peer, until the next key. */
+  /** Sets the MTU of the relayed path to the peer. It applies until the next key is installed. */
   setPairMtu?(peer: PeerName, mtu: number): void;
   /**
-   * Peers that get the source's broadcasts through us, and by which neighbour. Valid until the next
-   * forwarding tables.
+   * Sets the next hop for each peer that receives the source's broadcasts through this router. The
+   * mapping is valid until the forwarding tables change.
    */
   setBranches?(source: PeerName, branches: ReadonlyMap<PeerName, PeerName>): void;
-  /** The peer was removed from the topology: forget its MAC addresses. */
+  /** Forgets the MAC addresses of a peer that has been removed from the topology. */
   forgetPeer(peer: PeerName): void;
-  /** Receives all events. Set once, before the first call. */
+  /** The callback for all events. It is set once, before any method is called. */
   onEvent: (event: OverlayEvent) => void;
 }

@@ -1,4 +1,4 @@
-/** Gossip over the sessions: reads what neighbours send, and writes what is pending for them. */
+/** Connects the gossip layer to sessions: decodes received gossip and sends queued gossip. */
 import { DecodeError, errorText, ProtocolError } from '../core/errors.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import type { RateLimitedLog } from '../core/rate-limited-log.js';
@@ -19,8 +19,10 @@ import type { Session } from './peer/session-table.js';
 import type { Sessions } from './sessions.js';
 import { TOPOLOGY_CHANNEL } from './topology/topology-channel.js';
 
-/** Every router understands these, and writes what it sends on them itself. */
-const OWN_WORDS: ReadonlySet<string> = new Set([TOPOLOGY_CHANNEL, DIGESTS_CHANNEL]);
+/**
+ * Channels that neighbours never relay blindly, so an invalid message is the neighbour's own fault.
+ */
+const UNRELAYED_CHANNELS: ReadonlySet<string> = new Set([TOPOLOGY_CHANNEL, DIGESTS_CHANNEL]);
 
 export interface SessionGossipModules {
   readonly self: PeerName;
@@ -28,7 +30,7 @@ export interface SessionGossipModules {
   readonly sessions: Sessions;
   readonly counters: MeshCounters;
   readonly log: RateLimitedLog;
-  /** There are messages to send. */
+  /** Called when there are messages to send. */
   readonly onPending: () => void;
 }
 
@@ -39,7 +41,10 @@ export class SessionGossip {
     this.#modules = modules;
   }
 
-  /** For a component that sends at any time, not only during inputs of the mesh. */
+  /**
+   * Registers a channel that may send at any time. The returned sender wakes the runner after each
+   * message.
+   */
   register(channel: AnyChannel): GossipSender {
     const { gossip, onPending } = this.#modules;
     const sender = gossip.register(channel);
@@ -64,7 +69,7 @@ export class SessionGossip {
     const { connId } = session;
     try {
       const message = decodeGossip(tag, payload);
-      // Gossip is always the neighbour's own, whatever it says.
+      // Plain gossip always comes from the neighbour itself, so ignore the source that it claims.
       const source = (message.kind === 'gossip' && session.introduction?.name) || message.source;
       this.#modules.gossip.handleMessage(connId, { ...message, source }, nowMs);
     } catch (error) {
@@ -73,8 +78,9 @@ export class SessionGossip {
   }
 
   /**
-   * @param message null: it can't even be decoded
-   * @throws {unknown} the error, if it is a fault of ours
+   * Handles an invalid gossip message by dropping it or closing the session.
+   * @param message The message, or null if its envelope could not be decoded.
+   * @throws {unknown} The given error, if it is an internal error rather than bad input.
    */
   handleInvalid(
     connId: number,
@@ -87,12 +93,15 @@ export class SessionGossip {
     const session = sessions.table.get(connId);
     if (session === undefined) return;
     counters.add('gossip-failed');
-    if (message === null || (message.kind === 'gossip' && OWN_WORDS.has(message.channel))) {
+    if (
+      message === null ||
+      (message.kind === 'gossip' && UNRELAYED_CHANNELS.has(message.channel))
+    ) {
       sessions.close(session, leaveForError(error), nowMs);
       return;
     }
-    // Routers relay channels that they don't understand, and a source can be forged. If this ended
-    // the session, any host could cut us off from our neighbours.
+    // Keep the session open. Routers relay channels that they cannot validate, so otherwise any
+    // host could disconnect us from our neighbours.
     const neighbour = session.introduction?.name;
     const from = neighbour === undefined ? '' : formatPeerName(neighbour);
     const fields = { from, channel: excerpt(message.channel), error: errorText(error) };
@@ -100,7 +109,10 @@ export class SessionGossip {
     log.warn(text, text, fields, nowMs);
   }
 
-  /** To all neighbours, whose sessions end: nothing that is pending would be sent after this. */
+  /**
+   * Sends a message to all neighbours immediately, bypassing the queues. This is used during
+   * shutdown.
+   */
   sendAtOnce(channel: string, payload: Uint8Array, nowMs: number): void {
     const { sessions, self: source } = this.#modules;
     const message = encodeGossip({ channel, source, payload });
@@ -109,7 +121,7 @@ export class SessionGossip {
     }
   }
 
-  /** Sends one pending message. @returns false if there is none, or all sockets block. */
+  /** Sends one queued message. Returns false if nothing is queued for a writable socket. */
   sendNext(nowMs: number): boolean {
     const { gossip, sessions } = this.#modules;
     for (const connId of gossip.pendingConnections()) {

@@ -1,6 +1,7 @@
 /**
- * The data path of each session: admitted sessions get their overlays, and what these report goes
- * to the session and the topology. Frames take a link only if both ends say that it works.
+ * Connects sessions to the data path. It starts overlays for admitted sessions, and passes their
+ * events to the session and the topology. A link is only used for routing when both ends report it
+ * as established.
  *
  *   open ─> established ─> topology.linkEstablished        `dataHold` delays this
  *               ▲  └─ held ─┐
@@ -21,16 +22,19 @@ export interface SessionOverlaysModules {
   readonly overlays: OverlaySwitch;
   readonly sessions: Sessions;
   readonly topology: Topology;
-  /** See `Mesh.dataHold`. */
+  /** Returns the reason why traffic must be held, or null (see `Mesh.dataHold`). */
   readonly dataHold: () => string | null;
-  /** A neighbour has told where it gets our datagrams from. */
+  /** Called when a neighbour reports this host's observed address. */
   readonly onSeen: (nowMs: number) => void;
 }
 
 export class SessionOverlays {
   readonly #options: Pick<MeshOptions, 'name' | 'ciphers' | 'isOwn'>;
   readonly #modules: SessionOverlaysModules;
-  /** Overlays that work, by connection, while `dataHold` has a reason. BOUNDED by the sessions. */
+  /**
+   * Working overlays whose links are held back by `dataHold`, by connection ID. BOUNDED by the
+   * number of sessions.
+   */
   readonly #withheld = new Map<number, string>();
 
   constructor(
@@ -41,7 +45,7 @@ export class SessionOverlays {
     this.#modules = modules;
   }
 
-  /** Why links that work aren't used; null also if there are none. */
+  /** Why working links are being held back, or null if none are. */
   get dataHold(): string | null {
     return this.#withheld.size === 0 ? null : this.#modules.dataHold();
   }
@@ -112,7 +116,7 @@ export class SessionOverlays {
     }
   }
 
-  /** To be called when the answer of `dataHold` may have changed. */
+  /** Establishes the held links if `dataHold` has been lifted. */
   settle(nowMs: number): void {
     if (this.#withheld.size === 0 || this.#modules.dataHold() !== null) return;
     for (const [connId, overlay] of this.#withheld) {

@@ -1,12 +1,13 @@
 /**
- * Manages the sessions with other routers, from the accepted or dialled socket to the end. It
- * admits peers and remembers why others were refused. The mesh adds admitted peers to topology,
- * gossip and overlays.
+ * Manages sessions with other routers, from the accepted or dialled socket until the close. It
+ * admits peers and remembers why connections were refused. The mesh then adds admitted peers to the
+ * topology, gossip and overlays.
  * Source: docs/reference/wire-protocol.md 3.1, 3.8 to 3.13.
  *
  *   handleAccepted ─> accept gate ─┐
  *   handleDialed ──────────────────┴─> handshake ─> members ─> onAdmitted ─> onMessage* ─> onEnded
  *                                                └> refused ───────────────────────────> onEnded
+ * /
  */
 import { toHex, wipe } from '../core/bytes.js';
 import { earliest, type Timeout } from '../core/clock.js';
@@ -39,11 +40,11 @@ import {
 } from './peer/session-table.js';
 import { isTrustedAddress } from './peer/trusted-subnets.js';
 
-/** Peers for which we remember why the last session ended. */
+/** Maximum number of peers whose last close reason is remembered. */
 const MAX_REMEMBERED_ENDS = 256;
 
-/** Reasons that do not indicate a problem, so the status does not show them. */
-const UNREMARKABLE: ReadonlySet<string> = new Set([
+/** Close codes that do not indicate a problem, and so are not shown in the status. */
+const BENIGN_CODES: ReadonlySet<string> = new Set([
   'duplicate-connection',
   'lost-by-peer',
   'connected-to-self',
@@ -55,16 +56,16 @@ const UNREMARKABLE: ReadonlySet<string> = new Set([
   'guest',
 ]);
 
-const GUEST = leaveLater('guest', 'the caller is a new host that is joining the network');
+const JOIN_CLIENT = leaveLater('guest', 'the client is a new host that is joining the network');
 
-const COPIED = leaveLater(
+const MACHINE_CLONED = leaveLater(
   'machine-copied',
   'this machine was cloned, restored from a snapshot or suspended; reconnecting with new keys',
 );
 
 const INPUT_MEMORY = leaveLater(
   'input-memory',
-  'incomplete messages take too much memory, and this connection holds the most',
+  'buffer limit for incomplete messages exceeded; closing the connection with the largest buffer',
 );
 
 export interface SessionsModules {
@@ -73,20 +74,26 @@ export interface SessionsModules {
   readonly log: RateLimitedLog;
   readonly view: SessionsView;
   readonly names: NameClaims;
-  /** Call `settle` soon. */
+  /** Asks the owner to call `admission.flush` soon. */
   readonly onPending: () => void;
-  /** Save `members.state()`. */
+  /** Asks the owner to persist `members.state()`. */
   readonly onMembersChanged: () => void;
-  /** Hosts may have been removed. */
+  /** Called when the network password changes, which may mean that hosts were removed. */
   readonly onNewPassword: (nowMs: number) => void;
-  /** Writes and closes. */
+  /** Receives socket actions: write, close and probe. */
   readonly onAction: (action: MeshAction) => void;
-  /** The peer was admitted. Messages can be sent to it after this returns. */
+  /** Called when a peer is admitted. Messages can be sent to the peer after this returns. */
   readonly onAdmitted: (session: AdmittedSession, cipher: DataCipher, nowMs: number) => void;
   readonly onMessage: (session: Session, tag: number, payload: Uint8Array, nowMs: number) => void;
-  /** See rekeying.ts: `handleKeyReady` must follow on `renew-key`. */
+  /**
+   * Receives rekey actions (see rekeying.ts). The owner must call `handleKeyReady` after
+   * `renew-key`.
+   */
   readonly onKey: (session: Session, action: KeyAction) => void;
-  /** @param superseded another session with the same peer has replaced this one */
+  /**
+   * Called when a session ends. `superseded` is true if another session with the same peer has
+   * replaced it.
+   */
   readonly onEnded: (
     session: Session,
     reason: LeaveReason,
@@ -96,14 +103,14 @@ export interface SessionsModules {
 }
 
 export class Sessions {
-  /** For readers. Only this class calls methods that change it. */
+  /** The session table. Other classes may read it but must not modify it. */
   readonly table = new SessionTable();
   readonly #options: MeshOptions;
   readonly #modules: SessionsModules;
   readonly #gate = new AcceptGate();
   readonly #refusals = new RecentRefusals();
   readonly admission: AdmissionControl;
-  /** Why the last session with a peer ended; oldest first. BOUNDED by MAX_REMEMBERED_ENDS. */
+  /** The last close reason for each peer, oldest first. BOUNDED by MAX_REMEMBERED_ENDS. */
   readonly #lastEnds = new Map<PeerName, { readonly code: string; readonly text: string }>();
   #terminationCount = 0;
   #stopping = false;
@@ -117,44 +124,47 @@ export class Sessions {
       onAdmit: (...decision) => this.#admit(...decision),
       close: (session, reason, nowMs) => this.close(session, reason, nowMs),
       drain: (session, nowMs) => this.#drain(session, nowMs),
-      doubt: (existing, nowMs) => this.#doubt(existing, nowMs),
+      doubt: (existing, nowMs) => this.#probe(existing, nowMs),
     });
   }
 
-  /** Callers waiting at the accept gate. */
+  /** The number of inbound connections queued by the rate limiter. */
   get waitingCount(): number {
     return this.#gate.waitingCount;
   }
 
-  /** Connections with peers that ended since the start. Callers that were refused don't count. */
+  /** The number of admitted sessions that have ended since startup. */
   get terminationCount(): number {
     return this.#terminationCount;
   }
 
-  /** Inbound connections that were refused recently. */
+  /** Returns the recently refused inbound connections. */
   refusals(nowMs: number): readonly Refusal[] {
     return this.#refusals.list(nowMs);
   }
 
-  /** Sentences about problems that need an administrator. */
+  /** Returns warnings about problems that need an administrator's attention. */
   warnings(nowMs: number): readonly string[] {
     return this.#modules.names.warnings(nowMs);
   }
 
-  /** An inbound connection was accepted. The handshake starts when the accept gate permits it. */
+  /** Queues an accepted connection. Its handshake starts when the rate limiter allows. */
   handleAccepted(socket: NewSocket): void {
     this.#modules.counters.add('connections-accepted');
     const evicted = this.#stopping ? socket : this.#gate.add(socket);
     if (evicted !== null) this.#reject(evicted.connId, 'accept-rate');
   }
 
-  /** An outbound connection was opened. @param direct the user specified the address */
+  /**
+   * Starts a session on a new outbound connection. `direct` is true if the user configured the
+   * address.
+   */
   handleDialed(socket: NewSocket, direct: boolean, nowMs: number): void {
     if (this.#stopping) this.#reject(socket.connId, 'shutting-down');
     else this.#open(socket, true, direct, nowMs);
   }
 
-  /** @param chunk copied; the caller may reuse it. Unknown ids are ignored. */
+  /** Handles received bytes. The chunk is copied, and unknown connection IDs are ignored. */
   handleBytes(connId: number, chunk: Uint8Array, nowMs: number): void {
     if (!this.#gate.hold(connId, chunk)) {
       this.#gate.remove(connId);
@@ -168,7 +178,7 @@ export class Sessions {
     if (excess !== null) this.close(excess, INPUT_MEMORY, nowMs);
   }
 
-  /** @param error null if the peer closed the connection cleanly */
+  /** Handles a closed socket. `error` is null if the peer closed the connection cleanly. */
   handleSocketClosed(connId: number, error: Error | null, nowMs: number): void {
     this.#gate.remove(connId);
     const session = this.table.get(connId);
@@ -177,14 +187,14 @@ export class Sessions {
     this.#drain(session, nowMs);
   }
 
-  /** The caller is not a router. Another part of the program has taken over its socket. */
+  /** Releases an inbound connection whose socket has been taken over by the join protocol. */
   handleGuest(connId: number, nowMs: number): void {
     this.#gate.remove(connId);
     const session = this.table.get(connId);
-    if (session !== undefined) this.close(session, GUEST, nowMs);
+    if (session !== undefined) this.close(session, JOIN_CLIENT, nowMs);
   }
 
-  /** Starts the session of one waiting caller. @returns false if none may start now */
+  /** Starts the session for one queued inbound connection. Returns false if none may start yet. */
   admitNextCaller(nowMs: number): boolean {
     const next = this.#stopping ? null : this.#gate.take(nowMs);
     if (next === null) return false;
@@ -201,7 +211,7 @@ export class Sessions {
     }
   }
 
-  /** @param lastInputMs when the mesh had its last input */
+  /** Returns the next timeout. `lastInputMs` is the time of the mesh's most recent input. */
   nextTimeout(lastInputMs: number): Timeout | null {
     const next = earliest(this.#gate.nextTimeout(lastInputMs), this.table.nextTimeout());
     return earliest(next, this.admission.nextTimeout());
@@ -213,13 +223,13 @@ export class Sessions {
     this.#drain(session, nowMs);
   }
 
-  /** All overlays can open what is sealed with the new key. */
+  /** Continues a rekey once all overlays can decrypt with the new key. */
   handleKeyReady(session: Session, epoch: number, nowMs: number): void {
     session.connection.handleKeyReady(epoch, nowMs);
     this.#drain(session, nowMs);
   }
 
-  /** An overlay carries data in both directions. */
+  /** Marks the session as established once an overlay carries data in both directions. */
   handleEstablished(session: AdmittedSession, overlay: string, nowMs: number): void {
     session.established = true;
     session.establishedMs ??= nowMs;
@@ -229,23 +239,23 @@ export class Sessions {
     this.#log(session, 'connection established', { overlay }, nowMs);
   }
 
-  /** Data does not pass in both directions, or no longer does. The session goes on. */
+  /** Marks the session as not carrying data in both directions. The session stays open. */
   handleHeld(session: AdmittedSession, reason: string, nowMs: number): void {
     session.established = false;
-    // The reason suspects closed ports. Once data has passed, those are open.
+    // `reason` suggests blocked ports, which is misleading if data has flowed before.
     session.lastFault =
       session.establishedMs === null
         ? { code: 'no-datagrams', text: reason }
-        : { code: 'data-path-lost', text: 'data no longer gets through' };
+        : { code: 'data-path-lost', text: 'the data path has stopped working' };
     const { connId, remoteAddr, introduction } = session;
-    const text = 'connection carries no data';
+    const text = 'connection is not carrying data';
     const peer = `${formatPeerName(introduction.name)}(${excerpt(introduction.nickname)})`;
     this.#modules.log.warn(text, text, { connId, remoteAddr, peer, reason }, nowMs);
-    // If the host does not answer at all, there may be another way to it.
-    this.#doubt(session, nowMs);
+    // Probe the TCP connection too. If it is dead, redialling may find another path to the host.
+    this.#probe(session, nowMs);
   }
 
-  /** Frames take another overlay from now on. @param fault why not a better one. */
+  /** Logs a switch to a different overlay. `fault` says why the preferred overlay is not in use. */
   handleSwitched(
     session: AdmittedSession,
     overlay: string,
@@ -253,7 +263,7 @@ export class Sessions {
     nowMs: number,
   ): void {
     const reason = fault === null ? {} : { reason: fault };
-    this.#log(session, 'overlay of a connection changed', { overlay, ...reason }, nowMs);
+    this.#log(session, 'connection switched overlay', { overlay, ...reason }, nowMs);
   }
 
   close(session: Session, reason: LeaveReason, nowMs: number): void {
@@ -261,7 +271,10 @@ export class Sessions {
     this.#drain(session, nowMs);
   }
 
-  /** Closes sessions whose end at this host is gone. @param lost addresses it had */
+  /**
+   * Closes the sessions whose local address is in `lost`, the set of addresses removed from this
+   * host.
+   */
   closeLost(lost: ReadonlySet<string>, nowMs: number): void {
     for (const session of [...this.table.all()]) {
       const ip = ipOf(session.localAddr);
@@ -271,17 +284,19 @@ export class Sessions {
     }
   }
 
-  /** Closes the session if the peer no longer answers. */
+  /** Probes a session, which is closed if the peer no longer responds. */
   test(connId: number, nowMs: number): void {
     const session = this.table.get(connId);
-    if (session !== undefined && isAdmitted(session)) this.#doubt(session, nowMs);
+    if (session !== undefined && isAdmitted(session)) this.#probe(session, nowMs);
   }
 
-  /** Ends encrypted sessions: a copy of this machine may have the same keys and counters. */
+  /**
+   * Closes all encrypted sessions, because a clone of this VM may have the same keys and nonces.
+   */
   closeCopied(nowMs: number): void {
     for (const session of [...this.table.all()]) {
       const isPlain = session.connection.introduction?.sessionKey === null;
-      if (!isPlain) this.close(session, COPIED, nowMs);
+      if (!isPlain) this.close(session, MACHINE_CLONED, nowMs);
     }
   }
 
@@ -316,7 +331,8 @@ export class Sessions {
           ...(membersDigest === '' ? {} : { [MEMBERS_FEATURE]: membersDigest }),
           ...announceAddresses(socket.ownAddresses ?? [], this.#options.port),
         },
-        // With a lower maximum we behave as an original router, also to the limits of others.
+        // Only announce open connections with protocol 3. Otherwise this router must behave like
+        // Weave Net 2.
         ...(outbound && maxVersion === 3 ? { latestFeatures: () => this.#connections() } : {}),
       },
       { random },
@@ -341,19 +357,23 @@ export class Sessions {
     this.table.add(session);
     const excess = this.table.excessCaller();
     if (excess !== null) {
-      this.close(excess, leaveLater('too-many-callers', 'too many callers at once'), nowMs);
+      this.close(
+        excess,
+        leaveLater('too-many-callers', 'too many concurrent inbound handshakes'),
+        nowMs,
+      );
     }
     connection.start(nowMs);
     this.#drain(session, nowMs);
   }
 
-  /** For the peer that is called. */
+  /** Returns the feature map entry that lists this router's open connections. */
   #connections(): Record<string, string> {
     const admitted = [...this.table.admitted()];
     return announceConnections(admitted.map(({ introduction }) => introduction.connectionUid));
   }
 
-  /** Carries out the actions of a session. To be called after every input to it. */
+  /** Performs a session's pending actions. Must be called after every input to the session. */
   #drain(session: Session, nowMs: number): void {
     const { counters, onAction, onMessage, onKey } = this.#modules;
     for (;;) {
@@ -383,14 +403,20 @@ export class Sessions {
     }
   }
 
-  /** A peer calls although we are connected: it may have lost that connection, e.g. its address. */
-  #doubt(existing: Session | undefined, nowMs: number): void {
+  /**
+   * Sends a heartbeat and checks that it is acknowledged, to detect a connection that has died
+   * silently.
+   */
+  #probe(existing: Session | undefined, nowMs: number): void {
     if (existing === undefined || this.table.get(existing.connId) === undefined) return;
     this.send(existing, TAG.heartbeat, new Uint8Array(0), nowMs);
     this.#modules.onAction({ type: 'probe', connId: existing.connId });
   }
 
-  /** In the order of 3.12. The caller, `#drain`, continues to poll the session afterwards. */
+  /**
+   * Admits a session, in the order given in wire-protocol.md 3.12. `#drain` keeps polling the
+   * session afterwards.
+   */
   #admit(
     session: Session,
     introduction: Introduction,
@@ -414,7 +440,9 @@ export class Sessions {
     this.#log(session, 'connection added', fields, nowMs);
   }
 
-  /** Only from a neighbour that has not let us in yet. */
+  /**
+   * Handles a `nameTaken` message, which is only accepted on sessions that were never established.
+   */
   #handleRefusal(session: Session, payload: Uint8Array, nowMs: number): void {
     if (session.establishedMs !== null) return;
     try {
@@ -424,7 +452,7 @@ export class Sessions {
     }
   }
 
-  /** In the order of 3.13, whichever end closed the session. */
+  /** Cleans up after either end closes a session, in the order given in wire-protocol.md 3.13. */
   #end(session: Session, reason: LeaveReason, nowMs: number): void {
     const { counters, onAction, onEnded } = this.#modules;
     if (!this.table.remove(session)) return;
@@ -435,8 +463,8 @@ export class Sessions {
       type: 'close',
       connId: session.connId,
       code: reason.code,
-      // To the other end of an earlier connection, whatever a copy sends may be old.
-      graceful: reason.byUs && reason !== COPIED,
+      // Reset the connection after cloning, because any buffered data may be stale.
+      graceful: reason.byUs && reason !== MACHINE_CLONED,
     });
     counters.add(`connections-ended-${reason.code}`);
     let superseded = false;
@@ -461,7 +489,7 @@ export class Sessions {
   }
 
   #rememberEnd(peer: PeerName, { code, text }: LeaveReason): void {
-    if (UNREMARKABLE.has(code)) return;
+    if (BENIGN_CODES.has(code)) return;
     this.#lastEnds.delete(peer);
     this.#lastEnds.set(peer, { code, text });
     if (this.#lastEnds.size <= MAX_REMEMBERED_ENDS) return;
@@ -470,9 +498,10 @@ export class Sessions {
   }
 
   #noteRefusal(session: Session, reason: LeaveReason, nowMs: number): void {
-    // Callers that send nothing, like health checks and port scanners, are not routers.
-    const spoke = session.connection.state !== 'idle' && session.connection.counters.bytesIn > 0;
-    if (session.outbound || !spoke || UNREMARKABLE.has(reason.code)) return;
+    // Ignore clients that sent nothing, such as health checks and port scanners.
+    const hasSentData =
+      session.connection.state !== 'idle' && session.connection.counters.bytesIn > 0;
+    if (session.outbound || !hasSentData || BENIGN_CODES.has(reason.code)) return;
     const { code, text } = reason;
     const refusal = { address: session.remoteAddr, code, text };
     this.#refusals.note(callerOf(session.remoteAddr), refusal, nowMs);

@@ -1,6 +1,7 @@
 /**
- * The status of the mesh for status pages, the report and metrics. Must be read in the same turn of
- * the event loop in which it was created: `PeerStatus.connections` is computed when it is read.
+ * Types for the mesh status, used by `weave status`, `weave report` and metrics. A status must be
+ * read in the event loop iteration that created it, because `PeerStatus.connections` is computed
+ * lazily.
  */
 import type { PeerName } from '../core/peer-name.js';
 import type { OverlayAttributes } from './overlay.js';
@@ -9,7 +10,7 @@ import type { DirectFault } from './pair/direct-links-through-nat.js';
 export interface PeerConnectionStatus {
   readonly peer: PeerName;
   readonly nickname: string;
-  /** `ip:port` as the peer that lists the connection sees it. */
+  /** The remote `ip:port`, as seen by the peer that reports the connection. */
   readonly address: string;
   readonly outbound: boolean;
   readonly established: boolean;
@@ -20,14 +21,14 @@ export interface PeerStatus {
   readonly nickname: string;
   readonly uid: bigint;
   readonly version: bigint;
-  /** null: the peer has none. */
+  /** The peer's short ID, or null if it has none. */
   readonly shortId: number | null;
   readonly connections: readonly PeerConnectionStatus[];
 }
 
 /**
- * `waiting` occurs only before the first attempt to reach a target. `stopped`: it is not there, and
- * that is no fault.
+ * The state of a connection. `waiting` only occurs before the first attempt. `stopped` means that
+ * the peer is absent because it shut down cleanly or left.
  */
 export type ConnectionState =
   | 'stopped'
@@ -42,25 +43,31 @@ export interface ConnectionStatus {
   readonly state: ConnectionState;
   readonly address: string;
   readonly outbound: boolean;
-  /** Of a failed connection: who answered there last, or is there as others say; null: unknown. */
+  /**
+   * The remote peer, or null if unknown. For a failed connection, this is the peer last seen or
+   * advertised at the address.
+   */
   readonly peer: { readonly name: PeerName; readonly nickname: string } | null;
-  /** The TCP session is encrypted. */
+  /** Whether the TCP session is encrypted. */
   readonly encrypted: boolean;
-  /** Overlay in use, e.g. `sleeve`; null before there is one. */
+  /** The overlay in use, such as `sleeve`, or null if there is none yet. */
   readonly overlay: string | null;
-  /** Why this overlay is in use; one sentence. */
+  /** A sentence that explains why this overlay is in use. */
   readonly overlayReason: string | null;
-  /** Why it is not the best one that this router offers; null: it is, or there is none. */
+  /** Why the preferred overlay is not in use, or null if it is or there is no overlay. */
   readonly overlayFault: string | null;
   readonly attributes: OverlayAttributes;
-  /** Why the last attempt or session ended: stable code and text for people. */
+  /** Why the last attempt or session ended, as a stable code and a human-readable message. */
   readonly lastError: { readonly code: string; readonly text: string } | null;
-  /** Wall clock time of the next attempt; null while connected. */
+  /** Wall clock time of the next attempt, or null if none is scheduled. */
   readonly retryAt: number | null;
   readonly protocolVersion: 1 | 2 | 3 | null;
-  /** Where workloads at the other end have their IPv6 addresses, e.g. `fd00::/96`; null: nowhere. */
+  /** The IPv6 range of the peer's workloads, such as `fd00::/96`, or null if it has none. */
   readonly ipv6Range: string | null;
-  /** The other end runs Weave Net 2, whose protocol we speak, too, where there is no password. */
+  /**
+   * Whether the peer runs Weave Net 2. The protocol version does not show this, because v3 peers
+   * also use protocol 2 without a password.
+   */
   readonly isOriginal: boolean;
 }
 
@@ -79,15 +86,15 @@ export interface MeshStatus {
   readonly peers: readonly PeerStatus[];
   readonly connections: readonly ConnectionStatus[];
   readonly routes: RouteStatus;
-  /** Peers behind relays to which a direct link did not work, and why. */
+  /** Relayed peers for which hole punching failed, with the likely cause. */
   readonly detours: readonly { readonly peer: PeerName; readonly fault: DirectFault }[];
-  /** Connections with peers that ended since the start. */
+  /** The number of admitted sessions that have ended since startup. */
   readonly terminationCount: number;
-  /** Direct peers as the user wrote them. */
+  /** The configured peers, as the user entered them. */
   readonly targets: readonly string[];
   readonly trustedSubnets: readonly string[];
-  /** Counters by stable name: handshakes by result code, messages by tag, refusals by reason … */
+  /** Event counters by stable name, such as handshakes by result code and messages by tag. */
   readonly counters: Readonly<Record<string, number>>;
-  /** Sentences about problems that need an administrator, e.g. a peer name that is used twice. */
+  /** Warnings that need an administrator's attention, such as a duplicate peer name. */
   readonly warnings: readonly string[];
 }

@@ -1,12 +1,12 @@
 /**
- * The book of the network: the pages of all hosts (page.ts). Each host writes its own, everybody
- * keeps them all.
+ * The replicated record store. Each host publishes its own signed records (record.ts), and every
+ * host stores the records of all hosts.
  *
- *   write ─────────> signed page ──> all hosts; a second later neighbours compare, if one got lost
- *   page of another ──> newer? key known? signed with it? ──> its subject's reader, other neighbours
- *                         └─ author not in the topology yet, or without a key: it waits for 30 s
+ *    publish ──> signed record ──> broadcast; 1 s later, neighbours compare digests to repair losses
+ *    received record ──> newer? key known? signature valid? ──> subscriber, other neighbours
+ *                          └─ origin not in the topology, or key unknown: queued for up to 30 s
  *
- * After a restart others have pages of our last run. They tell us, and we overtake them.
+ * After a restart, peers send back our old records, and we republish them with a higher version.
  */
 import { strict as assert } from 'node:assert';
 import { equalBytes, toHex } from '../../core/bytes.js';
@@ -39,60 +39,73 @@ import {
   signPage,
 } from './page.js';
 
-/** Links that flap take no pages away. */
+/** How long records are kept after their origin leaves the topology, to ride out link flaps. */
 const GRACE_MS = 5_000;
-/** Pages that wait for their author's key or links, or for their author to return. */
+/**
+ * How long a record stays queued while its origin is unreachable or the origin's key is unknown.
+ */
 const WAITING_MS = 30_000;
-/** What absent hosts have said last, in a network without keys. */
+/** How long persistent records of absent hosts are kept in a network without host keys. */
 const KEEP_MS = 7 * 24 * 3600_000;
 const REVIEW_MS = 500;
-/** Between two lots of pages whose signatures are checked. */
+/** Pause between two batches of signature checks. */
 const PAUSE_MS = 5;
-/** Changes of the topology and of members come in bursts. */
-const SOON_MS = 50;
+/** Debounce delay for topology and membership changes, which arrive in bursts. */
+const DEBOUNCE_MS = 50;
 const REPEAT_MS = 1_000;
-/** Signatures checked for each neighbour: a stock, and one more a millisecond. */
-const CHECK_STOCK = { capacity: 1_000, refillMs: 1 } as const;
+/** Per-neighbour limit on signature checks: a burst of 1,000, then 1,000 per second. */
+const SIGNATURE_CHECK_RATE = { capacity: 1_000, refillMs: 1 } as const;
 const MAX_NEIGHBOURS = 1_024;
 const MAX_WAITING_BYTES = 16 * 1024 * 1024;
-/** More than all names of a host take. An author with more has no pages until it is gone. */
-const MAX_AUTHOR_BYTES = 16 * 1024 * 1024;
-/** Then the same happens to the author with most. */
+/**
+ * Storage limit per origin. If an origin exceeds the limit, all of its records are dropped until it
+ * leaves the topology.
+ */
+const MAX_ORIGIN_BYTES = 16 * 1024 * 1024;
+/**
+ * Total storage limit. When the limit is exceeded, the records of the largest origin are dropped.
+ */
 const MAX_BYTES = 128 * 1024 * 1024;
-/** Of more new pages neighbours are asked first what they lack: others tell them the same. */
-const MAX_NEWS = 8;
-/** Memory of a page beside its content. */
-const PAGE_BYTES = 400;
+/**
+ * Updates with more records than this trigger a digest comparison instead of being sent, because
+ * neighbours probably receive the same records from other peers.
+ */
+const MAX_PUSHED_RECORDS = 8;
+/** Approximate memory overhead of a record, excluding its content. */
+const RECORD_OVERHEAD_BYTES = 400;
 
 export interface BookModules {
   readonly self: PeerName;
-  /** null: the network has no password, and everybody is believed. */
+  /** Host keys for signing and verification, or null if records are unsigned and always trusted. */
   readonly keys: KeyBook | null;
   readonly isSigned?: SignatureCheck | undefined;
   /** Whether the host is in the topology. */
   readonly isPresent: (host: PeerName) => boolean;
   readonly nowMs: () => number;
-  /** Versions begin with it, so that they are mostly above those of the last run. */
+  /**
+   * Wall clock. Versions start at the current time, so that they usually exceed the versions from
+   * before a restart.
+   */
   readonly wallMs: () => number;
   readonly count: (event: string) => void;
 }
 
-/** One page, whatever its version. */
-interface Place {
+/** The storage slot for one record, which holds its latest version. */
+interface Slot {
   page: Page;
   digest: bigint;
-  /** null: empty, or its subject has no reader here. */
+  /** The decoded content, or null if the record is empty, malformed or has no subscriber. */
   value: unknown;
 }
 
-interface Author {
-  /** With which the pages were checked. */
+interface Origin {
+  /** The public key that this origin's records were verified with. */
   key: Uint8Array | null;
-  /** By subject and number. BOUNDED by MAX_AUTHOR_BYTES. */
-  readonly places: Map<number, Place>;
+  /** Record slots, keyed by record type and number. BOUNDED by MAX_ORIGIN_BYTES. */
+  readonly slots: Map<number, Slot>;
   digest: bigint;
   bytes: number;
-  /** It has written too much. */
+  /** Whether the origin has exceeded a storage limit. */
   isRefused: boolean;
   goneMs: number | null;
 }
@@ -105,26 +118,29 @@ interface Waiting {
 
 export class Book implements GossipChannel, PageBook {
   readonly name = 'book';
-  /** One for each author. */
+  /** Exposes one digest per origin for state comparison. */
   readonly parts: StateParts = {
     digests: () =>
-      new Map([...this.#authors].flatMap(([name, { digest }]) => (digest ? [[name, digest]] : []))),
-    stateOf: (authors) => newsOf([...authors].flatMap((name) => this.#placesOf(name as PeerName))),
+      new Map([...this.#origins].flatMap(([name, { digest }]) => (digest ? [[name, digest]] : []))),
+    stateOf: (authors) => toUpdate([...authors].flatMap((name) => this.#slotsOf(name as PeerName))),
   };
-  /** Set by the owner of this channel. */
+  /** The gossip sender, which the mesh sets when it registers this channel. */
   sender: GossipSender = NO_SENDER;
   readonly #modules: BookModules;
-  /** BOUNDED by the parts of the router. */
-  readonly #readers = new Map<number, Reader<unknown>>();
-  /** BOUNDED by the peers in the topology, and the members. */
-  readonly #authors = new Map<PeerName, Author>();
+  /** Subscribers by record type. BOUNDED by the number of record types. */
+  readonly #subscribers = new Map<number, Reader<unknown>>();
+  /** Stored records by origin. BOUNDED by the number of peers and members. */
+  readonly #origins = new Map<PeerName, Origin>();
   #bytes = 0;
-  /** Of our newest page. */
+  /** The version of the most recently published local record. */
   #version: number;
-  /** Oldest first, also several versions of a page, as some may be forged. BOUNDED by its bytes. */
+  /**
+   * Records awaiting verification, oldest first. Several versions of a record may be queued,
+   * because some could be forged. BOUNDED by MAX_WAITING_BYTES.
+   */
   readonly #waiting = new Map<string, Waiting>();
   #waitingBytes = 0;
-  /** BOUNDED by MAX_NEIGHBOURS. */
+  /** Signature check rate limiters, by neighbour. BOUNDED by MAX_NEIGHBOURS. */
   readonly #checks = new Map<PeerName, TokenBucket>();
   #reviewAtMs: number | null = null;
   #repeatAtMs: number | null = null;
@@ -135,114 +151,125 @@ export class Book implements GossipChannel, PageBook {
   }
 
   follow<T>(subject: number, reader: Reader<T>): void {
-    this.#readers.set(subject, reader as Reader<unknown>);
+    this.#subscribers.set(subject, reader as Reader<unknown>);
   }
 
   isAuthor(host: PeerName): boolean {
     const { keys, self } = this.#modules;
-    return host === self || (keys === null ? this.#authors.has(host) : keys.keyOf(host) !== null);
+    return host === self || (keys === null ? this.#origins.has(host) : keys.keyOf(host) !== null);
   }
 
   pagesOf(author: PeerName, subject: number): Page[] {
-    const pages = this.#placesOf(author).map(({ page }) => page);
+    const pages = this.#slotsOf(author).map(({ page }) => page);
     return pages.filter((page) => page.subject === subject);
   }
 
   write(subject: number, number: number, content: Uint8Array): void {
-    const place = this.#write(subject, number, content);
-    this.sender.broadcast(new PageNews([place]));
+    const slot = this.#write(subject, number, content);
+    this.sender.broadcast(new RecordUpdate([slot]));
     this.#repeatAtMs ??= this.#modules.nowMs() + REPEAT_MS;
   }
 
-  /** Hosts have come or left, or their keys are known by now. */
+  /** Schedules a re-check of stored and queued records after a topology or membership change. */
   reviewSoon(): void {
-    this.#reviewBy(this.#modules.nowMs() + SOON_MS);
+    this.#reviewBy(this.#modules.nowMs() + DEBOUNCE_MS);
   }
 
   handleTimeout(nowMs: number): void {
     if (nowMs >= (this.#repeatAtMs ?? Infinity)) {
       this.#repeatAtMs = null;
-      // Which is short, if they have all.
-      this.sender.neighbours(new PageNews([], true));
+      // Trigger a digest comparison, which is cheap if the neighbours already have every record.
+      this.sender.neighbours(new RecordUpdate([], true));
     }
     if (nowMs < (this.#reviewAtMs ?? Infinity)) return;
     this.#reviewAtMs = null;
-    for (const [name, author] of this.#authors) this.#review(name, author, nowMs);
-    const news = this.#retry(nowMs);
-    if (news !== null) this.sender.neighbours(news);
+    for (const [name, author] of this.#origins) this.#review(name, author, nowMs);
+    const updates = this.#retry(nowMs);
+    if (updates !== null) this.sender.neighbours(updates);
     if (this.#waiting.size > 0) this.#reviewBy(nowMs + REVIEW_MS);
   }
 
   nextTimeout(): Timeout | null {
     const atMs = Math.min(this.#repeatAtMs ?? Infinity, this.#reviewAtMs ?? Infinity);
-    return atMs === Infinity ? null : { atMs, reason: 'pages of hosts' };
+    return atMs === Infinity ? null : { atMs, reason: 'record store maintenance' };
   }
 
-  /** @throws {DecodeError} */
+  /**
+   * Merges received records and returns the new ones for relaying.
+   * @throws {DecodeError} If the payload is malformed.
+   */
   onGossip(payload: Uint8Array, sender: PeerName, nowMs: number): GossipData | null {
-    return newsOf(this.#take(decodePages(payload), sender, nowMs));
+    return toUpdate(this.#merge(decodePages(payload), sender, nowMs));
   }
 
-  /** What is known already is passed on, too: other branches may lack it. @throws {DecodeError} */
+  /**
+   * Merges a broadcast. Records that are already stored are relayed too, because peers further down
+   * the broadcast tree may lack them.
+   * @throws {DecodeError} If the payload is malformed.
+   */
   onGossipBroadcast(payload: Uint8Array, source: PeerName, nowMs: number): GossipData | null {
     const pages = decodePages(payload);
-    this.#take(pages, source, nowMs);
-    return newsOf(pages.flatMap((page) => (this.#isNew(page) ? [] : (this.#find(page) ?? []))));
+    this.#merge(pages, source, nowMs);
+    return toUpdate(pages.flatMap((page) => (this.#isNew(page) ? [] : (this.#find(page) ?? []))));
   }
 
-  /** No router sends these. */
+  /** Ignores unicasts, which this channel does not use. */
   onGossipUnicast(): void {}
 
   completeState(): GossipData | null {
-    return newsOf([...this.#authors.keys()].flatMap((name) => this.#placesOf(name)));
+    return toUpdate([...this.#origins.keys()].flatMap((name) => this.#slotsOf(name)));
   }
 
   #reviewBy(atMs: number): void {
     this.#reviewAtMs = Math.min(this.#reviewAtMs ?? Infinity, atMs);
   }
 
-  #write(subject: number, number: number, content: Uint8Array): Place {
+  #write(subject: number, number: number, content: Uint8Array): Slot {
     const { self: author, keys } = this.#modules;
-    assert(content.length <= MAX_CONTENT_BYTES, 'a page is too long');
+    assert(content.length <= MAX_CONTENT_BYTES, 'record content exceeds the size limit');
     this.#version = Math.min(this.#version + 1, MAX_VERSION);
     const page = { author, subject, number, version: this.#version, content };
     const signature = keys === null ? null : signPage(keys.hostKey, page);
     return this.#put({ ...page, signature });
   }
 
-  /** @returns what is new of others */
-  #take(pages: readonly Page[], sender: PeerName, nowMs: number): Place[] {
-    const [news, own]: [Place[], Place[]] = [[], []];
+  /** Verifies and stores received records. Returns the new records from other hosts. */
+  #merge(pages: readonly Page[], sender: PeerName, nowMs: number): Slot[] {
+    const [updates, own]: [Slot[], Slot[]] = [[], []];
     const changed = new Map<string, Page>();
     for (const page of pages) {
-      if (!this.#isNew(page) || !this.#isTrue(page, sender, nowMs)) continue;
+      if (!this.#isNew(page) || !this.#verify(page, sender, nowMs)) continue;
       changed.set(`${page.author} ${page.subject}`, page);
       if (page.author === this.#modules.self) {
-        // Of our last run. What lasts is still true, unless we have said something else.
+        // This is our own record from before a restart. Republish the current content with a higher
+        // version. If there is none, keep a persistent record and clear any other.
         this.#version = Math.max(this.#version, page.version);
         const old = page.subject < LASTING ? new Uint8Array(0) : page.content;
         const content = this.#find(page)?.page.content ?? old;
         own.push(this.#write(page.subject, page.number, content));
-      } else news.push(this.#put(page));
+      } else updates.push(this.#put(page));
     }
-    // Whoever has told us has told others as well.
-    if (own.length > 0) this.sender.broadcast(new PageNews(own));
-    for (const { author, subject } of changed.values()) this.#tell(author, subject);
-    this.#limit();
-    return news;
+    // Broadcast the replacements, because other peers have the old records too.
+    if (own.length > 0) this.sender.broadcast(new RecordUpdate(own));
+    for (const { author, subject } of changed.values()) this.#notifySubscriber(author, subject);
+    this.#enforceLimits();
+    return updates;
   }
 
-  #placesOf(name: PeerName): Place[] {
-    return [...(this.#authors.get(name)?.places.values() ?? [])];
+  #slotsOf(name: PeerName): Slot[] {
+    return [...(this.#origins.get(name)?.slots.values() ?? [])];
   }
 
-  #find({ author, subject, number }: Page): Place | undefined {
-    return this.#authors.get(author)?.places.get(placeOf(subject, number));
+  #find({ author, subject, number }: Page): Slot | undefined {
+    return this.#origins.get(author)?.slots.get(slotKey(subject, number));
   }
 
-  /** An author may use a version twice, after its disk was set back. */
+  /**
+   * Returns true if the record is newer than the stored one. The digest breaks ties, because a host
+   * that was restored from a backup may reuse a version.
+   */
   #isNew(page: Page): boolean {
-    if (this.#authors.get(page.author)?.isRefused === true) return false;
+    if (this.#origins.get(page.author)?.isRefused === true) return false;
     const known = this.#find(page);
     if (known === undefined || page.version !== known.page.version) {
       return page.version > (known?.page.version ?? -1);
@@ -250,61 +277,67 @@ export class Book implements GossipChannel, PageBook {
     return digestOfPage(page) > known.digest;
   }
 
-  /** @returns undefined: not known yet; null: nobody has any */
+  /**
+   * Returns the origin's public key, undefined if the key is not known yet, or null if the network
+   * has no host keys.
+   */
   #keyOf(author: PeerName): Uint8Array | null | undefined {
     const { keys, self } = this.#modules;
     if (author === self) return keys?.hostKey.publicKey ?? null;
     return keys === null ? null : (keys.keyOf(author) ?? undefined);
   }
 
-  /** Its author is there, or it counts all the same. */
-  #isTimely({ author, subject, version }: Page): boolean {
+  /**
+   * Returns true if the record should be stored: its origin is present, or the record is
+   * persistent.
+   */
+  #isRetainable({ author, subject, version }: Page): boolean {
     const { self, keys, isPresent, wallMs } = this.#modules;
     if (author === self || isPresent(author)) return true;
     if (subject < LASTING) return false;
-    // Without keys nobody can tell whether it still belongs to the network.
-    return keys !== null || (version > wallMs() - KEEP_MS && this.#authors.size < MAX_PEERS);
+    // Without host keys there is no membership list, so expire records by age instead.
+    return keys !== null || (version > wallMs() - KEEP_MS && this.#origins.size < MAX_PEERS);
   }
 
-  #isTrue(page: Page, sender: PeerName, nowMs: number): boolean {
+  #verify(page: Page, sender: PeerName, nowMs: number): boolean {
     const key = this.#keyOf(page.author);
-    const isWaiting = key === undefined || !this.#isTimely(page);
+    const isWaiting = key === undefined || !this.#isRetainable(page);
     if (key === null && !isWaiting) return true;
-    if (isWaiting || !this.#checksOf(sender, nowMs).tryTake(nowMs)) {
-      this.#wait({ page, sender, sinceMs: nowMs });
+    if (isWaiting || !this.#rateLimiterFor(sender, nowMs).tryTake(nowMs)) {
+      this.#enqueue({ page, sender, sinceMs: nowMs });
       return false;
     }
-    const isTrue = isPageSignedBy(key ?? NO_HOST_KEY, page, this.#modules.isSigned ?? isSignedBy);
-    if (!isTrue) this.#modules.count('pages-forged');
-    return isTrue;
+    const isValid = isPageSignedBy(key ?? NO_HOST_KEY, page, this.#modules.isSigned ?? isSignedBy);
+    if (!isValid) this.#modules.count('pages-forged');
+    return isValid;
   }
 
-  #put(page: Page): Place {
-    const author = this.#authorOf(page.author);
-    const at = placeOf(page.subject, page.number);
-    const place = author.places.get(at) ?? { page, digest: 0n, value: null };
-    const before = author.places.has(at) ? sizeOf(place.page) : 0;
-    author.digest ^= place.digest;
-    Object.assign(place, { page, digest: digestOfPage(page), value: this.#read(page) });
-    author.digest ^= place.digest;
-    author.places.set(at, place);
+  #put(page: Page): Slot {
+    const author = this.#getOrCreateOrigin(page.author);
+    const at = slotKey(page.subject, page.number);
+    const slot = author.slots.get(at) ?? { page, digest: 0n, value: null };
+    const before = author.slots.has(at) ? sizeOf(slot.page) : 0;
+    author.digest ^= slot.digest;
+    Object.assign(slot, { page, digest: digestOfPage(page), value: this.#decode(page) });
+    author.digest ^= slot.digest;
+    author.slots.set(at, slot);
     author.bytes += sizeOf(page) - before;
     this.#bytes += sizeOf(page) - before;
-    return place;
+    return slot;
   }
 
-  #authorOf(name: PeerName): Author {
-    let author = this.#authors.get(name);
+  #getOrCreateOrigin(name: PeerName): Origin {
+    let author = this.#origins.get(name);
     if (author === undefined) {
       const key = this.#keyOf(name) ?? null;
-      author = { key, places: new Map(), digest: 0n, bytes: 0, isRefused: false, goneMs: null };
-      this.#authors.set(name, author);
+      author = { key, slots: new Map(), digest: 0n, bytes: 0, isRefused: false, goneMs: null };
+      this.#origins.set(name, author);
     }
     return author;
   }
 
-  #read(page: Page): unknown {
-    const reader = this.#readers.get(page.subject);
+  #decode(page: Page): unknown {
+    const reader = this.#subscribers.get(page.subject);
     if (reader === undefined || page.content.length === 0) return null;
     try {
       return reader.decode(page.content, page);
@@ -315,11 +348,11 @@ export class Book implements GossipChannel, PageBook {
     }
   }
 
-  #tell(name: PeerName, subject: number): void {
-    const reader = this.#readers.get(subject);
+  #notifySubscriber(name: PeerName, subject: number): void {
+    const reader = this.#subscribers.get(subject);
     if (reader === undefined || (name === this.#modules.self && subject < LASTING)) return;
-    const places = this.#placesOf(name).filter(({ page }) => page.subject === subject);
-    const read = places.filter(({ value }) => value !== null);
+    const slots = this.#slotsOf(name).filter(({ page }) => page.subject === subject);
+    const read = slots.filter(({ value }) => value !== null);
     read.sort((a, b) => a.page.version - b.page.version);
     reader.onPages(
       name,
@@ -327,63 +360,67 @@ export class Book implements GossipChannel, PageBook {
     );
   }
 
-  /** Pages go if their author has left, or has another key by now. */
-  #review(name: PeerName, author: Author, nowMs: number): void {
+  /**
+   * Drops an origin's records if its key has changed, and its non-persistent records if it has left
+   * the topology.
+   */
+  #review(name: PeerName, author: Origin, nowMs: number): void {
     const { self, isPresent } = this.#modules;
     if (name === self) return;
     author.goneMs = isPresent(name) ? null : (author.goneMs ?? nowMs);
     const leftMs = (author.goneMs ?? Number.NEGATIVE_INFINITY) + GRACE_MS - nowMs;
     if (leftMs > 0) this.#reviewBy(nowMs + leftMs);
-    const isOther = !equalBytes(this.#keyOf(name) ?? NO_HOST_KEY, author.key ?? NO_HOST_KEY);
-    const gone = this.#placesOf(name).filter(
-      ({ page }) => isOther || (leftMs <= 0 && !this.#isTimely(page)),
+    const hasKeyChanged = !equalBytes(this.#keyOf(name) ?? NO_HOST_KEY, author.key ?? NO_HOST_KEY);
+    const gone = this.#slotsOf(name).filter(
+      ({ page }) => hasKeyChanged || (leftMs <= 0 && !this.#isRetainable(page)),
     );
     this.#remove(name, author, gone);
-    if (author.places.size === 0 && (author.goneMs !== null || !author.isRefused)) {
-      this.#authors.delete(name);
+    if (author.slots.size === 0 && (author.goneMs !== null || !author.isRefused)) {
+      this.#origins.delete(name);
     }
-    // Neighbours would not tell them again, as they have told them before.
-    for (const { page } of gone) this.#wait({ page, sender: name, sinceMs: nowMs });
+    // Queue the dropped records in case the origin returns, because neighbours will not resend
+    // them.
+    for (const { page } of gone) this.#enqueue({ page, sender: name, sinceMs: nowMs });
   }
 
-  #remove(name: PeerName, author: Author, places: readonly Place[]): void {
-    if (places.length === 0) return;
-    for (const { page, digest } of places) {
-      author.places.delete(placeOf(page.subject, page.number));
+  #remove(name: PeerName, author: Origin, slots: readonly Slot[]): void {
+    if (slots.length === 0) return;
+    for (const { page, digest } of slots) {
+      author.slots.delete(slotKey(page.subject, page.number));
       author.digest ^= digest;
       author.bytes -= sizeOf(page);
       this.#bytes -= sizeOf(page);
     }
-    for (const subject of this.#readers.keys()) this.#tell(name, subject);
+    for (const subject of this.#subscribers.keys()) this.#notifySubscriber(name, subject);
   }
 
-  #limit(): void {
-    const others = (): [PeerName, Author][] =>
-      [...this.#authors].filter(([name]) => name !== this.#modules.self);
-    const refuse = ([name, author]: [PeerName, Author]): void => {
+  #enforceLimits(): void {
+    const others = (): [PeerName, Origin][] =>
+      [...this.#origins].filter(([name]) => name !== this.#modules.self);
+    const refuse = ([name, author]: [PeerName, Origin]): void => {
       author.isRefused = true;
       this.#modules.count('pages-too-many');
-      this.#remove(name, author, [...author.places.values()]);
+      this.#remove(name, author, [...author.slots.values()]);
     };
     while (this.#bytes > MAX_BYTES) {
       refuse(others().reduce((most, one) => (one[1].bytes > most[1].bytes ? one : most)));
     }
-    if (this.#bytes > MAX_AUTHOR_BYTES) {
-      for (const one of others()) if (one[1].bytes > MAX_AUTHOR_BYTES) refuse(one);
+    if (this.#bytes > MAX_ORIGIN_BYTES) {
+      for (const one of others()) if (one[1].bytes > MAX_ORIGIN_BYTES) refuse(one);
     }
   }
 
-  #checksOf(sender: PeerName, nowMs: number): TokenBucket {
+  #rateLimiterFor(sender: PeerName, nowMs: number): TokenBucket {
     let checks = this.#checks.get(sender);
     if (checks === undefined) {
       if (this.#checks.size >= MAX_NEIGHBOURS) this.#checks.clear();
-      checks = new TokenBucket(CHECK_STOCK, nowMs);
+      checks = new TokenBucket(SIGNATURE_CHECK_RATE, nowMs);
       this.#checks.set(sender, checks);
     }
     return checks;
   }
 
-  #wait(waiting: Waiting): void {
+  #enqueue(waiting: Waiting): void {
     const { page } = waiting;
     const id = `${digestOfPage(page)} ${toHex(page.signature ?? NO_HOST_KEY)}`;
     if (this.#waiting.has(id)) return;
@@ -402,11 +439,11 @@ export class Book implements GossipChannel, PageBook {
     this.#waiting.delete(id);
   }
 
-  /** As many as one message may have. @returns what is known by now */
+  /** Retries one batch of queued records, and returns the records that were accepted. */
   #retry(nowMs: number): GossipData | null {
     const ready: Waiting[] = [];
     for (const [id, one] of this.#waiting) {
-      const isReady = this.#keyOf(one.page.author) !== undefined && this.#isTimely(one.page);
+      const isReady = this.#keyOf(one.page.author) !== undefined && this.#isRetainable(one.page);
       if (isReady && ready.length >= MAX_PAGES_IN_MESSAGE) {
         this.#reviewBy(nowMs + PAUSE_MS);
         break;
@@ -415,23 +452,26 @@ export class Book implements GossipChannel, PageBook {
       this.#forget(id);
       if (isReady) ready.push(one);
     }
-    return newsOf(ready.flatMap(({ page, sender }) => this.#take([page], sender, nowMs)));
+    return toUpdate(ready.flatMap(({ page, sender }) => this.#merge([page], sender, nowMs)));
   }
 }
 
-const placeOf = (subject: number, number: number): number => subject * 0x1_0000 + number;
-const sizeOf = ({ content }: Page): number => PAGE_BYTES + content.length;
+const slotKey = (subject: number, number: number): number => subject * 0x1_0000 + number;
+const sizeOf = ({ content }: Page): number => RECORD_OVERHEAD_BYTES + content.length;
 
-/** Pages that wait for a neighbour: it gets those that are the newest then. */
-class PageNews implements GossipData {
-  /** BOUNDED by the book. */
-  readonly #places: ReadonlySet<Place>;
-  /** Neighbours compare their books with ours. */
+/**
+ * A pending record update. Records are encoded at send time, so a neighbour always receives the
+ * latest versions.
+ */
+class RecordUpdate implements GossipData {
+  /** The records to send. BOUNDED by the size of the store. */
+  readonly #places: ReadonlySet<Slot>;
+  /** Whether neighbours should compare digests instead of receiving the records. */
   readonly isBulk: boolean;
 
-  constructor(places: Iterable<Place>, isBulk = false) {
-    this.#places = new Set(places);
-    this.isBulk = isBulk || this.#places.size > MAX_NEWS;
+  constructor(slots: Iterable<Slot>, isBulk = false) {
+    this.#places = new Set(slots);
+    this.isBulk = isBulk || this.#places.size > MAX_PUSHED_RECORDS;
   }
 
   encode(): Iterable<Uint8Array> {
@@ -439,9 +479,9 @@ class PageNews implements GossipData {
   }
 
   merge(other: GossipData): GossipData {
-    return new PageNews([...this.#places, ...(other as PageNews).#places]);
+    return new RecordUpdate([...this.#places, ...(other as RecordUpdate).#places]);
   }
 }
 
-const newsOf = (places: readonly Place[]): GossipData | null =>
-  places.length === 0 ? null : new PageNews(places);
+const toUpdate = (slots: readonly Slot[]): GossipData | null =>
+  slots.length === 0 ? null : new RecordUpdate(slots);

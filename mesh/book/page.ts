@@ -1,11 +1,11 @@
 /**
- * A page: what a host says of itself on one subject, signed with its key. On the gossip channel
- * `book`, one after the other:
+ * The record format. A record is data of one type that a host publishes about itself, signed with
+ * its host key. Records are concatenated in messages on the `book` gossip channel:
  *
- *   author u48 ‖ subject u8 ‖ number u16 ‖ version u48 ‖ n u8 ‖ signature n ‖ n u16 ‖ content n
+ *    origin u48 ‖ type u8 ‖ number u16 ‖ version u48 ‖ n u8 ‖ signature n ‖ n u16 ‖ content n
  *
- * The signature covers "weave-net 3 page" and the page without it. In a network without a password
- * nobody has a key, and it is left out.
+ * The signature covers the label "weave-net 3 page" and the record without its signature. In a
+ * network without a password, hosts have no keys and the signature is empty.
  */
 import { ByteReader, ByteWriter } from '../../core/bytes.js';
 import { digestOf } from '../../core/crypto/digest.js';
@@ -14,9 +14,9 @@ import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 
 /**
- * Pages of subjects below LASTING go some seconds after their author has left the topology, the
- * others stay as long as it is a member. So a router knows what to do with subjects that it has
- * never heard of.
+ * The first persistent record type. Records of lower types expire a few seconds after their origin
+ * leaves the topology. Persistent records stay while the origin is a member. This split tells a
+ * router how long to keep record types that it does not recognise.
  */
 export const LASTING = 128;
 export const SUBJECT = {
@@ -36,32 +36,38 @@ export interface Page {
   readonly author: PeerName;
   readonly subject: number;
   readonly number: number;
-  /** The highest counts. */
+  /** The record's version. The highest version wins. */
   readonly version: number;
-  /** null: the network has no password, and so no keys. */
+  /** The origin's signature, or null if the network has no password and therefore no host keys. */
   readonly signature: Uint8Array | null;
-  /** Empty: the author has nothing to say here any more. */
+  /** The payload. Empty content means that the origin has withdrawn the record. */
   readonly content: Uint8Array;
 }
 
-/** What a part of the router does with the pages of one subject. */
+/** A component that consumes the records of one type. */
 export interface Reader<T> {
-  /** @throws {DecodeError} the page counts as empty then */
+  /**
+   * Decodes a record's content.
+   * @throws {DecodeError} If the content is malformed. The record is then treated as empty.
+   */
   readonly decode: (content: Uint8Array, page: Page) => T;
   /**
-   * Something has changed, or the author's pages are gone.
-   * @param pages those that aren't empty, the newest last
+   * Called when an origin's records change or expire. Receives the origin's non-empty records,
+   * oldest first.
    */
   readonly onPages: (author: PeerName, pages: readonly T[]) => void;
 }
 
-/** The book, for whoever has something to say in it: see book.ts. */
+/** The interface through which components publish and subscribe to records. */
 export interface PageBook {
-  /** Before the first pages come. */
+  /** Registers the subscriber for a record type. Must be called before any records arrive. */
   follow<T>(subject: number, reader: Reader<T>): void;
-  /** Replaces a page of this host, and tells all. @param content empty: nothing any more */
+  /** Replaces a local record and broadcasts it. Empty content withdraws the record. */
   write(subject: number, number: number, content: Uint8Array): void;
-  /** It writes pages, so nobody else is to be believed about it. */
+  /**
+   * Whether the host publishes its own records. If so, other peers' claims about it must be
+   * ignored.
+   */
   isAuthor(host: PeerName): boolean;
 }
 
@@ -69,7 +75,7 @@ export type UnsignedPage = Omit<Page, 'signature'>;
 
 export const MAX_VERSION = 2 ** 48 - 1;
 export const MAX_CONTENT_BYTES = 32 * 1024;
-/** In one message: their signatures take some 2 ms to check. */
+/** Maximum number of records per message. Verifying this many signatures takes about 2 ms. */
 export const MAX_PAGES_IN_MESSAGE = 8;
 const LABEL = 'weave-net 3 page';
 
@@ -81,9 +87,12 @@ export function* encodePages(pages: readonly Page[]): Generator<Uint8Array> {
   }
 }
 
-/** @throws {DecodeError} `truncated`, `pages-invalid` */
+/**
+ * Decodes the records in a gossip message.
+ * @throws {DecodeError} With code `truncated` or `pages-invalid`.
+ */
 export function decodePages(payload: Uint8Array): Page[] {
-  // The pages are kept.
+  // Copy the payload, because the decoded records outlive the receive buffer.
   const reader = new ByteReader(new Uint8Array(payload));
   const pages: Page[] = [];
   while (reader.remaining > 0) {
@@ -100,7 +109,10 @@ export function decodePages(payload: Uint8Array): Page[] {
       signature: signature.length === 0 ? null : signature,
     });
     if (pages.length > MAX_PAGES_IN_MESSAGE || content.length > MAX_CONTENT_BYTES) {
-      throw new DecodeError('pages-invalid', 'pages of a host are beyond a limit');
+      throw new DecodeError(
+        'pages-invalid',
+        'gossip message has too many records, or a record is too large',
+      );
     }
   }
   return pages;
@@ -109,14 +121,17 @@ export function decodePages(payload: Uint8Array): Page[] {
 export const signPage = (key: HostKey, page: UnsignedPage): Uint8Array =>
   key.sign(LABEL, unsigned(page));
 
-/** Takes some 0.2 ms, so callers limit how many a neighbour can cause. */
+/**
+ * Verifies a record's signature. This takes about 0.2 ms, so callers must rate-limit it per
+ * neighbour.
+ */
 export const isPageSignedBy = (
   publicKey: Uint8Array,
   page: Page,
   isSigned: typeof isSignedBy,
 ): boolean => page.signature !== null && isSigned(publicKey, page.signature, LABEL, unsigned(page));
 
-/** Two hosts with the same pages have the same digests. */
+/** Returns the digest that neighbours use to compare their copies of a record. */
 export const digestOfPage = (page: UnsignedPage): bigint => digestOf(unsigned(page));
 
 function unsigned(page: UnsignedPage): Uint8Array {

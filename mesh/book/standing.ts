@@ -1,21 +1,24 @@
 /**
- * Who is gone, and whether that is a fault. Each host says on a page that it runs, was stopped or
- * has left for good, and only it can say so. On another page it names absent hosts that its user
- * has forgotten or removed: nobody calls them until they return.
+ * Tracks which peers are absent, and whether their absence is expected. Each host publishes a
+ * record saying that it is running, was stopped or has left permanently. A second record lists the
+ * absent hosts that its operator has forgotten or removed, which peers stop dialling until they
+ * return.
  *
- *   host page      uid u64 ‖ state u8 (0 runs, 1 stopped, 2 has left)
- *   absent hosts   for each: peer u48 ‖ 0 forgotten, 1 removed ‖ version u48 of its host page
+ *    host record     uid u64 ‖ state u8 (0 running, 1 stopped, 2 left)
+ *    absent hosts    per host: peer u48 ‖ 0 forgotten, 1 removed ‖ version u48 of its host record
  */
 import { ByteReader, ByteWriter } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { type PageBook, SUBJECT } from './page.js';
 
 /**
- *   here      in the topology
- *   stopped   its router was stopped in order, and will probably start again
- *   left      `weave reset`, or `weave forget` anywhere: neighbours forget it
- *   removed   `weave rmpeer`: so do those whose user had named it
- *   missing   it has said nothing, or was stopped an hour ago: a fault
+ * The presence of a peer:
+ *
+ *    here      The peer is in the topology.
+ *    stopped   Its router shut down cleanly and will probably start again.
+ *    left      It ran `weave reset`, or any host ran `weave forget`. Neighbours forget it.
+ *    removed   A host ran `weave rmpeer`. It is also dropped from lists of configured peers.
+ *    missing   It disappeared without notice, or stopped over an hour ago. This is an error.
  */
 export type Standing = 'here' | 'stopped' | 'left' | 'removed' | 'missing';
 
@@ -24,40 +27,43 @@ export type HostState = (typeof STATES)[number];
 const DISMISSALS = ['left', 'removed'] as const;
 export type Dismissal = (typeof DISMISSALS)[number];
 
-/** A stopped router is probably started again. If it stays away, it has been forgotten. */
+/** How long a cleanly stopped router may stay away before it is reported as missing. */
 const GRACE_MS = 3600_000;
-/** Absent hosts that one user has dismissed: the latest. */
+/** Maximum number of forgotten or removed hosts in one record. The most recent are kept. */
 const MAX_DISMISSED = 256;
 
-interface HostPage {
+interface HostStateRecord {
   readonly uid: bigint;
   readonly state: HostState;
   readonly version: number;
-  /** When we heard of it. */
+  /** When this record was received. */
   readonly heardMs: number;
 }
 
 interface Dismissed {
   readonly what: Dismissal;
-  /** Once the host has written another page, it has returned. 0: it had none. */
+  /**
+   * The version of the host's record when it was dismissed, or 0 if it had no record. A different
+   * version means that the host has returned.
+   */
   readonly version: number;
 }
 
 export interface StandingsModules {
   readonly self: PeerName;
   readonly book: Pick<PageBook, 'follow' | 'write'>;
-  /** Of the host's run in the topology; 0: it is not there. */
+  /** Returns the host's UID in the topology, or 0 if the host is absent. */
   readonly uidOf: (host: PeerName) => bigint;
   readonly nowMs: () => number;
-  /** Others said something new. */
+  /** Called when a host record or a list of absent hosts changes. */
   readonly onNews: () => void;
 }
 
 export class Standings {
   readonly #modules: StandingsModules;
-  /** BOUNDED by the authors of the book, as #dismissed. */
-  readonly #hosts = new Map<PeerName, HostPage>();
-  /** By author. */
+  /** The latest host record of each peer. BOUNDED by the number of origins in the record store. */
+  readonly #hosts = new Map<PeerName, HostStateRecord>();
+  /** Dismissed hosts, keyed by the origin that dismissed them. BOUNDED like #hosts. */
   readonly #dismissed = new Map<PeerName, ReadonlyMap<PeerName, Dismissed>>();
 
   constructor(modules: StandingsModules) {
@@ -69,7 +75,7 @@ export class Standings {
       onNews();
     };
     book.follow(SUBJECT.host, {
-      decode: (content, { version }): HostPage => {
+      decode: (content, { version }): HostStateRecord => {
         const reader = new ByteReader(content);
         const uid = reader.u64be();
         return { uid, state: STATES[reader.u8()] ?? 'here', version, heardMs: nowMs() };
@@ -85,7 +91,7 @@ export class Standings {
   of(host: PeerName): Standing {
     const { uid, state, heardMs } = this.#hosts.get(host) ?? UNKNOWN;
     const present = this.#modules.uidOf(host);
-    // Its links last for some seconds longer.
+    // A stopped router stays in the topology for a few seconds, so check its announced state too.
     if (present !== 0n && (state === 'here' || uid !== present)) return 'here';
     for (const what of ['removed', 'left'] as const) {
       if (state === what || this.#isDismissed(host, what)) return what;
@@ -94,34 +100,37 @@ export class Standings {
     return state === 'stopped' && !isLate ? 'stopped' : 'missing';
   }
 
-  /** How long ago we heard that it was stopped. */
+  /** Returns the time since the host's last state announcement was received. */
   silentMs(host: PeerName): number {
     const { heardMs } = this.#hosts.get(host) ?? UNKNOWN;
     return this.#modules.nowMs() - heardMs;
   }
 
-  /** By its own word, or that of this host's user: it needs no place in the network any more. */
+  /** Returns true if the host has announced that it left, or the local operator has removed it. */
   isGoneForGood(host: PeerName): boolean {
     const { self } = this.#modules;
     const hasLeft = this.#hosts.get(host)?.state === 'left';
-    return this.of(host) !== 'here' && (hasLeft || this.#counts(self, host, 'removed'));
+    return this.of(host) !== 'here' && (hasLeft || this.#isDismissedBy(self, host, 'removed'));
   }
 
-  /** What this host says of itself. */
+  /** Publishes the state of the local host. */
   say(state: HostState): void {
     const { self, book, uidOf } = this.#modules;
     const content = new ByteWriter().u64be(uidOf(self)).u8(STATES.indexOf(state));
     book.write(SUBJECT.host, 0, content.finish());
   }
 
-  /** This host's user has no use for an absent host any more. */
+  /** Records that the local operator has forgotten or removed an absent host. */
   dismiss(host: PeerName, what: Dismissal): void {
     const version = this.#hosts.get(host)?.version ?? 0;
     const others = [...this.#own].filter(([name]) => name !== host);
     this.#write([...others, [host, { what, version }]]);
   }
 
-  /** Originals write no pages, so their return has to be noted. */
+  /**
+   * Clears the dismissal of hosts that are back in the topology. This is needed for legacy peers,
+   * which publish no records.
+   */
   noteReturns(): void {
     const absent = [...this.#own].filter(([host]) => this.#modules.uidOf(host) === 0n);
     if (absent.length < this.#own.size) this.#write(absent);
@@ -142,11 +151,12 @@ export class Standings {
   }
 
   #isDismissed(host: PeerName, what: Dismissal): boolean {
-    for (const author of this.#dismissed.keys()) if (this.#counts(author, host, what)) return true;
+    for (const author of this.#dismissed.keys())
+      if (this.#isDismissedBy(author, host, what)) return true;
     return false;
   }
 
-  #counts(author: PeerName, host: PeerName, what: Dismissal): boolean {
+  #isDismissedBy(author: PeerName, host: PeerName, what: Dismissal): boolean {
     const said = this.#dismissed.get(author)?.get(host);
     return said?.what === what && said.version === (this.#hosts.get(host)?.version ?? 0);
   }

@@ -1,26 +1,27 @@
 /**
- * Compares the state of a channel with that of a neighbour, so that only what differs is sent. The
- * state consists of parts, each with a key and a digest; the parts are in buckets by their keys.
+ * Anti-entropy by digest: compares a channel's state with a neighbour's, so that only the
+ * differences are sent. The state is split into parts, each with a key and a digest. Parts are
+ * grouped into buckets by key.
  *
- *   compare   one sum of all our digests        ──>    nothing, if it is equal; else
- *             <──   compare: their digests of all buckets
- *   ask       our parts in the buckets that differ  ──>
- *             <──   the parts that we lack, or have otherwise (gossip of the channel), then
- *             <──   want: what we have and they lack, or have otherwise
- *   these parts  ──>
+ *    compare   one checksum of all our digests   ──>    no reply if it matches; otherwise
+ *              <──   compare: their checksum of each bucket
+ *    ask       our digests in the buckets that differ  ──>
+ *              <──   the parts that we lack or that differ (as gossip on the channel), then
+ *              <──   want: the parts that they lack or that differ
+ *    the requested parts  ──>
  *
- * Nearly always nothing differs, so an idle network pays for one sum, whatever its size. Who has
- * only a few parts asks at once: it is shorter to list these. It does not matter which of two
- * versions is newer: the channel decides when it merges them. A message that is lost, or a part
- * that changes meanwhile, is found by the next comparison. If the other end only relays the
- * channel, it asks for the whole state.
+ * The states nearly always match, so an idle network of any size exchanges a single checksum. A
+ * peer with only a few parts skips the bucket step and lists them directly. The comparison does not
+ * determine which version is newer; the channel decides that when it merges. The next comparison
+ * repairs any lost message or concurrent change. A peer that only relays the channel requests the
+ * complete state.
  *
- * When a connection begins, only the caller compares. It ends with `others`, which names the
- * channels that it has compared: the other end compares the rest, if it has more.
+ * On a new connection, only the initiator starts comparisons. It finishes with `others`, which
+ * lists the channels that it has compared, and the responder then compares any remaining channels.
  *
- * Only between routers that announce it in the handshake.
+ * Digests are only used between routers that both announce support in the handshake.
  *
- * Several messages may follow each other, if all but the last are `compare`:
+ * Several messages may be concatenated, provided that all but the last are `compare`:
  *
  *   step u8 ‖ length u8 ‖ channel ‖ ...
  *   compare   count u16 ‖ count × digest u64
@@ -34,96 +35,118 @@ import { digestOfNumbers } from '../../core/crypto/digest.js';
 import { DecodeError } from '../../core/errors.js';
 import type { AnyChannel, GossipData, StateParts } from '../gossip-channel.js';
 
-/** Key in the feature map: the versions that a router speaks, separated by spaces. */
+/** Feature map key whose value is a space-separated list of supported digest protocol versions. */
 export const DIGESTS_FEATURE = 'Digests';
-/** Changes with the messages, also those of topology/changes-codec.ts. Others get whole states. */
+/**
+ * The digest protocol version, which also covers the format in topology/changes-codec.ts. Peers
+ * without this version receive complete states.
+ */
 export const DIGESTS_VERSION = '4';
-/** Gossip of this channel carries the messages above. */
+/** The gossip channel that carries digest messages. */
 export const DIGESTS_CHANNEL = 'digests';
 
 const STEPS = ['compare', 'ask', 'want', 'whole', 'others'] as const;
 type Step = (typeof STEPS)[number];
 
-/** A difference costs the keys of one bucket, so there are more buckets for more parts. */
+/**
+ * Target bucket size. A mismatch transfers one bucket's digests, so the bucket count grows with the
+ * state.
+ */
 const PARTS_PER_BUCKET = 16;
 const MAX_BUCKETS = 1024;
-/** Three times what MAX_PEERS parts take. */
+/** Maximum size of a digest message, about three times the size needed for MAX_PEERS parts. */
 export const MAX_DIGESTS_BYTES = 512 * 1024;
-/** Channels that are compared by one message. */
-const MAX_FIRST = 16;
-/** Parts that one waiting message asks for. The next comparison finds what is left out. */
+/** Maximum number of channels compared in one message. */
+const MAX_BATCHED_COMPARES = 16;
+/** Maximum number of parts that a pending message requests. The next comparison finds the rest. */
 const MAX_WANTED = 65_536;
 const NO_PARTS: StateParts = { digests: () => new Map(), stateOf: () => null };
 
 interface Message {
   readonly step: Step;
   readonly channel: AnyChannel | string;
-  /** Of buckets. */
+  /** The number of buckets. */
   readonly count: number;
-  /** Numbers of buckets, or the keys of wanted parts. */
+  /** Bucket numbers for `ask`, or the keys of the requested parts for `want`. */
   readonly chosen: ReadonlySet<number>;
-  /** Channels that need not be compared. */
+  /** Names of the channels that have already been compared. */
   readonly done?: readonly string[];
 }
 
-/** What waits for a neighbour: encoded when it is sent, so that it says what is true then. */
-class DigestNews implements GossipData {
-  /** By step and channel. BOUNDED by the rate of answers, see gossip.ts. */
+/**
+ * Digest messages queued for a neighbour. They are encoded at send time, so the digests are
+ * current.
+ */
+class PendingDigests implements GossipData {
+  /** Messages by step and channel. BOUNDED by the reply rate limit in gossip.ts. */
   readonly #messages: ReadonlyMap<string, Message>;
 
   constructor(messages: ReadonlyMap<string, Message>) {
     this.#messages = messages;
   }
 
-  /** First steps go together, as mostly nothing follows them. */
+  /**
+   * Encodes the messages. Initial `compare` steps share one payload, because they rarely need a
+   * reply.
+   */
   *encode(): Iterable<Uint8Array> {
     const all = [...this.#messages.values()];
     const isFirst = ({ step, count }: Message): boolean => step === 'compare' && count === 1;
-    const first = concatBytes(...all.filter(isFirst).slice(0, MAX_FIRST).map(encodeMessage));
+    const first = concatBytes(
+      ...all.filter(isFirst).slice(0, MAX_BATCHED_COMPARES).map(encodeMessage),
+    );
     if (first.length > 0) yield first;
     for (const message of all) if (!isFirst(message)) yield encodeMessage(message);
   }
 
   merge(other: GossipData): GossipData {
     const merged = new Map(this.#messages);
-    for (const [key, message] of (other as DigestNews).#messages) {
+    for (const [key, message] of (other as PendingDigests).#messages) {
       const known = merged.get(key);
       const isSimilar = known !== undefined && known.count === message.count;
-      const chosen = isSimilar ? joined(known.chosen, message.chosen) : message.chosen;
+      const chosen = isSimilar ? boundedUnion(known.chosen, message.chosen) : message.chosen;
       merged.set(key, { ...message, chosen });
     }
-    return new DigestNews(merged);
+    return new PendingDigests(merged);
   }
 }
 
-/** What to send to the neighbour that a message came from, in this order. */
+/** The response to a digest message. `state` is sent before `reply`. */
 export interface DigestAnswer {
   readonly channel: string;
   readonly state: GossipData | null;
   readonly reply: GossipData | null;
 }
 
-/** Who has nothing leaves it to the other end to begin. */
+/**
+ * Returns true if the channel has state to compare. Otherwise the neighbour starts the comparison.
+ */
 export const hasParts = ({ parts }: AnyChannel): boolean => (parts?.digests().size ?? 0) > 0;
 
-/** The first step. */
+/** Creates the `compare` message that starts a comparison. */
 export const compareState = (channel: AnyChannel, count = 1): GossipData =>
-  newsOf({ step: 'compare', channel, count, chosen: new Set() });
+  toGossipData({ step: 'compare', channel, count, chosen: new Set() });
 
-/** @param done channels that we have compared already */
+/**
+ * Creates an `others` message, which asks the neighbour to compare every channel not listed in
+ * `done`.
+ */
 export const compareOthers = (done: readonly string[]): GossipData =>
-  newsOf({ step: 'others', channel: '', count: 0, chosen: new Set(), done });
+  toGossipData({ step: 'others', channel: '', count: 0, chosen: new Set(), done });
 
-/** The last step, for parts that the neighbour is known to have in another version. */
+/** Creates a `want` message, which requests parts that are known to differ at the neighbour. */
 export const askForParts = (channel: AnyChannel, keys: ReadonlySet<number>): GossipData =>
-  newsOf({ step: 'want', channel, count: 0, chosen: keys });
+  toGossipData({ step: 'want', channel, count: 0, chosen: keys });
 
 function bucketsFor({ parts }: AnyChannel): number {
   const wanted = Math.ceil((parts?.digests().size ?? 0) / PARTS_PER_BUCKET);
   return Math.min(2 ** Math.ceil(Math.log2(Math.max(1, wanted))), MAX_BUCKETS);
 }
 
-/** @throws {DecodeError} `digests-invalid`, `truncated` */
+/**
+ * Processes a digest payload and returns the responses to send.
+ * @throws {DecodeError} With code `digests-invalid` or `truncated`.
+ */
 export function answerDigests(
   payload: Uint8Array,
   channels: ReadonlyMap<string, AnyChannel>,
@@ -132,7 +155,7 @@ export function answerDigests(
   const reader = new ByteReader(payload);
   const answers: DigestAnswer[] = [];
   do {
-    if (answers.length >= MAX_FIRST) throw invalid('too many steps');
+    if (answers.length >= MAX_BATCHED_COMPARES) throw invalid('too many steps');
     answers.push(answerNext(reader, channels));
   } while (reader.remaining > 0);
   return answers;
@@ -162,8 +185,9 @@ function answerNext(reader: ByteReader, channels: ReadonlyMap<string, AnyChannel
   const chosen = new Set<number>();
   if (channel?.parts === undefined) {
     reader.bytes(step === 'compare' ? 8 * count : reader.remaining);
-    // We may be the only way to others that have the channel.
-    return { ...nothing, reply: newsOf({ step: 'whole', channel: name, count, chosen }) };
+    // Request the complete state, because this router may be the only path to peers that use the
+    // channel.
+    return { ...nothing, reply: toGossipData({ step: 'whole', channel: name, count, chosen }) };
   }
   const ours = channel.parts.digests();
   if (step === 'compare') {
@@ -172,7 +196,7 @@ function answerNext(reader: ByteReader, channels: ReadonlyMap<string, AnyChannel
     if (chosen.size === 0) return nothing;
     const buckets = bucketsFor(channel);
     if (count < buckets) return { ...nothing, reply: compareState(channel, buckets) };
-    return { ...nothing, reply: newsOf({ step: 'ask', channel, count, chosen }) };
+    return { ...nothing, reply: toGossipData({ step: 'ask', channel, count, chosen }) };
   }
   for (let left = reader.u16be(); left > 0; left--) chosen.add(reader.u16be());
   const theirs = new Map<number, bigint>();
@@ -184,14 +208,14 @@ function answerNext(reader: ByteReader, channels: ReadonlyMap<string, AnyChannel
   const wanted = new Set<number>();
   for (const [key, digest] of theirs) {
     if (ours.get(key) !== digest) wanted.add(key);
-    // What has ended has no digest, and they may not have heard of its end.
+    // Deleted parts have no digest, and the neighbour may have missed the deletion.
     if (!ours.has(key)) lacking.add(key);
   }
   const state = lacking.size === 0 ? null : channel.parts.stateOf(lacking);
   return { channel: name, state, reply: wanted.size === 0 ? null : askForParts(channel, wanted) };
 }
 
-function joined(some: ReadonlySet<number>, others: ReadonlySet<number>): ReadonlySet<number> {
+function boundedUnion(some: ReadonlySet<number>, others: ReadonlySet<number>): ReadonlySet<number> {
   const all = new Set(some);
   for (const key of others) {
     if (all.size >= MAX_WANTED) break;
@@ -202,8 +226,8 @@ function joined(some: ReadonlySet<number>, others: ReadonlySet<number>): Readonl
 
 const merged = (all: GossipData | null, one: GossipData): GossipData => all?.merge(one) ?? one;
 
-function newsOf(message: Message): GossipData {
-  return new DigestNews(new Map([[`${message.step} ${nameOf(message)}`, message]]));
+function toGossipData(message: Message): GossipData {
+  return new PendingDigests(new Map([[`${message.step} ${nameOf(message)}`, message]]));
 }
 
 const nameOf = ({ channel }: Message): string =>
@@ -241,8 +265,8 @@ function encodeMessage(message: Message): Uint8Array {
 }
 
 /**
- * Digests are as good as random, so their XOR tells sets apart as well as each tells parts. The key
- * counts as well, or two parts that say the same, or have changed places, would cancel out.
+ * Returns the XOR of the digests in each bucket. Each digest is hashed with its key first.
+ * Otherwise two identical parts would cancel out, and swapped parts would go unnoticed.
  */
 function bucketSums(digests: ReadonlyMap<number, bigint>, count: number): BigUint64Array {
   const sums = new BigUint64Array(count);
@@ -256,4 +280,4 @@ function bucketSums(digests: ReadonlyMap<number, bigint>, count: number): BigUin
 }
 
 const invalid = (what: string): DecodeError =>
-  new DecodeError('digests-invalid', `digests of a neighbour: ${what}`);
+  new DecodeError('digests-invalid', `invalid digest message: ${what}`);

@@ -1,24 +1,26 @@
 /**
- * Pending gossip of one connection. While the socket is blocked, updates of a channel merge into
- * one slot instead of queueing (docs/reference/wire-protocol.md 5.4); they are encoded when the
- * socket is ready again. Unicast messages cannot merge and wait in a bounded queue.
- *
+ * The outgoing gossip queue of one connection. While the socket is blocked, a channel's updates are
+ * merged into one slot instead of queueing up (docs/reference/wire-protocol.md 5.4). They are
+ * encoded when the socket becomes writable. Unicasts cannot be merged, so they wait in a bounded
+ * queue.
  *   offerGossip ──> [gossip slot]            ┐
  *   offerBroadcast ──> [slot per source]     ├─ per channel ─> next() ─> one message
  *   offerUnicast ──> [queue of payloads]     ┘
+ * /
  */
 import { compact } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { GossipMessage } from '../control-message.js';
 import type { GossipData } from '../gossip-channel.js';
 
-/** Unicast messages that may wait for one connection; further ones are refused. */
+/** Maximum number of unicasts queued per connection. Further unicasts are dropped. */
 export const MAX_UNICASTS = 4096;
-/** Total size of their payloads. Larger than the largest message, so that each one can be sent. */
+/** Maximum total size of queued unicasts. This exceeds the largest message, so any message fits. */
 const MAX_UNICAST_BYTES = 16 * 1024 * 1024;
 
 /**
- * After this many unicasts it is the slots' turn, so that a flood of unicasts delays nothing else.
+ * Number of consecutive unicasts after which other gossip is sent, so that a flood cannot starve
+ * it.
  */
 const UNICASTS_PER_TURN = 16;
 
@@ -31,37 +33,45 @@ interface OutgoingHead {
 interface Encoding {
   readonly head: OutgoingHead;
   readonly payloads: Iterator<Uint8Array>;
-  /** Counted as pending until the last payload has been sent. */
+  /** Memory that is accounted as pending until the last payload has been sent. */
   readonly heldBytes: number;
 }
 
 interface ChannelSlots {
   gossip: GossipData | null;
-  /** BOUNDED by the peers in the topology: broadcasts of unknown sources have no route. */
+  /**
+   * Pending broadcasts by source. BOUNDED by the number of peers, because broadcasts from unknown
+   * sources have no route.
+   */
   readonly broadcasts: Map<PeerName, GossipData>;
 }
 
 export class GossipSlots {
   readonly #localPeer: PeerName;
   readonly #isShort: boolean;
-  /** BOUNDED by the channels registered plus MAX_SURROGATES. */
+  /**
+   * Pending data by channel name. BOUNDED by the number of registered channels plus MAX_SURROGATES.
+   */
   readonly #channels = new Map<string, ChannelSlots>();
   /** BOUNDED by MAX_UNICASTS and MAX_UNICAST_BYTES. */
   readonly #unicasts: GossipMessage[] = [];
   #unicastBytes = 0;
   #unicastsInARow = 0;
-  /** Approximate memory of the data in the slots of all channels. */
+  /** Approximate memory used by the slots of all channels. */
   #slotBytes = 0;
-  /** The data that is being sent now, encoded piece by piece. */
+  /** The data currently being sent, which is encoded incrementally. */
   #encoding: Encoding | null = null;
 
-  /** @param options.isShort the neighbour understands the short form of gossip */
+  /**
+   * Creates an empty queue.
+   * @param options.isShort Whether the neighbour supports the compact gossip encoding.
+   */
   constructor(options: { readonly localPeer: PeerName; readonly isShort?: boolean }) {
     this.#localPeer = options.localPeer;
     this.#isShort = options.isShort ?? false;
   }
 
-  /** Approximate memory of all pending data. */
+  /** Approximate memory used by all pending data. */
   get heldBytes(): number {
     return this.#unicastBytes + this.#slotBytes;
   }
@@ -82,7 +92,7 @@ export class GossipSlots {
     this.#slotBytes += (merged.heldBytes ?? 0) - before;
   }
 
-  /** @returns false if the queue is full; the message is dropped then. */
+  /** Queues a unicast. Returns false and drops the message if the queue is full. */
   offerUnicast(
     channel: string,
     source: PeerName,
@@ -100,23 +110,23 @@ export class GossipSlots {
   }
 
   /**
-   * The next message to send, or null. It takes the complete content of a slot; later updates start
-   * a new slot.
+   * Returns the next message to send, or null if there is none. A slot is emptied when its encoding
+   * starts, and later updates go into a new slot.
    */
   next(): GossipMessage | null {
-    const news = this.#unicastsInARow < UNICASTS_PER_TURN ? null : this.#nextNews();
-    if (news !== null) {
+    const slotMessage = this.#unicastsInARow < UNICASTS_PER_TURN ? null : this.#nextFromSlots();
+    if (slotMessage !== null) {
       this.#unicastsInARow = 0;
-      return news;
+      return slotMessage;
     }
     const unicast = this.#unicasts.shift();
-    if (unicast === undefined) return this.#nextNews();
+    if (unicast === undefined) return this.#nextFromSlots();
     this.#unicastBytes -= unicast.payload.length;
     this.#unicastsInARow++;
     return unicast;
   }
 
-  /** Drops the oldest pending data to free memory. @returns false if there is none. */
+  /** Drops the oldest pending data to free memory. Returns false if there is nothing to drop. */
   shed(): boolean {
     for (const slots of this.#channels.values()) {
       const [oldest] = slots.broadcasts;
@@ -142,7 +152,7 @@ export class GossipSlots {
     return true;
   }
 
-  #nextNews(): GossipMessage | null {
+  #nextFromSlots(): GossipMessage | null {
     for (;;) {
       const encoding = this.#encoding;
       if (encoding === null) {
@@ -156,7 +166,7 @@ export class GossipSlots {
     }
   }
 
-  /** @returns false if all slots are empty. */
+  /** Starts encoding the next non-empty slot. Returns false if all slots are empty. */
   #encodeSlot(): boolean {
     const found: [string, ChannelSlots] | undefined = this.#channels.entries().next().value;
     if (found === undefined) return false;
@@ -171,7 +181,7 @@ export class GossipSlots {
       this.#begin({ kind: 'broadcast', channel, source }, data);
       slots.broadcasts.delete(source);
     }
-    // The channel moves to the end, so that a busy one cannot starve the others.
+    // Move the channel to the back of the queue, so that a busy channel cannot starve the others.
     this.#channels.delete(channel);
     if (slots.gossip !== null || slots.broadcasts.size > 0) this.#channels.set(channel, slots);
     return true;

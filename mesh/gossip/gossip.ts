@@ -1,7 +1,7 @@
 /**
- * Gossip: keeps the registered channels, processes and relays received messages, and collects
- * messages to send (docs/reference/wire-protocol.md 5). A state machine: messages and commands go
- * in; `next(connId)` returns the next message for a connection that is ready to send.
+ * The gossip layer: dispatches received messages to registered channels, relays them, and queues
+ * outgoing messages (docs/reference/wire-protocol.md 5). It does no I/O. The owner calls
+ * `next(connId)` to get the next message when a connection is writable.
  */
 import { MAX_CONTROL_FRAME_BYTES } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -20,35 +20,37 @@ import { GossipSlots } from './gossip-slots.js';
 import { LARGE_BYTES, LargeMessages } from './large-messages.js';
 import { SURROGATE_MEMORY_MS, SurrogateChannel } from './surrogate-channel.js';
 
-/** Unknown channels whose messages we relay. Real networks have at most two. */
+/** Maximum number of unknown channels that this router relays. Real networks have at most two. */
 export const MAX_SURROGATES = 32;
-/** Messages of channels with longer names are dropped. */
+/** Maximum length of a channel name. Messages with longer names are dropped. */
 const MAX_CHANNEL_NAME_LENGTH = 256;
-/** Limit for the pending data of all connections together; see `shedExcess`. */
+/** Memory limit for the pending data of all connections combined (see `shedExcess`). */
 export const MAX_HELD_BYTES = 256 * 1024 * 1024;
 /** How often the complete state of all channels is sent to random neighbours. */
 export const GOSSIP_INTERVAL_MS = 30_000;
 /**
- * Neighbours whose state is compared with ours each time. What one of them lacks, it passes on like
- * any other news.
+ * Number of neighbours whose digests are compared in each gossip round. They relay any new state
+ * that they receive, like any other update.
  */
 const COMPARED_NEIGHBOURS = 4;
-/** Answers to digests, which may be complete states. */
-const ANSWER_STOCK = { capacity: 64, refillMs: 100 } as const;
-/** Space for tag, peer names, gob types and the seal in a frame of maximum size. */
+/** Per-neighbour rate limit on digest replies, which can be as large as the complete state. */
+const DIGEST_REPLY_RATE = { capacity: 64, refillMs: 100 } as const;
+/**
+ * Space reserved in a maximum-size frame for the tag, peer names, gob types and authentication tag.
+ */
 const ENVELOPE_BYTES = 1024;
 
-/** The routes that gossip uses: over all connections, established or not. */
+/** Routes for gossip, which use all connections whether or not their data path is established. */
 export interface GossipRoutes {
   /**
-   * Next hop to the peer; undefined if there is no route.
-   * @param isOwn the message begins here: a connection that carries no frames is the last choice.
-   *   Relays don't choose, or it could circle.
+   * Returns the next hop to the peer, or undefined if there is no route.
+   * @param isOwn Whether the message originates here, in which case established links are
+   *   preferred. Relays do not apply this preference, because it could create loops.
    */
   unicastHop(destination: PeerName, isOwn?: boolean): PeerName | undefined;
-  /** Neighbours to which we relay broadcasts of the source. */
+  /** Returns the neighbours to which this router relays broadcasts from `source`. */
   broadcastHops(source: PeerName): readonly PeerName[];
-  /** Random neighbours, weighted by the number of peers that we reach through them. */
+  /** Returns random neighbours, weighted by the number of peers reachable through each. */
   randomNeighbours(exclude: PeerName | null): readonly PeerName[];
 }
 
@@ -57,28 +59,28 @@ export interface GossipOptions {
 }
 
 export interface GossipModules {
-  /** Current routes: recalculated if the topology has changed. */
+  /** Returns the current routes, recalculating them if the topology has changed. */
   routes(): GossipRoutes;
-  /** Neighbours that hear news from few others. */
+  /** Returns the neighbours that have few other links from which to receive gossip. */
   fewLinked(): readonly PeerName[];
-  /** The admitted connection to a neighbour. */
+  /** Returns the ID of the admitted connection to a neighbour. */
   connectionTo(peer: PeerName): number | undefined;
-  /** A channel can't use a message, or has failed at it. */
+  /** Called when a channel throws while processing a message. */
   onError(connId: number, message: GossipMessage, error: unknown, nowMs: number): void;
 }
 
 export class Gossip {
   readonly #localPeer: PeerName;
   readonly #modules: GossipModules;
-  /** BOUNDED by the components of this program. */
+  /** Registered channels by name. BOUNDED by the number of components that use gossip. */
   readonly #channels = new Map<string, AnyChannel>();
-  /** BOUNDED by MAX_SURROGATES. */
+  /** Relay-only channels by name. BOUNDED by MAX_SURROGATES. */
   readonly #surrogates = new Map<string, SurrogateChannel>();
-  /** By connection id. BOUNDED by the admitted connections. */
+  /** Outgoing queues by connection ID. BOUNDED by the number of admitted connections. */
   readonly #slots = new Map<number, GossipSlots>();
-  /** Connections to neighbours that understand digests. BOUNDED as #slots. */
+  /** Reply rate limiters for the connections that support digests. BOUNDED like #slots. */
   readonly #comparing = new Map<number, TokenBucket>();
-  /** Connections with pending data. BOUNDED as #slots. */
+  /** Connections with pending data. BOUNDED like #slots. */
   readonly #pending = new Set<number>();
   readonly #large = new LargeMessages();
   readonly #counters = {
@@ -105,7 +107,7 @@ export class Gossip {
     this.#modules = modules;
   }
 
-  /** By stable name. */
+  /** Event counters, keyed by stable name. */
   get counters(): Readonly<Record<string, number>> {
     return this.#counters;
   }
@@ -135,16 +137,16 @@ export class Gossip {
   }
 
   /**
-   * The connection was admitted: from now on, messages for it are collected.
-   * @param comparesDigests both ends do, see digests.ts
+   * Starts queueing messages for a newly admitted connection.
+   * @param comparesDigests Whether both ends support digest comparison (see digests.ts).
    */
   addConnection(connId: number, comparesDigests: boolean, nowMs: number): void {
     const options = { localPeer: this.#localPeer, isShort: comparesDigests };
     this.#slots.set(connId, new GossipSlots(options));
-    if (comparesDigests) this.#comparing.set(connId, new TokenBucket(ANSWER_STOCK, nowMs));
+    if (comparesDigests) this.#comparing.set(connId, new TokenBucket(DIGEST_REPLY_RATE, nowMs));
   }
 
-  /** Drops the pending data of the connection. */
+  /** Removes a connection and drops its pending data. */
   removeConnection(connId: number): void {
     this.#slots.delete(connId);
     this.#comparing.delete(connId);
@@ -153,27 +155,27 @@ export class Gossip {
   }
 
   /**
-   * A connection begins, and each end is to know the state of every channel. Of two that compare
-   * digests only the caller begins, since one comparison serves both.
-   * @param isStranger the neighbour had no contact with us
+   * Synchronises the state of every channel over a new connection. If both ends support digests,
+   * only the initiator starts the comparison, because one comparison updates both ends.
+   * @param needsFullState Whether the neighbour was previously unreachable or has restarted.
    */
-  greet(connId: number, isCaller: boolean, isStranger: boolean): void {
+  greet(connId: number, isInitiator: boolean, needsFullState: boolean): void {
     const compares = this.#comparing.has(connId);
     const compared: string[] = [];
     for (const channel of this.#channels.values()) {
       if (compares && channel.parts !== undefined) {
         if (channel.greets !== true && !hasParts(channel)) continue;
         compared.push(channel.name);
-        if (isCaller && channel.greets !== true) this.#compare(connId, channel);
-      } else if (isStranger)
+        if (isInitiator && channel.greets !== true) this.#compare(connId, channel);
+      } else if (needsFullState)
         this.#offerState(connId, channel.name, channel.completeState?.() ?? null);
     }
-    if (compares && isCaller) this.#offerState(connId, DIGESTS_CHANNEL, compareOthers(compared));
+    if (compares && isInitiator) this.#offerState(connId, DIGESTS_CHANNEL, compareOthers(compared));
   }
 
   /**
-   * Makes random neighbours know the state of every channel. To be called periodically, for what
-   * was lost on its way.
+   * Synchronises every channel with random neighbours. Call this periodically to repair lost
+   * updates.
    */
   spreadCompleteState(): void {
     let compared = 0;
@@ -194,28 +196,28 @@ export class Gossip {
     }
   }
 
-  /** Takes ownership of the payload, which may wait in a queue. */
+  /** Processes a received message. Takes ownership of the payload, which may be queued. */
   handleMessage(connId: number, message: GossipMessage, nowMs: number): void {
     const { kind, channel, payload } = message;
     const isLarge = payload.length >= LARGE_BYTES && kind !== 'unicast';
     const cut = isLarge ? this.#channels.get(channel)?.cut : undefined;
-    if (cut === undefined) this.#take(connId, message, () => message, nowMs);
+    if (cut === undefined) this.#process(connId, message, () => message, nowMs);
     else if (!this.#large.add(connId, message, cut)) this.#counters['gossip-large-dropped']++;
   }
 
-  /** Parts of messages that take long are waiting for `handleTimeout`. */
+  /** Whether chunks of large messages are waiting to be processed by `handleTimeout`. */
   get hasMore(): boolean {
     return !this.#large.isEmpty;
   }
 
-  /** Takes one of these parts. */
+  /** Processes the next chunk of a large message. */
   handleTimeout(nowMs: number): void {
     const next = this.#large.next();
-    if (next !== null) this.#take(next.connId, next.message, next.read, nowMs);
+    if (next !== null) this.#process(next.connId, next.message, next.read, nowMs);
   }
 
-  /** @param read the message, or its next part */
-  #take(
+  /** Dispatches the message or chunk that `read` returns, and reports any error to `onError`. */
+  #process(
     connId: number,
     message: GossipMessage,
     read: () => GossipMessage | null,
@@ -237,7 +239,8 @@ export class Gossip {
       return;
     }
     if (channel === DIGESTS_CHANNEL) {
-      // Between two neighbours only: the next one would take what is relayed for our own words.
+      // Digests are only valid between neighbours. A relayed digest would be mistaken for the
+      // relay's own.
       if (message.kind === 'gossip') this.#handleDigests(connId, payload, nowMs);
     } else if (message.kind === 'unicast') {
       this.#handleUnicast(connId, channel, source, message.destination, payload, nowMs);
@@ -245,12 +248,12 @@ export class Gossip {
     else this.#handleBroadcast(channel, source, payload, nowMs);
   }
 
-  /** Connections for which `next` may return a message. */
+  /** Returns the connections for which `next` may return a message. */
   pendingConnections(): IterableIterator<number> {
     return this.#pending.values();
   }
 
-  /** The next message for the connection, or null. */
+  /** Returns the next message to send on the connection, or null if there is none. */
   next(connId: number): GossipMessage | null {
     const slots = this.#slots.get(connId);
     if (slots === undefined) return null;
@@ -265,15 +268,15 @@ export class Gossip {
         this.#counters['gossip-sent']++;
         return message;
       }
-      // Sending it would end this session and each following one, so the message is dropped.
+      // Drop the oversized message. Sending it would close this session and every reconnection.
       this.#counters['gossip-too-large']++;
     }
   }
 
   /**
-   * To be called when nothing more can be sent: all remaining data waits for peers that do not
-   * read. If it exceeds the limit, the connections that hold most lose their oldest data, so that a
-   * few stalled or hostile peers can neither fill our memory nor displace the messages of others.
+   * Enforces the memory limit on pending data. Call this when all remaining data is queued for
+   * blocked sockets. The connections with the largest queues drop their oldest data, so that
+   * stalled or hostile peers cannot exhaust memory or displace other peers' messages.
    */
   shedExcess(): void {
     let total = 0;
@@ -319,14 +322,14 @@ export class Gossip {
 
   #handleGossip(name: string, sender: PeerName, payload: Uint8Array, nowMs: number): void {
     this.#counters['gossip-received']++;
-    const news = this.#channel(name, nowMs)?.onGossip?.(payload, sender, nowMs) ?? null;
-    if (news !== null) this.#spreadGossip(name, sender, news);
+    const update = this.#channel(name, nowMs)?.onGossip?.(payload, sender, nowMs) ?? null;
+    if (update !== null) this.#spreadGossip(name, sender, update);
   }
 
   #handleBroadcast(name: string, source: PeerName, payload: Uint8Array, nowMs: number): void {
     this.#counters['gossip-broadcasts-received']++;
-    const news = this.#channel(name, nowMs)?.onGossipBroadcast?.(payload, source, nowMs) ?? null;
-    if (news !== null) this.#spreadBroadcast(name, source, news);
+    const update = this.#channel(name, nowMs)?.onGossipBroadcast?.(payload, source, nowMs) ?? null;
+    if (update !== null) this.#spreadBroadcast(name, source, update);
   }
 
   #handleUnicast(
@@ -346,7 +349,10 @@ export class Gossip {
     if (sent) this.#counters['gossip-unicasts-relayed']++;
   }
 
-  /** @param maxCompared of many news, with how many neighbours they are compared */
+  /**
+   * Queues data for random neighbours and for neighbours with few links.
+   * @param maxCompared For bulk data, the maximum number of neighbours to compare digests with.
+   */
   #spreadGossip(
     name: string,
     exclude: PeerName | null,
@@ -374,7 +380,9 @@ export class Gossip {
   }
 
   /**
-   * @param cameFrom the connection that a relayed message arrived on; never sent back there (C15)
+   * Queues a unicast for its next hop. Returns false if the message was dropped.
+   * @param cameFrom The connection that a relayed message arrived on. The message is never sent
+   *   back on it (wire-protocol.md C15).
    */
   #sendUnicast(
     name: string,
@@ -404,19 +412,22 @@ export class Gossip {
     return connId === undefined ? undefined : this.#slotsOf(connId);
   }
 
-  /** The slots of a connection, to which the caller adds something: marks it as pending. */
+  /** Returns a connection's queue and marks the connection as having pending data. */
   #slotsOf(connId: number): GossipSlots | undefined {
     const slots = this.#slots.get(connId);
     if (slots !== undefined) this.#pending.add(connId);
     return slots;
   }
 
-  /** A registered channel or a surrogate; undefined if there are too many surrogates. */
+  /**
+   * Returns the registered channel or a surrogate, or undefined if the surrogate limit has been
+   * reached.
+   */
   #channel(name: string, nowMs: number): AnyChannel | undefined {
     const channel = this.#channels.get(name);
     if (channel !== undefined) return channel;
     if (this.#surrogates.size >= MAX_SURROGATES && !this.#surrogates.has(name)) {
-      // One that has been silent for so long remembers nothing that matters.
+      // Evict idle surrogates, whose duplicate detection state has expired anyway.
       for (const { name: other, usedMs } of this.#surrogates.values()) {
         if (nowMs - usedMs > SURROGATE_MEMORY_MS) this.#surrogates.delete(other);
       }

@@ -1,14 +1,20 @@
 /**
- * Messages that would take long, such as the complete state of a large network from an original
- * router. Channels cut them into parts (`AnyChannel.cut`), and between two parts timers, signals
- * and other neighbours have their turn.
+ * Queues gossip messages that are too large to process in one go, such as the complete state of a
+ * large network from a legacy peer. The channel splits each message into chunks
+ * (`GossipChannel.cut`), and the event loop runs between chunks.
  */
 import type { GossipMessage } from '../control-message.js';
 import type { AnyChannel } from '../gossip-channel.js';
 
-/** What is shorter takes a few milliseconds at most. */
+/**
+ * Messages of at least this size are split. Smaller messages take a few milliseconds at most to
+ * process.
+ */
 export const LARGE_BYTES = 64 * 1024;
-/** Beyond it the neighbour with most loses its newest message: such gossip is repeated. */
+/**
+ * Total queue limit. When it is exceeded, the neighbour with the largest queue loses its newest
+ * message, which periodic gossip will resend.
+ */
 const MAX_LARGE_BYTES = 64 * 1024 * 1024;
 
 interface Waiting {
@@ -18,16 +24,16 @@ interface Waiting {
 }
 
 export class LargeMessages {
-  /** By connection, the next one first. BOUNDED by MAX_LARGE_BYTES. */
+  /** Queued messages by connection, in round-robin order. BOUNDED by MAX_LARGE_BYTES. */
   readonly #waiting = new Map<number, Waiting[]>();
 
   get isEmpty(): boolean {
     return this.#waiting.size === 0;
   }
 
-  /** @returns false if there are too many, and one was dropped */
+  /** Queues a message. Returns false if the queue limit was exceeded and a message was dropped. */
   add(connId: number, message: GossipMessage, cut: NonNullable<AnyChannel['cut']>): boolean {
-    // What came is a view of a buffer that others need.
+    // Copy the payload, because it is a view of a shared buffer.
     const payload = new Uint8Array(message.payload);
     const list = this.#waiting.get(connId) ?? [];
     const parts = cut(payload)[Symbol.iterator]();
@@ -45,9 +51,9 @@ export class LargeMessages {
   }
 
   /**
-   * Each connection in turn.
-   * @returns `read` gives the next part of its message, or null at the end, and throws DecodeError if
-   *   the rest is malformed
+   * Picks the next connection in round-robin order. The returned `read` function yields the next
+   * chunk of that connection's message, or null at the end. It throws DecodeError if the rest of
+   * the message is malformed.
    */
   next(): {
     readonly connId: number;

@@ -1,7 +1,7 @@
 /**
- * Relays the gossip of a channel that this router does not implement, so that neighbours that do
- * can communicate through it (docs/reference/wire-protocol.md 5.5). It remembers digests of relayed
- * payloads: as it cannot decode them, this is the only way to stop them from circulating.
+ * Relays gossip for a channel that this router does not implement, so that peers that do implement
+ * it can communicate through this router (docs/reference/wire-protocol.md 5.5). The payloads are
+ * opaque, so loops are prevented by remembering a hash of each relayed payload.
  */
 import { createHash } from 'node:crypto';
 import { compact } from '../../core/bytes.js';
@@ -9,19 +9,20 @@ import type { PeerName } from '../../core/peer-name.js';
 import type { AnyChannel, GossipData } from '../gossip-channel.js';
 
 /**
- * How long a payload is remembered. Complete states repeat every 30 s and are relayed again then.
+ * How long a payload's hash is remembered. Complete states repeat every 30 s and must be relayed
+ * again.
  */
 export const SURROGATE_MEMORY_MS = 30_000;
-/** Digests remembered, 32 bytes each; the oldest are forgotten first. */
+/** Maximum number of payload hashes remembered. The oldest are evicted first. */
 export const MAX_REMEMBERED = 4096;
-/** Payload bytes of one pending slot; the oldest are dropped first. */
+/** Maximum total size of the payloads in one pending slot. The oldest are dropped first. */
 export const MAX_PENDING_BYTES = 16 * 1024 * 1024;
-/** Payloads of one pending slot; the oldest are dropped first. */
+/** Maximum number of payloads in one pending slot. The oldest are dropped first. */
 export const MAX_PENDING_PAYLOADS = 256;
 
 /**
- * A list of payloads: they cannot be merged, because we cannot decode them. BOUNDED by
- * MAX_PENDING_BYTES and MAX_PENDING_PAYLOADS.
+ * A list of opaque payloads, which cannot be merged into one. BOUNDED by MAX_PENDING_BYTES and
+ * MAX_PENDING_PAYLOADS.
  */
 export class SurrogateData implements GossipData {
   readonly #payloads: Uint8Array[];
@@ -40,7 +41,7 @@ export class SurrogateData implements GossipData {
     return this.#bytes;
   }
 
-  /** Several neighbours may share both objects, so merging must not change them. */
+  /** Returns a new list, because several neighbours' queues may share both inputs. */
   merge(other: GossipData): SurrogateData {
     const merged = new SurrogateData(new Uint8Array(0));
     merged.#payloads.pop();
@@ -59,9 +60,9 @@ export class SurrogateData implements GossipData {
 
 export class SurrogateChannel implements AnyChannel {
   readonly name: string;
-  /** When something came for it last. */
+  /** When the last message for this channel arrived. */
   usedMs = 0;
-  /** Digest → when it was remembered, oldest first. BOUNDED by MAX_REMEMBERED. */
+  /** When each payload hash was first seen, oldest first. BOUNDED by MAX_REMEMBERED. */
   readonly #remembered = new Map<string, number>();
 
   constructor(name: string) {

@@ -1,38 +1,42 @@
 /**
- * Connects to one of several addresses of a host. Each attempt begins 250 ms after the one before,
- * or as soon as that has failed; the first connection wins. Source: RFC 8305. Node's own
- * `autoSelectFamily` ends an attempt when it begins the next one, and so never reaches hosts that
- * are far away.
+ * Happy Eyeballs: connects to whichever of a host's addresses answers first. Each attempt starts
+ * 250 ms after the previous one, or as soon as the previous one fails. Node's `autoSelectFamily` is
+ * not used, because it aborts an attempt when it starts the next, and so never reaches hosts with a
+ * high RTT.
+ * Source: RFC 8305.
  */
 import type { Socket } from 'node:net';
 
 export const HEAD_START_MS = 250;
 
-/** How much a failure tells about the other host; by default, all. */
-const MEANING: Readonly<Record<string, number>> = {
-  // This host has no such addresses, or no route.
+/** Ranks errors by how much they reveal about the remote host. Unlisted errors rank highest. */
+const ERROR_RANKS: Readonly<Record<string, number>> = {
+  // These errors are local: this host has no address or route in that family.
   ENETUNREACH: 0,
   EADDRNOTAVAIL: 0,
   EAFNOSUPPORT: 0,
   ETIMEDOUT: 1,
 };
-const ALL = 2;
+const HIGHEST_RANK = 2;
 
 export interface HappyEyeballsOptions {
-  /** Not empty. */
+  /** The addresses to try, in order. Must not be empty. */
   readonly addresses: readonly string[];
-  /** Of each attempt. */
+  /** Timeout for each connection attempt. */
   readonly timeoutMs: number;
   readonly open: (address: string) => Socket;
-  /** One of the two is called, once, unless `cancel` comes first. */
+  /**
+   * Called on success. Exactly one of `onConnected` and `onFailed` is called, unless the dial is
+   * cancelled.
+   */
   readonly onConnected: (socket: Socket, address: string) => void;
-  /** Of several failures, the one that tells most. */
+  /** Called with the most informative error once every attempt has failed. */
   readonly onFailed: (error: Error, address: string) => void;
 }
 
 export class HappyEyeballs {
   readonly #options: HappyEyeballsOptions;
-  /** BOUNDED by the addresses. */
+  /** Attempts in progress and their timers. BOUNDED by the number of addresses. */
   readonly #attempts = new Map<Socket, NodeJS.Timeout>();
   #next = 0;
   #headStart: NodeJS.Timeout | undefined;
@@ -43,7 +47,7 @@ export class HappyEyeballs {
     this.#begin();
   }
 
-  /** As if the time were up. */
+  /** Aborts all attempts and reports a timeout. */
   giveUp(): void {
     const { addresses, onFailed } = this.#options;
     this.cancel();
@@ -67,7 +71,7 @@ export class HappyEyeballs {
     this.#next += 1;
     const socket = open(address);
     const fail = (error: Error): void => this.#handleFailure(socket, error, address);
-    // The listener is never removed. After the attempt has ended, it does nothing.
+    // The error listener stays attached, but does nothing once the attempt has ended.
     socket.on('error', fail);
     this.#attempts.set(
       socket,
@@ -86,7 +90,7 @@ export class HappyEyeballs {
     clearTimeout(this.#attempts.get(socket));
     if (!this.#attempts.delete(socket)) return;
     socket.destroy();
-    if (this.#failure === null || meaningOf(error) > meaningOf(this.#failure.error)) {
+    if (this.#failure === null || errorRank(error) > errorRank(this.#failure.error)) {
       this.#failure = { error, address };
     }
     this.#begin();
@@ -95,7 +99,7 @@ export class HappyEyeballs {
   }
 }
 
-const meaningOf = (error: Error): number =>
-  MEANING[(error as NodeJS.ErrnoException).code ?? ''] ?? ALL;
+const errorRank = (error: Error): number =>
+  ERROR_RANKS[(error as NodeJS.ErrnoException).code ?? ''] ?? HIGHEST_RANK;
 
 const timeoutError = (): Error => Object.assign(new Error('timeout'), { code: 'ETIMEDOUT' });

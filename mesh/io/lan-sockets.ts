@@ -1,6 +1,6 @@
 /**
- * Sends and receives announcements on the local networks of this host, by UDP multicast that IP
- * routers do not forward. One sender per address, because others call us where it comes from.
+ * Sends and receives discovery announcements by link-local UDP multicast. There is one sending
+ * socket per local address, because receivers dial the source address of an announcement.
  */
 import { createSocket, type Socket } from 'node:dgram';
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
@@ -9,33 +9,41 @@ import type { Logger } from '../../core/log.js';
 import type { OwnAddress } from '../../core/stable-ipv6.js';
 import { interfaceAddresses } from './own-addresses.js';
 
-/** An organization-local group (RFC 2365). A TTL of 1 keeps datagrams on the link. */
+/**
+ * An organisation-local IPv4 multicast group (RFC 2365). A TTL of 1 keeps datagrams on the link.
+ */
 const GROUP = '239.192.67.83';
-/** A link-local one, with an identifier of our own (RFC 3307). */
+/** A link-local IPv6 multicast group with a group ID specific to Weave Net (RFC 3307). */
 const GROUP6 = 'ff12::8057:6e4c';
 const LAN_PORT = 6785;
 
 export interface LanSocketsModules {
   readonly onDatagram: (bytes: Uint8Array, source: Ip) => void;
-  /** Interfaces that must not be used: those of the overlay. */
+  /** Whether an interface belongs to the overlay and must not be used for discovery. */
   readonly isExcluded: (interfaceName: string) => boolean;
   readonly log: Logger;
 }
 
 export class LanSockets {
   readonly #modules: LanSocketsModules;
-  /** For IPv4, on all interfaces. */
+  /** The IPv4 receiving socket, shared by all interfaces. */
   #receiver: Socket | null = null;
-  /** For IPv6, by interface, which is part of a link-local group. BOUNDED by the interfaces. */
+  /**
+   * IPv6 receiving sockets by interface, because link-local groups are scoped to one interface.
+   * BOUNDED by the number of interfaces.
+   */
   readonly #receivers6 = new Map<string, Socket>();
-  /** By local address. BOUNDED by the addresses of this host. */
+  /** Sending sockets by local address. BOUNDED by the number of local addresses. */
   readonly #senders = new Map<Ip, Socket>();
 
   constructor(modules: LanSocketsModules) {
     this.#modules = modules;
   }
 
-  /** @throws {WeaveError} `lan-listen-failed` */
+  /**
+   * Opens the sockets and joins the multicast groups.
+   * @throws {WeaveError} With code `lan-listen-failed`.
+   */
   async open(): Promise<void> {
     const receiver = this.#makeReceiver('udp4');
     await new Promise<void>((resolve, reject) => {
@@ -47,20 +55,21 @@ export class LanSockets {
       receiver.bind(LAN_PORT, GROUP, resolve);
     });
     this.#receiver = receiver;
-    this.#follow();
+    this.#syncSockets();
   }
 
-  /** Sends to all current local networks. */
+  /** Sends an announcement from every local address. */
   send(bytes: Uint8Array): void {
     try {
-      this.#follow();
+      this.#syncSockets();
     } catch (error) {
-      // E.g. no free file descriptors: it goes to the networks known so far.
-      this.#note('cannot read the addresses of this host', error);
+      // If this fails (for example, with EMFILE), keep using the existing sockets.
+      this.#logFailure('failed to list local addresses', error);
     }
     for (const [ip, sender] of this.#senders) {
       sender.send(bytes, LAN_PORT, isIpv6(ip) ? GROUP6 : GROUP, (error) => {
-        if (error !== null) this.#note('cannot send announcement', error, ip);
+        if (error !== null)
+          this.#logFailure('failed to send multicast discovery announcement', error, ip);
       });
     }
   }
@@ -76,7 +85,7 @@ export class LanSockets {
 
   #makeReceiver(type: 'udp4' | 'udp6'): Socket {
     const receiver = createSocket({ type, reuseAddr: true });
-    receiver.on('error', (error) => this.#note('discovery socket failed', error));
+    receiver.on('error', (error) => this.#logFailure('multicast discovery socket failed', error));
     receiver.on('message', (bytes: Buffer, { address }) => {
       const source = toIp(address);
       if (source !== null) this.#modules.onDatagram(bytes, source);
@@ -84,8 +93,8 @@ export class LanSockets {
     return receiver;
   }
 
-  /** Adapts the sockets to the current addresses of this host. */
-  #follow(): void {
+  /** Opens and closes sockets to match the host's current addresses. */
+  #syncSockets(): void {
     const addresses = this.#localAddresses();
     const [ips, links6] = [new Set<Ip>(), new Set<string>()];
     for (const { ip, device } of addresses) {
@@ -102,8 +111,8 @@ export class LanSockets {
     else this.#join(this.#receiver, GROUP, ip);
     const sender = createSocket(isIpv6(ip) ? 'udp6' : 'udp4');
     sender.on('error', (error) => {
-      this.#note('cannot send announcement', error, ip);
-      // Another one is made for the next announcement.
+      this.#logFailure('failed to send multicast discovery announcement', error, ip);
+      // Close the failed socket. The next announcement creates a new one.
       if (this.#senders.get(ip) !== sender) return;
       this.#senders.delete(ip);
       sender.close();
@@ -113,7 +122,7 @@ export class LanSockets {
         sender.setMulticastInterface(isIpv6(ip) ? `::%${device}` : ip);
         sender.setMulticastTTL(1);
       } catch (error) {
-        this.#note('cannot send announcement', error, ip);
+        this.#logFailure('failed to configure multicast discovery socket', error, ip);
       }
     });
     sender.unref();
@@ -133,17 +142,21 @@ export class LanSockets {
     try {
       receiver?.addMembership(group, link);
     } catch (error) {
-      // An interface with two addresses has joined the group with the first one.
-      if (errorCode(error) !== 'EADDRINUSE') this.#note('cannot join group', error, link);
+      // EADDRINUSE means that the interface has already joined the group through another address.
+      if (errorCode(error) !== 'EADDRINUSE')
+        this.#logFailure('failed to join multicast discovery group', error, link);
     }
   }
 
-  /** IPv6 first, since neighbours call first where they first hear us. */
+  /**
+   * Returns the usable local addresses. IPv6 comes first, because peers dial the first address they
+   * hear from.
+   */
   #localAddresses(): OwnAddress[] {
     return interfaceAddresses().filter(({ device }) => !this.#modules.isExcluded(device));
   }
 
-  #note(what: string, error: unknown, address?: string): void {
+  #logFailure(what: string, error: unknown, address?: string): void {
     this.#modules.log.debug(what, { address, code: errorCode(error), error: errorText(error) });
   }
 }

@@ -1,6 +1,6 @@
 /**
- * Neighbours learn all addresses at which they may reach this host, in both families: if the way to
- * one of them fails, they try the others, and tell hosts that have only the other family.
+ * Finds the local IPv4 and IPv6 addresses to advertise to neighbours. Neighbours fall back to these
+ * addresses when a path fails, and pass them on to hosts that have only the other address family.
  */
 import { existsSync, readFileSync } from 'node:fs';
 import { networkInterfaces } from 'node:os';
@@ -12,33 +12,37 @@ import {
 } from '../../core/stable-ipv6.js';
 import { sourceAddress } from '../../sys/udp/udp-pair.js';
 
-/** Behind the default route of whoever has one. */
-const SOMEWHERE = ['192.0.2.1', '2001:db8::1'].map(parseIp);
+/** Documentation addresses, used to look up the source address of the default route. */
+const DEFAULT_ROUTE_PROBES = ['192.0.2.1', '2001:db8::1'].map(parseIp);
 
-/** IPv6 addresses first. Without those that a host has for some days only, or on one link. */
+/**
+ * Returns the host's interface addresses, IPv6 first. Temporary and link-local IPv6 addresses are
+ * excluded.
+ */
 export function interfaceAddresses(): OwnAddress[] {
   const ipv4 = Object.entries(networkInterfaces()).flatMap(([device, addresses = []]) =>
     addresses
       .filter(({ family, internal }) => family === 'IPv4' && !internal)
       .map(({ address }): OwnAddress => ({ ip: parseIp(address), device })),
   );
-  // A host without IPv6 has no such file.
+  // This file does not exist if IPv6 is disabled.
   const hasIpv6 = existsSync(IPV6_ADDRESSES_FILE);
   const ipv6 = hasIpv6 ? readFileSync(IPV6_ADDRESSES_FILE, 'utf8') : '';
   return [...stableIpv6Addresses(ipv6), ...ipv4];
 }
 
 /**
- * Those of the interface that leads to the neighbour, and those for the rest of the world. Others
- * may belong to networks of containers.
- * @param chosen `--host`; empty: all. @param local our end of the connection
+ * Returns the addresses to advertise on a connection: those of the connection's interface, and the
+ * source addresses of the default routes. Other addresses may belong to container networks.
+ * @param configured The addresses from `--host`, which take precedence if there are any.
+ * @param local The local address of the connection.
  */
-export function ownAddresses(chosen: readonly Ip[], local: Ip): readonly Ip[] {
-  if (chosen.length > 0) return chosen;
+export function ownAddresses(configured: readonly Ip[], local: Ip): readonly Ip[] {
+  if (configured.length > 0) return configured;
   const all = interfaceAddresses();
   const device = all.find(({ ip }) => ip === local)?.device;
-  const beside = all.filter((own) => own.device === device).map(({ ip }) => ip);
-  return [...new Set([...beside, ...SOMEWHERE.flatMap(sourceFor)])];
+  const sameInterface = all.filter((own) => own.device === device).map(({ ip }) => ip);
+  return [...new Set([...sameInterface, ...DEFAULT_ROUTE_PROBES.flatMap(sourceFor)])];
 }
 
 function sourceFor(remote: Ip): Ip[] {

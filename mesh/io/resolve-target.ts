@@ -1,4 +1,4 @@
-/** Resolves targets that the user specified: `host[:port]` → IP addresses for the dialer. */
+/** Resolves a user-supplied `host[:port]` target to IP addresses for the dialer. */
 import { lookup, Resolver } from 'node:dns/promises';
 import { setTimeout } from 'node:timers/promises';
 import { errorText, RequestError } from '../../core/errors.js';
@@ -8,24 +8,28 @@ import { type Ip, isIpv6, isLinkLocal, toIp } from '../../core/ip.js';
 import { parseTargetAddress } from '../../core/target-address.js';
 import type { ConnectItem } from '../peer/direct-peers.js';
 
-/** The system's resolver may be busy with other names. */
-const PATIENCE_MS = 2_000;
+/**
+ * How long to wait for getaddrinfo, which may be busy with other names, before querying DNS
+ * directly.
+ */
+const LOOKUP_TIMEOUT_MS = 2_000;
 const SERVICES_FILE = '/etc/services';
 const RESOLVER_FILE = '/etc/resolv.conf';
-/** In which a name is searched. */
+/** Maximum number of search domains to try. */
 const MAX_DOMAINS = 6;
 
-/** Of those that a name has. */
+/** Maximum number of addresses to use per name. */
 const MAX_ADDRESSES = 16;
 
 /**
- * @throws {RequestError} `target-invalid`, `target-unresolved` or `target-port-unknown`.
+ * Parses and resolves a target.
+ * @throws {RequestError} With code `target-invalid`, `target-unresolved` or `target-port-unknown`.
  */
 export async function resolveTarget(text: string): Promise<ConnectItem> {
   const target = parseTargetAddress(text);
   const { ip, host, port } = target;
   const ips = ip === null ? await resolveHost(host) : [ip];
-  return { text: target.text, ips, port: port === null ? null : portOf(port) };
+  return { text: target.text, ips, port: port === null ? null : resolvePort(port) };
 }
 
 async function resolveHost(host: string): Promise<readonly Ip[]> {
@@ -45,29 +49,33 @@ async function lookUp(host: string): Promise<readonly string[]> {
   const named = lines.filter((line) => namesIn(line).includes(name));
   const ours = meshHosts(named.join('\n')).map(addressIn);
   const given = named.map(addressIn).filter((address) => !ours.includes(address));
-  const directly = async () => (given.length > 0 ? given : await askNameServers(host));
+  const directly = async () => (given.length > 0 ? given : await queryNameServers(host));
   if (ours.length > 0) {
-    // The system would answer with our own line, which leads into the overlay.
+    // Bypass getaddrinfo, which would return the overlay address that this router added to
+    // /etc/hosts.
     const outside = (await directly().catch(() => [])).filter((one) => !ours.includes(one));
     if (outside.length > 0) return outside;
-    throw new Error("known on the overlay only; give that host's address on the underlay");
+    throw new Error(
+      "the name only resolves to an overlay address; use the host's underlay address instead",
+    );
   }
   const bySystem = lookup(host, { all: true }).then((all) => all.map(({ address }) => address));
-  const found = await Promise.race([bySystem, setTimeout(PATIENCE_MS, null, { ref: false })]);
+  const found = await Promise.race([bySystem, setTimeout(LOOKUP_TIMEOUT_MS, null, { ref: false })]);
   return found ?? (await Promise.any([bySystem, directly()]));
 }
 
 const addressIn = (line: string): string => line.trim().split(/\s/)[0] ?? '';
 
 /**
- * The system's resolver takes one of two threads for each name, so names that nobody answers for
- * keep all others waiting. This one doesn't. Source: resolv.conf(5).
+ * Queries the DNS servers directly. getaddrinfo occupies one of two threads per lookup, so
+ * unanswered names block all other lookups.
+ * Source: resolv.conf(5).
  */
-async function askNameServers(host: string): Promise<string[]> {
+async function queryNameServers(host: string): Promise<string[]> {
   const lists = (readIfFile(RESOLVER_FILE) ?? '').match(/(?<=^(search|domain)[ \t]).*/gm);
   const domains = lists?.at(-1)?.match(/\S+/g)?.slice(0, MAX_DOMAINS) ?? [];
   const longer = domains.map((domain) => `${host}.${domain}`);
-  const resolver = new Resolver({ timeout: PATIENCE_MS, tries: 2 });
+  const resolver = new Resolver({ timeout: LOOKUP_TIMEOUT_MS, tries: 2 });
   let failure: unknown;
   for (const name of host.includes('.') ? [host, ...longer] : [...longer, host]) {
     const answers = await Promise.allSettled([resolver.resolve6(name), resolver.resolve4(name)]);
@@ -79,8 +87,9 @@ async function askNameServers(host: string): Promise<string[]> {
 }
 
 /**
- * In turns of both families, IPv6 first (RFC 8305). Resolvers tell them in ever another order, so
- * they are sorted. Link-local ones lead to other hosts on other links.
+ * Interleaves IPv6 and IPv4 addresses, IPv6 first (RFC 8305). Addresses are sorted, because
+ * resolvers return them in varying order. Link-local IPv6 addresses are dropped, because they are
+ * ambiguous without an interface.
  */
 export function orderAddresses(addresses: readonly string[]): readonly Ip[] {
   const found = new Set(addresses.map(toIp).filter((ip) => ip !== null));
@@ -100,8 +109,8 @@ function lookupText(error: unknown): string {
   return errorText(error);
 }
 
-/** A number, or the name of a TCP service in /etc/services. */
-function portOf(port: string): number {
+/** Parses a port number, or looks up a TCP service name in /etc/services. */
+function resolvePort(port: string): number {
   if (/^\d+$/.test(port)) return Number(port);
   const table = readIfFile(SERVICES_FILE) ?? '';
   for (const line of table.split('\n')) {

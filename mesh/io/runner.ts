@@ -1,6 +1,6 @@
 /**
- * Connects the mesh with sockets and the clock: passes network events to it, carries out the
- * actions that it returns, and keeps a timer for its next timeout.
+ * Drives the mesh state machine with real sockets and the system clock. It feeds in network events,
+ * performs the resulting actions, and keeps a timer for the next timeout.
  */
 import { equalBytes } from '../../core/bytes.js';
 import type { Clock } from '../../core/clock.js';
@@ -15,7 +15,7 @@ import type { KnownPeer } from '../peer/known-neighbours.js';
 import type { MeshStatus } from '../status.js';
 import type { Tcp } from './tcp.js';
 
-/** Longest timer; setTimeout is limited to 2^31 ms. */
+/** Maximum timer delay. A cap is needed because setTimeout overflows at 2^31 ms. */
 const MAX_SLEEP_MS = 60_000;
 /** How long a clean shutdown waits for sockets to close. */
 const STOP_GRACE_MS = 2_000;
@@ -25,41 +25,44 @@ export interface MeshRunnerModules {
   readonly tcp: Tcp;
   readonly clock: Clock;
   readonly log: Logger;
-  /** Another host keeps our peer name. The mesh has stopped. */
+  /** Called after the mesh has stopped because another host keeps this router's peer name. */
   readonly onNameLost: (holder: NameHolder) => void;
   readonly onMembersChanged: () => void;
-  /** Direct peers or neighbours changed and should be saved for the next start. */
+  /** Called when the configured peers or known neighbours change and should be persisted. */
   readonly onTargetsChanged: (texts: readonly string[], neighbours: readonly KnownPeer[]) => void;
 }
 
-/** A caller on the mesh's port that is no router and speaks another protocol. */
+/** Handles a connection to the mesh port that speaks a different protocol, such as `weave join`. */
 export interface Guest {
   handleBytes(chunk: Uint8Array): void;
   handleClosed(): void;
 }
 
 export interface GuestConnection {
-  /** `ip:port` */
+  /** The client's address as `ip:port`. */
   readonly remoteAddr: string;
   write(bytes: Uint8Array): void;
-  /** Sends what is pending first. */
+  /** Closes the connection after flushing pending writes. */
   close(): void;
 }
 
 export interface GuestProtocol {
-  /** What such a caller sends first. */
+  /** The first bytes that a client sends, which identify the protocol. */
   readonly greeting: Uint8Array;
   readonly open: (connection: GuestConnection) => Guest;
 }
 
 export class MeshRunner {
   readonly #modules: MeshRunnerModules;
-  #guestProtocol: GuestProtocol | null = null;
-  /** Inbound connections that have sent nothing, by id. BOUNDED like the sockets. */
+  #joinProtocol: GuestProtocol | null = null;
+  /**
+   * Remote addresses of inbound connections that have sent nothing yet. BOUNDED by the number of
+   * sockets.
+   */
   readonly #silent = new Map<number, string>();
-  /** By connection id. BOUNDED by the protocol, which closes connections beyond its limit. */
-  readonly #guests = new Map<number, Guest>();
-  /** BOUNDED by the components of this program. */
+  /** Join clients by connection ID. BOUNDED by the join protocol's own connection limit. */
+  readonly #joinClients = new Map<number, Guest>();
+  /** Additional counter sources. BOUNDED by the number of router components. */
   readonly #moreCounters: (() => Readonly<Record<string, number>>)[] = [];
   #timer: NodeJS.Timeout | null = null;
   #pumping = false;
@@ -70,7 +73,10 @@ export class MeshRunner {
     this.#modules = modules;
   }
 
-  /** Starts listening. @throws {WeaveError} e.g. `tcp-eaddrinuse` */
+  /**
+   * Starts listening and starts the mesh.
+   * @throws {WeaveError} If listening fails, for example with code `tcp-eaddrinuse`.
+   */
   async start(): Promise<void> {
     const { mesh, tcp, clock } = this.#modules;
     mesh.onPending = () => this.#schedule();
@@ -84,23 +90,23 @@ export class MeshRunner {
       onDialFailed: (target, failure, address) =>
         this.#run(() => mesh.handleDialFailed(target, failure, clock.nowMs(), address)),
       onBytes: (connId, chunk) => {
-        const guest = this.#guests.get(connId) ?? this.#welcome(connId, chunk);
-        if (guest !== null) guest.handleBytes(chunk);
-        else this.#run(() => this.#takeBytes(connId, chunk));
+        const client = this.#joinClients.get(connId) ?? this.#detectJoinClient(connId, chunk);
+        if (client !== null) client.handleBytes(chunk);
+        else this.#run(() => this.#handleBytes(connId, chunk));
       },
       onWritable: (connId) => this.#run(() => mesh.handleWritable(connId, clock.nowMs())),
       onClosed: (connId, error) => {
         this.#silent.delete(connId);
-        const guest = this.#guests.get(connId);
-        this.#guests.delete(connId);
-        if (guest !== undefined) guest.handleClosed();
+        const client = this.#joinClients.get(connId);
+        this.#joinClients.delete(connId);
+        if (client !== undefined) client.handleClosed();
         else this.#run(() => mesh.handleSocketClosed(connId, error, clock.nowMs()));
       },
     });
     this.#run(() => mesh.start(clock.nowMs()));
   }
 
-  /** @param items results of `resolveTarget` */
+  /** Adds or replaces configured peers. `items` come from `resolveTarget`. */
   connect(items: readonly ConnectItem[], replace: boolean): void {
     const { mesh, clock } = this.#modules;
     this.#run(() => mesh.connect(items, replace, clock.nowMs()));
@@ -111,35 +117,40 @@ export class MeshRunner {
     this.#run(() => mesh.forget(texts, clock.nowMs()));
   }
 
-  /** See `Mesh.removePeer`. */
+  /** Marks an absent peer as removed. Returns true if the peer was a known neighbour. */
   removePeer(peer: PeerName): boolean {
     const { mesh, clock } = this.#modules;
-    let wasCalled = false;
+    let wasKnown = false;
     this.#run(() => {
-      wasCalled = mesh.removePeer(peer, clock.nowMs());
+      wasKnown = mesh.removePeer(peer, clock.nowMs());
     });
-    return wasCalled;
+    return wasKnown;
   }
 
-  /** See `Mesh.leave`. */
+  /** Makes the router announce on shutdown that this host is leaving permanently. */
   leave(): void {
     this.#modules.mesh.leave();
   }
 
-  /** Addresses, routes or links of this host have changed. @param lost addresses it had */
+  /**
+   * Handles a change to the host's addresses, routes or links.
+   * @param lost The addresses that the host no longer has.
+   */
   handleNetworkChange(lost: ReadonlySet<string>): void {
     const { mesh, tcp, clock } = this.#modules;
     tcp.abortDials();
     this.#run(() => mesh.handleNetworkChange(lost, tcp.rerouted(), clock.nowMs()));
   }
 
-  /** See `Mesh.rename`. */
+  /** Changes this host's nickname. */
   rename(nickname: string): void {
     const { mesh, clock } = this.#modules;
     this.#run(() => mesh.rename(nickname, clock.nowMs()));
   }
 
-  /** See `Mesh.handleCopied`. */
+  /**
+   * Resets sessions and dial attempts after this VM has been cloned or restored from a snapshot.
+   */
   handleCopied(): void {
     const { mesh, tcp, clock } = this.#modules;
     tcp.abortDials();
@@ -154,12 +165,12 @@ export class MeshRunner {
     return this.#modules.mesh.isGoneForGood(peer);
   }
 
-  /** Serves callers that send this greeting instead of a router's. To be called once. */
+  /** Registers a second protocol on the mesh port, selected by its greeting. Call at most once. */
   acceptGuests(protocol: GuestProtocol): void {
-    this.#guestProtocol = protocol;
+    this.#joinProtocol = protocol;
   }
 
-  /** Adds counters of a component outside of the mesh to its status. */
+  /** Adds another component's counters to the mesh status. */
   addCounters(source: () => Readonly<Record<string, number>>): void {
     this.#moreCounters.push(source);
   }
@@ -187,8 +198,11 @@ export class MeshRunner {
     clearTimeout(grace);
   }
 
-  /** Whatever a peer sends, a fault of ours must not end more than its own connection. */
-  #takeBytes(connId: number, chunk: Uint8Array): void {
+  /**
+   * Passes received bytes to the mesh. An internal error closes only this connection, so a peer
+   * cannot crash the router.
+   */
+  #handleBytes(connId: number, chunk: Uint8Array): void {
     const { mesh, clock, log } = this.#modules;
     try {
       mesh.handleBytes(connId, chunk, clock.nowMs());
@@ -200,28 +214,31 @@ export class MeshRunner {
     }
   }
 
-  /** @returns null for a router, and for everything that is not the first chunk of a caller. */
-  #welcome(connId: number, chunk: Uint8Array): Guest | null {
+  /**
+   * Hands an inbound connection to the join protocol if its first chunk starts with that protocol's
+   * greeting. Returns null otherwise.
+   */
+  #detectJoinClient(connId: number, chunk: Uint8Array): Guest | null {
     const remoteAddr = this.#silent.get(connId);
-    const protocol = this.#guestProtocol;
+    const protocol = this.#joinProtocol;
     if (remoteAddr === undefined) return null;
     this.#silent.delete(connId);
     if (protocol === null) return null;
     const { greeting, open } = protocol;
     if (!equalBytes(chunk.subarray(0, greeting.length), greeting)) return null;
     const { mesh, tcp, clock } = this.#modules;
-    const guest = open({
+    const client = open({
       remoteAddr,
       write: (bytes) => void tcp.write(connId, bytes),
       close: () => tcp.close(connId, true),
     });
-    this.#guests.set(connId, guest);
-    // #perform keeps the socket open.
+    this.#joinClients.set(connId, client);
+    // The mesh closes its session, but #perform keeps the socket open for the join protocol.
     this.#run(() => mesh.handleGuest(connId, clock.nowMs()));
-    return guest;
+    return client;
   }
 
-  /** Polls the mesh later in this turn of the event loop, once for all events until then. */
+  /** Schedules a single poll of the mesh for later in this event loop iteration. */
   #schedule(): void {
     if (this.#scheduled || this.#pumping) return;
     this.#scheduled = true;
@@ -231,11 +248,12 @@ export class MeshRunner {
     });
   }
 
-  /** Passes one input to the mesh and carries out all resulting actions. */
+  /** Passes one input to the mesh and performs all resulting actions. */
   #run(input: () => void): void {
     if (this.#stopped) return;
     input();
-    // An action may cause another input, e.g. a failed write. The loop below is running then.
+    // An action such as a failed write can trigger another input while the loop below is already
+    // running.
     if (this.#pumping) return;
     this.#pumping = true;
     try {
@@ -257,7 +275,7 @@ export class MeshRunner {
         if (!tcp.write(action.connId, action.bytes)) mesh.handleBlocked(action.connId);
         break;
       case 'close':
-        if (!this.#guests.has(action.connId)) tcp.close(action.connId, action.graceful);
+        if (!this.#joinClients.has(action.connId)) tcp.close(action.connId, action.graceful);
         break;
       case 'dial':
         tcp.dial(action);
@@ -276,7 +294,7 @@ export class MeshRunner {
           onTargetsChanged(action.texts, action.neighbours);
         } catch (error) {
           const fields = { code: errorCode(error), error: errorText(error) };
-          log.warn('cannot save the list of direct peers', fields);
+          log.warn('failed to save the list of configured peers', fields);
         }
     }
   }
@@ -290,8 +308,9 @@ export class MeshRunner {
     if (next === null) return;
     const sleepMs = Math.min(Math.max(0, next.atMs - clock.nowMs()), MAX_SLEEP_MS);
     const handleTimeout = (): void => this.#run(() => mesh.handleTimeout(clock.nowMs()));
-    // Rounded up, because a timer that fires early would have to be set again. After a pause of
-    // this process, what peers have sent meanwhile is read first: otherwise all would seem silent.
+    // Round up, because a timer that fires early would have to be set again. setImmediate lets
+    // pending socket data be read first, so that peers do not appear dead after this process has
+    // stalled.
     this.#timer = setTimeout(() => setImmediate(handleTimeout), Math.ceil(sleepMs));
   }
 }

@@ -1,11 +1,12 @@
 /**
- * Describes socket errors in the same words as the original, which users search for, e.g.
- * `dial tcp :0->192.0.2.1:6783: connect: connection refused` (docs/reference/http-api.md 7).
+ * Formats socket errors exactly as Weave Net 2 does, because users search for these messages. An
+ * example is `dial tcp :0->192.0.2.1:6783: connect: connection refused` (docs/reference/http-api.md
+ * 7).
  */
 import { WeaveError } from '../../core/errors.js';
 import { formatEndpoint, type Ip, isIpv6, parseEndpoint } from '../../core/ip.js';
 
-/** Linux's error texts by Node's error code. */
+/** Error messages, keyed by Node.js error code. */
 const TEXTS: Readonly<Record<string, string>> = {
   ECONNREFUSED: 'connection refused',
   ECONNRESET: 'connection reset by peer',
@@ -23,17 +24,20 @@ const TEXTS: Readonly<Record<string, string>> = {
   EMFILE: 'too many open files',
   ENFILE: 'too many open files in system',
   ENOBUFS: 'no buffer space available',
-  EAFNOSUPPORT: 'this host uses no addresses of that family',
+  EAFNOSUPPORT: 'this host has no address in that address family',
   EINVAL: 'invalid argument',
 };
 
 export interface SocketFailure {
-  /** Kebab-case and stable, e.g. `tcp-econnrefused`. */
+  /** A stable kebab-case error code, such as `tcp-econnrefused`. */
   readonly code: string;
   readonly text: string;
 }
 
-/** @param localIps from which this host calls; empty if the kernel chooses. */
+/**
+ * Describes a failed outbound connection.
+ * @param localIps The configured source addresses, or an empty list if the kernel chooses.
+ */
 export function dialFailure(error: Error, localIps: readonly Ip[], address: string): SocketFailure {
   const remote = parseEndpoint(address);
   const localIp = localIps.find((ip) => remote !== null && isIpv6(ip) === isIpv6(remote.ip));
@@ -42,7 +46,7 @@ export function dialFailure(error: Error, localIps: readonly Ip[], address: stri
   return { code, text: `dial tcp ${local}->${address}: connect: ${words}` };
 }
 
-/** The listener could not be opened. */
+/** Creates the error for a listening socket that could not be opened. */
 export function listenFailure(error: Error, ip: Ip | '', port: number): WeaveError {
   const { code, words } = describe(error);
   const hint = code === 'tcp-eaddrinuse' ? ' (is another Weave router running on this host?)' : '';

@@ -1,40 +1,45 @@
 /**
- * The TCP socket of one session: writes in slices to detect progress, reports when it is blocked,
- * gives up on peers that do not read, and closes cleanly so that the last message arrives.
+ * Wraps the TCP socket of one session. It writes in slices to detect progress, reports
+ * backpressure, disconnects peers that stop reading, and closes gracefully so that the last message
+ * is delivered.
  */
 import type { Socket } from 'node:net';
 import { WeaveError } from '../../core/errors.js';
 import { tcpAnswers, unacknowledgedBytes } from '../../sys/tcp-queue.js';
 
-/** Bytes passed to the socket at once. Small enough that a slow peer makes progress in time. */
+/**
+ * Maximum size of one socket write. This is small enough for a slow peer to show progress in time.
+ */
 const SLICE_BYTES = 64 * 1024;
-/** What one peer says keeps timers, signals and other peers waiting for this long. */
-const TURN_MS = 5;
-/** Bytes processed at once: a few messages, or a part of one. */
+/** How long one peer's input may be processed before yielding to the event loop. */
+const TIME_SLICE_MS = 5;
+/** Number of bytes processed between checks of the time budget. */
 const PIECE_BYTES = 4096;
-/** Bytes that may wait for a peer: the largest message, and messages that ignore blocking. */
+/** Write queue limit, with room for the largest message plus messages that ignore backpressure. */
 export const MAX_PENDING_BYTES = 32 * 1024 * 1024;
 /** A blocked socket that accepts no data for this long is closed. */
 export const WRITE_STALL_MS = 60_000;
-/** Retransmissions in vain, half a second apart or less where the round trip is short. */
-const LOST_AFTER = 2;
-/** A peer that acknowledges nothing for this long is gone, although little was sent again. */
+/** Number of unacknowledged retransmissions after which a probed connection is considered dead. */
+const MAX_RETRANSMISSIONS = 2;
+/**
+ * How long a probed peer may go without acknowledging data, even if there were few retransmissions.
+ */
 const SILENT_MS = 5_000;
 /** How long a clean close may take before the socket is destroyed. */
 const CLOSE_GRACE_MS = 5_000;
 
 export interface TcpSessionEvents {
   readonly onBytes: (chunk: Uint8Array) => void;
-  /** All pending data has been written. */
+  /** Called when all pending data has been written. */
   readonly onWritable: () => void;
-  /** Called once. @param error null after a clean close by either end */
+  /** Called once when the socket closes. `error` is null after a clean close by either end. */
   readonly onClosed: (error: Error | null) => void;
 }
 
 export interface TcpSessionOptions {
   readonly socket: Socket;
   readonly remoteAddr: string;
-  /** WRITE_STALL_MS, except in tests. */
+  /** The write stall timeout. Only tests use a value other than WRITE_STALL_MS. */
   readonly stallMs: number;
 }
 
@@ -42,7 +47,7 @@ export class TcpSession {
   readonly #socket: Socket;
   readonly #options: TcpSessionOptions;
   readonly #events: TcpSessionEvents;
-  /** Not yet passed to the socket. BOUNDED by MAX_PENDING_BYTES. */
+  /** Data not yet passed to the socket. BOUNDED by MAX_PENDING_BYTES. */
   readonly #queue: Uint8Array[] = [];
   #queuedBytes = 0;
   #socketFull = false;
@@ -64,12 +69,15 @@ export class TcpSession {
     this.#socket.on('close', () => this.#finish());
   }
 
-  /** Data is pending: further gossip should wait, so that it can merge. */
+  /**
+   * Whether writes are pending. While they are, gossip should be held back so that updates can
+   * merge.
+   */
   get blocked(): boolean {
     return this.#socketFull || this.#queue.length > 0;
   }
 
-  /** Takes ownership of the bytes. */
+  /** Queues bytes for writing and takes ownership of the buffer. */
   write(bytes: Uint8Array): void {
     if (this.#closing || this.#closed) return;
     for (let at = 0; at < bytes.length; at += SLICE_BYTES) {
@@ -80,12 +88,15 @@ export class TcpSession {
     if (this.#queuedBytes > MAX_PENDING_BYTES) {
       this.#fail(
         'write-queue-full',
-        `peer ${this.#options.remoteAddr} reads too slowly: ${this.#queuedBytes} bytes are pending`,
+        `peer ${this.#options.remoteAddr} is reading too slowly: ${this.#queuedBytes} bytes are queued`,
       );
     }
   }
 
-  /** @param graceful send pending data, then end the connection; otherwise reset it. */
+  /**
+   * Closes the connection. A graceful close flushes pending data first; otherwise the connection is
+   * reset.
+   */
   close(graceful: boolean): void {
     if (this.#closing || this.#closed) return;
     this.#closing = true;
@@ -101,26 +112,30 @@ export class TcpSession {
   }
 
   /**
-   * Ends the session if what was written does not arrive.
-   * @param isLast the peer has had time to answer, even over a slow link. If it does, the session
-   *   goes on, as there may always be something under way.
-   * @returns false if it can't be told yet.
+   * Closes the session if the peer is not acknowledging data. Returns false if the result is not
+   * known yet and the check should be repeated.
+   * @param isLast Whether this is the final check. A peer that has acknowledged data recently then
+   *   counts as alive, even if more data is in flight.
    */
   failIfLost(isLast: boolean): boolean {
-    // Node gives no other access to the descriptor.
+    // Node.js has no public API for a socket's file descriptor.
     const { _handle: handle } = this.#socket as unknown as { _handle?: { fd?: number } | null };
     const fd = handle?.fd ?? -1;
     if (fd < 0 || this.#closing || unacknowledgedBytes(fd) === 0) return true;
     const { vainRetransmissions, silentMs } = tcpAnswers(fd);
-    if (vainRetransmissions < LOST_AFTER && !(isLast && silentMs > SILENT_MS)) return isLast;
+    if (vainRetransmissions < MAX_RETRANSMISSIONS && !(isLast && silentMs > SILENT_MS))
+      return isLast;
     const { remoteAddr } = this.#options;
-    this.#fail('unacknowledged', `peer ${remoteAddr} does not answer any more`);
+    this.#fail('unacknowledged', `peer ${remoteAddr} has stopped responding`);
     return true;
   }
 
-  /** A chunk may hold thousands of messages, and the next one follows at once. */
+  /**
+   * Processes a chunk in small pieces and yields after TIME_SLICE_MS, because a chunk may hold
+   * thousands of messages.
+   */
   #read(chunk: Uint8Array): void {
-    const endMs = performance.now() + TURN_MS;
+    const endMs = performance.now() + TIME_SLICE_MS;
     for (let at = 0; at < chunk.length && !this.#closing; ) {
       this.#events.onBytes(chunk.subarray(at, at + PIECE_BYTES));
       at += PIECE_BYTES;
@@ -151,7 +166,7 @@ export class TcpSession {
     if (this.#stallTimer === null) this.#setStallTimer();
   }
 
-  /** The timer runs only while the socket is blocked; it restarts with every drain. */
+  /** Restarts the write stall timer, which only runs while the socket is blocked. */
   #setStallTimer(): void {
     if (this.#stallTimer !== null) clearTimeout(this.#stallTimer);
     this.#stallTimer = null;

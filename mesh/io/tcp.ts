@@ -1,6 +1,6 @@
 /**
- * TCP for the mesh: a listener for each family, outbound connections, and the table of sockets. It
- * knows nothing about the protocol and passes all events to the handlers given to `listen`.
+ * The mesh's TCP transport: one listener per address family, outbound connections, and the socket
+ * table. It is protocol-agnostic and passes all events to the handlers given to `listen`.
  */
 import { connect, createServer, type Server, Socket } from 'node:net';
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
@@ -24,21 +24,20 @@ import { dialFailure, listenFailure, type SocketFailure } from './socket-errors.
 import { TcpSession, WRITE_STALL_MS } from './tcp-session.js';
 
 /**
- * Idle time before TCP keepalive probes, which help the kernel to detect dead hosts. Heartbeats
- * come twice as often, so that probes are sent only if those stay away.
+ * Idle time before the kernel sends TCP keepalive probes. Heartbeats are twice as frequent, so
+ * probes are only sent when heartbeats stop.
  */
 const KEEPALIVE_MS = 60_000;
-/** Timeout for hosts that do not answer our SYN, which the kernel has sent four times by then. */
+/** TCP connect timeout. The kernel sends four SYNs within this time. */
 export const CONNECT_TIMEOUT_MS = 10_000;
-/** When it is looked whether a peer has acknowledged what was sent, and how often. */
+/** Interval between checks that a probed peer has acknowledged our data. */
 const PROBE_MS = 1_500;
 const PROBES = 8;
-/** Connections that the kernel completes before we accept them. */
+/** The listen(2) backlog. */
 const BACKLOG = 128;
 /**
- * Both ends of an accepted connection send segments of at most this many bytes. They fit any usual
- * tunnel. Where ICMP is filtered, Linux would repeat a longer one in vain, until the peer is given
- * up for its silence.
+ * The TCP MSS for accepted connections, which is small enough for any common tunnel. With a larger
+ * MSS, a path that filters ICMP could black-hole full-size segments until the session times out.
  */
 export const MAX_SEGMENT_BYTES = 1200;
 
@@ -46,9 +45,12 @@ const ANY = ['0.0.0.0', '::'].map(parseIp) as [Ip, Ip];
 const NO_IPV6: ReadonlySet<string> = new Set(['EAFNOSUPPORT', 'EADDRNOTAVAIL']);
 
 export interface TcpOptions {
-  /** Local ones for inbound and outbound connections, at most one of a family; empty: all. */
+  /**
+   * Local addresses to listen on and dial from, at most one per family. An empty list means all
+   * addresses.
+   */
   readonly addresses: readonly Ip[];
-  /** 0: any free port, for tests. */
+  /** The port to listen on. Tests pass 0 to get any free port. */
   readonly port: number;
   readonly connectTimeoutMs?: number;
   readonly stallMs?: number;
@@ -58,21 +60,21 @@ export interface TcpModules {
   readonly log: Logger;
 }
 
-/** Both addresses as `ip:port`. */
+/** An open TCP connection. Both addresses are formatted as `ip:port`. */
 export interface TcpEndpoints {
   readonly connId: number;
   readonly localAddr: string;
   readonly remoteAddr: string;
-  /** Of a dialled connection, see `DialAction`. */
+  /** The dialer's target key for an outbound connection (see `DialAction`). */
   readonly target?: string;
-  /** See `NewSocket`. */
+  /** Local addresses to advertise to the peer. */
   readonly ownAddresses: readonly Ip[];
 }
 
 export interface TcpHandlers {
   readonly onAccepted: (session: TcpEndpoints) => void;
   readonly onDialed: (session: TcpEndpoints, direct: boolean) => void;
-  /** @param address the one of the target that the failure is about */
+  /** Called when a dial fails. `address` is the target address that the error refers to. */
   readonly onDialFailed: (target: string, failure: SocketFailure, address: string) => void;
   readonly onBytes: (connId: number, chunk: Uint8Array) => void;
   readonly onWritable: (connId: number) => void;
@@ -82,13 +84,13 @@ export interface TcpHandlers {
 export class Tcp {
   readonly #options: TcpOptions;
   readonly #log: Logger;
-  /** One of each family. */
+  /** The listeners, one per address family. */
   readonly #servers: Server[] = [];
   #handlers: TcpHandlers | null = null;
   #nextConnId = 1;
-  /** BOUNDED by the mesh, which closes connections beyond its limits. */
+  /** Open connections by ID. BOUNDED by the mesh's connection limits. */
   readonly #sessions = new Map<number, TcpSession>();
-  /** Of the same connections: who is there, and from which address this host would call now. */
+  /** Each connection's remote address and the last known source address for reaching it. */
   readonly #routes = new Map<number, { readonly remoteIp: Ip; localIp: Ip }>();
   /** Pending outbound connections. BOUNDED by the dialer's targets, one attempt each. */
   readonly #dialling = new Set<HappyEyeballs>();
@@ -98,13 +100,16 @@ export class Tcp {
     this.#log = modules.log;
   }
 
-  /** The port in use: the configured one, unless that was 0. */
+  /** The port in use, which is the configured port unless that was 0. */
   get port(): number {
     const address = this.#servers[0]?.address();
     return typeof address === 'object' && address !== null ? address.port : this.#options.port;
   }
 
-  /** @throws {WeaveError} `tcp-eaddrinuse` and the like; the object may be used again. */
+  /**
+   * Opens the listeners. May be called again after a failure.
+   * @throws {WeaveError} If listening fails, for example with code `tcp-eaddrinuse`.
+   */
   async listen(handlers: TcpHandlers): Promise<void> {
     this.#handlers = handlers;
     const { addresses } = this.#options;
@@ -129,14 +134,17 @@ export class Tcp {
         server.listen({ host: ip, port, ipv6Only: isIpv6(ip), backlog: BACKLOG }, resolve);
       });
     } catch (error) {
-      // A host without IPv6, as with `ipv6.disable=1`. The data plane says so, once.
+      // IPv6 is unavailable, for example because of `ipv6.disable=1`. The data plane logs this
+      // once.
       if (ip === ANY[1] && NO_IPV6.has(errorCode(error))) return;
       throw listenFailure(error as Error, ANY.includes(ip) ? '' : ip, port);
     }
     server.removeAllListeners('error');
     limitSegments(server);
-    // E.g. no free file descriptors: the connection is lost, but the listener keeps working.
-    server.on('error', (error) => this.#log.warn('accept failed', { error: errorText(error) }));
+    // An accept error such as EMFILE loses one connection, but the listener keeps working.
+    server.on('error', (error) =>
+      this.#log.warn('failed to accept connection', { error: errorText(error) }),
+    );
     server.on('connection', (socket) => this.#handleAccept(socket));
     this.#servers.push(server);
   }
@@ -178,8 +186,10 @@ export class Tcp {
   }
 
   /**
-   * @returns null: the kernel chooses, which for IPv6 may take an address for some days only.
-   * @throws {WeaveError} `ENETUNREACH`, or `EAFNOSUPPORT` if the user has chosen the other family.
+   * Returns the source address for a connection, or null to let the kernel choose. For IPv6 the
+   * address is always explicit, because the kernel might choose a temporary address.
+   * @throws {WeaveError} With code `ENETUNREACH`, or `EAFNOSUPPORT` if only the other family is
+   *   configured.
    */
   #localIpFor(remoteIp: Ip): Ip | null {
     const { addresses } = this.#options;
@@ -189,26 +199,31 @@ export class Tcp {
     return isIpv6(remoteIp) ? sourceAddress(remoteIp) : null;
   }
 
-  /** @returns false if the socket is blocked now, until `onWritable`. */
+  /**
+   * Writes to a connection. Returns false if the socket is now blocked, in which case `onWritable`
+   * follows.
+   */
   write(connId: number, bytes: Uint8Array): boolean {
     const session = this.#sessions.get(connId);
     session?.write(bytes);
     return session?.blocked !== true;
   }
 
-  /** Afterwards `onClosed` is the only handler that is called for this connection. */
+  /** Closes a connection. After this, `onClosed` is the only handler called for it. */
   close(connId: number, graceful: boolean): void {
     this.#sessions.get(connId)?.close(graceful);
   }
 
-  /** Ends all attempts: they go on with the address and the path with which they began. */
+  /**
+   * Aborts all dial attempts, which would otherwise keep using their old source address and route.
+   */
   abortDials(): void {
     for (const attempt of [...this.#dialling]) attempt.giveUp();
   }
 
   /**
-   * Connections whose peer this host would call from another address than at the last question, as
-   * through a new VPN.
+   * Returns the connections whose preferred source address has changed since the last call, for
+   * example because a VPN came up.
    */
   rerouted(): number[] {
     const found: number[] = [];
@@ -220,7 +235,7 @@ export class Tcp {
     return found;
   }
 
-  /** Closes the connection if what was written to it is not acknowledged soon. */
+  /** Closes the connection unless the peer acknowledges outstanding data soon. */
   probe(connId: number, probes = PROBES): void {
     const timer = setTimeout(() => {
       const isSettled = this.#sessions.get(connId)?.failIfLost(probes === 1) ?? true;
@@ -229,7 +244,10 @@ export class Tcp {
     timer.unref();
   }
 
-  /** Stops listening and dialling, closes all connections, and resolves when that is done. */
+  /**
+   * Stops listening and dialling, and closes all connections. Resolves when the listeners have
+   * closed.
+   */
   async shutDown(): Promise<void> {
     this.stopListening();
     for (const session of [...this.#sessions.values()]) session.close(true);
@@ -243,7 +261,7 @@ export class Tcp {
     );
   }
 
-  /** Stops accepting and dialling; open connections continue. */
+  /** Stops accepting and dialling, but leaves existing connections open. */
   stopListening(): void {
     for (const attempt of this.#dialling) attempt.cancel();
     this.#dialling.clear();
@@ -271,7 +289,7 @@ export class Tcp {
     const connId = this.#nextConnId++;
     const { localAddress = '', localPort = 0 } = socket;
     const localIp = toIp(withoutZone(localAddress));
-    // Without an address the connection has ended already.
+    // A socket without a local address has already been closed.
     const localAddr = localIp === null ? '' : formatEndpoint({ ip: localIp, port: localPort });
     const session = new TcpSession(
       { socket, remoteAddr, stallMs: this.#options.stallMs ?? WRITE_STALL_MS },
@@ -293,7 +311,7 @@ export class Tcp {
   }
 }
 
-/** @returns null: there is no way at all now, and the old one may come back. */
+/** Returns the source address for reaching `remoteIp`, or null if there is currently no route. */
 function localAddressFor(remoteIp: Ip): Ip | null {
   try {
     return sourceAddress(remoteIp);
@@ -303,12 +321,12 @@ function localAddressFor(remoteIp: Ip): Ip | null {
 }
 
 function limitSegments(server: Server): void {
-  // Node gives no other access to the descriptor.
+  // Node.js has no public API for a socket's file descriptor.
   const { _handle: handle } = server as unknown as { _handle?: { fd?: number } | null };
   if (handle?.fd !== undefined) {
     trySetIntOption(handle.fd, IPPROTO_TCP, TCP_MAXSEG, MAX_SEGMENT_BYTES);
   }
 }
 
-/** Link-local callers are told with the interface behind a `%`. */
+/** Strips the `%interface` zone suffix from a link-local address. */
 const withoutZone = (ip: string): string => ip.split('%')[0] ?? '';

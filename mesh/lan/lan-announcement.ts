@@ -1,14 +1,17 @@
 /**
- * The datagram with which a router announces itself on its local network, so that others connect.
+ * The multicast datagram with which a router announces itself on the local network. Fields are
+ * given as offset, length and content:
  *
- *   0  4  "WvLA"       4  1  version 1     5  1  zero      6  2  TCP port
- *   8  6  peer name   14  8  milliseconds since 1970       22 32  HMAC-SHA256 of all before
+ *    0  4  "WvLA"       4  1  version 1     5  1  zero      6  2  TCP port
+ *    8  6  peer name   14  8  Unix time in milliseconds     22 32  HMAC-SHA256 of bytes 0 to 21
  *
- * The key is derived from the door of the network, which stays the same when the password changes.
- * To guess a password from a recorded announcement is as expensive as from a handshake, see
- * `network-password.ts`. The content is not secret. A forged or repeated announcement only makes us
- * connect to an address, where the handshake fails. Routers without a password use a well-known
- * key: the HMAC is only a checksum then.
+ * The HMAC key is derived from the network's pre-shared key (PSK), which does not change when the
+ * password is rotated. Guessing the password from a captured announcement requires the same
+ * expensive key derivation as a handshake (see `network-password.ts`).
+ *
+ * The content is not secret. A forged or replayed announcement only makes the router dial an
+ * address where the handshake then fails. Routers without a password use a well-known key, so the
+ * HMAC is only a checksum.
  */
 import { createHmac, timingSafeEqual } from 'node:crypto';
 import { ByteReader, ByteWriter, concatBytes } from '../../core/bytes.js';
@@ -26,14 +29,17 @@ export interface Announcement {
   readonly name: PeerName;
   /** TCP port on which the router accepts connections. */
   readonly port: number;
-  /** Wall clock of the sender, milliseconds since 1970. */
+  /** The sender's wall clock time, in milliseconds since the Unix epoch. */
   readonly atMs: number;
 }
 
-/** @param door of the network; null if it has no password. @returns 32 bytes. Secret. */
-export function announcementKey(door: Uint8Array | null): Uint8Array {
-  if (door === null || door.length === 0) return new Uint8Array(KEY_BYTES);
-  return new Uint8Array(createHmac('sha256', door).update(SALT).digest());
+/**
+ * Derives the secret 32-byte HMAC key from the network's PSK, which is null if there is no
+ * password.
+ */
+export function announcementKey(psk: Uint8Array | null): Uint8Array {
+  if (psk === null || psk.length === 0) return new Uint8Array(KEY_BYTES);
+  return new Uint8Array(createHmac('sha256', psk).update(SALT).digest());
 }
 
 export function encodeAnnouncement(announcement: Announcement, key: Uint8Array): Uint8Array {
@@ -45,13 +51,14 @@ export function encodeAnnouncement(announcement: Announcement, key: Uint8Array):
 }
 
 /**
- * @throws {WeaveError} `announcement-malformed`; `announcement-password` if the sender has another
- *   password than we have, or only one of us has one.
+ * Decodes and authenticates an announcement.
+ * @throws {WeaveError} With code `announcement-malformed`, or `announcement-password` if the
+ *   sender's password differs or only one side has a password.
  */
 export function decodeAnnouncement(bytes: Uint8Array, key: Uint8Array): Announcement {
   const malformed = (what: string): WeaveError => new WeaveError('announcement-malformed', what);
   if (bytes.length !== ANNOUNCEMENT_BYTES) {
-    throw malformed(`${bytes.length} bytes instead of ${ANNOUNCEMENT_BYTES}`);
+    throw malformed(`announcement is ${bytes.length} bytes long, expected ${ANNOUNCEMENT_BYTES}`);
   }
   const reader = new ByteReader(bytes);
   if (reader.u32be() !== MAGIC) throw malformed('wrong magic number');

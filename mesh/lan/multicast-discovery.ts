@@ -1,6 +1,6 @@
 /**
- * Finds routers on the same local network: announces this router, and makes the dialer connect to
- * announced ones until they are in the mesh. A state machine without sockets.
+ * Discovers routers on the local network. This sans-IO state machine announces the local router,
+ * and has the dialer connect to announced routers until they are in the mesh.
  */
 import type { Timeout } from '../../core/clock.js';
 import { errorCode } from '../../core/errors.js';
@@ -12,9 +12,9 @@ import { decodeAnnouncement, encodeAnnouncement } from './lan-announcement.js';
 
 export interface LanOptions {
   readonly name: PeerName;
-  /** TCP port on which we accept connections. */
+  /** TCP port on which this router accepts connections. */
   readonly port: number;
-  /** See `announcementKey`. Secret. */
+  /** The secret HMAC key from `announcementKey`. */
   readonly key: Uint8Array;
 }
 
@@ -27,38 +27,48 @@ export interface LanModules {
 export type LanAction =
   | { readonly type: 'announce'; readonly bytes: Uint8Array }
   | { readonly type: 'connect'; readonly item: ConnectItem }
-  /** By the text of its item. */
+  /** Removes the dial target with this `text`. */
   | { readonly type: 'forget'; readonly text: string };
 
-/** Marks these targets in lists. Host names contain no space, so there is no confusion. */
+/**
+ * Prefix that marks discovered targets. Host names cannot contain a space, so it is unambiguous.
+ */
 const PREFIX = 'lan ';
 const INTERVAL_MS = 10_000;
-/** Intervals between the first announcements, which are shorter so that a new router joins fast. */
+/**
+ * Interval between the first few announcements, which is shorter so that a new router joins
+ * quickly.
+ */
 const FIRST_INTERVAL_MS = 1_000;
 const FIRST_COUNT = 3;
-/** Neighbours are forgotten after this time; three announcements in a row may be lost. */
+/** How long a silent neighbour is remembered. This tolerates three lost announcements in a row. */
 const EXPIRY_MS = 3.5 * INTERVAL_MS;
-/** The same announcement may come from further addresses; after this time it is a replay. */
+/**
+ * How long copies of an announcement are accepted from additional addresses before they count as
+ * replays.
+ */
 const SAME_WITHIN_MS = 1_000;
-/** Neighbours remembered. On a larger network, gossip leads to the others. */
+/** Maximum number of neighbours remembered. On a larger network, gossip finds the rest. */
 const MAX_NEIGHBOURS = 1_024;
-/** Addresses of one neighbour. */
+/** Maximum number of addresses per neighbour. */
 const MAX_IPS = 8;
-/** Datagrams processed per second: each costs an HMAC. */
+/** Maximum number of datagrams processed per second, because each one costs an HMAC. */
 const MAX_PER_SECOND = 500;
 
 interface Neighbour {
-  /** Timestamp of its latest announcement, by its clock. Older announcements are replays. */
+  /**
+   * The sender's timestamp in its latest announcement. Older announcements are treated as replays.
+   */
   lastMs: number;
-  /** When we received it, by our clock. */
+  /** Local time at which the latest announcement was received. */
   heardMs: number;
-  /** Where its announcements come from: mostly one address of each family. BOUNDED by MAX_IPS. */
+  /** Source addresses of the announcements, usually one per family. BOUNDED by MAX_IPS. */
   ips: readonly Ip[];
-  /** The dialer's target for it; null once it is in the mesh. */
+  /** The dial target for this neighbour, or null once the neighbour is in the mesh. */
   text: string | null;
 }
 
-/** Whether a target was found on the local network. These are not stored for the next start. */
+/** Returns true if a target came from multicast discovery. Such targets are not persisted. */
 export const isLanTarget = (text: string): boolean => text.startsWith(PREFIX);
 
 export class MulticastDiscovery {
@@ -93,7 +103,10 @@ export class MulticastDiscovery {
     return { atMs: this.#announceAtMs, reason: 'announce' };
   }
 
-  /** @param wallMs our wall clock, milliseconds since 1970. */
+  /**
+   * Sends an announcement if one is due.
+   * @param wallMs The wall clock time, in milliseconds since the Unix epoch.
+   */
   handleTimeout(nowMs: number, wallMs: number): void {
     if (nowMs < this.#announceAtMs) return;
     const { name, port, key } = this.#options;
@@ -106,9 +119,9 @@ export class MulticastDiscovery {
     this.#expire(nowMs);
   }
 
-  /** An announcement arrives from each address of its sender. */
+  /** Processes a received announcement. A copy arrives from each of the sender's addresses. */
   handleDatagram(bytes: Uint8Array, source: Ip, nowMs: number): void {
-    if (!this.#mayLook(nowMs)) return;
+    if (!this.#withinRateLimit(nowMs)) return;
     let announcement: ReturnType<typeof decodeAnnouncement>;
     try {
       announcement = decodeAnnouncement(bytes, this.#options.key);
@@ -127,8 +140,8 @@ export class MulticastDiscovery {
     };
     const isKnownIp = neighbour.ips.includes(source);
     const isSame = atMs === neighbour.lastMs && nowMs - neighbour.heardMs <= SAME_WITHIN_MS;
-    const isFurther = isSame && !isKnownIp && neighbour.ips.length < MAX_IPS;
-    if (atMs <= neighbour.lastMs && !isFurther) {
+    const isAdditionalAddress = isSame && !isKnownIp && neighbour.ips.length < MAX_IPS;
+    if (atMs <= neighbour.lastMs && !isAdditionalAddress) {
       this.#counters['lan-repeated'] += 1;
       return;
     }
@@ -140,15 +153,16 @@ export class MulticastDiscovery {
     this.#neighbours.set(name, neighbour);
     neighbour.lastMs = atMs;
     neighbour.heardMs = nowMs;
-    if (isFurther) neighbour.ips = [...neighbour.ips, source];
+    if (isAdditionalAddress) neighbour.ips = [...neighbour.ips, source];
     else if (!isKnownIp) neighbour.ips = [source];
     const { ips } = neighbour;
     const first = formatEndpoint({ ip: ips[0] ?? source, port });
     const text = this.#modules.isKnown(name) ? null : `${PREFIX}${first}`;
     if (neighbour.text !== null && neighbour.text !== text) this.#forget(neighbour);
-    if (text === null || (neighbour.text === text && !isFurther)) return;
+    if (text === null || (neighbour.text === text && !isAdditionalAddress)) return;
     neighbour.text = text;
-    // Without a port, an inbound connection from this host is sufficient for the dialer.
+    // If the target has no explicit port, an inbound connection from that host also satisfies the
+    // dialer.
     const ownPort = port === this.#options.port;
     this.#actions.push({ type: 'connect', item: { text, ips, port: ownPort ? null : port } });
   }
@@ -157,7 +171,7 @@ export class MulticastDiscovery {
     return this.#actions.shift() ?? null;
   }
 
-  #mayLook(nowMs: number): boolean {
+  #withinRateLimit(nowMs: number): boolean {
     if (nowMs - this.#second.startMs >= 1_000) this.#second = { startMs: nowMs, count: 0 };
     this.#second.count += 1;
     if (this.#second.count <= MAX_PER_SECOND) return true;

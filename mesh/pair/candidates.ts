@@ -1,8 +1,8 @@
 /**
- * Where another host may reach this one directly, as the two tell each other with their keys
- * (pair-key-exchange.ts):
+ * NAT traversal candidates: the endpoints at which a host may be directly reachable. Two hosts swap
+ * their candidates during the pair key exchange (pair-key-exchange.ts):
  *
- *   count u8, then for each: flags u8 (1: seen, 2: IPv6) ‖ address 4 or 16 ‖ port u16be
+ *    count u8, then for each: flags u8 (1: observed, 2: IPv6) ‖ address 4 or 16 ‖ port u16be
  */
 import type { ByteReader } from '../../core/bytes.js';
 import { ByteWriter } from '../../core/bytes.js';
@@ -21,38 +21,50 @@ import {
 } from '../../core/ip.js';
 
 export interface Candidate extends Endpoint {
-  /** A neighbour gets our datagrams from there; else it is an address of the host itself. */
+  /** Whether this is a reflexive address that a neighbour observed, rather than a local address. */
   readonly isSeen: boolean;
 }
 
 const MAX_CANDIDATES = 8;
-/** A translating router may use several ports. More would let a host aim at somebody else. */
+/**
+ * Maximum number of ports per address. A NAT may use several, but allowing more would let a peer
+ * direct our probes at a third party.
+ */
 const MAX_PORTS = 2;
 const SEEN = 1;
 const IPV6 = 2;
 
-/** Nobody is there, or everybody. */
-const NOBODY = ['0.0.0.0/8', '127.0.0.0/8', '224.0.0.0/3', '::/127', 'ff00::/8'].map(parseCidr);
+/** Unspecified, loopback, multicast and reserved ranges, which never identify a remote host. */
+const NON_UNICAST_RANGES = ['0.0.0.0/8', '127.0.0.0/8', '224.0.0.0/3', '::/127', 'ff00::/8'].map(
+  parseCidr,
+);
 
-/** What a connection to a neighbour shows of our own addresses. */
+/** This host's local and observed address on one connection to a neighbour. */
 export interface Sighting {
-  /** Our end of it. */
+  /** The local address of the connection. */
   readonly local: Ip;
-  /** Where the neighbour gets our datagrams from; null: it hasn't told. */
+  /** The source address that the neighbour observes, or null if it has not reported one. */
   readonly seen: Endpoint | null;
 }
 
-/** @param port of our router; translating routers keep it where they can */
-export function ownCandidates(port: number, sightings: Iterable<Sighting>): readonly Candidate[] {
+/**
+ * Returns this host's candidates, observed addresses first.
+ * @param port The router's port, which NATs usually preserve when they can.
+ */
+export function ownCandidates(
+  port: number,
+  observations: Iterable<Sighting>,
+): readonly Candidate[] {
   const found = new Map<string, Candidate>();
   const add = (endpoint: Endpoint, isSeen: boolean): void => {
     const text = formatEndpoint(endpoint);
     const ports = [...found.values()].filter(({ ip }) => ip === endpoint.ip).length;
-    // The other end tries no more, and a router may use a port for each neighbour.
+    // A NAT may use a different port for each neighbour, but the peer tries at most MAX_PORTS of
+    // them.
     if (found.has(text) || ports >= MAX_PORTS || found.size >= MAX_CANDIDATES) return;
     found.set(text, { ...endpoint, isSeen });
   };
-  const all = [...sightings];
+  const all = [...observations];
   for (const { seen } of all) if (seen !== null) add(seen, true);
   for (const { local } of all) add({ ip: local, port }, false);
   return [...found.values()];
@@ -67,7 +79,10 @@ export function writeCandidates(candidates: readonly Candidate[]): Uint8Array {
   return writer.finish();
 }
 
-/** @throws {DecodeError} `pair-candidates`, or for too few bytes */
+/**
+ * Decodes a list of candidates.
+ * @throws {DecodeError} If the list is truncated or too long.
+ */
 export function readCandidates(reader: ByteReader): readonly Candidate[] {
   const count = reader.u8();
   if (count > MAX_CANDIDATES) throw new DecodeError('pair-candidates', `${count} endpoints`);
@@ -79,9 +94,9 @@ export function readCandidates(reader: ByteReader): readonly Candidate[] {
 }
 
 /**
- * Those at which it is worth calling the other host. Private addresses lead to strangers, unless
- * both are behind the same public one.
- * @param isOwn an address of the overlay
+ * Returns the peer's candidates that are worth probing. Private addresses are skipped unless both
+ * hosts share a public address, because they would reach unrelated hosts.
+ * @param isOwn Whether an address belongs to the overlay.
  */
 export function usable(
   theirs: readonly Candidate[],
@@ -89,20 +104,20 @@ export function usable(
   isOwn: (ip: Ip) => boolean,
 ): readonly Endpoint[] {
   const seenAs = new Set(ours.filter(({ isSeen }) => isSeen).map(({ ip }) => ip));
-  const isNear = theirs.some(({ isSeen, ip }) => isSeen && seenAs.has(ip));
+  const isBehindSameNat = theirs.some(({ isSeen, ip }) => isSeen && seenAs.has(ip));
   const ports = new Map<Ip, number>();
   return theirs.filter((candidate) => {
     const { ip, isSeen } = candidate;
     const count = ports.get(ip) ?? 0;
     ports.set(ip, count + 1);
-    const isReachable = isSeen || isNear || !isPrivate(ip);
-    return isReachable && isSomebody(candidate, isOwn) && count < MAX_PORTS;
+    const isReachable = isSeen || isBehindSameNat || !isPrivate(ip);
+    return isReachable && isValidRemote(candidate, isOwn) && count < MAX_PORTS;
   });
 }
 
 /**
- * Where else a neighbour may be reached than at the address of its connection. Private addresses
- * are those of strangers, unless that one is private, too.
+ * Returns a neighbour's usable endpoints other than the connection's remote address. Private
+ * addresses are only included if the remote address is private too.
  */
 export const besides = (
   remote: Ip,
@@ -111,20 +126,25 @@ export const besides = (
 ): readonly Endpoint[] =>
   theirs.filter((endpoint) => {
     const { ip } = endpoint;
-    return ip !== remote && (isPrivate(remote) || !isPrivate(ip)) && isSomebody(endpoint, isOwn);
+    return ip !== remote && (isPrivate(remote) || !isPrivate(ip)) && isValidRemote(endpoint, isOwn);
   });
 
-/** What a neighbour may tell others. @returns null: no address leads there from anywhere */
+/**
+ * Returns a neighbour's public IPv4 address for advertising to other peers, or null if it has none.
+ */
 export const publicIpv4 = (theirs: readonly Endpoint[]): Ip | null =>
   theirs.find(({ ip }) => !isIpv6(ip) && !isPrivate(ip) && !isLinkLocal({ address: ip }))?.ip ??
   null;
 
-function isSomebody({ ip, port }: Endpoint, isOwn: (ip: Ip) => boolean): boolean {
-  const isNobody = NOBODY.some((network) => cidrContains(network, ip));
-  return port > 0 && !isNobody && !isLinkLocal({ address: ip }) && !isOwn(ip);
+function isValidRemote({ ip, port }: Endpoint, isOwn: (ip: Ip) => boolean): boolean {
+  const isNonUnicast = NON_UNICAST_RANGES.some((network) => cidrContains(network, ip));
+  return port > 0 && !isNonUnicast && !isLinkLocal({ address: ip }) && !isOwn(ip);
 }
 
-/** Neighbours see other ports: a router in between uses a new one for each destination. */
+/**
+ * Returns true if neighbours observe different ports on one address, which indicates a symmetric
+ * NAT.
+ */
 export function changesPorts(candidates: readonly Candidate[]): boolean {
   const seen = candidates.filter(({ isSeen }) => isSeen);
   return seen.some((a) => seen.some((b) => a.ip === b.ip && a.port !== b.port));

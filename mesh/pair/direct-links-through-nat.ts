@@ -1,21 +1,23 @@
 /**
- * Direct links between hosts that no TCP connection joins, as each is behind a router that
- * translates addresses, or a firewall. Both send to each other at the same moment, so that each
- * router has seen a datagram leave before one comes in:
+ * UDP hole punching between hosts that cannot open a TCP connection, because both are behind a NAT
+ * or firewall. Both hosts start sending at the same moment, so that each NAT sees an outbound
+ * datagram before the first inbound one:
  *
- *   a key for the pair ─> waiting ─ "go", half a round trip ─> trying ─ both hear each other ─> open
- *                            ▲                                    │ 3 s                          │
- *                            └───────── the next key ─────────────┴── silence: asks for one ─────┘
+ *    pair key ─> waiting ─ "go", half an RTT ─> trying ─ heartbeats in both directions ─> open
+ *                   ▲                             │ 3 s timeout                            │
+ *                   └──────── next key ───────────┴──── link lost: request a new key ──────┘
  *
- * A link is an overlay connection without a session. What others send over TCP goes by unicast
- * gossip, on a channel of its own; `epoch` is that of the key with which the link began:
+ * A direct link is an overlay connection without a session. Control messages that would normally
+ * use TCP are sent as unicast gossip on a dedicated channel. `epoch` identifies the key that the
+ * link started with:
  *
- *   0 ‖ epoch u8                                                  go
- *   1 ‖ epoch u8 ‖ number u32be ‖ tag u8 ‖ message ‖ MAC 16       of the overlay
- *   2 ‖ epoch u8 ‖ number u32be ‖ newer epoch u8 ‖ MAC 16         opens with that key from now on
- *   3 ‖ epoch u8 ‖ number u32be ‖ 0 ‖ MAC 16                      the link ends
+ *    0 ‖ epoch u8                                                  go
+ *    1 ‖ epoch u8 ‖ number u32be ‖ tag u8 ‖ message ‖ MAC 16       overlay control message
+ *    2 ‖ epoch u8 ‖ number u32be ‖ newer epoch u8 ‖ MAC 16         ready to decrypt with that key
+ *    3 ‖ epoch u8 ‖ number u32be ‖ 0 ‖ MAC 16                      close the link
  *
- * The link is not in the topology: nothing changes for others, and broadcasts keep their way.
+ * Direct links are not part of the topology, so they affect neither other peers nor broadcast
+ * routes.
  */
 import { createHmac, hkdfSync, timingSafeEqual } from 'node:crypto';
 import { ByteReader, ByteWriter, concatBytes, utf8, wipe } from '../../core/bytes.js';
@@ -36,68 +38,78 @@ const MAC_BYTES = 16;
 const HEAD_BYTES = 7;
 const SECRETS_INFO = utf8('weave-net 3 direct link');
 const SECRET_BYTES = { session: 32, uid: 8, mac: 32 } as const;
-/** The other end has not said "go" by then, or it was lost. */
+/** How long to wait for the peer's "go" message before starting anyway. */
 const GO_MS = 1_500;
-/** Of the attempts that ever succeed, nearly all do in the first second. */
+/** Timeout for a hole punching attempt. Nearly all successful attempts complete within a second. */
 const TRY_MS = 3_000;
-/** The first retry: by then, Linux has forgotten datagrams that came too early. */
+/**
+ * Delay before the first retry. By then, conntrack entries for datagrams that arrived too early
+ * have expired.
+ */
 const RETRY_MS = 35_000;
-/** After so many attempts from the same addresses, the next comes an hour later. */
+/** After this many failed attempts with the same candidates, wait an hour before trying again. */
 const MAX_FAILURES = 3;
-const REST_MS = 3600_000;
-/** Age of a key when the next one is asked for. */
+const BACKOFF_MS = 3600_000;
+/** Interval between rekeys of an open link. */
 const RENEW_MS = 3 * 60_000;
-/** Without frames for so long, a link ends, and nothing keeps the port open. */
+/** Idle timeout, after which the link is closed and its NAT mapping is allowed to expire. */
 const UNUSED_MS = 5 * 60_000;
-/** Between two questions for a key. */
-const ASK_MS = 1_000;
+/** Interval between repeated key requests. */
+const KEY_REQUEST_INTERVAL_MS = 1_000;
 const MAX_PAIRS = 200;
 /**
- * Attempts of one pair, and of all: each sends some dozen datagrams, perhaps to a third party. One
- * that has reached the peer, and nobody else, doesn't count. Enough for all others of a full mesh
- * at once (`--eager`): with fewer, the two ends of most pairs wouldn't choose each other, and try
- * in vain.
+ * Per-peer and global rate limits on attempts, each of which sends a few dozen datagrams, possibly
+ * to a third party. A successful attempt to a single address is refunded. The global burst covers a
+ * full mesh (`--eager`), because both ends of a pair must be able to try at the same time.
  */
 const ATTEMPTS = { capacity: 3, refillMs: 30_000 };
 const ALL_ATTEMPTS = { capacity: 50, refillMs: 200 };
-/** Neighbours may say that they see us elsewhere as often as they like. */
-const MOVES = { capacity: 10, refillMs: 10_000 };
+/**
+ * Rate limit on retries triggered by a change of observed address, which neighbours can report at
+ * will.
+ */
+const ADDRESS_CHANGE_RATE = { capacity: 10, refillMs: 10_000 };
 
 interface Link {
   readonly peer: PeerName;
   readonly connId: number;
   readonly epoch: number;
   readonly macKey: Uint8Array;
-  /** The attempt went to a single address. */
-  readonly isPrecise: boolean;
+  /** Whether the attempt probed only one IP address. */
+  readonly isSingleAddress: boolean;
   state: 'waiting' | 'trying' | 'open';
-  /** When it begins, has failed, or needs a new key. */
+  /** The deadline for the current state: when to start, time out or rekey. */
   dueAtMs: number;
-  /** Of the last message about it, in each direction. */
+  /** Sequence numbers of the last control messages sent and received. */
   sent: number;
   received: number;
-  /** Of the key that we open with, too, while the other end may not; null: both seal with it. */
+  /**
+   * The epoch of a new key that the peer has not yet confirmed, or null if no rekey is in progress.
+   */
   newEpoch: number | null;
 }
 
 interface Pair {
   link: Link | null;
-  /** Frames were last seen. */
+  /** When traffic with this peer was last seen. */
   activeMs: number;
   failures: number;
-  /** Until then only candidates that have changed lead to another attempt. */
-  restUntilMs: number;
-  /** Candidates of both ends at the last attempt, as text. */
+  /** End of the backoff period. Until then, only changed candidates trigger another attempt. */
+  backoffUntilMs: number;
+  /** The serialised local and remote candidates of the last attempt. */
   ours: string;
   theirs: string;
-  /** To ask for the next key; null: only when frames need one. */
-  askAtMs: number | null;
-  /** What is in the way; null: nothing. */
+  /** When to request the next key, or null to wait until traffic needs one. */
+  requestAtMs: number | null;
+  /** The likely cause if the last attempt failed, or null if no attempt has been made. */
   fault: DirectFault | null;
   readonly attempts: TokenBucket;
 }
 
-/** Whose router uses a new port for each destination; `silent`: no datagram arrived. */
+/**
+ * Why hole punching failed: a symmetric NAT at the local end, the remote end or both, or no
+ * response (`silent`).
+ */
 export type DirectFault = 'ports-here' | 'ports-there' | 'ports-both' | 'silent';
 
 export interface DirectLinkStatus {
@@ -111,32 +123,32 @@ export interface DirectLinksModules {
     OverlaySwitch,
     'prepare' | 'confirm' | 'stop' | 'handleControl' | 'renewKey' | 'useNewKey'
   >;
-  /** Asks the peer for a new key; see `Pairing.want`. */
+  /** Requests a new pair key from the peer. */
   readonly want: (peer: PeerName, nowMs: number) => void;
-  /** Where others may reach this host now. */
+  /** Returns this host's current candidates. */
   readonly candidates: () => readonly Candidate[];
-  /** An ordinary connection is better. */
+  /** Whether there is a regular session with the peer, which makes a direct link unnecessary. */
   readonly hasSession: (peer: PeerName) => boolean;
-  /** An address of the overlay, which must not carry itself. */
+  /** Whether an address belongs to the overlay, which must not be tunnelled over itself. */
   readonly isOwn: (ip: Ip) => boolean;
-  /** Other peers are open now. */
+  /** Called when the set of open links changes. */
   readonly onChange: () => void;
   readonly count: (event: string) => void;
 }
 
 export class DirectLinks implements AnyChannel {
   readonly name = DIRECT_CHANNEL;
-  /** Set once, before the first call. */
+  /** The gossip sender, which the mesh sets when it registers this channel. */
   sender: GossipSender = NO_SENDER;
   readonly #self: PeerName;
   readonly #modules: DirectLinksModules;
-  /** BOUNDED by MAX_PAIRS; the longest unused first. */
+  /** State by peer, least recently used first. BOUNDED by MAX_PAIRS. */
   readonly #pairs = new Map<PeerName, Pair>();
-  /** By connection. BOUNDED likewise. */
+  /** Links by connection ID. BOUNDED by MAX_PAIRS. */
   readonly #links = new Map<number, Link>();
   readonly #attempts = new TokenBucket(ALL_ATTEMPTS, 0);
-  readonly #moves = new TokenBucket(MOVES, 0);
-  /** Sessions count upwards from 1. */
+  readonly #addressChanges = new TokenBucket(ADDRESS_CHANGE_RATE, 0);
+  /** Direct links use negative connection IDs, because sessions use positive ones. */
   #nextId = -1;
 
   constructor(self: PeerName, modules: DirectLinksModules) {
@@ -144,7 +156,7 @@ export class DirectLinks implements AnyChannel {
     this.#modules = modules;
   }
 
-  /** Peers to which frames go without a relay. */
+  /** The peers that currently have an open direct link. */
   get open(): ReadonlySet<PeerName> {
     const links = [...this.#links.values()];
     return new Set(links.filter(({ state }) => state === 'open').map(({ peer }) => peer));
@@ -156,7 +168,7 @@ export class DirectLinks implements AnyChannel {
     });
   }
 
-  /** Workloads exchange frames with others at the peer. */
+  /** Records that local workloads are exchanging frames with the peer. */
   noteActive(peer: PeerName, nowMs: number): void {
     const pair = this.#pairs.get(peer);
     if (pair === undefined) return;
@@ -169,43 +181,46 @@ export class DirectLinks implements AnyChannel {
     const { peer, epoch, ours, theirs, roundTripMs } = paired;
     if (this.#modules.hasSession(peer)) return;
     const pair = this.#pairWith(peer, nowMs);
-    pair.askAtMs = null;
+    pair.requestAtMs = null;
     if (pair.link?.state === 'open') {
       this.#renewKey(pair.link, paired, nowMs);
       return;
     }
     if (JSON.stringify(this.#modules.candidates()) !== JSON.stringify(ours)) {
-      // We have moved since we asked.
-      pair.askAtMs = nowMs;
+      // Our candidates have changed since the key request, so request another key.
+      pair.requestAtMs = nowMs;
       return;
     }
     const tried = { ours: JSON.stringify(ours), theirs: JSON.stringify(theirs) };
     const isNew = pair.ours !== tried.ours || pair.theirs !== tried.theirs;
     if (isNew) Object.assign(pair, tried, { failures: 0 });
-    else if (nowMs < pair.restUntilMs) return;
+    else if (nowMs < pair.backoffUntilMs) return;
     const endpoints = inCommonFamilies(usable(theirs, ours, this.#modules.isOwn), ours);
     if (endpoints.length === 0) return;
     if (!pair.attempts.tryTake(nowMs) || !this.#attempts.tryTake(nowMs)) {
-      pair.askAtMs = nowMs + RETRY_MS;
+      pair.requestAtMs = nowMs + RETRY_MS;
       return;
     }
     this.#end(pair);
-    pair.fault = faultOf(ours, theirs);
+    pair.fault = diagnoseNat(ours, theirs);
     pair.link = this.#prepare(paired, endpoints, nowMs);
     if (roundTripMs !== null) this.sender.unicast(peer, Uint8Array.of(KIND.go, epoch));
   }
 
-  /** If others may reach this host elsewhere than at the last attempt, the next comes at once. */
+  /**
+   * Retries immediately with unconnected peers if this host's candidates have changed since the
+   * last attempt.
+   */
   handleSeen(nowMs: number): void {
     const ours = JSON.stringify(this.#modules.candidates());
     const moved = [...this.#pairs.values()].filter(
       (pair) => pair.link?.state !== 'open' && pair.ours !== ours,
     );
-    if (moved.length === 0 || !this.#moves.tryTake(nowMs)) return;
-    for (const pair of moved) pair.askAtMs = nowMs;
+    if (moved.length === 0 || !this.#addressChanges.tryTake(nowMs)) return;
+    for (const pair of moved) pair.requestAtMs = nowMs;
   }
 
-  /** It has a connection, is no member any more, or has left. */
+  /** Closes any link to the peer and discards its state. */
   forget(peer: PeerName): void {
     const pair = this.#pairs.get(peer);
     if (pair === undefined) return;
@@ -215,9 +230,9 @@ export class DirectLinks implements AnyChannel {
     if (wasOpen) this.#modules.onChange();
   }
 
-  /** @param isWelcome whether the link to the peer may stay */
-  review(isWelcome: (peer: PeerName) => boolean): void {
-    for (const peer of [...this.#pairs.keys()]) if (!isWelcome(peer)) this.forget(peer);
+  /** Closes the links to all peers for which `shouldKeep` returns false. */
+  review(shouldKeep: (peer: PeerName) => boolean): void {
+    for (const peer of [...this.#pairs.keys()]) if (!shouldKeep(peer)) this.forget(peer);
   }
 
   onGossipUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void {
@@ -225,7 +240,8 @@ export class DirectLinks implements AnyChannel {
     const kind = reader.u8();
     const epoch = reader.u8();
     const link = this.#pairs.get(source)?.link ?? null;
-    if (kind > KIND.end) throw new DecodeError('direct-message', `message of kind ${kind}`);
+    if (kind > KIND.end)
+      throw new DecodeError('direct-message', `unknown direct link message type ${kind}`);
     if (link?.epoch !== epoch) return;
     if (kind === KIND.go) {
       if (link.state === 'waiting') this.#begin(link, nowMs);
@@ -233,14 +249,14 @@ export class DirectLinks implements AnyChannel {
     }
     const number = reader.u32be();
     const tag = reader.u8();
-    const message = this.#verified(link, payload, number);
+    const message = this.#authenticate(link, payload, number);
     if (message === null) this.#modules.count('direct-control-refused');
     else if (kind === KIND.ready) this.#handleReady(link, tag);
     else if (kind === KIND.end) this.#handleEnd(link, nowMs);
     else this.#modules.overlays.handleControl(link.connId, tag, message, nowMs);
   }
 
-  /** @returns whether the action was about one of these links. */
+  /** Handles an overlay action. Returns false if the action does not belong to a direct link. */
   handleOverlay(action: OverlaySwitchAction, nowMs: number): boolean {
     if (!('connId' in action) || action.connId >= 0) return false;
     const link = this.#links.get(action.connId);
@@ -253,9 +269,9 @@ export class DirectLinks implements AnyChannel {
 
   nextTimeout(): Timeout | null {
     let next: Timeout | null = null;
-    for (const { link, askAtMs, activeMs } of this.#pairs.values()) {
+    for (const { link, requestAtMs, activeMs } of this.#pairs.values()) {
       const atMs = Math.min(
-        ...[link?.dueAtMs ?? Infinity, askAtMs ?? Infinity, activeMs + UNUSED_MS],
+        ...[link?.dueAtMs ?? Infinity, requestAtMs ?? Infinity, activeMs + UNUSED_MS],
       );
       next = earliest(next, { atMs, reason: 'direct links' });
     }
@@ -274,11 +290,11 @@ export class DirectLinks implements AnyChannel {
         else if (link.state === 'trying') this.#fail(link, nowMs);
         else {
           link.dueAtMs = nowMs + RENEW_MS;
-          pair.askAtMs = nowMs;
+          pair.requestAtMs = nowMs;
         }
       }
-      if (pair.askAtMs !== null && nowMs >= pair.askAtMs) {
-        pair.askAtMs = nowMs + ASK_MS;
+      if (pair.requestAtMs !== null && nowMs >= pair.requestAtMs) {
+        pair.requestAtMs = nowMs + KEY_REQUEST_INTERVAL_MS;
         this.#modules.want(peer, nowMs);
       }
     }
@@ -286,7 +302,7 @@ export class DirectLinks implements AnyChannel {
 
   #prepare(paired: Paired, endpoints: readonly Endpoint[], nowMs: number): Link {
     const { peer, epoch, cipher, roundTripMs } = paired;
-    const { sessionKey, connectionUid, macKey } = secretsOf(paired.linkKey);
+    const { sessionKey, connectionUid, macKey } = deriveSecrets(paired.linkKey);
     const connId = this.#nextId--;
     const [first, ...others] = endpoints as readonly [Endpoint, ...Endpoint[]];
     this.#modules.overlays.prepare(
@@ -315,7 +331,7 @@ export class DirectLinks implements AnyChannel {
       macKey,
       state: 'waiting',
       dueAtMs,
-      isPrecise: others.every(({ ip }) => ip === first.ip),
+      isSingleAddress: others.every(({ ip }) => ip === first.ip),
       sent: 0,
       received: 0,
       newEpoch: null,
@@ -337,8 +353,10 @@ export class DirectLinks implements AnyChannel {
     link.state = 'open';
     link.dueAtMs = nowMs + RENEW_MS;
     pair.failures = 0;
-    // It went to no third party. A peer could name one beside itself, and ask again and again.
-    if (link.isPrecise) for (const bucket of [pair.attempts, this.#attempts]) bucket.giveBack();
+    // Refund the attempt only if it probed a single address. Otherwise a peer could list a third
+    // party's address next to its own and trigger unlimited probes.
+    if (link.isSingleAddress)
+      for (const bucket of [pair.attempts, this.#attempts]) bucket.giveBack();
     this.#modules.count('direct-links-opened');
     this.#modules.onChange();
   }
@@ -349,20 +367,23 @@ export class DirectLinks implements AnyChannel {
     const wasOpen = link.state === 'open';
     this.#giveUp(pair);
     if (wasOpen) {
-      // The router in between may have restarted, and given us another port.
-      pair.askAtMs = nowMs;
-      pair.restUntilMs = 0;
+      // Retry immediately, because a NAT may have restarted and assigned a different port.
+      pair.requestAtMs = nowMs;
+      pair.backoffUntilMs = 0;
       this.#modules.count('direct-links-lost');
       this.#modules.onChange();
       return;
     }
     pair.failures += 1;
     this.#modules.count('direct-attempts-failed');
-    if (pair.failures === 1) pair.askAtMs = nowMs + RETRY_MS;
-    if (pair.failures >= MAX_FAILURES) pair.restUntilMs = nowMs + REST_MS;
+    if (pair.failures === 1) pair.requestAtMs = nowMs + RETRY_MS;
+    if (pair.failures >= MAX_FAILURES) pair.backoffUntilMs = nowMs + BACKOFF_MS;
   }
 
-  /** Else the other end would send frames into the link until it notices the silence. */
+  /**
+   * Closes the link and notifies the peer, which would otherwise keep sending on it until it timed
+   * out.
+   */
   #giveUp(pair: Pair): void {
     if (pair.link !== null) this.#send(pair.link, KIND.end, 0, new Uint8Array(0));
     this.#end(pair);
@@ -377,9 +398,12 @@ export class DirectLinks implements AnyChannel {
     wipe(link.macKey);
   }
 
-  /** Both ends have the key, but only the other one can say that it opens with it. */
+  /**
+   * Installs a new key for decryption and notifies the peer. Encryption switches over once the peer
+   * confirms.
+   */
   #renewKey(link: Link, { linkKey, epoch }: Paired, nowMs: number): void {
-    const { sessionKey, macKey } = secretsOf(linkKey);
+    const { sessionKey, macKey } = deriveSecrets(linkKey);
     link.dueAtMs = nowMs + RENEW_MS;
     link.newEpoch = epoch;
     this.#modules.overlays.renewKey(link.connId, keyNumber(link, epoch), sessionKey);
@@ -388,12 +412,12 @@ export class DirectLinks implements AnyChannel {
     this.#send(link, KIND.ready, epoch, new Uint8Array(0));
   }
 
-  /** The other end has given up. */
+  /** Handles the peer closing the link. */
   #handleEnd(link: Link, nowMs: number): void {
     this.#fail(link, nowMs);
-    // It asks for the next key itself if it wants another link.
+    // Do not reconnect. The peer will request a new key if it wants another link.
     const pair = this.#pairs.get(link.peer);
-    if (link.state === 'open' && pair !== undefined) pair.askAtMs = null;
+    if (link.state === 'open' && pair !== undefined) pair.requestAtMs = null;
   }
 
   #handleReady(link: Link, epoch: number): void {
@@ -411,8 +435,8 @@ export class DirectLinks implements AnyChannel {
     this.sender.unicast(link.peer, concatBytes(content, mac));
   }
 
-  /** @returns what follows the tag; null: it is forged, or older than another one. */
-  #verified(link: Link, payload: Uint8Array, number: number): Uint8Array | null {
+  /** Authenticates a message and returns its body, or null if the message is forged or replayed. */
+  #authenticate(link: Link, payload: Uint8Array, number: number): Uint8Array | null {
     const end = payload.length - MAC_BYTES;
     if (end < HEAD_BYTES || number <= link.received) return null;
     const expected = macOf(link.macKey, link.peer, payload.subarray(0, end));
@@ -428,10 +452,10 @@ export class DirectLinks implements AnyChannel {
       link: null,
       activeMs: nowMs,
       failures: 0,
-      restUntilMs: 0,
+      backoffUntilMs: 0,
       ours: '',
       theirs: '',
-      askAtMs: null,
+      requestAtMs: null,
       fault: null,
       attempts: new TokenBucket(ATTEMPTS, nowMs),
     };
@@ -442,7 +466,7 @@ export class DirectLinks implements AnyChannel {
   }
 }
 
-function secretsOf(key: Uint8Array) {
+function deriveSecrets(key: Uint8Array) {
   const { session, uid, mac } = SECRET_BYTES;
   const none = new Uint8Array(0);
   const bytes = new Uint8Array(hkdfSync('sha512', key, none, SECRETS_INFO, session + uid + mac));
@@ -454,10 +478,10 @@ function secretsOf(key: Uint8Array) {
   return { sessionKey, connectionUid, macKey };
 }
 
-/** Of the link's keys, which count from 1. */
+/** Converts a pair key epoch to the link's own key number, which starts at 1. */
 const keyNumber = (link: Link, epoch: number): number => 1 + ((epoch - link.epoch) & 0xff);
 
-/** Each end's messages differ, so none can be sent back to it. */
+/** Computes a message's MAC. The sender's name is included to prevent reflection attacks. */
 const macOf = (key: Uint8Array, source: PeerName, content: Uint8Array): Uint8Array =>
   createHmac('sha256', key)
     .update(new ByteWriter(6).u48be(source).finish())
@@ -465,14 +489,17 @@ const macOf = (key: Uint8Array, source: PeerName, content: Uint8Array): Uint8Arr
     .digest()
     .subarray(0, MAC_BYTES);
 
-/** IPv6 first, where hardly anybody translates addresses. */
+/**
+ * Returns the peer's endpoints in address families that both hosts have. IPv6 comes first, because
+ * it rarely uses NAT.
+ */
 function inCommonFamilies(theirs: readonly Endpoint[], ours: readonly Endpoint[]): Endpoint[] {
   const own = new Set(ours.map(({ ip }) => familyOf(ip)));
   const common = theirs.filter(({ ip }) => own.has(familyOf(ip)));
   return common.sort((a, b) => familyOf(b.ip) - familyOf(a.ip));
 }
 
-function faultOf(ours: readonly Candidate[], theirs: readonly Candidate[]): DirectFault {
+function diagnoseNat(ours: readonly Candidate[], theirs: readonly Candidate[]): DirectFault {
   const [here, there] = [changesPorts(ours), changesPorts(theirs)];
   if (here && there) return 'ports-both';
   return here ? 'ports-here' : there ? 'ports-there' : 'silent';

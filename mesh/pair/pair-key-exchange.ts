@@ -1,20 +1,22 @@
 /**
- * Keys for two hosts whose frames are relayed, so that no relay can read them. Either end asks when
- * its frames need a key, by unicast gossip, which originals pass on as well:
+ * Negotiates end-to-end keys between two hosts whose frames are relayed, so that relays cannot read
+ * the frames. Either host sends a request when it needs a key. Messages travel as unicast gossip,
+ * which legacy peers also relay:
  *
- *   0 ‖ ciphers u8 ‖ candidates               ask ──────>
- *   1 ‖ cipher u8 ‖ epoch u8 ‖ candidates     <──── answer
+ *    0 ‖ ciphers u8 ‖ candidates               request ──────>
+ *    1 ‖ cipher u8 ‖ epoch u8 ‖ candidates     <────── response
  *
- * What follows the first byte is the payload of a Noise handshake between hosts that know each
- * other's keys. The data planes use and forget the key that it gives (fastdp/keys/), and say when
- * they need one. With each key the two also try to reach each other without relays
- * (direct-links-through-nat.ts): the candidates are where they may be reached (candidates.ts).
+ * Everything after the first byte is the payload of a Noise handshake between hosts that know each
+ * other's static keys. The data plane stores and expires the resulting key (fastdp/keys/), and
+ * reports when it needs a new one. Each exchange also carries NAT traversal candidates
+ * (candidates.ts) and triggers a hole punching attempt (direct-links-through-nat.ts).
  *
- * A repeated ask gets the same answer. A replayed one leads to a key that the other end doesn't
- * have, so the data plane never seals with it. If both ends ask at once, the lower name's ask
- * counts.
+ * A retransmitted request gets the same response. A replayed request produces a key that the other
+ * host does not have, so the data plane never encrypts with it. If both hosts send requests at the
+ * same time, the request from the lower peer name wins.
  *
- * A relay tells the source of a sealed frame if it is too large: 2 ‖ MTU 2 ‖ destination 6.
+ * If an encrypted frame is too large for a relay's next hop, the relay notifies the source with 2 ‖
+ * MTU u16be ‖ destination u48.
  */
 import { ByteReader, ByteWriter, concatBytes, equalBytes, utf8 } from '../../core/bytes.js';
 import { agreementKeyOf, hostIdOf } from '../../core/crypto/host-key.js';
@@ -30,56 +32,69 @@ import type { Cipher } from '../peer/negotiate-cipher.js';
 import { type Candidate, readCandidates, writeCandidates } from './candidates.js';
 
 const PAIR_CHANNEL = 'pair';
-const KIND = { ask: 0, answer: 1, mtu: 2 } as const;
+const KIND = { request: 0, response: 1, mtu: 2 } as const;
 const CIPHERS = ['aes-256-gcm', 'aegis-256'] as const;
-/** An answer counts until then: relays that many ask through at once may take seconds. */
-const ASK_LIFE_MS = 30_000;
-/** An ask is repeated every second at first, then ever less often, so that busy relays catch up. */
-const QUICK_ASKS_MS = 4_000;
-/** An answer that has just left will bring the key that frames wait for. */
-const ANSWER_MS = 1_000;
-/** Every host can send any relayed packet of this size (RFC 8200). No relay can ask for less. */
+/** How long a request stays valid. Busy relays can delay a response by several seconds. */
+const REQUEST_LIFETIME_MS = 30_000;
+/** A request is retransmitted every second for this long, and then with exponential backoff. */
+const FAST_RETRY_PERIOD_MS = 4_000;
+/**
+ * How long to suppress our own requests after sending a response, because that exchange already
+ * yields a key.
+ */
+const RESPONSE_HOLDOFF_MS = 1_000;
+/** The lowest MTU accepted from a relay, which is the IPv6 minimum (RFC 8200). */
 const MIN_MTU = 1280;
-/** The peer unused for longest makes room. As many as the data plane has keys. */
+/**
+ * Maximum number of peers tracked, matching the data plane's key table. The least recently used is
+ * evicted.
+ */
 const MAX_PEERS = 1024;
-/** Asks and answers that are read, of all peers together: a source can be forged. 0.2 ms each. */
-const CHECKS = { capacity: 200, refillMs: 5 };
-/** Asks that a peer has really sent, and that are answered. 0.8 ms each. */
-const ANSWERS = { capacity: 4, refillMs: 1_000 };
+/**
+ * Rate limit on handshake messages, which take 0.2 ms each. The limit is global, because sources
+ * can be spoofed.
+ */
+const HANDSHAKE_RATE = { capacity: 200, refillMs: 5 };
+/** Per-peer rate limit on responses to authenticated requests, which take 0.8 ms each. */
+const RESPONSE_RATE = { capacity: 4, refillMs: 1_000 };
 
-/** By destination. */
+/** The next hop for each destination peer. */
 type NextHops = ReadonlyMap<PeerName, PeerName>;
 
-interface Ask {
+interface KeyRequest {
   readonly message: Uint8Array;
   readonly noise: NoiseHandshake;
   readonly candidates: readonly Candidate[];
   readonly sinceMs: number;
-  /** The last time. */
+  /** When the request was last transmitted. */
   sentMs: number;
 }
 
-/** Two hosts have agreed on a key. */
+/** The result of a completed pair key exchange. */
 export interface Paired {
   readonly peer: PeerName;
-  /** For direct links; the same at both ends. Secret. */
+  /** The shared secret for a direct link. */
   readonly linkKey: Uint8Array;
   readonly epoch: number;
   readonly cipher: PairKey['cipher'];
-  /** null: the other end has asked. */
+  /** The measured RTT, or null if the peer initiated the exchange. */
   readonly roundTripMs: number | null;
-  /** As each has told the other. */
+  /** The local and remote NAT traversal candidates that were exchanged. */
   readonly ours: readonly Candidate[];
   readonly theirs: readonly Candidate[];
 }
 
 /** The state of the exchange with one peer. */
 interface Exchange {
-  /** Ours, without an answer so far. */
-  ask: Ask | null;
-  /** The last one of theirs that we have answered. */
-  answered: { readonly ask: Uint8Array; readonly answer: Uint8Array; readonly atMs: number } | null;
-  /** Of the last key; the next answer has the one after it. */
+  /** Our outstanding request, or null if there is none. */
+  request: KeyRequest | null;
+  /** The peer's last request and our response, kept for retransmission. */
+  answered: {
+    readonly request: Uint8Array;
+    readonly response: Uint8Array;
+    readonly atMs: number;
+  } | null;
+  /** The epoch of the last key. The next response uses the following epoch. */
   epoch: number;
   readonly answers: TokenBucket;
 }
@@ -87,26 +102,26 @@ interface Exchange {
 export interface PairingModules {
   readonly keys: KeyBook;
   readonly random: Random;
-  /** For the data plane, which copies it. */
+  /** Passes a new key to the data plane, which copies it. */
   readonly onKey: (peer: PeerName, key: PairKey) => void;
-  /** Where others may reach this host. */
+  /** Returns this host's NAT traversal candidates. */
   readonly candidates: () => readonly Candidate[];
   readonly onPaired: (paired: Paired, nowMs: number) => void;
-  /** Largest packet that reaches workloads at the peer. */
+  /** Called when a relay reports the path MTU to a peer. */
   readonly onMtu: (peer: PeerName, mtu: number) => void;
-  /** What happened, by stable name. */
+  /** Increments the counter for an event. */
   readonly count: (name: string) => void;
 }
 
 export class Pairing implements AnyChannel {
   readonly name = PAIR_CHANNEL;
-  /** Set once, before the first call. */
+  /** The gossip sender, which the mesh sets when it registers this channel. */
   sender: GossipSender = NO_SENDER;
   readonly #self: PeerName;
   readonly #hasAegis: boolean;
   readonly #modules: PairingModules;
-  readonly #checks = new TokenBucket(CHECKS, 0);
-  /** BOUNDED by MAX_PEERS; the longest unused first. */
+  readonly #checks = new TokenBucket(HANDSHAKE_RATE, 0);
+  /** Exchange state by peer, least recently used first. BOUNDED by MAX_PEERS. */
   readonly #exchanges = new Map<PeerName, Exchange>();
 
   constructor(
@@ -118,36 +133,40 @@ export class Pairing implements AnyChannel {
     this.#modules = modules;
   }
 
-  /** The data plane needs a key for frames to or from the peer. It repeats this every second. */
+  /**
+   * Sends or retransmits a key request. The data plane calls this every second while it needs a
+   * key.
+   */
   want(peer: PeerName, nowMs: number): void {
     const theirKey = this.#modules.keys.keyOf(peer);
     if (theirKey === null) return;
     const exchange = this.#exchangeWith(peer, nowMs);
-    if (exchange.answered !== null && nowMs - exchange.answered.atMs < ANSWER_MS) return;
-    if (!isAlive(exchange.ask, nowMs)) exchange.ask = this.#makeAsk(peer, theirKey, nowMs);
-    const { ask } = exchange;
-    if (ask === null) return;
-    const ageMs = nowMs - ask.sinceMs;
-    if (ageMs > QUICK_ASKS_MS && nowMs - ask.sentMs < ageMs / 2) return;
+    if (exchange.answered !== null && nowMs - exchange.answered.atMs < RESPONSE_HOLDOFF_MS) return;
+    if (!isPending(exchange.request, nowMs))
+      exchange.request = this.#createRequest(peer, theirKey, nowMs);
+    const { request } = exchange;
+    if (request === null) return;
+    const ageMs = nowMs - request.sinceMs;
+    if (ageMs > FAST_RETRY_PERIOD_MS && nowMs - request.sentMs < ageMs / 2) return;
     this.#modules.count('pair-asks-sent');
-    ask.sentMs = nowMs;
-    this.sender.unicast(peer, ask.message);
+    request.sentMs = nowMs;
+    this.sender.unicast(peer, request.message);
   }
 
   /**
-   * If a path fails one way, one end asks through a relay while the other still answers over that
-   * path. So a recent answer is repeated as soon as its route changes.
+   * Retransmits recent responses whose route has changed. After a one-way path failure, a request
+   * may arrive through a relay while the response is still sent over the broken path.
    */
   handleRoutes(before: NextHops, now: NextHops, nowMs: number): void {
     for (const [peer, { answered }] of this.#exchanges) {
-      if (answered === null || nowMs - answered.atMs > QUICK_ASKS_MS) continue;
+      if (answered === null || nowMs - answered.atMs > FAST_RETRY_PERIOD_MS) continue;
       if (now.has(peer) && now.get(peer) !== before.get(peer)) {
-        this.sender.unicast(peer, answered.answer);
+        this.sender.unicast(peer, answered.response);
       }
     }
   }
 
-  /** Peers that can seal and open frames, and that only others lead to. */
+  /** Returns the peers that support end-to-end encryption and are only reachable through relays. */
   behindRelays(unicast: NextHops, direct: ReadonlySet<PeerName>): ReadonlySet<PeerName> {
     const { keys } = this.#modules;
     const found = new Set<PeerName>();
@@ -157,7 +176,7 @@ export class Pairing implements AnyChannel {
     return found;
   }
 
-  /** A sealed frame that we relay doesn't fit the rest of its way. */
+  /** Notifies the source that a relayed frame exceeded the MTU of the next hop. */
   reportMtu(source: PeerName, destination: PeerName, mtu: number): void {
     this.sender.unicast(
       source,
@@ -165,7 +184,7 @@ export class Pairing implements AnyChannel {
     );
   }
 
-  /** The peer has left the topology. */
+  /** Discards the state for a peer that has left the topology. */
   forget(peer: PeerName): void {
     this.#exchanges.delete(peer);
   }
@@ -173,27 +192,30 @@ export class Pairing implements AnyChannel {
   onGossipUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void {
     const reader = new ByteReader(payload);
     const kind = reader.u8();
-    if (kind === KIND.ask) {
-      this.#handleAsk(payload, source, nowMs);
-    } else if (kind === KIND.answer) {
-      this.#handleAnswer(payload, source, nowMs);
+    if (kind === KIND.request) {
+      this.#handleRequest(payload, source, nowMs);
+    } else if (kind === KIND.response) {
+      this.#handleResponse(payload, source, nowMs);
     } else if (kind === KIND.mtu) {
       const mtu = Math.max(reader.u16be(), MIN_MTU);
       const destination = reader.u48be() as PeerName;
-      // A relay may have forged it, which costs some throughput at most.
+      // This message is unauthenticated, but a forged one can only reduce throughput.
       if (this.#exchanges.has(destination)) this.#modules.onMtu(destination, mtu);
     } else {
       throw new DecodeError('pair-message', `message ${kind} of ${payload.length} bytes`);
     }
   }
 
-  /** @returns null: their key is none. Any member can vouch for such a host. */
-  #makeAsk(peer: PeerName, theirKey: Uint8Array, nowMs: number): Ask | null {
+  /**
+   * Creates a key request. Returns null if the peer's public key is invalid, which can happen
+   * because any member can vouch for a host.
+   */
+  #createRequest(peer: PeerName, theirKey: Uint8Array, nowMs: number): KeyRequest | null {
     const noise = this.#begin(true, peer, theirKey);
     const candidates = this.#modules.candidates();
     const payload = concatBytes(Uint8Array.of(this.#hasAegis ? 1 : 0), writeCandidates(candidates));
     try {
-      const message = concatBytes(Uint8Array.of(KIND.ask), noise.write(payload));
+      const message = concatBytes(Uint8Array.of(KIND.request), noise.write(payload));
       return { message, noise, candidates, sinceMs: nowMs, sentMs: nowMs };
     } catch (error) {
       if (!(error instanceof DecodeError)) throw error;
@@ -202,28 +224,29 @@ export class Pairing implements AnyChannel {
     }
   }
 
-  #handleAsk(ask: Uint8Array, peer: PeerName, nowMs: number): void {
+  #handleRequest(request: Uint8Array, peer: PeerName, nowMs: number): void {
     const { keys, count, onKey } = this.#modules;
     const theirKey = keys.keyOf(peer);
     if (theirKey === null) {
-      // Its card may be on its way. It asks again after a second.
+      // The peer's identity may not have arrived yet. The peer will retry in a second.
       count('pair-ask-of-unknown-host');
       return;
     }
     const exchange = this.#exchangeWith(peer, nowMs);
     const { answered } = exchange;
-    if (answered !== null && equalBytes(answered.ask, ask)) {
-      this.sender.unicast(peer, answered.answer);
+    if (answered !== null && equalBytes(answered.request, request)) {
+      this.sender.unicast(peer, answered.response);
       return;
     }
-    if (this.#self < peer && isAlive(exchange.ask, nowMs)) {
-      // The other end drops its ask when it gets ours, which may have been lost.
-      this.sender.unicast(peer, exchange.ask.message);
+    if (this.#self < peer && isPending(exchange.request, nowMs)) {
+      // Our request wins the tie. Retransmit it in case it was lost, so that the peer drops its own
+      // request.
+      this.sender.unicast(peer, exchange.request.message);
       return;
     }
     if (!this.#allows(this.#checks, nowMs)) return;
     const noise = this.#begin(false, peer, theirKey);
-    const reader = new ByteReader(noise.read(ask.subarray(1)));
+    const reader = new ByteReader(noise.read(request.subarray(1)));
     const hasAegis = (reader.u8() & 1) === 1 && this.#hasAegis;
     const theirs = readCandidates(reader);
     if (!this.#allows(exchange.answers, nowMs)) return;
@@ -231,39 +254,40 @@ export class Pairing implements AnyChannel {
     const cipher = CIPHERS[hasAegis ? 1 : 0];
     const ours = this.#modules.candidates();
     const payload = concatBytes(Uint8Array.of(hasAegis ? 1 : 0, epoch), writeCandidates(ours));
-    const answer = concatBytes(Uint8Array.of(KIND.answer), noise.write(payload));
-    exchange.ask = null;
+    const response = concatBytes(Uint8Array.of(KIND.response), noise.write(payload));
+    exchange.request = null;
     exchange.epoch = epoch;
-    exchange.answered = { ask: ask.slice(), answer, atMs: nowMs };
+    exchange.answered = { request: request.slice(), response, atMs: nowMs };
     count('pair-asks-answered');
-    // The key first: frames sealed with it may come as soon as the answer is there.
+    // Install the key first, because encrypted frames may arrive as soon as the peer has the
+    // response.
     onKey(peer, { cipher, key: noise.export(KeyPurpose.data), epoch, isReady: false });
-    this.sender.unicast(peer, answer);
+    this.sender.unicast(peer, response);
     const linkKey = noise.export(KeyPurpose.directLink);
     noise.dispose();
     const agreed = { peer, linkKey, epoch, cipher };
     this.#modules.onPaired({ ...agreed, roundTripMs: null, ours, theirs }, nowMs);
   }
 
-  #handleAnswer(answer: Uint8Array, peer: PeerName, nowMs: number): void {
+  #handleResponse(response: Uint8Array, peer: PeerName, nowMs: number): void {
     const { keys, count, onKey } = this.#modules;
     const exchange = this.#exchanges.get(peer);
-    const ask = exchange?.ask ?? null;
+    const request = exchange?.request ?? null;
     const theirKey = keys.keyOf(peer);
-    // Answers to an ask that was repeated come again.
-    if (exchange === undefined || ask === null || theirKey === null) return;
+    // Ignore duplicate responses, which retransmitted requests can cause.
+    if (exchange === undefined || request === null || theirKey === null) return;
     if (!this.#allows(this.#checks, nowMs)) return;
-    const reader = new ByteReader(ask.noise.read(answer.subarray(1)));
+    const reader = new ByteReader(request.noise.read(response.subarray(1)));
     const cipher = CIPHERS[reader.u8()] ?? CIPHERS[0];
     const epoch = reader.u8();
     const theirs = readCandidates(reader);
-    exchange.ask = null;
+    exchange.request = null;
     exchange.epoch = epoch;
     count('pair-keys-agreed');
-    onKey(peer, { cipher, key: ask.noise.export(KeyPurpose.data), epoch, isReady: true });
-    const linkKey = ask.noise.export(KeyPurpose.directLink);
-    ask.noise.dispose();
-    const [ours, roundTripMs] = [ask.candidates, nowMs - ask.sentMs];
+    onKey(peer, { cipher, key: request.noise.export(KeyPurpose.data), epoch, isReady: true });
+    const linkKey = request.noise.export(KeyPurpose.directLink);
+    request.noise.dispose();
+    const [ours, roundTripMs] = [request.candidates, nowMs - request.sentMs];
     this.#modules.onPaired({ peer, linkKey, epoch, cipher, roundTripMs, ours, theirs }, nowMs);
   }
 
@@ -290,10 +314,10 @@ export class Pairing implements AnyChannel {
     const known = this.#exchanges.get(peer);
     this.#exchanges.delete(peer);
     const exchange = known ?? {
-      ask: null,
+      request: null,
       answered: null,
-      answers: new TokenBucket(ANSWERS, nowMs),
-      // After a restart the other end still has keys of before.
+      answers: new TokenBucket(RESPONSE_RATE, nowMs),
+      // Start at a random epoch, because the peer may still have keys from before our restart.
       epoch: this.#modules.random.bytes(1)[0] as number,
     };
     this.#exchanges.set(peer, exchange);
@@ -304,5 +328,5 @@ export class Pairing implements AnyChannel {
   }
 }
 
-const isAlive = (ask: Ask | null, nowMs: number): ask is Ask =>
-  ask !== null && nowMs - ask.sinceMs < ASK_LIFE_MS;
+const isPending = (request: KeyRequest | null, nowMs: number): request is KeyRequest =>
+  request !== null && nowMs - request.sinceMs < REQUEST_LIFETIME_MS;

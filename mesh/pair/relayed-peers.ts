@@ -1,8 +1,8 @@
 /**
- * Peers without a session of this router: others relay the frames between their workloads and ours.
- * Both hosts agree on a key, so that no relay can read them (pair-key-exchange.ts), and try to do
- * without relays (direct-links-through-nat.ts). What the data plane learns of routes passes here,
- * since both change it.
+ * Manages peers that have no session with this router, so that their traffic is relayed. The two
+ * hosts negotiate an end-to-end key (pair-key-exchange.ts) and try to establish a direct link
+ * (direct-links-through-nat.ts). Both affect forwarding, so forwarding tables pass through here on
+ * their way to the data plane.
  */
 import { parseEndpoint } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -19,22 +19,25 @@ export interface RelayedPeersModules {
   readonly random: Random;
   readonly overlays: OverlaySwitch;
   readonly sessions: SessionTable;
-  /** What happened, by stable name. */
+  /** Increments the counter for an event. */
   readonly count: (event: string) => void;
-  /** A peer that had left the topology before has no direct link any more, either. */
+  /** Called when the direct link closes to a peer that has already left the topology. */
   readonly onUnlinked: (peer: PeerName) => void;
 }
 
 export class RelayedPeers {
-  /** null: there is no password, so hosts don't know each other's keys. */
+  /** The pair key exchange, or null if the network has no password and therefore no host keys. */
   readonly pairing: Pairing | null;
-  /** null likewise, and without discovery. */
+  /** The hole punching state, or null if there is no password or discovery is disabled. */
   readonly direct: DirectLinks | null;
   readonly #options: MeshOptions;
   readonly #modules: RelayedPeersModules;
-  /** As the topology has them. */
+  /** The forwarding tables from the topology, before direct links are added. */
   #forwarding: ForwardingTables | null = null;
-  /** Peers with a direct link that have left the topology since. BOUNDED by the direct links. */
+  /**
+   * Peers that have left the topology but still have a direct link. BOUNDED by the number of direct
+   * links.
+   */
   readonly #lingering = new Set<PeerName>();
 
   constructor(options: MeshOptions, modules: RelayedPeersModules) {
@@ -44,14 +47,16 @@ export class RelayedPeers {
     this.direct = this.pairing === null || !options.discovery ? null : this.#makeDirectLinks();
   }
 
-  /** Neighbours get our datagrams from another address than ours: a router in between has it. */
+  /**
+   * Returns true if a neighbour observes a source address that is not local, which indicates NAT.
+   */
   isTranslated(): boolean {
     const seen = this.#candidates().filter(({ isSeen }) => isSeen);
-    const own = new Set(this.#sightings().map(({ local }) => local));
+    const own = new Set(this.#observations().map(({ local }) => local));
     return seen.some(({ ip }) => !own.has(ip));
   }
 
-  /** The topology has new routes. */
+  /** Applies new forwarding tables from the topology. */
   handleForwarding(tables: ForwardingTables, nowMs: number): void {
     const before = this.#forwarding ?? tables;
     this.#forwarding = tables;
@@ -59,20 +64,20 @@ export class RelayedPeers {
     this.pairing?.handleRoutes(before.unicast, tables.unicast, nowMs);
   }
 
-  /** Keys of hosts have become known, or are no longer valid. */
+  /** Updates forwarding and direct links after host keys have been added or revoked. */
   handleMembersChanged(): void {
     this.#setForwarding();
     this.direct?.review((peer) => this.#options.members?.keyOf(peer) != null);
   }
 
-  /** A neighbour has told where it gets our datagrams from, perhaps after a router's restart. */
+  /** Handles a neighbour's report of our observed address, which can change when a NAT restarts. */
   handleSeen(nowMs: number): void {
     this.direct?.handleSeen(nowMs);
   }
 
   /**
-   * The topology has lost the peer, perhaps only with the relay between us.
-   * @returns whether a direct link remains; `onUnlinked` follows at its end
+   * Handles a peer leaving the topology, which may only mean that a relay has failed. Returns true
+   * if a direct link remains, in which case `onUnlinked` is called when that link closes.
    */
   linger(peer: PeerName): boolean {
     const isLinked = this.direct?.open.has(peer) === true;
@@ -115,19 +120,22 @@ export class RelayedPeers {
     });
   }
 
-  /** Where others may reach this host without a relay. */
+  /** Returns this host's NAT traversal candidates. */
   #candidates(): readonly Candidate[] {
-    return ownCandidates(this.#options.port, this.#sightings());
+    return ownCandidates(this.#options.port, this.#observations());
   }
 
-  #sightings(): readonly Sighting[] {
+  #observations(): readonly Sighting[] {
     return [...this.#modules.sessions.admitted()].flatMap(({ localAddr, seenAs }) => {
       const local = parseEndpoint(localAddr)?.ip;
       return local === undefined ? [] : [{ local, seen: seenAs }];
     });
   }
 
-  /** Frames to peers with a key are sealed wherever others relay them. */
+  /**
+   * Sends the forwarding tables to the data plane, adding direct links and the peers that need
+   * end-to-end encryption.
+   */
   #setForwarding(): void {
     if (this.#forwarding === null) return;
     const { unicast, broadcast } = this.#forwarding;
@@ -143,7 +151,10 @@ export class RelayedPeers {
     );
   }
 
-  /** Where nobody relays, a path that fails now and then is better than none. */
+  /**
+   * Returns previously established neighbours that now have no route. Without a relay, an
+   * unreliable direct path is better than none.
+   */
   #neighboursWithoutRoute(unicast: ReadonlyMap<PeerName, PeerName>): readonly PeerName[] {
     return [...this.#modules.sessions.admitted()]
       .filter(({ introduction, establishedMs }) => {

@@ -1,9 +1,11 @@
 /**
- * Limits the rate of inbound connections: a burst of 20, then one per 50 ms, like the original,
- * which accepts no faster (docs/reference/wire-protocol.md 3.1). This bounds how many passwords
- * strangers can try, and what they cost. Hosts that are admitted do not count, so a thousand get in
- * through one router within seconds. Waiting callers have an open socket but no session yet; their
- * first bytes, usually the protocol header, are kept for it.
+ * Rate-limits inbound connections to a burst of 20 and then one per 50 ms, as Weave Net 2 does
+ * (docs/reference/wire-protocol.md 3.1). This limits password guessing and the CPU time that
+ * unauthenticated clients can consume. Admitted hosts get their token back, so a thousand hosts can
+ * join through one router within seconds.
+ *
+ * A queued connection has an open socket but no session. Its first bytes, usually the protocol
+ * header, are buffered until the session starts.
  */
 import { concatBytes } from '../../core/bytes.js';
 import type { Timeout } from '../../core/clock.js';
@@ -12,53 +14,56 @@ import { TokenBucket } from '../../core/rate-limit.js';
 
 export const ACCEPT_BURST = 20;
 export const ACCEPT_INTERVAL_MS = 50;
-/** Callers that may wait, for 10 s: then they give up. */
+/** Maximum number of queued connections. Routers give up after waiting for 10 s. */
 export const MAX_WAITING = 500;
 
 /**
- * Bytes kept of a waiting caller. Routers send 7 before they have received anything from us, hosts
- * that join with a token 1,264.
+ * Maximum number of bytes buffered per queued connection. Before receiving anything, a router sends
+ * 7 bytes and a join client sends 1,264.
  */
 export const MAX_EARLY_BYTES = 2048;
 
-/** Hosts of which we know when one of their callers was taken last. */
+/** Maximum number of source hosts tracked for round-robin scheduling. */
 const MAX_SERVED = 1_024;
 
-/** A host that is admitted again so soon counts: without a password everybody is. */
-const WELCOME_MS = 60_000;
-/** Further ones count. */
-const MAX_WELCOMED = 4_096;
+/**
+ * Minimum interval between token refunds to one host, because without a password every client is
+ * admitted.
+ */
+const REFUND_INTERVAL_MS = 60_000;
+/** Maximum number of hosts tracked for refunds. Further hosts get no refund. */
+const MAX_REFUNDED = 4_096;
 
 export interface Caller {
   readonly connId: number;
-  /** `ip:port` */
+  /** The source address as `ip:port`. */
   readonly remoteAddr: string;
   readonly localAddr: string;
 }
 
 interface Waiting {
   readonly caller: Caller;
-  /** BOUNDED by MAX_EARLY_BYTES. */
+  /** Bytes received while queued. BOUNDED by MAX_EARLY_BYTES. */
   early: Uint8Array;
 }
 
 export class AcceptGate {
   readonly #bucket = new TokenBucket({ capacity: ACCEPT_BURST, refillMs: ACCEPT_INTERVAL_MS }, 0);
-  /** In order of arrival. BOUNDED by MAX_WAITING. */
+  /** Queued connections in arrival order. BOUNDED by MAX_WAITING. */
   readonly #waiting: Waiting[] = [];
-  /** Hosts whose callers were taken, the last one at the end. BOUNDED by MAX_SERVED. */
+  /** Source hosts, least recently served first. BOUNDED by MAX_SERVED. */
   readonly #served = new Set<string>();
-  #takesTurns = false;
-  /** Hosts that did not count, and when; oldest first. BOUNDED by MAX_WELCOMED. */
-  readonly #welcomed = new Map<string, number>();
+  #useRoundRobin = false;
+  /** When each host last got a token refund, oldest first. BOUNDED by MAX_REFUNDED. */
+  readonly #refunded = new Map<string, number>();
 
   get waitingCount(): number {
     return this.#waiting.length;
   }
 
   /**
-   * @returns a caller to reject because too many are waiting, or null. It is the oldest one from
-   *   the most frequent address, so that a flood displaces only its own connections.
+   * Queues a connection. If the queue overflows, returns the connection to reject. That is the
+   * oldest connection from the busiest source, so that a flood only displaces its own connections.
    */
   add(caller: Caller): Caller | null {
     this.#waiting.push({ caller, early: new Uint8Array(0) });
@@ -78,9 +83,8 @@ export class AcceptGate {
   }
 
   /**
-   * Keeps the bytes of a waiting caller.
-   * @param chunk copied
-   * @returns false if it has sent too much and must be rejected; true also if it is not waiting.
+   * Buffers a copy of the bytes received on a queued connection. Returns false if the connection
+   * has sent too much and must be rejected. Connections that are not queued are ignored.
    */
   hold(connId: number, chunk: Uint8Array): boolean {
     const waiting = this.#waiting.find(({ caller }) => caller.connId === connId);
@@ -90,7 +94,7 @@ export class AcceptGate {
     return true;
   }
 
-  /** The caller closed the connection. @returns false if it is not waiting. */
+  /** Removes a connection from the queue. Returns false if it was not queued. */
   remove(connId: number): boolean {
     const index = this.#waiting.findIndex(({ caller }) => caller.connId === connId);
     if (index >= 0) this.#waiting.splice(index, 1);
@@ -98,14 +102,14 @@ export class AcceptGate {
   }
 
   /**
-   * The next caller whose session may start now, with the bytes that it has sent so far. Every
-   * second time hosts take turns, so that one that calls all the time makes no other wait until it
-   * gives up. In between it is the oldest one, whatever number of hosts calls for the first time.
+   * Dequeues the next connection and its buffered bytes, or returns null if none may start yet.
+   * Selection alternates between round-robin by host and arrival order, so that neither one busy
+   * host nor many new hosts can starve a connection.
    */
   take(nowMs: number): { readonly caller: Caller; readonly early: Uint8Array } | null {
     if (this.#waiting.length === 0 || !this.#bucket.tryTake(nowMs)) return null;
-    this.#takesTurns = !this.#takesTurns;
-    const next = this.#takesTurns ? this.#nextIndex() : 0;
+    this.#useRoundRobin = !this.#useRoundRobin;
+    const next = this.#useRoundRobin ? this.#nextIndex() : 0;
     const [waiting] = this.#waiting.splice(next, 1);
     if (waiting === undefined) return null;
     const host = callerOf(waiting.caller.remoteAddr);
@@ -116,7 +120,7 @@ export class AcceptGate {
     return waiting;
   }
 
-  /** The first caller of a host that was not served yet, or not for the longest time. */
+  /** Returns the index of the first connection from the least recently served host. */
   #nextIndex(): number {
     const first = new Map<string, number>();
     for (const [index, { caller }] of this.#waiting.entries()) {
@@ -131,15 +135,15 @@ export class AcceptGate {
     return 0;
   }
 
-  /** The caller was admitted. */
+  /** Refunds the rate limit token of a connection that was admitted. */
   welcome(remoteAddr: string, nowMs: number): void {
-    for (const [host, atMs] of this.#welcomed) {
-      if (nowMs - atMs < WELCOME_MS) break;
-      this.#welcomed.delete(host);
+    for (const [host, atMs] of this.#refunded) {
+      if (nowMs - atMs < REFUND_INTERVAL_MS) break;
+      this.#refunded.delete(host);
     }
     const host = callerOf(remoteAddr);
-    if (this.#welcomed.has(host) || this.#welcomed.size >= MAX_WELCOMED) return;
-    this.#welcomed.set(host, nowMs);
+    if (this.#refunded.has(host) || this.#refunded.size >= MAX_REFUNDED) return;
+    this.#refunded.set(host, nowMs);
     this.#bucket.giveBack();
   }
 
@@ -150,8 +154,8 @@ export class AcceptGate {
 }
 
 /**
- * Who calls: the address, or of an IPv6 address its /64 network. All of that is usually one host's,
- * or one customer's, who could else be 2^64 callers.
+ * Returns the rate limiting key for a source: its IPv4 address, or its IPv6 /64 prefix. One host or
+ * customer usually controls a whole /64.
  */
 export function callerOf(remoteAddr: string): string {
   const ip = parseEndpoint(remoteAddr)?.ip ?? null;

@@ -1,7 +1,7 @@
 /**
- * Decides whether a peer may join after the handshake. The owner carries out the decision. Both
- * ends decide independently; for duplicate connections they compare the same connection UIDs and so
- * reach the same result. Source: docs/reference/wire-protocol.md 3.10, 3.11.
+ * The rules for admitting a peer after the handshake. Both ends decide independently. For duplicate
+ * connections they compare the same connection UIDs, and so reach the same result.
+ * Source: docs/reference/wire-protocol.md 3.10, 3.11.
  */
 import { ipOf, isIpv6 } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
@@ -15,71 +15,86 @@ import {
 } from './leave-reasons.js';
 import { type Cipher, commonCipher, noCommonCipherText } from './negotiate-cipher.js';
 
-/** The new connection. */
+/** The properties of the new connection that admission depends on. */
 export interface AdmissionRequest {
   readonly name: PeerName;
   readonly nickname: string;
   readonly uid: bigint;
   readonly connectionUid: bigint;
-  /** null: an original. */
+  /** The peer's seniority (see duplicate-peer-name.ts), or null for a legacy peer. */
   readonly seniorityMs: number | null;
-  /** Overlays that the peer supports; null: not announced, old-style sleeve only. */
+  /**
+   * The overlays that the peer supports, or null if it announced none and only supports old-style
+   * sleeve.
+   */
   readonly overlays: readonly string[] | null;
-  /** Ciphers that the peer accepts for datagrams; null: not announced, NaCl only. */
+  /**
+   * The data plane ciphers that the peer accepts, or null if it announced none and only supports
+   * NaCl.
+   */
   readonly ciphers: readonly string[] | null;
-  /** Datagrams are not encrypted: there is no password, or both ends trust each other's network. */
+  /**
+   * Whether datagrams are unencrypted, because there is no password or both ends are in trusted
+   * subnets.
+   */
   readonly inTheClear: boolean;
-  /** Both as `ip:port`. */
+  /** The remote and local addresses as `ip:port`. */
   readonly remoteAddr: string;
   readonly localAddr: string;
   /**
-   * The peer need not be in the topology yet, because it called us or the user specified its
-   * address. False for outbound connections to addresses from gossip.
+   * Whether the peer may be absent from the topology. This is true for inbound connections and
+   * configured peers, and false for addresses learnt from gossip.
    */
   readonly mayBeUnknown: boolean;
 }
 
-/** The state of the mesh that the decision depends on. */
+/** The mesh state that the admission decision depends on. */
 export interface AdmissionView {
   readonly self: { readonly name: PeerName; readonly nickname: string; readonly uid: bigint };
-  /** The peer has an entry in the topology. */
+  /** Whether the peer is in the topology or is a remembered neighbour. */
   readonly known: boolean;
-  /** There is no room for this peer in the topology. */
+  /** Whether the topology has no room for this peer. */
   readonly topologyFull: boolean;
-  /** An admitted connection to the same peer. */
+  /** The existing admitted connection to the same peer, if there is one. */
   readonly existing: {
     readonly connId: number;
     readonly connectionUid: bigint;
-    /** The peer no longer has it, or it was with an earlier run of the peer. */
+    /** Whether the peer has lost this connection or has restarted since it was opened. */
     readonly isLost: boolean;
   } | null;
   /** Number of admitted connections, inbound and outbound. */
   readonly connectionCount: number;
-  /** 0: no limit. A peer that needs the link is admitted all the same. */
+  /** The connection limit, or 0 for no limit. A peer that needs the link is admitted regardless. */
   readonly connLimit: number;
-  /** The peer has no other way into the mesh, or only a few links. */
+  /** Whether the peer has few links or no other path into the mesh. */
   readonly needsLink: boolean;
-  /** Ours, by name; never empty. */
+  /** Names of the local overlays. Never empty. */
   readonly overlays: readonly string[];
   readonly ciphers: readonly Cipher[];
 }
 
 export interface Admission {
   readonly type: 'admit';
-  /** Why the older connection to the same peer ends; null: there is none. */
+  /**
+   * The reason for closing the existing connection to this peer, or null if there is no such
+   * connection.
+   */
   readonly replaces: LeaveReason | null;
-  /** For datagrams, the same at both ends. */
+  /** The data plane cipher, which both ends select identically. */
   readonly cipher: DataCipher;
 }
 
 export type AdmissionDecision =
   | Admission
-  /** @property closes the older connection to the same peer, which must be closed as well. */
+  /**
+   * A refusal. `closes` is the ID of an existing connection to the same peer that must also be
+   * closed.
+   */
   | { readonly type: 'refuse'; readonly reason: LeaveReason; readonly closes: number | null };
 
 export function decideAdmission(request: AdmissionRequest, view: AdmissionView): AdmissionDecision {
   const refused =
-    refuseIdentity(request, view) ?? refuseOriginal(request) ?? refuseOverlays(request, view);
+    refuseIdentity(request, view) ?? refuseLegacyOverIpv6(request) ?? refuseOverlays(request, view);
   if (refused !== null) return { type: 'refuse', reason: refused, closes: null };
   const cipher = request.inTheClear ? 'none' : commonCipher(view.ciphers, request.ciphers);
   if (cipher === null) {
@@ -96,20 +111,20 @@ export function decideAdmission(request: AdmissionRequest, view: AdmissionView):
   // An older connection to the same peer will be replaced, so it does not count.
   const remaining = view.connectionCount - (existing === null ? 0 : 1);
   if (view.connLimit > 0 && remaining >= view.connLimit && !view.needsLink) {
-    const text = `connection limit reached (${view.connLimit}); the peer is reached through others`;
+    const text = `connection limit reached (${view.connLimit}); traffic to this peer is relayed`;
     return { type: 'refuse', reason: leaveLater('connection-limit', text), closes: null };
   }
   const replaces = existing === null ? null : existing.isLost ? LOST : duplicateOf(request);
   return { type: 'admit', replaces, cipher };
 }
 
-const LOST = leaveLater('lost-by-peer', 'the peer has lost this connection and called again');
+const LOST = leaveLater('lost-by-peer', 'the peer lost this connection and reconnected');
 
-/** The reason for closing a duplicate connection. */
+/** Returns the close reason for a duplicate connection. */
 export function duplicateOf(peer: { name: PeerName; nickname: string }): LeaveReason {
   return leaveLater(
     'duplicate-connection',
-    `more than one connection to ${describe(peer)}; the one with the lower id stays`,
+    `more than one connection to ${describe(peer)}; keeping the one with the lower ID`,
   );
 }
 
@@ -133,8 +148,9 @@ function refuseIdentity(request: AdmissionRequest, view: AdmissionView): LeaveRe
 }
 
 /**
- * One of the two takes another name by itself, unless it is an original.
- * @param holder the other host with the peer's name
+ * Returns the close reason for a peer name collision. A v3 peer resolves the collision
+ * automatically by taking a new name, but a legacy peer does not.
+ * @param holder A description of the other host with the same name.
  */
 export function nameTaken(
   peer: Pick<AdmissionRequest, 'name' | 'nickname' | 'remoteAddr' | 'seniorityMs'>,
@@ -148,11 +164,14 @@ export function nameTaken(
     : leaveLater('name-taken', `${fault}; one of the two will take another name`);
 }
 
-/** An original listens on IPv6 as well, but no data would pass. */
-function refuseOriginal(request: AdmissionRequest): LeaveReason | null {
+/**
+ * Refuses legacy peers over IPv6. Weave Net 2 accepts IPv6 connections, but its data path only
+ * supports IPv4.
+ */
+function refuseLegacyOverIpv6(request: AdmissionRequest): LeaveReason | null {
   const ip = ipOf(request.remoteAddr);
   if (request.seniorityMs !== null || ip === null || !isIpv6(ip)) return null;
-  const text = `${describe(request)} runs Weave Net 2, whose data needs IPv4`;
+  const text = `${describe(request)} runs Weave Net 2, whose data path requires IPv4`;
   return leaveLater(ORIGINAL_OVER_IPV6, text);
 }
 

@@ -1,22 +1,24 @@
-/** One target of the dialer: the state of its attempts, and the pauses between them. */
+/** The connection state and retry backoff of one dial target. */
 import type { PeerName } from '../../core/peer-name.js';
 
-/** Backoff before the second attempt, with jitter. */
+/** Backoff before the second attempt, before jitter is applied. */
 export const FIRST_INTERVAL_MS = 2_000;
 const INTERVAL_FACTOR = 1.5;
-/** For hosts that answer and refuse. */
+/** Maximum backoff for hosts that respond but refuse the session. */
 export const MAX_INTERVAL_MS = 6 * 60_000;
 
-/** The least pause for an address that leads to this host itself. */
+/** Minimum backoff for an address that turned out to be this host. */
 export const SELF_INTERVAL_MS = 30_000;
 /**
- * For hosts that do not answer, so that they are found soon after an outage. With many targets the
- * intervals are longer: all of them together are called ten times a second.
+ * Maximum backoff for unreachable hosts, which is short so that they are found soon after an
+ * outage. With many targets the limit is raised, to keep the total at about ten attempts per
+ * second.
  */
 export const MAX_SILENT_INTERVAL_MS = 10_000;
 export const MS_PER_TARGET = 100;
 /**
- * If a session ends later than this after its attempt was due, the next attempt follows at once.
+ * If a session ends more than this long after it was dialled, the backoff is reset and the target
+ * is redialled immediately.
  */
 export const RESET_AFTER_MS = 60_000;
 
@@ -30,16 +32,19 @@ export type TargetState = 'waiting' | 'attempting' | 'connected' | 'suspended';
 
 export class DialTarget {
   state: TargetState = 'waiting';
-  /** Who is there, as far as we know. */
+  /** The peer believed to be at this target, or null if unknown. */
   peer: PeerName | null = null;
-  /** The address that was called last. */
+  /** The most recently dialled address. */
   lastAddress: string;
   /**
-   * Of several addresses, those that lead to no router that we could use: they are not called while
-   * there are others. BOUNDED by the addresses.
+   * Addresses that did not lead to a usable router. They are skipped while the target has other
+   * addresses. BOUNDED by the number of addresses.
    */
   readonly useless = new Set<string>();
-  /** While attempting or connected: when that attempt was due. */
+  /**
+   * When the next attempt is due or, while attempting or connected, when the current attempt was
+   * due.
+   */
   tryAtMs: number;
   intervalMs = FIRST_INTERVAL_MS;
   lastError: DialError | null = null;
@@ -49,7 +54,7 @@ export class DialTarget {
     this.tryAtMs = tryAtMs;
   }
 
-  /** An attempt or a session is in progress; its end will be reported. */
+  /** Whether an attempt or a session is in progress. */
   get isBusy(): boolean {
     return this.state === 'attempting' || this.state === 'connected';
   }
@@ -60,7 +65,10 @@ export class DialTarget {
     this.intervalMs = FIRST_INTERVAL_MS;
   }
 
-  /** @param jitter random, from 0 to 1 */
+  /**
+   * Records a failure and schedules the next attempt with exponential backoff.
+   * @param jitter A random number from 0 to 1.
+   */
   retryLater({ code, text }: DialError, jitter: number, nowMs: number, longestMs: number): void {
     this.intervalMs = Math.min(this.intervalMs, longestMs);
     this.state = 'waiting';

@@ -1,18 +1,19 @@
 /**
- * Decides which addresses to connect to, and when to retry. It keeps one target per address, from
- * three sources: direct peers, which the user specified (all addresses of a name are one target),
- * addresses that other peers report in the topology, and neighbours of earlier that have left it.
- * Without the last, hosts that lost all connections would wait for others to call. A state machine:
- * the owner dials the addresses from `pollAction` and reports the result.
+ * Decides which addresses to dial and when to retry. Targets come from three sources: peers that
+ * the user configured (all addresses of a name form one target), addresses that other peers report
+ * in the topology, and former neighbours that have left the topology. Without the third source, a
+ * host that lost all its connections would never reconnect by dialling.
+ *
+ * The dialer does no I/O. The owner dials the addresses from `pollAction` and reports the results.
  * Source: docs/reference/wire-protocol.md 8.
  *
- *            +-------- wanted, time has come --------+
+ *             +----------- wanted and due ------------+
  *            |                                       v
  *   new -> waiting <---- failed, or ended ------ attempting -> connected
  *            |  ^                                               |
  *  unwanted  v  | wanted again                                  |
- *         suspended (direct peers, and others     <-- ended ----+ (by way of waiting)
- *         at the connection limit), or dropped
+ *          suspended (configured peers, or any     <-- ended ----+ (through waiting)
+ *          target at the connection limit), or dropped
  */
 import { earliest, type Timeout } from '../../core/clock.js';
 import { ipOf } from '../../core/ip.js';
@@ -38,60 +39,61 @@ import { KnownNeighbours, type KnownPeer } from './known-neighbours.js';
 import { CONNECTED_TO_SELF, ORIGINAL_OVER_IPV6 } from './leave-reasons.js';
 
 /**
- * More direct peers than this are first called one after the other, at that rate: most of them are
- * reached through the first that answer.
+ * With more configured peers than this, the first attempts are spread out over time, because most
+ * peers become reachable through the first few that answer.
  */
 const MANY_DIRECT_PEERS = 50;
 /**
- * Up to so many peers are called at once, and so are those with data. The others wait until the
- * network is known, which may just be starting: first those that we have chosen, then the rest.
+ * In a network of up to this many peers, all are dialled immediately. In a larger network, peers
+ * with traffic come first, then ring neighbours, then the rest. The delays give the topology time
+ * to converge.
  */
 const FEW_PEERS = 10;
 const CHOSEN_WAIT_MS = 2_000;
 const REST_WAIT_MS = 3_000;
-/** Both ends want a connection: the one with the higher name gives the other time to call. */
-const CALLED_MS = 2_500;
-/** A peer of which others tell in both families is called over IPv6 first. */
+/** Extra delay for the peer with the higher name, which gives the other peer time to dial first. */
+const HIGHER_NAME_DELAY_MS = 2_500;
+/** Head start for IPv6 when a peer is advertised with both IPv4 and IPv6 addresses. */
 const IPV4_WAIT_MS = 1_000;
 /**
- * Maximum number of targets from gossip. It limits how many invented addresses a hostile peer can
- * make us dial; a mesh of 1000 hosts has 1000.
+ * Maximum number of targets learnt from gossip, which limits how many fake addresses a hostile peer
+ * can make us dial. A mesh needs about one target per host.
  */
 export const MAX_DISCOVERED_TARGETS = 4_096;
 
 /**
- * Addresses from gossip that are dialled at the same time. An unreachable host blocks one attempt
- * for 30 s. Direct peers are not subject to this limit.
+ * Maximum number of concurrent attempts to addresses learnt from gossip. Configured peers are
+ * exempt.
  */
 export const MAX_DISCOVERED_ATTEMPTS = 64;
 /**
- * Searching the topology for addresses takes up to a microsecond per link. A pause of one
- * millisecond per this many links keeps the search cheap, however often connections start and end.
+ * Scanning the topology takes up to a microsecond per link. Pausing for one millisecond per this
+ * many links bounds the CPU cost, however often connections change.
  */
 const LINKS_PER_PAUSE_MS = 250;
 
 /**
- * Updates of the topology come in bursts, and looking through all its addresses takes a while when
- * there are hundreds of peers.
+ * Debounce delay for topology updates, which arrive in bursts and are expensive to scan in a large
+ * mesh.
  */
 const REFRESH_DELAY_MS = 100;
-/** The same for large networks. */
+/** The debounce delay per peer, which applies in large networks. */
 const REFRESH_MS_PER_PEER = 1;
 const MAX_REFRESH_DELAY_MS = 1_000;
 
 export interface DialerOptions {
   readonly ownPort: number;
-  /** Dial addresses learnt from the topology. */
+  /** Whether to dial addresses learnt from the topology. */
   readonly discovery: boolean;
-  /** Maximum number of connections, inbound and outbound; 0: no limit. */
+  /** Maximum number of inbound and outbound connections, or 0 for no limit. */
   readonly connLimit: number;
 }
 
-/** The state of the mesh that the dialer depends on. */
+/** The mesh state that the dialer depends on. */
 export interface DialView {
   /** Our admitted connections, inbound and outbound. */
   readonly connections: Iterable<{ readonly remoteAddr: string; readonly outbound: boolean }>;
-  /** Where else a neighbour can be called, as it says. */
+  /** Returns the alternative addresses that a neighbour has advertised. */
   readonly otherAddresses?: (peer: PeerName) => readonly string[];
   /** All peers in the topology, possibly including this router. */
   readonly peers: ReadonlyMap<
@@ -106,9 +108,9 @@ export interface DialView {
   readonly connectedPeers: ReadonlySet<PeerName>;
   /** Number of connections, inbound and outbound, to compare with the limit. */
   readonly connectionCount: number;
-  /** With whom we want a connection. */
+  /** The peers that this router wants connections to. */
   readonly chosen: Choice;
-  /** Whether a peer is here, and if not, why. */
+  /** Returns whether a peer is present, or else the reason for its absence. */
   readonly standingOf: (peer: PeerName) => Standing;
 }
 
@@ -117,31 +119,39 @@ export interface DialerModules {
   readonly view: () => DialView;
 }
 
-/** Call these addresses until one answers, then `handleDialed` or `handleDialFailed`. */
+/**
+ * Asks the owner to dial these addresses until one answers, and then call `handleDialed` or
+ * `handleDialFailed`.
+ */
 export interface DialAction {
   readonly type: 'dial';
-  /** To be named when the outcome is reported. */
+  /** The target key, which must be passed back with the result. */
   readonly target: string;
-  /** Of one host, `ip:port`, in the order in which to call them; not empty. */
+  /** The host's `ip:port` addresses in dialling order. Never empty. */
   readonly addresses: readonly string[];
-  /** The user specified the address, so it may lead to a peer that is not in the topology yet. */
+  /**
+   * Whether the user configured this target, in which case the peer need not be in the topology
+   * yet.
+   */
   readonly direct: boolean;
 }
 
 export interface TargetStatus {
-  /** Of several, the one that `lastError` is about. */
+  /** The target's address. If there are several, this is the one that `lastError` refers to. */
   readonly address: string;
-  /** Who answered there last, or lives there as others say; null: not known. */
+  /** The peer that last answered at this address or is advertised there, or null if unknown. */
   readonly peer: PeerName | null;
-  /** Of that peer, as it was called when it was a neighbour; empty: not known. */
+  /** The peer's nickname from when it was last a neighbour, or an empty string if unknown. */
   readonly nickname: string;
   readonly state: TargetState;
   readonly direct: boolean;
-  /** The peer there has links with others, as the topology tells. */
+  /** Whether other peers report links to this address in the topology. */
   readonly isInMesh: boolean;
-  /** Next attempt; null unless waiting or suspended. */
+  /** When the next attempt is due, or null unless the target is waiting or suspended. */
   readonly tryAtMs: number | null;
-  /** Outcome of the last attempt or session; null before the first, and while connected. */
+  /**
+   * Why the last attempt or session failed, or null before the first attempt and while connected.
+   */
   readonly lastError: DialError | null;
 }
 
@@ -151,25 +161,31 @@ export class Dialer {
   readonly #view: () => DialView;
   readonly #directPeers: DirectPeers;
   readonly #known = new KnownNeighbours();
-  /** By address. BOUNDED by direct peers + MAX_DISCOVERED_TARGETS + sessions of dropped targets. */
+  /**
+   * Targets by address. BOUNDED by the configured peers, MAX_DISCOVERED_TARGETS and the sessions of
+   * dropped targets.
+   */
   readonly #targets = new Map<string, DialTarget>();
-  /** Not yet polled. BOUNDED by the number of targets: each has one attempt at a time. */
+  /**
+   * Actions not yet polled. BOUNDED by the number of targets, because each has one attempt at a
+   * time.
+   */
   readonly #actions: DialAction[] = [];
   #wakeAtMs: number | null = null;
   /**
-   * Addresses that we need a connection to, as of the last search, and for how long the first
-   * attempt to each may wait.
+   * The addresses that needed a connection at the last scan, each with the delay before its first
+   * attempt.
    */
   #wanted = new Map<string, number>();
-  /** Where the topology has peers that we have no connection with, as of the last search. */
+  /** Addresses of the wanted but unconnected peers that the last topology scan found. */
   #discovered: ReadonlyMap<string, PeerName> = new Map();
-  /** As of the last search, there was no room for connections that only discovery wants. */
+  /** Whether the connection limit had been reached at the last scan. */
   #isFull = false;
-  /** The topology is not searched again before this time. */
-  #nextLookMs = Number.NEGATIVE_INFINITY;
-  /** When it is searched; Infinity: nothing has changed. */
-  #lookAtMs = Number.POSITIVE_INFINITY;
-  /** As of the last search. */
+  /** The earliest time at which the topology may be scanned again. */
+  #earliestScanMs = Number.NEGATIVE_INFINITY;
+  /** When the next scan is due, or Infinity if nothing has changed. */
+  #scanAtMs = Number.POSITIVE_INFINITY;
+  /** The number of peers at the last scan. */
   #peerCount = 0;
   readonly #counters = {
     'dial-attempts': 0,
@@ -188,7 +204,9 @@ export class Dialer {
     return this.#counters;
   }
 
-  /** Adds direct peers, or replaces them all. Targets that exist are tried at once. */
+  /**
+   * Adds configured peers, or replaces the whole list. Existing targets are retried immediately.
+   */
   connect(items: readonly ConnectItem[], replace: boolean, nowMs: number): void {
     if (replace) {
       this.#directPeers.clear();
@@ -205,70 +223,77 @@ export class Dialer {
       target.useless.clear();
       const isElsewhere = target.peer !== null && connectedPeers.has(target.peer);
       const isRemoved = target.peer !== null && standingOf(target.peer) === 'removed';
-      // Another host may have this address by now.
+      // Forget which peer was at this address, because another host may have the address now.
       if ((isElsewhere && !ips.some((ip) => connectedIps.has(ip))) || isRemoved) target.peer = null;
     }
-    this.#look(nowMs);
+    this.#scan(nowMs);
   }
 
   /**
-   * Removes direct peers by their text or address. Open connections stay.
-   * @returns the absent peers that were there
+   * Removes configured peers by name or address, leaving existing connections open. Returns the
+   * absent peers that were known at those addresses.
    */
   forget(texts: readonly string[], nowMs: number): PeerName[] {
     const absent: PeerName[] = [];
     for (const text of texts.map(targetKey)) {
       const named = this.#directPeers.find(text);
       for (const peer of named) this.#directPeers.delete(peer.text);
-      // Neighbours that the user has not named are shown by their address.
+      // Neighbours that were not configured are identified by their address.
       const ips = named.length > 0 ? named.flatMap(({ ips }) => ips) : [ipOf(text) ?? text];
       absent.push(...this.#known.forgetAt(ips));
     }
-    this.#look(nowMs);
+    this.#scan(nowMs);
     return absent;
   }
 
-  /** Neighbours of the last run. */
+  /** Restores the neighbours from the previous run. */
   remember(peers: readonly KnownPeer[]): void {
     this.#known.remember(peers);
   }
 
-  /** The peer was a neighbour, so it may join although no other peer has told of it. */
+  /**
+   * Returns true if the peer is a current or former neighbour, which may join even if it is not in
+   * the topology.
+   */
   knows(name: PeerName): boolean {
     return this.#known.has(name);
   }
 
-  /** For the next run. */
+  /** Returns the neighbours to persist for the next run. */
   knownPeers(): KnownPeer[] {
     return this.#known.list();
   }
 
-  /** Addresses, routes or links of this host have changed: what failed may work now. */
+  /**
+   * Retries all idle targets immediately, after the host's addresses, routes or links have changed.
+   */
   retryNow(nowMs: number): void {
     for (const target of this.#targets.values()) if (!target.isBusy) target.tryNow(nowMs);
-    this.#look(nowMs);
+    this.#scan(nowMs);
   }
 
-  /** The topology or our connections changed. */
+  /** Updates the targets after a change to the topology or the local connections. */
   refresh(nowMs: number): void {
-    this.#lookBy(nowMs);
-    if (nowMs >= this.#lookAtMs) this.#look(nowMs);
-    else this.#examine(nowMs);
-  }
-
-  /** Other peers may have reported new addresses: refreshes once for a whole burst of updates. */
-  refreshSoon(nowMs: number): void {
-    const delayMs = Math.max(REFRESH_DELAY_MS, this.#peerCount * REFRESH_MS_PER_PEER);
-    this.#lookBy(nowMs + Math.min(delayMs, MAX_REFRESH_DELAY_MS));
-  }
-
-  #lookBy(atMs: number): void {
-    this.#lookAtMs = Math.min(this.#lookAtMs, Math.max(atMs, this.#nextLookMs));
+    this.#scheduleScan(nowMs);
+    if (nowMs >= this.#scanAtMs) this.#scan(nowMs);
+    else this.#reconcile(nowMs);
   }
 
   /**
-   * No TCP connection to the target.
-   * @param address of several, the one whose failure tells most
+   * Schedules a single refresh for a burst of topology updates, which may contain new addresses.
+   */
+  refreshSoon(nowMs: number): void {
+    const delayMs = Math.max(REFRESH_DELAY_MS, this.#peerCount * REFRESH_MS_PER_PEER);
+    this.#scheduleScan(nowMs + Math.min(delayMs, MAX_REFRESH_DELAY_MS));
+  }
+
+  #scheduleScan(atMs: number): void {
+    this.#scanAtMs = Math.min(this.#scanAtMs, Math.max(atMs, this.#earliestScanMs));
+  }
+
+  /**
+   * Handles a failure to open a TCP connection to the target.
+   * @param address The address with the most informative error, if the target has several.
    */
   handleAttemptFailed(key: string, reason: DialError, nowMs: number, address = key): void {
     const target = this.#targets.get(key);
@@ -279,12 +304,12 @@ export class Dialer {
       const longestMs = Math.max(MAX_SILENT_INTERVAL_MS, spreadMs);
       target.retryLater(reason, this.#random.float(), nowMs, longestMs);
     }
-    // Topology and connections are unchanged, so there is no other need to search again.
+    // The topology and connections are unchanged, so only rescan if a former neighbour has expired.
     if (nowMs > this.#known.forgetAtMs) this.refresh(nowMs);
-    else this.#examine(nowMs);
+    else this.#reconcile(nowMs);
   }
 
-  /** The session with this target was admitted. */
+  /** Marks the target as connected after its session has been admitted. */
   handleConnected(key: string, peer: PeerName, nowMs: number): void {
     const target = this.#targets.get(key);
     if (target === undefined) return;
@@ -296,9 +321,9 @@ export class Dialer {
   }
 
   /**
-   * An outbound session ended or was refused, by either end.
-   * @param peer who was there; null: it did not say
-   * @param address of several, the one that had answered
+   * Handles an outbound session that either end has closed or refused.
+   * @param peer The remote peer, or null if it did not identify itself.
+   * @param address The address that answered, if the target has several.
    */
   handleEnded(
     key: string,
@@ -314,7 +339,7 @@ export class Dialer {
       const isUseless =
         target.state === 'attempting' && (peer === null || reason.code === ORIGINAL_OVER_IPV6);
       if (isUseless) target.useless.add(address);
-      // Not final: an attacker on the path may have reflected our call.
+      // Keep retrying slowly, because an on-path attacker may have reflected the connection.
       if (reason.code === CONNECTED_TO_SELF) {
         target.intervalMs = Math.max(target.intervalMs, SELF_INTERVAL_MS);
       }
@@ -330,28 +355,28 @@ export class Dialer {
       const isNeeded =
         target.peer === null ||
         (!connectedPeers.has(target.peer) && (chosen.all || chosen.peers.has(target.peer)));
-      // An assumption that the next search corrects.
+      // Assume that the target is still wanted. The next scan corrects this if necessary.
       if (isNeeded) this.#wanted.set(key, 0);
     }
     this.refresh(nowMs);
   }
 
   handleTimeout(nowMs: number): void {
-    if (nowMs >= this.#lookAtMs) this.#look(nowMs);
-    else if (this.#wakeAtMs !== null && nowMs >= this.#wakeAtMs) this.#examine(nowMs);
+    if (nowMs >= this.#scanAtMs) this.#scan(nowMs);
+    else if (this.#wakeAtMs !== null && nowMs >= this.#wakeAtMs) this.#reconcile(nowMs);
   }
 
   nextTimeout(): Timeout | null {
     const redial = this.#wakeAtMs === null ? null : { atMs: this.#wakeAtMs, reason: 'redial' };
-    if (this.#lookAtMs === Number.POSITIVE_INFINITY) return redial;
-    return earliest(redial, { atMs: this.#lookAtMs, reason: 'look for targets' });
+    if (this.#scanAtMs === Number.POSITIVE_INFINITY) return redial;
+    return earliest(redial, { atMs: this.#scanAtMs, reason: 'look for targets' });
   }
 
   pollAction(): DialAction | null {
     return this.#actions.shift() ?? null;
   }
 
-  /** Sorted by address. */
+  /** Returns the status of all targets, sorted by address. */
   targets(): TargetStatus[] {
     const isDirect = this.#directPeers.targets();
     const known = new Map(
@@ -369,20 +394,20 @@ export class Dialer {
     return statuses.sort((a, b) => (a.address < b.address ? -1 : 1));
   }
 
-  /** Texts of the direct peers in the order given, for persistence. */
+  /** Returns the configured peers as the user entered them, for persistence. */
   directTexts(): string[] {
     return this.#directPeers.texts;
   }
 
-  /** The number of direct peers, without those that turned out to be this host. */
+  /** Returns the number of configured peers, excluding any that turned out to be this host. */
   foreignDirectCount(): number {
     const isSelf = (key: string): boolean =>
       this.#targets.get(key)?.lastError?.code === CONNECTED_TO_SELF;
     return [...this.#directPeers.targets().keys()].filter((key) => !isSelf(key)).length;
   }
 
-  /** Searches for the addresses that we need a connection to. */
-  #look(nowMs: number): void {
+  /** Scans the topology for the addresses that need a connection. */
+  #scan(nowMs: number): void {
     const view = this.#view();
     const present = new Set<PeerName>();
     this.#peerCount = view.peers.size;
@@ -394,14 +419,14 @@ export class Dialer {
     }
     this.#forgetLeft(present, view, nowMs);
     this.#dropRemoved(present, view);
-    this.#nextLookMs = nowMs + Math.floor(links / LINKS_PER_PAUSE_MS);
-    this.#lookAtMs = Number.POSITIVE_INFINITY;
+    this.#earliestScanMs = nowMs + Math.floor(links / LINKS_PER_PAUSE_MS);
+    this.#scanAtMs = Number.POSITIVE_INFINITY;
     this.#wanted = this.#wantedAddresses(view, present);
-    this.#examine(nowMs);
+    this.#reconcile(nowMs);
   }
 
   /** Reconciles the targets with the needed addresses, starts due attempts, and sets the timer. */
-  #examine(nowMs: number): void {
+  #reconcile(nowMs: number): void {
     const direct = this.#directPeers.targets();
     const wanted = this.#wanted;
     for (const [address, waitMs] of wanted) {
@@ -419,8 +444,8 @@ export class Dialer {
       if (target.isBusy) continue;
       const isDirect = direct.has(address);
       if (!wanted.has(address)) {
-        // Peers that refuse the last connection that we may have would else take turns, without a
-        // pause, as each is forgotten while the other one is connected.
+        // At the connection limit, suspend the target to preserve its backoff. Otherwise two peers
+        // that both refuse us would be dialled alternately with no delay.
         if (isDirect || this.#isFull) target.state = 'suspended';
         else this.#targets.delete(address);
         continue;
@@ -448,8 +473,8 @@ export class Dialer {
 
   #usableAddresses(key: string, { useless, peer }: DialTarget): readonly string[] {
     const given = this.#directPeers.targets().get(key) ?? [key];
-    const there = peer ?? this.#discovered.get(key) ?? this.#known.nameAt(key);
-    const known = there === null ? [] : this.#known.addressesOf(there);
+    const targetPeer = peer ?? this.#discovered.get(key) ?? this.#known.nameAt(key);
+    const known = targetPeer === null ? [] : this.#known.addressesOf(targetPeer);
     return [...new Set([...given, ...known])].filter((address) => !useless.has(address));
   }
 
@@ -476,7 +501,7 @@ export class Dialer {
     }
   }
 
-  /** A user has removed a peer that ours had named. */
+  /** Drops configured peers that have been removed from the network with `weave rmpeer`. */
   #dropRemoved(present: ReadonlySet<PeerName>, { standingOf }: DialView): void {
     for (const { text, target } of this.#directPeers.all()) {
       const peer = this.#peerAt(target);
@@ -485,7 +510,10 @@ export class Dialer {
     }
   }
 
-  /** @param present all that are in the mesh */
+  /**
+   * Returns the addresses to dial, each with the delay before its first attempt.
+   * @param present The peers that are in the mesh.
+   */
   #wantedAddresses(view: DialView, present: Set<PeerName>): Map<string, number> {
     const connected = new Set<string>();
     const inboundIps = new Set<string | null>();
@@ -506,12 +534,12 @@ export class Dialer {
     for (const { target: address, ips, port } of directPeers) {
       // The mesh may know the peer by another address.
       const peer = this.#peerAt(address);
-      // A second connection would only replace the first, or be refused.
+      // A second connection would either replace the first or be refused.
       if (peer !== null && view.connectedPeers.has(peer)) continue;
       const isWanted = peer === null || chosen.all || chosen.peers.has(peer);
-      // Reached through others, which is good enough.
+      // The peer is reachable through relays, and no direct connection is needed.
       if (peer !== null && present.has(peer) && (isFull || !isWanted)) continue;
-      // Without a port, the user means the host: an inbound connection from it is sufficient.
+      // If the user gave no port, an inbound connection from that host is sufficient.
       if (connected.has(address) || (port === null && ips.some((ip) => inboundIps.has(ip))))
         continue;
       wanted.set(address, spreadMs === 0 ? 0 : spreadMs * this.#random.float());
@@ -533,13 +561,13 @@ export class Dialer {
   }
 
   /**
-   * Addresses of the peers with which we want a connection and have none, as other peers report
-   * them. This also finds out the names of direct peers.
+   * Returns the advertised addresses of wanted peers that are not connected. As a side effect, this
+   * identifies the peers behind configured addresses.
    */
   #discoveredAddresses(view: DialView, present: Set<PeerName>): Map<string, PeerName> {
     const found = new Map<string, PeerName>();
     const { chosen, self, connectedPeers } = view;
-    const strangers = new Set(
+    const unidentified = new Set(
       [...this.#directPeers.targets().keys()].filter((key) => this.#peerAt(key) === null),
     );
     for (const { name, connections } of view.peers.values()) {
@@ -547,12 +575,12 @@ export class Dialer {
       for (const link of connections.values()) {
         const { remotePeer } = link;
         const isWanted = chosen.all || chosen.peers.has(remotePeer);
-        if (remotePeer === self || !(isWanted || strangers.size > 0)) continue;
+        if (remotePeer === self || !(isWanted || unidentified.size > 0)) continue;
         const keys = listeningAddresses(link, this.#options.ownPort).map((address) =>
           this.#directPeers.targetOf(address),
         );
         for (const key of keys) {
-          if (!strangers.delete(key)) continue;
+          if (!unidentified.delete(key)) continue;
           const target = this.#targets.get(key) ?? new DialTarget(key, 0);
           target.peer = remotePeer;
           this.#targets.set(key, target);
@@ -567,7 +595,7 @@ export class Dialer {
     return found;
   }
 
-  /** Who is there, as far as we know. */
+  /** Returns the peer believed to be at this address, or null if unknown. */
   #peerAt(address: string): PeerName | null {
     return this.#targets.get(address)?.peer ?? null;
   }
@@ -577,5 +605,5 @@ function firstWaitMs(peer: PeerName, view: DialView): number {
   if (view.peers.size <= FEW_PEERS) return 0;
   const { peers, busy } = view.chosen;
   const waitMs = busy.has(peer) ? 0 : peers.has(peer) ? CHOSEN_WAIT_MS : REST_WAIT_MS;
-  return view.self < peer ? waitMs : waitMs + CALLED_MS;
+  return view.self < peer ? waitMs : waitMs + HIGHER_NAME_DELAY_MS;
 }

@@ -1,38 +1,39 @@
 /**
- * The peers that the user has named. A name may lead to several addresses, mostly one of each
- * family: together they are one target, which the dialer knows by the first of them.
+ * The peers that the user has configured, which Weave Net 2 calls direct peers. A name may resolve
+ * to several addresses, usually one per family. Together they form one dial target, which is keyed
+ * by the first address.
  */
 import { formatEndpoint, type Ip, parseEndpoint, toIp } from '../../core/ip.js';
 import { BASE_PORT } from '../../core/ports.js';
 
-/** A direct peer whose host name has been resolved. */
+/** A configured peer whose host name has been resolved. */
 export interface ConnectItem {
-  /** As the user wrote it. */
+  /** The target as the user entered it. */
   readonly text: string;
-  /** In the order in which to call them; not empty. */
+  /** The resolved addresses in dialling order. Never empty. */
   readonly ips: readonly Ip[];
-  /** null: our own port number. */
+  /** The port to dial, or null to use this router's own port. */
   readonly port: number | null;
 }
 
 export interface DirectPeer extends ConnectItem {
-  /** First of its addresses, `ip:port`. */
+  /** The dial target key, which is the first address as `ip:port`. */
   readonly target: string;
 }
 
 interface Index {
   readonly peers: readonly DirectPeer[];
-  /** Target → all its addresses, itself included. */
+  /** All addresses of each target, keyed by target. */
   readonly addresses: ReadonlyMap<string, readonly string[]>;
-  /** Address → target. */
+  /** The target that each address belongs to. */
   readonly targets: ReadonlyMap<string, string>;
 }
 
 export class DirectPeers {
   readonly #ownPort: number;
-  /** Only the user adds entries. */
+  /** Configured peers by their text. BOUNDED by the user's configuration. */
   readonly #items = new Map<string, ConnectItem>();
-  /** null: to be made again. */
+  /** The cached index, or null if it must be rebuilt. */
   #index: Index | null = null;
 
   constructor(ownPort: number) {
@@ -44,7 +45,9 @@ export class DirectPeers {
     this.#index = null;
   }
 
-  /** @param text as the user wrote it, or else one of its addresses as the status shows them. */
+  /**
+   * Finds configured peers by the text that the user entered, or by an address shown in the status.
+   */
   find(text: string): readonly ConnectItem[] {
     const exact = this.#items.get(text);
     if (exact !== undefined) return [exact];
@@ -63,7 +66,7 @@ export class DirectPeers {
     this.#index = null;
   }
 
-  /** In the order given. */
+  /** The configured peers as entered, in their original order. */
   get texts(): string[] {
     return [...this.#items.keys()];
   }
@@ -76,7 +79,7 @@ export class DirectPeers {
     return this.#indexed().addresses;
   }
 
-  /** @returns the address by which the dialer knows it; mostly the same. */
+  /** Returns the dial target key for an address, which is usually the address itself. */
   targetOf(address: string): string {
     return this.#indexed().targets.get(address) ?? address;
   }
@@ -92,7 +95,7 @@ export class DirectPeers {
     const peers = [...this.#items.values()].map((item): DirectPeer => {
       const port = item.port ?? this.#ownPort;
       const addresses = item.ips.map((ip) => formatEndpoint({ ip, port }));
-      // Two names may lead to the same host.
+      // Two names may resolve to the same host.
       const known = addresses.find((address) => targets.has(address));
       const target = targets.get(known ?? '') ?? addresses[0] ?? '';
       const others = all.get(target) ?? [];

@@ -1,26 +1,29 @@
 /**
- * One peer name, one host. Copied disks and restored backups bring up a second host with the name
- * of a living one. Who of the two keeps the name is decided before the newcomer is in anybody's
- * topology, so that the other one loses no frame:
+ * Resolves peer name collisions. A cloned disk or a restored backup can start a second host with
+ * the name of a running one. The collision is resolved before the newcomer enters the topology, so
+ * the running host loses no traffic:
  *
- *   newcomer ── calls ──> neighbour ── "who has this name?" ──> holder
- *            <─ "taken" ──          <─────── "I keep it" ──────
+ *    newcomer ── connects ──> neighbour ── "who has this name?" ──> current owner
+ *             <── "taken" ───           <─────── "I keep it" ──────
  *
- * The neighbour lets the newcomer wait meanwhile. If the holder is dead, the newcomer is the same
- * host after a restart: its old connection ends, or nobody answers in `PATIENCE_MS`. Originals ask
- * nobody. Between two of their neighbours both hosts meet their own name in the topology, and ask
- * each other by gossip, which originals pass on. If no answer comes, a host that has just started
- * gives up the name.
+ * The neighbour holds the newcomer's session until the owner replies. If the owner's connection
+ * closes or the query times out, the newcomer is assumed to be the same host after a restart.
  *
- * The host that has run longer keeps the name; one that has found no other host yet counts as the
- * younger. The other one reports `name-lost` and takes another name.
+ * Legacy peers do not perform this check. Two hosts that join through legacy peers each find their
+ * own name in the topology, and query each other by gossip. If there is no reply, a recently
+ * started host gives up the name.
  *
- * With a password, a claim counts for the key that has signed it: otherwise one message of any
- * member would drive a host out. A copy has the same key, but may be a thief's. So a host in the
- * network never yields to one that calls from outside, whatever that says of its age, and a host
- * that is refused yields to its copy only while it has no other neighbour. To a host with another
- * key we yield only if no neighbour lets us in, or if we are new. Which of two keys counts for a
- * name, members/members.ts says.
+ * The host with the longer uptime keeps the name, and a host that has never exchanged data with
+ * another host counts as the newer one. The loser reports `name-lost` and takes a new name.
+ *
+ * With a password, claims must be signed, because otherwise any member could evict a host with one
+ * message. A clone has the same key but may belong to an attacker, so these rules also apply:
+ *
+ * - A connected host never yields to a clone outside the network, whatever uptime the clone claims.
+ * - A refused host yields to its clone only while it has no other neighbour.
+ * - A host yields to a different key only if it is new or no neighbour admits it.
+ *
+ * members/members.ts decides which of two keys is valid for a name.
  */
 import {
   ByteReader,
@@ -40,66 +43,77 @@ import { SurrogateChannel, type SurrogateData } from '../gossip/surrogate-channe
 import type { AnyChannel, GossipSender } from '../gossip-channel.js';
 import { MAX_NICKNAME_LENGTH } from '../topology/topology-codec.js';
 
-/** Key in the feature map: how long the router has run, as `seniorityMs`. */
+/** Feature map key for the router's seniority, which is based on its uptime in milliseconds. */
 export const SENIORITY_FEATURE = 'Seniority';
 const NAMES_CHANNEL = 'peer-names';
 const PROOF_LABEL = 'weave-net 3 name';
 const NO_PROOF = new Uint8Array(SIGNATURE_BYTES);
-/** Longer than a busy holder takes to answer, and than a slow network to bring it. */
+/** How long to wait for the name's owner to reply, allowing for a busy host and a slow network. */
 export const PATIENCE_MS = 2_000;
-/** While its neighbours may still have a dead router in their topology. */
+/**
+ * How long a terminated router's UID is remembered, since it may linger in its neighbours'
+ * topology.
+ */
 const GONE_MEMORY_MS = 10_000;
 /**
- * How long we stand by an answer. The other host may have acted on it, and what both say of their
- * age changes when they find the first neighbour.
+ * How long a decision to keep the name is binding. The other host may already have acted on it, and
+ * seniority jumps when a host connects to its first neighbour.
  */
 const VERDICT_MS = 5_000;
 const MAX_REMEMBERED = 256;
-/** Claims to our name that are answered: signatures take a fraction of a millisecond. */
-const CLAIMS = { capacity: 50, refillMs: 20 };
-/** Added once a router has exchanged data with another one: 10 years. */
-const MEMBER_MS = 10 * 365 * 86_400_000;
-/** Originals don't say how long they have run. */
-const ORIGINAL_SENIORITY_MS = 10 * 60_000;
-/** Hosts that started within this time of each other: the lower UID keeps the name. */
+/** Rate limit on processing claims to our name, because each claim costs a signature operation. */
+const CLAIM_RATE = { capacity: 50, refillMs: 20 };
+/** Seniority bonus of ten years for a router that has exchanged data with another router. */
+const MEMBER_BONUS_MS = 10 * 365 * 86_400_000;
+/** The seniority assumed for legacy peers, which do not announce their uptime. */
+const LEGACY_SENIORITY_MS = 10 * 60_000;
+/** If two hosts' seniority differs by no more than this, the lower UID keeps the name. */
 const TIE_MS = 2_000;
-/** Between two questions by gossip. */
-const ASK_PAUSE_MS = 1_000;
-/** After this time a rival that goes on without an answer will give none. */
+/** Minimum interval between gossip queries about our name. */
+const QUERY_INTERVAL_MS = 1_000;
+/** How long to wait before concluding that a conflicting host will never reply. */
 const SILENT_MS = 5_000;
-/** Other neighbours let us in by then, if they want to. */
+/** How long to wait for another neighbour to admit this host after a refusal. */
 const ALONE_MS = 5_000;
-/** Both are called again by then, if only one of them can be connected at a time. */
+/**
+ * A conflict is considered over after this long without a conflicting entry. The delay allows for
+ * both hosts to reconnect if only one can be connected at a time.
+ */
 const QUIET_MS = 120_000;
 
-/** A run of a router, and how long it has lasted. */
+/** A running router's claim to a peer name. */
 export interface Claim {
   readonly name: PeerName;
   readonly uid: bigint;
-  /** null: an original. */
+  /** The router's seniority, or null for a legacy peer. */
   readonly seniorityMs: number | null;
 }
 
-/** The other host, as far as it is known. */
+/** What is known about the other host that uses our peer name. */
 export interface NameHolder {
   readonly nickname: string;
-  /** `ip:port`; empty: unknown. */
+  /** The host's `ip:port`, or an empty string if unknown. */
   readonly address: string;
 }
 
-/** `question`: who else has this name? `kept`: its holder goes on, `released`: it doesn't. */
+/**
+ * Message kinds. `question` asks who has the name, and the owner replies with `kept` or `released`.
+ */
 const KINDS = ['question', 'kept', 'released'] as const;
 
 export interface NameMessage extends Claim {
   readonly kind: (typeof KINDS)[number];
-  /** UID of the host to which it is said; 0 in a question: not known yet. */
+  /** The UID of the host that the message is addressed to, or 0 in a query. */
   readonly about: bigint;
-  /** Signature of the host that makes the claim, over all before it. */
+  /** The claimant's signature over all preceding fields. */
   readonly proof: Uint8Array;
   readonly nickname: string;
 }
 
-/** `kind u8 ‖ name u48 ‖ uid u64 ‖ seniority u64 ‖ about u64 ‖ proof 64 ‖ nickname`. */
+/**
+ * Encodes a message as `kind u8 ‖ name u48 ‖ uid u64 ‖ seniority u64 ‖ about u64 ‖ proof 64 ‖
+ * nickname`.
+ */
 export function encodeNameMessage(message: NameMessage): Uint8Array {
   return concatBytes(encodeClaim(message), message.proof, utf8(message.nickname));
 }
@@ -109,18 +123,21 @@ type SignedClaim = Omit<NameMessage, 'proof' | 'nickname'>;
 function encodeClaim({ kind, name, uid, seniorityMs, about }: SignedClaim): Uint8Array {
   const writer = new ByteWriter(31).u8(KINDS.indexOf(kind)).u48be(name).u64be(uid);
   return writer
-    .u64be(BigInt(seniorityMs ?? ORIGINAL_SENIORITY_MS))
+    .u64be(BigInt(seniorityMs ?? LEGACY_SENIORITY_MS))
     .u64be(about)
     .finish();
 }
 
-/** @throws {DecodeError} */
+/**
+ * Decodes a message on the `peer-names` channel.
+ * @throws {DecodeError} If the message is malformed.
+ */
 export function decodeNameMessage(payload: Uint8Array): NameMessage {
   const reader = new ByteReader(payload);
   const code = reader.u8();
   const kind = KINDS[code];
   if (kind === undefined) {
-    throw new DecodeError('name-message', `unknown message ${code} about a peer name`);
+    throw new DecodeError('name-message', `unknown peer name message type ${code}`);
   }
   const name = reader.u48be() as PeerName;
   const uid = reader.u64be();
@@ -132,23 +149,25 @@ export function decodeNameMessage(payload: Uint8Array): NameMessage {
 }
 
 /**
- * What a neighbour tells the newcomer.
- * @param address of the holder, as the neighbour knows it; empty: unknown
- * @param answer as the holder gave it
+ * Encodes the refusal that a neighbour sends to the newcomer.
+ * @param address The address of the name's owner, or an empty string if unknown.
+ * @param answer The owner's reply, unmodified.
  */
 export function encodeRefusal(address: string, answer: Uint8Array): Uint8Array {
   const bytes = utf8(address).subarray(0, 255);
   return concatBytes(Uint8Array.of(bytes.length), bytes, answer);
 }
 
-/** @returns null if the text is no number, or absent: an original. */
+/**
+ * Parses the `Seniority` feature. Returns null if it is invalid or missing, as with legacy peers.
+ */
 export const parseSeniority = (feature: string | undefined): number | null =>
   feature !== undefined && /^\d{1,15}$/.test(feature) ? Number(feature) : null;
 
-/** @returns whether the first of two hosts with one name gives it up. */
+/** Returns true if the host with claim `own` must give up the name to `other`. */
 function yieldsTo(own: Claim, other: Claim): boolean {
-  const ours = own.seniorityMs ?? ORIGINAL_SENIORITY_MS;
-  const theirs = other.seniorityMs ?? ORIGINAL_SENIORITY_MS;
+  const ours = own.seniorityMs ?? LEGACY_SENIORITY_MS;
+  const theirs = other.seniorityMs ?? LEGACY_SENIORITY_MS;
   return Math.abs(ours - theirs) > TIE_MS ? ours < theirs : own.uid > other.uid;
 }
 
@@ -158,44 +177,55 @@ export interface NameClaimsOptions {
 }
 
 export interface NameClaimsModules {
-  /** null: no password, so claims need no proof. */
+  /** The key for signing claims, or null if there is no password and claims are unsigned. */
   readonly hostKey: HostKey | null;
   readonly uid: () => bigint;
-  /** Of the host that has a name; null: it has none, or isn't known yet. */
+  /** Returns the public key registered for a peer name, or null if none is known. */
   readonly keyOf: (name: PeerName) => Uint8Array | null;
-  /** Nobody has known us by our key before this run. */
+  /** Whether this host's key was unknown to the network before this run. */
   readonly isNew: () => boolean;
-  /** We exchange data with no other host. */
+  /** Whether this host has no established connections. */
   readonly isAlone: () => boolean;
-  /** No neighbour of ours asks who has a name before it lets a newcomer in. */
+  /** Whether all neighbours are legacy peers, which do not check for name collisions. */
   readonly knowsOnlyOriginals: () => boolean;
-  /** @param kept what the holder of the name answered about a newcomer; null: let it in. */
+  /**
+   * Called when the name's owner replies about a newcomer. `kept` is the reply, or null if the
+   * newcomer may be admitted.
+   */
   readonly onAnswer: (uid: bigint, kept: Uint8Array | null) => void;
-  /** Another host keeps our name. */
+  /** Called when this host must give up its name to another host. */
   readonly onLost: (holder: NameHolder) => void;
 }
 
 export class NameClaims implements AnyChannel {
   readonly name = NAMES_CHANNEL;
-  /** Set by the owner of this channel. */
+  /** The gossip sender, which the mesh sets when it registers this channel. */
   sender: GossipSender | null = null;
   readonly #options: NameClaimsOptions;
   readonly #modules: NameClaimsModules;
-  /** So that questions do not circulate. */
+  /** Deduplicates relayed messages, so that queries do not loop. */
   readonly #relay = new SurrogateChannel(NAMES_CHANNEL);
-  /** Newcomers by UID, and until when they wait. BOUNDED by the sessions in the handshake. */
-  readonly #asked = new Map<bigint, number>();
-  /** Runs that have ended, by UID, and when; oldest first. BOUNDED by MAX_REMEMBERED. */
+  /**
+   * The query deadline for each waiting newcomer, by UID. BOUNDED by the number of sessions in the
+   * handshake.
+   */
+  readonly #pendingQueries = new Map<bigint, number>();
+  /** When each terminated router was last seen, by UID, oldest first. BOUNDED by MAX_REMEMBERED. */
   readonly #gone = new Map<bigint, number>();
-  /** Rivals that have heard that we keep the name, by UID, and when. BOUNDED by MAX_REMEMBERED. */
-  readonly #beaten = new Map<bigint, number>();
-  readonly #claims = new TokenBucket(CLAIMS, 0);
+  /**
+   * When we last decided to keep the name against each rival, by UID. BOUNDED by MAX_REMEMBERED.
+   */
+  readonly #keptAgainst = new Map<bigint, number>();
+  readonly #claims = new TokenBucket(CLAIM_RATE, 0);
   #startedMs = 0;
   #isMember = false;
   #askedMs = Number.NEGATIVE_INFINITY;
-  /** When the first neighbour refused us without proof; null: one has let us in since. */
+  /**
+   * When a neighbour first refused us in favour of a different key, or null if we have been
+   * admitted since.
+   */
   #refusedMs: number | null = null;
-  /** Another host has written entries of ours, long after our start. */
+  /** The period during which another host has been publishing topology entries under our name. */
   readonly #rival = { sinceMs: 0, lastMs: Number.NEGATIVE_INFINITY };
 
   constructor(options: NameClaimsOptions, modules: NameClaimsModules) {
@@ -203,29 +233,32 @@ export class NameClaims implements AnyChannel {
     this.#modules = modules;
   }
 
-  /** Also when this machine turns out to be a copy. */
+  /**
+   * Resets this router's seniority. Called at startup and when the VM is found to have been cloned.
+   */
   start(nowMs: number): void {
     this.#startedMs = nowMs;
     this.#isMember = false;
   }
 
-  /** Data flows between us and another host. */
+  /** Records that this router has exchanged data with another host, which raises its seniority. */
   noteMember(): void {
     this.#isMember = true;
     this.#refusedMs = null;
   }
 
   own(nowMs: number): Claim & { readonly seniorityMs: number } {
-    const seniorityMs = Math.floor(nowMs - this.#startedMs) + (this.#isMember ? MEMBER_MS : 0);
+    const seniorityMs =
+      Math.floor(nowMs - this.#startedMs) + (this.#isMember ? MEMBER_BONUS_MS : 0);
     return { name: this.#options.name, uid: this.#modules.uid(), seniorityMs };
   }
 
-  /** For the feature map. */
+  /** Returns the feature map entry that announces this router's seniority. */
   introduce(nowMs: number): Record<string, string> {
     return { [SENIORITY_FEATURE]: `${this.own(nowMs).seniorityMs}` };
   }
 
-  /** The router with this UID has ended. */
+  /** Records that the router with this UID has terminated. */
   noteGone(uid: bigint, nowMs: number): void {
     remember(this.#gone, uid, nowMs);
   }
@@ -235,12 +268,12 @@ export class NameClaims implements AnyChannel {
   }
 
   /**
-   * Asks the holder of the name whether a newcomer may have it.
-   * @returns false if no route leads to the holder any more.
+   * Asks the current owner of a name whether a newcomer may use it. Returns false if the owner is
+   * unreachable.
    */
   ask(newcomer: Claim & Pick<NameHolder, 'nickname'>, nowMs: number): boolean {
     const { uid } = newcomer;
-    if (this.#asked.has(uid)) return true;
+    if (this.#pendingQueries.has(uid)) return true;
     const question = encodeNameMessage({
       ...newcomer,
       kind: 'question',
@@ -248,53 +281,59 @@ export class NameClaims implements AnyChannel {
       proof: NO_PROOF,
     });
     if (this.sender?.unicast(newcomer.name, question) !== true) return false;
-    this.#asked.set(uid, nowMs + PATIENCE_MS);
+    this.#pendingQueries.set(uid, nowMs + PATIENCE_MS);
     return true;
   }
 
-  /** @returns UIDs of newcomers for which no answer came in time. */
+  /** Removes and returns the UIDs of the newcomers whose query has timed out. */
   takeUnanswered(nowMs: number): bigint[] {
-    const due = [...this.#asked].filter(([, untilMs]) => nowMs >= untilMs).map(([uid]) => uid);
-    for (const uid of due) this.#asked.delete(uid);
+    const due = [...this.#pendingQueries]
+      .filter(([, untilMs]) => nowMs >= untilMs)
+      .map(([uid]) => uid);
+    for (const uid of due) this.#pendingQueries.delete(uid);
     return due;
   }
 
-  /** The newcomer no longer waits. */
+  /** Cancels the query for a newcomer that has disconnected. */
   forget(uid: bigint): void {
-    this.#asked.delete(uid);
+    this.#pendingQueries.delete(uid);
   }
 
   nextTimeout(): Timeout | null {
-    const atMs = Math.min(...this.#asked.values());
+    const atMs = Math.min(...this.#pendingQueries.values());
     return atMs === Number.POSITIVE_INFINITY ? null : { atMs, reason: 'owner of a peer name' };
   }
 
   /**
-   * Another host may have our name. After a start it is our last run that is still in the topology:
-   * neighbours have asked before they let us in, unless they are originals.
+   * Returns true if another host may be using our name. Just after startup, a conflicting entry is
+   * assumed to be from our previous run, unless a neighbour is a legacy peer and so did not check.
    */
-  isInDoubt(hasOriginals: boolean, nowMs: number): boolean {
+  isInDoubt(hasLegacyPeers: boolean, nowMs: number): boolean {
     const isStart = this.#askedMs - this.#startedMs < GONE_MEMORY_MS;
-    return nowMs - this.#askedMs < PATIENCE_MS && (hasOriginals || !isStart);
+    return nowMs - this.#askedMs < PATIENCE_MS && (hasLegacyPeers || !isStart);
   }
 
-  /** The topology had an entry with our name that is not ours: of our last run, or another host. */
+  /**
+   * Handles a topology entry that has our name but comes from our previous run or from another
+   * host.
+   */
   handleRival({ uid, nickname }: { uid: bigint; nickname: string }, nowMs: number): void {
-    this.#ask(nowMs);
+    this.#queryOwnName(nowMs);
     if (nowMs - this.#startedMs < GONE_MEMORY_MS) return;
     if (nowMs - this.#rival.lastMs > QUIET_MS) this.#rival.sinceMs = nowMs;
     this.#rival.lastMs = nowMs;
-    // Other neighbours have asked us before they let it in, so any member may have made it up.
+    // A v3 neighbour would have queried us before admitting a rival, so the entry may be forged.
     if (!this.#modules.knowsOnlyOriginals()) return;
-    // It doesn't answer: an original, or one that has its turns at the same neighbour as we.
-    const isYoung = nowMs - this.#startedMs < ORIGINAL_SENIORITY_MS;
-    const patienceMs = this.#modules.uid() > uid ? SILENT_MS : 3 * SILENT_MS;
-    if (isYoung && nowMs - this.#rival.sinceMs >= patienceMs) {
+    // The rival has not replied. It is either a legacy peer, or it alternates with us at the same
+    // neighbour.
+    const isYoung = nowMs - this.#startedMs < LEGACY_SENIORITY_MS;
+    const timeoutMs = this.#modules.uid() > uid ? SILENT_MS : 3 * SILENT_MS;
+    if (isYoung && nowMs - this.#rival.sinceMs >= timeoutMs) {
       this.#modules.onLost({ nickname, address: '' });
     }
   }
 
-  /** One sentence while another host uses our name and can't be asked. */
+  /** Returns a warning if another host has been using our name without responding to queries. */
   warnings(nowMs: number): string[] {
     if (this.#disputeMs(nowMs) < 3 * SILENT_MS) return [];
     const name = formatPeerName(this.#options.name);
@@ -304,42 +343,43 @@ export class NameClaims implements AnyChannel {
     ];
   }
 
-  /** How long another host has used our name. */
+  /** Returns how long another host has been using our name, or 0 if the conflict is over. */
   #disputeMs(nowMs: number): number {
     const { sinceMs, lastMs } = this.#rival;
     return nowMs - lastMs > QUIET_MS ? 0 : lastMs - sinceMs;
   }
 
-  #ask(nowMs: number): void {
-    if (nowMs - this.#askedMs < ASK_PAUSE_MS) return;
+  #queryOwnName(nowMs: number): void {
+    if (nowMs - this.#askedMs < QUERY_INTERVAL_MS) return;
     this.#askedMs = nowMs;
-    this.#spread(this.#say('question', 0n, nowMs), nowMs);
+    this.#spread(this.#signedMessage('question', 0n, nowMs), nowMs);
   }
 
   onGossip(payload: Uint8Array, sender: PeerName, nowMs: number): SurrogateData | null {
     const message = decodeNameMessage(payload);
-    const news = this.#relay.onGossip(payload, sender, nowMs);
-    if (news === null || message.name !== this.#options.name) return news;
+    const relayed = this.#relay.onGossip(payload, sender, nowMs);
+    if (relayed === null || message.name !== this.#options.name) return relayed;
     const own = this.own(nowMs);
-    if (message.uid === own.uid || !this.#claims.tryTake(nowMs)) return news;
-    // A question may be from our last run, which has ended since: only who answers us is alive.
+    if (message.uid === own.uid || !this.#claims.tryTake(nowMs)) return relayed;
+    // The query may be from our own previous run. Only a reply proves that the other host is alive.
     if (message.kind === 'question') {
       if (this.#keeps(own, message, nowMs)) {
-        this.#spread(this.#say('kept', message.uid, nowMs), nowMs);
-      } else if (this.#hasOurKey(message)) this.#ask(nowMs);
+        this.#spread(this.#signedMessage('kept', message.uid, nowMs), nowMs);
+      } else if (this.#hasOurKey(message)) this.#queryOwnName(nowMs);
     } else if (message.kind === 'kept' && this.#mustYield(message, nowMs)) {
       this.#modules.onLost({ nickname: message.nickname, address: '' });
     }
-    return news;
+    return relayed;
   }
 
-  /** From the neighbour of a newcomer, or the answer to such a question of ours. */
+  /** Handles a query from a newcomer's neighbour, or the reply to one of our own queries. */
   onGossipUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void {
     const message = decodeNameMessage(payload);
     if (message.kind !== 'question') {
       const key = this.#modules.keyOf(message.name);
-      if (!this.#asked.has(message.about) || (key !== null && !isFrom(key, message))) return;
-      this.#asked.delete(message.about);
+      if (!this.#pendingQueries.has(message.about) || (key !== null && !isFrom(key, message)))
+        return;
+      this.#pendingQueries.delete(message.about);
       this.#modules.onAnswer(message.about, message.kind === 'released' ? null : payload);
       return;
     }
@@ -347,17 +387,19 @@ export class NameClaims implements AnyChannel {
     const own = this.own(nowMs);
     const isSame = message.uid === own.uid;
     if (!isSame && !this.#claims.tryTake(nowMs)) return;
-    // With a password we are a member, and the other host is outside.
+    // With a password, never yield here: this host is in the network, and the newcomer is not.
     const hasKey = this.#modules.hostKey !== null;
     const isLost = !isSame && !hasKey && !this.#keeps(own, message, nowMs);
     const kind = isSame || isLost ? 'released' : 'kept';
-    this.sender?.unicast(source, encodeNameMessage(this.#say(kind, message.uid, nowMs)));
+    this.sender?.unicast(source, encodeNameMessage(this.#signedMessage(kind, message.uid, nowMs)));
     if (isLost) this.#modules.onLost({ nickname: message.nickname, address: '' });
   }
 
   /**
-   * We and another host with our name have called each other. Both decide by the same two numbers.
-   * @param session.ownSeniorityMs what we have told it; null: nothing, as an original
+   * Handles a direct connection to a host with our own name. Both ends decide from the same two
+   * seniority values.
+   * @param session.ownSeniorityMs The seniority that we announced, or null if we acted as a legacy
+   *   peer.
    */
   handleNamesake(
     peer: Claim & Pick<NameHolder, 'nickname'> & { readonly hostKey: Uint8Array | null },
@@ -367,62 +409,75 @@ export class NameClaims implements AnyChannel {
     const { name, nickname } = peer;
     const { hostKey, uid } = this.#modules;
     const own = { name, uid: uid(), seniorityMs: session.ownSeniorityMs };
-    const isCopy = hostKey === null || equalBytes(peer.hostKey ?? NO_PROOF, hostKey.publicKey);
-    if (this.#isSettled && isCopy) return;
-    if (this.#keeps(own, peer, nowMs) || !(isCopy || this.#mayGiveUp(nowMs))) return;
+    const isClone = hostKey === null || equalBytes(peer.hostKey ?? NO_PROOF, hostKey.publicKey);
+    if (this.#isSettled && isClone) return;
+    if (this.#keeps(own, peer, nowMs) || !(isClone || this.#mayGiveUp(nowMs))) return;
     this.#modules.onLost({ nickname, address: session.remoteAddr });
   }
 
-  /** A neighbour refuses us. @throws {DecodeError} */
+  /**
+   * Handles a neighbour refusing us because our name is taken.
+   * @throws {DecodeError} If the refusal is malformed.
+   */
   handleRefusal(refusal: Uint8Array, nowMs: number): void {
     const reader = new ByteReader(refusal);
     const address = fromUtf8(reader.bytes(reader.u8()));
     const message = decodeNameMessage(reader.rest());
-    // A thief with a copy of this host's disk could otherwise drive it out.
-    const isCopy = this.#isSettled && this.#isFromCopy(message);
-    if (isCopy || !this.#mustYield(message, nowMs)) return;
+    // Ignore clones while connected. Otherwise an attacker with a copy of the disk could evict this
+    // host.
+    const isClone = this.#isSettled && this.#isFromClone(message);
+    if (isClone || !this.#mustYield(message, nowMs)) return;
     this.#modules.onLost({ nickname: message.nickname, address });
   }
 
-  /** For a host that calls us with our own name. */
+  /** Returns the refusal to send to a host that connects with our own name. */
   refusalFor(uid: bigint, nowMs: number): Uint8Array {
-    return encodeRefusal('', encodeNameMessage(this.#say('kept', uid, nowMs)));
+    return encodeRefusal('', encodeNameMessage(this.#signedMessage('kept', uid, nowMs)));
   }
 
-  /** Members know us by our key, so nobody outside can take our place. */
+  /**
+   * Whether this host has a key and an established connection, so that no outside clone can replace
+   * it.
+   */
   get #isSettled(): boolean {
     return this.#modules.hostKey !== null && !this.#modules.isAlone();
   }
 
-  /** Whether we keep the name. The other host hears of it. */
+  /** Decides whether this host keeps the name, and remembers a positive decision for VERDICT_MS. */
   #keeps(own: Claim, other: Claim, nowMs: number): boolean {
-    if (isFresh(this.#beaten, other.uid, nowMs, VERDICT_MS)) return true;
+    if (isFresh(this.#keptAgainst, other.uid, nowMs, VERDICT_MS)) return true;
     if (yieldsTo(own, other)) return false;
-    remember(this.#beaten, other.uid, nowMs);
+    remember(this.#keptAgainst, other.uid, nowMs);
     return true;
   }
 
-  /** @param message says that its author keeps the name */
+  /** Returns true if this host must give up its name after receiving a `kept` message. */
   #mustYield(message: NameMessage, nowMs: number): boolean {
-    if (message.about !== this.#modules.uid() || this.#insists(message.uid, nowMs)) return false;
-    return this.#isFromCopy(message) || this.#mayGiveUp(nowMs);
+    if (message.about !== this.#modules.uid() || this.#winsTie(message.uid, nowMs)) return false;
+    return this.#isFromClone(message) || this.#mayGiveUp(nowMs);
   }
 
-  /** To a host with another key. Nobody relies on a new host yet. */
+  /**
+   * Returns true if this host may yield to a host with a different key, because it is new or no
+   * neighbour admits it.
+   */
   #mayGiveUp(nowMs: number): boolean {
-    const isYoung = nowMs - this.#startedMs < ORIGINAL_SENIORITY_MS;
-    return this.#isShutOut(nowMs) || (isYoung && this.#modules.isNew());
+    const isYoung = nowMs - this.#startedMs < LEGACY_SENIORITY_MS;
+    return this.#isIsolated(nowMs) || (isYoung && this.#modules.isNew());
   }
 
-  /** To be called when a neighbour refuses us. */
-  #isShutOut(nowMs: number): boolean {
+  /** Records a refusal, and returns true if this host has been isolated for at least ALONE_MS. */
+  #isIsolated(nowMs: number): boolean {
     if (!this.#modules.isAlone()) this.#refusedMs = null;
     else this.#refusedMs ??= nowMs;
     return this.#refusedMs !== null && nowMs - this.#refusedMs >= ALONE_MS;
   }
 
-  /** It is no older message of ours, or of a copy to a copy. */
-  #isFromCopy(message: NameMessage): boolean {
+  /**
+   * Returns true if the message is signed with our key and addressed to this run, which rules out
+   * replays.
+   */
+  #isFromClone(message: NameMessage): boolean {
     const isToUs = this.#modules.hostKey === null || message.about === this.#modules.uid();
     return isToUs && this.#hasOurKey(message);
   }
@@ -432,19 +487,19 @@ export class NameClaims implements AnyChannel {
     return hostKey === null || isFrom(hostKey.publicKey, message);
   }
 
-  /** Each has told the other one that it keeps the name: then the lower UID does. */
-  #insists(other: bigint, nowMs: number): boolean {
-    return isFresh(this.#beaten, other, nowMs, VERDICT_MS) && this.#modules.uid() < other;
+  /** Breaks the tie when both hosts have decided to keep the name. The lower UID wins. */
+  #winsTie(other: bigint, nowMs: number): boolean {
+    return isFresh(this.#keptAgainst, other, nowMs, VERDICT_MS) && this.#modules.uid() < other;
   }
 
-  #say(kind: NameMessage['kind'], about: bigint, nowMs: number): NameMessage {
+  #signedMessage(kind: NameMessage['kind'], about: bigint, nowMs: number): NameMessage {
     const claim = { ...this.own(nowMs), kind, about };
     const proof = this.#modules.hostKey?.sign(PROOF_LABEL, encodeClaim(claim)) ?? NO_PROOF;
     return { ...claim, proof, nickname: this.#options.nickname };
   }
 
   #spread(message: NameMessage, nowMs: number): void {
-    // Remembered, so that our own words are not passed on when they come back.
+    // Record the message as seen, so that it is not relayed again when it comes back.
     const data = this.#relay.onGossip(encodeNameMessage(message), message.name, nowMs);
     if (data !== null) this.sender?.neighbours(data);
   }

@@ -1,5 +1,6 @@
 /**
- * The feature map, in which a router describes itself during the handshake. All values are text.
+ * Builds and parses the feature map, in which a router describes itself during the handshake. All
+ * values are strings.
  * Source: docs/reference/wire-protocol.md 3.5.
  */
 import { DecodeError, ProtocolError } from '../../core/errors.js';
@@ -35,15 +36,15 @@ export interface LocalIdentity {
 
 export interface FeatureOptions {
   readonly identity: LocalIdentity;
-  /** Random, new for every connection. */
+  /** A random ID, generated for each connection. */
   readonly connectionId: bigint;
   readonly trustsRemote: boolean;
   readonly overlays: readonly string[];
-  /** Accepted ciphers for datagrams, best first. */
+  /** Accepted data plane ciphers, in order of preference. */
   readonly ciphers: readonly Cipher[];
-  /** We compare states by digests (gossip/digests.ts). */
+  /** Whether this router supports digest comparison (gossip/digests.ts). */
   readonly digests: boolean;
-  /** Additional keys. Routers that do not know them ignore them. */
+  /** Additional feature map entries. Routers ignore keys that they do not recognise. */
   readonly extraFeatures: Readonly<Record<string, string>>;
 }
 
@@ -53,40 +54,48 @@ export interface ParsedFeatures {
   readonly uid: bigint;
   readonly shortId: number | null;
   readonly trustsUs: boolean;
-  /** null: not announced; the peer supports sleeve only, with old-style control messages. */
+  /**
+   * The peer's overlays, or null if it announced none and only supports sleeve with old-style
+   * control messages.
+   */
   readonly overlays: readonly string[] | null;
-  /** null: not announced; the peer supports NaCl only. */
+  /** The peer's ciphers, or null if it announced none and only supports NaCl. */
   readonly ciphers: readonly string[] | null;
-  /** The peer compares states by digests. */
+  /** Whether the peer supports digest comparison. */
   readonly digests: boolean;
-  /** Up to how many hosts the peer wants connections with all others. */
+  /** The largest network size at which the peer wants connections to every host. */
   readonly eager: number;
-  /** Which connections the peer had when it called (open-connections.ts); null: unknown. */
+  /**
+   * The connections that the peer had when it dialled (open-connections.ts), or null if unknown.
+   */
   readonly connections: ReadonlySet<string> | null;
-  /** How long the peer has run, see duplicate-peer-name.ts; null: an original. */
+  /** The peer's seniority (see duplicate-peer-name.ts), or null for a legacy peer. */
   readonly seniorityMs: number | null;
-  /** Where the peer can be reached, in both families; empty: not told. */
+  /** The IPv4 and IPv6 endpoints that the peer advertises, if any. */
   readonly addresses: readonly Endpoint[];
-  /** Where its workloads have their IPv6 addresses, `fd00::/96`; null: they have none. */
+  /** The IPv6 range of the peer's workloads, such as `fd00::/96`, or null if it has none. */
   readonly ipv6Range: string | null;
-  /** The peer's connection id; XOR with ours gives the connection UID. */
+  /** The peer's connection ID. The connection UID is the XOR of both ends' IDs. */
   readonly connectionId: bigint;
 }
 
 export type FeatureMap = ReadonlyMap<string, string>;
 
-/** Routers only compare it. Hosts with different ranges do not reach each other over IPv6. */
+/**
+ * Feature map key for the IPv6 range. Hosts with different ranges cannot reach each other over
+ * IPv6.
+ */
 export const IPV6_RANGE_FEATURE = 'IPv6Range';
-/** Those who allocate from different ranges are in conflict. */
+/** Feature map key for the IPv4 allocation range, which must be the same on all hosts. */
 export const IPV4_RANGE_FEATURE = 'IPv4Range';
 
 const PEER_NAME_FLAVOUR = 'mac';
 const REQUIRED_KEYS = ['PeerNameFlavour', 'Name', 'NickName', 'UID', 'ConnID'] as const;
-/** All keys that protocol 1 sends and reads, except the one below. */
+/** The keys that protocol 1 exchanges, apart from PUBLIC_KEY_FEATURE. */
 const PROTOCOL_1_KEYS: readonly string[] = REQUIRED_KEYS;
 const ADDRESSES_FEATURE = 'Addresses';
 const MAX_ADDRESSES = 8;
-/** Protocol 1 with a password: the public key in hex. */
+/** Feature map key for the hex-encoded public key, used by protocol 1 with a password. */
 export const PUBLIC_KEY_FEATURE = 'PublicKey';
 
 const MAX_UINT64 = 2n ** 64n - 1n;
@@ -96,7 +105,7 @@ const FALSE_TEXTS: readonly string[] = ['0', 'f', 'F', 'FALSE', 'false', 'False'
 
 export const featureMapSchema = gob.map(gob.string, gob.string);
 
-/** Our features, keys in sorted order. */
+/** Builds the local feature map, with its keys sorted. */
 export function buildFeatures(options: FeatureOptions): FeatureMap {
   const { identity } = options;
   const features: Record<string, string> = {
@@ -116,7 +125,7 @@ export function buildFeatures(options: FeatureOptions): FeatureMap {
   return new Map(Object.entries(features).sort(([a], [b]) => (a < b ? -1 : 1)));
 }
 
-/** Removes all keys that protocol 1 neither sends nor reads. */
+/** Returns only the features that protocol 1 supports. */
 export function reduceToProtocol1(features: FeatureMap): Map<string, string> {
   return new Map([...features].filter(([key]) => PROTOCOL_1_KEYS.includes(key)));
 }
@@ -125,12 +134,17 @@ export function encodeFeatures(features: FeatureMap): Uint8Array {
   return new GobEncoder().encode(featureMapSchema, features).finish();
 }
 
-/** @throws {DecodeError} */
+/**
+ * Decodes a gob-encoded feature map.
+ * @throws {DecodeError} If the encoding is malformed.
+ */
 export function decodeFeatures(bytes: Uint8Array): FeatureMap {
   return new GobDecoder(bytes).next(featureMapSchema);
 }
 
-/** Protocol 1: one message of the stream. @returns undefined if it was a type definition. */
+/**
+ * Decodes one message of a protocol 1 gob stream. Returns undefined if it was a type definition.
+ */
 export function decodeFeaturesMessage(
   decoder: GobMessageDecoder,
   message: Uint8Array,
@@ -139,8 +153,8 @@ export function decodeFeaturesMessage(
 }
 
 /**
- * Validates in the same order as the original; the first error is reported.
- * @throws {ProtocolError} codes `feature-…`
+ * Parses and validates a feature map, checking fields in the same order as Weave Net 2.
+ * @throws {ProtocolError} For the first invalid field, with a code that starts with `feature-`.
  */
 export function parseFeatures(features: FeatureMap): ParsedFeatures {
   for (const key of REQUIRED_KEYS) {
@@ -180,7 +194,7 @@ export function parseFeatures(features: FeatureMap): ParsedFeatures {
   };
 }
 
-/** @returns an entry for the feature map. */
+/** Returns the feature map entry that advertises this host's addresses. */
 export function announceAddresses(ips: readonly Ip[], port: number): Record<string, string> {
   const texts = ips.slice(0, MAX_ADDRESSES).map((ip) => formatEndpoint({ ip, port }));
   return texts.length === 0 ? {} : { [ADDRESSES_FEATURE]: texts.join(' ') };
@@ -192,7 +206,10 @@ const parseAddresses = (text = ''): readonly Endpoint[] =>
     .map(parseEndpoint)
     .filter((endpoint) => endpoint !== null);
 
-/** @returns why the two should not be in one network, in a sentence; null: no reason. */
+/**
+ * Compares both ends' address ranges. Returns a description of the mismatch, or null if they are
+ * compatible.
+ */
 export function rangeFault(
   ours: Readonly<Record<string, string>>,
   theirs: FeatureMap,
@@ -200,12 +217,12 @@ export function rangeFault(
   for (const key of [IPV4_RANGE_FEATURE, IPV6_RANGE_FEATURE]) {
     const [own, other] = [ours[key], theirs.get(key)];
     if (own === undefined || other === undefined || own === other) continue;
-    return `addresses come from ${own} here and from ${excerpt(other)} there`;
+    return `address range mismatch: ${own} on this host, ${excerpt(other)} on the peer`;
   }
   return null;
 }
 
-/** @returns null for what is no network. */
+/** Normalises a CIDR, or returns null if the text is not a valid CIDR. */
 function parseRange(text = ''): string | null {
   try {
     return formatCidr(parseCidr(text));
@@ -223,13 +240,13 @@ function parseName(text: string): PeerName {
     throw error;
   }
   if (name !== UNKNOWN_PEER) return name;
-  // Where addresses and routes belong to nobody, this is the name of the owner.
-  throw new ProtocolError('feature-name', `the peer name ${text} means an unknown peer`);
+  // The all-zero name is reserved for addresses and routes that have no owner.
+  throw new ProtocolError('feature-name', `the peer name ${text} is reserved for unknown peers`);
 }
 
-/** Plain decimal digits; leading zeros are fine. */
+/** Parses an unsigned decimal integer. Leading zeros are allowed. */
 function parseUint(key: string, text: string, max: bigint): bigint {
-  // The length is checked first, because BigInt is slow for long texts.
+  // Limit the number of digits first, because BigInt parsing is slow for long strings.
   const digits = /^0*(\d{1,20})$/.exec(text)?.[1];
   const value = digits === undefined ? null : BigInt(digits);
   if (value === null || value > max) {

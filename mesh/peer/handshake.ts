@@ -1,9 +1,10 @@
 /**
- * The handshake of two routers, as a state machine: input in, writes and a result out.
+ * The state machine for the handshake between two routers. Both ends send a header at the same
+ * time, and the highest common protocol version is used:
  *
- *   "weave" ‖ min u8 ‖ max u8      both at once; the highest common version counts
+ *    "weave" ‖ min u8 ‖ max u8
  *
- * Then `key-exchange-ours.ts` or `legacy/key-exchange.ts` takes over.
+ * The key exchange then continues in `key-exchange-v3.ts` or `legacy/key-exchange.ts`.
  * Source: docs/reference/wire-protocol.md 3.2.
  */
 import { concatBytes, equalBytes, utf8 } from '../../core/bytes.js';
@@ -30,8 +31,8 @@ const IDENTIFIER = utf8('weave');
 const HEADER_BYTES = IDENTIFIER.length + 2;
 
 /**
- * What we offer: with a password no protocol 1, and without one nothing that an original router
- * does not have. A maximum below 3 makes us behave like an original router in every respect.
+ * Returns the protocol versions to offer. With a password, protocol 1 is excluded, and without one,
+ * protocol 3 is excluded. If `maxVersion` is below 3, the router behaves exactly like Weave Net 2.
  */
 export function versionRange(
   options: Pick<HandshakeOptions, 'doorkeeper' | 'minVersion' | 'maxVersion'>,
@@ -42,13 +43,13 @@ export function versionRange(
   return { min: minVersion === 1 ? 2 : minVersion, max: maxVersion };
 }
 
-/** Unusable after an error. */
+/** One connection's handshake. An instance cannot be used after it has thrown an error. */
 export class Handshake {
   readonly #options: HandshakeOptions;
   readonly #modules: ExchangeModules;
   readonly #range: VersionRange;
   readonly #connectionId: bigint;
-  /** BOUNDED: four writes at most. */
+  /** Pending writes. BOUNDED by the handshake, which has at most four. */
   readonly #writes: Uint8Array[] = [];
   #version: ProtocolVersion | null = null;
   #exchange: Exchange | null = null;
@@ -60,12 +61,14 @@ export class Handshake {
     this.#connectionId = random.uint64();
   }
 
-  /** null until the peer's header was read. */
+  /** The negotiated protocol version, or null until the peer's header has been read. */
   get version(): ProtocolVersion | null {
     return this.#version;
   }
 
-  /** The peer has to prove its password before we send anything encrypted. */
+  /**
+   * Whether we are waiting for the peer to prove the password before sending anything encrypted.
+   */
   get awaitsProof(): boolean {
     return this.#exchange?.awaitsProof ?? false;
   }
@@ -79,9 +82,10 @@ export class Handshake {
   }
 
   /**
-   * Takes what it can use from the input; bytes after the handshake stay there.
-   * @returns the result once the handshake is complete, else null
-   * @throws {DecodeError | ProtocolError} the session must end; call `dispose`
+   * Consumes handshake bytes from the input, leaving any later bytes in place. Returns the result
+   * once the handshake is complete, or null before then.
+   * @throws {DecodeError | ProtocolError} If the handshake fails. The caller must call `dispose`
+   *   and close the session.
    */
   handleInput(input: InputBuffer): HandshakeResult | null {
     if (this.#exchange === null) {
@@ -94,7 +98,7 @@ export class Handshake {
     return result;
   }
 
-  /** Ends the handshake and wipes its secrets, except the session key of a result. */
+  /** Ends the handshake and wipes its secrets, except for the session key in a returned result. */
   dispose(): void {
     this.#exchange?.dispose();
     this.#exchange = null;
@@ -104,7 +108,7 @@ export class Handshake {
     return concatBytes(IDENTIFIER, Uint8Array.of(this.#range.min, this.#range.max));
   }
 
-  /** @param theirs their header */
+  /** Creates the key exchange for the version negotiated from the peer's header. */
   #choose(theirs: Uint8Array): Exchange {
     const version = this.#agreeOnVersion(theirs);
     this.#version = version;
@@ -122,7 +126,10 @@ export class Handshake {
     );
   }
 
-  /** @throws {ProtocolError} `not-weave`, `version-mismatch` */
+  /**
+   * Returns the highest protocol version that both ends support.
+   * @throws {ProtocolError} With code `not-weave` or `version-mismatch`.
+   */
   #agreeOnVersion(theirs: Uint8Array): ProtocolVersion {
     if (!equalBytes(theirs.subarray(0, IDENTIFIER.length), IDENTIFIER)) {
       throw new ProtocolError('not-weave', 'remote protocol header not recognised');

@@ -6,7 +6,10 @@
 import { MAX_CONTROL_FRAME_BYTES } from '../../core/limits.js';
 
 const INITIAL_BYTES = 4096;
-/** A buffer that grew beyond this for a large frame is released with the next bytes. */
+/**
+ * A buffer that has grown beyond this size is released on a later append, once it is no longer
+ * needed.
+ */
 const KEEP_BYTES = 256 * 1024;
 
 /** Room for the largest frame, its length, and the rest of the chunk in which it ends. */
@@ -17,13 +20,13 @@ export class InputBuffer {
   #start = 0;
   #end = 0;
 
-  /** Bytes that were appended but not taken yet. */
+  /** Number of buffered bytes that have not been consumed yet. */
   get length(): number {
     return this.#end - this.#start;
   }
 
   append(chunk: Uint8Array): void {
-    // If empty, start again at the front, and release a large buffer.
+    // If the buffer is empty, rewind it, and shrink it if it has grown large.
     if (this.#start === this.#end) {
       this.#start = 0;
       this.#end = 0;
@@ -34,20 +37,27 @@ export class InputBuffer {
     this.#end += chunk.length;
   }
 
-  /** The next bytes without taking them: a view, valid until the next append or take. */
+  /**
+   * Returns up to `count` bytes without consuming them. The view is valid until the next append or
+   * take.
+   */
   peek(count: number): Uint8Array {
     return this.#bytes.subarray(this.#start, Math.min(this.#start + count, this.#end));
   }
 
-  /** Takes bytes that must be there. The result is a view, valid until the next append. */
+  /**
+   * Consumes `count` bytes, which must be available. The returned view is valid until the next
+   * append.
+   */
   take(count: number): Uint8Array {
-    if (count > this.length) throw new RangeError(`${count} bytes requested of ${this.length}`);
+    if (count > this.length)
+      throw new RangeError(`requested ${count} bytes, but only ${this.length} are buffered`);
     const taken = this.#bytes.subarray(this.#start, this.#start + count);
     this.#start += count;
     return taken;
   }
 
-  /** Drops all bytes; the buffer stays usable. */
+  /** Discards all buffered bytes. The buffer remains usable. */
   clear(): void {
     this.#bytes = new Uint8Array(0);
     this.#start = 0;
@@ -58,12 +68,13 @@ export class InputBuffer {
     const held = this.peek(this.length);
     const needed = held.length + count;
     const oversized = this.#bytes.length > KEEP_BYTES && needed * 2 <= KEEP_BYTES;
-    // Moving the bytes to the front is worth it only if it frees half of the buffer; otherwise
-    // small appends to an almost full buffer would move them again and again.
+    // Only compact in place if that leaves half of the buffer free. Otherwise small appends to a
+    // nearly full buffer would copy it repeatedly.
     if (!oversized && needed * 2 <= this.#bytes.length) {
       this.#bytes.copyWithin(0, this.#start, this.#end);
     } else {
-      // Double the size, but not beyond the largest frame: many connections may receive one.
+      // Double the size, but cap it at the largest frame to limit memory use across many
+      // connections.
       const wanted = Math.max(Math.min(needed * 2, LARGEST_BYTES), needed, INITIAL_BYTES);
       const bytes = new Uint8Array(wanted);
       bytes.set(held);

@@ -1,7 +1,8 @@
 /**
- * Heartbeats and read deadlines of one session. A heartbeat is sent every 30 s, regardless of other
- * messages. The peer counts as dead if no complete message arrives for 60 s. Unlike the original,
- * we allow a large message on a slow link to take longer as long as bytes keep arriving.
+ * Tracks the heartbeats and read deadlines of one session. A heartbeat is sent every 30 s,
+ * regardless of other traffic. The peer is considered dead if no complete message arrives for 60 s.
+ * Unlike Weave Net 2, a large message on a slow link may take longer as long as bytes keep
+ * arriving.
  * Source: docs/reference/wire-protocol.md 3.2, 3.9, 14 C19.
  */
 import { earliest, type Timeout } from '../../core/clock.js';
@@ -10,22 +11,22 @@ const HEADER_TIMEOUT_MS = 10_000;
 /** Deadline for the rest of the handshake, and later for each message. */
 const READ_TIMEOUT_MS = 60_000;
 const HEARTBEAT_INTERVAL_MS = 30_000;
-/** No message may take longer than this, even if bytes keep arriving. */
+/** Maximum time to receive one message, even if bytes keep arriving. */
 const SLOW_MESSAGE_TIMEOUT_MS = 600_000;
 
 export class Keepalive {
   #readDeadlineMs = Number.POSITIVE_INFINITY;
   #heartbeatAtMs = Number.POSITIVE_INFINITY;
-  /** When the previous message was complete. */
+  /** When the last complete message was received. */
   #messageSinceMs = 0;
   #running = false;
 
-  /** The handshake started: the protocol header must arrive within 10 s. */
+  /** Starts the 10 s deadline for the peer's protocol header. */
   handleStarted(nowMs: number): void {
     this.#readDeadlineMs = nowMs + HEADER_TIMEOUT_MS;
   }
 
-  /** The header arrived. One deadline applies to everything until admission. */
+  /** Starts a single deadline that covers everything from the protocol header to admission. */
   handleHeader(nowMs: number): void {
     this.#readDeadlineMs = nowMs + READ_TIMEOUT_MS;
   }
@@ -36,13 +37,13 @@ export class Keepalive {
     this.handleMessage(nowMs);
   }
 
-  /** A complete message arrived. */
+  /** Resets the read deadline after a complete message. */
   handleMessage(nowMs: number): void {
     this.#messageSinceMs = nowMs;
     this.#readDeadlineMs = nowMs + READ_TIMEOUT_MS;
   }
 
-  /** Some bytes arrived. */
+  /** Extends the read deadline when part of a message arrives. */
   handleProgress(nowMs: number): void {
     if (!this.#running) return;
     const latestMs = this.#messageSinceMs + SLOW_MESSAGE_TIMEOUT_MS;
@@ -53,7 +54,7 @@ export class Keepalive {
     return nowMs >= this.#readDeadlineMs;
   }
 
-  /** @returns true if a heartbeat must be sent now; the next one is 30 s away then. */
+  /** Returns true if a heartbeat is due, and schedules the next one. */
   takeHeartbeat(nowMs: number): boolean {
     if (nowMs < this.#heartbeatAtMs) return false;
     // If the process was suspended for a long time, one heartbeat is enough.

@@ -1,21 +1,24 @@
 /**
- * Protocol 3: both ends prove that they know the door of the network, and then who they are.
+ * The protocol 3 key exchange. Both ends prove knowledge of the network's pre-shared key (PSK) and
+ * authenticate with their host keys.
  *
- *   caller                                    called router
+ *    initiator                                 responder
  *   greeting 32               ──────><──────  greeting 32
  *   hello                     ──────>
  *                             <──────         introduction
  *   introduction              ──────>
  *
- * The last three are the messages of a Noise handshake (core/crypto/noise.ts), each with its length
- * u16be in front. Its psk comes from the door, and its prologue is all that was sent before: who
- * changes a version in between ends the handshake.
+ * The last three messages form a Noise handshake (core/crypto/noise.ts), each with a u16be length
+ * prefix. The Noise PSK is derived from the network's PSK. The prologue covers everything sent
+ * earlier, so tampering with the version headers makes the handshake fail.
  *
- * Whoever recorded a handshake could try doors that come from people's passwords. Then the
- * greetings are shares of CPace, and the psk comes from what it gives. Otherwise they are random.
+ * A PSK derived from a user-chosen password would be open to offline guessing. In that case the
+ * greetings are CPace shares, and the Noise PSK is derived from the CPace result. Otherwise the
+ * greetings are random.
  *
- * A hello says what the caller wants. An introduction is: key for signatures 32 ‖ feature map. A
- * caller that doesn't know the door gets a zero length instead of one.
+ * The hello says whether the initiator wants a session or is only probing. An introduction is:
+ * signing key 32 ‖ feature map. An initiator with the wrong PSK receives a zero length instead of
+ * an introduction.
  *
  * Source: docs/protocol.md 4.4.
  */
@@ -42,16 +45,15 @@ const CHANNEL = utf8('weave-net 3');
 const NOTHING = new Uint8Array(0);
 const GREETING_BYTES = 32;
 const LENGTH_BYTES = 2;
-const WRONG_DOOR = new Uint8Array(LENGTH_BYTES);
-const WISH = { session: 0, trial: 1 } as const;
+const WRONG_PSK_REPLY = new Uint8Array(LENGTH_BYTES);
+const REQUEST_TYPE = { session: 0, trial: 1 } as const;
 
-/** Of each door that can be guessed. */
+/** Cached CPace generators for password-derived PSKs. */
 const generators = new WeakMap<Doorkeeper, Uint8Array>();
 
 /**
- * Computes what all handshakes of a network need. To be called before the first peer connects, who
- * could otherwise measure how long it takes.
- * @returns null if nobody can guess the door
+ * Computes and caches the CPace generator. Call this before the first peer connects, to avoid a
+ * timing side channel. Returns null if the PSK is random and CPace is not needed.
  */
 export function prepareHandshakes(doorkeeper: Doorkeeper): Uint8Array | null {
   if (!isGuessable(doorkeeper.door)) return null;
@@ -63,26 +65,30 @@ export function prepareHandshakes(doorkeeper: Doorkeeper): Uint8Array | null {
   return generator;
 }
 
-type OurOptions = HandshakeOptions & {
+type V3ExchangeOptions = HandshakeOptions & {
   readonly doorkeeper: Doorkeeper;
   readonly connectionId: bigint;
 };
 
 export class OurExchange implements Exchange {
   readonly awaitsProof = false;
-  readonly #options: OurOptions;
+  readonly #options: V3ExchangeOptions;
   readonly #modules: ExchangeModules;
   readonly #headers: { readonly own: Uint8Array; readonly theirs: Uint8Array };
   readonly #greeting: Uint8Array;
-  /** null: nobody can guess the door. */
+  /** The CPace state, or null if the PSK is random. */
   readonly #cpace: Cpace | null;
-  /** null until their greeting is here. */
+  /** The Noise handshake, or null until the peer's greeting has arrived. */
   #noise: NoiseHandshake | null = null;
   #awaitsHello: boolean;
 
-  /** @param headers what each end has offered */
+  /**
+   * Creates the exchange.
+   * @param headers The protocol headers that each end sent, which become part of the Noise
+   *   prologue.
+   */
   constructor(
-    options: OurOptions,
+    options: V3ExchangeOptions,
     headers: { readonly own: Uint8Array; readonly theirs: Uint8Array },
     modules: ExchangeModules,
   ) {
@@ -110,7 +116,7 @@ export class OurExchange implements Exchange {
       const hello = this.#takeMessage(input, HELLO_BYTES + 1);
       if (hello === null) return null;
       this.#awaitsHello = false;
-      this.#answer(this.#noise, hello);
+      this.#respond(this.#noise, hello);
     }
     const introduction = this.#takeMessage(input);
     return introduction && this.#finish(this.#noise, introduction);
@@ -128,26 +134,31 @@ export class OurExchange implements Exchange {
     const secret = this.#cpace?.finish(greeting, NOTHING) ?? doorkeeper.door;
     const noise = new NoiseHandshake(MEET, {
       initiator: outbound,
-      // The caller's bytes first.
+      // Both ends put the initiator's bytes first.
       prologue: concatBytes(...(outbound ? sent : [...sent.slice(2), ...sent.slice(0, 2)])),
       own: doorkeeper.hostKey.agreement,
       psks: [deriveKey(secret, KeyPurpose.door)],
       random: this.#modules.random,
     });
-    if (outbound) this.#write(noise, Uint8Array.of(isTrial ? WISH.trial : WISH.session));
+    if (outbound)
+      this.#write(noise, Uint8Array.of(isTrial ? REQUEST_TYPE.trial : REQUEST_TYPE.session));
     return noise;
   }
 
-  /** @throws {ProtocolError} `wrong-password`, `trial` */
-  #answer(noise: NoiseHandshake, hello: Uint8Array): void {
-    const wish = openHello(noise, hello);
-    if (wish === null) {
-      this.#modules.write(WRONG_DOOR);
+  /**
+   * Replies to the initiator's hello.
+   * @throws {ProtocolError} With code `wrong-password`, or `trial` if the connection was only a
+   *   probe.
+   */
+  #respond(noise: NoiseHandshake, hello: Uint8Array): void {
+    const requestType = openHello(noise, hello);
+    if (requestType === null) {
+      this.#modules.write(WRONG_PSK_REPLY);
       throw wrongPassword();
     }
-    this.#write(noise, this.#describeUs());
-    if (wish === WISH.trial) {
-      const text = 'test call: the caller only checked whether it would be accepted';
+    this.#write(noise, this.#encodeIntroduction());
+    if (requestType === REQUEST_TYPE.trial) {
+      const text = 'probe connection: the client only checked whether it would be accepted';
       throw new ProtocolError('trial', text);
     }
   }
@@ -158,7 +169,7 @@ export class OurExchange implements Exchange {
     const hostKey = concatBytes(reader.bytes(SIGNING_KEY_BYTES), noise.theirKey);
     const features = decodeFeatures(reader.rest());
     const { connectionId, ...parsed } = parseFeatures(features);
-    if (!noise.isOver) this.#write(noise, this.#describeUs());
+    if (!noise.isOver) this.#write(noise, this.#encodeIntroduction());
     return {
       introduction: {
         ...parsed,
@@ -173,7 +184,7 @@ export class OurExchange implements Exchange {
     };
   }
 
-  #describeUs(): Uint8Array {
+  #encodeIntroduction(): Uint8Array {
     const features = encodeFeatures(ownFeatures(this.#options, this.#options.connectionId));
     const { publicKey } = this.#options.doorkeeper.hostKey;
     return concatBytes(publicKey.subarray(0, SIGNING_KEY_BYTES), features);
@@ -185,21 +196,22 @@ export class OurExchange implements Exchange {
   }
 
   /**
-   * @param expectedBytes null: any number
-   * @returns null if more input is needed. @throws {ProtocolError} `wrong-password`
+   * Consumes one length-prefixed message, or returns null if more input is needed.
+   * @param expectedBytes The required message length, or null to accept any length.
+   * @throws {ProtocolError} With code `wrong-password` if the length is wrong.
    */
   #takeMessage(input: InputBuffer, expectedBytes: number | null = null): Uint8Array | null {
     const [high, low] = input.peek(LENGTH_BYTES);
     if (high === undefined || low === undefined) return null;
     const length = high * 256 + low;
-    // Strangers don't make us wait for more.
+    // Reject a wrong length immediately, instead of buffering data from an unauthenticated client.
     if (expectedBytes !== null && length !== expectedBytes) throw wrongPassword();
     if (input.length < LENGTH_BYTES + length) return null;
     return input.take(LENGTH_BYTES + length).slice(LENGTH_BYTES);
   }
 }
 
-/** @returns what the caller wants; null: it doesn't know the door. */
+/** Decrypts the hello and returns the request type, or null if the initiator has the wrong PSK. */
 function openHello(noise: NoiseHandshake, hello: Uint8Array): number | null {
   try {
     return noise.read(hello)[0] ?? null;

@@ -1,6 +1,6 @@
 /**
- * What a handshake needs and what it yields. After the protocol header, one of two exchanges takes
- * over: `key-exchange-ours.ts` (protocol 3) or `legacy/key-exchange.ts` (protocols 1 and 2).
+ * Types and helpers shared by the two key exchanges that can follow the protocol header:
+ * `key-exchange-v3.ts` (protocol 3) and `legacy/key-exchange.ts` (protocols 1 and 2).
  */
 import { ProtocolError } from '../../core/errors.js';
 import type { Random } from '../../core/random.js';
@@ -18,49 +18,56 @@ export type ProtocolVersion = 1 | 2 | 3;
 
 export interface HandshakeOptions extends Omit<FeatureOptions, 'connectionId' | 'digests'> {
   readonly outbound: boolean;
-  /** null: the network has no password. */
+  /** The handshake credentials, or null if the network has no password. */
   readonly doorkeeper: Doorkeeper | null;
   readonly minVersion: ProtocolVersion;
   readonly maxVersion: ProtocolVersion;
-  /** Further features, as they are when they are sent. The other end has begun its session then. */
+  /**
+   * Returns additional features that are evaluated at send time, after the peer has started its
+   * session.
+   */
   readonly latestFeatures?: () => Readonly<Record<string, string>>;
-  /** Only finds out whether a session would begin. */
+  /** Whether this is only a probe that checks if a session would be accepted. */
   readonly isTrial?: boolean;
 }
 
-/** The peer's description of itself, and what both ends agreed on. */
+/** The peer's identity and features, and the parameters negotiated in the handshake. */
 export interface Introduction extends Omit<ParsedFeatures, 'connectionId'> {
-  /** As received, including keys that we do not know. */
+  /** The feature map as received, including unknown keys. */
   readonly features: FeatureMap;
   readonly version: ProtocolVersion;
-  /** The same number on both ends. */
+  /** The connection UID, which is the same at both ends. */
   readonly connectionUid: bigint;
-  /** 32 bytes if both ends have the password. Secret. */
+  /** The secret 32-byte session key, or null if there is no password. */
   readonly sessionKey: Uint8Array | null;
-  /** The peer has proved that it has this key, 64 bytes; null: an original. */
+  /** The peer's authenticated 64-byte public host key, or null with protocols 1 and 2. */
   readonly hostKey: Uint8Array | null;
-  /** Hash of the handshake, which no other session has. Not secret. null: an original. */
+  /**
+   * The handshake hash, which is unique to this session but not secret. It is null with protocols 1
+   * and 2.
+   */
   readonly binding: Uint8Array | null;
 }
 
 export interface HandshakeResult {
   readonly introduction: Introduction;
-  /** For all later messages. */
+  /** The codec for all messages after the handshake. */
   readonly codec: MessageCodec;
 }
 
-/** Unusable after an error. */
+/** A key exchange in progress. An instance cannot be used after it has thrown an error. */
 export interface Exchange {
-  /** The peer has to prove its password before we send anything encrypted. */
+  /**
+   * Whether we are waiting for the peer to prove the password before sending anything encrypted.
+   */
   readonly awaitsProof: boolean;
   start(): void;
   /**
-   * Takes what it can use from the input.
-   * @returns the result, or null if more input is needed
-   * @throws {DecodeError | ProtocolError} the session must end
+   * Consumes handshake bytes from the input. Returns the result, or null if more input is needed.
+   * @throws {DecodeError | ProtocolError} If the exchange fails. The session must then be closed.
    */
   handleInput(input: InputBuffer): HandshakeResult | null;
-  /** Wipes its secrets, except the session key of a result. */
+  /** Wipes the exchange's secrets, except for the session key in a returned result. */
   dispose(): void;
 }
 
@@ -72,11 +79,15 @@ export interface ExchangeModules {
 export const FLAG_PLAIN = 0;
 export const FLAG_ENCRYPTED = 1;
 /**
- * Limits the memory that an unauthenticated peer can use; real feature maps take some 300 bytes.
+ * Maximum feature map size, which limits the memory that an unauthenticated peer can use. Real maps
+ * are about 300 bytes.
  */
 export const MAX_FEATURES_BYTES = 64 * 1024;
 
-/** @throws {ProtocolError} `password-only-ours`, `password-only-theirs` */
+/**
+ * Checks that either both ends or neither end has a password.
+ * @throws {ProtocolError} With code `password-only-ours` or `password-only-theirs`.
+ */
 export function checkBothEncrypt(weEncrypt: boolean, theyEncrypt: boolean): void {
   if (weEncrypt && !theyEncrypt) {
     throw new ProtocolError(
@@ -92,10 +103,13 @@ export function checkBothEncrypt(weEncrypt: boolean, theyEncrypt: boolean): void
   }
 }
 
-/** @throws {ProtocolError} `encryption-flag` */
+/**
+ * Parses the peer's encryption flag.
+ * @throws {ProtocolError} With code `encryption-flag` if the value is invalid.
+ */
 export function parseFlag(flag: number | undefined): boolean {
   if (flag === FLAG_PLAIN || flag === FLAG_ENCRYPTED) return flag === FLAG_ENCRYPTED;
-  throw new ProtocolError('encryption-flag', `remote sent the encryption flag ${flag}`);
+  throw new ProtocolError('encryption-flag', `peer sent an invalid encryption flag: ${flag}`);
 }
 
 export function ownFeatures(options: HandshakeOptions, connectionId: bigint): FeatureMap {

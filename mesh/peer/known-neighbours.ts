@@ -1,45 +1,48 @@
 /**
- * Neighbours of now and of earlier, and where each can be called. Without them, hosts that lost all
- * connections would wait for others to call. They are remembered across restarts.
+ * Remembers current and former neighbours and their addresses, also across restarts. This lets a
+ * host that has lost all its connections redial its neighbours.
  */
 import { ipOf } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Standing } from '../book/standing.js';
 
-/** Beyond it the oldest is forgotten. */
+/** Maximum number of neighbours remembered. The oldest is evicted first. */
 const MAX_NEIGHBOURS = 256;
-/** A neighbour that has been absent for this long, while others were there, is forgotten. */
+/**
+ * How long a neighbour may be absent, while this host has other connections, before it is
+ * forgotten.
+ */
 export const FORGET_AFTER_MS = 24 * 3600_000;
 
-/** A neighbour, and where it can be called. */
+/** A neighbour and the address at which it can be dialled. */
 export interface KnownPeer {
   readonly name: PeerName;
-  /** `ip:port` */
+  /** The neighbour's listening address as `ip:port`. */
   readonly address: string;
 }
 
 interface Neighbour {
   readonly address: string;
-  /** Where it can be called as well, as it has said itself. */
+  /** Alternative addresses that the neighbour has advertised. */
   readonly others: readonly string[];
   readonly nickname: string;
-  /** No other peer tells of it. */
+  /** Whether the neighbour is missing from the topology. */
   isAbsent: boolean;
-  /** Since when, while others were there; null: not yet. */
+  /** When the neighbour went missing, or null if it is present or this host has no connections. */
   absentSinceMs: number | null;
 }
 
 export class KnownNeighbours {
-  /** Oldest first. BOUNDED by MAX_NEIGHBOURS. */
+  /** Neighbours by name, oldest first. BOUNDED by MAX_NEIGHBOURS. */
   readonly #all = new Map<PeerName, Neighbour>();
-  /** When `review` will forget one, as of its last call; Infinity: none. */
+  /** When the next absent neighbour expires, as of the last `review`, or Infinity if none will. */
   #forgetAtMs = Number.POSITIVE_INFINITY;
 
   get forgetAtMs(): number {
     return this.#forgetAtMs;
   }
 
-  /** Of the last run. */
+  /** Restores the neighbours from the previous run. */
   remember(peers: readonly KnownPeer[]): void {
     for (const { name, address } of peers.slice(-MAX_NEIGHBOURS)) {
       const unknown = { others: [], nickname: '', isAbsent: true, absentSinceMs: null };
@@ -56,7 +59,7 @@ export class KnownNeighbours {
     return null;
   }
 
-  /** As it was called when it was a neighbour; empty: not known. */
+  /** Returns the neighbour's last known nickname, or an empty string if unknown. */
   nicknameOf(name: PeerName): string {
     return this.#all.get(name)?.nickname ?? '';
   }
@@ -69,21 +72,23 @@ export class KnownNeighbours {
     return [...this.#all.values()].filter(({ isAbsent }) => isAbsent).map(({ address }) => address);
   }
 
-  /** All at which it can be called, the best first; none: not known. */
+  /** Returns all known addresses of a neighbour, in order of preference. */
   addressesOf(name: PeerName): readonly string[] {
     const known = this.#all.get(name);
     return known === undefined ? [] : [known.address, ...known.others];
   }
 
-  /** There is a link with it. */
+  /** Records a currently connected neighbour. */
   note(name: PeerName, address: string, others: readonly string[], nickname: string): void {
     this.#all.delete(name);
     this.#all.set(name, { address, others, nickname, isAbsent: false, absentSinceMs: null });
   }
 
   /**
-   * @param present peers in the topology. @param isAlone we have no connection
-   * @returns those that have left the network, which are forgotten
+   * Updates which neighbours are absent, and forgets those that have expired or left the network.
+   * Returns the neighbours that have left.
+   * @param present The peers in the topology.
+   * @param isAlone Whether this host has no connections.
    */
   review(
     present: ReadonlySet<PeerName>,
@@ -94,7 +99,7 @@ export class KnownNeighbours {
     const left: KnownPeer[] = [];
     this.#forgetAtMs = Number.POSITIVE_INFINITY;
     for (const [name, known] of this.#all) {
-      // Alone, we cannot tell who has gone for good.
+      // An isolated host cannot tell which peers are really gone, so it does not expire any.
       known.isAbsent = !present.has(name);
       if (!known.isAbsent || isAlone) known.absentSinceMs = null;
       else known.absentSinceMs ??= nowMs;
@@ -110,7 +115,7 @@ export class KnownNeighbours {
     return left;
   }
 
-  /** @returns the absent ones among those at these addresses. */
+  /** Forgets the neighbours at these addresses, and returns those that were absent. */
   forgetAt(ips: readonly string[]): PeerName[] {
     const absent: PeerName[] = [];
     for (const [name, { address, isAbsent }] of this.#all) {

@@ -1,32 +1,36 @@
 /**
- * Reasons for the end of a session, with the texts that users search for. The protocol does not
- * transmit reasons, so a text may add the probable cause.
- * Source of the original's texts: docs/reference/http-api.md 7, docs/reference/wire-protocol.md 3.
+ * The reasons for closing a session, with the messages that users search for. The protocol does not
+ * transmit a reason, so some messages suggest the likely cause.
+ * Source of the Weave Net 2 messages: docs/reference/http-api.md 7, docs/reference/wire-protocol.md
+ * 3.
  */
 import { errorCode, errorText } from '../../core/errors.js';
 
 export interface LeaveReason {
-  /** Stable, kebab-case: for counters and logs. */
+  /** A stable kebab-case code for counters and logs. */
   readonly code: string;
-  /** For people; status pages show it. */
+  /** A human-readable message, shown in status output. */
   readonly text: string;
-  /** We closed the session, not the peer or the network. */
+  /** Whether this router closed the session, rather than the peer or the network. */
   readonly byUs: boolean;
 }
 
-/** We called ourselves, at an address of our own or through an attacker on the path. */
+/**
+ * Close code for a connection to this router itself, through a local address or reflected by an
+ * attacker.
+ */
 export const CONNECTED_TO_SELF = 'connected-to-self';
 
-/** We refuse it, and call the peer over IPv4. */
+/** Close code for a legacy peer reached over IPv6. The dialer falls back to IPv4. */
 export const ORIGINAL_OVER_IPV6 = 'original-over-ipv6';
 
-/** Both ends as `ip:port`, for the texts of socket errors. */
+/** The local and remote `ip:port` of a connection, for socket error messages. */
 export interface Endpoints {
   readonly localAddr: string;
   readonly remoteAddr: string;
 }
 
-/** We close the session. */
+/** Creates the reason for a session that this router closes. */
 export function leaveLater(code: string, text: string): LeaveReason {
   return { code, text, byUs: true };
 }
@@ -35,7 +39,7 @@ export function leaveForError(error: unknown): LeaveReason {
   return leaveLater(errorCode(error), errorText(error));
 }
 
-/** The expected input when a deadline passed. */
+/** The input that a session was waiting for when it timed out. */
 export type AwaitedInput =
   | 'protocol header'
   | 'handshake'
@@ -43,7 +47,10 @@ export type AwaitedInput =
   | 'admission'
   | 'message';
 
-/** Two routers with the newer handshake never use the old one, where each waits for the other. */
+/**
+ * Hint for a password proof timeout, which occurs if an attacker downgrades two v3 peers to
+ * protocol 2.
+ */
 const PROOF_HINT =
   '; unless the peer runs Weave Net 2, the handshake may have been altered in transit';
 
@@ -63,7 +70,7 @@ const SOCKET_ERROR_TEXTS: Readonly<Record<string, string>> = {
   ENETUNREACH: 'read: network is unreachable',
 };
 
-/** The phase of the session when the socket was closed. It hints at the probable cause. */
+/** The phase that a session was in when its socket closed, which suggests the likely cause. */
 export type SessionPhase = 'header' | 'introducing' | 'unanswered' | 'running';
 
 const HINTS: Readonly<Record<SessionPhase, string>> = {
@@ -74,8 +81,8 @@ const HINTS: Readonly<Record<SessionPhase, string>> = {
 };
 
 /**
- * The peer or the network closed the connection.
- * @param error null after a clean close
+ * Creates the reason for a connection that the peer or the network closed.
+ * @param error The socket error, or null after a clean close.
  */
 export function socketClosed(
   ends: Endpoints,

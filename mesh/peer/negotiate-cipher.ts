@@ -1,52 +1,54 @@
 /**
- * Negotiates the cipher for the datagrams of a connection. Each router announces the ciphers that
- * it accepts in a feature of our own. Routers without it, including the original, use NaCl. Both
- * ends choose the best cipher that both accept by the same ranking, and so agree without another
- * message.
+ * Negotiates a connection's data plane cipher. Each router announces the ciphers that it accepts in
+ * the `Ciphers` feature. Routers that omit the feature, including Weave Net 2, use NaCl. Both ends
+ * rank ciphers identically, so they agree without another message.
  *
- * With protocols 2 and 3 the feature is encrypted, so an attacker between the routers cannot remove
- * a cipher. Protocol 1 sends features in plaintext and omits ours, so it always uses NaCl.
+ * Protocols 2 and 3 encrypt the feature map, which prevents cipher downgrade attacks. Protocol 1
+ * sends features in plaintext and omits this one, so it always uses NaCl.
  */
 import { excerpt } from '../../core/text.js';
 import type { DataCipher } from '../overlay.js';
 
 export type Cipher = Exclude<DataCipher, 'none'>;
 
-/** All supported ciphers, best first. */
+/** All supported ciphers, in order of preference. */
 export const CIPHERS: readonly Cipher[] = ['aegis-256', 'aes-256-gcm', 'nacl'];
-/** Key in the feature map; the value is a list of names separated by spaces, best first. */
+/** Feature map key whose value is a space-separated list of ciphers in order of preference. */
 export const CIPHERS_FEATURE = 'Ciphers';
 
-const OF_THE_ORIGINAL: readonly string[] = ['nacl'];
+const LEGACY_CIPHERS: readonly string[] = ['nacl'];
 
-/** @returns null if there is nothing to announce. */
+/**
+ * Returns the value of the `Ciphers` feature, or null if only NaCl is supported and the feature is
+ * omitted.
+ */
 export function announceCiphers(ciphers: readonly Cipher[]): string | null {
   const text = ciphers.join(' ');
-  return text === OF_THE_ORIGINAL.join(' ') ? null : text;
+  return text === LEGACY_CIPHERS.join(' ') ? null : text;
 }
 
-/** @returns null if the peer announces nothing. Includes names that we do not know. */
+/** Parses the `Ciphers` feature, keeping unknown names. Returns null if the feature is missing. */
 export function parseCiphers(feature: string | undefined): readonly string[] | null {
   return feature?.split(' ').filter((name) => name !== '') ?? null;
 }
 
 /**
- * The best cipher that both ends accept, or null.
- * @param theirs null for a peer that announces nothing.
+ * Returns the best cipher that both ends accept, or null if there is none.
+ * @param theirs The peer's ciphers, or null if it announced none.
  */
 export function commonCipher(
   ours: readonly Cipher[],
   theirs: readonly string[] | null,
 ): Cipher | null {
-  const accepted = theirs ?? OF_THE_ORIGINAL;
+  const accepted = theirs ?? LEGACY_CIPHERS;
   return CIPHERS.find((name) => ours.includes(name) && accepted.includes(name)) ?? null;
 }
 
-/** The error message if there is no common cipher. */
+/** Returns the error message for peers that have no cipher in common. */
 export function noCommonCipherText(
   ours: readonly Cipher[],
   theirs: readonly string[] | null,
 ): string {
-  const accepted = excerpt((theirs ?? OF_THE_ORIGINAL).join(' ')) || 'none';
+  const accepted = excerpt((theirs ?? LEGACY_CIPHERS).join(' ')) || 'none';
   return `no cipher in common with peer (theirs: ${accepted}; ours: ${ours.join(' ')})`;
 }

@@ -1,37 +1,41 @@
 /**
- * A caller says which connections it has. A peer that has lost its connection with us, e.g. with
- * its address or in a crash, is not taken for one that calls twice: the new connection replaces the
- * old one at once, instead of after seconds of silence.
+ * Lets the initiator list its open connections in the handshake. The responder can then tell a
+ * reconnect, after a crash or an address change, from a duplicate connection. It replaces the dead
+ * connection immediately instead of waiting for a timeout.
  */
-/** Key in the feature map: the ends of connection UIDs, separated by spaces. */
+/**
+ * Feature map key whose value is a space-separated list of the low 32 bits of each connection UID.
+ */
 export const CONNECTIONS_FEATURE = 'Connections';
-/** Routers with more say nothing, as original ones. */
+/**
+ * Maximum number of connections listed. A router with more omits the feature, like a legacy peer.
+ */
 const MAX_ANNOUNCED = 256;
 
-const endOf = (connectionUid: bigint): string => BigInt.asUintN(32, connectionUid).toString(16);
+const shortUid = (connectionUid: bigint): string => BigInt.asUintN(32, connectionUid).toString(16);
 
-/** @param connectionUids of all admitted connections. @returns entries for the feature map. */
+/** Returns the feature map entry that lists the given connection UIDs. */
 export function announceConnections(connectionUids: readonly bigint[]): Record<string, string> {
   if (connectionUids.length > MAX_ANNOUNCED) return {};
-  return { [CONNECTIONS_FEATURE]: connectionUids.map(endOf).join(' ') };
+  return { [CONNECTIONS_FEATURE]: connectionUids.map(shortUid).join(' ') };
 }
 
-/** @returns null if the caller says nothing. */
+/** Parses the `Connections` feature. Returns null if the feature is missing. */
 export const parseConnections = (feature: string | undefined): ReadonlySet<string> | null =>
   feature === undefined ? null : new Set(feature.split(' '));
 
 /**
- * @param existing our connection with the caller; `establishedMs` null: never.
- * @param calledMs when we answered the call. The caller wrote its list after that, and so after it
- *   had admitted whatever carried data by then.
- * @returns whether it no longer exists at the caller.
+ * Returns true if the initiator no longer has our existing connection to it.
+ * @param existing The existing connection. Its `establishedMs` is null if it never carried data.
+ * @param acceptedMs When the new connection was accepted. The initiator built its list after this
+ *   time, so the list includes every live connection that was established earlier.
  */
 export function isLostByCaller(
   existing: { readonly connectionUid: bigint; readonly establishedMs: number | null },
   connections: ReadonlySet<string> | null,
-  calledMs: number,
+  acceptedMs: number,
 ): boolean {
   const { connectionUid, establishedMs } = existing;
   if (connections === null || establishedMs === null) return false;
-  return establishedMs < calledMs && !connections.has(endOf(connectionUid));
+  return establishedMs < acceptedMs && !connections.has(shortUid(connectionUid));
 }

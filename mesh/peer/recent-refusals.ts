@@ -1,21 +1,21 @@
 /**
- * Remembers refused inbound connections for some minutes, so that a wrong password is also visible
- * in the status of the called router. Failed outbound attempts are shown with the dialer's targets.
+ * Remembers refused inbound connections for a few minutes, so that errors such as a wrong password
+ * also appear in the responder's status. The dialer reports failed outbound attempts.
  */
 
-/** Addresses remembered; the oldest is forgotten first. */
+/** Maximum number of source addresses remembered. The oldest is evicted first. */
 export const MAX_REFUSALS = 64;
 export const REFUSAL_MEMORY_MS = 5 * 60_000;
 
 export interface Refusal {
-  /** `ip:port` of the last attempt. */
+  /** The source `ip:port` of the most recent attempt. */
   readonly address: string;
   readonly code: string;
   readonly text: string;
 }
 
 export class RecentRefusals {
-  /** By `callerOf` the address. Oldest first. BOUNDED by MAX_REFUSALS. */
+  /** Refusals by source address or IPv6 /64 prefix, oldest first. BOUNDED by MAX_REFUSALS. */
   readonly #byCaller = new Map<string, Refusal & { readonly atMs: number }>();
 
   note(caller: string, refusal: Refusal, nowMs: number): void {
@@ -25,12 +25,12 @@ export class RecentRefusals {
       this.#byCaller.delete(this.#byCaller.keys().next().value as string);
   }
 
-  /** A connection from there was admitted: the problem is solved. */
+  /** Clears the refusal recorded for this source after a successful connection. */
   forget(caller: string): void {
     this.#byCaller.delete(caller);
   }
 
-  /** Oldest first. */
+  /** Returns the unexpired refusals, oldest first. */
   list(nowMs: number): Refusal[] {
     for (const [caller, { atMs }] of this.#byCaller) {
       if (nowMs - atMs > REFUSAL_MEMORY_MS) this.#byCaller.delete(caller);

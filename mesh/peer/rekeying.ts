@@ -1,15 +1,17 @@
 /**
- * New keys within a running session: a copy of a router's memory opens only a few minutes of it.
- * They come from another Noise handshake, now between hosts that know each other's keys:
+ * Rekeys a running session, so that a snapshot of a router's memory only exposes a few minutes of
+ * traffic. New keys come from another Noise handshake, using the host keys that both ends already
+ * know:
  *
- *   caller                                                  called router
- *   0 ‖ n u32be ‖ message 1             ─────────────>      its overlays open with the new key
- *   its overlays, too                   <─────────────      1 ‖ n ‖ message 2
- *   2 ‖ n                               ─────────────>      its overlays seal with it
- *   its overlays seal with it
+ *    initiator                                               responder
+ *    0 ‖ n u32be ‖ message 1             ─────────────>      overlays can decrypt with the new key
+ *    overlays can decrypt with it        <─────────────      1 ‖ n ‖ message 2
+ *    2 ‖ n                               ─────────────>      overlays encrypt with it
+ *    overlays encrypt with it
  *
- * The prologue has the hash of the handshake before. Control messages change keys in each direction
- * right behind its last message above. So neither a message nor a datagram arrives before its key.
+ * The prologue includes the previous handshake's hash. In each direction, control messages switch
+ * keys immediately after the last message shown above. No message or datagram therefore arrives
+ * before its key.
  */
 import { ByteWriter, concatBytes, utf8 } from '../../core/bytes.js';
 import type { Timeout } from '../../core/clock.js';
@@ -18,11 +20,11 @@ import { ProtocolError } from '../../core/errors.js';
 import type { SessionSeals } from './framing.js';
 
 /**
- * Also if nothing is sent: an exchange takes less than the heartbeats of those minutes, and the
- * next message may be a new password.
+ * Interval between rekeys. Idle sessions rekey too, because it is cheap and the next message could
+ * carry a new password.
  */
 export const FRESH_KEYS_INTERVAL_MS = 3 * 60_000;
-/** A caller that asks more often only wants to keep us busy. */
+/** Minimum interval between rekey requests, which stops a peer from wasting CPU time. */
 const MIN_INTERVAL_MS = 60_000;
 
 const Step = { ask: 0, answer: 1, confirm: 2 } as const;
@@ -30,22 +32,22 @@ const NOTHING: Uint8Array = new Uint8Array(0);
 
 export type KeyAction =
   /**
-   * The other end will seal datagrams with this key soon: call `handleReady` when they can be
-   * opened. Secret; valid until the next input, to be copied.
+   * The peer will soon encrypt datagrams with this key. Call `handleReady` once they can be
+   * decrypted. The key is secret and only valid until the next input, so it must be copied.
    */
   | { readonly type: 'renew-key'; readonly epoch: number; readonly key: Uint8Array }
-  /** The other end can open datagrams that are sealed with the key above. */
+  /** The peer can now decrypt with the new key, so datagrams should be encrypted with it. */
   | { readonly type: 'use-new-key' };
 
 export interface RekeyingOptions extends Omit<NoiseOptions, 'prologue' | 'psks'> {
   /** Hash of the session's handshake. */
   readonly binding: Uint8Array;
-  /** Of control messages. */
+  /** The cipher state for control messages, which is updated in place. */
   readonly seals: SessionSeals;
 }
 
 export interface RekeyingModules {
-  /** Seals the payload of a control message, and writes it. */
+  /** Encrypts and sends a rekey control message. */
   readonly send: (payload: Uint8Array) => void;
   readonly onAction: (action: KeyAction) => void;
 }
@@ -53,16 +55,19 @@ export interface RekeyingModules {
 export class Rekeying {
   readonly #options: RekeyingOptions;
   readonly #modules: RekeyingModules;
-  /** `idle` → (caller) `asked` → `preparing` → (called router) `answered` → `idle` */
+  /** The rekey state. Only the initiator uses `asked`, and only the responder uses `answered`. */
   #state: 'idle' | 'asked' | 'preparing' | 'answered' = 'idle';
-  /** Of the newest keys that both ends have. */
+  /** The epoch of the newest keys that both ends have. */
   #epoch = 1;
   #binding: Uint8Array;
-  /** The handshake in progress; what the called router answers; and what comes out. */
+  /** The Noise handshake in progress, or null before the first rekey. */
   #noise: NoiseHandshake | null = null;
   #answer = NOTHING;
   #next: SessionSeals | null = null;
-  /** Caller: when to ask. Called router: from when on it may be asked. */
+  /**
+   * When the initiator starts the next rekey, or the earliest time at which the responder accepts
+   * one.
+   */
   #dueAtMs: number;
 
   constructor(options: RekeyingOptions, modules: RekeyingModules, nowMs: number) {
@@ -83,14 +88,18 @@ export class Rekeying {
     this.#send(Step.ask, this.#begin().write());
   }
 
-  /** @throws {ProtocolError | DecodeError} the session must end */
+  /**
+   * Handles a rekey message from the peer.
+   * @throws {ProtocolError | DecodeError} If the message is invalid. The session must then be
+   *   closed.
+   */
   handleMessage(payload: Uint8Array, nowMs: number): void {
     const { initiator, seals } = this.#options;
     const [step] = payload;
     const message = payload.subarray(5);
-    if (readEpoch(payload) !== this.#epoch + 1) throw refuse('malformed');
+    if (readEpoch(payload) !== this.#epoch + 1) throw rekeyError('malformed');
     if (step === Step.ask && !initiator && this.#state === 'idle') {
-      if (nowMs < this.#dueAtMs) throw refuse('too early');
+      if (nowMs < this.#dueAtMs) throw rekeyError('too early');
       this.#dueAtMs = nowMs + MIN_INTERVAL_MS;
       const noise = this.#begin();
       noise.read(message);
@@ -105,10 +114,10 @@ export class Rekeying {
       seals.opener.dispose?.();
       seals.opener = (this.#next as SessionSeals).opener;
       this.#finish();
-    } else throw refuse('unexpected');
+    } else throw rekeyError('unexpected');
   }
 
-  /** Datagrams that are sealed with the new key can be opened. */
+  /** Continues the rekey once the overlays can decrypt with the new key. */
   handleReady(epoch: number, nowMs: number): void {
     if (this.#state !== 'preparing' || epoch !== this.#epoch + 1) return;
     const { initiator, seals } = this.#options;
@@ -137,7 +146,9 @@ export class Rekeying {
     this.#modules.send(concatBytes(head.finish(), message));
   }
 
-  /** Gives the new key to the overlays. @returns those of control messages. */
+  /**
+   * Passes the new data key to the overlays, and returns the new cipher state for control messages.
+   */
   #prepare(noise: NoiseHandshake): SessionSeals {
     this.#next = noise.split();
     this.#binding = noise.hash;
@@ -148,7 +159,7 @@ export class Rekeying {
     return this.#next;
   }
 
-  /** Both directions have changed over. */
+  /** Completes the rekey after both directions have switched keys. */
   #finish(): void {
     this.#epoch++;
     this.#state = 'idle';
@@ -156,12 +167,12 @@ export class Rekeying {
   }
 }
 
-/** @returns 0 if the payload is too short */
+/** Returns the epoch of a rekey message, or 0 if the payload is too short. */
 function readEpoch(payload: Uint8Array): number {
   if (payload.length < 5) return 0;
   return new DataView(payload.buffer, payload.byteOffset).getUint32(1);
 }
 
-function refuse(fault: string): ProtocolError {
-  return new ProtocolError('fresh-keys', `message about new session keys: ${fault}`);
+function rekeyError(fault: string): ProtocolError {
+  return new ProtocolError('fresh-keys', `invalid rekey message: ${fault}`);
 }

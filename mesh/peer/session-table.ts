@@ -1,49 +1,63 @@
-/** The table of all sessions, by connection id and by peer, with their common limits. */
+/**
+ * The table of all sessions, indexed by connection ID and by peer. It also enforces the limits that
+ * sessions share.
+ */
 import { earliest, type Timeout } from '../../core/clock.js';
 import type { Endpoint } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Connection, Introduction } from './connection.js';
 
-/** Inbound connections in the handshake at the same time; beyond it the oldest is closed. */
+/** Maximum number of concurrent inbound handshakes. When it is exceeded, the oldest is closed. */
 export const MAX_INTRODUCING = 128;
 
-/** Incomplete messages that all sessions together may hold. */
+/** Memory limit for the incomplete messages of all sessions combined. */
 export const MAX_HELD_INPUT_BYTES = 256 * 1024 * 1024;
 
 export interface Session {
   readonly connId: number;
   readonly outbound: boolean;
-  /** `ip:port`: the dialled address, or the source of an inbound connection. */
+  /** The dialled `ip:port`, or the source of an inbound connection. */
   readonly remoteAddr: string;
   readonly localAddr: string;
-  /** The dialer's name for it, see `NewSocket`. */
+  /** The dialer's target key, for outbound sessions. */
   readonly target?: string;
-  /** The user specified the address, or the peer called us: it need not be in the topology yet. */
+  /**
+   * Whether the peer may be absent from the topology, because it is a configured peer or it dialled
+   * us.
+   */
   readonly mayBeUnknown: boolean;
   readonly trustsRemote: boolean;
   readonly connection: Connection;
-  /** What the peer was told of it; empty: nothing. See members/members-exchange.ts. */
+  /** The membership digest sent in the handshake, or an empty string if none was sent. */
   readonly membersDigest: string;
-  /** Set on admission; the connection is in the topology from then on. */
+  /** The peer's handshake information, or null until the session is admitted. */
   introduction: Introduction | null;
   readonly openedMs: number;
-  /** An overlay carries data in both directions. */
+  /** Whether an overlay currently carries data in both directions. */
   established: boolean;
-  /** When it first did; null: not yet. */
+  /** When the session was first established, or null if it never was. */
   establishedMs: number | null;
-  /** Why no data passes, or why the last session ended; null while this one is established. */
+  /**
+   * Why data is not flowing, or why the previous session ended. It is null while this session is
+   * established.
+   */
   lastFault: { readonly code: string; readonly text: string } | null;
-  /** Where the peer gets our datagrams from; null: it hasn't told. */
+  /**
+   * The source address that the peer observes on our datagrams, or null if it has not reported one.
+   */
   seenAs: Endpoint | null;
-  /** The socket cannot send any more at the moment. */
+  /** Whether the socket's send buffer is full. */
   blocked: boolean;
-  /** Received bytes of an incomplete message. */
+  /** Number of buffered bytes that belong to an incomplete message. */
   heldBytes: number;
-  /** How long we have run, as the peer was told; null: not told. See duplicate-peer-name.ts. */
+  /**
+   * The seniority announced to the peer (see duplicate-peer-name.ts), or null if none was
+   * announced.
+   */
   readonly ownSeniorityMs: number | null;
 }
 
-/** A session that was admitted. */
+/** A session that has passed admission. */
 export type AdmittedSession = Session & { readonly introduction: Introduction };
 
 export function isAdmitted(session: Session): session is AdmittedSession {
@@ -51,9 +65,12 @@ export function isAdmitted(session: Session): session is AdmittedSession {
 }
 
 export class SessionTable {
-  /** Oldest first. BOUNDED by the connection limit, MAX_INTRODUCING and the dialer's targets. */
+  /**
+   * All sessions, oldest first. BOUNDED by the connection limit, MAX_INTRODUCING and the dialer's
+   * targets.
+   */
   readonly #byId = new Map<number, Session>();
-  /** BOUNDED by the admitted sessions. */
+  /** Admitted sessions by peer name. BOUNDED like #byId. */
   readonly #byPeer = new Map<PeerName, AdmittedSession>();
   #deadline: Timeout | null = null;
   #deadlineStale = false;
@@ -63,7 +80,7 @@ export class SessionTable {
     return this.#byId.get(connId);
   }
 
-  /** Our connection to the peer, if it was admitted. */
+  /** Returns the admitted session with the peer, if there is one. */
   byPeer(name: PeerName): AdmittedSession | undefined {
     return this.#byPeer.get(name);
   }
@@ -76,7 +93,7 @@ export class SessionTable {
     return this.#byPeer.values();
   }
 
-  /** Neighbours that run Weave Net 2. */
+  /** Returns the sessions with neighbours that run Weave Net 2. */
   originals(): AdmittedSession[] {
     return [...this.admitted()].filter(({ introduction }) => introduction.seniorityMs === null);
   }
@@ -85,16 +102,15 @@ export class SessionTable {
     return new Set(this.#byPeer.keys());
   }
 
-  /** Admitted sessions, inbound and outbound, to compare with the connection limit. */
+  /** The number of admitted sessions, which counts towards the connection limit. */
   get admittedCount(): number {
     return this.#byPeer.size;
   }
 
   /**
-   * The earliest deadline of all sessions. Received bytes only postpone deadlines, so it is
-   * sufficient to recompute it when a session starts or is admitted, and when the deadline has
-   * passed. Asking hundreds of sessions after every chunk of bytes would cost more than processing
-   * the chunk.
+   * Returns the earliest deadline of all sessions. The result is cached, because querying hundreds
+   * of sessions after every chunk would be expensive. Received bytes can only postpone a deadline,
+   * so the cache is refreshed only when a session starts or is admitted, or the deadline passes.
    */
   nextTimeout(): Timeout | null {
     if (this.#deadlineStale) {
@@ -107,7 +123,7 @@ export class SessionTable {
     return this.#deadline;
   }
 
-  /** @returns all sessions if the earliest deadline has passed, else none. */
+  /** Returns all sessions if the earliest deadline has passed, and an empty list otherwise. */
   takeDue(nowMs: number): readonly Session[] {
     const next = this.nextTimeout();
     if (next === null || nowMs < next.atMs) return [];
@@ -120,7 +136,7 @@ export class SessionTable {
     this.#deadlineStale = true;
   }
 
-  /** The session takes the place of any other one with the same peer. */
+  /** Marks the session as admitted, replacing any other session with the same peer. */
   admit(session: Session, introduction: Introduction): AdmittedSession {
     session.introduction = introduction;
     this.#deadlineStale = true;
@@ -130,8 +146,8 @@ export class SessionTable {
   }
 
   /**
-   * To be called after each input of a session.
-   * @returns a session to close because all of them together hold too much, or null
+   * Updates the input buffer accounting, and must be called after every input to a session. If the
+   * total exceeds the limit, returns the session with the largest buffer, which should be closed.
    */
   noteHeld(session: Session): Session | null {
     const { heldBytes } = session.connection;
@@ -143,7 +159,7 @@ export class SessionTable {
     return most;
   }
 
-  /** @returns false if the session was not in the table. */
+  /** Removes a session. Returns false if it was not in the table. */
   remove(session: Session): boolean {
     this.#heldBytes -= session.heldBytes;
     session.heldBytes = 0;
@@ -154,7 +170,9 @@ export class SessionTable {
     return this.#byId.delete(session.connId);
   }
 
-  /** The oldest inbound connection in the handshake if there are too many of them, else null. */
+  /**
+   * Returns the oldest inbound session in the handshake if there are too many, and null otherwise.
+   */
   excessCaller(): Session | null {
     let oldest: Session | null = null;
     let count = 0;

@@ -1,15 +1,21 @@
-/** `--trusted-subnets`: when the data of a connection goes unencrypted in spite of a password. */
+/**
+ * Implements `--trusted-subnets`, which disables data encryption between hosts in the listed
+ * subnets.
+ */
 import { type Cidr, cidrContains, ipOf, toIp } from '../../core/ip.js';
 import type { Introduction } from './connection.js';
 import type { Session } from './session-table.js';
 
-/** @param remoteAddr `ip:port`, or an address alone */
+/** Returns true if the address, given as `ip:port` or a bare IP address, is in a trusted subnet. */
 export function isTrustedAddress(subnets: readonly Cidr[], remoteAddr: string): boolean {
   const ip = ipOf(remoteAddr) ?? toIp(remoteAddr);
   return ip !== null && subnets.some((subnet) => cidrContains(subnet, ip));
 }
 
-/** If both ends trust each other's network, only the TCP session is encrypted (3.11). */
+/**
+ * Returns true if datagrams are unencrypted, because there is no password or both ends trust each
+ * other's subnet (docs/reference/wire-protocol.md 3.11).
+ */
 export function isInTheClear(session: Session, introduction: Introduction): boolean {
   return introduction.sessionKey === null || (session.trustsRemote && introduction.trustsUs);
 }

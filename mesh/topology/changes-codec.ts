@@ -1,20 +1,20 @@
 /**
- * How routers of ours tell each other of changes in the topology: the links that changed, not all
- * that a peer has. The payload begins with a zero, which no gob stream does. For each peer:
+ * The compact encoding for topology updates between v3 peers, which sends only the links that
+ * changed. The payload starts with a zero byte, which distinguishes it from a gob stream. For each
+ * peer:
  *
  *   flags u8 ‖ name ‖ version
  *   complete   uid u64 ‖ [short id u16] ‖ nickname ‖ links
  *   changes    uid's lowest 16 bits ‖ versions since ‖ sum u32 ‖ [gone ‖ gone × name] ‖ links
  *   links      links × (name ‖ flags u8 ‖ [host] ‖ [port u16])
  *
- * A change concerns both ends of a link, and their neighbours, so the same few names come again and
- * again. The first time a name is 0 and a u48, later its place among the names of the payload, from
- * 1. A host is left out if it is the last one given for that name, a port if it is the usual one.
- * An IPv4 address takes four bytes. In brackets is what a flag announces. The sum is that of the
- * whole entry, so the receiver notices if it has applied changes to another one.
+ * The same peer names recur within a payload, so they are compressed. The first occurrence of a
+ * name is 0 followed by a u48, and later occurrences are its 1-based index in the payload. The host
+ * is omitted if it repeats the last host for that name, and the port is omitted if it is the
+ * default. An IPv4 address takes four bytes. Fields in brackets are present only if a flag is set.
  *
- * Versions, counts and places are in LEB128: seven bits a byte, lowest first. Texts have their
- * length in front, u16.
+ * The sum is a checksum of the whole entry, so the receiver can detect a delta applied to the wrong
+ * base. Versions, counts and indexes are LEB128. Strings have a u16 length prefix.
  */
 import { ByteReader, ByteWriter, fromUtf8, utf8 } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
@@ -31,41 +31,46 @@ import {
   MAX_REMOTE_ADDRESS_LENGTH,
 } from './topology-codec.js';
 
-/** A complete entry. */
+/** An update that contains a peer's complete entry. */
 export interface CompleteEntry {
   readonly kind: 'complete';
   readonly entry: PeerEntry;
 }
 
-/** Makes an entry of `since` or later, up to `version`, one of `version`. */
+/** A delta that brings an entry from version `since` or later up to `version`. */
 export interface ChangedEntry extends Pick<PeerEntry, 'name' | 'version'> {
   readonly kind: 'changes';
-  /** `uidMark` of the entry. */
+  /** The low 16 bits of the entry's UID. */
   readonly uidMark: number;
   readonly since: bigint;
   readonly links: readonly PeerLink[];
   readonly gone: readonly PeerName[];
-  /** `sumOfEntry` of the result. */
+  /** The checksum of the entry after the delta is applied. */
   readonly sum: number;
 }
 
 export type EntryNews = CompleteEntry | ChangedEntry;
 export type DecodedNews = { readonly kind: 'complete'; readonly entry: DecodedPeer } | ChangedEntry;
 
-/** What news says about an entry before its links. */
+/** The header fields of an entry, which precede its links. */
 export type EntryHead = Pick<PeerEntry, 'name' | 'uid' | 'version' | 'shortId'>;
 
 export type ReceivedHead = (
   | (EntryHead & { readonly kind: 'complete' })
   | Pick<ChangedEntry, 'kind' | 'name' | 'version' | 'uidMark'>
 ) & {
-  /** The author tells only us, and all its neighbours within a second. */
+  /**
+   * Whether the origin sent this update to us ahead of its other neighbours, which receive it
+   * within a second.
+   */
   readonly isEarly: boolean;
 };
 
-/** Of an update that is sent or read at once, and one entry more: a millisecond or two. */
+/**
+ * Target size of one update chunk, which takes 1 to 2 ms to process. The last entry may exceed it.
+ */
 export const PART_BYTES = 12 * 1024;
-/** A link takes two bytes at least. */
+/** Maximum number of links in one chunk. Each link takes at least two bytes. */
 const MAX_PART_LINKS = PART_BYTES / 2 + MAX_CONNECTIONS_PER_PEER;
 const MARK = 0;
 const MAX_UINT64 = 2n ** 64n - 1n;
@@ -73,10 +78,16 @@ const MAX_SAFE = BigInt(Number.MAX_SAFE_INTEGER);
 const FLAG = { complete: 1, shortId: 2, early: 4, gone: 8 } as const;
 const LINK_FLAG = { outbound: 1, established: 2, host: 4, ipv4: 8, port: 16 } as const;
 
-/** Tells incarnations of a peer apart, nearly always; `sumOfEntry` covers the rest. */
+/**
+ * Returns the low 16 bits of a UID, which nearly always distinguish two runs of a peer. The entry
+ * checksum catches collisions.
+ */
 export const uidMark = (uid: bigint): number => Number(BigInt.asUintN(16, uid));
 
-/** Tells whether two have the same entry; a slip, not a forger, is what it is to find. */
+/**
+ * Returns a checksum of an entry. It detects accidental divergence, but is not secure against
+ * forgery.
+ */
 export function sumOfEntry(
   entry: Pick<PeerEntry, 'uid' | 'shortId'> & {
     readonly connections: ReadonlyMap<PeerName, PeerLink>;
@@ -84,37 +95,37 @@ export function sumOfEntry(
 ): number {
   const { uid, shortId, connections } = entry;
   const [low, high] = [Number(BigInt.asUintN(32, uid)), Number(BigInt.asUintN(32, uid >> 32n))];
-  let sum = mixed(low, high, 1) + mixed(connections.size, shortId ?? -1, 3);
+  let sum = mix(low, high, 1) + mix(connections.size, shortId ?? -1, 3);
   for (const { remotePeer, outbound, established } of connections.values()) {
     const lowName = remotePeer % 0x1_0000_0000;
     const highName = (remotePeer - lowName) / 0x1_0000_0000;
     const state = (outbound ? 1 : 0) + (established ? 2 : 0);
-    sum = (sum + mixed(lowName, highName, 2 * state + 1)) | 0;
+    sum = (sum + mix(lowName, highName, 2 * state + 1)) | 0;
   }
   return sum >>> 0;
 }
 
-const mixed = (low: number, high: number, factor: number): number =>
+const mix = (low: number, high: number, factor: number): number =>
   Math.imul(low ^ Math.imul(high + 1, 0x9e3779b1), factor);
 
 export const isChangesPayload = (payload: Uint8Array): boolean => payload[0] === MARK;
 
 export class ChangesWriter {
   readonly #bytes = new ByteWriter().u8(MARK);
-  /** Each name so far, and its place. */
-  readonly #places = new Map<PeerName, number>();
-  /** The last one given for the name of that place. */
+  /** The 1-based index of each name written so far. */
+  readonly #indexes = new Map<PeerName, number>();
+  /** The last host written for each name, by index. */
   readonly #hosts: (Host | undefined)[] = [];
 
   get length(): number {
     return this.#bytes.length;
   }
 
-  write(one: EntryNews, isEarly = false): this {
-    const { name, version } = one.kind === 'complete' ? one.entry : one;
+  write(update: EntryNews, isEarly = false): this {
+    const { name, version } = update.kind === 'complete' ? update.entry : update;
     const common = isEarly ? FLAG.early : 0;
-    if (one.kind === 'complete') {
-      const { uid, shortId, nickname, connections } = one.entry;
+    if (update.kind === 'complete') {
+      const { uid, shortId, nickname, connections } = update.entry;
       this.#bytes.u8(FLAG.complete + common + (shortId === null ? 0 : FLAG.shortId));
       this.#writeName(name);
       writeLeb128(this.#bytes, version);
@@ -124,7 +135,7 @@ export class ChangesWriter {
       this.#writeLinks([...connections.values()]);
       return this;
     }
-    const { uidMark, since, sum, gone, links } = one;
+    const { uidMark, since, sum, gone, links } = update;
     this.#bytes.u8(common + (gone.length === 0 ? 0 : FLAG.gone));
     this.#writeName(name);
     writeLeb128(this.#bytes, version);
@@ -137,28 +148,28 @@ export class ChangesWriter {
     return this;
   }
 
-  /** @returns a copy of the exact size; zero bytes if nothing was written. */
+  /** Returns a copy of the payload, or an empty array if nothing was written. */
   finish(): Uint8Array {
     const payload = this.#bytes.finish();
     return payload.length === 1 ? new Uint8Array(0) : payload;
   }
 
-  /** @returns its place, from 1. */
+  /** Writes a name and returns its 1-based index. */
   #writeName(name: PeerName): number {
-    const known = this.#places.get(name);
+    const known = this.#indexes.get(name);
     writeLeb128(this.#bytes, known ?? 0);
     if (known !== undefined) return known;
     this.#bytes.u48be(name);
-    this.#places.set(name, this.#places.size + 1);
-    return this.#places.size;
+    this.#indexes.set(name, this.#indexes.size + 1);
+    return this.#indexes.size;
   }
 
   #writeLinks(links: readonly PeerLink[]): void {
     writeLeb128(this.#bytes, links.length);
     for (const { remotePeer, remoteTcpAddr, outbound, established } of links) {
-      const place = this.#writeName(remotePeer);
+      const nameIndex = this.#writeName(remotePeer);
       const { host, port } = splitAddress(remoteTcpAddr);
-      const isKnown = this.#hosts[place] === host;
+      const isKnown = this.#hosts[nameIndex] === host;
       const isIpv4 = typeof host === 'number';
       this.#bytes.u8(
         (outbound ? LINK_FLAG.outbound : 0) +
@@ -167,7 +178,7 @@ export class ChangesWriter {
           (port === BASE_PORT ? 0 : LINK_FLAG.port),
       );
       if (!isKnown) {
-        this.#hosts[place] = host;
+        this.#hosts[nameIndex] = host;
         if (isIpv4) this.#bytes.u32be(host);
         else writeText(this.#bytes, host);
       }
@@ -176,37 +187,38 @@ export class ChangesWriter {
   }
 }
 
-export function encodeChanges(news: Iterable<EntryNews>): Uint8Array {
+export function encodeChanges(updates: Iterable<EntryNews>): Uint8Array {
   const writer = new ChangesWriter();
-  for (const one of news) writer.write(one);
+  for (const update of updates) writer.write(update);
   return writer.finish();
 }
 
 /**
- * @param isKnown tells from the beginning of an entry that the rest need not be read: most news
- *   comes from several neighbours
- * @throws {DecodeError} `truncated`, `too-many-peers`, `too-many-connections`, `place-unknown`,
- *   `number-too-large`
+ * Decodes a compact topology update.
+ * @param isKnown Returns true if an entry can be skipped, given its header. Most updates arrive
+ *   from several neighbours.
+ * @throws {DecodeError} With code `truncated`, `too-many-peers`, `too-many-connections`,
+ *   `place-unknown` or `number-too-large`.
  */
 export function decodeChanges(
   payload: Uint8Array,
   isKnown: (head: ReceivedHead) => boolean = () => false,
 ): DecodedNews[] {
   const reader = new ChangesReader(payload);
-  const news: DecodedNews[] = [];
+  const updates: DecodedNews[] = [];
   for (let count = 0; reader.remaining > 0; count++) {
     if (count >= MAX_PEERS) {
-      throw new DecodeError('too-many-peers', `topology update of more than ${MAX_PEERS} peers`);
+      throw new DecodeError('too-many-peers', `topology update has more than ${MAX_PEERS} peers`);
     }
-    const one = reader.read(isKnown);
-    if (one !== null) news.push(one);
+    const update = reader.read(isKnown);
+    if (update !== null) updates.push(update);
   }
-  return news;
+  return updates;
 }
 
 class ChangesReader {
   readonly #bytes: ByteReader;
-  /** BOUNDED by the bytes of the payload, as #hosts. */
+  /** The names read so far. BOUNDED by the payload size, as is #hosts. */
   readonly #names: PeerName[] = [];
   readonly #hosts: (Host | undefined)[] = [];
   #linkCount = 0;
@@ -219,11 +231,11 @@ class ChangesReader {
     return this.#bytes.remaining;
   }
 
-  /** The next entry. @returns null if it is known. */
+  /** Reads the next entry. Returns null if the entry is already known. */
   read(isKnown: (head: ReceivedHead) => boolean): DecodedNews | null {
     const bytes = this.#bytes;
     const flags = bytes.u8();
-    const name = this.#names[this.#readPlace()] as PeerName;
+    const name = this.#names[this.#readNameIndex()] as PeerName;
     const version = readLeb128(bytes);
     const isEarly = (flags & FLAG.early) !== 0;
     if ((flags & FLAG.complete) !== 0) {
@@ -244,8 +256,8 @@ class ChangesReader {
     const since = version - readLeb128(bytes);
     const sum = bytes.u32be();
     const gone: PeerName[] = [];
-    const goneCount = (flags & FLAG.gone) === 0 ? 0 : countOf(bytes);
-    while (gone.length < goneCount) gone.push(this.#names[this.#readPlace()] as PeerName);
+    const goneCount = (flags & FLAG.gone) === 0 ? 0 : readCount(bytes);
+    while (gone.length < goneCount) gone.push(this.#names[this.#readNameIndex()] as PeerName);
     if (isKnown({ ...head, isEarly })) {
       this.#readLinks(null);
       return null;
@@ -255,34 +267,37 @@ class ChangesReader {
     return { ...head, since, sum, gone, links };
   }
 
-  /** @returns an index of #names. */
-  #readPlace(): number {
-    const place = Number(readLeb128(this.#bytes));
-    if (place === 0) return this.#names.push(this.#bytes.u48be() as PeerName) - 1;
-    if (place > this.#names.length) throw new DecodeError('place-unknown', `name ${place}`);
-    return place - 1;
+  /** Reads a name and returns its index in #names. */
+  #readNameIndex(): number {
+    const nameIndex = Number(readLeb128(this.#bytes));
+    if (nameIndex === 0) return this.#names.push(this.#bytes.u48be() as PeerName) - 1;
+    if (nameIndex > this.#names.length) throw new DecodeError('place-unknown', `name ${nameIndex}`);
+    return nameIndex - 1;
   }
 
-  /** @param take null: they are known, but later ones may refer to their names and hosts. */
+  /**
+   * Reads a list of links. If `take` is null, the links are skipped, but their names and hosts are
+   * still recorded for later references.
+   */
   #readLinks(take: ((link: PeerLink) => void) | null): void {
     const bytes = this.#bytes;
-    const count = countOf(bytes);
+    const count = readCount(bytes);
     this.#linkCount += count;
     if (this.#linkCount > MAX_PART_LINKS) throw tooManyLinks(this.#linkCount);
     for (let left = count; left > 0; left--) {
-      const place = this.#readPlace();
+      const nameIndex = this.#readNameIndex();
       const flags = bytes.u8();
       if ((flags & LINK_FLAG.host) !== 0) {
-        // Cut here, as a payload may refer to one text a million times.
-        this.#hosts[place] =
+        // Truncate the host once here, because a payload may refer to it a million times.
+        this.#hosts[nameIndex] =
           (flags & LINK_FLAG.ipv4) === 0
             ? clip(fromUtf8(bytes.bytes(bytes.u16be())), MAX_REMOTE_ADDRESS_LENGTH)
             : bytes.u32be();
       }
       const port = (flags & LINK_FLAG.port) === 0 ? BASE_PORT : bytes.u16be();
       take?.({
-        remotePeer: this.#names[place] as PeerName,
-        remoteTcpAddr: joinAddress(this.#hosts[place] ?? '', port),
+        remotePeer: this.#names[nameIndex] as PeerName,
+        remoteTcpAddr: joinAddress(this.#hosts[nameIndex] ?? '', port),
         outbound: (flags & LINK_FLAG.outbound) !== 0,
         established: (flags & LINK_FLAG.established) !== 0,
       });
@@ -300,7 +315,10 @@ function writeLeb128(writer: ByteWriter, value: bigint | number): void {
   writer.u8(rest);
 }
 
-/** 64 bits. @throws {DecodeError} `number-too-large`, `truncated` */
+/**
+ * Reads a LEB128 integer of up to 64 bits.
+ * @throws {DecodeError} With code `number-too-large` or `truncated`.
+ */
 function readLeb128(reader: ByteReader): bigint {
   const first = reader.u8();
   let value = BigInt(first & 0x7f);
@@ -310,7 +328,7 @@ function readLeb128(reader: ByteReader): bigint {
     value |= BigInt(byte & 0x7f) << shift;
     if (value <= MAX_UINT64 && byte < 0x80) return value;
   }
-  throw new DecodeError('number-too-large', 'more than 64 bits');
+  throw new DecodeError('number-too-large', 'integer in topology update exceeds 64 bits');
 }
 
 function writeText(writer: ByteWriter, text: string): void {
@@ -318,18 +336,18 @@ function writeText(writer: ByteWriter, text: string): void {
   writer.u16be(bytes.length).bytes(bytes);
 }
 
-/** An IPv4 address, or any other text. */
+/** An IPv4 address as a number, or any other host as a string. */
 type Host = number | string;
 
 interface Address {
   readonly host: Host;
-  /** 0: none */
+  /** The port, or 0 if the address has none. */
   readonly port: number;
 }
 
 /**
- * Each address is written and read for many neighbours and versions. BOUNDED by MAX_TEXTS: emptied
- * when they are full.
+ * Caches for address conversion, because the same addresses are encoded and decoded repeatedly.
+ * BOUNDED by MAX_TEXTS; a cache is cleared when it is full.
  */
 const addressByText = new Map<string, Address>();
 const textByPacked = new Map<number, string>();
@@ -342,7 +360,7 @@ function remember<K, V>(map: Map<K, V>, key: K, value: V): V {
   return value;
 }
 
-/** `joinAddress` makes the same text of it again, whatever it is. */
+/** Splits any string into a host and port from which `joinAddress` restores the original string. */
 function splitAddress(text: string): Address {
   const known = addressByText.get(text);
   if (known !== undefined) return known;
@@ -368,12 +386,12 @@ function joinAddress(host: Host, port: number): string {
   return remember(textByPacked, packed, formatEndpoint({ ip, port }));
 }
 
-/** Checked before anything of that length is made. */
-function countOf(reader: ByteReader): number {
+/** Reads a link count and validates it before anything is allocated. */
+function readCount(reader: ByteReader): number {
   const count = Number(readLeb128(reader));
   if (count > MAX_CONNECTIONS_PER_PEER || count > reader.remaining) throw tooManyLinks(count);
   return count;
 }
 
 const tooManyLinks = (count: number): DecodeError =>
-  new DecodeError('too-many-connections', `${count} connections in a topology update`);
+  new DecodeError('too-many-connections', `topology update has too many connections (${count})`);

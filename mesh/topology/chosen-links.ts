@@ -1,91 +1,97 @@
 /**
- * With whom a router keeps connections. In a small network that is all hosts. Where there are more
- * hosts than `eager`, or than the connection limit allows, each router chooses
+ * Selects the peers that this router keeps connections to. A small network is a full mesh. If there
+ * are more hosts than `eager` or the connection limit allows, each router selects:
  *
- * - its neighbours in several rings. In each ring all peers are in another order, by a hash of
- *   their names, so that both ends choose each other independently. Four rings are eight
- *   neighbours, and when a fifth of the hosts dies, the others still are one mesh.
- * - the peers whose workloads exchange frames with ours. The first frames go through other routers.
+ * - Its neighbours in several hash rings. Each ring orders peers by a different hash of their
+ *   names, so both ends select each other independently. Four rings give eight neighbours, which
+ *   keeps the mesh connected if a fifth of the hosts fail.
+ * - The peers that its workloads exchange traffic with. The first frames are relayed.
  *
- * All other peers are reached through others. A connection ends when neither end has chosen the
- * other for a while, and both are held by enough neighbours of their rings. Routers that want
- * connections with all hosts, such as original ones, keep theirs.
+ * All other peers are reached through relays. A connection is closed when neither end has selected
+ * the other for a while and both have enough ring links. Routers that want a full mesh, such as
+ * legacy peers, keep their connections.
  *
- * A full router still calls and accepts the neighbours of its rings, of which there are no more
- * than the limit, and accepts peers that have few links or no other way into the mesh. Then it ends
- * one that it has not chosen, without waiting, whoever wants it. So the mesh stays one, whatever
- * the limit and the order of joining.
+ * At the connection limit, a router still dials and accepts its ring neighbours, and accepts peers
+ * that have few links or no other path into the mesh. It then promptly closes an unselected
+ * connection, even if the other end wants it. This keeps the mesh connected regardless of the limit
+ * and the join order.
  */
 import type { Timeout } from '../../core/clock.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { PeerEntry } from './peer-entry.js';
 
-/** A peer with fewer links is always accepted. With three, two may fail. */
+/** A peer with fewer links than this is always accepted. Three links tolerate two failures. */
 const ENOUGH_LINKS = 3;
-/** A network has to grow by so much more before connections end, so that none come and go. */
+/** Hysteresis: connections are only closed once the network exceeds `eager` by this factor. */
 const MARGIN = 1.25;
 const MAX_RINGS = 4;
 /** How long a connection is kept after the last frame of a workload. */
 export const TRAFFIC_MS = 5 * 60_000;
-/** How long a connection is kept that neither end chooses any more. */
+/** How long a connection is kept after neither end selects it any more. */
 export const UNCHOSEN_MS = 60_000;
-/** When a neighbour has just ended such a connection, the others follow if they are as old. */
+/**
+ * A shorter grace period that applies just after a neighbour has closed an unselected connection.
+ */
 const FOLLOWING_MS = 45_000;
-/** A router that lacks links for this long connects to any host that it can reach. */
-const PATIENCE_MS = 10_000;
-/** How often we look for links that are no longer needed. */
+/** How long a router may have too few links before it dials every peer. */
+const FEW_LINKS_TIMEOUT_MS = 10_000;
+/** Interval between checks for links that are no longer needed. */
 const REVIEW_INTERVAL_MS = 10_000;
 /**
- * The same while there are more than the limit. Others are told of a link after a second, and then
- * need some time to pass it on.
+ * The check interval while over the connection limit. A link change takes over a second to
+ * propagate.
  */
 const OVER_LIMIT_INTERVAL_MS = 2_000;
 
-/** Key in the feature map: up to how many hosts a router wants connections with all others. */
+/** Feature map key for the largest network size at which a router wants a full mesh. */
 export const EAGER_FEATURE = 'Eager';
 
-/** @returns Infinity for routers that say nothing, such as original ones. */
+/**
+ * Parses the `Eager` feature. Returns Infinity if it is missing or invalid, as with legacy peers.
+ */
 export const parseEager = (feature: string | undefined): number =>
   feature !== undefined && /^\d{1,6}$/.test(feature) ? Number(feature) : Number.POSITIVE_INFINITY;
 
 type Peers = ReadonlyMap<PeerName, PeerEntry>;
 
 export interface Choice {
-  /** Neighbours in the rings: a connection with them comes before the limit. */
+  /** The ring neighbours, whose connections take priority over the connection limit. */
   readonly ring: ReadonlySet<PeerName>;
   readonly peers: ReadonlySet<PeerName>;
-  /** Of these, the ones with data. */
+  /** The selected peers that have recent workload traffic. */
   readonly busy: ReadonlySet<PeerName>;
-  /** All others as well, though there is no hurry: the network may just be starting. */
+  /** Whether to connect to all other peers too, at a lower priority. */
   readonly all: boolean;
 }
 
 export interface ChosenLinksOptions {
   readonly self: PeerName;
-  /** Up to how many hosts all are chosen; Infinity: always. */
+  /** The largest network size at which all peers are selected, or Infinity to always select all. */
   readonly eager: number;
-  /** Maximum number of connections; 0: no limit. */
+  /** Maximum number of connections, or 0 for no limit. */
   readonly connLimit: number;
 }
 
 export class ChosenLinks {
-  /** Up to how many hosts all are chosen. */
+  /** The largest network size at which all peers are selected. */
   readonly eager: number;
   readonly #self: PeerName;
   readonly #limit: number;
   readonly #rings: number;
-  /** Links that a peer should keep, whatever ends. */
-  readonly #enough: number;
-  /** When frames were last exchanged with workloads there. BOUNDED by the known peers. */
+  /** The minimum number of links that every peer should keep. */
+  readonly #minLinks: number;
+  /**
+   * When workload traffic was last exchanged with each peer. BOUNDED by the number of known peers.
+   */
   readonly #traffic = new Map<PeerName, number>();
-  /** Neighbours that are not chosen any more, and since when. BOUNDED by our connections. */
+  /** When each connected neighbour stopped being selected. BOUNDED by the number of connections. */
   #unchosen = new Map<PeerName, number>();
   #fewLinksSinceMs: number | null = null;
   readonly #random: Random;
-  /** null: not started. */
+  /** When the next review is due, or null before `start`. */
   #reviewAtMs: number | null = null;
-  /** A neighbour has ended a connection that neither end needs. */
+  /** Whether a neighbour has just closed a connection that neither end needed. */
   #isFollowing = false;
 
   constructor(
@@ -97,17 +103,20 @@ export class ChosenLinks {
     this.#limit = connLimit === 0 ? Number.POSITIVE_INFINITY : connLimit;
     this.eager = eager === Number.POSITIVE_INFINITY ? eager : Math.min(eager, this.#limit + 1);
     this.#rings = Math.max(1, Math.min(MAX_RINGS, Math.floor(this.#limit / 2)));
-    this.#enough = Math.max(1, Math.min(ENOUGH_LINKS, this.#limit - 1));
+    this.#minLinks = Math.max(1, Math.min(ENOUGH_LINKS, this.#limit - 1));
   }
 
-  /** @returns whether that makes a difference: there was none lately. */
+  /**
+   * Records traffic with a peer. Returns true if there was no recent traffic, so the selection has
+   * changed.
+   */
   noteTraffic(peer: PeerName, nowMs: number): boolean {
     const isNew = !this.#hasTraffic(peer, nowMs);
     this.#traffic.set(peer, nowMs);
     return isNew;
   }
 
-  /** The peer has left the mesh. */
+  /** Discards the traffic record of a peer that has left the mesh. */
   forget(peer: PeerName): void {
     this.#traffic.delete(peer);
   }
@@ -123,24 +132,27 @@ export class ChosenLinks {
     return { ring, peers: new Set([...ring, ...busy]), busy, all };
   }
 
-  /** Whether to accept a peer with so many other links although there is no room. */
+  /**
+   * Returns true if a peer should be accepted despite the connection limit, because it has too few
+   * other links or is a ring neighbour.
+   */
   isNeedy(peer: PeerName, otherLinks: number, peers: Peers): boolean {
-    const isHeld = otherLinks >= this.#enoughWith(this.#ringOf(peer, peers));
-    return !isHeld || this.#ringOf(this.#self, peers).has(peer);
+    const hasEnoughLinks = otherLinks >= this.#requiredLinks(this.#ringOf(peer, peers));
+    return !hasEnoughLinks || this.#ringOf(this.#self, peers).has(peer);
   }
 
   start(nowMs: number): void {
     this.#reviewAtMs = nowMs + REVIEW_INTERVAL_MS * this.#random.float();
   }
 
-  /** A connection begins. */
+  /** Brings the next review forward if a new connection exceeds the limit. */
   noteLink(peers: Peers, nowMs: number): void {
     this.#reviewAtMs = Math.min(this.#reviewAtMs ?? nowMs, this.#nextReviewMs(peers, nowMs));
   }
 
   /**
-   * A neighbour has ended the connection. If neither end needed it, others can end, too: the whole
-   * mesh hears of every end, and several at once cost the same.
+   * Handles a neighbour closing its connection. If the connection was unneeded, other unneeded
+   * connections are reviewed now, so that the closes share one topology update.
    */
   noteEnded(neighbour: PeerName, nowMs: number): void {
     const sinceMs = this.#unchosen.get(neighbour);
@@ -149,14 +161,14 @@ export class ChosenLinks {
     this.#reviewAtMs = nowMs;
   }
 
-  /** When `review` is due. */
+  /** Returns when `review` is next due. */
   nextTimeout(): Timeout | null {
     return this.#reviewAtMs === null ? null : { atMs: this.#reviewAtMs, reason: 'review of links' };
   }
 
   /**
-   * @param eagerOf up to how many hosts a neighbour wants all connections
-   * @returns neighbours whose connection can end
+   * Returns the neighbours whose connections can be closed.
+   * @param eagerOf Returns the largest network size at which a neighbour wants a full mesh.
    */
   review(peers: Peers, eagerOf: (neighbour: PeerName) => number, nowMs: number): PeerName[] {
     const waitMs = this.#isFollowing ? FOLLOWING_MS : UNCHOSEN_MS;
@@ -169,9 +181,10 @@ export class ChosenLinks {
     if (peers.size <= this.eager * MARGIN && !isOver) return [];
     const chosen = this.choose(peers, nowMs);
     const rings = new Rings(peers.keys(), this.#rings);
-    const isHeld = (peer: PeerName): boolean => this.#isHeld(peer, peers, rings);
-    // Without discovery, all are chosen as far as the limit allows.
-    if ((chosen.all && !isOver) || !isHeld(this.#self)) return [];
+    const hasEnoughLinks = (peer: PeerName): boolean =>
+      this.#hasEnoughRingLinks(peer, peers, rings);
+    // Without discovery, all peers are selected as far as the limit allows.
+    if ((chosen.all && !isOver) || !hasEnoughLinks(this.#self)) return [];
     // Neighbours may have more rings than we do.
     const others = isOver ? chosen.ring : ringNeighbours(this.#self, peers.keys());
     for (const neighbour of links.keys()) {
@@ -181,15 +194,18 @@ export class ChosenLinks {
       this.#unchosen.set(neighbour, before.get(neighbour) ?? nowMs);
     }
     const ending = [...this.#unchosen]
-      .filter(([peer, sinceMs]) => nowMs - sinceMs >= waitMs && isHeld(peer))
+      .filter(([peer, sinceMs]) => nowMs - sinceMs >= waitMs && hasEnoughLinks(peer))
       .map(([peer]) => peer);
     if (ending.length > 0 || !isOver) return ending;
-    // One at a time: others may be ending links of the same peers.
-    const first = [...this.#unchosen.keys()].find(isHeld);
+    // Close one link at a time, because other routers may be closing links to the same peers.
+    const first = [...this.#unchosen.keys()].find(hasEnoughLinks);
     return first === undefined ? [] : [first];
   }
 
-  /** Routers that look at the same moment might end the last two links of a peer. */
+  /**
+   * Returns the next review time. Jitter stops two routers from closing a peer's last two links
+   * simultaneously.
+   */
   #nextReviewMs(peers: Peers, nowMs: number): number {
     const isOver = linksOf(this.#self, peers).size > this.#limit;
     if (!isOver) return nowMs + REVIEW_INTERVAL_MS;
@@ -201,27 +217,35 @@ export class ChosenLinks {
     return lastMs !== undefined && nowMs - lastMs < TRAFFIC_MS;
   }
 
-  /** Those that we chose may be unreachable, as behind a firewall. */
+  /**
+   * Returns true if this router has had too few links for a while, for example because its ring
+   * neighbours are behind a firewall.
+   */
   #lacksLinks(ring: ReadonlySet<PeerName>, peers: Peers, nowMs: number): boolean {
     const links = linksOf(this.#self, peers);
-    if (links.size >= this.#enoughWith(ring)) this.#fewLinksSinceMs = null;
+    if (links.size >= this.#requiredLinks(ring)) this.#fewLinksSinceMs = null;
     else this.#fewLinksSinceMs ??= nowMs;
-    return this.#fewLinksSinceMs !== null && nowMs - this.#fewLinksSinceMs >= PATIENCE_MS;
+    return this.#fewLinksSinceMs !== null && nowMs - this.#fewLinksSinceMs >= FEW_LINKS_TIMEOUT_MS;
   }
 
-  /** Whether the peer has enough links that both ends keep. */
-  #isHeld(name: PeerName, peers: Peers, rings: Rings): boolean {
+  /**
+   * Returns true if the peer has enough links to its ring neighbours, which neither end will close.
+   */
+  #hasEnoughRingLinks(name: PeerName, peers: Peers, rings: Rings): boolean {
     const links = peers.get(name)?.connections;
     if (links === undefined) return false;
     const ring = rings.neighboursOf(name);
     let held = 0;
     for (const neighbour of ring) if (links.has(neighbour)) held++;
-    return held >= this.#enoughWith(ring);
+    return held >= this.#requiredLinks(ring);
   }
 
-  /** With few rings, one peer may be the neighbour in all of them. */
-  #enoughWith(ring: ReadonlySet<PeerName>): number {
-    return Math.min(this.#enough, ring.size);
+  /**
+   * Returns the required number of links, capped because a peer may have fewer distinct ring
+   * neighbours.
+   */
+  #requiredLinks(ring: ReadonlySet<PeerName>): number {
+    return Math.min(this.#minLinks, ring.size);
   }
 
   #ringOf(name: PeerName, peers: Peers): Set<PeerName> {
@@ -233,8 +257,8 @@ const linksOf = (name: PeerName, peers: Peers): PeerEntry['connections'] =>
   peers.get(name)?.connections ?? new Map();
 
 /**
- * Neighbours that hear of changes from hardly anybody but us. Gossip goes to a few random
- * neighbours, which is enough for all others.
+ * Returns the neighbours that have few links. They are sent every update, because random gossip
+ * could miss them.
  */
 export function fewLinkedNeighbours(self: PeerEntry, peers: Peers): PeerName[] {
   return [...self.connections.keys()].filter(
@@ -242,22 +266,22 @@ export function fewLinkedNeighbours(self: PeerEntry, peers: Peers): PeerName[] {
   );
 }
 
-/** The peers before and after this one in each ring. @param names this one may be among them */
+/** Returns a peer's predecessor and successor in each ring. `names` may include `self`. */
 export function ringNeighbours(
   self: PeerName,
   names: Iterable<PeerName>,
   rings = MAX_RINGS,
 ): Set<PeerName> {
-  const own = Array.from({ length: rings }, (_, ring) => positionOf(self, ring));
+  const own = Array.from({ length: rings }, (_, ring) => ringPosition(self, ring));
   const before = new Array<PeerName>(rings);
   const after = new Array<PeerName>(rings);
-  /** How far they are, going round. */
+  /** The ring distance to the closest predecessor and successor found so far. */
   const beforeBy = new Float64Array(rings).fill(Number.POSITIVE_INFINITY);
   const afterBy = new Float64Array(rings).fill(Number.POSITIVE_INFINITY);
   for (const name of names) {
     if (name === self) continue;
     for (let ring = 0; ring < rings; ring++) {
-      const distance = (positionOf(name, ring) - (own[ring] as number)) >>> 0;
+      const distance = (ringPosition(name, ring) - (own[ring] as number)) >>> 0;
       const distanceBack = -distance >>> 0;
       if (distance < (afterBy[ring] as number)) {
         afterBy[ring] = distance;
@@ -269,17 +293,20 @@ export function ringNeighbours(
       }
     }
   }
-  // An array without peers has holes, which are skipped.
+  // If there are no other peers, the arrays have holes, which are filtered out.
   return new Set([...before, ...after].filter((name) => name !== undefined));
 }
 
 /**
- * The same for many peers, as a full router asks about each of its neighbours. The first answer
- * takes five times as long, the others next to nothing.
+ * Precomputed rings for looking up the neighbours of many peers. Construction costs about five
+ * `ringNeighbours` calls, and each lookup is then a binary search.
  */
 export class Rings {
   readonly #names: readonly PeerName[];
-  /** For each ring the positions, ascending, with the index of the peer in the lower digits. */
+  /**
+   * The sorted keys of each ring. A key is the ring position times the peer count, plus the peer's
+   * index.
+   */
   readonly #orders: readonly Float64Array[];
 
   constructor(names: Iterable<PeerName>, count = MAX_RINGS) {
@@ -288,7 +315,7 @@ export class Rings {
     this.#orders = Array.from({ length: count }, (_, ring) => {
       const order = new Float64Array(all.length);
       for (let i = 0; i < all.length; i++) {
-        order[i] = positionOf(all[i] as PeerName, ring) * all.length + i;
+        order[i] = ringPosition(all[i] as PeerName, ring) * all.length + i;
       }
       return order.sort();
     });
@@ -298,7 +325,7 @@ export class Rings {
     const before: PeerName[] = [];
     const after: PeerName[] = [];
     for (const [ring, order] of this.#orders.entries()) {
-      const own = positionOf(self, ring) * order.length;
+      const own = ringPosition(self, ring) * order.length;
       let [from, to] = [0, order.length];
       while (from < to) {
         const middle = (from + to) >> 1;
@@ -311,7 +338,10 @@ export class Rings {
     return new Set([...before, ...after]);
   }
 
-  /** @returns the first other peer from there on, going round; none if there is no other. */
+  /**
+   * Returns the first peer other than `self` from this index on, wrapping around, or an empty list
+   * if there is none.
+   */
   #next(order: Float64Array, from: number, step: 1 | -1, self: PeerName): PeerName[] {
     const count = order.length;
     for (let i = 0; i < Math.min(2, count); i++) {
@@ -323,8 +353,11 @@ export class Rings {
   }
 }
 
-/** All routers must come to the same. @returns 32 bits without sign */
-function positionOf(name: PeerName, ring: number): number {
+/**
+ * Returns a peer's position in a ring as an unsigned 32-bit hash. All routers must compute the same
+ * value.
+ */
+function ringPosition(name: PeerName, ring: number): number {
   const low = name % 0x1_0000_0000;
   const high = (name - low) / 0x1_0000_0000;
   let hash = low ^ Math.imul(high + 1, 0x9e3779b1) ^ Math.imul(ring + 1, 0x27d4eb2f);

@@ -1,60 +1,63 @@
 /**
- * What has changed in an entry of the topology lately. Neighbours that have the rest are sent only
- * that, and apply it to the entry that they know.
+ * Tracks recent changes to a topology entry, so that up-to-date neighbours can be sent a delta
+ * instead of the complete entry.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import { type ChangedEntry, type EntryNews, sumOfEntry, uidMark } from './changes-codec.js';
 import type { PeerEntry } from './peer-entry.js';
 import type { DecodedPeer } from './topology-codec.js';
 
-/** Changed links that are remembered; whoever has missed more is sent the complete entry. */
+/**
+ * Maximum number of link changes remembered. A neighbour that has missed more needs the complete
+ * entry.
+ */
 const MAX_LINKS = 64;
 /**
- * Neighbours may have missed the latest news: they are told what has changed since the last news
- * that is so old, or in so many rounds.
+ * Neighbours may have missed recent updates, so a delta reaches back to the last announcement that
+ * is at least this old, or at most MAX_ROUNDS announcements.
  */
 const HEARD_MS = 10_000;
 const MAX_ROUNDS = 3;
 
-/** What neighbours were told. */
+/** A version of the entry that was announced to neighbours. */
 interface Round extends Pick<PeerEntry, 'version' | 'shortId'> {
   readonly atMs: number;
 }
 
 interface Change {
-  /** The version that came of it. */
+  /** The entry version that this change produced. */
   readonly version: bigint;
   readonly links: readonly PeerName[];
 }
 
-/** Of the entry when it was found out, and the round that it goes back to. */
-interface LastNews extends Pick<PeerEntry, 'uid' | 'version' | 'shortId'> {
+/** A cached update, with the entry state and base announcement that it was computed from. */
+interface CachedUpdate extends Pick<PeerEntry, 'uid' | 'version' | 'shortId'> {
   readonly oldest: Round;
-  readonly news: EntryNews;
+  readonly update: EntryNews;
 }
 
 export class EntryHistory {
-  /** Oldest first. BOUNDED by MAX_ROUNDS. */
+  /** Recent announcements, oldest first. BOUNDED by MAX_ROUNDS. */
   readonly #rounds: Round[] = [];
-  /** Oldest first, none without links. BOUNDED by MAX_LINKS. */
+  /** Recent link changes, oldest first. BOUNDED by MAX_LINKS. */
   readonly #changes: Change[] = [];
   #linkCount = 0;
-  /** All changes after this version are here. */
+  /** The version after which the history is complete. */
   #since: bigint;
-  /** Several neighbours are sent the same. */
-  #last: LastNews | null = null;
+  /** The last computed update, cached because it is sent to several neighbours. */
+  #last: CachedUpdate | null = null;
 
-  /** @param version of the entry that the history begins with */
+  /** Starts a history at the given entry version. */
   constructor(version: bigint) {
     this.#since = version;
   }
 
-  /** Neighbours have not been told of the entry before. */
+  /** Whether the entry has had at most one announcement, so that neighbours need it in full. */
   get isNew(): boolean {
     return this.#rounds.length < 2;
   }
 
-  /** @param links whose state is new, different or gone in this version */
+  /** Records the links that were added, changed or removed in this version. */
   noteLinks(version: bigint, links: readonly PeerName[]): void {
     if (links.length === 0) return;
     this.#changes.push({ version, links });
@@ -66,7 +69,7 @@ export class EntryHistory {
     }
   }
 
-  /** Neighbours are about to be told of this version. */
+  /** Records that this version is about to be announced to neighbours. */
   noteTold({ version, shortId }: PeerEntry, nowMs: number): void {
     const rounds = this.#rounds;
     if (rounds.at(-1)?.version === version) return;
@@ -75,7 +78,7 @@ export class EntryHistory {
     if (rounds.length > MAX_ROUNDS) rounds.shift();
   }
 
-  /** What neighbours may lack; the first time, everything. */
+  /** Returns the update to send: a delta if possible, and otherwise the complete entry. */
   newsOf(entry: PeerEntry): EntryNews {
     const [oldest] = this.#rounds;
     if (oldest === undefined || this.isNew) return { kind: 'complete', entry };
@@ -86,19 +89,19 @@ export class EntryHistory {
       last.uid === uid &&
       last.version === version &&
       last.shortId === shortId;
-    if (isSame) return last.news;
-    const news = this.#newsSince(oldest, entry);
-    this.#last = { uid, version, shortId, oldest, news };
-    return news;
+    if (isSame) return last.update;
+    const update = this.#updateSince(oldest, entry);
+    this.#last = { uid, version, shortId, oldest, update };
+    return update;
   }
 
-  #newsSince({ version: told, shortId: toldId }: Round, entry: PeerEntry): EntryNews {
+  #updateSince({ version: baseVersion, shortId: baseShortId }: Round, entry: PeerEntry): EntryNews {
     const { name, uid, version, shortId, connections } = entry;
-    const since = told > this.#since ? told : this.#since;
+    const since = baseVersion > this.#since ? baseVersion : this.#since;
     const changes = this.#changes.filter((change) => change.version > since);
     const names = [...new Set(changes.flatMap(({ links }) => links))];
     const isMore = since >= version || names.length >= connections.size;
-    if (isMore || shortId !== toldId) return { kind: 'complete', entry };
+    if (isMore || shortId !== baseShortId) return { kind: 'complete', entry };
     const links = names.flatMap((peer) => connections.get(peer) ?? []);
     const gone = names.filter((peer) => !connections.has(peer));
     const head = { name, version, uidMark: uidMark(uid) };
@@ -106,7 +109,7 @@ export class EntryHistory {
   }
 }
 
-/** @returns null if the entry is not one that the changes can be applied to. */
+/** Applies a delta to an entry. Returns null if the entry is not a valid base for the delta. */
 export function applyChanges(known: PeerEntry, changes: ChangedEntry): DecodedPeer | null {
   const { version, since, links, gone, sum } = changes;
   if (uidMark(known.uid) !== changes.uidMark || known.version < since) return null;
@@ -118,7 +121,9 @@ export function applyChanges(known: PeerEntry, changes: ChangedEntry): DecodedPe
   return sumOfEntry(changed) === sum ? changed : null;
 }
 
-/** Neighbours whose links are new, different or gone. */
+/**
+ * Returns the remote peers of the links that were added, changed or removed between two versions.
+ */
 export function changedLinks(before: PeerEntry, after: PeerEntry): PeerName[] {
   const names: PeerName[] = [];
   for (const link of after.connections.values()) {

@@ -1,9 +1,10 @@
 /**
- * Where the other end of a link can be reached, as the topology tells it. IPv4 addresses stand
- * there as by originals. These would call IPv6 ones as well, though their data path can't use them.
- * But they skip inbound links whose address they can't split into host and port, and so IPv6
- * addresses stand in all entries as `[2001:db8::7].6783`, or `[2001:db8::7]` if the other end has
- * called. A comma and an IPv4 address may follow, at which it can be called as well.
+ * Encodes the remote address of a link in the topology. IPv4 addresses use the Weave Net 2 format.
+ *
+ * Weave Net 2 would also dial IPv6 addresses, although its data path cannot use them. However, it
+ * skips inbound links whose address does not parse as host:port. IPv6 links are therefore always
+ * marked as inbound, and written as `[2001:db8::7].6783`, or as `[2001:db8::7]` if the remote peer
+ * dialled. A comma and an alternative IPv4 address may follow.
  * Source: docs/reference/wire-protocol.md 6.1.
  */
 import { formatEndpoint, type Ip, isIpv6, parseEndpoint } from '../../core/ip.js';
@@ -14,7 +15,10 @@ type LinkAddress = Pick<PeerLink, 'remoteTcpAddr' | 'outbound'>;
 
 const IPV6_LINK = /^\[([^\]]+)\](?:\.([1-9]\d{0,4}))?(?:,([\d.]+))?$/;
 
-/** @param remoteAddr the dialled address if outbound, else the source of the call. */
+/**
+ * Encodes a connection's address for the topology.
+ * @param remoteAddr The dialled address, or the source address of an inbound connection.
+ */
 export function toLinkAddress(
   remoteAddr: string,
   outbound: boolean,
@@ -27,7 +31,10 @@ export function toLinkAddress(
   return { remoteTcpAddr: `[${ip}]${outbound ? `.${port}` : ''}${more}`, outbound: false };
 }
 
-/** For people: the opposite of `toLinkAddress`, apart from the port of an IPv6 caller. */
+/**
+ * Decodes a link address for display. The source port of an inbound IPv6 connection is not
+ * available.
+ */
 export function showLinkAddress({ remoteTcpAddr, outbound }: LinkAddress): {
   readonly address: string;
   readonly outbound: boolean;
@@ -40,10 +47,10 @@ export function showLinkAddress({ remoteTcpAddr, outbound }: LinkAddress): {
 }
 
 /**
- * Where the other end can be called, as `ip:port`, the best first.
- * @param usualPort of those that have called: their source port is ephemeral.
- * @returns none if it has no address that can be dialled. `[2001:db8::7]:6783` is none: it stands for
- *   a link between two originals.
+ * Returns the `ip:port` addresses at which a link's remote peer can be dialled, in order of
+ * preference. A plain `[2001:db8::7]:6783` yields none, because it denotes a link between two
+ * legacy peers.
+ * @param usualPort The port to assume for inbound links, whose source port is ephemeral.
  */
 export function listeningAddresses(
   { remoteTcpAddr, outbound }: LinkAddress,
@@ -64,8 +71,8 @@ export function listeningAddresses(
 }
 
 /**
- * For people: where others reach the peer; empty: unknown. An address at which a neighbour has
- * called it is better than one that it called from.
+ * Returns a peer's address for display, or an empty string if unknown. An address that another peer
+ * has dialled is preferred over a source address.
  */
 export function callableAddress(name: PeerName, peers: Iterable<PeerEntry>): string {
   let address = '';

@@ -1,13 +1,16 @@
 /**
- * The links of the topology as arrays, which is what routes are calculated from. Reading a hundred
- * thousand links from the entries takes ten times as long as the calculation, so the reader
- * remembers what it has read and looks only at entries that have changed.
+ * Converts the topology's links to adjacency arrays for route calculation. Reading 100,000 links
+ * from the entries takes ten times as long as calculating routes, so the reader caches them and
+ * only rereads entries that have changed.
  */
 import type { PeerName } from '../../core/peer-name.js';
 
 /** The part of a peer's entry that routing needs. */
 export interface RoutedPeer {
-  /** Another map whenever they change. Only the one of this router itself may change in place. */
+  /**
+   * The peer's links. The map must be replaced on every change, except that the local router's map
+   * may change in place.
+   */
   readonly connections: ReadonlyMap<
     PeerName,
     { readonly remotePeer: PeerName; readonly established: boolean }
@@ -17,15 +20,16 @@ export interface RoutedPeer {
 export interface TopologyView {
   readonly peers: ReadonlyMap<PeerName, RoutedPeer>;
   /**
-   * Peers whose links have changed since the last call, which must be that of the same reader;
-   * null: peers have come or gone. Without it all are looked at.
+   * Returns the peers whose links have changed since the last call, or null if peers were added or
+   * removed. Only one reader may call this. If it is omitted, every peer is reread.
    */
   readonly takeChangedLinks?: () => ReadonlySet<PeerName> | null;
 }
 
 /**
- * Neighbour lists of peers numbered in the order of their names, so that comparing indexes
- * compares names. The list of peer i is `targets[starts[i]] … targets[starts[i + 1] - 1]`.
+ * Adjacency lists in compressed sparse row form. Peers are indexed in name order, so comparing
+ * indexes compares names. The neighbours of peer i are `targets[starts[i]] … targets[starts[i + 1]
+ * - 1]`.
  */
 export interface Graph {
   readonly starts: Int32Array;
@@ -33,49 +37,54 @@ export interface Graph {
 }
 
 interface Graphs {
-  /** All listed links. */
+  /** The graph of all reported links. */
   readonly all: Graph;
-  /** Links that both ends report as established. */
+  /** The graph of links that both ends report as established. */
   readonly strict: Graph;
 }
 
 export interface LinkGraphs extends Graphs {
-  /** Ascending. */
+  /** Peer names in ascending order. */
   readonly names: readonly PeerName[];
   readonly indexOf: ReadonlyMap<PeerName, number>;
 }
 
-/** What was read of one peer. Peers keep their number here, whoever comes and goes. */
-interface Known {
+/** The cached links of one peer. Its `number` stays the same when other peers join or leave. */
+interface CachedPeer {
   readonly name: PeerName;
   readonly number: number;
-  /** The last reading that had this peer in it. */
+  /** The generation of the last full read that included this peer. */
   reading: number;
   connections: RoutedPeer['connections'] | null;
-  /** Numbers of the remote peers; negative (−1 − number) if the link is not established. */
+  /** The remote peers' numbers, encoded as −1 − number if the link is not established. */
   links: Int32Array;
 }
 
 const NO_LINKS = new Int32Array(0);
 const ABSENT = -1;
-/** Peers that are gone are forgotten once there are so many of them. */
+/** Number of departed peers that the cache tolerates before it is rebuilt. */
 const MAX_GONE = 1_000;
 
 export class LinkReader {
-  /** BOUNDED by the peers of the last reading, their links, and MAX_GONE. */
-  #known = new Map<PeerName, Known>();
-  /** In the order of the last reading, which mostly is that of the next: saves looking them up. */
-  #sequence: Known[] = [];
+  /** The cache, by peer name. BOUNDED by the peers and links of the last read, plus MAX_GONE. */
+  #known = new Map<PeerName, CachedPeer>();
+  /**
+   * Peers in the iteration order of the last read. The order rarely changes, so this saves map
+   * lookups.
+   */
+  #sequence: CachedPeer[] = [];
   #reading = 0;
   #names: readonly PeerName[] = [];
   #indexOf: ReadonlyMap<PeerName, number> = new Map();
-  /** In the order of names. */
-  #order: readonly Known[] = [];
-  /** Places in that order, by number. */
+  /** The current peers, sorted by name. */
+  #order: readonly CachedPeer[] = [];
+  /** Each peer's index in #order, by peer number. */
   #indexes = new Int32Array(0);
   #graphs: LinkGraphs | null = null;
 
-  /** The result does not refer to the view. It is the last one if no link has changed since. */
+  /**
+   * Returns a snapshot of the link graphs. If no link has changed, the previous object is returned.
+   */
   read(view: TopologyView, self: PeerName): LinkGraphs {
     const { peers } = view;
     let changed = view.takeChangedLinks?.() ?? null;
@@ -91,12 +100,12 @@ export class LinkReader {
       this.#readAll(peers, self);
       graphs = this.#buildAll();
     } else {
-      const different: Known[] = [];
+      const different: CachedPeer[] = [];
       for (const name of new Set([self, ...changed])) {
         const connections = peers.get(name)?.connections;
         if (connections === undefined) continue;
-        const known = this.#numbered(name);
-        if (this.#take(known, connections)) different.push(known);
+        const known = this.#getOrCreate(name);
+        if (this.#reread(known, connections)) different.push(known);
       }
       if (different.length === 0) return last;
       const steps = different.reduce((sum, { links }) => sum + links.length ** 2, 0);
@@ -106,16 +115,16 @@ export class LinkReader {
     return this.#graphs;
   }
 
-  /** @returns whether the links are different ones, or in another state. */
-  #take(known: Known, connections: RoutedPeer['connections']): boolean {
+  /** Rereads one peer's links. Returns true if they have changed. */
+  #reread(known: CachedPeer, connections: RoutedPeer['connections']): boolean {
     const before = known.links;
     known.connections = connections;
     known.links = this.#readLinks(connections);
     return known.links.length !== before.length || known.links.some((l, i) => l !== before[i]);
   }
 
-  /** Makes new lists only of those whose links are different, and of their neighbours. */
-  #patch({ all, strict }: LinkGraphs, different: readonly Known[]): Graphs {
+  /** Rebuilds only the adjacency lists of the changed peers and their neighbours. */
+  #patch({ all, strict }: LinkGraphs, different: readonly CachedPeer[]): Graphs {
     const allLists = new Map<number, Int32Array>();
     const affected = new Set<number>();
     for (const { number, links } of different) {
@@ -128,7 +137,7 @@ export class LinkReader {
     }
     const strictLists = new Map<number, Int32Array>();
     for (const index of affected) {
-      const { number, links } = this.#order[index] as Known;
+      const { number, links } = this.#order[index] as CachedPeer;
       const isMutual = (link: number): boolean => {
         const target = link < 0 ? undefined : this.#order[this.#indexes[link] ?? ABSENT];
         return target?.links.includes(number) === true;
@@ -138,7 +147,7 @@ export class LinkReader {
     return { all: replaceLists(all, allLists), strict: replaceLists(strict, strictLists) };
   }
 
-  /** The places of those that are there, without the peer itself. */
+  /** Converts links to graph indexes, dropping absent peers and self-links. */
   #targetsOf(index: number, links: Int32Array): Int32Array {
     return links
       .map((link) => this.#indexes[link < 0 ? -1 - link : link] ?? ABSENT)
@@ -153,20 +162,20 @@ export class LinkReader {
     for (const [name, { connections }] of peers) {
       let known = sequence[place];
       if (known?.name !== name) {
-        known = this.#numbered(name);
+        known = this.#getOrCreate(name);
         sequence[place] = known;
       }
       place++;
       if (known.reading !== last) isSame = false;
       known.reading = this.#reading;
       if (known.connections === connections && name !== self) continue;
-      this.#take(known, connections);
+      this.#reread(known, connections);
     }
     sequence.length = place;
     if (!isSame) this.#sort(peers.keys());
   }
 
-  #numbered(name: PeerName): Known {
+  #getOrCreate(name: PeerName): CachedPeer {
     let known = this.#known.get(name);
     if (known === undefined) {
       const number = this.#known.size;
@@ -180,7 +189,7 @@ export class LinkReader {
     const links = new Int32Array(connections.size);
     let length = 0;
     for (const { remotePeer, established } of connections.values()) {
-      const { number } = this.#numbered(remotePeer);
+      const { number } = this.#getOrCreate(remotePeer);
       links[length++] = established ? number : -1 - number;
     }
     return links;
@@ -190,7 +199,7 @@ export class LinkReader {
     const names = [...Float64Array.from(keys).sort()] as PeerName[];
     this.#names = names;
     this.#indexOf = new Map(names.map((name, index) => [name, index]));
-    this.#order = names.map((name) => this.#numbered(name));
+    this.#order = names.map((name) => this.#getOrCreate(name));
   }
 
   #buildAll(): Graphs {
@@ -200,7 +209,7 @@ export class LinkReader {
     this.#indexes = indexes;
     let total = 0;
     for (let index = 0; index < count; index++) {
-      const { number, links } = order[index] as Known;
+      const { number, links } = order[index] as CachedPeer;
       indexes[number] = index;
       total += links.length;
     }
@@ -209,7 +218,7 @@ export class LinkReader {
     const established = new Uint8Array(total);
     let length = 0;
     for (let index = 0; index < count; index++) {
-      const { links } = order[index] as Known;
+      const { links } = order[index] as CachedPeer;
       for (let i = 0; i < links.length; i++) {
         const link = links[i] as number;
         const target = indexes[link < 0 ? -1 - link : link] as number;
@@ -227,7 +236,7 @@ export class LinkReader {
 const listOf = ({ starts, targets }: Graph, index: number): Int32Array =>
   targets.subarray(starts[index], starts[index + 1]);
 
-/** @param lists new ones, by index */
+/** Returns a copy of the graph with the given adjacency lists replaced. */
 function replaceLists(graph: Graph, lists: ReadonlyMap<number, Int32Array>): Graph {
   const { starts, targets } = graph;
   const indexes = Int32Array.from(lists.keys()).sort();
@@ -236,7 +245,7 @@ function replaceLists(graph: Graph, lists: ReadonlyMap<number, Int32Array>): Gra
   const newStarts = new Int32Array(starts.length);
   const newTargets = new Int32Array(length);
   let [next, shift] = [0, 0];
-  /** Copies the lists up to this one. */
+  /** Copies the unchanged lists up to, but not including, index `end`. */
   const copyTo = (end: number): void => {
     const from = starts[next] as number;
     newTargets.set(targets.subarray(from, starts[end]), from + shift);
@@ -256,10 +265,13 @@ function replaceLists(graph: Graph, lists: ReadonlyMap<number, Int32Array>): Gra
   return { starts: newStarts, targets: newTargets };
 }
 
-/** The links that are established in both directions. @param established of each link in `all` */
+/**
+ * Returns the subgraph of links that are established in both directions.
+ * @param established One flag for each link in the graph.
+ */
 function strictPart({ starts, targets }: Graph, established: Uint8Array): Graph {
   const count = starts.length - 1;
-  // The same links by their other end: who reports one to each peer.
+  // Build the reverse graph, which lists the peers that report an established link to each peer.
   const ends = new Int32Array(count + 1);
   for (let i = 0; i < targets.length; i++) {
     if (established[i] === 1) (ends[(targets[i] as number) + 1] as number)++;

@@ -1,16 +1,16 @@
-/** The entries of the peer table, as the table, its codec and its readers use them. */
+/** Types for the entries in the peer table. */
 import type { PeerName } from '../../core/peer-name.js';
 
-/** One connection of a peer, as reported by this peer. */
+/** One of a peer's connections, as reported by that peer. */
 export interface PeerLink {
   readonly remotePeer: PeerName;
   /**
-   * `ip:port`: the dialled address if outbound, else the source of the connection. IPv6: see
-   * link-address.ts.
+   * The dialled `ip:port`, or the source of an inbound connection. See link-address.ts for the IPv6
+   * format.
    */
   readonly remoteTcpAddr: string;
   readonly outbound: boolean;
-  /** The reporting peer has confirmed that an overlay carries data in both directions. */
+  /** Whether the reporting peer has confirmed that an overlay carries data in both directions. */
   readonly established: boolean;
 }
 
@@ -18,11 +18,16 @@ export interface PeerLink {
 export interface PeerEntry {
   readonly name: PeerName;
   readonly nickname: string;
-  /** 0 for placeholders: peers that we know only from another peer's list of connections. */
+  /**
+   * The peer's UID, or 0 for a placeholder, which is a peer known only from another peer's links.
+   */
   readonly uid: bigint;
   readonly version: bigint;
-  /** 0 … 65535 as announced; only ids below 4096 are usable. null: the peer announced none. */
+  /** The announced 16-bit short ID, or null if there is none. Only IDs below 4096 are usable. */
   readonly shortId: number | null;
-  /** BOUNDED by MAX_PEERS (one per remote peer), and MAX_TOTAL_LINKS for all entries together. */
+  /**
+   * The peer's links by remote peer. BOUNDED by MAX_PEERS, and by MAX_TOTAL_LINKS across all
+   * entries.
+   */
   readonly connections: ReadonlyMap<PeerName, PeerLink>;
 }

@@ -1,8 +1,8 @@
 /**
- * The table of known peers: one entry per peer, with the connections that this peer itself reports.
- * Only the owner of an entry raises its version; all others keep the newest version seen, so
- * that all copies converge in whatever order updates arrive. Any member can invent a version, which
- * the owner then overtakes: see version-limits.ts.
+ * The table of known peers. Each peer has one entry, which lists the connections that it reports.
+ * Only an entry's owner increments its version, and all other peers keep the highest version seen,
+ * so the tables converge regardless of update order. Any member can forge an entry, which the owner
+ * then supersedes (see version-limits.ts).
  * Source: docs/reference/wire-protocol.md 3.10, 4.2, 4.3, 6.
  */
 import { digestOfNumbers } from '../../core/crypto/digest.js';
@@ -39,7 +39,7 @@ export interface PeerTableOptions {
   readonly self: {
     readonly name: PeerName;
     readonly nickname: string;
-    /** Not 0. */
+    /** This router's UID. Must not be 0. */
     readonly uid: bigint;
     readonly shortId: number | null;
   };
@@ -47,32 +47,37 @@ export interface PeerTableOptions {
 
 export interface PeerTableModules {
   readonly random: Random;
-  /** Of a network with a password; without one, everybody is believed. */
+  /** The signed version limits. Without a password there are none, and all entries are trusted. */
   readonly members?: VersionLimits | null;
 }
 
-/** Consequences of a change that the caller has to deal with. */
+/** The side effects of a change, which the caller must handle. */
 export interface TopologyEffects {
-  /** Our own entry changed: neighbours must be told. */
+  /** Whether the local entry has changed and must be announced to neighbours. */
   readonly selfChanged: boolean;
-  /** A short id belongs to another peer now. */
+  /** Whether a short ID has moved to a different peer. */
   readonly mappingChanged: boolean;
 }
 
 export interface UpdateResult extends TopologyEffects {
-  /** All names in an update of the original's kind; relayed if it came as a broadcast. */
+  /** The peers in the update. For a broadcast, these entries are relayed. */
   readonly received: ReadonlySet<PeerName>;
-  /** Names of new or newer entries; relayed if the update came as gossip. */
+  /** The peers whose entries were new or newer. For plain gossip, these entries are relayed. */
   readonly improved: ReadonlySet<PeerName>;
-  /** Names of entries of which we lack more than what the update had. */
+  /**
+   * The peers whose deltas could not be applied, so that their complete entries must be fetched.
+   */
   readonly missing: ReadonlySet<PeerName>;
-  /** Names of peers that are known from the links of others only, since this update. */
+  /**
+   * The peers that this update added as placeholders, because they only appear in other peers'
+   * links.
+   */
   readonly linked: ReadonlySet<PeerName>;
-  /** Names of entries that the sender has in the version that we have now. */
+  /** The peers for which the sender has the same entry version as we now have. */
   readonly shared: ReadonlySet<PeerName>;
-  /** Names of entries that their authors will tell to all neighbours in a moment. */
+  /** The peers that sent this update early and will shortly announce it to all their neighbours. */
   readonly early: ReadonlySet<PeerName>;
-  /** A newer entry of ours that our last run, or another host, has written. */
+  /** A newer entry under our name, written by our previous run or by another host. */
   readonly rival: Pick<PeerEntry, 'uid' | 'nickname'> | null;
 }
 
@@ -80,7 +85,8 @@ export interface IntroduceResult extends TopologyEffects {
   readonly entry: PeerEntry;
   readonly created: boolean;
   /**
-   * The table had an entry of a previous run, or a placeholder: the peer needs the complete state.
+   * Whether the table had a placeholder or an entry from a previous run, so that the peer needs the
+   * complete state.
    */
   readonly restarted: boolean;
 }
@@ -90,8 +96,8 @@ export interface CollectResult extends TopologyEffects {
 }
 
 /**
- * Peers without a key that others tell of, such as originals: any neighbour can make up as many as
- * it likes. Only where there are keys at all.
+ * Maximum number of peers without a host key, such as legacy peers, because any neighbour can
+ * invent them. The limit only applies in networks with host keys.
  */
 export const MAX_STRANGERS = 1_000;
 const MAX_PREMATURE = 100;
@@ -118,23 +124,33 @@ export class PeerTable {
   readonly #self: MutableEntry;
   readonly #random: Random;
   readonly #members: PeerTableModules['members'];
-  /** BOUNDED by MAX_PEERS: an update that would exceed it is refused completely. */
+  /**
+   * Entries by peer name. BOUNDED by MAX_PEERS; an update that would exceed the limit is rejected
+   * entirely.
+   */
   readonly #peers = new Map<PeerName, MutableEntry>();
   #linkCount = 0;
-  /** Since the last `takeChangedLinks`. BOUNDED by the known peers. */
+  /**
+   * Peers whose links have changed since the last `takeChangedLinks`. BOUNDED by the number of
+   * known peers.
+   */
   #changedLinks: Set<PeerName> | null = null;
   #revision = 0;
-  /** Hosts with the same version of an entry have the same links. BOUNDED as #peers. */
-  readonly #digests = new Map<PeerName, bigint>();
-  /** Entries whose digest is out of date. BOUNDED as #peers. */
-  readonly #undigested = new Set<MutableEntry>();
-  /** Links have ended, or entries came, since the last collection. */
-  #mayHaveGarbage = false;
-  /** Have come since the last collection. BOUNDED as #peers. */
-  readonly #unproven = new Set<PeerName>();
   /**
-   * Collected before any link led to them. An original announces its own links up to a second after
-   * it has relayed the entries behind them, and can't be asked again. BOUNDED by MAX_PREMATURE.
+   * Cached entry digests. They omit links, because the version determines the links. BOUNDED like
+   * #peers.
+   */
+  readonly #digests = new Map<PeerName, bigint>();
+  /** Entries whose cached digest is stale. BOUNDED like #peers. */
+  readonly #staleDigests = new Set<MutableEntry>();
+  /** Whether links have been removed or entries added since the last garbage collection. */
+  #mayHaveGarbage = false;
+  /** Entries added since the last garbage collection. BOUNDED like #peers. */
+  readonly #recentlyAdded = new Set<PeerName>();
+  /**
+   * Entries that were garbage-collected before any link to them arrived. A legacy peer announces
+   * its own links up to a second after relaying the entries behind them, and cannot be asked to
+   * resend. BOUNDED by MAX_PREMATURE.
    */
   readonly #premature = new Map<PeerName, DecodedPeer>();
   readonly #counters = {
@@ -156,7 +172,7 @@ export class PeerTable {
     const nickname = clip(options.self.nickname, MAX_NICKNAME_LENGTH);
     this.#self = { ...emptyEntry(options.self.name), ...options.self, nickname };
     this.self = this.#self;
-    this.#undigested.add(this.#self);
+    this.#staleDigests.add(this.#self);
     this.#peers.set(this.#self.name, this.#self);
     this.shortIds.add(this.#self.name, this.#self.shortId);
   }
@@ -165,37 +181,39 @@ export class PeerTable {
     return this.#peers;
   }
 
-  /** Rises whenever an entry may have changed: what was encoded before is stale then. */
+  /**
+   * A counter that increases whenever an entry may have changed, for invalidating cached encodings.
+   */
   get revision(): number {
     return this.#revision;
   }
 
-  /** For the calculation of routes, see TopologyView. */
+  /** Returns and resets the set of peers whose links have changed (see TopologyView). */
   takeChangedLinks(): ReadonlySet<PeerName> | null {
     const changed = this.#changedLinks;
     this.#changedLinks = new Set();
     return changed;
   }
 
-  /** `collectGarbage` may find something. */
+  /** Whether `collectGarbage` may find unreachable peers. */
   get mayHaveGarbage(): boolean {
     return this.#mayHaveGarbage;
   }
 
-  /** There is no room for another peer. */
+  /** Whether the table has reached MAX_PEERS. */
   get full(): boolean {
     return this.#peers.size >= MAX_PEERS;
   }
 
-  /** By stable name. */
+  /** Event counters, keyed by stable name. */
   get counters(): Readonly<Record<string, number>> {
     return this.#counters;
   }
 
   /**
-   * Creates the entry of a peer from its handshake, or fills a placeholder. Other existing entries
-   * stay unchanged, because only topology gossip may change them (C27).
-   * @throws {ProtocolError} `too-many-peers`; nothing changed then.
+   * Creates a peer's entry from its handshake, or fills in a placeholder. Any other existing entry
+   * is left unchanged, because only topology gossip may modify it (wire-protocol.md C27).
+   * @throws {ProtocolError} With code `too-many-peers`. The table is unchanged in that case.
    */
   introduce(
     name: PeerName,
@@ -210,7 +228,7 @@ export class PeerTable {
       return { entry: known, created: false, restarted, ...effects };
     }
     if (known === undefined && this.full) {
-      throw new ProtocolError('too-many-peers', `more than ${MAX_PEERS} peers known`);
+      throw new ProtocolError('too-many-peers', `the topology is full (limit: ${MAX_PEERS} peers)`);
     }
     const entry = known ?? this.#addPlaceholder(name);
     this.#mayHaveGarbage = true;
@@ -222,7 +240,10 @@ export class PeerTable {
     return { entry, created: known === undefined, restarted, ...effects };
   }
 
-  /** Adds a connection to our own entry, not established yet. Raises our version. */
+  /**
+   * Adds a connection that is not yet established to the local entry, and increments the entry's
+   * version.
+   */
   addConnection(connection: Omit<PeerLink, 'established'>): void {
     const { remotePeer, remoteTcpAddr, outbound } = connection;
     if (!this.#self.connections.has(remotePeer)) this.#linkCount += 1;
@@ -231,7 +252,10 @@ export class PeerTable {
     this.#raiseVersion([remotePeer]);
   }
 
-  /** @returns false if there is no such connection or nothing changes. */
+  /**
+   * Sets whether a local connection is established. Returns false if it does not exist or is
+   * unchanged.
+   */
   setEstablished(remotePeer: PeerName, established: boolean): boolean {
     const link = this.#self.connections.get(remotePeer);
     if (link === undefined || link.established === established) return false;
@@ -240,7 +264,7 @@ export class PeerTable {
     return true;
   }
 
-  /** @returns false if there is no such connection. */
+  /** Removes a connection from the local entry. Returns false if it does not exist. */
   removeConnection(remotePeer: PeerName): boolean {
     if (!this.#self.connections.delete(remotePeer)) return false;
     this.#linkCount -= 1;
@@ -250,8 +274,9 @@ export class PeerTable {
   }
 
   /**
-   * Merges a topology payload into the table, of either kind (topology-codec, changes-codec).
-   * @throws {DecodeError} if it is malformed or exceeds a limit; the table is unchanged then.
+   * Merges a topology update in either the gob or the compact encoding.
+   * @throws {DecodeError} If the update is malformed or exceeds a limit. The table is unchanged in
+   *   that case.
    */
   applyUpdate(payload: Uint8Array): UpdateResult {
     let update: readonly DecodedPeer[];
@@ -264,16 +289,17 @@ export class PeerTable {
       const isKnown = (head: ReceivedHead): boolean => {
         if (head.isEarly) early.add(head.name);
         const known = this.#peers.get(head.name);
-        if (known === undefined || !isStale(head, known) || !this.#isCredible(known)) return false;
+        if (known === undefined || !isStale(head, known) || !this.#isVersionAllowed(known))
+          return false;
         if (isSameVersion(head, known)) shared.add(head.name);
         stale++;
         return true;
       };
-      const news = isChangesPayload(payload)
+      const incoming = isChangesPayload(payload)
         ? decodeChanges(payload, isKnown)
         : decodeTopology(payload).map((entry) => ({ kind: 'complete', entry }) as const);
-      update = this.#withPremature(this.#credible(news, missing));
-      refused = this.#refuseStrangers(update);
+      update = this.#withPremature(this.#expandAndValidate(incoming, missing));
+      refused = this.#excessKeylessPeers(update);
       if (refused.size > 0) update = update.filter(({ name }) => !refused.has(name));
       this.#checkLimits(update, refused);
     } catch (error) {
@@ -289,8 +315,8 @@ export class PeerTable {
     for (const peer of update) {
       received.add(peer.name);
       if (peer.name === this.#self.name) {
-        if (this.#meetOurselves(peer, effects)) rival = peer;
-      } else if (this.#take(peer, effects)) improved.add(peer.name);
+        if (this.#handleOwnEntry(peer, effects)) rival = peer;
+      } else if (this.#store(peer, effects)) improved.add(peer.name);
     }
     const linked = this.#addMissingTargets(update, refused);
     this.#claimShortId(effects);
@@ -302,7 +328,9 @@ export class PeerTable {
     return { received, improved, missing, linked, shared, early, rival, ...effects };
   }
 
-  /** Encodes the current entries of the given peers; zero bytes if none of them is known. */
+  /**
+   * Encodes the given peers' entries as gob. Returns an empty array if none of the peers is known.
+   */
   encode(names: Iterable<PeerName>): Uint8Array {
     const entries: PeerEntry[] = [];
     for (const name of names) {
@@ -313,11 +341,12 @@ export class PeerTable {
   }
 
   /**
-   * For neighbours of our kind. Zero bytes if none of the peers is known.
-   * @param names an iterator goes on with the next call where this one ends
-   * @param isComplete false: what changed lately is enough
-   * @param options.maxBytes exceeded by one entry at most
-   * @param options.isEarly we tell all neighbours shortly
+   * Encodes entries in the compact format for v3 peers. Returns an empty array if none of the peers
+   * is known.
+   * @param names The peers to encode. An iterator resumes where the previous call stopped.
+   * @param isComplete Whether to send complete entries instead of deltas.
+   * @param options.maxBytes The size limit, which the last entry may exceed.
+   * @param options.isEarly Whether this update precedes the announcement to all neighbours.
    */
   encodeNews(
     names: Iterable<PeerName>,
@@ -337,7 +366,7 @@ export class PeerTable {
     return writer.finish();
   }
 
-  /** Neighbours are about to be told of the present versions. */
+  /** Records that the current versions of these entries are about to be announced. */
   noteTold(names: Iterable<PeerName>, nowMs: number): void {
     for (const name of names) {
       const entry = this.#peers.get(name);
@@ -345,26 +374,29 @@ export class PeerTable {
     }
   }
 
-  /** How many of the peers are new to us, so that neighbours have not been told of them before. */
+  /** Returns how many of these peers are new and have not been announced to neighbours before. */
   countNew(names: Iterable<PeerName>): number {
     let count = 0;
     for (const name of names) if (this.#peers.get(name)?.history.isNew !== false) count++;
     return count;
   }
 
-  /** Of all entries, by name. Placeholders have none: they say nothing that others could lack. */
+  /**
+   * Returns the digest of every entry, by peer name. Placeholders are omitted, because they carry
+   * no data.
+   */
   digests(): ReadonlyMap<PeerName, bigint> {
-    for (const entry of this.#undigested) {
+    for (const entry of this.#staleDigests) {
       if (isPlaceholder(entry)) this.#digests.delete(entry.name);
       else this.#digests.set(entry.name, digestOfEntry(entry));
     }
-    this.#undigested.clear();
+    this.#staleDigests.clear();
     return this.#digests;
   }
 
   /**
-   * Splits the known names into groups whose entries take up to `maxBytes` each, by the codec's
-   * upper bound. An entry that takes more is in a group of its own; the largest takes about 8 MB.
+   * Splits the known peers in `names` into batches whose encoded size is at most `maxBytes`. A
+   * larger entry, which can be up to about 8 MB, gets a batch of its own.
    */
   *batches(names: Iterable<PeerName>, maxBytes: number): Generator<readonly PeerName[]> {
     let batch: PeerName[] = [];
@@ -385,15 +417,15 @@ export class PeerTable {
   }
 
   /**
-   * Removes peers that we do not reach over listed connections, established or not. Whoever is
-   * listed by a remaining entry keeps its own entry.
+   * Removes peers that are unreachable over reported links, whether or not those links are
+   * established.
    */
   collectGarbage(): CollectResult {
     const effects: MutableEffects = { selfChanged: false, mappingChanged: false };
     if (!this.#mayHaveGarbage) return { removed: [], ...effects };
     this.#mayHaveGarbage = false;
     const reached = new Set<PeerName>([this.#self.name]);
-    // Iterating over a set also visits elements that are added meanwhile, so this loop is a search.
+    // Set iteration visits elements added during the loop, so this is a breadth-first search.
     for (const name of reached) {
       for (const target of this.#peers.get(name)?.connections.keys() ?? []) reached.add(target);
     }
@@ -401,16 +433,16 @@ export class PeerTable {
     for (const entry of this.#peers.values()) {
       if (reached.has(entry.name)) continue;
       removed.push(entry.name);
-      if (this.#unproven.has(entry.name) && this.#premature.size < MAX_PREMATURE) {
+      if (this.#recentlyAdded.has(entry.name) && this.#premature.size < MAX_PREMATURE) {
         this.#premature.set(entry.name, { ...entry });
       }
       this.#peers.delete(entry.name);
       this.#digests.delete(entry.name);
-      this.#undigested.delete(entry);
+      this.#staleDigests.delete(entry);
       this.#linkCount -= entry.connections.size;
       this.#setShortId(entry, null, effects);
     }
-    this.#unproven.clear();
+    this.#recentlyAdded.clear();
     this.#counters['topology-peers-collected'] += removed.length;
     if (removed.length > 0) {
       this.#changedLinks = null;
@@ -420,14 +452,17 @@ export class PeerTable {
     return { removed, ...effects };
   }
 
-  /** They are too old by now: their hosts may have started again. */
+  /**
+   * Discards the entries that arrived before their links, because their hosts may since have
+   * restarted.
+   */
   forgetPremature(): void {
     this.#premature.clear();
   }
 
-  /** @param update gets the entries that have come before its links to them */
+  /** Appends any previously collected entries that this update links to. */
   #withPremature(update: DecodedPeer[]): DecodedPeer[] {
-    // The loop also visits what it adds.
+    // The loop also visits the entries that it appends.
     for (const { connections } of this.#premature.size === 0 ? [] : update) {
       for (const target of connections.keys()) {
         const entry = this.#premature.get(target);
@@ -439,47 +474,55 @@ export class PeerTable {
   }
 
   /**
-   * Adds to news what we have already, and leaves out what can't be of the hosts themselves.
-   * @param missing receives entries of which the complete one may help
+   * Expands deltas to complete entries, and drops entries whose version exceeds the host's signed
+   * limit.
+   * @param missing Receives the peers whose deltas could not be applied.
    */
-  #credible(news: readonly DecodedNews[], missing: Set<PeerName>): DecodedPeer[] {
+  #expandAndValidate(incoming: readonly DecodedNews[], missing: Set<PeerName>): DecodedPeer[] {
     const peers: DecodedPeer[] = [];
-    for (const one of news) {
+    for (const one of incoming) {
       const isComplete = one.kind === 'complete';
       const { name } = isComplete ? one.entry : one;
       const known = this.#peers.get(name);
       const peer = isComplete ? one.entry : known === undefined ? null : applyChanges(known, one);
       if (peer === null) missing.add(name);
-      else if (this.#isCredible(peer)) peers.push(peer);
+      else if (this.#isVersionAllowed(peer)) peers.push(peer);
       else this.#counters['topology-entries-forged'] += 1;
     }
     return peers;
   }
 
-  /** An entry in the table may not be, if it came before the key of its host. */
-  #isCredible({ name, version }: EntryHead): boolean {
+  /**
+   * Returns true if the entry's version is within its host's signed limit. A stored entry can fail
+   * this check if it arrived before the host's key.
+   */
+  #isVersionAllowed({ name, version }: EntryHead): boolean {
     return this.#members?.allows(name, version) ?? true;
   }
 
-  /** @returns names that get no entry here. Links to them stay, and lead nowhere. */
-  #refuseStrangers(update: readonly DecodedPeer[]): ReadonlySet<PeerName> {
+  /**
+   * Returns the keyless peers in an update that exceed the limit and get no entry. Links to them
+   * are kept but unusable.
+   */
+  #excessKeylessPeers(update: readonly DecodedPeer[]): ReadonlySet<PeerName> {
     const fresh = new Set<PeerName>();
-    const isStranger = (name: PeerName): boolean => this.#members?.hasKey(name) === false;
+    const isKeyless = (name: PeerName): boolean => this.#members?.hasKey(name) === false;
     for (const { name, connections } of update) {
       for (const one of [name, ...connections.keys()]) {
-        if (!this.#peers.has(one) && isStranger(one)) fresh.add(one);
+        if (!this.#peers.has(one) && isKeyless(one)) fresh.add(one);
       }
     }
     if (fresh.size === 0 || this.#peers.size + fresh.size <= MAX_STRANGERS) return new Set();
-    const known = [...this.#peers.keys()].filter(isStranger).length;
+    const known = [...this.#peers.keys()].filter(isKeyless).length;
     const refused = [...fresh].slice(Math.max(0, MAX_STRANGERS - known));
     this.#counters['topology-strangers-refused'] += refused.length;
     return new Set(refused);
   }
 
   #checkLimits(update: readonly DecodedPeer[], refused: ReadonlySet<PeerName>): void {
-    const news = update.reduce((sum, { connections }) => sum + 1 + connections.size, 0);
-    if (this.#peers.size + news <= MAX_PEERS && this.#linkCount + news <= MAX_TOTAL_LINKS) return;
+    const incoming = update.reduce((sum, { connections }) => sum + 1 + connections.size, 0);
+    if (this.#peers.size + incoming <= MAX_PEERS && this.#linkCount + incoming <= MAX_TOTAL_LINKS)
+      return;
     const names = new Set<PeerName>();
     let links = this.#linkCount;
     for (const peer of update) {
@@ -490,24 +533,28 @@ export class PeerTable {
     let total = this.#peers.size;
     for (const name of names) if (!this.#peers.has(name)) total += 1;
     if (total > MAX_PEERS) {
-      throw new DecodeError('too-many-peers', `topology update leads to ${total} peers`);
+      throw new DecodeError(
+        'too-many-peers',
+        `topology update would exceed the peer limit (${total} peers)`,
+      );
     }
     if (links > MAX_TOTAL_LINKS) {
       throw new DecodeError(
         'too-many-connections',
-        `topology update leads to ${links} connections`,
+        `topology update would exceed the connection limit (${links} connections)`,
       );
     }
   }
 
   /**
-   * An entry with our name and another UID is from our previous run or from another host. One with
-   * our UID that is newer than ours was made up, or damaged, or it is from a copy of this virtual
-   * machine, memory included: whoever has it would believe nothing that we say, until our version
-   * is there, so we overtake it like the others.
-   * @returns whether it is newer than ours, and of another run.
+   * Handles a received entry with our own name, and supersedes it unless it is outdated. An entry
+   * with a different UID is from our previous run or another host. A newer entry with our UID is
+   * forged, corrupt or from a clone of this VM. In both cases, peers would ignore our updates until
+   * our version exceeded it.
+   *
+   * Returns true if the entry had a different UID and had to be superseded.
    */
-  #meetOurselves(peer: DecodedPeer, effects: MutableEffects): boolean {
+  #handleOwnEntry(peer: DecodedPeer, effects: MutableEffects): boolean {
     const self = this.#self;
     const isForged = peer.uid === self.uid;
     if (isForged) {
@@ -526,19 +573,22 @@ export class PeerTable {
     return !isForged;
   }
 
-  /** Of two copies of this machine, memory included, each becomes a run of its own. */
+  /** Picks a new UID, so that two clones of a running VM become distinct routers. */
   renew(): void {
     this.#self.uid = this.#random.uint64() || 1n;
     this.repeat();
   }
 
-  /** This host is called otherwise from now on. */
+  /** Changes the local nickname. */
   rename(nickname: string): void {
     this.#self.nickname = clip(nickname, MAX_NICKNAME_LENGTH);
     this.repeat();
   }
 
-  /** All are to get our complete entry, in a new version. */
+  /**
+   * Increments the local entry's version and clears its history, so that the complete entry is
+   * announced.
+   */
   repeat(): void {
     const self = this.#self;
     advance(self);
@@ -546,10 +596,10 @@ export class PeerTable {
     this.#noteChange(self);
   }
 
-  /** @returns true if the entry was new or newer. */
-  #take(peer: DecodedPeer, effects: MutableEffects): boolean {
+  /** Stores a received entry unless it is stale. Returns true if the entry was stored. */
+  #store(peer: DecodedPeer, effects: MutableEffects): boolean {
     const known = this.#peers.get(peer.name);
-    if (known !== undefined && !isNewer(peer, known) && this.#isCredible(known)) {
+    if (known !== undefined && !isNewer(peer, known) && this.#isVersionAllowed(known)) {
       this.#counters['topology-entries-stale'] += 1;
       return false;
     }
@@ -557,7 +607,7 @@ export class PeerTable {
     this.#noteChange(entry);
     if (known === undefined) {
       this.#mayHaveGarbage = true;
-      this.#unproven.add(peer.name);
+      this.#recentlyAdded.add(peer.name);
     }
     for (const remote of entry.connections.keys()) {
       if (!peer.connections.has(remote)) this.#mayHaveGarbage = true;
@@ -575,7 +625,7 @@ export class PeerTable {
     return true;
   }
 
-  /** @returns their names */
+  /** Adds placeholders for unknown peers that the update links to, and returns their names. */
   #addMissingTargets(
     update: readonly DecodedPeer[],
     refused: ReadonlySet<PeerName>,
@@ -607,8 +657,8 @@ export class PeerTable {
   }
 
   /**
-   * Chooses another short id if ours belongs to another peer now. To be called after all changes of
-   * an update, so that the new id is really free.
+   * Picks a new short ID if another peer now owns ours. Call this after applying a whole update, so
+   * that the new ID is really free.
    */
   #claimShortId(effects: MutableEffects): void {
     const { name, shortId } = this.#self;
@@ -623,11 +673,11 @@ export class PeerTable {
 
   #noteChange(entry: MutableEntry): void {
     this.#revision += 1;
-    this.#undigested.add(entry);
+    this.#staleDigests.add(entry);
     if (entry === this.#self) this.#members?.cover(entry.version);
   }
 
-  /** @param links of ours that have changed */
+  /** Increments the local entry's version, and records which links have changed. */
   #raiseVersion(links: readonly PeerName[]): void {
     advance(this.#self);
     this.#noteChange(this.#self);
@@ -641,15 +691,18 @@ function emptyEntry(name: PeerName): MutableEntry {
 }
 
 /**
- * To the next version. After its maximum comes nothing, and after an overflow to 0 every other
- * entry would be newer; but of equal versions the higher UID counts.
+ * Increments an entry's version. At the maximum version the UID is incremented instead, because the
+ * higher UID wins a tie and wrapping to 0 would make every other entry newer.
  */
 function advance(entry: MutableEntry): void {
   if (entry.version < MAX_VERSION) entry.version += 1n;
   else if (entry.uid < MAX_UID) entry.uid += 1n;
 }
 
-/** Peers choose their own uid, and only they could gain by two versions with one digest. */
+/**
+ * Returns an entry's digest. It need not be collision-resistant, because only the entry's owner
+ * could gain from a collision.
+ */
 function digestOfEntry({ name, uid, version, shortId }: PeerEntry): bigint {
   const [low, high] = [name % 0x1_0000_0000, Math.floor(name / 0x1_0000_0000)];
   const words = [uid, uid >> 32n, version, version >> 32n];
@@ -661,7 +714,10 @@ function isPlaceholder(entry: PeerEntry): boolean {
   return entry.uid === 0n && entry.version === 0n && entry.connections.size === 0;
 }
 
-/** False also if changes are of another incarnation: whose counts, only a complete entry tells. */
+/**
+ * Returns true if an update adds nothing to the known entry. A delta for the same version but a
+ * different UID is not stale, because only the complete entry shows which UID wins.
+ */
 function isStale(head: ReceivedHead, known: PeerEntry): boolean {
   if (head.kind === 'complete') return !isNewer(head, known);
   return head.version < known.version || isSameVersion(head, known);
@@ -675,6 +731,6 @@ function isSameVersion(head: ReceivedHead, { uid, version }: PeerEntry): boolean
 function isNewer(peer: EntryHead, known: PeerEntry): boolean {
   if (peer.version !== known.version) return peer.version > known.version;
   if (peer.uid !== known.uid) return peer.uid > known.uid;
-  // With protocol 1 the handshake has no short id; it arrives later with gossip.
+  // The protocol 1 handshake has no short ID, so the ID arrives later by gossip.
   return peer.shortId !== null && known.shortId === null;
 }

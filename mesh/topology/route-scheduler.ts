@@ -1,7 +1,7 @@
 /**
- * Decides when the routing tables are recalculated. Changes of the topology come in bursts, so this
- * happens some time after the first change (docs/reference/wire-protocol.md 7). Gossip that must be
- * relayed does not wait for it: it requests current tables, which are calculated immediately.
+ * Schedules route recalculation. Topology changes arrive in bursts, so recalculation is debounced
+ * (docs/reference/wire-protocol.md 7). Gossip that must be relayed does not wait, and can trigger
+ * an immediate recalculation.
  */
 import type { Clock, Timeout } from '../../core/clock.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -13,8 +13,8 @@ import { Routes, type TopologyView } from './routes.js';
 
 export const RECALCULATION_DELAY_MS = 100;
 /**
- * News about links of others can wait longer where there are many: one millisecond per this many
- * steps (`Routes.cost`), 0.3 s with 200 hosts that have ten links each.
+ * Changes to other peers' links are debounced by one millisecond per this many steps
+ * (`Routes.cost`). That is 0.3 s for 200 hosts with ten links each.
  */
 const COST_PER_DELAY_MS = 10;
 const MAX_DELAY_MS = 1_000;
@@ -22,30 +22,35 @@ const MAX_DELAY_MS = 1_000;
  * Minimum time between recalculations on demand, so that a flood of gossip can't use up the CPU.
  */
 const MIN_RECALCULATION_GAP_MS = 25;
-/** Some 50 hosts with connections between all, or 250 with ten each. */
+/**
+ * The cost below which a topology counts as small: about 50 fully meshed hosts, or 250 with ten
+ * links each.
+ */
 const SMALL_COST = 4_000;
 /**
- * After a recalculation there is a pause of one millisecond per this many steps (`Routes.cost`). A
- * topology with a million links takes a third of a second, and is recalculated once a second.
+ * Recalculations are spaced by one millisecond per this many steps (`Routes.cost`). A topology with
+ * a million links takes a third of a second, and is recalculated once per second.
  */
 const COST_PER_PAUSE_MS = 2_000;
-/** Minimum pause relative to the measured duration, as a slow machine takes longer per step. */
+/** Minimum pause as a multiple of the measured recalculation time, which protects slow hosts. */
 const PAUSE_PER_WORK = 3;
 /**
- * CPU budget for calculating the broadcast routes of new sources: milliseconds in stock, and the
- * share of a processor at which the stock is refilled.
+ * Token bucket for the CPU time spent on broadcast routes for new sources: the burst in
+ * milliseconds, and the refill rate as a fraction of one CPU.
  */
-const WALK_STOCK_MS = 250;
+const WALK_BUDGET_MS = 250;
 const WALK_SHARE = 0.1;
-/** Links per millisecond on a slow processor: estimates the cost of a walk if there is no clock. */
+/**
+ * Links traversed per millisecond on a slow CPU, used to estimate the cost when there is no clock.
+ */
 const WALK_LINKS_PER_MS = 20_000;
 
 export interface RouteSchedulerModules {
   readonly topology: TopologyView;
   readonly random: Random;
-  /** Measures the duration of work; estimates are used if it is missing. */
+  /** Clock for timing calculations. If it is omitted, durations are estimated. */
   readonly clock?: Clock | undefined;
-  /** New tables for the data path. */
+  /** Called with the new forwarding tables after each recalculation. */
   readonly onRecalculated: (tables: ForwardingTables) => void;
 }
 
@@ -58,11 +63,11 @@ export class RouteScheduler {
   #dueMs: number | null = null;
   #lastMs = Number.NEGATIVE_INFINITY;
   #recalculations = 0;
-  /** Duration of the last recalculation; 0 without a clock. */
+  /** Duration of the last recalculation, or 0 if there is no clock. */
   #tookMs = 0;
-  /** May be negative after an expensive walk. */
-  #walkStockMs = WALK_STOCK_MS;
-  #walkStockAtMs = Number.NEGATIVE_INFINITY;
+  /** The remaining CPU budget, which can be negative after an expensive traversal. */
+  #walkBudgetMs = WALK_BUDGET_MS;
+  #walkBudgetAtMs = Number.NEGATIVE_INFINITY;
   #walksRefused = 0;
 
   constructor(options: { readonly localPeer: PeerName }, modules: RouteSchedulerModules) {
@@ -72,7 +77,7 @@ export class RouteScheduler {
     this.#routes = new Routes(this.#graphs, options.localPeer);
   }
 
-  /** The result of the last calculation. */
+  /** The most recently calculated routes. */
   get routes(): Routes {
     return this.#routes;
   }
@@ -81,19 +86,22 @@ export class RouteScheduler {
     return this.#recalculations;
   }
 
-  /** Broadcasts that were not relayed because the budget for route calculation was used up. */
+  /** The number of broadcasts that were not relayed because the CPU budget was exhausted. */
   get walksRefused(): number {
     return this.#walksRefused;
   }
 
-  /** The topology changed. @param isUrgent it may be the path of our own frames */
+  /**
+   * Schedules a recalculation after a topology change.
+   * @param isUrgent Whether the change may affect the path of local traffic.
+   */
   request(nowMs: number, isUrgent = true): void {
-    const delayMs = isUrgent ? RECALCULATION_DELAY_MS : this.#patienceMs();
+    const delayMs = isUrgent ? RECALCULATION_DELAY_MS : this.#debounceMs();
     const dueMs = Math.max(nowMs + delayMs, this.#lastMs + this.#gapMs());
     this.#dueMs = Math.min(this.#dueMs ?? dueMs, dueMs);
   }
 
-  /** Tables that include all changes, or null if it is too early for another recalculation. */
+  /** Returns up-to-date routes, or null if it is too soon for another recalculation. */
   current(nowMs: number): Routes | null {
     if (this.#dueMs === null) return this.#routes;
     if (nowMs - this.#lastMs < this.#gapMs()) return null;
@@ -102,14 +110,14 @@ export class RouteScheduler {
   }
 
   /**
-   * Routes for gossip, as current as pauses between recalculations allow. In a large network they
-   * are a little older, unless there is no route otherwise.
+   * Returns routes for gossip, which are as fresh as the rate limit allows. In a large network,
+   * slightly stale routes are used unless the destination has no route.
    */
   forGossip(nowMs: number): GossipRoutes {
     const refresh = (pauseMs: number): void => {
       if (nowMs - this.#lastMs >= pauseMs) this.current(nowMs);
     };
-    refresh(this.#routes.cost < SMALL_COST ? MIN_RECALCULATION_GAP_MS : this.#patienceMs());
+    refresh(this.#routes.cost < SMALL_COST ? MIN_RECALCULATION_GAP_MS : this.#debounceMs());
     return {
       unicastHop: (destination, isOwn = false) => {
         if (!this.#routes.unicastAll.has(destination)) refresh(MIN_RECALCULATION_GAP_MS);
@@ -129,14 +137,17 @@ export class RouteScheduler {
     return this.#dueMs === null ? null : { atMs: this.#dueMs, reason: 'route recalculation' };
   }
 
-  /** Each new source costs a walk through the topology, and a hostile peer may invent thousands. */
+  /**
+   * Returns the broadcast hops for a source, within a CPU budget. Each new source costs a graph
+   * traversal, and a hostile peer could invent thousands.
+   */
   #broadcastHops(source: PeerName, nowMs: number): readonly PeerName[] {
     const routes = this.#routes;
     if (routes.knowsBroadcastAll(source)) return routes.broadcastAll(source);
-    const filled = this.#walkStockMs + (nowMs - this.#walkStockAtMs) * WALK_SHARE;
-    this.#walkStockMs = Math.min(WALK_STOCK_MS, filled);
-    this.#walkStockAtMs = nowMs;
-    if (this.#walkStockMs <= 0) {
+    const filled = this.#walkBudgetMs + (nowMs - this.#walkBudgetAtMs) * WALK_SHARE;
+    this.#walkBudgetMs = Math.min(WALK_BUDGET_MS, filled);
+    this.#walkBudgetAtMs = nowMs;
+    if (this.#walkBudgetMs <= 0) {
       this.#walksRefused++;
       return [];
     }
@@ -144,18 +155,19 @@ export class RouteScheduler {
     const startedMs = clock?.nowMs() ?? 0;
     const hops = routes.broadcastAll(source);
     const tookMs = clock ? clock.nowMs() - startedMs : routes.linkCount / WALK_LINKS_PER_MS;
-    this.#walkStockMs -= tookMs;
+    this.#walkBudgetMs -= tookMs;
     return hops;
   }
 
-  #patienceMs(): number {
+  #debounceMs(): number {
     const delayMs = Math.min(this.#routes.cost / COST_PER_DELAY_MS, MAX_DELAY_MS);
     return Math.max(Math.floor(delayMs), RECALCULATION_DELAY_MS);
   }
 
   #gapMs(): number {
     const estimateMs = Math.floor(this.#routes.cost / COST_PER_PAUSE_MS);
-    // For little work, the measured duration would reflect other load rather than the work itself.
+    // For cheap calculations, the measured duration mostly reflects unrelated load, so use the
+    // estimate.
     if (estimateMs < MIN_RECALCULATION_GAP_MS) return estimateMs;
     return Math.max(estimateMs, Math.ceil(this.#tookMs * PAUSE_PER_WORK));
   }
@@ -167,7 +179,7 @@ export class RouteScheduler {
     this.#lastMs = nowMs;
     this.#recalculations++;
     const graphs = this.#reader.read(topology, this.#localPeer);
-    // Not every change is one of links.
+    // Keep the existing routes if no link has changed.
     if (graphs !== this.#graphs) this.#routes = new Routes(graphs, this.#localPeer, this.#routes);
     this.#graphs = graphs;
     onRecalculated({

@@ -1,8 +1,9 @@
 /**
- * The four routing tables of one topology: unicast and broadcast, each over links that both ends
- * have established ("strict", for data frames) and over all listed links ("all", for gossip).
- * Every router computes its own tables. Since all order the peers by name, each broadcast reaches
- * every peer exactly once. Source: docs/reference/wire-protocol.md 7.
+ * Computes the four routing tables for a topology: unicast and broadcast, each in two variants. The
+ * "strict" tables, used for data frames, only include links that both ends report as established.
+ * The "all" tables, used for gossip, include every reported link. All routers order peers by name,
+ * so each broadcast reaches every peer exactly once.
+ * Source: docs/reference/wire-protocol.md 7.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
@@ -12,10 +13,10 @@ export type { RoutedPeer, TopologyView } from './link-graph.js';
 
 const UNREACHED = -1;
 
-/** One bit for each neighbour whose broadcasts are looked at together. */
+/** Number of neighbours searched in parallel, using one bit of an integer each. */
 const NEIGHBOURS_AT_ONCE = 31;
 
-/** @param reader remembers links between calls, which makes later ones faster. */
+/** Computes the routes for a topology. Reusing `reader` across calls makes later calls faster. */
 export function computeRoutes(
   view: TopologyView,
   self: PeerName,
@@ -24,34 +25,42 @@ export function computeRoutes(
   return new Routes(reader.read(view, self), self);
 }
 
-/** Immutable, except that what gossip needs is computed on first use. */
+/** An immutable set of routing tables. The tables for gossip are computed on first use. */
 export class Routes {
   /** All known peers. */
   readonly peers: ReadonlySet<PeerName>;
-  /** Strict: destination → next hop. No entry for this router. */
+  /** The next hop for each destination, over established links. This router has no entry. */
   readonly unicast: ReadonlyMap<PeerName, PeerName>;
-  /** Strict: original source → neighbours to forward to. An entry for every known peer. */
+  /**
+   * For every known source, the neighbours to forward its broadcasts to, over established links.
+   */
   readonly broadcast: ReadonlyMap<PeerName, readonly PeerName[]>;
   readonly #names: readonly PeerName[];
   readonly #indexOf: ReadonlyMap<PeerName, number>;
   readonly #self: number;
   readonly #all: Graph;
   readonly #strict: Graph;
-  /** null: not asked for yet. */
+  /** The cached result of `unicastAll`, or null until it is first needed. */
   #unicastAll: ReadonlyMap<PeerName, PeerName> | null;
-  /** What the strict tables were made of: mostly the next ones are the same. */
+  /**
+   * The inputs of the strict tables, kept so that the next calculation can reuse unchanged tables.
+   */
   #strictHops: Int32Array = NO_INDEXES;
   #strictMissed: readonly Int32Array[] = [];
   /**
-   * Approximate number of steps that these tables took; about 7000 take a millisecond. Grows with
-   * the number of links, and with the number of peers times our own neighbours.
+   * Approximate number of steps needed to compute these tables, at about 7,000 steps per
+   * millisecond. It grows with the number of links, and with the number of peers times the number
+   * of neighbours.
    */
   readonly cost: number;
-  /** BOUNDED by the number of known peers: unknown sources are not remembered. */
+  /**
+   * Cached broadcast hops by source. BOUNDED by the number of known peers, because unknown sources
+   * are not cached.
+   */
   readonly #broadcastAll = new Map<PeerName, readonly PeerName[]>();
   #weighted: { readonly names: readonly PeerName[]; readonly weights: Int32Array } | null = null;
 
-  /** @param last its tables are used again if they are the same */
+  /** Computes the strict tables, reusing those of `last` if they are unchanged. */
   constructor(
     { names, indexOf, all, strict }: LinkGraphs,
     self: PeerName,
@@ -69,7 +78,7 @@ export class Routes {
       similar !== null && isSame(similar.#strictHops, this.#strictHops)
         ? similar.unicast
         : this.#unicastTable(this.#strictHops);
-    // Mostly all links are established, and then both are the same.
+    // Usually all links are established, in which case both unicast tables are identical.
     this.#unicastAll = strict.targets.length === all.targets.length ? this.unicast : null;
     const neighbours = Int32Array.from(this.#neighbours(strict));
     this.#strictMissed = [neighbours, ...this.#findMissed(strict, neighbours)];
@@ -83,23 +92,26 @@ export class Routes {
     this.cost = all.targets.length + (names.length * neighbours.length) / 2;
   }
 
-  /** All links: destination → next hop. No entry for this router. */
+  /** The next hop for each destination, over all links. This router has no entry. */
   get unicastAll(): ReadonlyMap<PeerName, PeerName> {
     this.#unicastAll ??= this.#unicastTable(this.#firstHops(this.#all));
     return this.#unicastAll;
   }
 
-  /** Links between known peers: the maximum cost of `broadcastAll`. */
+  /** The number of links between known peers, which bounds the cost of `broadcastAll`. */
   get linkCount(): number {
     return this.#all.targets.length;
   }
 
-  /** Whether the result of `broadcastAll` is cached. */
+  /** Returns true if `broadcastAll` can answer for this source without a graph traversal. */
   knowsBroadcastAll(source: PeerName): boolean {
     return this.#broadcastAll.has(source) || !this.#indexOf.has(source);
   }
 
-  /** All links: neighbours to which we forward broadcasts of `source`. Unknown source: none. */
+  /**
+   * Returns the neighbours to forward broadcasts from `source` to, over all links. An unknown
+   * source has none.
+   */
   broadcastAll(source: PeerName): readonly PeerName[] {
     const known = this.#broadcastAll.get(source);
     if (known !== undefined) return known;
@@ -113,8 +125,8 @@ export class Routes {
   }
 
   /**
-   * Strict: peers that get broadcasts of `source` through us → the neighbour to which we forward
-   * them for that. Takes as long as one search, some 1.5 ms among 1,000 hosts.
+   * Returns the next hop for each peer that receives broadcasts from `source` through this router,
+   * over established links. This takes about 1.5 ms with 1,000 hosts.
    */
   branches(source: PeerName): ReadonlyMap<PeerName, PeerName> {
     const start = this.#indexOf.get(source);
@@ -123,15 +135,16 @@ export class Routes {
     return this.#unicastTable(firstHop.map((hop) => (hop === start ? UNREACHED : hop)));
   }
 
-  /** The number of neighbours that `randomNeighbours` returns. */
+  /** Returns the number of neighbours that `randomNeighbours` selects. */
   randomNeighbourCount(except: PeerName | null): number {
     const { names } = this.#weightedNeighbours();
     return this.#needed(names.length - (except !== null && names.includes(except) ? 1 : 0));
   }
 
   /**
-   * Distinct random neighbours for gossip, weighted by the number of peers reached through them.
-   * @param except the neighbour that sent the gossip; null for our own.
+   * Returns distinct random neighbours for gossip, weighted by the number of peers reachable
+   * through each.
+   * @param except The neighbour that sent the gossip, or null if it originated here.
    */
   randomNeighbours(except: PeerName | null, random: Random): PeerName[] {
     const { names, weights } = this.#weightedNeighbours();
@@ -155,7 +168,7 @@ export class Routes {
     return Math.floor(Math.min(2 * Math.log2(this.unicastAll.size + 1), candidates));
   }
 
-  /** All next hops, with the number of destinations that each serves. */
+  /** Returns all next hops, each with the number of destinations that it serves. */
   #weightedNeighbours(): { readonly names: readonly PeerName[]; readonly weights: Int32Array } {
     if (this.#weighted === null) {
       const counts = new Map<PeerName, number>();
@@ -188,15 +201,19 @@ export class Routes {
   }
 
   /**
-   * The strict table for all sources at once. Section 7.3 walks from each source S up to our own
-   * level d = dist(S, self), and then forwards to those neighbours r that the walk has not visited.
-   * Strict links are symmetric, so distances can be measured from our side instead, with one search
-   * per neighbour rather than one walk per source. r has been visited exactly if
-   *  - dist(r, S) ≤ d: it is on our level or nearer, or
-   *  - it is linked to a peer of our level that precedes us by name, that is, some neighbour p of r
-   *    with p < self has dist(p, S) ≤ d. Since dist(r, S) = d + 1 then, no such p is nearer.
-   * So the search begins at r and all such p, and asks whether it meets S within d steps. Many
-   * neighbours are searched for at once, each with a bit of its own.
+   * Computes the strict broadcast hops for all sources at once.
+   *
+   * The algorithm in wire-protocol.md 7.3 walks from each source S up to our level d = dist(S,
+   * self), and forwards to every neighbour r that the walk has not visited. Strict links are
+   * symmetric, so one search per neighbour can replace one walk per source. The walk visits r if
+   * and only if:
+   *
+   * - dist(r, S) ≤ d, so r is on our level or closer to S, or
+   * - r has a neighbour p with p < self and dist(p, S) ≤ d. Because dist(r, S) = d + 1 in this
+   *   case, p is on our level and precedes us by name.
+   *
+   * Each search therefore starts at r and all of its neighbours p < self, and checks whether it
+   * reaches S within d steps. Searches run in parallel, with one bit per neighbour.
    */
   #findMissed(graph: Graph, neighbours: Int32Array): Int32Array[] {
     const count = this.#names.length;
@@ -215,11 +232,11 @@ export class Routes {
     return groups;
   }
 
-  /** From the result of `#findMissed`. */
+  /** Builds the strict broadcast table from the result of `#findMissed`. */
   #strictBroadcastTable(): ReadonlyMap<PeerName, readonly PeerName[]> {
     const names = this.#names;
     const [neighbours = NO_INDEXES, ...groups] = this.#strictMissed;
-    // Most sources share a list with many others.
+    // Many sources have the same list of hops, so cache the lists by bitmask.
     const lists = groups.map(() => new Map<number, readonly PeerName[]>([[0, NO_HOPS]]));
     const listOf = (group: number, missed: number): readonly PeerName[] => {
       const known = lists[group]?.get(missed);
@@ -255,11 +272,12 @@ function isSame(a: Int32Array, b: Int32Array | undefined): boolean {
 const NO_HOPS: readonly PeerName[] = [];
 
 /**
- * The reachability walk of 7.1: level by level, each in the order of names, so that the first hop
- * to a peer comes from the lowest-named peer of the level before. Ends early on reaching `stop`.
- * @param root whose neighbours count, `start` unless given
- * @returns firstHop[i]: neighbour of `root` through which the walk reaches i; `start` where it
- *   doesn't come through `root`.
+ * Performs the breadth-first walk from wire-protocol.md 7.1. Each level is visited in name order,
+ * so a peer is reached through the lowest-named peer of the previous level. The walk ends early if
+ * it reaches `stop`.
+ * @param root The peer whose first hops are recorded. Defaults to `start`.
+ * @returns In `firstHop[i]`, the neighbour of `root` through which peer i was reached, or `start`
+ *   if the path bypasses `root`.
  */
 function walk(
   graph: Graph,
@@ -295,7 +313,7 @@ function walk(
   return { met: false, firstHop };
 }
 
-/** Peers by their distance from `start`: those at distance d are in element d. */
+/** Groups peers by their distance from `start`. Element d holds the peers at distance d. */
 function levelsFrom(graph: Graph, count: number, start: number): readonly Int32Array[] {
   const { starts, targets } = graph;
   const reached = new Uint8Array(count);
@@ -322,9 +340,9 @@ function levelsFrom(graph: Graph, count: number, start: number): readonly Int32A
 }
 
 /**
- * Several breadth-first searches at once, each from a set of peers.
- * @param found called for all peers of level d, with a bit for each search that has not reached the
- *   peer within d steps
+ * Runs several breadth-first searches in parallel, each starting from a set of peers.
+ * @param found Called for each peer on level d, with a bitmask of the searches that have not
+ *   reached it within d steps.
  */
 function searchTogether(
   { starts, targets }: Graph,
@@ -335,7 +353,7 @@ function searchTogether(
 ): void {
   const every = 2 ** searches.length - 1;
   const reached = new Int32Array(count);
-  /** Searches that have reached a peer in the last step, or will have in the next one. */
+  /** For each peer, a bitmask of the searches that reached it in the last step. */
   let fresh = new Int32Array(count);
   let coming = new Int32Array(count);
   let frontier: number[] = [];
@@ -357,7 +375,7 @@ function searchTogether(
       found(peer, every & ~(reached[peer] as number));
     }
     const next: number[] = [];
-    // In dense graphs the first steps lead everywhere, so the other links need not be read.
+    // In dense graphs the first steps reach every peer, so the remaining links can be skipped.
     for (let at = 0; at < frontier.length; at++) {
       const peer = frontier[at] as number;
       const bits = fresh[peer] as number;
@@ -365,11 +383,11 @@ function searchTogether(
       if (complete === count) continue;
       for (let edge = starts[peer] as number; edge < (starts[peer + 1] as number); edge++) {
         const target = targets[edge] as number;
-        const news = bits & ~(reached[target] as number);
-        if (news === 0) continue;
+        const newBits = bits & ~(reached[target] as number);
+        if (newBits === 0) continue;
         const before = coming[target] as number;
         if (before === 0) next.push(target);
-        coming[target] = before | news;
+        coming[target] = before | newBits;
       }
     }
     [fresh, coming] = [coming, fresh];
@@ -377,7 +395,7 @@ function searchTogether(
   }
 }
 
-/** The neighbours of `peer` whose names come before that of `limit`. */
+/** Returns the neighbours of `peer` whose index is lower than `limit`. */
 function lowerNeighbours(graph: Graph, peer: number, limit: number): number[] {
   const { starts, targets } = graph;
   const lower: number[] = [];

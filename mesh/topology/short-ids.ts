@@ -1,22 +1,24 @@
 /**
- * Keeps the owners of short ids: 12-bit numbers that identify peers in VXLAN headers. Every router
- * chooses its own at random, and chooses again if a peer with a lower name has the same one.
+ * Tracks the owners of short IDs, the 12-bit numbers that identify peers in VXLAN headers. Each
+ * router picks its ID at random, and picks again if a peer with a lower name has the same ID.
  * Source: docs/reference/wire-protocol.md 4.3.
  */
 import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { type Random, randomBelow } from '../../core/random.js';
 
-/** Short ids are 0 … 4095. Larger ones may appear in gossip; they are relayed but not used. */
+/**
+ * The number of usable short IDs. Larger IDs may appear in gossip, and are relayed but not used.
+ */
 export const SHORT_ID_COUNT = 4096;
 
-/** Random attempts to find a free id before all free ids are listed; enough in a small mesh. */
+/** Number of random draws to try before falling back to listing all free IDs. */
 const RANDOM_DRAWS = 10;
 
-interface Holders {
-  /** null: free now, but it had an owner. */
+interface Claimants {
+  /** The current owner, or null if the ID had an owner but is now free. */
   owner: PeerName | null;
-  /** Other peers with the same id, all with higher names. BOUNDED by MAX_PEERS (one id each). */
+  /** Other peers that announce the same ID, all with higher names. BOUNDED by MAX_PEERS. */
   readonly secondaries: Set<PeerName>;
 }
 
@@ -25,83 +27,87 @@ function isUsableShortId(shortId: number | null): shortId is number {
 }
 
 export class ShortIds {
-  /** BOUNDED by SHORT_ID_COUNT. */
-  readonly #holders = new Map<number, Holders>();
-  /** The last answer; null: an owner has changed. */
+  /** The peers that announce each ID. BOUNDED by SHORT_ID_COUNT. */
+  readonly #claimants = new Map<number, Claimants>();
+  /** The cached result of `owners`, or null if it must be recomputed. */
   #owners: ReadonlyMap<PeerName, number> | null = null;
 
   ownerOf(shortId: number): PeerName | null {
-    return this.#holders.get(shortId)?.owner ?? null;
+    return this.#claimants.get(shortId)?.owner ?? null;
   }
 
-  /** Every peer that owns an id, with that id. The same object until that changes. */
+  /**
+   * Returns the short ID of every peer that owns one. The same object is returned until ownership
+   * may have changed.
+   */
   owners(): ReadonlyMap<PeerName, number> {
     if (this.#owners !== null) return this.#owners;
     const owners = new Map<PeerName, number>();
-    for (const [shortId, { owner }] of this.#holders) {
+    for (const [shortId, { owner }] of this.#claimants) {
       if (owner !== null) owners.set(owner, shortId);
     }
     this.#owners = owners;
     return owners;
   }
 
-  /** True if the peer may use the id in VXLAN headers. */
+  /** Returns true if the peer may use this ID in VXLAN headers. */
   owns(name: PeerName, shortId: number | null): boolean {
     return shortId !== null && this.ownerOf(shortId) === name;
   }
 
   /**
-   * Adds the short id of a peer. null and ids over 12 bits change nothing.
-   * @returns true if the id belonged to another peer before: caches keyed by short id are stale.
+   * Registers a peer's short ID, ignoring null and IDs above 12 bits. Returns true if the ID
+   * previously had an owner and has changed hands, in which case caches keyed by short ID are
+   * stale.
    */
   add(name: PeerName, shortId: number | null): boolean {
     if (!isUsableShortId(shortId)) return false;
-    const holders = this.#holders.get(shortId);
+    const claimants = this.#claimants.get(shortId);
     this.#owners = null;
-    if (holders === undefined) {
-      this.#holders.set(shortId, { owner: name, secondaries: new Set() });
+    if (claimants === undefined) {
+      this.#claimants.set(shortId, { owner: name, secondaries: new Set() });
       return false;
     }
-    const { owner } = holders;
+    const { owner } = claimants;
     if (owner === name) return false;
     if (owner === null) {
-      holders.owner = name;
+      claimants.owner = name;
       return true;
     }
     if (owner < name) {
-      if (holders.secondaries.size < MAX_PEERS) holders.secondaries.add(name);
+      if (claimants.secondaries.size < MAX_PEERS) claimants.secondaries.add(name);
       return false;
     }
-    holders.secondaries.delete(name);
-    holders.secondaries.add(owner);
-    holders.owner = name;
+    claimants.secondaries.delete(name);
+    claimants.secondaries.add(owner);
+    claimants.owner = name;
     return true;
   }
 
   /**
-   * Removes the short id of a peer. The peer with the lowest name among the others that announce it
-   * becomes the new owner.
-   * @returns true if there is a new owner. If there is none, caches may keep the id, because the
-   *   next owner counts as a change.
+   * Unregisters a peer's short ID. The lowest-named remaining claimant becomes the owner. Returns
+   * true if there is a new owner. Otherwise caches may keep the ID, because `add` reports the next
+   * owner as a change.
    */
   remove(name: PeerName, shortId: number | null): boolean {
     if (!isUsableShortId(shortId)) return false;
-    const holders = this.#holders.get(shortId);
-    if (holders === undefined) return false;
-    if (holders.owner !== name) {
-      holders.secondaries.delete(name);
+    const claimants = this.#claimants.get(shortId);
+    if (claimants === undefined) return false;
+    if (claimants.owner !== name) {
+      claimants.secondaries.delete(name);
       return false;
     }
     this.#owners = null;
-    let heir: PeerName | null = null;
-    for (const peer of holders.secondaries) if (heir === null || peer < heir) heir = peer;
-    holders.owner = heir;
-    if (heir === null) return false;
-    holders.secondaries.delete(heir);
+    let successor: PeerName | null = null;
+    for (const peer of claimants.secondaries)
+      if (successor === null || peer < successor) successor = peer;
+    claimants.owner = successor;
+    if (successor === null) return false;
+    claimants.secondaries.delete(successor);
     return true;
   }
 
-  /** A random id that nobody owns, or null if all 4096 have owners. */
+  /** Returns a random unowned ID, or null if all 4096 are taken. */
   choose(random: Random): number | null {
     for (let i = 0; i < RANDOM_DRAWS; i++) {
       const drawn = randomBelow(random, SHORT_ID_COUNT);

@@ -1,7 +1,7 @@
 /**
- * The `topology` gossip channel. Pending updates are sets of peer names; their entries are encoded
- * only when they are sent, so a message always contains the newest ones (C31).
- * Source: docs/reference/wire-protocol.md 6.4.
+ * The `topology` gossip channel. A pending update is a set of peer names. Their entries are encoded
+ * at send time, so a message always contains the latest versions.
+ * Source: docs/reference/wire-protocol.md 6.4, C31.
  */
 import { DecodeError, ProtocolError } from '../../core/errors.js';
 import { cutValues } from '../../core/gob/cut.js';
@@ -12,59 +12,64 @@ import type { PeerTable, UpdateResult } from './peer-table.js';
 
 export const TOPOLOGY_CHANNEL = 'topology';
 
-/** Updates up to this size are sent in one message, as by the original. */
+/** Updates up to this size are sent as a single message, as in Weave Net 2. */
 const MAX_MESSAGE_BYTES = 8 * 1024 * 1024;
 /** Larger updates are sent in pieces of this size, because encoding blocks the event loop. */
 const PIECE_BYTES = 1024 * 1024;
-/** What originals send is cut into parts of this size. Their links take more bytes than ours. */
-const ORIGINAL_PART_BYTES = 32 * 1024;
-/** A part may end with an entry that has a link to every peer. */
+/** Chunk size for processing gob updates from legacy peers, whose encoding is less compact. */
+const LEGACY_CHUNK_BYTES = 32 * 1024;
+/** Maximum size of a compact update, which allows for a final entry with a link to every peer. */
 const MAX_CHANGES_BYTES = 384 * 1024;
 
-/** Approximate memory of one name in a set. */
+/** Approximate memory used by one name in a set. */
 const BYTES_PER_NAME = 40;
 /**
- * With more peers, or more that are new to us, neighbours are asked first what they know: others
- * tell them the same.
+ * Updates with more changed or new peers than these limits trigger a digest comparison instead,
+ * because neighbours probably receive the same entries from other peers.
  */
 const MAX_CHANGED_PEERS = 32;
 const MAX_NEW_PEERS = 8;
 
-/** Which neighbours have told us the present version of an entry. */
+/** For each entry, the neighbours that have sent us its current version. */
 export type ToldBy = ReadonlyMap<PeerName, ReadonlySet<PeerName>>;
 
-/** A pending update: the names of peers. BOUNDED by the number of known peers. */
-class TopologyNews implements GossipData {
-  /** All neighbours are told shortly. */
+/**
+ * A pending topology update, stored as a set of peer names. BOUNDED by the number of known peers.
+ */
+class TopologyUpdate implements GossipData {
+  /** Whether this update precedes the announcement to all neighbours. */
   isEarly = false;
   readonly #topology: PeerTable;
   readonly #names: ReadonlySet<PeerName>;
-  /** The same set if it is the result of a merge and not shared: the next merge may add to it. */
+  /**
+   * A mutable reference to #names if this object owns the set, so that later merges can add to it
+   * in place.
+   */
   #own: Set<PeerName> | null = null;
   #encoded: readonly Uint8Array[] = [];
   #encodedRevision = -1;
-  /** Of some entries the receivers may know nothing. */
+  /** Whether to send complete entries instead of deltas. */
   #isComplete: boolean;
-  readonly #toldBy: ToldBy;
+  readonly #receivedFrom: ToldBy;
 
   constructor(
     topology: PeerTable,
     names: ReadonlySet<PeerName>,
     isComplete: boolean,
-    toldBy: ToldBy = new Map(),
+    receivedFrom: ToldBy = new Map(),
   ) {
     this.#topology = topology;
     this.#names = names;
     this.#isComplete = isComplete;
-    this.#toldBy = toldBy;
+    this.#receivedFrom = receivedFrom;
   }
 
   newTo(neighbour: PeerName): GossipData | null {
-    const names = [...this.#names].filter((name) => !this.#toldBy.get(name)?.has(neighbour));
+    const names = [...this.#names].filter((name) => !this.#receivedFrom.get(name)?.has(neighbour));
     if (names.length === this.#names.size) return this;
     return names.length === 0
       ? null
-      : new TopologyNews(this.#topology, new Set(names), this.#isComplete);
+      : new TopologyUpdate(this.#topology, new Set(names), this.#isComplete);
   }
 
   get isBulk(): boolean {
@@ -84,9 +89,9 @@ class TopologyNews implements GossipData {
   }
 
   /**
-   * Returns no message if none of the peers is known any more. The same update usually goes to
-   * several neighbours, so a single message is encoded once for all of them. Larger updates are
-   * encoded piece by piece, so that only one piece is in memory at a time.
+   * Encodes the update as gob, or returns no messages if none of the peers is still known. A single
+   * message is cached, because it usually goes to several neighbours. Larger updates are encoded
+   * lazily, so that only one piece is in memory at a time.
    */
   encode(): Iterable<Uint8Array> {
     const topology = this.#topology;
@@ -110,14 +115,18 @@ class TopologyNews implements GossipData {
     }
   }
 
-  /** Several neighbours may share an object, so the first merge copies it; later ones only add. */
+  /**
+   * Merges two updates. The first merge makes a copy, because neighbours may share this object, and
+   * later merges modify that copy.
+   */
   merge(other: GossipData): GossipData {
-    if (!(other instanceof TopologyNews)) throw new Error('merged with data of another channel');
+    if (!(other instanceof TopologyUpdate))
+      throw new Error('cannot merge gossip data from a different channel');
     this.isEarly &&= other.isEarly;
     if (this.#own === null) {
       const names = new Set([...this.#names, ...other.#names]);
       const isComplete = this.#isComplete || other.#isComplete;
-      const merged = new TopologyNews(this.#topology, names, isComplete);
+      const merged = new TopologyUpdate(this.#topology, names, isComplete);
       merged.#own = names;
       return merged;
     }
@@ -135,8 +144,8 @@ class TopologyNews implements GossipData {
 export interface TopologyChannelModules {
   readonly topology: PeerTable;
   /**
-   * Called after each merged update, before it is relayed.
-   * @param sender the neighbour that sent it, or the author of a broadcast
+   * Called after each update is merged and before it is relayed.
+   * @param sender The neighbour that sent the update, or the origin of a broadcast.
    */
   readonly onUpdate: (result: UpdateResult, sender: PeerName, nowMs: number) => void;
 }
@@ -144,7 +153,7 @@ export interface TopologyChannelModules {
 export class TopologyChannel implements GossipChannel {
   readonly name = TOPOLOGY_CHANNEL;
   readonly greets = true;
-  /** One for each peer. */
+  /** Exposes one digest per peer for state comparison. */
   readonly parts: StateParts;
   readonly #modules: TopologyChannelModules;
 
@@ -159,37 +168,49 @@ export class TopologyChannel implements GossipChannel {
     };
   }
 
-  /** What changed of these peers. @returns null if there are no names. */
-  news(names: ReadonlySet<PeerName>, toldBy?: ToldBy): GossipData | null {
-    return names.size === 0 ? null : new TopologyNews(this.#modules.topology, names, false, toldBy);
+  /** Returns an update with the recent changes to these peers, or null if `names` is empty. */
+  news(names: ReadonlySet<PeerName>, receivedFrom?: ToldBy): GossipData | null {
+    return names.size === 0
+      ? null
+      : new TopologyUpdate(this.#modules.topology, names, false, receivedFrom);
   }
 
-  /** Our own entry, for a neighbour that needs it before all others. */
+  /** Returns an update with the local entry, for a neighbour that needs it ahead of the others. */
   earlyNews(): GossipData {
     const { topology } = this.#modules;
-    const news = new TopologyNews(topology, new Set([topology.self.name]), false);
+    const news = new TopologyUpdate(topology, new Set([topology.self.name]), false);
     news.isEarly = true;
     return news;
   }
 
   cut(payload: Uint8Array): Iterable<Uint8Array> {
-    // Of each peer a summary and its links. Routers of ours send parts already.
-    return isChangesPayload(payload) ? [payload] : cutValues(payload, ORIGINAL_PART_BYTES, 2);
+    // A gob update has two values per peer: a summary and its links. Compact updates are already
+    // chunked.
+    return isChangesPayload(payload) ? [payload] : cutValues(payload, LEGACY_CHUNK_BYTES, 2);
   }
 
-  /** @throws {DecodeError} the table is unchanged then. */
+  /**
+   * Merges a topology update.
+   * @throws {DecodeError} If the update is invalid. The table is unchanged in that case.
+   */
   onGossip(payload: Uint8Array, sender: PeerName, nowMs: number): GossipData | null {
-    // topology.ts relays what is new, together with what else comes in the next moment.
+    // Return null, because topology.ts batches new entries and relays them itself.
     this.#apply(payload, sender, nowMs);
     return null;
   }
 
-  /** We never send these, but older releases do. @throws {DecodeError} as onGossip. */
+  /**
+   * Merges a topology broadcast, which only older releases send.
+   * @throws {DecodeError} If the update is invalid.
+   */
   onGossipBroadcast(payload: Uint8Array, source: PeerName, nowMs: number): GossipData | null {
     return this.news(this.#apply(payload, source, nowMs).received);
   }
 
-  /** @throws {ProtocolError} `topology-unicast`, always. */
+  /**
+   * Rejects unicasts, which are invalid on this channel.
+   * @throws {ProtocolError} Always, with code `topology-unicast`.
+   */
   onGossipUnicast(_payload: Uint8Array, source: PeerName): void {
     throw new ProtocolError(
       'topology-unicast',
@@ -202,12 +223,15 @@ export class TopologyChannel implements GossipChannel {
   }
 
   #state(names: ReadonlySet<PeerName>): GossipData | null {
-    return names.size === 0 ? null : new TopologyNews(this.#modules.topology, names, true);
+    return names.size === 0 ? null : new TopologyUpdate(this.#modules.topology, names, true);
   }
 
   #apply(payload: Uint8Array, sender: PeerName, nowMs: number): UpdateResult {
     if (isChangesPayload(payload) && payload.length > MAX_CHANGES_BYTES) {
-      throw new DecodeError('topology-too-large', `${payload.length} bytes of topology changes`);
+      throw new DecodeError(
+        'topology-too-large',
+        `topology update is too large (${payload.length} bytes)`,
+      );
     }
     const result = this.#modules.topology.applyUpdate(payload);
     this.#modules.onUpdate(result, sender, nowMs);

@@ -1,6 +1,6 @@
 /**
- * Encodes and decodes topology payloads: one gob stream with two values per peer, a summary and the
- * list of its connections. An update without peers has zero bytes.
+ * Encodes and decodes topology updates in the Weave Net 2 format: a gob stream with two values per
+ * peer, a summary and a list of connections. An update with no peers is zero bytes long.
  * Source: docs/reference/wire-protocol.md 2.3, 6.1.
  */
 import { DecodeError } from '../../core/errors.js';
@@ -10,26 +10,26 @@ import { type PeerName, peerNameFromBytes, peerNameToBytes } from '../../core/pe
 import { clip } from '../../core/text.js';
 import type { PeerEntry, PeerLink } from './peer-entry.js';
 
-/** A peer as described by an update. Placeholders have a name only. */
+/** A peer as described by an update. Placeholders have only a name. */
 export interface DecodedPeer extends PeerEntry {
-  /** Belongs to whoever decoded it. */
+  /** The peer's links. The caller of the decoder owns this map. */
   readonly connections: Map<PeerName, PeerLink>;
 }
 
 /**
- * In UTF-16 units. Longer nicknames are cut rather than refused, because the neighbour that relays
- * them is not their author. Nicknames are host names (at most 64 on Linux) unless users set them.
+ * Maximum nickname length in UTF-16 code units. Longer nicknames are truncated rather than
+ * rejected, because the sender may only be relaying them. The default nickname is the host name,
+ * which has at most 64 characters.
  */
 export const MAX_NICKNAME_LENGTH = 1_024;
 /**
- * Longer addresses are cut, too. The longest valid one is an IPv6 address with zone and port: 80.
+ * Maximum address length, beyond which addresses are truncated. The longest valid address, IPv6
+ * with a zone and port, has 80 characters.
  */
 export const MAX_REMOTE_ADDRESS_LENGTH = 256;
-/**
- * There is one connection per pair of peers, so no peer has more connections than there are peers.
- */
+/** Maximum number of connections per peer. Each pair of peers has at most one connection. */
 export const MAX_CONNECTIONS_PER_PEER = MAX_PEERS;
-/** In all entries together: a full mesh of 1000 peers. Updates beyond it are refused. */
+/** Maximum number of links across all entries, enough for a full mesh of 1,000 peers. */
 export const MAX_TOTAL_LINKS = 1_000_000;
 
 const peerSummary = gob.struct('peerSummary', {
@@ -54,18 +54,18 @@ type Summary = gob.ValueOf<typeof peerSummary>;
 type ConnectionSummary = gob.ValueOf<typeof connectionSummary>;
 
 /**
- * Returns the peers in the order of the payload; a name may occur more than once. Of a connection
- * that is listed twice, the last one counts. Stricter than the original, which ignores the rest of
- * the payload: a summary without its list (C4) and names that do not have six bytes (C6) are
- * errors.
- * @throws {DecodeError} codes of gob, `peer-name-invalid`, `too-many-peers`, `too-many-connections`
+ * Decodes an update and returns its peers in payload order. A name may occur more than once. If a
+ * connection is listed twice, the last one wins. Unlike in Weave Net 2, a summary without its list
+ * (wire-protocol.md C4) and a name that is not six bytes long (C6) are errors.
+ * @throws {DecodeError} With a gob error code, `peer-name-invalid`, `too-many-peers` or
+ *   `too-many-connections`.
  */
 export function decodeTopology(payload: Uint8Array): DecodedPeer[] {
   const decoder = new GobDecoder(payload);
   const peers: DecodedPeer[] = [];
   while (!decoder.atEnd) {
     if (peers.length >= MAX_PEERS) {
-      throw new DecodeError('too-many-peers', `topology update of more than ${MAX_PEERS} peers`);
+      throw new DecodeError('too-many-peers', `topology update has more than ${MAX_PEERS} peers`);
     }
     const summary = decoder.next(peerSummary);
     peers.push(toPeer(summary, decoder.next(connectionSummaries)));
@@ -89,7 +89,7 @@ export function encodeTopology(peers: Iterable<PeerEntry>): Uint8Array {
   return encoder.finish();
 }
 
-/** An upper bound for the size of the encoded entry, without type definitions. */
+/** Returns an upper bound on an entry's encoded size, excluding gob type definitions. */
 export function maxEncodedBytes(peer: PeerEntry): number {
   let bytes = 64 + 3 * peer.nickname.length;
   for (const { remoteTcpAddr } of peer.connections.values()) bytes += 24 + 3 * remoteTcpAddr.length;
@@ -98,7 +98,10 @@ export function maxEncodedBytes(peer: PeerEntry): number {
 
 function toPeer(summary: Summary, list: readonly ConnectionSummary[]): DecodedPeer {
   if (list.length > MAX_CONNECTIONS_PER_PEER) {
-    throw new DecodeError('too-many-connections', `${list.length} connections of one peer`);
+    throw new DecodeError(
+      'too-many-connections',
+      `topology update has too many connections for one peer (${list.length})`,
+    );
   }
   const connections = new Map<PeerName, PeerLink>();
   for (const item of list) {

@@ -1,13 +1,12 @@
 /**
- * The owner of the mesh topology. Only this class changes the table of peers, and so makes sure
- * that every change has its consequences: new routes, gossip about our own entry, garbage
- * collection, and a search for new addresses to dial. Source: docs/reference/wire-protocol.md 3.12,
- * 3.13, 6 and 7.
+ * Owns the mesh topology. All changes to the peer table go through this class, which triggers route
+ * recalculation, gossip about the local entry, garbage collection and dialling.
+ * Source: docs/reference/wire-protocol.md 3.12, 3.13, 6 and 7.
  *
  *   linkAdded ─> linkEstablished ─> linkRemoved      our own links, one per neighbour
  *   channel                                          gossip about the links of other peers
  *
- * Changes come in bursts, so most consequences are delayed and follow once for a whole burst.
+ * Changes arrive in bursts, so most of this work is debounced.
  */
 import { type Clock, earliest, type Timeout } from '../../core/clock.js';
 import type { Ip } from '../../core/ip.js';
@@ -24,34 +23,48 @@ import {
 import { RouteScheduler } from './route-scheduler.js';
 import { TopologyChannel } from './topology-channel.js';
 
-/** Delay between the first change of our own entry in a burst and the gossip about it to all. */
+/** Debounce delay before changes to the local entry are announced. */
 export const UPDATE_DELAY_MS = 1_000;
-/** The same if a link no longer carries frames. */
+/** The shorter announcement delay that applies when a link stops carrying frames. */
 const LOSS_DELAY_MS = 20;
 /**
- * Delay before news of other peers is relayed. When many hosts start, each hears of hundreds of
- * changes within a second, and would tell all of them one by one.
+ * Delay for batching other peers' updates before relaying them. When many hosts start together,
+ * hundreds of changes can arrive within a second.
  */
 const RELAY_DELAY_MS = 200;
-/** With more than 500 peers there is more to collect: so long for each, up to twice the time. */
+/**
+ * The relay delay per peer, which applies above 500 peers and is capped at twice RELAY_DELAY_MS.
+ */
 const RELAY_MS_PER_PEER = 0.4;
 /**
- * When there is much news, as at the start, few neighbours are asked at a time: they know most of
- * it from others by the next time. Later all are compared, for whoever was left out.
+ * Number of neighbours to compare digests with after a bulk update. The others usually get the
+ * update from other peers, and all neighbours are compared after SETTLE_DELAY_MS.
  */
 const BULK_NEIGHBOURS = 1;
 const SETTLE_DELAY_MS = 1_000;
-/** Links come in bursts, too, and what is compared before the last one has to be told again. */
-const GREET_DELAY_MS = 100;
-/** One comparison serves both ends. Mostly it is over by the time that the other end begins. */
-const CALLED_DELAY_MS = 500;
-/** An author that has told us first has told all its neighbours by then, or is gone. */
+/**
+ * Delay before comparing digests on a new outbound link, so that a burst of new links is covered at
+ * once.
+ */
+const OUTBOUND_SYNC_DELAY_MS = 100;
+/**
+ * The longer delay for inbound links. By then, the initiator's comparison has usually synchronised
+ * both ends.
+ */
+const INBOUND_SYNC_DELAY_MS = 500;
+/**
+ * How long to wait for the origin of an early update to announce it to all neighbours, before
+ * relaying it ourselves.
+ */
 const EARLY_MS = UPDATE_DELAY_MS + 2 * RELAY_DELAY_MS;
 const COLLECTION_DELAY_MS = 1_000;
-/** For which entries are kept that have come before the links to them. */
+/** How long to keep entries that arrived before any link to them. */
 const PREMATURE_MS = 2 * UPDATE_DELAY_MS;
 const MAX_COLLECTION_DELAY_MS = 10_000;
-/** Garbage collection visits some 15,000 links per millisecond; the pause is a few times that. */
+/**
+ * Garbage collection visits about 15,000 links per millisecond, so this makes the pause about three
+ * times as long as a collection.
+ */
 const LINKS_PER_COLLECTION_PAUSE_MS = 5_000;
 
 /** A neighbour as described in its handshake, and the TCP connection to it. */
@@ -60,57 +73,67 @@ export interface NewLink {
   readonly nickname: string;
   readonly uid: bigint;
   readonly shortId: number | null;
-  /** `ip:port` */
+  /** The remote address as `ip:port`. */
   readonly remoteTcpAddr: string;
   readonly outbound: boolean;
-  /** Of a neighbour over IPv6: where it says that others can call it over IPv4. */
+  /** The neighbour's advertised public IPv4 address, which is included in IPv6 links. */
   readonly ipv4: Ip | null;
-  /** It finds out itself what it lacks, see gossip/digests.ts. */
+  /** Whether the neighbour supports digest comparison (see gossip/digests.ts). */
   readonly comparesDigests: boolean;
 }
 
 export interface TopologyModules extends PeerTableModules {
   readonly clock?: Clock | undefined;
-  /** New tables for the data path. */
+  /** Called with new forwarding tables for the data path. */
   readonly onForwarding: (tables: ForwardingTables) => void;
-  /** Other peers have reported links, possibly with addresses that we do not know yet. */
+  /** Called when other peers report links, which may contain new addresses to dial. */
   readonly onAddressesLearnt: (nowMs: number) => void;
-  /** Our last run, or another host, has written an entry with our name. */
+  /** Called when an entry with our name arrives from our previous run or from another host. */
   readonly onRival: (rival: NonNullable<UpdateResult['rival']>, nowMs: number) => void;
-  /** The peer was removed from the table, because no links lead to it any more. */
+  /** Called when a peer is removed from the table because it is no longer reachable. */
   readonly onPeerRemoved: (name: PeerName) => void;
 }
 
 export class Topology {
-  /** A part of a large update has come, and the others are to follow in a moment. */
+  /** Returns true while further chunks of a large update are waiting to be processed. */
   awaitsMore: () => boolean = () => false;
-  /** For readers. Only this class calls methods that change it. */
+  /** The peer table. Other classes may read it but must not modify it. */
   readonly table: PeerTable;
   readonly routes: RouteScheduler;
-  /** The gossip channel of the topology, to be registered by the mesh. */
+  /** The topology's gossip channel, which the mesh must register. */
   readonly channel: GossipChannel;
   readonly #modules: TopologyModules;
   readonly #channel: TopologyChannel;
   #sender: LinkSender | null = null;
   /**
-   * Entries to send to neighbours, and who has told us their present version. BOUNDED by the number
-   * of known peers, and of neighbours for each.
+   * Entries to announce, each with the neighbours that already have its current version. BOUNDED by
+   * the number of peers times the number of neighbours.
    */
   #changed = new Map<PeerName, Set<PeerName>>();
   #updateAtMs: number | null = null;
-  /** Our own entry is told then, with what has changed until then. */
+  /** When the local entry is next announced, or null if it is unchanged. */
   #ownAtMs: number | null = null;
-  /** The time above fits what has come from others. */
+  /** Whether #updateAtMs already accounts for entries that are waiting to be relayed. */
   #isRelaying = false;
   #settleAtMs: number | null = null;
-  /** Neighbours whose topology is to be compared, and when. BOUNDED by our links. */
-  readonly #toGreet = new Map<PeerName, number>();
-  /** Entries that their authors are about to tell everybody. BOUNDED by the known peers. */
+  /**
+   * When to compare topology digests with each new neighbour. BOUNDED by the number of local links.
+   */
+  readonly #pendingComparisons = new Map<PeerName, number>();
+  /**
+   * Entries received early, which their origins will announce shortly. BOUNDED by the number of
+   * known peers.
+   */
   readonly #early = new Set<PeerName>();
   #earlyAtMs: number | null = null;
-  /** Entries of which we were told too little, and who has them. BOUNDED by the known peers. */
+  /**
+   * Entries to fetch in full, each with the neighbour to ask. BOUNDED by the number of known peers.
+   */
   readonly #missing = new Map<PeerName, PeerName>();
-  /** The same for peers of which we know only links. They may have been told before their links. */
+  /**
+   * Placeholders whose entries may need to be fetched, each with the neighbour to ask. BOUNDED like
+   * #missing.
+   */
   readonly #linked = new Map<PeerName, PeerName>();
   #fetchAtMs: number | null = null;
   #collectAtMs: number | null = null;
@@ -126,7 +149,8 @@ export class Topology {
     let sent: ForwardingTables | null = null;
     const onRecalculated = (tables: ForwardingTables): void => {
       const shortIds = table.shortIds.owners();
-      // Most changes elsewhere lead to the same tables, and all of them go to another thread.
+      // Most remote changes leave the tables unchanged, so avoid copying them to the data plane
+      // thread again.
       const isKnown =
         sent?.shortIds === shortIds &&
         sent.peers === tables.peers &&
@@ -147,7 +171,9 @@ export class Topology {
     this.channel = this.#channel;
   }
 
-  /** Call before the first link is added. @param sender sends gossip on `channel`. */
+  /**
+   * Sets the gossip sender and schedules the first route calculation. Call before adding any link.
+   */
   start(sender: LinkSender, nowMs: number): void {
     this.#sender = sender;
     // The data path needs tables that contain this router before any peer joins.
@@ -155,46 +181,48 @@ export class Topology {
   }
 
   /**
-   * A TCP connection to a neighbour was admitted. Another connection to the same neighbour replaces
-   * the link; `linkRemoved` must not be called in between.
-   * @returns true if the neighbour may have no state yet and needs the complete state of all
-   *   channels
-   * @throws {ProtocolError} `too-many-peers`; nothing changed then
+   * Adds the link for an admitted connection. A second connection to the same neighbour replaces
+   * the link, and `linkRemoved` must not be called in between. Returns true if the neighbour may
+   * need the complete state of all channels.
+   * @throws {ProtocolError} With code `too-many-peers`. The topology is unchanged in that case.
    */
   linkAdded(link: NewLink, nowMs: number): boolean {
     const { name, nickname, uid, shortId, outbound, comparesDigests } = link;
     const replaces = this.table.self.connections.has(name);
-    // If there are no current routes at the moment, the complete state is sent to be on the safe
-    // side.
+    // If up-to-date routes are not available, assume that the neighbour needs the complete state.
     const routes = comparesDigests ? this.routes.routes : this.routes.current(nowMs);
     const hadRoute = !replaces && routes?.unicast.has(name) === true;
     const { restarted } = this.table.introduce(name, nickname, uid, shortId);
     const address = toLinkAddress(link.remoteTcpAddr, outbound, link.ipv4);
     this.table.addConnection({ remotePeer: name, ...address });
     this.#linksChanged([name], nowMs);
-    const isStranger = restarted || !hadRoute;
-    if (comparesDigests && isStranger) {
-      this.#toGreet.set(name, nowMs + (outbound ? GREET_DELAY_MS : CALLED_DELAY_MS));
+    const needsFullState = restarted || !hadRoute;
+    if (comparesDigests && needsFullState) {
+      this.#pendingComparisons.set(
+        name,
+        nowMs + (outbound ? OUTBOUND_SYNC_DELAY_MS : INBOUND_SYNC_DELAY_MS),
+      );
     }
-    return isStranger;
+    return needsFullState;
   }
 
-  /** @param works an overlay carries data to and from the neighbour, or no longer does */
+  /** Records whether an overlay currently carries data to and from the neighbour. */
   linkEstablished(name: PeerName, works: boolean, nowMs: number): void {
     if (!this.table.setEstablished(name, works)) return;
     this.#linksChanged([], nowMs);
-    // Frames take only links that both ends report, so the neighbour waits for this.
+    // A link is only used once both ends report it, so notify the neighbour immediately.
     if (works) this.#sender?.neighbour(name, this.#channel.earlyNews());
     else {
-      // It may hear of it only through others, and sends its frames in vain until then.
+      // Announce the loss quickly. The neighbour may keep sending on the dead link until the update
+      // reaches it.
       this.#ownAtMs = Math.min(this.#ownAtMs ?? Infinity, nowMs + LOSS_DELAY_MS);
       this.#updateAtMs = Math.min(this.#updateAtMs ?? Infinity, this.#ownAtMs);
     }
   }
 
-  /** The connection to the neighbour ended, and no other one has taken its place. */
+  /** Removes the link to a neighbour whose connection has closed without being replaced. */
   linkRemoved(name: PeerName, nowMs: number): void {
-    this.#toGreet.delete(name);
+    this.#pendingComparisons.delete(name);
     if (!this.table.removeConnection(name)) return;
     this.#linksChanged([], nowMs);
     if (this.#mayCollect(nowMs)) this.#collectGarbage(nowMs);
@@ -203,22 +231,25 @@ export class Topology {
 
   rename(nickname: string, nowMs: number): void {
     this.table.rename(nickname);
-    this.#tellNeighbours([], nowMs);
+    this.#scheduleAnnouncement([], nowMs);
   }
 
-  /** Replaces what a removed host may have invented about us, with the version that we have. */
+  /**
+   * Re-announces the local entry with a higher version, to replace anything that a removed host
+   * forged.
+   */
   repeatSelf(nowMs: number): void {
     this.table.repeat();
-    this.#tellNeighbours([], nowMs);
+    this.#scheduleAnnouncement([], nowMs);
   }
 
-  /** This machine was copied, memory included. */
+  /** Announces a new UID after this VM has been cloned while running. */
   renewSelf(nowMs: number): void {
     this.table.renew();
-    this.#tellNeighbours([], nowMs);
+    this.#scheduleAnnouncement([], nowMs);
   }
 
-  /** With all neighbours, as some may lack more than what they were told. */
+  /** Schedules a digest comparison with all neighbours, in case they have missed updates. */
   compareSoon(nowMs: number): void {
     this.#settleAtMs ??= nowMs + SETTLE_DELAY_MS;
   }
@@ -226,17 +257,18 @@ export class Topology {
   handleTimeout(nowMs: number): void {
     const isComplete = !this.#isIncomplete(nowMs);
     if (isComplete && nowMs >= (this.#collectAtMs ?? Infinity)) this.#collectGarbage(nowMs);
-    // Neighbours that still know a dead host tell us of it, and must not hear of it again from us.
+    // Collect garbage before sending. Otherwise neighbours would keep re-announcing dead hosts to
+    // each other.
     const isSending = nowMs >= (this.#updateAtMs ?? Infinity) || nowMs >= this.#comparisonAtMs();
     if (isComplete && isSending && this.table.mayHaveGarbage && this.#mayCollect(nowMs)) {
       this.#collectGarbage(nowMs);
     }
-    if (this.#updateAtMs !== null && nowMs >= this.#updateAtMs) this.#sendNews(nowMs);
+    if (this.#updateAtMs !== null && nowMs >= this.#updateAtMs) this.#sendUpdates(nowMs);
     if (this.#earlyAtMs !== null && nowMs >= this.#earlyAtMs) {
       this.#earlyAtMs = null;
       this.#relay([...this.#early], nowMs);
     }
-    this.#greet(nowMs);
+    this.#compareWithNewNeighbours(nowMs);
     if (this.#settleAtMs !== null && nowMs >= this.#settleAtMs) {
       this.#settleAtMs = null;
       this.#sender?.compare(null);
@@ -261,13 +293,16 @@ export class Topology {
     return earliest(earliest(own, forget), this.routes.nextTimeout());
   }
 
-  /** Our own links changed. @param others entries to send to neighbours together with ours */
+  /**
+   * Schedules new routes and an announcement after a local link change.
+   * @param others Additional entries to announce together with the local entry.
+   */
   #linksChanged(others: readonly PeerName[], nowMs: number): void {
     this.routes.request(nowMs);
-    this.#tellNeighbours(others, nowMs);
+    this.#scheduleAnnouncement(others, nowMs);
   }
 
-  #tellNeighbours(others: readonly PeerName[], nowMs: number): void {
+  #scheduleAnnouncement(others: readonly PeerName[], nowMs: number): void {
     for (const name of [this.table.self.name, ...others]) {
       this.#changed.set(name, new Set());
     }
@@ -275,13 +310,15 @@ export class Topology {
     this.#updateAtMs ??= this.#ownAtMs;
   }
 
-  #greet(nowMs: number): void {
-    const due = [...this.#toGreet].filter(([, atMs]) => nowMs >= atMs).map(([name]) => name);
-    for (const name of due) this.#toGreet.delete(name);
+  #compareWithNewNeighbours(nowMs: number): void {
+    const due = [...this.#pendingComparisons]
+      .filter(([, atMs]) => nowMs >= atMs)
+      .map(([name]) => name);
+    for (const name of due) this.#pendingComparisons.delete(name);
     if (due.length > 0) this.#sender?.compare(due);
   }
 
-  #sendNews(nowMs: number): void {
+  #sendUpdates(nowMs: number): void {
     const self = this.table.self.name;
     const isOwnDue = this.#ownAtMs === null || nowMs >= this.#ownAtMs;
     if (isOwnDue) this.#ownAtMs = null;
@@ -298,7 +335,7 @@ export class Topology {
     this.#sender?.some(news, BULK_NEIGHBOURS);
   }
 
-  /** An update of another peer was merged into the table. */
+  /** Schedules the follow-up work after a received update has been merged into the table. */
   #handleUpdate(result: UpdateResult, sender: PeerName, nowMs: number): void {
     const { improved, selfChanged, missing, linked, shared, early } = result;
     for (const name of missing) this.#missing.set(name, sender);
@@ -311,10 +348,10 @@ export class Topology {
     this.#relay(news, nowMs);
     if (improved.size > 0) {
       this.#modules.onAddressesLearnt(nowMs);
-      this.routes.request(nowMs, this.#isAwaited(improved));
+      this.routes.request(nowMs, this.#confirmsLocalLink(improved));
     }
     for (const name of shared) this.#changed.get(name)?.add(sender);
-    if (selfChanged) this.#tellNeighbours([], nowMs);
+    if (selfChanged) this.#scheduleAnnouncement([], nowMs);
     if (result.rival !== null) this.#modules.onRival(result.rival, nowMs);
     this.#collectAtMs ??= nowMs + COLLECTION_DELAY_MS;
   }
@@ -325,7 +362,7 @@ export class Topology {
       this.#changed.set(name, new Set());
       if (this.#isRelaying) continue;
       this.#isRelaying = true;
-      // Two neighbours that wait equally long would tell each other the same.
+      // Add jitter, so that two neighbours do not send each other the same update simultaneously.
       const collectMs = Math.max(RELAY_DELAY_MS, this.table.peers.size * RELAY_MS_PER_PEER);
       const delayMs =
         Math.min(collectMs, 2 * RELAY_DELAY_MS) * (0.5 + this.#modules.random.float());
@@ -333,8 +370,11 @@ export class Topology {
     }
   }
 
-  /** Whether frames can go directly to a neighbour from now on, which was the last to say so. */
-  #isAwaited(improved: ReadonlySet<PeerName>): boolean {
+  /**
+   * Returns true if the update confirms a neighbour's end of a link, so that frames can now go to
+   * it directly.
+   */
+  #confirmsLocalLink(improved: ReadonlySet<PeerName>): boolean {
     const { self, peers } = this.table;
     for (const { remotePeer, established } of self.connections.values()) {
       if (!established || !improved.has(remotePeer)) continue;
@@ -344,7 +384,7 @@ export class Topology {
     return false;
   }
 
-  /** Others may have told us the rest meanwhile: then nothing comes. */
+  /** Requests incomplete entries from the neighbours that mentioned them. */
   #fetchMissing(): void {
     this.#fetchAtMs = null;
     for (const [name, from] of this.#linked) {
@@ -358,18 +398,24 @@ export class Topology {
     this.#missing.clear();
   }
 
-  /** Always, except in huge topologies, where links come and go all the time. */
+  /**
+   * Returns true if enough time has passed since the last garbage collection. This only limits very
+   * large topologies.
+   */
   #mayCollect(nowMs: number): boolean {
     const pauseMs = Math.floor(this.routes.routes.linkCount / LINKS_PER_COLLECTION_PAUSE_MS);
     return nowMs - this.#collectedMs >= pauseMs;
   }
 
-  /** Infinity: none is due. */
+  /** Returns when the next digest comparison is due, or Infinity if none is scheduled. */
   #comparisonAtMs(): number {
-    return Math.min(this.#settleAtMs ?? Infinity, ...this.#toGreet.values());
+    return Math.min(this.#settleAtMs ?? Infinity, ...this.#pendingComparisons.values());
   }
 
-  /** A large update is coming in: its rest may lead to those that are out of reach so far. */
+  /**
+   * Returns true while a large update is still being processed, since its remaining chunks may link
+   * to peers that look unreachable.
+   */
   #isIncomplete(nowMs: number): boolean {
     this.#incompleteSinceMs = this.awaitsMore() ? (this.#incompleteSinceMs ?? nowMs) : null;
     return nowMs - (this.#incompleteSinceMs ?? -Infinity) < MAX_COLLECTION_DELAY_MS;
@@ -380,7 +426,7 @@ export class Topology {
     this.#collectAtMs = null;
     this.#collectedMs = nowMs;
     const { removed, selfChanged } = this.table.collectGarbage();
-    if (selfChanged) this.#tellNeighbours([], nowMs);
+    if (selfChanged) this.#scheduleAnnouncement([], nowMs);
     if (removed.length === 0) return;
     this.#forgetAtMs ??= nowMs + PREMATURE_MS;
     this.routes.request(nowMs);

@@ -1,31 +1,38 @@
 /**
- * Entries of the topology aren't signed, so any member can invent one for another host. That host
- * overtakes it with the next version, and the lie ends with the liar, unless the liar has used up
- * all versions. So an entry counts only up to the limit that its host has signed on a page:
+ * Prevents version exhaustion attacks on topology entries. Entries are unsigned, so any member can
+ * forge one for another host. The victim supersedes the forgery with a higher version, unless the
+ * attacker has used the maximum version. An entry is therefore only accepted up to a limit that its
+ * host has published in a signed record:
  *
- *   limit u64      no page: HEADROOM, which only a host that is lied about ever reaches
+ *    limit u64      defaults to HEADROOM, which a host only reaches under attack
  */
 import { ByteReader, ByteWriter } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { type PageBook, SUBJECT } from '../book/page.js';
 
-/** More than a host takes in years, and so little that a liar needs 2^31 rounds for all of them. */
+/**
+ * The step by which a limit is raised. It lasts for years of normal use, and an attacker needs 2^31
+ * rounds to exhaust all versions.
+ */
 const HEADROOM = 2n ** 32n;
-/** Originals repeat any version, and believe a host again once it has overtaken it: up to here. */
-const OVERTAKEN = 2n ** 63n;
-const LAST = 2n ** 64n - 1n;
+/**
+ * The highest forged version of the local entry that this host supersedes. Legacy peers accept and
+ * relay any version.
+ */
+const MAX_SUPERSEDED_VERSION = 2n ** 63n;
+const MAX_VERSION = 2n ** 64n - 1n;
 
 export interface VersionLimitsModules {
   readonly self: PeerName;
   readonly book: Pick<PageBook, 'follow' | 'write'>;
   readonly hasKey: (host: PeerName) => boolean;
-  /** Entries that were refused may count now. */
+  /** Called when a limit changes, since previously rejected entries may now be valid. */
   readonly onRaised: () => void;
 }
 
 export class VersionLimits {
   readonly #modules: VersionLimitsModules;
-  /** BOUNDED by the authors of the book. */
+  /** Published limits by host. BOUNDED by the number of origins in the record store. */
   readonly #limits = new Map<PeerName, bigint>();
 
   constructor(modules: VersionLimitsModules) {
@@ -44,17 +51,20 @@ export class VersionLimits {
     return this.#modules.hasKey(host);
   }
 
-  /** Whether an entry of the host may have this version. Any, if it has no key, as originals. */
+  /**
+   * Returns true if the host's entry may have this version. Hosts without a key, such as legacy
+   * peers, have no limit.
+   */
   allows(host: PeerName, version: bigint): boolean {
     if (version <= this.#limitOf(host)) return true;
-    return host === this.#modules.self ? version <= OVERTAKEN : !this.hasKey(host);
+    return host === this.#modules.self ? version <= MAX_SUPERSEDED_VERSION : !this.hasKey(host);
   }
 
-  /** Before others are told of this version of our own entry. */
+  /** Raises the published local limit if necessary. Call this before announcing the version. */
   cover(version: bigint): void {
     const { self, book } = this.#modules;
     if (version <= this.#limitOf(self)) return;
-    const limit = version < LAST - HEADROOM ? version + HEADROOM : LAST;
+    const limit = version < MAX_VERSION - HEADROOM ? version + HEADROOM : MAX_VERSION;
     this.#limits.set(self, limit);
     book.write(SUBJECT.versionLimit, 0, new ByteWriter().u64be(limit).finish());
   }

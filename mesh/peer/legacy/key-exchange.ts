@@ -1,14 +1,14 @@
 /**
- * Protocols 1 and 2, as the original speaks them:
+ * The key exchange for protocols 1 and 2, as implemented by Weave Net 2:
  *
- *   protocol 2    flag u8 [‖ public key 32]            both at once
- *                 frame with the feature map           encrypted if the flag is 1
- *   protocol 1    gob stream that begins with the feature map, the public key in it as hex
+ *    protocol 2    flag u8 [‖ public key 32]            sent by both ends at the same time
+ *                  frame with the feature map           encrypted if the flag is 1
+ *    protocol 1    gob stream that starts with the feature map, which has the public key in hex
  *
- * A single encrypted message is enough to guess the password offline. So with protocol 2 we send
- * none before the peer has proved its password by a message of its own, for which originals do not
- * wait; and protocol 1, which has no such proof, is not used together with a password. README.md
- * says what attackers learn.
+ * A single encrypted message lets an active attacker guess the password offline. With protocol 2,
+ * this router therefore sends nothing encrypted until the peer has proved the password with a
+ * message of its own. This works because Weave Net 2 does not wait. Protocol 1 has no such proof,
+ * so it is not offered with a password. See ../README.md for the threat model.
  *
  * Source: docs/reference/wire-protocol.md 3.3 to 3.7.
  */
@@ -52,24 +52,27 @@ import {
 import { MessageSeal } from './session-crypto.js';
 
 /**
- * Limit for an encrypted message of a peer that has not proved its password. Secretbox does not
- * commit to one key: a forger who knows many candidate keys can make a message that opens with one
- * of as many as it has blocks of 16 bytes, and so test that many passwords with one connection.
+ * Size limit for an encrypted message from an unauthenticated peer. Secretbox is not
+ * key-committing, so an attacker can craft a message that tests one candidate password per 16-byte
+ * block.
  */
 const MAX_PROOF_BYTES = 1024;
-/** Protocol 1: the original sends one definition before the feature map. */
+/**
+ * Maximum number of gob type definitions before a protocol 1 feature map. Weave Net 2 sends one.
+ */
 const MAX_DEFINITIONS = 8;
 /**
- * Random bytes that stand for an encrypted message when we refuse a peer: they open with no key.
+ * Size of the random, undecryptable message that is sent in place of our features when refusing a
+ * peer.
  */
 const REFUSAL_BYTES = 48;
 
 export interface OriginalOptions extends HandshakeOptions {
   readonly connectionId: bigint;
   readonly version: 1 | 2;
-  /** As text; null: none. */
+  /** The password's text as bytes, or null if there is no password. */
   readonly password: Uint8Array | null;
-  /** Send nothing encrypted before the peer has proved its password. */
+  /** Whether to send nothing encrypted until the peer has proved the password. */
   readonly waitsForProof: boolean;
 }
 
@@ -80,12 +83,12 @@ export class OriginalExchange implements Exchange {
   readonly #decoder = new GobMessageDecoder();
   #keyPair: KeyPair | null = null;
   #sessionKey: Uint8Array | null = null;
-  /** Protocol 2, once flags and keys have been exchanged. */
+  /** The protocol 2 codec, or null until flags and keys have been exchanged. */
   #frames: FrameCodec | null = null;
   #featuresSent = false;
   /**
-   * On trial, the peer. Once it has proved its password and said who it is, we introduce ourselves
-   * as itself: every router drops a connection to itself quietly.
+   * The peer's identity, during a probe. The probe introduces itself with that same identity,
+   * because every router quietly drops a connection to itself.
    */
   #mirrored: LocalIdentity | null = null;
   #definitions = 0;
@@ -127,7 +130,7 @@ export class OriginalExchange implements Exchange {
     if (!this.#isDone && this.#sessionKey !== null) wipe(this.#sessionKey);
   }
 
-  /** @returns null if more input is needed. */
+  /** Reads the peer's encryption flag and public key. Returns null if more input is needed. */
   #readFlag(input: InputBuffer): FrameCodec | null {
     const [flag] = input.peek(1);
     if (flag === undefined) return null;
@@ -140,8 +143,8 @@ export class OriginalExchange implements Exchange {
     }
     if (input.length < 1 + KEY_BYTES) return null;
     const seals = this.#agreeOnKey(input.take(1 + KEY_BYTES).subarray(1));
-    // The peer has no protocol 3, or somebody between us says so. Two routers that have it would
-    // wait for each other here, so nobody can make them use protocol 2.
+    // Either the peer lacks protocol 3, or an attacker has altered its header. Two v3 peers would
+    // both wait here, so a downgrade to protocol 2 cannot succeed.
     const { waitsForProof } = this.#options;
     const frames = new FrameCodec(seals, waitsForProof ? MAX_PROOF_BYTES : MAX_FEATURES_BYTES);
     if (!waitsForProof) this.#sendFeatures(frames);
@@ -170,8 +173,9 @@ export class OriginalExchange implements Exchange {
       frames.allowLargeFrames();
       return this.#finish(features, parsed, frames);
     } catch (error) {
-      // An original router names the reason only after a message that it cannot open. The answer is
-      // the same for every fault: it must not tell whether the peer's message could be opened.
+      // Weave Net 2 only reports a wrong password after receiving a message that it cannot decrypt.
+      // Send the same reply for every error, so as not to reveal whether the peer's message was
+      // decrypted.
       const { random, write } = this.#modules;
       if (this.awaitsProof) write(frames.frame(random.bytes(REFUSAL_BYTES)));
       throw error;
@@ -192,7 +196,10 @@ export class OriginalExchange implements Exchange {
       const features = decodeFeaturesMessage(this.#decoder, message);
       if (features !== undefined) return this.#finishProtocol1(features);
       if (++this.#definitions > MAX_DEFINITIONS) {
-        throw new ProtocolError('too-many-definitions', 'no feature map among gob definitions');
+        throw new ProtocolError(
+          'too-many-definitions',
+          'peer sent too many gob type definitions before its feature map',
+        );
       }
     }
   }
@@ -206,7 +213,11 @@ export class OriginalExchange implements Exchange {
     return this.#finish(kept, parseFeatures(kept), codec);
   }
 
-  /** @throws {DecodeError} `public-key-invalid`: wrong length, or a key that gives no secret */
+  /**
+   * Derives the session key and the cipher state for both directions.
+   * @throws {DecodeError} With code `public-key-invalid` if the key has the wrong length or low
+   *   order.
+   */
   #agreeOnKey(theirPublicKey: Uint8Array): SessionSeals {
     const keyPair = this.#keyPair as KeyPair;
     const key = deriveSessionKey(keyPair, theirPublicKey, this.#options.password as Uint8Array);

@@ -1,5 +1,6 @@
 /**
- * Encryption of control messages with originals: NaCl secretbox. Each direction has its own nonces.
+ * Encrypts control messages for legacy peers with NaCl secretbox. Each direction has its own nonce
+ * sequence.
  *
  *   nonce byte 0      bit 7: the sender opened the connection; bit 6: TCP
  *   bytes 1 … 15      0
@@ -17,10 +18,10 @@ const SEQUENCE_OFFSET = 16;
 /** Seals or opens the messages of one direction. */
 export class MessageSeal {
   readonly #key: Uint8Array;
-  /** The same array for all messages. */
+  /** The nonce buffer, which is reused for every message. */
   readonly #nonce = new Uint8Array(NONCE_BYTES);
   readonly #view = new DataView(this.#nonce.buffer);
-  /** Of the next message. No session lives to send 2^53. */
+  /** The sequence number of the next message. No session lasts long enough to reach 2^53. */
   #sequence = 0;
 
   constructor(key: Uint8Array, senderIsOutbound: boolean) {
@@ -28,14 +29,17 @@ export class MessageSeal {
     this.#nonce[0] = (senderIsOutbound ? OUTBOUND_BIT : 0) | TCP_BIT;
   }
 
-  /** @returns the encrypted message, 16 bytes longer. */
+  /** Encrypts a message, adding a 16-byte authentication tag. */
   seal(message: Uint8Array): Uint8Array {
     const sealed = secretboxSeal(message, this.#currentNonce(), this.#key);
     this.#sequence++;
     return sealed;
   }
 
-  /** @returns null if the message is not authentic; the sequence does not advance then. */
+  /**
+   * Decrypts a message. Returns null, without advancing the sequence number, if authentication
+   * fails.
+   */
   open(sealed: Uint8Array): Uint8Array | null {
     const message = secretboxOpen(sealed, this.#currentNonce(), this.#key);
     if (message !== null) this.#sequence++;
