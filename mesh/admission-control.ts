@@ -4,8 +4,8 @@
  * (members/members-exchange.ts), and the admission rules accept it (admission.ts).
  * Source: docs/reference/wire-protocol.md 3.10.
  *
- *    handshake ─> name check ─> membership check ─> admission rules ─> onAdmit
- *                     └────────────────┴───────────────────┴─────────> refused
+ *   handshake ─> name check ─> membership check ─> admission rules ─> onAdmit
+ *                    └────────────────┴───────────────────┴─────────> refused
  */
 import { equalBytes } from '../core/bytes.js';
 import { earliest, type Timeout } from '../core/clock.js';

@@ -1,8 +1,8 @@
 /**
  * Encodes and decodes control messages, which carry everything in a session after the handshake.
+ *
  *   tag u8 ‖ payload
  *
- * Gossip payloads are gob streams; payloads of overlay control have a fixed layout. The functions
  * Gossip payloads are gob streams, and overlay control payloads have a fixed layout. These
  * functions handle the payload only. `Connection.send(tag, payload)` adds the tag.
  * Source: docs/reference/wire-protocol.md 3.8, 5.2, 9.4.

@@ -8,7 +8,7 @@
  *                        ── message ───> gossip or overlays
  *                        ── ended ─────> topology.linkRemoved, gossip, overlays, dialer
  *   overlays ── established, held ─────> topology.linkEstablished
- *    pollAction <── writes and closes, then dials, then gossip for writable sockets
+ *   pollAction <── writes and closes, then dials, then gossip for writable sockets
  */
 import { strict as assert } from 'node:assert';
 import { earliest, type Timeout } from '../core/clock.js';

@@ -7,7 +7,6 @@
  *   handleAccepted ─> accept gate ─┐
  *   handleDialed ──────────────────┴─> handshake ─> members ─> onAdmitted ─> onMessage* ─> onEnded
  *                                                └> refused ───────────────────────────> onEnded
- * /
  */
 import { toHex, wipe } from '../core/bytes.js';
 import { earliest, type Timeout } from '../core/clock.js';

@@ -2,9 +2,9 @@
  * The replicated record store. Each host publishes its own signed records (record.ts), and every
  * host stores the records of all hosts.
  *
- *    publish ──> signed record ──> broadcast; 1 s later, neighbours compare digests to repair losses
- *    received record ──> newer? key known? signature valid? ──> subscriber, other neighbours
- *                          └─ origin not in the topology, or key unknown: queued for up to 30 s
+ *   publish ──> signed record ──> broadcast; 1 s later, neighbours compare digests to repair losses
+ *   received record ──> newer? key known? signature valid? ──> subscriber, other neighbours
+ *                         └─ origin not in the topology, or key unknown: queued for up to 30 s
  *
  * After a restart, peers send back our old records, and we republish them with a higher version.
  */

@@ -2,7 +2,7 @@
  * The record format. A record is data of one type that a host publishes about itself, signed with
  * its host key. Records are concatenated in messages on the `book` gossip channel:
  *
- *    origin u48 ‖ type u8 ‖ number u16 ‖ version u48 ‖ n u8 ‖ signature n ‖ n u16 ‖ content n
+ *   origin u48 ‖ type u8 ‖ number u16 ‖ version u48 ‖ n u8 ‖ signature n ‖ n u16 ‖ content n
  *
  * The signature covers the label "weave-net 3 page" and the record without its signature. In a
  * network without a password, hosts have no keys and the signature is empty.

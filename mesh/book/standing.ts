@@ -4,8 +4,8 @@
  * absent hosts that its operator has forgotten or removed, which peers stop dialling until they
  * return.
  *
- *    host record     uid u64 ‖ state u8 (0 running, 1 stopped, 2 left)
- *    absent hosts    per host: peer u48 ‖ 0 forgotten, 1 removed ‖ version u48 of its host record
+ *   host record     uid u64 ‖ state u8 (0 running, 1 stopped, 2 left)
+ *   absent hosts    per host: peer u48 ‖ 0 forgotten, 1 removed ‖ version u48 of its host record
  */
 import { ByteReader, ByteWriter } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -14,11 +14,11 @@ import { type PageBook, SUBJECT } from './page.js';
 /**
  * The presence of a peer:
  *
- *    here      The peer is in the topology.
- *    stopped   Its router shut down cleanly and will probably start again.
- *    left      It ran `weave reset`, or any host ran `weave forget`. Neighbours forget it.
- *    removed   A host ran `weave rmpeer`. It is also dropped from lists of configured peers.
- *    missing   It disappeared without notice, or stopped over an hour ago. This is an error.
+ *   here      The peer is in the topology.
+ *   stopped   Its router shut down cleanly and will probably start again.
+ *   left      It ran `weave reset`, or any host ran `weave forget`. Neighbours forget it.
+ *   removed   A host ran `weave rmpeer`. It is also dropped from lists of configured peers.
+ *   missing   It disappeared without notice, or stopped over an hour ago. This is an error.
  */
 export type Standing = 'here' | 'stopped' | 'left' | 'removed' | 'missing';
 

@@ -3,12 +3,12 @@
  * differences are sent. The state is split into parts, each with a key and a digest. Parts are
  * grouped into buckets by key.
  *
- *    compare   one checksum of all our digests   ──>    no reply if it matches; otherwise
- *              <──   compare: their checksum of each bucket
- *    ask       our digests in the buckets that differ  ──>
- *              <──   the parts that we lack or that differ (as gossip on the channel), then
- *              <──   want: the parts that they lack or that differ
- *    the requested parts  ──>
+ *   compare   one checksum of all our digests   ──>    no reply if it matches; otherwise
+ *             <──   compare: their checksum of each bucket
+ *   ask       our digests in the buckets that differ  ──>
+ *             <──   the parts that we lack or that differ (as gossip on the channel), then
+ *             <──   want: the parts that they lack or that differ
+ *   the requested parts  ──>
  *
  * The states nearly always match, so an idle network of any size exchanges a single checksum. A
  * peer with only a few parts skips the bucket step and lists them directly. The comparison does not

@@ -3,10 +3,10 @@
  * merged into one slot instead of queueing up (docs/reference/wire-protocol.md 5.4). They are
  * encoded when the socket becomes writable. Unicasts cannot be merged, so they wait in a bounded
  * queue.
+ *
  *   offerGossip ──> [gossip slot]            ┐
  *   offerBroadcast ──> [slot per source]     ├─ per channel ─> next() ─> one message
  *   offerUnicast ──> [queue of payloads]     ┘
- * /
  */
 import { compact } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';

@@ -2,8 +2,8 @@
  * The multicast datagram with which a router announces itself on the local network. Fields are
  * given as offset, length and content:
  *
- *    0  4  "WvLA"       4  1  version 1     5  1  zero      6  2  TCP port
- *    8  6  peer name   14  8  Unix time in milliseconds     22 32  HMAC-SHA256 of bytes 0 to 21
+ *   0  4  "WvLA"       4  1  version 1     5  1  zero      6  2  TCP port
+ *   8  6  peer name   14  8  Unix time in milliseconds     22 32  HMAC-SHA256 of bytes 0 to 21
  *
  * The HMAC key is derived from the network's pre-shared key (PSK), which does not change when the
  * password is rotated. Guessing the password from a captured announcement requires the same

@@ -2,7 +2,7 @@
  * NAT traversal candidates: the endpoints at which a host may be directly reachable. Two hosts swap
  * their candidates during the pair key exchange (pair-key-exchange.ts):
  *
- *    count u8, then for each: flags u8 (1: observed, 2: IPv6) ‖ address 4 or 16 ‖ port u16be
+ *   count u8, then for each: flags u8 (1: observed, 2: IPv6) ‖ address 4 or 16 ‖ port u16be
  */
 import type { ByteReader } from '../../core/bytes.js';
 import { ByteWriter } from '../../core/bytes.js';

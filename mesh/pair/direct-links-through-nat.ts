@@ -3,18 +3,18 @@
  * or firewall. Both hosts start sending at the same moment, so that each NAT sees an outbound
  * datagram before the first inbound one:
  *
- *    pair key ─> waiting ─ "go", half an RTT ─> trying ─ heartbeats in both directions ─> open
- *                   ▲                             │ 3 s timeout                            │
- *                   └──────── next key ───────────┴──── link lost: request a new key ──────┘
+ *   pair key ─> waiting ─ "go", half an RTT ─> trying ─ heartbeats in both directions ─> open
+ *                  ▲                             │ 3 s timeout                            │
+ *                  └──────── next key ───────────┴──── link lost: request a new key ──────┘
  *
  * A direct link is an overlay connection without a session. Control messages that would normally
  * use TCP are sent as unicast gossip on a dedicated channel. `epoch` identifies the key that the
  * link started with:
  *
- *    0 ‖ epoch u8                                                  go
- *    1 ‖ epoch u8 ‖ number u32be ‖ tag u8 ‖ message ‖ MAC 16       overlay control message
- *    2 ‖ epoch u8 ‖ number u32be ‖ newer epoch u8 ‖ MAC 16         ready to decrypt with that key
- *    3 ‖ epoch u8 ‖ number u32be ‖ 0 ‖ MAC 16                      close the link
+ *   0 ‖ epoch u8                                                  go
+ *   1 ‖ epoch u8 ‖ number u32be ‖ tag u8 ‖ message ‖ MAC 16       overlay control message
+ *   2 ‖ epoch u8 ‖ number u32be ‖ newer epoch u8 ‖ MAC 16         ready to decrypt with that key
+ *   3 ‖ epoch u8 ‖ number u32be ‖ 0 ‖ MAC 16                      close the link
  *
  * Direct links are not part of the topology, so they affect neither other peers nor broadcast
  * routes.

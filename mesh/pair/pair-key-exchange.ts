@@ -3,8 +3,8 @@
  * the frames. Either host sends a request when it needs a key. Messages travel as unicast gossip,
  * which legacy peers also relay:
  *
- *    0 ‖ ciphers u8 ‖ candidates               request ──────>
- *    1 ‖ cipher u8 ‖ epoch u8 ‖ candidates     <────── response
+ *   0 ‖ ciphers u8 ‖ candidates               request ──────>
+ *   1 ‖ cipher u8 ‖ epoch u8 ‖ candidates     <────── response
  *
  * Everything after the first byte is the payload of a Noise handshake between hosts that know each
  * other's static keys. The data plane stores and expires the resulting key (fastdp/keys/), and

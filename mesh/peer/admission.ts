@@ -171,7 +171,7 @@ export function nameTaken(
 function refuseLegacyOverIpv6(request: AdmissionRequest): LeaveReason | null {
   const ip = ipOf(request.remoteAddr);
   if (request.seniorityMs !== null || ip === null || !isIpv6(ip)) return null;
-  const text = `${describe(request)} runs Weave Net 2, whose data path requires IPv4`;
+  const text = `${describe(request)} runs Weave Net 2, which requires an IPv4 underlay`;
   return leaveLater(ORIGINAL_OVER_IPV6, text);
 }
 

@@ -7,13 +7,13 @@
  * The dialer does no I/O. The owner dials the addresses from `pollAction` and reports the results.
  * Source: docs/reference/wire-protocol.md 8.
  *
- *             +----------- wanted and due ------------+
+ *            +----------- wanted and due ------------+
  *            |                                       v
  *   new -> waiting <---- failed, or ended ------ attempting -> connected
  *            |  ^                                               |
  *  unwanted  v  | wanted again                                  |
- *          suspended (configured peers, or any     <-- ended ----+ (through waiting)
- *          target at the connection limit), or dropped
+ *         suspended (configured peers, or any     <-- ended ----+ (through waiting)
+ *         target at the connection limit), or dropped
  */
 import { earliest, type Timeout } from '../../core/clock.js';
 import { ipOf } from '../../core/ip.js';

@@ -3,8 +3,8 @@
  * the name of a running one. The collision is resolved before the newcomer enters the topology, so
  * the running host loses no traffic:
  *
- *    newcomer ── connects ──> neighbour ── "who has this name?" ──> current owner
- *             <── "taken" ───           <─────── "I keep it" ──────
+ *   newcomer ── connects ──> neighbour ── "who has this name?" ──> current owner
+ *            <── "taken" ───           <─────── "I keep it" ──────
  *
  * The neighbour holds the newcomer's session until the owner replies. If the owner's connection
  * closes or the query times out, the newcomer is assumed to be the same host after a restart.

@@ -2,7 +2,7 @@
  * The state machine for the handshake between two routers. Both ends send a header at the same
  * time, and the highest common protocol version is used:
  *
- *    "weave" ‖ min u8 ‖ max u8
+ *   "weave" ‖ min u8 ‖ max u8
  *
  * The key exchange then continues in `key-exchange-v3.ts` or `legacy/key-exchange.ts`.
  * Source: docs/reference/wire-protocol.md 3.2.

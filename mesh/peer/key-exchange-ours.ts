@@ -2,7 +2,7 @@
  * The protocol 3 key exchange. Both ends prove knowledge of the network's pre-shared key (PSK) and
  * authenticate with their host keys.
  *
- *    initiator                                 responder
+ *   initiator                                 responder
  *   greeting 32               ──────><──────  greeting 32
  *   hello                     ──────>
  *                             <──────         introduction

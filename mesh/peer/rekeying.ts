@@ -3,11 +3,11 @@
  * traffic. New keys come from another Noise handshake, using the host keys that both ends already
  * know:
  *
- *    initiator                                               responder
- *    0 ‖ n u32be ‖ message 1             ─────────────>      overlays can decrypt with the new key
- *    overlays can decrypt with it        <─────────────      1 ‖ n ‖ message 2
- *    2 ‖ n                               ─────────────>      overlays encrypt with it
- *    overlays encrypt with it
+ *   initiator                                               responder
+ *   0 ‖ n u32be ‖ message 1             ─────────────>      overlays can decrypt with the new key
+ *   overlays can decrypt with it        <─────────────      1 ‖ n ‖ message 2
+ *   2 ‖ n                               ─────────────>      overlays encrypt with it
+ *   overlays encrypt with it
  *
  * The prologue includes the previous handshake's hash. In each direction, control messages switch
  * keys immediately after the last message shown above. No message or datagram therefore arrives

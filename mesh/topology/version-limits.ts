@@ -4,7 +4,7 @@
  * attacker has used the maximum version. An entry is therefore only accepted up to a limit that its
  * host has published in a signed record:
  *
- *    limit u64      defaults to HEADROOM, which a host only reaches under attack
+ *   limit u64      defaults to HEADROOM, which a host only reaches under attack
  */
 import { ByteReader, ByteWriter } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';

@@ -241,7 +241,7 @@ test('without a common overlay the peer is refused; of several, the best that wo
     network.runUntil(() => isFullMesh([a, b]), MINUTE, 'connection');
     network.run(2_000);
     assert.equal(only(a).overlay, 'fastdp');
-    assert.equal(only(a).overlayReason, 'fastdp is the best overlay that works.');
+    assert.equal(only(a).overlayReason, 'fastdp is the best working overlay.');
     const [connId] = a.overlays[0]?.links.keys() ?? [];
     a.overlays[0]?.onEvent({ type: 'failed', connId: connId as number, code: 'x', reason: 'gone' });
     network.run(1_000);

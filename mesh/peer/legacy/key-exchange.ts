@@ -1,9 +1,9 @@
 /**
  * The key exchange for protocols 1 and 2, as implemented by Weave Net 2:
  *
- *    protocol 2    flag u8 [‖ public key 32]            sent by both ends at the same time
- *                  frame with the feature map           encrypted if the flag is 1
- *    protocol 1    gob stream that starts with the feature map, which has the public key in hex
+ *   protocol 2    flag u8 [‖ public key 32]            sent by both ends at the same time
+ *                 frame with the feature map           encrypted if the flag is 1
+ *   protocol 1    gob stream that starts with the feature map, which has the public key in hex
  *
  * A single encrypted message lets an active attacker guess the password offline. With protocol 2,
  * this router therefore sends nothing encrypted until the peer has proved the password with a

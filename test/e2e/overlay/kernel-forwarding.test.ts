@@ -113,7 +113,7 @@ e2e('a path that goes silent is left for sleeve and taken again', [], async (lab
   assert.match(body, /^weave_mesh_events_total\{event="overlay-switched"\} [2-9]$/m);
   assert.match(
     readFileSync(h1.router?.logPath ?? '', 'utf8'),
-    /overlay of a connection changed .*overlay=sleeve .*no answer to our frames/,
+    /connection switched overlay .*overlay=sleeve .*no answer to our frames/,
   );
 });
 
@@ -126,10 +126,7 @@ e2e('hosts with and without the kernel path form one network', [], async (lab) =
   }
   await waitFullMesh(hosts);
   await waitOverlays(h1, h2, 'fastdp');
-  assert.match(
-    await statusLine(h1, h3),
-    /sleeve .*\(no fastdp: the other end does not offer it\)$/,
-  );
+  assert.match(await statusLine(h1, h3), /sleeve .*\(no fastdp: the peer does not support it\)$/);
   assert.match(await statusLine(h4, h3), /sleeve .*\(no fastdp: disabled by --no-fastdp\)$/);
   const workloads = await attachOneEach(hosts);
   const pairs = workloads.flatMap((from) =>

@@ -199,7 +199,7 @@ test('an overlay that is held makes way for the next, and comes back', () => {
   fastdp.onEvent({ type: 'held', connId: 7, reason: 'no heartbeat for 5 s' });
   const choice = overlaySwitch.choice(7);
   assert.equal(choice?.overlay, 'sleeve');
-  assert.match(choice?.reason ?? '', /fastdp does not work at present: no heartbeat for 5 s/);
+  assert.match(choice?.reason ?? '', /fastdp is currently not working: no heartbeat for 5 s/);
   fastdp.onEvent({ type: 'established', connId: 7 });
   assert.equal(overlaySwitch.choice(7)?.overlay, 'fastdp');
   const fault = 'no heartbeat for 5 s';
@@ -221,8 +221,8 @@ test('the fault says why the best overlay is not in use', () => {
     return overlaySwitch.choice(7)?.fault;
   };
   assert.equal(fault(['sleeve'], ['fastdp', 'sleeve']), null);
-  assert.equal(fault(['fastdp', 'sleeve'], ['sleeve']), 'the other end does not offer it');
-  assert.equal(fault(['fastdp', 'sleeve'], ['fastdp', 'sleeve']), 'no heartbeat so far');
+  assert.equal(fault(['fastdp', 'sleeve'], ['sleeve']), 'the peer does not support it');
+  assert.equal(fault(['fastdp', 'sleeve'], ['fastdp', 'sleeve']), 'no heartbeat received yet');
 });
 
 test('a connection needs an overlay that carries everything', () => {

@@ -300,5 +300,8 @@ test('an author that writes too much has no pages until it is gone', () => {
   assert.deepEqual(bob.counts, ['pages-too-many']);
   const many = Array.from({ length: 33 }, () => alice.pages()[0] as Page);
   const [full, rest] = [...encodePages(many)] as [Uint8Array, Uint8Array];
-  assert.throws(() => decodePages(Buffer.concat([full, rest])), /beyond a limit/);
+  assert.throws(
+    () => decodePages(Buffer.concat([full, rest])),
+    /too many records, or a record is too large/,
+  );
 });

@@ -19,6 +19,6 @@ test('addresses that cannot be read for a moment do not end the program', (t) =>
     syncBuiltinESMExports();
   });
   sockets.send(new Uint8Array(1));
-  assert.deepEqual(noted, ['cannot read the addresses of this host']);
+  assert.deepEqual(noted, ['failed to list local addresses']);
   sockets.close();
 });
