@@ -1,18 +1,21 @@
 /**
- * Bytes in network order: a bounds-checked reader for input from outside, a growing writer for
- * messages of the control plane, and small helpers. The hot path works on preallocated buffers
- * with DataView instead (see fastdp/).
+ * Byte helpers for the control plane: a bounds-checked big-endian reader for untrusted input, a
+ * growable writer, and conversions. The data plane uses DataView on preallocated buffers instead
+ * (see fastdp/).
  */
 import { DecodeError } from './errors.js';
 
 const HEX = /^(?:[0-9a-fA-F]{2})*$/;
 
-/** Lower-case hex without separators. */
+/** Encodes bytes as lower-case hex without separators. */
 export function toHex(bytes: Uint8Array): string {
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength).toString('hex');
 }
 
-/** @throws {DecodeError} `hex-invalid` unless the text is an even number of hex digits. */
+/**
+ * Decodes a hex string.
+ * @throws {DecodeError} `hex-invalid` unless the string has an even number of hex digits.
+ */
 export function fromHex(text: string): Uint8Array {
   if (!HEX.test(text)) throw new DecodeError('hex-invalid', 'not a string of hex digit pairs');
   return new Uint8Array(Buffer.from(text, 'hex'));
@@ -36,19 +39,25 @@ export function equalBytes(a: Uint8Array, b: Uint8Array): boolean {
   return true;
 }
 
-/** A view may keep this many unused bytes of its buffer alive before `compact` copies it. */
+/**
+ * Number of unused buffer bytes, beyond its own length, that a view may retain before `compact`
+ * copies it.
+ */
 const MAX_WASTED_BYTES = 4096;
 
 /**
- * For bytes that are kept for a while: the same bytes, copied if the view would otherwise keep a
- * much larger buffer alive.
+ * Copies a view if it would keep a much larger buffer alive, and otherwise returns it unchanged.
+ * Use this for bytes that are stored long term.
  */
 export function compact(bytes: Uint8Array): Uint8Array {
   const wasted = bytes.buffer.byteLength - bytes.length;
   return wasted > bytes.length + MAX_WASTED_BYTES ? bytes.slice() : bytes;
 }
 
-/** Overwrites key material. Best effort: the JavaScript engine may have made copies before. */
+/**
+ * Overwrites key material with zeros. This is best effort, because the JavaScript engine may
+ * already have made copies.
+ */
 export function wipe(bytes: Uint8Array): void {
   bytes.fill(0);
 }
@@ -57,12 +66,12 @@ export function utf8(text: string): Uint8Array {
   return new Uint8Array(Buffer.from(text, 'utf8'));
 }
 
-/** Invalid sequences become U+FFFD, as in the original. */
+/** Decodes UTF-8. Invalid sequences become U+FFFD, as in Weave Net 2. */
 export function fromUtf8(bytes: Uint8Array): string {
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength).toString('utf8');
 }
 
-/** Reads big-endian fields; every read past the end throws `truncated`. */
+/** Reads big-endian fields from a buffer. Reading past the end throws a `truncated` DecodeError. */
 export class ByteReader {
   readonly #bytes: Uint8Array;
   readonly #view: DataView;
@@ -94,7 +103,7 @@ export class ByteReader {
     return this.#view.getUint32(this.#take(4));
   }
 
-  /** A 48-bit number: a peer name or a MAC address. */
+  /** Reads a 48-bit integer, such as a peer name or a MAC address. */
   u48be(): number {
     const at = this.#take(6);
     return this.#view.getUint16(at) * 0x1_0000_0000 + this.#view.getUint32(at + 2);
@@ -104,7 +113,7 @@ export class ByteReader {
     return this.#view.getBigUint64(this.#take(8));
   }
 
-  /** A view into the input, not a copy. */
+  /** Returns the next `count` bytes as a view of the input, without copying. */
   bytes(count: number): Uint8Array {
     const at = this.#take(count);
     return this.#bytes.subarray(at, at + count);
@@ -119,7 +128,7 @@ export class ByteReader {
     if (count < 0 || count > this.#bytes.length - at) {
       throw new DecodeError(
         'truncated',
-        `${count} bytes expected at offset ${at}, only ${this.#bytes.length - at} left`,
+        `expected ${count} bytes at offset ${at}, but only ${this.#bytes.length - at} remain`,
       );
     }
     this.#offset = at + count;
@@ -127,14 +136,17 @@ export class ByteReader {
   }
 }
 
-/** Larger buffers are not kept for the next writer. */
+/** Maximum size of a buffer that is kept for reuse by the next writer. */
 const MAX_SPARE_BYTES = 65_536;
 const NO_VIEW = new DataView(new ArrayBuffer(0));
 
-/** The largest buffer of those that have finished. A new one costs more than what is written. */
+/**
+ * The largest buffer left by a finished writer. It is reused because allocating costs more than
+ * writing a typical message.
+ */
 let spare: DataView = NO_VIEW;
 
-/** Collects big-endian fields. Grows by doubling. */
+/** Writes big-endian fields to a buffer that doubles in size when it is full. */
 export class ByteWriter {
   #bytes: Uint8Array;
   #view: DataView;
@@ -188,7 +200,7 @@ export class ByteWriter {
     return this;
   }
 
-  /** @returns a copy of the exact size. The writer is empty then. */
+  /** Returns a copy of the bytes written so far, and resets the writer. */
   finish(): Uint8Array {
     const written = this.#bytes.slice(0, this.#length);
     const { byteLength } = this.#view;
@@ -199,7 +211,10 @@ export class ByteWriter {
     return written;
   }
 
-  /** Replaces the buffer, so callers must grow first and name the buffer afterwards. */
+  /**
+   * Reserves `count` bytes and returns their offset. This may replace the buffer, so callers must
+   * read `#view` and `#bytes` only after the call.
+   */
   #grow(count: number): number {
     const at = this.#length;
     const needed = at + count;

@@ -1,8 +1,13 @@
-/** Time. Everything receives a clock instead of reading the system's, so that tests control it. */
+/**
+ * The clock interface. Components receive a clock instead of reading the system time, so that tests
+ * can control time.
+ */
 export interface Clock {
-  /** Monotonic: milliseconds from an arbitrary start. For all timers of state machines. */
+  /** Returns monotonic time in milliseconds. All state machine timers use this clock. */
   nowMs(): number;
-  /** Wall clock: milliseconds since 1970. For times that people read. */
+  /**
+   * Returns wall-clock time in milliseconds since the Unix epoch, for timestamps shown to users.
+   */
   wallMs(): number;
 }
 
@@ -11,14 +16,14 @@ export const systemClock: Clock = {
   wallMs: () => Date.now(),
 };
 
-/** When a state machine wants its `handleTimeout` called next. */
+/** The time at which a state machine's `handleTimeout` must next be called. */
 export interface Timeout {
   readonly atMs: number;
-  /** Constant text for traces, e.g. `heartbeat`. */
+  /** A constant label for traces, such as `heartbeat`. */
   readonly reason: string;
 }
 
-/** The earlier of two wake-ups; `null` means none. */
+/** Returns the earlier of two timeouts, or null if both are null. */
 export function earliest(a: Timeout | null, b: Timeout | null): Timeout | null {
   if (a === null) return b;
   if (b === null) return a;

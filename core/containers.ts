@@ -1,38 +1,48 @@
-/** Containers and their engines as the other components see them. */
+/** Types that describe containers and container engines to the rest of the router. */
 
-/** @returns whether the text is a full container id, as Docker, podman and containerd make them. */
+/**
+ * Returns whether a string is a full container ID in the format used by Docker, Podman and
+ * containerd.
+ */
 export const isContainerId = (text: string): boolean => /^[0-9a-f]{64}$/.test(text);
 
-/** Unix sockets with Docker's API. */
+/** Default paths of Unix sockets that serve the Docker API. */
 export const DEFAULT_ENGINE_SOCKETS = ['/var/run/docker.sock', '/run/podman/podman.sock'];
 
-/** Stopped ones may start again, also those that never ran. */
+/**
+ * A `stopped` container still exists and may be started. This includes containers that have never
+ * run.
+ */
 export type ContainerState = 'running' | 'stopped' | 'gone';
 
 export interface RunningContainer {
-  /** Full id. */
+  /** The full container ID. */
   readonly id: string;
-  /** Main process. */
+  /** PID of the container's main process. */
   readonly pid: number;
 }
 
 export interface ContainerEngines {
   /**
-   * @param id name or (shortened) id. @returns null if no engine knows it.
-   * @throws {WeaveError} `container-not-running`, `container-engine-failed`
+   * Looks up a running container by name, ID or ID prefix. Returns null if no engine has the
+   * container.
+   * @throws {WeaveError} `container-not-running` or `container-engine-failed`.
    */
   find(id: string): Promise<RunningContainer | null>;
-  /** @returns names of running containers by full id; those of engines that fail are missing. */
+  /**
+   * Returns the names of running containers, keyed by full ID. Engines that fail to respond are
+   * skipped.
+   */
   names(): Promise<ReadonlyMap<string, string>>;
-  /** Describes the engines that are asked, for the error when none knows an id. */
+  /** Description of the engines that are queried, for use in "container not found" errors. */
   readonly description: string;
 }
 
-/** What an engine knows of a container, as far as names are derived from it. */
+/** The container properties from which DNS names are derived. */
 export interface ContainerInfo {
   readonly id: string;
   readonly isRunning: boolean;
-  /** Without leading slash. */
+  /** The container name, without the leading slash. */
   readonly name: string;
   readonly hostname: string;
   readonly domainname: string;

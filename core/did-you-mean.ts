@@ -1,17 +1,20 @@
-/** Finds the command or option that a user has mistyped. */
+/** Suggests corrections for mistyped commands and options. */
 import { excerpt } from './text.js';
 
-/** @returns which of the known words somebody has probably mistyped; undefined: none is similar. */
+/**
+ * Returns the known word that is closest to the typed one, or undefined if no word is similar
+ * enough.
+ */
 export function closestWord(typed: string, known: Iterable<string>): string | undefined {
   const word = excerpt(typed);
   const limit = word.length < 3 ? 0 : word.length < 5 ? 1 : 2;
-  const near = [...known].map((one) => ({ one, changes: changesBetween(word, one) }));
+  const near = [...known].map((one) => ({ one, changes: editDistance(word, one) }));
   return near.filter(({ changes }) => changes <= limit).sort((a, b) => a.changes - b.changes)[0]
     ?.one;
 }
 
-/** Letters to add, remove or replace. */
-function changesBetween(from: string, to: string): number {
+/** Returns the Levenshtein distance between two strings. */
+function editDistance(from: string, to: string): number {
   let row = Array.from({ length: to.length + 1 }, (_, index) => index);
   for (const [i, letter] of [...from].entries()) {
     const next = [i + 1];

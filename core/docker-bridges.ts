@@ -1,10 +1,13 @@
 /**
- * Names of Docker's bridges: `docker0`, `docker_gwbridge` for containers that are on networks of
- * plugins only, and one for each network of its own. They have others where `--bridge` of Docker or
- * `com.docker.network.bridge.name` says so.
+ * Recognises Docker's bridges. The default names are `docker0`, `docker_gwbridge`, and `br-ID` for
+ * each user-defined network. Users can choose other names with Docker's `--bridge` option or
+ * `com.docker.network.bridge.name`.
  */
-const USUAL = /^(docker0|docker_gwbridge|br-[0-9a-f]{12})$/;
+const DEFAULT_NAMES = /^(docker0|docker_gwbridge|br-[0-9a-f]{12})$/;
 
-/** @param named `--docker-bridge` */
-export const isDockerBridge = (name: string, named: readonly string[]): boolean =>
-  USUAL.test(name) || named.includes(name);
+/**
+ * Returns whether an interface is a Docker bridge.
+ * @param extraNames Additional bridge names from `--docker-bridge`.
+ */
+export const isDockerBridge = (name: string, extraNames: readonly string[]): boolean =>
+  DEFAULT_NAMES.test(name) || extraNames.includes(name);

@@ -1,15 +1,19 @@
 /**
- * Domain names as text. Internally they always end with a dot; they are compared label by label,
- * ignoring case. Source: RFC 1035 2.3, RFC 4343 (only ASCII letters have a case).
+ * Parses and compares domain names. Internally, names always end with a dot, and are compared
+ * case-insensitively label by label.
+ * Source: RFC 1035 2.3, RFC 4343 (only ASCII letters are case-insensitive).
  */
 import { DecodeError } from './errors.js';
 import { excerpt } from './text.js';
 
-/** Without the final dot; 255 bytes on the wire with its length bytes and the root. */
+/** Maximum name length without the final dot. This corresponds to 255 bytes in wire format. */
 const MAX_NAME_CHARS = 253;
 const MAX_LABEL_CHARS = 63;
 
-/** Letters, digits and hyphens, and underscores because SRV names need them. */
+/**
+ * Matches a label of letters, digits and hyphens. Underscores are also allowed because SRV names
+ * use them.
+ */
 const LABEL = /^[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?$/;
 
 export const ROOT = '.';
@@ -18,15 +22,14 @@ export function fullyQualified(name: string): string {
   return name.endsWith('.') ? name : `${name}.`;
 }
 
-/** The form in which names are compared. */
+/** Returns the lower-case, fully qualified form of a name, for comparisons. */
 export function canonical(name: string): string {
   return fullyQualified(name).toLowerCase();
 }
 
 /**
- * @param text with or without the final dot.
- * @returns the name with the final dot, its case unchanged.
- * @throws {DecodeError} `name-invalid`; the message says what is wrong with which label.
+ * Validates a host name and returns it with a final dot, preserving its case.
+ * @throws {DecodeError} `name-invalid`, with a message that explains the problem.
  */
 export function parseHostName(text: string): string {
   const name = text.endsWith('.') ? text.slice(0, -1) : text;
@@ -34,42 +37,52 @@ export function parseHostName(text: string): string {
   if (name.length > MAX_NAME_CHARS) {
     throw new DecodeError(
       'name-invalid',
-      `${shown} is no name: longer than ${MAX_NAME_CHARS} characters`,
+      `${shown} is not a valid name: it is longer than ${MAX_NAME_CHARS} characters`,
     );
   }
   for (const label of name.split('.')) {
-    if (label === '') throw new DecodeError('name-invalid', `${shown} is no name: an empty label`);
+    if (label === '')
+      throw new DecodeError('name-invalid', `${shown} is not a valid name: it has an empty label`);
     if (label.length > MAX_LABEL_CHARS) {
       throw new DecodeError(
         'name-invalid',
-        `${shown} is no name: a label is longer than ${MAX_LABEL_CHARS} characters`,
+        `${shown} is not a valid name: a label is longer than ${MAX_LABEL_CHARS} characters`,
       );
     }
     if (!LABEL.test(label)) {
       throw new DecodeError(
         'name-invalid',
-        `${shown} is no name: labels hold letters, digits, "-" and "_", and no "-" at an end`,
+        `${shown} is not a valid name: labels may contain only letters, digits, "-" and "_", and must not start or end with "-"`,
       );
     }
   }
   return `${name}.`;
 }
 
-/** Names from gossip are not checked when they arrive: other networks may hold any. */
+/**
+ * Returns whether a string is a valid host name label. Names received through gossip are not
+ * validated on arrival and may contain any characters.
+ */
 export const isHostLabel = (text: string): boolean =>
   text.length <= MAX_LABEL_CHARS && LABEL.test(text);
 
-/** Both must be canonical. A domain is within itself. */
+/**
+ * Returns whether `name` equals `domain` or is a subdomain of it. Both arguments must be in
+ * canonical form.
+ */
 export function isWithin(name: string, domain: string): boolean {
   return domain === ROOT || name === domain || name.endsWith(`.${domain}`);
 }
 
-/** True for names like `one.` that need a domain appended; false for the root. */
+/**
+ * Returns whether a name has exactly one label, such as `web.`, and therefore needs a domain
+ * appended.
+ */
 export function isSingleLabel(name: string): boolean {
   return name !== ROOT && name.indexOf('.') === name.length - 1;
 }
 
-/** The name without its first label; the root for a single label. */
+/** Returns the name without its first label. The parent of a single-label name is the root. */
 export function parentOf(name: string): string {
   const dot = name.indexOf('.');
   return dot < 0 || dot === name.length - 1 ? ROOT : name.slice(dot + 1);

@@ -1,4 +1,4 @@
-/** Times as users write and read them. */
+/** Parses and formats human-readable durations. */
 
 const UNITS_MS: Readonly<Record<string, number>> = {
   ms: 1,
@@ -8,13 +8,16 @@ const UNITS_MS: Readonly<Record<string, number>> = {
   d: 86_400_000,
 };
 
-/** @param text `500ms`, `1.5s`, `10m`, `24h`, `7d`. @returns milliseconds; NaN for other texts. */
+/**
+ * Parses a duration such as `500ms`, `1.5s`, `10m`, `24h` or `7d` into milliseconds. Returns NaN if
+ * the string is invalid.
+ */
 export function parseDuration(text: string): number {
   const match = /^(\d{1,9}(?:\.\d{1,6})?)(ms|s|m|h|d)$/.exec(text);
   return Number(match?.[1]) * (UNITS_MS[match?.[2] ?? ''] ?? Number.NaN);
 }
 
-/** `29 s`, `5 min`, `3 h 10 min`, `4 days` */
+/** Formats a duration for display, for example `29 s`, `5 min`, `3 h 10 min` or `4 days`. */
 export function formatDuration(ms: number): string {
   const seconds = Math.floor(ms / 1000);
   if (seconds < 60) return `${seconds} s`;

@@ -1,9 +1,9 @@
 /**
- * The error types of the whole program. Each carries a stable `code` that logs, counters and
- * status pages use, so that the text may change without breaking anybody who searches for it.
+ * The error types used throughout the program. Each error has a stable `code` for logs, counters
+ * and status output, so that its message can be reworded without breaking scripts.
  */
 
-/** Base of all expected errors. `code` is kebab-case and never changes once released. */
+/** Base class of all expected errors. `code` is kebab-case and never changes once released. */
 export class WeaveError extends Error {
   readonly code: string;
 
@@ -14,13 +14,21 @@ export class WeaveError extends Error {
   }
 }
 
-/** Bytes or text from outside are malformed. The reader that threw this is unusable afterwards. */
+/**
+ * Thrown when external input is malformed. The decoder that threw the error cannot be used
+ * afterwards.
+ */
 export class DecodeError extends WeaveError {}
 
-/** A message from a peer that was well formed but breaks the protocol. The session must end. */
+/**
+ * Thrown when a well-formed message from a peer violates the protocol. The session must be closed.
+ */
 export class ProtocolError extends WeaveError {}
 
-/** A system call failed. `errno` is the positive Linux error number, `syscall` its name. */
+/**
+ * Thrown when a system call fails. `errno` is the positive Linux error number, and `syscall` is the
+ * name of the call.
+ */
 export class SysError extends WeaveError {
   readonly errno: number;
   readonly syscall: string;
@@ -32,10 +40,11 @@ export class SysError extends WeaveError {
   }
 }
 
-/** A wrong option, environment variable or line of the configuration file. */
+/** Thrown for an invalid option, environment variable or configuration file entry. */
 export class ConfigError extends WeaveError {
   /**
-   * The option as the user writes it, e.g. `--conn-limit` or `conn-limit in /etc/weave/weave.yaml`.
+   * The option as the user specified it, such as `--conn-limit` or `conn-limit in
+   * /etc/weave/weave.yaml`.
    */
   readonly field: string;
 
@@ -45,7 +54,10 @@ export class ConfigError extends WeaveError {
   }
 }
 
-/** A request (command line or API) that cannot be done as asked: exit code 2, HTTP 400. */
+/**
+ * Thrown for an invalid CLI or API request. It results in exit code 2 or, by default, HTTP status
+ * 400.
+ */
 export class RequestError extends WeaveError {
   readonly httpStatus: number;
 
@@ -55,12 +67,12 @@ export class RequestError extends WeaveError {
   }
 }
 
-/** Text of anything thrown, for a log field or a message to the user. */
+/** Returns the message of any thrown value, for use in logs and user-facing errors. */
 export function errorText(error: unknown): string {
   return error instanceof Error ? error.message : String(error);
 }
 
-/** The stable code of anything thrown; Node's own `code` where there is one. */
+/** Returns the error code of any thrown value, or `internal-error` if it has no code. */
 export function errorCode(error: unknown): string {
   if (error instanceof WeaveError) return error.code;
   const code = (error as { code?: unknown } | null)?.code;
@@ -69,10 +81,10 @@ export function errorCode(error: unknown): string {
 
 const SHORTAGES: ReadonlySet<string> = new Set(['EMFILE', 'ENFILE', 'ENOMEM']);
 
-/** This host has no memory or file descriptors left, which says nothing about anything else. */
+/** Returns whether an error was caused by this host running out of memory or file descriptors. */
 export const isShortage = (error: unknown): boolean => SHORTAGES.has(errorCode(error));
 
-/** Marks branches that can't be reached according to the types. */
+/** Throws an error. Call this in branches that the type checker proves unreachable. */
 export function unreachable(value: never): never {
   throw new Error(`unreachable: ${String(value)}`);
 }

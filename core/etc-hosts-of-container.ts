@@ -1,24 +1,27 @@
 /**
- * The file /etc/hosts of a container, as `weave attach --rewrite-hosts` and `--add-host` change it.
- * Our lines are between two comments. The engine's lines with the container's own name would answer
- * beside ours, so they wait there as comments until its last address is detached.
+ * Edits a container's /etc/hosts for `weave attach --rewrite-hosts` and `--add-host`. Added lines
+ * go between two marker comments. The engine's entries for the container's own name would conflict
+ * with the added ones, so they are commented out until the container's last address is detached.
  * Source: docs/reference/cli.md 4 "attach options", docs/reference/docker.md 3; hosts(5).
  */
 import { WeaveError } from './errors.js';
 
 const BEGIN = '# written by weave attach: begin';
 const END = '# written by weave attach: end';
-const WAITING = '# instead of: ';
+const DISABLED_PREFIX = '# instead of: ';
 
-/** The file that a container sees as /etc/hosts. */
+/** A handle to a container's /etc/hosts file. */
 export interface ContainerHosts {
-  /** The container's own names, the longest first. */
+  /** The container's own host names, longest first. */
   readonly names: readonly string[];
-  /** @throws {HostsFileError} */
+  /**
+   * Replaces the file's content with the result of `edit`.
+   * @throws {HostsFileError} If the file cannot be updated.
+   */
   change(edit: (text: string) => string): void;
 }
 
-/** It cannot be changed. */
+/** Thrown when a container's /etc/hosts cannot be updated. */
 export class HostsFileError extends WeaveError {
   constructor(message: string) {
     super('hosts-file', message);
@@ -26,19 +29,21 @@ export class HostsFileError extends WeaveError {
 }
 
 export interface HostsChange {
-  /** The container's own names, the longest first. */
+  /** The container's own host names, longest first. */
   readonly names: readonly string[];
-  /** Its addresses for these names. */
+  /** The addresses to which `names` should resolve. */
   readonly addresses: readonly string[];
-  /** Lines for other names. */
+  /** Additional lines for other host names. */
   readonly others: readonly string[];
 }
 
-/** @returns the file with these lines besides the ones that earlier calls added. */
+/**
+ * Returns the file content with the given entries added. Entries from earlier calls are preserved.
+ */
 export function addToHosts(text: string, { names, addresses, others }: HostsChange): string {
   const { foreign, own, waiting } = split(text);
   const hides = addresses.length > 0;
-  const hidden = hides ? foreign.filter((line) => isNameOf(line, names)) : [];
+  const hidden = hides ? foreign.filter((line) => definesName(line, names)) : [];
   const added = [...addresses.map((address) => `${address}\t${names.join(' ')}`), ...others];
   return join({
     foreign: foreign.filter((line) => !hidden.includes(line)),
@@ -47,14 +52,14 @@ export function addToHosts(text: string, { names, addresses, others }: HostsChan
   });
 }
 
-/** @returns the file without these addresses. */
+/** Returns the file content with the entries for the given addresses removed. */
 export function removeFromHosts(
   text: string,
   { names, addresses }: Pick<HostsChange, 'names' | 'addresses'>,
 ): string {
   const { foreign, own, waiting } = split(text);
   const left = own.filter((line) => !addresses.includes(line.split('\t')[0] ?? ''));
-  const isNamed = left.some((line) => isNameOf(line, names));
+  const isNamed = left.some((line) => definesName(line, names));
   return join({
     foreign: isNamed ? foreign : [...foreign, ...waiting],
     own: left,
@@ -62,14 +67,14 @@ export function removeFromHosts(
   });
 }
 
-interface Parts {
+interface HostsSections {
   readonly foreign: readonly string[];
   readonly own: readonly string[];
-  /** The engine's, without effect for now. */
+  /** The engine's entries that are currently commented out. */
   readonly waiting: readonly string[];
 }
 
-function split(text: string): Parts {
+function split(text: string): HostsSections {
   const lines = text.split('\n');
   if (lines.at(-1) === '') lines.pop();
   const [begin, end] = [lines.indexOf(BEGIN), lines.indexOf(END)];
@@ -77,19 +82,24 @@ function split(text: string): Parts {
   const ours = lines.slice(begin + 1, end);
   return {
     foreign: [...lines.slice(0, begin), ...lines.slice(end + 1)],
-    own: ours.filter((line) => !line.startsWith(WAITING)),
-    waiting: ours.flatMap((line) => (line.startsWith(WAITING) ? line.slice(WAITING.length) : [])),
+    own: ours.filter((line) => !line.startsWith(DISABLED_PREFIX)),
+    waiting: ours.flatMap((line) =>
+      line.startsWith(DISABLED_PREFIX) ? line.slice(DISABLED_PREFIX.length) : [],
+    ),
   };
 }
 
-function join({ foreign, own, waiting }: Parts): string {
-  const hidden = waiting.map((line) => `${WAITING}${line}`);
+function join({ foreign, own, waiting }: HostsSections): string {
+  const hidden = waiting.map((line) => `${DISABLED_PREFIX}${line}`);
   const ours = own.length + hidden.length === 0 ? [] : [BEGIN, ...own, ...hidden, END];
   return `${[...foreign, ...ours].join('\n')}\n`;
 }
 
-/** Loopback stays: programs may expect it. */
-function isNameOf(line: string, names: readonly string[]): boolean {
+/**
+ * Returns whether a line defines one of the names. Loopback entries never match, because programs
+ * may rely on them.
+ */
+function definesName(line: string, names: readonly string[]): boolean {
   const [address = '', ...words] = line.replace(/#.*/, '').trim().split(/\s+/);
   if (address.startsWith('127.') || address === '::1') return false;
   return words.some((word) => names.includes(word));

@@ -1,34 +1,39 @@
 /**
- * The hosts of the network in /etc/hosts, so that programs of this host find them by name, whatever
- * name servers it asks. Source: hosts(5).
+ * Maintains entries for the network's hosts in this host's /etc/hosts, so that local programs can
+ * resolve them regardless of the configured name servers. Source: hosts(5).
  */
 
-/** Belongs to this host and not to a container. */
+/** Path of the host's own hosts file. */
 export const HOSTS_FILE = '/etc/hosts';
 
 /**
- * A further name on each line of ours. Whoever sorts the file or writes it anew without comments
- * keeps the names, so no line is left behind and leads to another host later.
+ * An extra alias that marks each line managed by Weave Net. Unlike a comment, an alias survives
+ * tools that sort or regenerate the file, so stale lines can always be found and removed.
  */
-const MARK = 'kept-by.weave-net';
-/** The file may have a million lines of others. */
-const isOurs = (line: string): boolean => line.includes(MARK) && line.split(/\s+/).includes(MARK);
+const MARKER = 'kept-by.weave-net';
+/**
+ * Returns whether Weave Net manages a line. The substring check comes first because the file may
+ * have a million lines.
+ */
+const isManagedLine = (line: string): boolean =>
+  line.includes(MARKER) && line.split(/\s+/).includes(MARKER);
 const HAS_SHORT_NAME = /\s[^\s.]+(\s|#|$)/;
 
-/** Of a line of the file. */
+/** Returns the host names on one line of a hosts file. */
 export const namesIn = (line: string): string[] =>
   line.replace(/#.*/, '').trim().split(/\s+/).slice(1);
 
 export const hostLine = (address: string, name: string): string =>
-  `${address}\t${name.replace(/\.$/, '')} ${MARK}`;
+  `${address}\t${name.replace(/\.$/, '')} ${MARKER}`;
 
-/** @returns our lines, as often as they are there. */
-export const meshHosts = (text: string): string[] => text.split('\n').filter(isOurs);
+/** Returns all lines managed by Weave Net, including duplicates. */
+export const meshHosts = (text: string): string[] => text.split('\n').filter(isManagedLine);
 
 /**
- * `p2` beside `p2.weave.local`. A name that others have written leads where it did before.
- * @param others lines of others in the file.
- * @param hostName of this host, whose full name would change.
+ * Adds short aliases to the managed lines, such as `p2` for `p2.weave.local`. An alias is skipped
+ * if an unmanaged line already defines it.
+ * @param others The unmanaged lines of the file.
+ * @param hostName This host's name. It gets no alias, because that would change the host's FQDN.
  */
 function withShortNames(
   own: readonly string[],
@@ -44,17 +49,18 @@ function withShortNames(
 }
 
 /**
- * @param own the lines that the file is to have; none: it is as if we had never been there.
- * @param hostName see `withShortNames`
+ * Returns the file content with the managed lines replaced by `own`. An empty list removes all
+ * managed lines.
+ * @param hostName This host's name; see `withShortNames`.
  */
 export function withMeshHosts(text: string, own: readonly string[], hostName = ''): string {
   const lines = text.split('\n');
-  const first = lines.findIndex(isOurs);
+  const first = lines.findIndex(isManagedLine);
   if (first < 0 && own.length === 0) return text;
-  // Behind all others, if there are none yet.
+  // If the file has no managed lines yet, append them at the end.
   const at = first >= 0 ? first : lines.at(-1) === '' ? lines.length - 1 : lines.length;
   const [before, after] = [lines.slice(0, at), lines.slice(at)].map((part) =>
-    part.filter((line) => !isOurs(line)),
+    part.filter((line) => !isManagedLine(line)),
   ) as [string[], string[]];
   const all = [...before, ...withShortNames(own, [...before, ...after], hostName), ...after];
   return all.at(-1) === '' || first >= 0 ? all.join('\n') : `${all.join('\n')}\n`;

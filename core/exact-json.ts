@@ -1,13 +1,15 @@
 /**
- * Serialises the report exactly as the original does: 64-bit numbers are not rounded, keys of maps
- * are sorted, `<`, `>` and `&` are escaped, and an empty list is `null` unless it is marked as
- * present.
+ * Serialises the status report to JSON exactly as Weave Net 2 does: 64-bit integers are not
+ * rounded, map keys are sorted, `<`, `>` and `&` are escaped, and an empty list becomes `null`
+ * unless it has been marked to stay `[]`.
  * Source: docs/reference/http-api.md 8, test/vectors/data/status-pages.json.
  */
 
 const present = new WeakSet<object>();
 
-/** Marks all lists in a value: they are `[]` and not `null` when empty. */
+/**
+ * Marks every list within a value so that it is serialised as `[]` rather than `null` when empty.
+ */
 export function presentLists<T>(value: T): T {
   if (typeof value !== 'object' || value === null) return value;
   if (Array.isArray(value)) present.add(value);
@@ -15,7 +17,10 @@ export function presentLists<T>(value: T): T {
   return value;
 }
 
-/** A Go map: its keys are sorted, and templates can access missing keys. */
+/**
+ * Creates an object that behaves like a Go map: its keys are sorted, and templates may access
+ * missing keys.
+ */
 export function mapOf<T>(entries: Readonly<Record<string, T>>): Readonly<Record<string, T>> {
   const map = Object.create(null) as Record<string, T>;
   for (const key of Object.keys(entries).sort()) map[key] = entries[key] as T;
@@ -26,7 +31,7 @@ export function isMap(value: object): boolean {
   return Object.getPrototypeOf(value) === null;
 }
 
-/** Texts without characters that must be escaped. */
+/** Matches strings that need no escaping. */
 const PLAIN = /^[ !#-%'-;=?-[\]-~]*$/;
 
 function quote(text: string): string {
@@ -37,8 +42,8 @@ function quote(text: string): string {
 }
 
 /**
- * @param value plain data, bigints allowed; `undefined` fields are left out.
- * @param indent spaces per level; 0: a single line without spaces.
+ * Serialises plain data, which may include bigints. Fields that are `undefined` are omitted.
+ * @param indent Spaces per nesting level, or 0 for compact single-line output.
  */
 export function reportJson(value: unknown, indent = 0): string {
   const writer = new ReportWriter(indent);
@@ -46,16 +51,17 @@ export function reportJson(value: unknown, indent = 0): string {
   return writer.finish();
 }
 
-/** Number of pieces that are joined at a time. */
+/** Number of string fragments to buffer before joining them. */
 const PIECES = 1024;
 
 /**
- * Collects pieces instead of concatenating nested texts: reports of large meshes have megabytes.
+ * Builds JSON from a flat list of fragments. This avoids concatenating nested strings, which is
+ * slow for the multi-megabyte reports of large meshes.
  */
 class ReportWriter {
   readonly #indent: number;
   readonly #colon: string;
-  /** BOUNDED by PIECES plus the few that one value adds. */
+  /** Buffered fragments. BOUNDED by PIECES plus the few that one value adds. */
   readonly #pieces: string[] = [];
   #text = '';
 

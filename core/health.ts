@@ -9,7 +9,7 @@ import { RateLimitedLog } from './rate-limited-log.js';
 export class Health {
   readonly #clock: Clock;
   readonly #log: RateLimitedLog;
-  /** BOUNDED by the keys, which are constants of this program. */
+  /** Current warnings by key. BOUNDED by the number of keys, which are constants. */
   readonly #warnings = new Map<string, readonly string[]>();
 
   constructor({ clock, log }: { readonly clock: Clock; readonly log: Logger }) {
@@ -30,7 +30,7 @@ export class Health {
     for (const text of now) if (!before.includes(text)) this.#log.warn(key, text, {}, nowMs);
     if (now.length > 0) this.#warnings.set(key, now);
     else if (this.#warnings.delete(key)) {
-      this.#log.info(key, 'no longer a problem', { was: before.join('; ') }, nowMs);
+      this.#log.info(key, 'warning cleared', { was: before.join('; ') }, nowMs);
     }
   }
 

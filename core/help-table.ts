@@ -1,23 +1,27 @@
-/** Two columns for `--help`: what to type, and its meaning, wrapped to the width of a terminal. */
+/**
+ * Formats `--help` output as two columns, syntax and description, wrapped to the terminal width.
+ */
 
-/** Of the text behind it; wider entries of the first column get a line of their own. */
-const MEANING_COLUMN = 26;
+/** Column at which descriptions start. A wider entry in the first column gets its own line. */
+const DESCRIPTION_COLUMN = 26;
 const WIDTH = 100;
 
 export function helpTable(rows: readonly (readonly [typed: string, meaning: string])[]): string {
-  const indent = ' '.repeat(MEANING_COLUMN);
+  const indent = ' '.repeat(DESCRIPTION_COLUMN);
   return rows
     .map(([typed, meaning]) => {
-      const lines = wrap(meaning, WIDTH - MEANING_COLUMN);
+      const lines = wrap(meaning, WIDTH - DESCRIPTION_COLUMN);
       const left = `  ${typed}`;
       const head =
-        left.length > MEANING_COLUMN - 2 ? `${left}\n${indent}` : left.padEnd(MEANING_COLUMN);
+        left.length > DESCRIPTION_COLUMN - 2
+          ? `${left}\n${indent}`
+          : left.padEnd(DESCRIPTION_COLUMN);
       return `${head}${lines.join(`\n${indent}`)}\n`;
     })
     .join('');
 }
 
-/** A word that is longer than the width keeps its length. */
+/** Wraps text to the given width. Words longer than the width are not broken. */
 function wrap(text: string, width: number): string[] {
   const lines: string[] = [];
   let line = '';

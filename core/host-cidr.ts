@@ -1,4 +1,4 @@
-/** Parses and compares addresses with prefix that users give to workloads and to the host. */
+/** Parses, validates and compares the CIDR addresses that users assign to workloads and hosts. */
 import { RequestError } from './errors.js';
 import {
   bitsOf,
@@ -21,35 +21,41 @@ const RESERVED: readonly (readonly [Cidr, string])[] = [
   [parseCidr('127.0.0.0/8'), 'a loopback address'],
   [parseCidr(MULTICAST_NETWORK), 'a multicast address'],
   [parseCidr('240.0.0.0/4'), 'a reserved address'],
-  [parseCidr('::/128'), 'no address'],
+  [parseCidr('::/128'), 'the unspecified address'],
   [parseCidr('::1/128'), 'a loopback address'],
   [parseCidr('ff00::/8'), 'a multicast address'],
 ];
-/** Of groups, or of nobody. */
-const WITHOUT_MACHINES = [MULTICAST_NETWORK, '240.0.0.0/4', 'ff00::/8'].map(parseCidr);
+/** Multicast and reserved ranges, which never contain a host's unicast address. */
+const NON_UNICAST_RANGES = [MULTICAST_NETWORK, '240.0.0.0/4', 'ff00::/8'].map(parseCidr);
 
-/** @returns whether packets of a machine can have such a source. */
+/** Returns whether a network can contain unicast source addresses. */
 export const hasMachines = ({ address, prefixLength }: Cidr): boolean =>
-  !WITHOUT_MACHINES.some(
+  !NON_UNICAST_RANGES.some(
     (network) => prefixLength >= network.prefixLength && cidrContains(network, address),
   );
 
-/** @returns the address of a machine; null for any other text. */
+/**
+ * Parses a unicast IP address. Returns null if the string is invalid, or is a multicast or reserved
+ * address.
+ */
 export function toMachineIp(text: string): Ip | null {
   const ip = toIp(text);
   return ip !== null && hasMachines({ address: ip, prefixLength: bitsOf(ip) }) ? ip : null;
 }
 
-/** @returns why workloads can't have all addresses of a network; null: they can. */
+/**
+ * Describes the reserved range that a network overlaps, or returns null if workloads can use the
+ * whole network.
+ */
 export function reservedPart(network: Cidr): string | null {
   const [part, what] = RESERVED.find(([reserved]) => overlaps(reserved, network)) ?? [];
   return part === undefined ? null : `${what} is in ${formatCidr(part)}`;
 }
 
 /**
- * @param text `a.b.c.d/n`, or the same with IPv6
- * @throws {RequestError} `cidr-invalid` if it cannot be parsed; `address-unusable` for addresses
- *   that no interface can have: loopback, multicast, the network itself, its broadcast address.
+ * Parses an IPv4 or IPv6 interface address in CIDR notation.
+ * @throws {RequestError} `cidr-invalid` if the string is malformed, or `address-unusable` for a
+ *   loopback, multicast, network or broadcast address.
  */
 export function parseHostCidr(text: string): Cidr {
   let cidr: Cidr;
@@ -63,13 +69,13 @@ export function parseHostCidr(text: string): Cidr {
 }
 
 /**
- * Whoever asks for a certain address, it has to be one that an interface can have.
- * @throws {RequestError} `address-unusable`, see above
+ * Checks that an address can be assigned to an interface.
+ * @throws {RequestError} `address-unusable` for a reserved, network or broadcast address.
  */
 export function expectHostAddress(cidr: Cidr): void {
   const reserved = RESERVED.find(([network]) => cidrContains(network, cidr.address));
   if (reserved !== undefined) throw unusable(cidr, reserved[1]);
-  if (cidr.prefixLength === 0) throw unusable(cidr, 'without a network (prefix length 0)');
+  if (cidr.prefixLength === 0) throw unusable(cidr, 'missing a network (its prefix length is 0)');
   if (!isIpv6(cidr.address) && cidr.prefixLength < 31) {
     const hostBits = 2 ** (32 - cidr.prefixLength);
     const host = toIpv4(cidr.address) % hostBits;
@@ -82,17 +88,19 @@ function unusable(cidr: Cidr, what: string): RequestError {
   return new RequestError('address-unusable', `${formatCidr(cidr)} is ${what}`);
 }
 
-/** @returns the networks of the addresses as text, each once, in order of appearance. */
+/**
+ * Returns the distinct networks of the given addresses as strings, in order of first appearance.
+ */
 export function networkTexts(cidrs: readonly Cidr[]): string[] {
   return [...new Set(cidrs.map((cidr) => formatCidr(networkOf(cidr))))];
 }
 
-/** @returns whether the list has the address, with any prefix. */
+/** Returns whether the list contains the address, ignoring the prefix length. */
 export function hasAddress(list: readonly Cidr[], cidr: Cidr): boolean {
   return list.some((other) => other.address === cidr.address);
 }
 
-/** @returns whether the list has the address with the same prefix. */
+/** Returns whether the list contains the address with the same prefix length. */
 export function hasCidr(list: readonly Cidr[], cidr: Cidr): boolean {
   return list.some(
     (other) => other.address === cidr.address && other.prefixLength === cidr.prefixLength,

@@ -1,16 +1,21 @@
 /**
- * IP addresses of both families, networks and endpoints: the only place that reads, writes and
- * compares them. An address is its canonical text, so `===`, the keys of maps, JSON and messages
- * between threads work as they are. Source: RFC 5952, RFC 4291.
+ * Parses, formats and compares IPv4 and IPv6 addresses, networks and endpoints. An address is
+ * represented by its canonical string, so it can be compared with `===`, used as a map key, and
+ * sent as JSON or between threads. Source: RFC 5952, RFC 4291.
  */
 import { DecodeError } from './errors.js';
 import { excerpt } from './text.js';
 
 declare const ipBrand: unique symbol;
-/** `192.0.2.1` or `2001:db8::7`; canonical, without zone. IPv4-mapped ones are IPv4 addresses. */
+/**
+ * A canonical IP address without a zone, such as `192.0.2.1` or `2001:db8::7`. IPv4-mapped
+ * addresses are represented as IPv4.
+ */
 export type Ip = string & { readonly [ipBrand]: true };
 
-/** An address with its prefix length, host bits kept: `10.2.1.5/24`, `fd00::5/64`. */
+/**
+ * An address and prefix length, such as `10.2.1.5/24` or `fd00::5/64`. The host bits are preserved.
+ */
 export interface Cidr {
   readonly address: Ip;
   readonly prefixLength: number;
@@ -18,7 +23,7 @@ export interface Cidr {
 
 export interface Endpoint {
   readonly ip: Ip;
-  /** 1 … 65535 */
+  /** The port number, from 1 to 65535. */
   readonly port: number;
 }
 
@@ -26,50 +31,59 @@ export type Family = 4 | 6;
 export const FAMILIES: readonly Family[] = [4, 6];
 
 const IPV4_BYTES = 4;
-/** Without leading zeros, which some programs read as octal numbers. */
+/**
+ * Matches an IPv4 address. Leading zeros are rejected because some programs parse them as octal.
+ */
 const IPV4 = /^(?:(?:25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)(?:\.(?!$)|$)){4}$/;
 const IPV6_GROUPS = 8;
 
 export const isIpv6 = (ip: Ip): boolean => ip.includes(':');
 export const familyOf = (ip: Ip): Family => (isIpv6(ip) ? 6 : 4);
-/** Prefix length of a single address: 32 or 128. */
+/** Returns the address length in bits: 32 for IPv4 or 128 for IPv6. */
 export const bitsOf = (ip: Ip): number => (isIpv6(ip) ? 128 : 32);
 
-/** @throws {DecodeError} `ip-invalid` */
+/**
+ * Parses an IP address.
+ * @throws {DecodeError} `ip-invalid` if the string is not a valid address.
+ */
 export function parseIp(text: string): Ip {
   const ip = toIp(text);
   if (ip === null) throw new DecodeError('ip-invalid', `invalid IP address "${excerpt(text)}"`);
   return ip;
 }
 
-/** @returns null for text that is no address. */
+/** Parses an IP address, or returns null if the string is invalid. */
 export function toIp(text: string): Ip | null {
-  // Of a large network, thousands a second are read: there is no other way to write them.
+  // Fast path: a valid IPv4 string is already canonical. Large networks parse thousands of these
+  // per second.
   if (IPV4.test(text)) return text as Ip;
   const bytes = text.includes(':') ? ipv6Bytes(text) : null;
   return bytes === null ? null : ipFromBytes(bytes);
 }
 
-/** @param bytes 4 or 16, in network order. */
+/** Converts 4 or 16 bytes in network byte order to an IP address. */
 export function ipFromBytes(bytes: Uint8Array): Ip {
   if (bytes.length === IPV4_BYTES) return bytes.join('.') as Ip;
   const groups = Array.from(
     { length: IPV6_GROUPS },
     (_, index) => ((bytes[index * 2] ?? 0) << 8) | (bytes[index * 2 + 1] ?? 0),
   );
-  // ::ffff:0:0/96
+  // Convert an IPv4-mapped address (::ffff:0:0/96) to IPv4.
   if (groups[5] === 0xffff && groups.slice(0, 5).every((group) => group === 0)) {
     return bytes.subarray(12, 16).join('.') as Ip;
   }
   return formatGroups(groups) as Ip;
 }
 
-/** @returns 4 or 16 bytes in network order, which are the caller's. */
+/** Returns the address as a new array of 4 or 16 bytes in network byte order. */
 export function ipBytes(ip: Ip): Uint8Array {
   return (isIpv6(ip) ? ipv6Bytes(ip) : ipv4Bytes(ip)) as Uint8Array;
 }
 
-/** @throws {DecodeError} `cidr-invalid`; the message names the text. */
+/**
+ * Parses an address in CIDR notation.
+ * @throws {DecodeError} `cidr-invalid` if the string is malformed.
+ */
 export function parseCidr(text: string): Cidr {
   const [host = '', length = '', more] = text.split('/');
   const address = toIp(host);
@@ -84,14 +98,17 @@ export function formatCidr(cidr: Cidr): string {
   return `${cidr.address}/${cidr.prefixLength}`;
 }
 
-/** The network of a CIDR: the same address with its host bits cleared. */
+/** Returns the network of a CIDR by clearing its host bits. */
 export function networkOf({ address, prefixLength }: Cidr): Cidr {
   const bytes = ipBytes(address);
   for (const index of bytes.keys()) bytes[index] = (bytes[index] ?? 0) & mask(prefixLength, index);
   return { address: ipFromBytes(bytes), prefixLength };
 }
 
-/** @returns false if the families differ. */
+/**
+ * Returns whether a network contains an address. The result is false if their address families
+ * differ.
+ */
 export function cidrContains(network: Cidr, address: Ip): boolean {
   const [a, b] = [ipBytes(network.address), ipBytes(address)];
   if (a.length !== b.length) return false;
@@ -100,20 +117,23 @@ export function cidrContains(network: Cidr, address: Ip): boolean {
   });
 }
 
-/** Whether two networks have an address in common. */
+/** Returns whether two networks have any address in common. */
 export function overlaps(a: Cidr, b: Cidr): boolean {
   const [wide, narrow] = a.prefixLength <= b.prefixLength ? [a, b] : [b, a];
   return cidrContains(wide, narrow.address);
 }
 
-/** First and last address of a network as numbers; each family has its own. */
+/**
+ * Returns the first and last address of a network as integers. Values from different address
+ * families are not comparable.
+ */
 export function spanOf(network: Cidr): readonly [first: bigint, last: bigint] {
   const { address, prefixLength } = networkOf(network);
   const first = ipBytes(address).reduce((sum, byte) => (sum << 8n) | BigInt(byte), 0n);
   return [first, first + (1n << BigInt(bitsOf(address) - prefixLength)) - 1n];
 }
 
-/** 169.254.0.0/16, which programs like dhcpcd give to interfaces without another, and fe80::/10. */
+/** Returns whether an address is link-local (169.254.0.0/16 or fe80::/10). */
 export function isLinkLocal({ address }: Pick<Cidr, 'address'>): boolean {
   return isIpv6(address) ? /^fe[89ab][0-9a-f]:/.test(address) : address.startsWith('169.254.');
 }
@@ -121,18 +141,21 @@ export function isLinkLocal({ address }: Pick<Cidr, 'address'>): boolean {
 const PRIVATE = ['10.0.0.0/8', '172.16.0.0/12', '192.168.0.0/16', '100.64.0.0/10', 'fc00::/7'];
 let privateNetworks: readonly Cidr[] | null = null;
 
-/** Others elsewhere may have the same address. Source: RFC 6890. */
+/**
+ * Returns whether an address is in a private, carrier-grade NAT or unique local range. Source: RFC
+ * 6890.
+ */
 export function isPrivate(ip: Ip): boolean {
   privateNetworks ??= PRIVATE.map(parseCidr);
   return privateNetworks.some((network) => cidrContains(network, ip));
 }
 
-/** `192.0.2.1:6783`, `[2001:db8::7]:6783` */
+/** Formats an endpoint as `192.0.2.1:6783` or `[2001:db8::7]:6783`. */
 export function formatEndpoint({ ip, port }: Endpoint): string {
   return isIpv6(ip) ? `[${ip}]:${port}` : `${ip}:${port}`;
 }
 
-/** @returns null unless the text is an IP address with a port that can be dialled. */
+/** Parses an IP address and a non-zero port. Returns null if the string is invalid. */
 export function parseEndpoint(text: string): Endpoint | null {
   const match = /^(?:\[([^[\]]*:[^[\]]*)\]|([^:]+)):(\d{1,5})$/.exec(text);
   const ip = toIp(match?.[1] ?? match?.[2] ?? '');
@@ -140,10 +163,13 @@ export function parseEndpoint(text: string): Endpoint | null {
   return ip === null || port < 1 || port > 65535 ? null : { ip, port };
 }
 
-/** The address of an endpoint like `192.0.2.1:6783`. @returns null as `parseEndpoint` */
+/**
+ * Returns the IP address of an endpoint such as `192.0.2.1:6783`, or null if the endpoint is
+ * invalid.
+ */
 export const ipOf = (endpoint: string): Ip | null => parseEndpoint(endpoint)?.ip ?? null;
 
-/** Of the byte at the index. */
+/** Returns the byte of the netmask at the given index. */
 function mask(prefixLength: number, index: number): number {
   const bits = Math.min(8, Math.max(0, prefixLength - index * 8));
   return (0xff00 >> bits) & 0xff;
@@ -153,7 +179,10 @@ function ipv4Bytes(text: string): Uint8Array | null {
   return IPV4.test(text) ? Uint8Array.from(text.split('.'), Number) : null;
 }
 
-/** Eight groups, or fewer with one `::`; the last two may be an IPv4 address. */
+/**
+ * Parses an IPv6 address: eight groups, or fewer with one `::`. The last two groups may be written
+ * as an IPv4 address.
+ */
 function ipv6Bytes(text: string): Uint8Array | null {
   const halves = text.split('::');
   const lastPart = halves.length - 1;
@@ -182,7 +211,7 @@ function groupsOf(half: string, mayEndInIpv4: boolean): number[] | null {
   return groups;
 }
 
-/** The longest run of at least two zeros becomes `::`, the first one of several. */
+/** Formats IPv6 groups, replacing the first longest run of two or more zero groups with `::`. */
 function formatGroups(groups: readonly number[]): string {
   let best = { start: -1, length: 1 };
   for (let start = 0; start < groups.length; start++) {

@@ -1,6 +1,6 @@
 /**
- * IPv4 addresses as numbers, for those who count in them: the ring of addresses (ipam/), and what
- * reads headers of frames. Everybody else has the texts of ip.ts.
+ * Represents IPv4 addresses as integers, for IPAM arithmetic and packet header parsing. All other
+ * code uses the string representation in ip.ts.
  */
 import { DecodeError } from './errors.js';
 import {
@@ -16,18 +16,21 @@ import {
 import { excerpt } from './text.js';
 
 declare const ipv4Brand: unique symbol;
-/** An unsigned 32-bit integer, network order read as a number. */
+/** An IPv4 address as an unsigned 32-bit integer, with the first octet most significant. */
 export type Ipv4 = number & { readonly [ipv4Brand]: true };
 
-/** An address with its prefix length, host bits kept. */
+/** An address and prefix length. The host bits are preserved. */
 export interface Cidr {
   readonly address: Ipv4;
   readonly prefixLength: number;
 }
 
-/** @throws {DecodeError} `ip-invalid` for an IPv6 address */
+/**
+ * Converts an IPv4 address to an integer.
+ * @throws {DecodeError} `ip-invalid` for an IPv6 address.
+ */
 export function toIpv4(ip: Ip): Ipv4 {
-  if (isIpv6(ip)) throw new DecodeError('ip-invalid', `${ip} is no IPv4 address`);
+  if (isIpv6(ip)) throw new DecodeError('ip-invalid', `${ip} is not an IPv4 address`);
   return ipBytes(ip).reduce((value, octet) => value * 256 + octet, 0) as Ipv4;
 }
 
@@ -35,13 +38,19 @@ export function formatIpv4(address: Ipv4): Ip {
   return `${address >>> 24}.${(address >>> 16) & 255}.${(address >>> 8) & 255}.${address & 255}` as Ip;
 }
 
-/** @throws {DecodeError} `ip-invalid` */
+/**
+ * Parses an IPv4 address as an integer.
+ * @throws {DecodeError} `ip-invalid` if the string is not a valid IPv4 address.
+ */
 export function parseIpv4(text: string): Ipv4 {
   if (!text.includes(':')) return toIpv4(parseIp(text));
   throw new DecodeError('ip-invalid', `invalid IPv4 address "${excerpt(text)}"`);
 }
 
-/** @throws {DecodeError} `ip-invalid` for an IPv6 network */
+/**
+ * Converts an IPv4 CIDR to its integer form.
+ * @throws {DecodeError} `ip-invalid` for an IPv6 network.
+ */
 export const toIpv4Cidr = ({ address, prefixLength }: TextCidr): Cidr => ({
   address: toIpv4(address),
   prefixLength,
@@ -52,14 +61,17 @@ export const toCidr = ({ address, prefixLength }: Cidr): TextCidr => ({
   prefixLength,
 });
 
-/** @throws {DecodeError} `cidr-invalid`, also for an IPv6 network */
+/**
+ * Parses an IPv4 address in CIDR notation.
+ * @throws {DecodeError} `cidr-invalid` if the string is malformed or is an IPv6 network.
+ */
 export function parseCidr(text: string): Cidr {
   if (!text.includes(':')) return toIpv4Cidr(parseAnyCidr(text));
-  throw new DecodeError('cidr-invalid', `${excerpt(text)} is no IPv4 network`);
+  throw new DecodeError('cidr-invalid', `${excerpt(text)} is not an IPv4 network`);
 }
 export const formatCidr = (cidr: Cidr): string => formatAnyCidr(toCidr(cidr));
 
-/** The network of a CIDR: the same address with its host bits cleared. */
+/** Returns the network of a CIDR by clearing its host bits. */
 export function networkOf({ address, prefixLength }: Cidr): Cidr {
   return { address: ((address & prefixMask(prefixLength)) >>> 0) as Ipv4, prefixLength };
 }

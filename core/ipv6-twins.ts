@@ -1,10 +1,11 @@
 /**
- * IPv6 addresses on the overlay. Nobody allocates, stores or gossips them: each is a prefix that
- * all hosts have alike, followed by an IPv4 address, its _twin_. So it is unique wherever the IPv4
- * address is, and networks stay apart: that of 10.32.0.0/12 is PREFIX:a20:0/108.
+ * Derives overlay IPv6 addresses from IPv4 addresses. A derived address is a network-wide /96
+ * prefix followed by the IPv4 address, so it needs no separate allocation, storage or gossip. It is
+ * unique whenever the IPv4 address is, and subnets map one to one: 10.32.0.0/12 becomes
+ * PREFIX:a20:0/108.
  *
- * An interface has both, or one of them. The allocator knows the IPv4 address, also where an
- * interface has only its twin.
+ * An interface may have both addresses or only one. The allocator always tracks the IPv4 address,
+ * even for an IPv6-only interface.
  */
 import { digestOf } from './crypto/digest.js';
 import { RequestError } from './errors.js';
@@ -20,14 +21,14 @@ import {
   parseCidr,
 } from './ip.js';
 
-/** Bits before the IPv4 address. */
+/** Length of the IPv6 prefix that precedes the embedded IPv4 address. */
 export const TWIN_PREFIX_BITS = 96;
 const PREFIX_BYTES = TWIN_PREFIX_BITS / 8;
 
 /**
- * A unique local prefix (RFC 4193), the same for the same range. It must never depend on secrets,
- * which workloads could guess by it. Nor does it on the hosts that founded the network: when two
- * networks become one, pods and the networks of Docker can't change their addresses.
+ * Derives a unique local prefix (RFC 4193) from the IPv4 range. The prefix must not depend on
+ * secrets, because workloads could use it to guess them. It also must not depend on the founding
+ * hosts, because pods and Docker networks cannot be renumbered when two networks merge.
  */
 export function defaultIpv6Range(ipv4Range: Cidr): Cidr {
   const digest = digestOf(`weave-net ${formatCidr(networkOf(ipv4Range))}`);
@@ -39,15 +40,18 @@ export function defaultIpv6Range(ipv4Range: Cidr): Cidr {
 }
 
 export class Ipv6Twins {
-  /** PREFIX/96; null: no interface gets IPv6 addresses. */
+  /** The /96 prefix of the derived addresses, or null if IPv6 is disabled. */
   readonly range: Cidr | null;
 
-  /** @param range a network of /96 or shorter, whose first addresses are used; null: off. */
+  /** Creates a mapping that uses the first /96 of `range`. A null range disables IPv6. */
   constructor(range: Cidr | null) {
     this.range = range && { address: range.address, prefixLength: TWIN_PREFIX_BITS };
   }
 
-  /** @returns `PREFIX:a20:5/108` for `10.32.0.5/12`; null while this is off. */
+  /**
+   * Returns the derived IPv6 address, such as `PREFIX:a20:5/108` for `10.32.0.5/12`, or null if
+   * IPv6 is disabled.
+   */
   of({ address, prefixLength }: Cidr): Cidr | null {
     if (this.range === null) return null;
     const bytes = ipBytes(this.range.address);
@@ -55,60 +59,76 @@ export class Ipv6Twins {
     return { address: ipFromBytes(bytes), prefixLength: prefixLength + TWIN_PREFIX_BITS };
   }
 
-  /** @returns the IPv4 address by which the allocator knows it; null: an IPv6 address of others. */
+  /**
+   * Returns the IPv4 address that the allocator tracks for an address, or null for an IPv6 address
+   * outside the prefix.
+   */
   ipv4Of(address: Ip): Ip | null {
     if (!isIpv6(address)) return address;
     if (this.range === null || !cidrContains(this.range, address)) return null;
     return ipFromBytes(ipBytes(address).subarray(PREFIX_BYTES));
   }
 
-  /** The same with the prefix of its network. A whole IPv6 network of others is null, too. */
+  /**
+   * Returns the IPv4 CIDR that corresponds to a CIDR, or null for an IPv6 network that is not
+   * within the prefix.
+   */
   ipv4CidrOf({ address, prefixLength }: Cidr): Cidr | null {
     if (!isIpv6(address)) return { address, prefixLength };
     const ipv4 = prefixLength < TWIN_PREFIX_BITS ? null : this.ipv4Of(address);
     return ipv4 && { address: ipv4, prefixLength: prefixLength - TWIN_PREFIX_BITS };
   }
 
-  /** The same, for what users ask for. @throws {RequestError} `ipv6-outside` */
+  /**
+   * Like `toIpv4Cidr`, but for user input.
+   * @throws {RequestError} `ipv6-outside` if the address is not within the prefix.
+   */
   expectIpv4Of(cidr: Cidr): Cidr {
     const ipv4 = this.ipv4CidrOf(cidr);
     if (ipv4 !== null) return ipv4;
     const why =
       this.range === null
-        ? 'workloads get no IPv6 addresses here, since this host has no IPv6, or its router an empty ' +
-          '--ipalloc-range or --ipalloc-range6'
+        ? 'IPv6 is disabled for workloads, because this host has no IPv6 support or --ipalloc-range or --ipalloc-range6 is empty'
         : `the IPv6 addresses of workloads are in ${formatCidr(this.range)}`;
     throw new RequestError('ipv6-outside', `${formatCidr(cidr)} can't be used: ${why}`);
   }
 
   /**
-   * This host may have got or lost IPv6, or another range for it, since an interface was made.
-   * @param present its addresses. @param given those that it was to have.
+   * Returns the derived addresses to add to and remove from an interface. IPv6 may have been
+   * enabled, disabled or renumbered since the interface was created.
+   * @param present The interface's current addresses.
+   * @param given The addresses that were assigned to the interface.
    */
   review(present: readonly Cidr[], given: readonly Cidr[]) {
     const has = (list: readonly Cidr[], { address }: Cidr): boolean =>
       list.some((one) => one.address === address);
     const own = present.filter((cidr) => has(given, cidr));
-    const right = this.complete(own);
-    const wasTwin = (cidr: Cidr): boolean => {
+    const expected = this.complete(own);
+    const wasDerived = (cidr: Cidr): boolean => {
       const former = new Ipv6Twins(isIpv6(cidr.address) ? cidr : null);
-      const twins = own.flatMap((one) => (isIpv6(one.address) ? [] : (former.of(one) ?? [])));
-      return twins.some((twin) => formatCidr(twin) === formatCidr(cidr));
+      const derived = own.flatMap((one) => (isIpv6(one.address) ? [] : (former.of(one) ?? [])));
+      return derived.some((candidate) => formatCidr(candidate) === formatCidr(cidr));
     };
     return {
-      missing: right.filter((cidr) => !has(present, cidr)),
-      stale: present.filter((cidr) => wasTwin(cidr) && !has(right, cidr)),
+      missing: expected.filter((cidr) => !has(present, cidr)),
+      stale: present.filter((cidr) => wasDerived(cidr) && !has(expected, cidr)),
     };
   }
 
-  /** What an interface gets: an IPv4 address brings its twin, an IPv6 address comes alone. */
+  /**
+   * Returns the given addresses plus the derived IPv6 address of each IPv4 address, without
+   * duplicates.
+   */
   complete(cidrs: readonly Cidr[]): readonly Cidr[] {
-    const twins = cidrs.filter(({ address }) => !isIpv6(address)).map((cidr) => this.of(cidr));
-    const all = new Map([...cidrs, ...twins].flatMap((one) => (one ? [[one.address, one]] : [])));
+    const derived = cidrs.filter(({ address }) => !isIpv6(address)).map((cidr) => this.of(cidr));
+    const all = new Map([...cidrs, ...derived].flatMap((one) => (one ? [[one.address, one]] : [])));
     return [...all.values()];
   }
 
-  /** The same for texts. Words for addresses that are still to be chosen, `net:…`, stay. */
+  /**
+   * Adds derived IPv6 addresses to a list of CIDR strings. Allocation requests (`net:…`) are passed
+   * through unchanged.
+   */
   completeTexts(cidrs: readonly string[]): readonly string[] {
     const all = cidrs.flatMap((text) =>
       text.startsWith('net:') ? text : this.complete([parseCidr(text)]).map(formatCidr),
@@ -117,8 +137,8 @@ export class Ipv6Twins {
   }
 
   /**
-   * The reverse, one for each address of the allocator: an IPv6 address only where the interface
-   * lacks the IPv4 address. Those of others are left out.
+   * Returns one address per allocation. A derived IPv6 address is kept only if its IPv4 address is
+   * absent, and IPv6 addresses outside the prefix are dropped.
    */
   reduce(cidrs: readonly Cidr[]): readonly Cidr[] {
     const present = new Set(cidrs.map(({ address }) => address));
@@ -128,7 +148,10 @@ export class Ipv6Twins {
     });
   }
 
-  /** What the allocator knows of an interface with these addresses: IPv4 addresses, each once. */
+  /**
+   * Returns the distinct IPv4 addresses that the allocator tracks for an interface with these
+   * addresses.
+   */
   allocated(cidrs: readonly Cidr[]): readonly Cidr[] {
     return this.reduce(cidrs).flatMap((cidr) => this.ipv4CidrOf(cidr) ?? []);
   }

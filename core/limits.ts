@@ -1,22 +1,22 @@
 /**
- * Limits that more than one folder must agree on. Everything that grows with what peers send has
- * one, here or beside its only user.
+ * Limits that are shared between components. Every structure that peers can cause to grow has a
+ * limit, defined either here or next to its only user.
  */
 
-/** Data planes beside the first one: fastdp/README.md, "Lanes". */
+/** Maximum number of additional data plane threads. See "Lanes" in fastdp/README.md. */
 export const MAX_LANES = 3;
 export const DEFAULT_CONNECTION_LIMIT = 200;
-/** With up to so many hosts, each has a connection to every other. */
+/** Largest network, in hosts, that forms a full mesh by default. */
 export const DEFAULT_EAGER = 50;
-/** Largest control frame after its length field, sealed or not. */
+/** Maximum size of a control frame, encrypted or not, excluding its length field. */
 export const MAX_CONTROL_FRAME_BYTES = 10 * 1024 * 1024;
-/** Largest UDP payload over IPv4. */
+/** Maximum UDP payload size over IPv4. */
 export const MAX_DATAGRAM_BYTES = 65507;
-/** Ethernet header without VLAN tag. */
+/** Size of an Ethernet header without a VLAN tag. */
 export const ETHERNET_HEADER_BYTES = 14;
-/** MTU of the bridge and of workloads unless `--mtu` says otherwise. */
+/** Default MTU of the bridge and workloads. `--mtu` overrides it. */
 export const DEFAULT_MTU = 1376;
-/** RFC 8200: every link with IPv6 carries packets of this size. Linux refuses IPv6 on others. */
+/** Minimum link MTU for IPv6 (RFC 8200). Linux disables IPv6 on links with a smaller MTU. */
 export const IPV6_MIN_MTU = 1280;
-/** Peers kept in the topology; more are refused with a counter. */
+/** Maximum number of peers in the topology. Additional peers are rejected and counted. */
 export const MAX_PEERS = 10_000;

@@ -1,15 +1,15 @@
 /** Parses the listen addresses in options such as `--http-addr`. */
 import { toMachineIp } from './host-cidr.js';
 
-/** Of `sockaddr_un`, without the final zero. */
+/** Maximum path length in `sockaddr_un`, excluding the terminating NUL. */
 const MAX_SOCKET_PATH_BYTES = 107;
 
-/** Where a listener binds. `host` null is every address. */
+/** The address to which a listener binds. A null `host` means all addresses. */
 export type ListenAddress =
   | { readonly kind: 'tcp'; readonly host: string | null; readonly port: number }
   | { readonly kind: 'unix'; readonly path: string };
 
-/** @param code of the system. @returns why it doesn't let a program listen. */
+/** Returns a readable explanation for a bind error code such as EADDRINUSE. */
 export function whyTaken(code: string): string {
   const causes: Readonly<Record<string, string>> = {
     EADDRINUSE: 'another program uses this address',
@@ -19,11 +19,14 @@ export function whyTaken(code: string): string {
   return causes[code] ?? code;
 }
 
-/** @returns whether only programs on this host can reach it by TCP. */
+/** Returns whether the address is a TCP loopback address. */
 export const isLoopback = (address: ListenAddress | null): boolean =>
   address?.kind === 'tcp' && /^(127\.|localhost$|::1$)/.test(address.host ?? '');
 
-/** `host:port`, `:port`, `[v6]:port`, `/path`, or nothing for "off". */
+/**
+ * Parses `host:port`, `:port`, `[v6]:port` or `/path`. Returns null for an empty string, which
+ * disables the listener, and undefined for invalid input.
+ */
 export function parseListenAddress(value: string): ListenAddress | null | undefined {
   if (value === '') return null;
   if (value.startsWith('/')) {

@@ -1,7 +1,7 @@
 /**
- * The logger that all components receive: constant text plus fields. error = something is broken,
- * warn = something may break, info = a rare change of state, debug = details. Keys and passwords
- * never go into a field.
+ * The logger interface. Each entry is a constant message plus fields. Use error for failures, warn
+ * for potential failures, info for infrequent state changes, and debug for details. Never log keys
+ * or passwords.
  */
 export type LogFields = Readonly<
   Record<string, string | number | boolean | bigint | null | undefined>
@@ -23,10 +23,10 @@ export const silentLogger: Logger = {
 
 export type LogLevel = keyof Logger;
 
-/** Lines below this severity are not written; spelt as in `--log-level`. */
+/** The minimum severity to log, spelled as in `--log-level`. */
 export type LogThreshold = 'debug' | 'info' | 'warning' | 'error';
 
-/** Passes lines on to a logger that can be exchanged while the program runs. */
+/** A logger that delegates to another logger, which can be replaced at runtime. */
 export class SwitchableLogger implements Logger {
   target: Logger;
 
@@ -51,7 +51,9 @@ export class SwitchableLogger implements Logger {
   }
 }
 
-/** For worker threads: passes each line to the thread that writes the log. */
+/**
+ * Creates a logger for a worker thread. It forwards each entry to the thread that writes the log.
+ */
 export function relayLogger(
   send: (level: LogLevel, text: string, fields: LogFields) => void,
 ): Logger {

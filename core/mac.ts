@@ -1,19 +1,24 @@
-/** Ethernet addresses as 48-bit numbers, the form in which the hot path keeps them as keys. */
+/**
+ * Represents MAC addresses as 48-bit integers, which the data plane can use directly as map keys.
+ */
 import { DecodeError } from './errors.js';
 import { excerpt } from './text.js';
 
 declare const macBrand: unique symbol;
-/** An integer 0 … 2^48−1, first octet highest. */
+/** A MAC address as an integer from 0 to 2^48−1, with the first octet most significant. */
 export type Mac = number & { readonly [macBrand]: true };
 
 export const BROADCAST_MAC = 0xff_ff_ff_ff_ff_ff as Mac;
 
-/** `aa:bb:cc:dd:ee:ff`, lower case. */
+/** Formats a MAC address in lower case, as `aa:bb:cc:dd:ee:ff`. */
 export function formatMac(mac: Mac): string {
   return (mac.toString(16).padStart(12, '0').match(/../g) as string[]).join(':');
 }
 
-/** @throws {DecodeError} `mac-invalid` */
+/**
+ * Parses a colon-separated MAC address.
+ * @throws {DecodeError} `mac-invalid` if the string is malformed.
+ */
 export function parseMac(text: string): Mac {
   if (!/^[0-9a-fA-F]{2}(:[0-9a-fA-F]{2}){5}$/.test(text)) {
     throw new DecodeError('mac-invalid', `invalid MAC address "${excerpt(text)}"`);
@@ -21,7 +26,7 @@ export function parseMac(text: string): Mac {
   return Number.parseInt(text.replaceAll(':', ''), 16) as Mac;
 }
 
-/** The group bit: multicast and broadcast. */
+/** Returns whether a MAC address is a multicast or broadcast address. */
 export function isGroupMac(mac: Mac): boolean {
   return (Math.floor(mac / 2 ** 40) & 1) === 1;
 }

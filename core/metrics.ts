@@ -1,19 +1,19 @@
-/** Metrics as tables: what each is, and how it is read. */
+/** Helpers for declaring Prometheus metrics as tables and rendering them in the text format. */
 import { Gauge, type MetricType, Registry } from 'prom-client';
 
-/** A suffix is for histograms. */
+/** One metric sample. Histograms use the suffix for `_bucket`, `_sum` and `_count`. */
 export type Sample = readonly [
   labels: Readonly<Record<string, string>>,
   value: number,
   suffix?: string | undefined,
 ];
 
-/** A metric, and how to read it from the input of a scrape. */
+/** A metric definition, with a function that reads its samples during a scrape. */
 export type MetricFamily<Input> = readonly [
   kind: 'counter' | 'gauge' | 'histogram',
   name: string,
   help: string,
-  /** A value alone has no labels; null and undefined are absent. */
+  /** Returns the samples, a single unlabelled value, or null or undefined to omit the metric. */
   read: (input: Input) => readonly Sample[] | number | boolean | null | undefined,
 ];
 
@@ -31,7 +31,10 @@ export const gauge = <Input>(
   read: Reader<Input>,
 ): MetricFamily<Input> => ['gauge', ...([name, help, read] as const)];
 
-/** The library's metrics count by themselves, while ours are read from a report at each scrape. */
+/**
+ * A metric with fixed samples. The library's own metrics hold state, whereas these are read from
+ * the status report on each scrape.
+ */
 class ReadMetric extends Gauge {
   readonly #text: Awaited<ReturnType<Gauge['get']>>;
 
@@ -44,7 +47,7 @@ class ReadMetric extends Gauge {
     const values = samples.map(([labels, value, suffix = '']) => {
       return { labels, value, metricName: name + suffix };
     });
-    // The library's types name kinds by numbers, its code by words.
+    // The library declares MetricType as a numeric enum, but uses strings at runtime.
     const type = kind as unknown as MetricType;
     this.#text = { name, help, type, values, aggregator: 'sum', collect: () => {} };
   }
@@ -54,7 +57,10 @@ class ReadMetric extends Gauge {
   }
 }
 
-/** Samples with equal labels are added up. A metric without samples is absent. */
+/**
+ * Renders metrics in the Prometheus text format. Samples with identical labels are summed, and
+ * metrics without samples are omitted.
+ */
 export async function metricsText<Input>(
   families: readonly MetricFamily<Input>[],
   input: Input,
@@ -77,7 +83,7 @@ function addUp(samples: readonly Sample[]): Sample[] {
   return [...series.values()];
 }
 
-/** One series for each key, which becomes the label's value. */
+/** Returns one sample per entry of `values`, using the entry's key as the label value. */
 export function each(
   label: string,
   values: Readonly<Record<string, number>> | null | undefined,
@@ -85,7 +91,10 @@ export function each(
   return Object.entries(values ?? {}).map(([key, value]) => [{ [label]: key }, value]);
 }
 
-/** @param counts are not cumulative; the last one is for what exceeds all bounds. */
+/**
+ * Returns the samples of a histogram.
+ * @param counts Non-cumulative bucket counts. The last entry counts values above all bounds.
+ */
 export function histogram(
   bounds: readonly number[],
   counts: readonly number[],

@@ -1,47 +1,56 @@
 /**
- * Multicast groups, and what data plane and multicast/ tell each other about who listens to them.
+ * Multicast group addresses, and the membership messages exchanged between the data plane and
+ * multicast/.
  * Source: RFC 1112 6.4, RFC 2464 7, RFC 4291 2.7.
  */
 import { ipFromBytes } from './ip.js';
 import type { Mac } from './mac.js';
 
 declare const groupBrand: unique symbol;
-/** The group's IP address as 4 or 16 characters, one for each byte. */
+/**
+ * A multicast group address, stored as a string of 4 or 16 characters with one character per byte.
+ */
 export type Group = string & { readonly [groupBrand]: true };
 
 export type IpFamily = 4 | 6;
 
-/** What the data plane has heard from workloads on this host's bridge. */
+/** A multicast event that the data plane observed on the local bridge. */
 export type GroupMessage =
-  /** IGMP or MLD. Each group is named by itself: a report may join some and leave others. */
+  /** An IGMP or MLD report. A single report may join some groups and leave others. */
   | { readonly type: 'report'; readonly mac: Mac; readonly reports: readonly GroupReport[] }
-  /** It asks who listens, or announces itself as a multicast router. */
+  /** The sender issued a membership query or advertised itself as a multicast router. */
   | { readonly type: 'router'; readonly mac: Mac }
-  /** A new address on the bridge, which may have listened elsewhere before. */
+  /** A new MAC address appeared on the bridge. It may have joined groups while on another host. */
   | { readonly type: 'arrived'; readonly mac: Mac }
-  /** There were more messages than are read. */
+  /** Some messages were dropped because they arrived too quickly. */
   | { readonly type: 'missed' };
 
 export interface GroupReport {
   readonly group: Group;
-  /** It may still listen: a program that leaves one source says the same. */
+  /**
+   * Whether the report is a leave. The sender may still be a member, because leaving a single
+   * source is reported the same way.
+   */
   readonly isLeaving: boolean;
 }
 
 /** An IGMP or MLD query for workloads on this host's bridge. */
 export interface GroupQuestion {
   readonly family: IpFamily;
-  /** null: all groups. */
+  /** The group to query, or null for a general query. */
   readonly group: Group | null;
-  /** null: everybody on the bridge. */
+  /** The destination MAC address, or null to query all workloads on the bridge. */
   readonly to: Mac | null;
-  /** Answers come within this time. */
+  /** The maximum response time advertised in the query. */
   readonly responseMs: number;
 }
 
-/** 01:00:5e and the last 23 bits of the address, which 32 groups share. */
+/**
+ * MAC prefix for IPv4 multicast: 01:00:5e followed by the low 23 bits of the group address. Each
+ * MAC address is shared by 32 groups.
+ */
 const IPV4_GROUPS = 0x0100_5e00_0000;
-/** 33:33 and the last 32 bits. */
+/** MAC prefix for IPv6 multicast: 33:33 followed by the low 32 bits of the group address. */
 const IPV6_GROUPS = 0x3333_0000_0000;
 
 export function readGroup(buffer: Uint8Array, at: number, family: IpFamily): Group {
@@ -54,22 +63,23 @@ export const groupBytes = (group: Group): Uint8Array =>
 
 export const familyOf = (group: Group): IpFamily => (group.length === 4 ? 4 : 6);
 
-/** The address to which frames for the group go. */
+/** Returns the destination MAC address for a multicast group. */
 export function groupMac(group: Group): Mac {
   const last = [...groupBytes(group).subarray(-4)].reduce((sum, byte) => sum * 256 + byte, 0);
   return (familyOf(group) === 4 ? IPV4_GROUPS + (last % 2 ** 23) : IPV6_GROUPS + last) as Mac;
 }
 
 /**
- * Whether only those get the group's frames who have asked for them. Neighbour discovery, mDNS,
- * routing protocols and VRRP use the others, and often without a report.
- * @param at of the address in the buffer
+ * Returns whether a group's traffic is delivered only to its members. Link-local groups are always
+ * flooded, because neighbour discovery, mDNS, routing protocols and VRRP often use them without
+ * sending a report.
+ * @param at Offset of the group address in the buffer.
  */
 export function isFiltered(buffer: Uint8Array, at: number, family: IpFamily): boolean {
   const first = buffer[at] as number;
   if (family === 6) return first === 0xff && ((buffer[at + 1] as number) & 0xf) > 2;
-  const isNearby = first === 224 && buffer[at + 1] === 0 && buffer[at + 2] === 0;
-  return (first & 0xf0) === 224 && !isNearby;
+  const isLinkLocal = first === 224 && buffer[at + 1] === 0 && buffer[at + 2] === 0;
+  return (first & 0xf0) === 224 && !isLinkLocal;
 }
 
 export function formatGroup(group: Group): string {

@@ -1,85 +1,88 @@
 /**
- * Chains, rules and elements of nftables, as sys/netlink reads and changes them. Source:
- * linux/netfilter/nf_tables.h.
+ * Types for the nftables chains, rules and set elements that sys/netlink reads and modifies.
+ * Source: linux/netfilter/nf_tables.h.
  */
 
-/** A chain of any program. */
+/** An nftables chain as listed by the kernel. It may belong to any program. */
 export interface ListedChain {
-  /** Number of the family, e.g. 2 for `ip`. */
+  /** The numeric address family, such as 2 for `ip`. */
   readonly family: number;
   readonly table: string;
   readonly name: string;
-  /** null: only other chains lead to it. */
+  /** The hook of a base chain, or null for a regular chain. */
   readonly hook: {
-    /** In that family, as in linux/netfilter.h. */
+    /** The hook number within the family, as defined in linux/netfilter.h. */
     readonly number: number;
-    /** `filter`, `nat`, `route` */
+    /** The chain type: `filter`, `nat` or `route`. */
     readonly type: string;
     readonly dropsByDefault: boolean;
   } | null;
 }
 
 export interface ListedRule {
-  /** Names it in changes. */
+  /** The handle that identifies the rule when it is modified or deleted. */
   readonly handle: number;
-  /** null: none, or one that iptables has written. */
+  /** The rule's comment, or null if it has none. Comments added by iptables are not decoded. */
   readonly comment: string | null;
-  /** Equal if and only if comment and expressions are; counters are ignored. */
+  /** A digest of the rule's comment and expressions, ignoring counter values. */
   readonly digest: string;
   /**
-   * What it does step by step: the kernel's names of expressions, e.g. `payload`, but verdicts and
-   * comparisons with a text as `jump NAME` and `== TEXT`, and extensions of iptables by their names.
+   * The rule's expressions by kernel name, such as `payload`. Verdicts appear as `jump NAME`,
+   * string comparisons as `== TEXT`, and iptables extensions under their own names.
    */
   readonly steps: readonly string[];
 }
 
-/** A chain at a hook, which does nothing but lead to another one. */
+/** A base chain whose only rule passes packets to another chain. */
 export interface ChainHook {
   readonly table: string;
   readonly name: string;
-  /** Number of the hook in the family, as in linux/netfilter_bridge.h. */
+  /** The hook number within the family, as defined in linux/netfilter_bridge.h. */
   readonly hook: number;
   readonly priority: number;
-  /** Where it leads. */
+  /** Name of the target chain. */
   readonly chain: string;
 }
 
-/** One element of a set. */
+/** An element of an nftables set. */
 export interface SetElement {
   readonly table: string;
   readonly set: string;
-  /** As the kernel has it. */
+  /** The element's key in the kernel's binary format. */
   readonly key: Uint8Array;
-  /** At most 127 bytes, or `nft` can't list it. */
+  /** An optional comment. It must not exceed 127 bytes, or `nft` cannot list the set. */
   readonly comment?: string;
-  /** After which the kernel removes it; the set needs `flags timeout`. */
+  /** Time after which the kernel removes the element. The set must have `flags timeout`. */
   readonly timeoutMs?: number;
 }
 
-/** One element of a set, as it is read. */
+/** A set element as listed by the kernel. */
 export interface ListedElement {
   readonly key: Buffer;
-  /** Empty if it has none. */
+  /** The element's comment, or an empty string if it has none. */
   readonly comment: string;
-  /** 0 without a counter. */
+  /** The element's packet count, or 0 if it has no counter. */
   readonly packets: number;
-  /** The kernel removes it after some time. */
+  /** Whether the element has a timeout. */
   readonly expires: boolean;
 }
 
-/** One rule that matched a packet, or the policy at the end of a chain. */
+/** An nftables trace event: a rule that matched a packet, or a chain policy that applied to it. */
 export interface TraceStep {
-  /** Of the packet. */
+  /** The trace ID, which identifies the packet. */
   readonly id: number;
-  /** Number of the family. */
+  /** The numeric address family. */
   readonly family: number;
   readonly table: string;
   readonly chain: string;
-  /** null: the policy. */
+  /** The handle of the matching rule, or null if the chain policy applied. */
   readonly handle: number | null;
   readonly isDrop: boolean;
-  /** The packet has an outgoing interface. Only known of the first step in a hook, like `packet`. */
+  /**
+   * Whether the packet has an output interface. This is reported only for the first event in each
+   * hook.
+   */
   readonly isRouted: boolean;
-  /** From the IP header on, in the first step of each hook; else empty. */
+  /** The packet from its IP header onwards. It is empty except in the first event of each hook. */
   readonly packet: Buffer;
 }

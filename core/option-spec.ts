@@ -1,4 +1,4 @@
-/** How an option is described, and the parsers that several have in common. */
+/** Types for declaring command-line options, and parsers for common option values. */
 
 import { z } from 'zod';
 import type { ConfigError } from './errors.js';
@@ -7,17 +7,20 @@ import { hasMachines } from './host-cidr.js';
 import { type Cidr, networkOf, parseCidr } from './ip.js';
 import { isSocketPath, parseListenAddress } from './listen-address.js';
 
-/** PATH_MAX, without the final zero. */
+/** PATH_MAX, excluding the terminating NUL. */
 const MAX_PATH_BYTES = 4095;
 
 export interface OptionSpec<Schema extends z.ZodType = z.ZodType> {
-  /** Parses the value, which is always text; of a switch `true` or `false`. */
+  /** Parses the option's string value. Boolean flags receive `true` or `false`. */
   readonly schema: Schema;
   readonly switch: boolean;
   readonly default: string;
-  /** One phrase for `--help`, the manual and the man page: lower case, no full stop. */
+  /**
+   * The description for `--help`, the manual and the man page. It is in lower case and has no full
+   * stop.
+   */
   readonly meaning: string;
-  /** Environment variable; empty counts as unset. */
+  /** The environment variable that sets the option. An empty value is treated as unset. */
   readonly env?: string;
 }
 
@@ -38,12 +41,15 @@ export const flag = (meaning: string, env?: string) => ({
   switch: true,
 });
 
-/** Values of a group of options. */
+/** The parsed values of a group of options. */
 export type ValuesOf<Group extends Readonly<Record<string, OptionSpec>>> = {
   readonly [Name in keyof Group]: z.output<Group[Name]['schema']>;
 };
 
-/** What to type, and the meaning with default and variable. */
+/**
+ * Returns an option's row in `--help`: its syntax, and its description with the default and
+ * environment variable.
+ */
 export function optionHelp(name: string, spec: OptionSpec): readonly [string, string] {
   const typed = `${name.length === 1 ? '-' : '--'}${name}${spec.switch ? '' : ' VALUE'}`;
   const fallback = spec.switch || spec.default === '' ? '' : ` (default: ${spec.default})`;
@@ -51,7 +57,8 @@ export function optionHelp(name: string, spec: OptionSpec): readonly [string, st
 }
 
 /**
- * @param parse returns undefined or throws for invalid text; the error then says what is expected.
+ * Creates an option schema from a parser. If `parse` throws or returns undefined, the error message
+ * quotes `expected`.
  */
 export function text<T>(expected: string, parse: (value: string) => T | undefined) {
   return z.string().transform((value, context): T => {
@@ -67,7 +74,7 @@ export function text<T>(expected: string, parse: (value: string) => T | undefine
   });
 }
 
-/** @param parse throws with an error message for the user. */
+/** Creates an option schema from a parser that throws errors with user-facing messages. */
 export function checked<T>(parse: (value: string) => T) {
   return z.string().transform((value, context): T => {
     try {
@@ -107,7 +114,10 @@ export const listenAddress = text(
   parseListenAddress,
 );
 
-/** @param parse as for `text`, for one of them. */
+/**
+ * Creates a schema for a comma-separated list. `parse` handles one item, and returns undefined or
+ * throws if it is invalid.
+ */
 export const listOf = <T>(expected: string, parse: (item: string) => T | undefined) =>
   text<readonly T[]>(`${expected} separated by commas`, (value) => {
     const items = value.split(',').map((item) => item.trim());
@@ -124,7 +134,10 @@ export const socketPath = text(
   (value) => (value === '' || isSocketPath(value) ? value : undefined),
 );
 
-/** A network of machines that may be answered. @throws {Error} if the text is none. */
+/**
+ * Parses a network of permitted source addresses. Returns undefined for a multicast or reserved
+ * range, and throws if the CIDR is malformed.
+ */
 export function parseSourceNetwork(text: string): Cidr | undefined {
   const cidr = parseCidr(text);
   return hasMachines(cidr) ? networkOf(cidr) : undefined;
@@ -134,16 +147,22 @@ export function parseSourceNetwork(text: string): Cidr | undefined {
 export interface Setting {
   readonly option: string;
   readonly value: string;
-  /** For error messages: `--port`, `WEAVE_PORT`, `port in /etc/weave/weave.yaml`. */
+  /**
+   * Where the value was set, for error messages. Examples: `--port`, `WEAVE_PORT`, `port in
+   * /etc/weave/weave.yaml`.
+   */
   readonly field: string;
 }
 
 export interface Settings {
   readonly settings: readonly Setting[];
   readonly peers: readonly string[];
-  /** Where `peers` was set, for error messages; absent on the command line. */
+  /**
+   * Where `peers` was set, for error messages. It is undefined if the peers came from the command
+   * line.
+   */
   readonly peersField?: string;
   readonly errors: readonly ConfigError[];
-  /** First unknown option on the command line, as typed. */
+  /** The first unknown option on the command line, exactly as it was typed. */
   readonly unknownFlag: string | null;
 }

@@ -1,18 +1,21 @@
 /**
- * Peer names: 48-bit identities written like MAC addresses. They are kept as plain numbers
- * (2^48 < 2^53), which makes them cheap keys and gives the order that routing relies on.
+ * Peer names are 48-bit identifiers written like MAC addresses. They are stored as plain numbers,
+ * which makes them cheap map keys and provides the ordering that routing relies on.
  */
 import { DecodeError } from './errors.js';
 import { excerpt } from './text.js';
 
 declare const peerNameBrand: unique symbol;
-/** An integer 0 … 2^48−1. 0 means "unknown". Ordered as integers everywhere. */
+/** A peer name as an integer from 0 to 2^48−1. The value 0 means "unknown". */
 export type PeerName = number & { readonly [peerNameBrand]: true };
 
 export const UNKNOWN_PEER = 0 as PeerName;
 const LIMIT = 2 ** 48;
 
-/** @throws {DecodeError} `peer-name-invalid` unless the value is an integer of 48 bits. */
+/**
+ * Converts a number to a peer name.
+ * @throws {DecodeError} `peer-name-invalid` unless the value is an unsigned 48-bit integer.
+ */
 export function peerNameFromNumber(value: number): PeerName {
   if (!Number.isInteger(value) || value < 0 || value >= LIMIT) {
     throw new DecodeError('peer-name-invalid', `${value} is not a 48-bit peer name`);
@@ -20,10 +23,13 @@ export function peerNameFromNumber(value: number): PeerName {
   return value as PeerName;
 }
 
-/** @param bytes exactly six, big-endian. @throws {DecodeError} `peer-name-invalid`. */
+/**
+ * Converts six big-endian bytes to a peer name.
+ * @throws {DecodeError} `peer-name-invalid` if the length is not 6.
+ */
 export function peerNameFromBytes(bytes: Uint8Array): PeerName {
   if (bytes.length !== 6) {
-    throw new DecodeError('peer-name-invalid', `peer name of ${bytes.length} bytes, expected 6`);
+    throw new DecodeError('peer-name-invalid', `peer name has ${bytes.length} bytes, expected 6`);
   }
   let value = 0;
   for (const byte of bytes) value = value * 256 + byte;
@@ -40,7 +46,7 @@ export function peerNameToBytes(name: PeerName): Uint8Array {
   return out;
 }
 
-/** Always the full form: six two-digit lower-case groups. */
+/** Formats a peer name as six groups of two lower-case hex digits. */
 export function formatPeerName(name: PeerName): string {
   const hex = name.toString(16).padStart(12, '0');
   return `${hex.slice(0, 2)}:${hex.slice(2, 4)}:${hex.slice(4, 6)}:${hex.slice(6, 8)}:${hex.slice(8, 10)}:${hex.slice(10, 12)}`;
@@ -49,9 +55,10 @@ export function formatPeerName(name: PeerName): string {
 const GROUP = /^ *[0-9a-fA-F]{1,2}$/;
 
 /**
- * Six groups of one or two hex digits, or at most four groups with one `::` for the missing ones.
+ * Parses a peer name: six groups of one or two hex digits, or up to four groups with `::` standing
+ * for the missing zeros.
  * Source: docs/reference/wire-protocol.md 4.1, test/vectors/data/names.json.
- * @throws {DecodeError} `peer-name-invalid`
+ * @throws {DecodeError} `peer-name-invalid` if the string is malformed.
  */
 export function parsePeerName(text: string): PeerName {
   const invalid = (): DecodeError =>

@@ -1,13 +1,16 @@
-/** Randomness. Everything receives its source, so that simulations can repeat a run from a seed. */
+/**
+ * The random source interface. Components receive their source as a dependency, so that simulations
+ * are reproducible from a seed.
+ */
 export interface Random {
   bytes(count: number): Uint8Array;
-  /** Uniform over all 64-bit values. */
+  /** Returns a uniformly distributed unsigned 64-bit integer. */
   uint64(): bigint;
-  /** Uniform in [0, 1). */
+  /** Returns a uniformly distributed number in [0, 1). */
   float(): number;
 }
 
-/** Uniform integer in [0, limit). */
+/** Returns a uniformly distributed integer in [0, limit). */
 export function randomBelow(random: Random, limit: number): number {
   return Math.floor(random.float() * limit);
 }

@@ -1,13 +1,13 @@
 /** A token bucket driven by the caller's clock. */
 export interface TokenBucketOptions {
   readonly capacity: number;
-  /** One token comes back per this many milliseconds. */
+  /** Time in milliseconds to refill one token. */
   readonly refillMs: number;
 }
 
 /**
- * Fractions of tokens add up inexactly. Without this tolerance, waiting until `nextTokenMs` might
- * find the token a billionth short, again and again.
+ * Threshold for a whole token, with a tolerance for floating-point error. Without it, a caller that
+ * waits until `nextTokenMs` could repeatedly find the bucket just short of a token.
  */
 const WHOLE_TOKEN = 1 - 1e-9;
 
@@ -22,7 +22,10 @@ export class TokenBucket {
     this.#updatedMs = nowMs;
   }
 
-  /** Takes `count` tokens if there are as many, else none. */
+  /**
+   * Takes `count` tokens and returns true, or takes no tokens and returns false if too few are
+   * available.
+   */
   tryTake(nowMs: number, count = 1): boolean {
     this.#refill(nowMs);
     if (this.#tokens < count * WHOLE_TOKEN) return false;
@@ -30,12 +33,12 @@ export class TokenBucket {
     return true;
   }
 
-  /** A token that was taken turned out not to count. */
+  /** Returns one token to the bucket. */
   giveBack(): void {
     this.#tokens = Math.min(this.#options.capacity, this.#tokens + 1);
   }
 
-  /** When the next `tryTake` can succeed; `nowMs` if it can at once. */
+  /** Returns the time at which a token will be available, or `nowMs` if one is available now. */
   nextTokenMs(nowMs: number): number {
     this.#refill(nowMs);
     return this.#tokens >= WHOLE_TOKEN

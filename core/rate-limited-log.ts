@@ -1,13 +1,15 @@
 /**
- * A log for events that peers and strangers can cause at will: it limits the rate of each kind of
- * line, so that nobody can fill our disk.
+ * A logger for events that remote hosts can trigger at will. It rate-limits each kind of message,
+ * so that an attacker cannot fill the disk.
  */
 import type { LogFields, Logger } from './log.js';
 import { TokenBucket } from './rate-limit.js';
 
 const BURST = 10;
 const ONE_PER_MS = 10_000;
-/** Kinds of lines with a budget of their own; all further kinds share one. */
+/**
+ * Maximum number of message kinds with their own token bucket. Additional kinds share one bucket.
+ */
 const MAX_KINDS = 64;
 const OVERFLOW_KIND = 'other';
 
@@ -18,14 +20,17 @@ interface Kind {
 
 export class RateLimitedLog {
   readonly #log: Logger;
-  /** BOUNDED by MAX_KINDS. */
+  /** Rate limit state by message kind. BOUNDED by MAX_KINDS. */
   readonly #kinds = new Map<string, Kind>();
 
   constructor(modules: { readonly log: Logger }) {
     this.#log = modules.log;
   }
 
-  /** @param kind constant text; lines of one kind share a budget of 10, then one per 10 s. */
+  /**
+   * Logs an info message, subject to the rate limit.
+   * @param kind A constant key. Each key allows a burst of 10 messages, then one every 10 s.
+   */
   info(kind: string, text: string, fields: LogFields, nowMs: number): void {
     const allowed = this.#take(kind, nowMs);
     if (allowed !== null) this.#log.info(text, { ...fields, ...allowed });
@@ -36,7 +41,9 @@ export class RateLimitedLog {
     if (allowed !== null) this.#log.warn(text, { ...fields, ...allowed });
   }
 
-  /** @returns extra fields for the line, or null if it must not be written. */
+  /**
+   * Takes a token and returns extra log fields, or returns null if the message must be suppressed.
+   */
   #take(kind: string, nowMs: number): LogFields | null {
     const name = this.#kinds.has(kind) || this.#kinds.size < MAX_KINDS ? kind : OVERFLOW_KIND;
     let entry = this.#kinds.get(name);

@@ -1,10 +1,10 @@
-/** One result for all who ask within a while. */
+/** Caches the result of an asynchronous operation for a limited time. */
 import type { Clock } from './clock.js';
 
 /**
- * Work that anybody may ask for, e.g. over the network, and that is the same for all: at most one
- * runs, and its result serves everybody for a while.
- * @param validMs counted from its end. A failure is told to those who wait, and to nobody later.
+ * Wraps `work` so that concurrent callers share one run, and later callers get the cached result
+ * until it expires. Failures are not cached.
+ * @param validMs How long a result stays valid, measured from the end of the run.
  */
 export function reused<T>(work: () => Promise<T>, validMs: number, clock: Clock): () => Promise<T> {
   let last: Promise<T> | null = null;

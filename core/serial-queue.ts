@@ -1,6 +1,11 @@
-/** Runs asynchronous work for the same key one after another; different keys run side by side. */
+/**
+ * Runs asynchronous tasks with the same key sequentially. Tasks with different keys run
+ * concurrently.
+ */
 export class SerialQueue {
-  /** The last call of each key. BOUNDED by the calls that run or wait. */
+  /**
+   * The most recently queued task for each key. BOUNDED by the number of running and waiting tasks.
+   */
   readonly #last = new Map<string, Promise<unknown>>();
 
   /** Runs `work` when all earlier work for `key` has succeeded or failed. */

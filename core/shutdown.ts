@@ -1,4 +1,4 @@
-/** Stops the components of a program in the reverse order of their start. */
+/** Stops a program's components in reverse start order. */
 import { errorCode, errorText } from './errors.js';
 import type { Logger } from './log.js';
 
@@ -9,7 +9,7 @@ interface Component {
 
 export class Shutdown {
   readonly #log: Logger;
-  /** Last started last. BOUNDED by the components of the program. */
+  /** Components in start order. BOUNDED by the number of components in the program. */
   readonly #components: Component[] = [];
   #stopping: Promise<void> | null = null;
 
@@ -17,12 +17,14 @@ export class Shutdown {
     this.#log = log;
   }
 
-  /** @param name for the log, e.g. `data plane`. */
+  /** Registers a component. `name` identifies it in log messages, for example `data plane`. */
   add(name: string, stop: () => void | Promise<void>): void {
     this.#components.push({ name, stop });
   }
 
-  /** Never rejects: what cannot be stopped is logged, and the others are stopped all the same. */
+  /**
+   * Stops all components. If one fails to stop, the error is logged and the rest are still stopped.
+   */
   run(): Promise<void> {
     this.#stopping ??= this.#stopAll();
     return this.#stopping;

@@ -1,13 +1,13 @@
 /**
- * An endpoint as numbers, for code that handles each datagram: the kernel's form is read, written
- * and compared without a text. The text is made when somebody asks for it.
+ * A numeric IP address and port for per-datagram code. It can be compared and converted to and from
+ * the kernel's sockaddr without creating strings. The string form is computed on demand.
  */
 import { type Endpoint, type Family, type Ip, ipBytes, ipFromBytes } from './ip.js';
 
 export class SocketAddress implements Endpoint {
   readonly family: Family;
   readonly port: number;
-  /** The address in network order, as signed 32-bit words. IPv4 has only the first. */
+  /** The address as signed 32-bit words in network order. IPv4 uses only the first word. */
   readonly w0: number;
   readonly w1: number;
   readonly w2: number;
@@ -63,14 +63,14 @@ export class SocketAddress implements Endpoint {
   }
 }
 
-/** How datagrams reach a neighbour. */
+/** The underlay path to a neighbour: a remote endpoint and an optional source address. */
 export interface Way {
   readonly remote: SocketAddress;
-  /** The address they leave from, of the same family; null: the kernel's choice. */
+  /** The source address, in the same family as `remote`, or null to let the kernel choose. */
   readonly source: SocketAddress | null;
 }
 
-/** @param from an address of this host. */
+/** Creates an underlay path from the local address `from` to a remote endpoint. */
 export function wayTo(remote: Endpoint, from: Ip): Way {
   return { remote: SocketAddress.of(remote), source: SocketAddress.of({ ip: from, port: 0 }) };
 }

@@ -1,7 +1,7 @@
 /**
- * Own IPv6 addresses at which others may call this host for longer than some days, from
- * `/proc/net/if_inet6`: each line has the address, index, prefix length, scope and flags in hex, and
- * the interface.
+ * Finds this host's stable global IPv6 addresses, which peers can dial long term. Each line of
+ * `/proc/net/if_inet6` has the address, interface index, prefix length, scope and flags in hex,
+ * followed by the interface name.
  */
 
 import { fromHex } from './bytes.js';
@@ -10,19 +10,22 @@ import { type Ip, ipFromBytes } from './ip.js';
 export const IPV6_ADDRESSES_FILE = '/proc/net/if_inet6';
 
 const GLOBAL = '00';
-/** Temporary (RFC 8981), homeless, duplicate, deprecated, tentative. Source: linux/if_addr.h. */
-const PASSING = 0x01 | 0x10 | 0x08 | 0x20 | 0x40;
+/**
+ * Flags that rule out an address: temporary (RFC 8981), home address, DAD failed, deprecated and
+ * tentative. Source: linux/if_addr.h.
+ */
+const UNSTABLE_FLAGS = 0x01 | 0x10 | 0x08 | 0x20 | 0x40;
 
 export interface OwnAddress {
   readonly ip: Ip;
   readonly device: string;
 }
 
-/** @param text of the file; empty on hosts without IPv6. */
+/** Returns the stable global addresses listed in the content of `/proc/net/if_inet6`. */
 export function stableIpv6Addresses(text: string): OwnAddress[] {
   return text.split('\n').flatMap((line) => {
     const [address = '', , , scope, flags = '', device = ''] = line.trim().split(/\s+/);
-    const isStable = scope === GLOBAL && (Number.parseInt(flags, 16) & PASSING) === 0;
+    const isStable = scope === GLOBAL && (Number.parseInt(flags, 16) & UNSTABLE_FLAGS) === 0;
     return isStable ? [{ ip: ipFromBytes(fromHex(address)), device }] : [];
   });
 }

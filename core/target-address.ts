@@ -1,6 +1,6 @@
 /**
- * Addresses of other routers as users write them: `host[:port]`, where an IPv6 address needs
- * brackets only before a port. Source: docs/reference/wire-protocol.md 8.1.
+ * Parses peer addresses in the form `host[:port]`. An IPv6 address needs brackets only if a port
+ * follows. Source: docs/reference/wire-protocol.md 8.1.
  */
 import { RequestError } from './errors.js';
 import { toMachineIp } from './host-cidr.js';
@@ -9,15 +9,15 @@ import { formatEndpoint, type Ip, isIpv6, isLinkLocal, toIp } from './ip.js';
 /** A target whose host name has not been resolved yet. */
 export interface TargetText {
   /**
-   * As the user wrote it, but IPv6 addresses in one form: `2001:db8::7` or `[2001:db8::7]:6783`. The
-   * key of the direct-peer table and of `forget`.
+   * The address as the user entered it, with IPv6 addresses normalised to `2001:db8::7` or
+   * `[2001:db8::7]:6783`. It is the key for the target table and for `weave forget`.
    */
   readonly text: string;
-  /** Host name or IP address, without brackets. */
+  /** The host name or IP address, without brackets. */
   readonly host: string;
-  /** null: the host is a name. */
+  /** The IP address, or null if `host` is a host name. */
   readonly ip: Ip | null;
-  /** Digits or a service name; null: use our own port number. */
+  /** The port number or service name, or null to use the local mesh port. */
   readonly port: string | null;
 }
 
@@ -25,14 +25,17 @@ const TARGET = /^(?:\[([^[\]]+)\]|([^:[\]]+))(?::([A-Za-z0-9]+))?$/;
 const HOST_NAME = /^[\p{L}\p{N}\p{M}_][\p{L}\p{N}\p{M}._-]*$/u;
 const MAX_TARGET_TEXT = 512;
 const UNSPECIFIED = ['0.0.0.0', '::'];
-/** `2001:db8::7:6783` is an address, but who writes that means another one, and a port. */
+/**
+ * Matches an IPv6 address such as `2001:db8::7:6783`, where the user probably meant the last group
+ * as a port.
+ */
 const WITH_PORT = /^(.*::.*[^:]):(\d{4})$/;
-/** Only the kernel of this host knows its zone. */
+/** Matches a link-local address with a zone, which is meaningful only on this host. */
 const ZONED = /^\[?fe[89ab][0-9a-f]:[^%]*%/i;
 
 /**
- * Splits the text into its parts, without resolving the host name.
- * @throws {RequestError} `target-invalid`; the message names the expected form.
+ * Parses a peer address without resolving its host name.
+ * @throws {RequestError} `target-invalid`, with a message that describes the expected format.
  */
 export function parseTargetAddress(text: string): TargetText {
   const fail = (what: string): RequestError =>
@@ -46,7 +49,7 @@ export function parseTargetAddress(text: string): TargetText {
   const host = (bracketed ?? plain ?? '').trim();
   const ip = alone ?? toIp(host);
   if (ZONED.test(text) || (ip !== null && isIpv6(ip) && isLinkLocal({ address: ip }))) {
-    throw fail(': link-local addresses are valid on one link only; give another one of that host');
+    throw fail(': link-local addresses are not supported; use another address of that host');
   }
   const [, before, after] = (alone !== null && WITH_PORT.exec(text)) || [];
   if (before !== undefined)
@@ -55,17 +58,19 @@ export function parseTargetAddress(text: string): TargetText {
   if (ip !== null && (toMachineIp(ip) === null || UNSPECIFIED.includes(ip))) {
     throw fail(': no host can have this address');
   }
-  // Brackets are for IPv6.
+  // Brackets are allowed only around IPv6 addresses.
   const isValid =
     bracketed === undefined ? ip !== null || isName(host) : host.includes(':') && ip !== null;
   if (!isValid || outOfRange) throw fail(', should be host[:port]');
-  // Port 0 means "no port", as in the original.
+  // Port 0 means "no port", as in Weave Net 2.
   const realPort = port !== null && /^0+$/.test(port) ? null : port;
   if (ip === null || !isIpv6(ip)) return { text, host: ip ?? host, ip, port: realPort };
   return { text: realPort === null ? ip : `[${ip}]:${realPort}`, host: ip, ip, port: realPort };
 }
 
-/** The key of a target that a user names again; what is no target stays as it is. */
+/**
+ * Normalises a peer address for lookup in the target table. Invalid input is returned unchanged.
+ */
 export function targetKey(text: string): string {
   try {
     return parseTargetAddress(text).text;
@@ -74,10 +79,13 @@ export function targetKey(text: string): string {
   }
 }
 
-/** 192.0.2.300, a,b and 192.0.2.1/24 are none. */
+/**
+ * Returns whether a string is a host name. Strings such as `192.0.2.300`, `a,b` and `192.0.2.1/24`
+ * are rejected.
+ */
 const isName = (text: string): boolean => !/^[\d.]+$/.test(text) && HOST_NAME.test(text);
 
-/** Host name or IP address, without port and brackets. */
+/** Returns the host name or IP address of a target, without its port and brackets. */
 export function hostOf(text: string): string {
   try {
     return parseTargetAddress(text).host;
@@ -86,13 +94,16 @@ export function hostOf(text: string): string {
   }
 }
 
-/** @returns null: none, or no number. */
+/** Returns a target's port, or null if the port is missing or not numeric. */
 export function portOf(text: string): number | null {
   const [, port] = /:(\d+)$/.exec(toIp(text) === null ? text : '') ?? [];
   return port === undefined ? null : Number(port);
 }
 
-/** For commands that call a host themselves. @throws {RequestError} for the name of a service */
+/**
+ * Returns a target's numeric port, or `fallback` if it has none.
+ * @throws {RequestError} `target-invalid` if the port is a service name.
+ */
 export function portNumber({ text, port }: TargetText, fallback: number): number {
   if (port === null || /^\d+$/.test(port)) return Number(port ?? fallback);
   throw new RequestError(
@@ -101,7 +112,7 @@ export function portNumber({ text, port }: TargetText, fallback: number): number
   );
 }
 
-/** @param port numeric */
+/** Returns the target address with its port replaced. */
 export function withPort(text: string, port: number): string {
   const { ip, host } = parseTargetAddress(text);
   return ip === null ? `${host}:${port}` : formatEndpoint({ ip, port });

@@ -1,34 +1,37 @@
-/** Makes untrusted text safe to keep and print: limits its length, escapes control characters. */
+/**
+ * Makes untrusted text safe to store and print by limiting its length and escaping control
+ * characters.
+ */
 
 /**
- * The first `maxLength` UTF-16 units. A shortened text is a copy, because the result of `slice`
- * alone refers to the original text and keeps all of it in memory.
+ * Truncates a string to `maxLength` UTF-16 code units. The result is a copy, because a plain
+ * `slice` would keep the whole original string in memory.
  */
 export function clip(text: string, maxLength: number): string {
   if (text.length <= maxLength) return text;
-  // The status page uses this, too, and browsers have no Buffer.
+  // Avoid Buffer here, because the dashboard also runs this code in the browser.
   return text.slice(0, maxLength).split('').join('');
 }
 
-/** Characters of untrusted text that an error message quotes. */
+/** Maximum number of characters of untrusted text to quote in an error message. */
 const MAX_EXCERPT_LENGTH = 100;
 
-/** The beginning of untrusted text, for an error message. */
+/** Truncates untrusted text for quoting in an error message. */
 export function excerpt(text: string): string {
   return clip(text, MAX_EXCERPT_LENGTH);
 }
 
 /**
- * C0 and C1 control characters (escape and newline among them), line separators, and marks that
- * change the direction of writing: with these a name could forge log lines or control a terminal.
+ * Matches C0 and C1 control characters, line separators and bidirectional marks. An attacker could
+ * use these to forge log lines or control a terminal.
  */
 const UNPRINTABLE = /[\p{Cc}\u2028\u2029\u200e\u200f\u202a-\u202e\u2066-\u2069]/gu;
 
 const PLAIN = /^[ -~]*$/;
 
-/** The same text with such characters escaped, e.g. `\u001b`. */
+/** Replaces unprintable characters with escape sequences such as `\u001b`. */
 export function printable(text: string): string {
-  // Nearly all texts are plain, and large reports have millions of them.
+  // Fast path for plain ASCII. Large reports contain millions of such strings.
   if (PLAIN.test(text)) return text;
   return text.replace(
     UNPRINTABLE,
@@ -36,7 +39,7 @@ export function printable(text: string): string {
   );
 }
 
-/** Makes a predicate for schemas: true if `parse` accepts the text without throwing. */
+/** Returns a predicate that tests whether `parse` accepts a string without throwing. */
 export function canParse(parse: (text: string) => unknown): (text: string) => boolean {
   return (text) => {
     try {

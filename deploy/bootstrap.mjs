@@ -31,22 +31,23 @@ function fail(text) {
   process.exit(1);
 }
 
-/** Goes on with a Node that is new enough. Debian 12 has version 18. */
+/**
+ * Re-executes this script with a newer Node if the current one is too old. Debian 12 ships Node 18.
+ */
 async function requireCurrentNode() {
   const [major, minor] = process.versions.node.split('.').map(Number);
   const { engines, cpu } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'));
   if (!cpu.includes(process.arch)) {
-    const why = `this Node is for ${process.arch}, and this program runs on ${cpu.join(' and ')} only`;
+    const why = `This Node binary is for ${process.arch}, but Weave Net supports only ${cpu.join(' and ')}`;
     fail(`${why}. On a Raspberry Pi, install the 64-bit system.`);
   }
   if (major > 20 || (major === 20 && minor >= 19)) return;
   const tooOld = `Node ${process.versions.node} is too old; this program needs ${engines.node}.`;
-  console.error(`${tooOld} Fetching a current one for this folder …`);
+  console.error(`${tooOld} Downloading a newer version into this directory …`);
   const node = await installNode(root);
   if (node === null) {
     fail(
-      'That failed. Install the package weave-net, which needs no Node, or a current Node from ' +
-        'https://nodejs.org/en/download.',
+      'The download failed. Install the weave-net package, which includes Node, or install a current Node from https://nodejs.org/en/download.',
     );
   }
   const result = spawnSync(node, process.argv.slice(1), { stdio: 'inherit' });
@@ -56,7 +57,7 @@ async function requireCurrentNode() {
 async function installAndBuild() {
   const problem = await installPackages(root);
   if (problem !== null) fail(problem);
-  if (!build()) fail('The build failed; its messages are above.');
+  if (!build()) fail('The build failed; see the errors above.');
 }
 
 /** Installs the tools that the selected test files declare. Large tools need the user's consent. */
@@ -69,7 +70,7 @@ async function installTestTools(args) {
   try {
     options = parseRunOptions(args);
   } catch (error) {
-    // The runner reports the mistake.
+    // The test runner reports usage errors itself.
     if (error instanceof UsageError) return;
     throw error;
   }
@@ -90,7 +91,10 @@ async function installTestTools(args) {
   if (withLarge && needsAegis) buildAegis();
 }
 
-/** For packages and those who test or measure what is in them. AES takes its place if this fails. */
+/**
+ * Compiles AEGIS-256 for packages, package tests and benchmarks. If this fails, the router uses
+ * AES-GCM.
+ */
 function buildAegis() {
   const script = join(root, 'deploy/package/libaegis.sh');
   const { status } = spawnSync('sh', [script, join(root, 'dist')], { stdio: 'inherit' });
@@ -105,7 +109,9 @@ function runBuilt(script, args) {
   process.exit(result.status ?? 1);
 }
 
-/** Measurements by `npm run bench -- NAME`: program, and tools that only it needs. */
+/**
+ * Benchmarks for `npm run bench -- NAME`, each with its script and any extra tools that it needs.
+ */
 const BENCHMARKS = {
   cni: ['bench/cni/attach.js', { '/usr/lib/cni/bridge': 'containernetworking-plugins' }],
   npc: ['bench/npc/enforcement.js', {}],
@@ -116,7 +122,7 @@ const BENCHMARKS = {
   ipam: ['bench/ipam/hosts.js', {}],
 };
 
-/** Long runs by `npm run soak -- NAME`. */
+/** Soak tests for `npm run soak -- NAME`. */
 const SOAK_TESTS = {
   transfers: 'bench/soak/transfers.js',
   npc: 'bench/soak/npc.js',
@@ -167,7 +173,7 @@ Options:
 
 test/README.md has the details.`;
 
-/** Printed without installing or building anything. */
+/** Help texts that can be printed without installing or building anything. */
 const HELP = { start: START_HELP, stop: STOP_HELP, test: TEST_HELP };
 
 const [name, ...others] = rest;
@@ -178,20 +184,20 @@ if (asksHelp && Object.hasOwn(HELP, verb)) {
 }
 if (rest.some((word) => /^weave-[\w-]{32,}$/.test(word))) {
   fail(
-    'All users of this host could read the token among the arguments while this program builds. Leave it ' +
-      'out; you will be asked for it.',
+    'Do not pass the token as an argument, because other users of this host could see it in the process list. Omit it, and you will be prompted for it.',
   );
 }
 await requireCurrentNode();
 if (asksHelp) {
-  // The others explain themselves, for which they need no programs of the host.
+  // The remaining commands print their own help. That requires a build, but no system tools.
   await installAndBuild();
   runBuilt(
     { bench: 'bench/run.js', soak: 'bench/soak.js' }[verb] ?? 'deploy/package/build.js',
     rest,
   );
 } else if (verb === 'start') {
-  // npm turns `npm start --demo`, without the `--`, into a variable. That must not launch a router.
+  // Without `--`, npm turns `npm start --demo` into an environment variable. Honour it, so that a
+  // real router is not launched by mistake.
   const flags = ['demo', 'keep'].filter((flag) => process.env[`npm_config_${flag}`] === 'true');
   const args = [...rest, ...flags.map((flag) => `--${flag}`)];
   const host = inspectHost();

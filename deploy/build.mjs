@@ -24,17 +24,17 @@ const dist = join(projectRoot, 'dist');
 /** Contains the digest of the sources from which `dist/` was built. */
 const STAMP = join(dist, '.sources');
 
-/** Other files that influence the result. */
+/** Other files that affect the build output. */
 const SETTINGS = ['tsconfig.json', 'package-lock.json', 'deploy/build.mjs'];
-/** Commands, which people also link into their PATH. */
+/** Executables to link into node_modules/.bin. Users may also link them into their PATH. */
 const PROGRAMS = {
   weave: 'cli/weave.js',
   weaver: 'router/main.js',
   'weave-net': 'cni/plugin/weave-net.js',
 };
 
-/** Runs in browsers, so it is checked against their types. */
-const PAGE = 'dashboard/browser';
+/** The dashboard's directory. It is compiled separately, against the browser's type definitions. */
+const DASHBOARD = 'dashboard/browser';
 
 function sources() {
   const { include } = JSON.parse(readFileSync(join(projectRoot, 'tsconfig.json'), 'utf8'));
@@ -55,9 +55,9 @@ function digestOf(files) {
 }
 
 /**
- * Deletes compiled files whose sources are gone. Otherwise their tests would still run.
- * @param folder with compiled files.
- * @param files sources, relative to the project's root.
+ * Deletes compiled files whose sources no longer exist, so that deleted tests do not keep running.
+ * @param folder The build output directory.
+ * @param files The source files, relative to the project root.
  */
 export function removeOrphans(folder, files) {
   const known = new Set(files.map((file) => file.replace(/\.ts$/, '.js')));
@@ -74,14 +74,14 @@ function runStep(program, args) {
 }
 
 /**
- * `npx weave` looks for commands there first. Named as `bin` in package.json, npx would check on each
- * call whether the whole project is installed in its cache.
+ * Links the executables into node_modules/.bin, where `npx weave` looks first. Declaring them as
+ * `bin` in package.json would make npx check its cache for the whole project on every call.
  */
 function linkPrograms() {
   const folder = join(projectRoot, 'node_modules/.bin');
   for (const [name, program] of Object.entries(PROGRAMS)) {
     const [file, link] = [join(dist, program), join(folder, name)];
-    // After `sudo npm start` these files belong to root, so correct ones are left alone.
+    // After `sudo npm start` these files belong to root, so change them only if necessary.
     if ((statSync(file).mode & 0o777) !== 0o755) chmodSync(file, 0o755);
     if (existsSync(link) && realpathSync(link) === realpathSync(file)) continue;
     rmSync(link, { force: true });
@@ -89,7 +89,7 @@ function linkPrograms() {
   }
 }
 
-/** @returns whether `dist/` is up to date. */
+/** Builds the project if needed. Returns whether `dist/` is up to date. */
 export function build() {
   if (!compile()) return false;
   linkPrograms();
@@ -104,7 +104,7 @@ function compile() {
   rmSync(STAMP, { force: true });
   const compiler = join(projectRoot, 'node_modules/.bin/tsc');
   if (!runStep(compiler, ['-p', 'tsconfig.json'])) return false;
-  if (!runStep(compiler, ['-p', PAGE])) return false;
+  if (!runStep(compiler, ['-p', DASHBOARD])) return false;
   removeOrphans(dist, files);
   if (!runStep(process.execPath, [join(dist, 'deploy/bundle.js')])) return false;
   writeFileSync(STAMP, digest);

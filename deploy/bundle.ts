@@ -1,11 +1,10 @@
 /**
- * Second step of the build: joins the router, and each of its threads, with everything it imports
- * into one file. Threads do not share loaded modules, so this saves a router 20 MB and a
- * third of the processor time of its start. The command line would gain nothing. The status page
- * becomes one script for browsers.
+ * The second build step. Bundles the router and its worker thread into one file each, which saves
+ * 20 MB of memory and a third of the startup CPU time. It also bundles the dashboard for browsers.
+ * The CLI would not benefit and is not bundled.
  *
- * It reads the TypeScript sources, because the compiler writes only files that have changed: the
- * compiled entry point may already be a bundle, with old versions of the other files.
+ * The input is the TypeScript source, because the compiler rewrites only changed files, so a
+ * compiled entry point may already be a stale bundle.
  */
 import { copyFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
@@ -20,7 +19,10 @@ const REQUIRE =
   "import { createRequire as requireOfBundle } from 'node:module';" +
   'const require = requireOfBundle(import.meta.url);';
 
-/** By file in `dist/`. The router looks for its threads beside itself. */
+/**
+ * Entry points, keyed by output path in `dist/`. The router expects its worker script in its own
+ * directory.
+ */
 const PROGRAMS = {
   'router/main.js': 'router/main.ts',
   'router/data-plane.worker.js': 'fastdp/io/data-plane.worker.ts',
@@ -35,13 +37,13 @@ for (const [outfile, entry] of Object.entries(PROGRAMS)) {
     format: 'esm',
     target: 'node20',
     banner: { js: REQUIRE },
-    // These load native code, WebAssembly or files from their own folders.
+    // These packages load native code, WebAssembly or other files from their own directories.
     external: ['koffi', 'sodium-native', 'libsodium-wrappers', 'pino', 'yaml'],
     logLevel: 'warning',
   });
 }
 
-// The status page, see dashboard/README.md.
+// Bundle the dashboard; see dashboard/README.md.
 await build({
   entryPoints: [join(root, 'dashboard/browser/app.ts')],
   outfile: join(dist, 'dashboard/browser/app.js'),

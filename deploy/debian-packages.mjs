@@ -1,18 +1,21 @@
 /**
- * The host's programs that we need and the Debian packages that contain them; installs what is
- * missing, or says what to install by hand.
+ * Lists the system tools that the project needs and the Debian packages that provide them. Installs
+ * missing tools, or tells the user what to install.
  */
 import { spawnSync } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { createInterface } from 'node:readline';
 
-/** Programs, and the Debian packages that contain them. */
+/** Tools needed to run a router, mapped to their Debian packages. */
 export const RUN_TOOLS = { ip: 'iproute2', nft: 'nftables', nsenter: 'util-linux' };
 export const DEMO_TOOLS = { iperf3: 'iperf3', ping: 'iputils-ping' };
-/** A kernel as a process, for what this machine's may lack; `kmod` loads its modules. */
-const OWN_KERNEL = { 'linux.uml': 'user-mode-linux', kmod: 'kmod' };
-/** For hosts in network namespaces: tests, measurements, long runs. */
+/**
+ * User-mode Linux, for testing features that the host's kernel may lack, and `kmod` to load its
+ * modules.
+ */
+const UML_TOOLS = { 'linux.uml': 'user-mode-linux', kmod: 'kmod' };
+/** Tools for tests, benchmarks and soak tests that simulate hosts with network namespaces. */
 export const LAB_TOOLS = {
   ...DEMO_TOOLS,
   tcpdump: 'tcpdump',
@@ -21,18 +24,18 @@ export const LAB_TOOLS = {
   dig: 'bind9-dnsutils',
   dnsmasq: 'dnsmasq-base',
   busybox: 'busybox-static',
-  ...OWN_KERNEL,
+  ...UML_TOOLS,
   iptables: 'iptables',
   conntrack: 'conntrack',
 };
-/** These compile AEGIS-256 (deploy/package/libaegis.sh) and strip the binaries of a package. */
+/** Tools for compiling AEGIS-256 (deploy/package/libaegis.sh) and stripping packaged binaries. */
 export const PACKAGE_TOOLS = {
   pip3: 'python3-pip',
   gcc: 'gcc',
   '/usr/include/string.h': 'libc6-dev',
   strip: 'binutils',
 };
-/** These do the same for the architecture that this machine does not have. */
+/** The cross-compiler for building packages for the other supported architecture. */
 export const CROSS_TOOLS =
   process.arch === 'x64'
     ? {
@@ -55,7 +58,7 @@ export const BENCH_PEERS = {
   ethtool: 'ethtool',
 };
 
-/** Others may be installing, too. */
+/** How long to wait for the dpkg lock, in seconds. */
 const LOCK_S = 600;
 
 function isInstalled(program) {
@@ -64,8 +67,8 @@ function isInstalled(program) {
   return places.some((place) => place !== '' && existsSync(join(place, program)));
 }
 
-/** @param names packages, of which older and newer releases of Debian may not have all. */
-function availableOf(names) {
+/** Returns the packages in `names` that are available in this Debian release. */
+function availablePackages(names) {
   const options = { encoding: 'utf8', stdio: ['ignore', 'pipe', 'ignore'] };
   const { stdout } = spawnSync('apt-cache', ['show', '--no-all-versions', ...names], options);
   return names.filter((name) => stdout.split('\n').includes(`Package: ${name}`));
@@ -98,17 +101,22 @@ export async function confirmInstall(tools) {
   return /^y(es)?$/i.test(answer.trim());
 }
 
-/** @param tools programs that are needed, each with its Debian package. */
+/**
+ * Installs missing tools with apt-get, or tells the user what to install.
+ * @param tools The required programs, mapped to their Debian packages.
+ */
 export function installTools(tools) {
   const wanted = missingPackages(tools);
   if (wanted.length === 0) return;
   const list = wanted.join(' ');
   if (!isInstalled('apt-get')) {
-    console.error(`Missing: ${list}. Install them with this system's package manager.`);
+    console.error(`Missing packages: ${list}. Install them with this system's package manager.`);
     return;
   }
   if (process.getuid?.() !== 0) {
-    console.error(`Missing: ${list}. Run as root, or: apt-get install ${list}`);
+    console.error(
+      `Missing packages: ${list}. Run this command as root, or install them with: apt-get install ${list}`,
+    );
     return;
   }
   console.error(`Installing ${list} …`);
@@ -116,7 +124,7 @@ export function installTools(tools) {
   const quiet = { env, stdio: ['ignore', 'ignore', 'inherit'] };
   spawnSync('apt-get', ['update', '-qq'], quiet);
   const options = ['-y', '-qq', '--no-install-recommends', '-o', `DPkg::Lock::Timeout=${LOCK_S}`];
-  spawnSync('apt-get', ['install', ...options, ...availableOf(wanted)], quiet);
+  spawnSync('apt-get', ['install', ...options, ...availablePackages(wanted)], quiet);
   const rest = missingPackages(tools);
   if (rest.length > 0) console.error(`Continuing without ${rest.join(', ')}.`);
 }

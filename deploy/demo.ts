@@ -139,7 +139,11 @@ function forwardToDashboard(server: Server): void {
   });
 }
 
-/** @param server a listener in the user's network namespace, which is given only with `--keep`. */
+/**
+ * Runs the demo.
+ * @param server A listener in the user's network namespace for the dashboard. It is passed only
+ *   with `--keep`.
+ */
 async function demo(server: Server | undefined): Promise<void> {
   if (server !== undefined) forwardToDashboard(server);
   console.log('Starting two hosts in network namespaces, each with a router and a workload …\n');

@@ -1,7 +1,6 @@
 /**
- * `npm run docs`: writes the tables of commands and options in docs/, from the same texts as
- * `--help`. A table stands between `<!-- commands: GROUP -->` or `<!-- options: GROUP -->` and
- * `<!-- end -->`.
+ * `npm run docs`: generates the command and option tables in docs/ from the `--help` texts. Each
+ * table goes between `<!-- commands: GROUP -->` or `<!-- options: GROUP -->` and `<!-- end -->`.
  */
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -11,7 +10,9 @@ import { optionGroups } from '../router/options/option-table.js';
 
 const TABLE = /<!-- (commands|options): ([\w ]+?) -->\n[\s\S]*?<!-- end -->/g;
 
-/** @throws Error if a table's group does not exist. */
+/**
+ * Returns the document with its tables regenerated. Throws if a table refers to an unknown group.
+ */
 export function withTables(document: string): string {
   return document.replace(TABLE, (_, kind: string, group: string) => {
     const rows = kind === 'commands' ? commandRows(group) : optionRows(group);
@@ -24,14 +25,14 @@ const inCell = (text: string): string => text.replaceAll('|', '\\|');
 
 function commandRows(group: string): string[][] {
   const commands = COMMAND_GROUPS.find(([title]) => title === group)?.[1];
-  if (commands === undefined) throw new Error(`there is no group of commands "${group}"`);
+  if (commands === undefined) throw new Error(`unknown command group "${group}"`);
   const rows = commands.map(({ name, summary }) => [`\`weave ${name}\``, summary]);
   return [['command', 'what it does'], ['---', '---'], ...rows];
 }
 
 function optionRows(group: string): string[][] {
   const options = optionGroups[group];
-  if (options === undefined) throw new Error(`there is no group of options "${group}"`);
+  if (options === undefined) throw new Error(`unknown option group "${group}"`);
   const rows = Object.entries(options).map(([name, spec]) => {
     const flag = `\`${name.length === 1 ? '-' : '--'}${name}\``;
     const variable = spec.env === undefined ? '' : `, \`${spec.env}\``;

@@ -1,28 +1,28 @@
 /**
- * Installs missing npm packages and reports progress. Gives up early if the registry does not answer;
- * npm alone would retry for many minutes.
+ * Installs missing npm packages and reports progress. It fails early if the registry is
+ * unreachable, whereas npm would retry for many minutes.
  */
 import { spawn } from 'node:child_process';
 import { existsSync, mkdirSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { createInterface } from 'node:readline';
 
-/** If npm has received nothing after this time, the registry is checked. */
+/** How long npm may go without receiving a response before the registry is pinged. */
 const SILENCE_MS = 8_000;
-/** Time limit for this check. */
+/** Timeout for the registry ping. */
 const ANSWER_MS = 15_000;
 const PROGRESS_MS = 5_000;
 
-/** For hosts whose own Node is too old. */
+/** The Node version to download if the host's Node is too old. */
 const NODE_VERSION = '22';
 
 /**
- * Fetches a current Node, for this project only.
- * @returns null if the registry does not have it for this processor, or is out of reach.
+ * Installs a current Node for this project only, and returns its path. Returns null if the registry
+ * is unreachable or has no build for this architecture.
  */
 export async function installNode(root) {
   const name = `node-linux-${process.arch}`;
-  // `npm install` leaves hidden folders alone.
+  // `npm install` does not prune hidden directories.
   const folder = join(root, 'node_modules/.node');
   const node = join(folder, 'node_modules', name, 'bin/node');
   if (!existsSync(node)) {
@@ -33,7 +33,7 @@ export async function installNode(root) {
     await new Promise((resolve) => child.once('error', resolve).once('close', resolve));
     if (!existsSync(node)) return null;
   }
-  // What npm and npx start looks for `node` there first.
+  // Scripts started by npm and npx look for `node` in node_modules/.bin first.
   const link = join(root, 'node_modules/.bin/node');
   mkdirSync(dirname(link), { recursive: true });
   rmSync(link, { force: true });
@@ -42,8 +42,8 @@ export async function installNode(root) {
 }
 
 /**
- * Compares versions with those that npm recorded at the end of the last installation. Optional
- * packages do not count, because most of them are for other platforms.
+ * Returns whether the installed packages match the lock file. Optional packages are ignored,
+ * because most are for other platforms.
  */
 function packagesAreCurrent(root) {
   const installedPath = join(root, 'node_modules/.package-lock.json');
@@ -61,14 +61,18 @@ function readPackages(path) {
 }
 
 function npm(root, args) {
-  // npm belongs to the system's Node: that of Debian finds its modules with no other.
+  // Run npm with the system's Node, because Debian's npm cannot find its modules under any other
+  // Node.
   const folders = (process.env.PATH ?? '').split(':');
   const path = folders.filter((folder) => folder !== join(root, 'node_modules/.bin')).join(':');
   const env = { ...process.env, PATH: path };
   return spawn('npm', args, { cwd: root, env, stdio: ['ignore', 'ignore', 'pipe'] });
 }
 
-/** Uses npm, which knows proxies and certificates. An HTTP error also counts as an answer. */
+/**
+ * Returns whether the registry responds, even with an HTTP error. It uses `npm ping` so that npm's
+ * proxy and certificate settings apply.
+ */
 function registryAnswers(root, answerMs) {
   const child = npm(root, ['ping', '--fetch-retries=0', `--fetch-timeout=${answerMs}`]);
   let text = '';
@@ -82,17 +86,17 @@ function registryAnswers(root, answerMs) {
 }
 
 /**
- * @param root folder with the lock file.
- * @returns null if all packages are installed, else the reason why not.
+ * Installs the npm packages if needed. Returns an error message, or null on success.
+ * @param root The directory that contains the lock file.
  */
 export async function installPackages(root, silenceMs = SILENCE_MS, answerMs = ANSWER_MS) {
   if (packagesAreCurrent(root)) return null;
   const total = Object.keys(readPackages(join(root, 'package-lock.json'))).length - 1;
   console.error(`Installing ${total} npm packages …`);
-  // `npm ci` fails if the registry lacks packages of other platforms. This also installs the
-  // versions of the lock file, and leaves the lock file unchanged.
+  // `npm ci` fails if the registry lacks packages for other platforms. `npm install --no-save` also
+  // installs the locked versions and leaves the lock file unchanged.
   const quiet = ['--no-save', '--no-audit', '--no-fund', '--prefer-offline', '--loglevel=http'];
-  // NODE_ENV=production would leave out the compiler.
+  // Include dev dependencies explicitly, because NODE_ENV=production would omit the compiler.
   const child = npm(root, ['install', '--include=dev', ...quiet]);
   const messages = [];
   let answers = 0;

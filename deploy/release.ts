@@ -1,7 +1,7 @@
 #!/usr/bin/env node
 /**
- * `npm run release`: tests, builds and signs all files of a release, in `dist-release/`.
- * docs/releasing.md says how to publish them.
+ * `npm run release`: tests, builds and signs all release artefacts in `dist-release/`. See
+ * docs/releasing.md for how to publish them.
  */
 import { spawnSync } from 'node:child_process';
 import {
@@ -22,36 +22,36 @@ import { buildRepository } from './package/repository.js';
 const dist = dirname(dirname(fileURLToPath(import.meta.url)));
 const root = dirname(dist);
 const out = join(root, 'dist-release');
-/** Commands that must work, and what brings them. */
+/** Commands that must succeed, mapped to the packages that provide them. */
 const TOOLS = {
   'dpkg-deb --version': 'dpkg',
   'rpmbuild --version': 'rpm',
   'gpg --version': 'gpg',
   'apt-ftparchive --version': 'apt-utils',
   'createrepo_c --version': 'createrepo-c',
-  'docker buildx version': "Docker's plugin buildx",
+  'docker buildx version': 'the Docker buildx plugin',
 };
 
-/** @throws Error if the command fails. @returns what it printed, if that is not shown. */
+/** Runs a shell command, and throws if it fails. Returns its output if `isShown` is false. */
 function run(command: string, isShown = true): string {
   const stdio = isShown ? 'inherit' : 'pipe';
   const { status, stdout } = spawnSync('sh', ['-c', command], { cwd: root, stdio });
-  if (status !== 0) throw new Error(`this failed: ${command}`);
+  if (status !== 0) throw new Error(`command failed: ${command}`);
   return isShown ? '' : stdout.toString();
 }
 
 function release(): void {
-  // What can be refused at once comes first: the tests take a quarter of an hour.
+  // Check the prerequisites first, because the tests take about 15 minutes.
   for (const [command, source] of Object.entries(TOOLS)) {
     if (spawnSync('sh', ['-c', command]).status !== 0) throw new Error(`install ${source} first`);
   }
   const published = join(root, 'deploy', PUBLIC_KEY);
   if (!existsSync(published)) {
-    throw new Error(`deploy/${PUBLIC_KEY} is missing; docs/releasing.md says how to make it`);
+    throw new Error(`deploy/${PUBLIC_KEY} is missing; see docs/releasing.md to create it`);
   }
   const key = new ReleaseKey(published);
   if (run('git status --porcelain', false) !== '') {
-    throw new Error('the tree has changes; commit them first');
+    throw new Error('the working tree has uncommitted changes; commit them first');
   }
   const { version } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'));
   const notes = notesOf(readFileSync(join(root, 'CHANGELOG.md'), 'utf8'), version);
@@ -79,12 +79,12 @@ function release(): void {
   packChart(root, out, version);
   writeFileSync(join(out, 'release-notes.md'), notes);
   signFiles(out, key);
-  console.log(`${version} is in ${out}. docs/releasing.md says how to publish it.`);
+  console.log(`Release ${version} is ready in ${out}. See docs/releasing.md to publish it.`);
 }
 
 try {
   release();
 } catch (error) {
-  console.error(`No release: ${errorText(error)}`);
+  console.error(`Release failed: ${errorText(error)}`);
   process.exitCode = 1;
 }

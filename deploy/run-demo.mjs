@@ -25,7 +25,7 @@ async function listenForBrowsers() {
   return await listen(DASHBOARD_PORT).catch(() => listen(0));
 }
 
-/** @returns the exit code of the demo. */
+/** Runs the demo and returns its exit code. */
 export async function runDemo(root, { inUserNamespace, keep }) {
   // A socket stays in the network namespace where it was created, so the demo can use this one to
   // accept connections from the user's browser.

@@ -9,7 +9,10 @@ import { createHostActions } from '../cli/io/host.js';
 /** Rewrites the commands in a message so that they work when pasted in a source checkout. */
 const withNpx = (text: string): string => text.replace(/(^ +|'|-> )(weave [a-z])/gm, '$1npx $2');
 
-/** @param socket the value of `--socket`, or null for the default. */
+/**
+ * Creates the context for running `weave` commands from a source checkout.
+ * @param socket The value of `--socket`, or null for the default.
+ */
 export function checkoutContext(socket: string | null): CommandContext {
   return {
     router: new RouterClient(httpTransport(endpointsToTry(socket, process.env))),
@@ -25,7 +28,8 @@ export function checkoutContext(socket: string | null): CommandContext {
 
 /** Runs a program's main function, and reports its failure as `weave` would. */
 export async function runMain(main: () => Promise<number>): Promise<void> {
-  // As in cli/main.ts, files are readable whatever root's umask is. Secrets set their own mode.
+  // As in cli/main.ts, make new files world-readable regardless of root's umask. Secret files set
+  // their own mode.
   process.umask(0o022);
   try {
     process.exitCode = await main();

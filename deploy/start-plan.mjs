@@ -130,10 +130,10 @@ function privilegeProblem({ isRoot, hasNetAdmin }, args) {
 }
 
 /**
- * @param host the result of `inspectHost`.
- * @param args the arguments of `npm start`.
- * @returns `mode`, which is `router`, `demo` or `impossible`; `messages` for the user; and for the
- *   demo, `inUserNamespace`.
+ * Decides whether `npm start` launches a router or runs the demo. Returns `mode` (`router`, `demo`
+ * or `impossible`), `messages` for the user, and `inUserNamespace` for the demo.
+ * @param host The result of `inspectHost`.
+ * @param args The arguments of `npm start`.
  */
 export function planStart(host, args) {
   const asksDemo = args.includes('--demo');
@@ -151,7 +151,7 @@ export function planStart(host, args) {
   if (!asksDemo && privilege === null) {
     return tun === null ? { mode: 'router', messages: [] } : impossible(tun);
   }
-  // Router arguments ask for a real router, and the demo is no substitute for that.
+  // Do not fall back to the demo if the user passed router options.
   if (routerArgs.length > 0) return impossible(privilege, host.isRoot && tun);
   const { problem, inUserNamespace } = planNamespaces(host);
   if (tun !== null || problem !== undefined) {

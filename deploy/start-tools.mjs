@@ -59,9 +59,8 @@ export function checkRouterTools(host) {
 }
 
 /**
- * Downloads packages and their missing dependencies with a private apt state. This needs no root,
- * and apt verifies signatures as usual.
- * @returns the paths of the downloaded files.
+ * Downloads packages and their missing dependencies, and returns the file paths. It uses a private
+ * apt state directory, so it needs no root. apt verifies signatures as usual.
  */
 function downloadPackages(packages, directory) {
   const archives = join(directory, 'archives');
@@ -75,7 +74,7 @@ function downloadPackages(packages, directory) {
     `Dir::Cache::Archives "${archives}";`,
     'Debug::NoLocking "true";',
     'Acquire::Languages "none";',
-    // These hooks update files of the system, such as the database of command-not-found.
+    // Disable hooks that update system files, such as the command-not-found database.
     ...['Pre-Invoke', 'Post-Invoke', 'Post-Invoke-Success'].map((n) => `#clear APT::Update::${n};`),
     // Root may lack the capabilities to switch to apt's own user, who cannot write here anyway.
     ...(process.getuid() === 0 ? ['APT::Sandbox::User "root";'] : []),
@@ -119,8 +118,8 @@ function unpackPrograms(programs, directory) {
 }
 
 /**
- * Makes `ip` and `nft` available to the demo without installing anything, and adds them to PATH.
- * @returns advice if they are still missing, or else null.
+ * Makes `ip` and `nft` available to the demo without installing them, and adds them to PATH.
+ * Returns installation advice if they are still missing, or null on success.
  */
 export function provideDemoTools(root, host) {
   const directory = join(root, '.tmp/demo-tools');

@@ -25,20 +25,25 @@ const CONNECT_TIMEOUT_MS = 5_000;
 const given = process.argv.slice(2);
 const args = withoutOption('socket', given);
 const checkout = checkoutContext(optionValue('socket', given));
-/** The join command is for another clone, even if this host also has the package. */
+/**
+ * Print the join command for a source checkout, even if the package is also installed on this host.
+ */
 const context = { ...checkout, host: { ...checkout.host, isInstalled: false } };
-/** The summary replaces the line with peer name and PID that `weave launch` prints for scripts. */
+/**
+ * Suppresses the peer name and PID that `weave launch` prints for scripts, because the summary
+ * replaces them.
+ */
 const quiet = { ...context, stdout: () => {} };
 
 /**
- * Creates an empty password file for a new network. The router fills it with a random password.
- * @returns a function that removes the file again unless the router has filled it.
+ * Creates an empty password file for a new network, which the router fills with a random password.
+ * Returns a function that removes the file if it is still empty.
  */
 function preparePasswordFile([peer]: readonly string[]): () => void {
   const isGiven = args.some((arg) => /^--password(-file)?(=|$)/.test(arg));
   if (isGiven || process.env['WEAVE_PASSWORD'] || existsSync(DEFAULT_PASSWORD_PATH))
     return () => {};
-  // With a new password, the peer's network would never admit this host.
+  // A newly generated password would not match the peer's network.
   if (peer !== undefined) {
     throw new CommandFailure(
       EXIT.failed,
@@ -83,7 +88,11 @@ async function joinInstructions(): Promise<string> {
   }
 }
 
-/** @param routerArgs the arguments with which the router was just launched, if it was. */
+/**
+ * Prints this host's address, the join command and the dashboard URL.
+ * @param routerArgs The arguments of the router that was just launched, or an empty list if it was
+ *   already running.
+ */
 async function printSummary(headline: string, routerArgs: readonly string[]): Promise<number> {
   const address = (await describeThisHost(context)) ?? 'This host has no overlay address.';
   const lines = [
@@ -104,7 +113,9 @@ async function reportConnection(): Promise<void> {
   if (problem !== null) context.note(`The router is not connected yet.\n${problem}`);
 }
 
-/** A router that fails late, for example on a port that is in use, has already created things. */
+/**
+ * Adds cleanup advice to a launch error if the router failed after it had already changed the host.
+ */
 function addPurgeAdvice(error: unknown): never {
   if (!(error instanceof CommandFailure) || context.host.findLeftovers().length === 0) throw error;
   const advice = "Fix the cause and try again, or remove everything with 'npm stop -- --purge'.";

@@ -1,4 +1,7 @@
-/** `npm stop [-- --purge]`: stops the router, and optionally removes all that `npm start` created. */
+/**
+ * `npm stop [-- --purge]`: stops the router, and optionally removes everything that `npm start`
+ * created.
+ */
 import { existsSync, readdirSync, rmdirSync, rmSync } from 'node:fs';
 import { dirname } from 'node:path';
 import {

@@ -1,32 +1,37 @@
-/** A counter in the kernel that wakes a thread out of poll. Source: eventfd(2). */
+/** Wraps eventfd(2), which is used to wake a thread that is blocked in poll. */
 import { check, libc } from './libc.js';
 import { Memory } from './memory.js';
 
 const EFD_NONBLOCK = 0x800;
 const EFD_CLOEXEC = 0x80000;
 
-/** One end per thread: both may wrap the same descriptor. */
+/**
+ * A handle to an eventfd. Each thread needs its own instance, but instances may share a descriptor.
+ */
 export class EventFd {
   readonly fd: number;
   readonly #memory = new Memory(16);
 
-  /** @param fd a descriptor that already is an eventfd. */
+  /** Wraps an existing eventfd descriptor. */
   constructor(fd: number) {
     this.fd = fd;
     this.#memory.setWord(0, 1);
   }
 
-  /** @throws {SysError} */
+  /** Creates a non-blocking eventfd. */
   static create(): EventFd {
     return new EventFd(check(libc.eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC), 'eventfd'));
   }
 
-  /** Wakes the waiter. A full counter has already woken it, so errors can be ignored. */
+  /**
+   * Wakes the waiting thread. Errors are ignored, because a full counter means that a wakeup is
+   * already pending.
+   */
   signal(): void {
     libc.write(this.fd, this.#memory.address, 8);
   }
 
-  /** Makes it not ready again. */
+  /** Resets the counter so that the descriptor is no longer readable. */
   clear(): void {
     libc.read(this.fd, this.#memory.address + 8, 8);
   }

@@ -1,13 +1,13 @@
-/** Locks whole files among processes, flock(2). A lock ends when its descriptor is closed. */
+/** Advisory file locking between processes, using flock(2). */
 import { Errno, errno, libc, sysError } from './libc.js';
 
 const LOCK_EX = 2;
 const LOCK_NB = 4;
 
 /**
- * Takes the lock without waiting; closing the descriptor releases it.
- * @returns false if another process has it.
- * @throws {SysError} e.g. where the file system has no locks
+ * Tries to take an exclusive lock without blocking. Returns false if another process holds it.
+ * Closing the descriptor releases the lock.
+ * @throws {SysError} If the file system does not support locks.
  */
 export function tryLock(fd: number): boolean {
   if (libc.flock(fd, LOCK_EX | LOCK_NB) === 0) return true;

@@ -1,6 +1,7 @@
 /**
- * Samples of the frames that pass an interface. The kernel picks them at random and copies nothing
- * of the others. Source: packet(7), linux/filter.h (SKF_AD_OFF and following).
+ * Samples IP frames on an interface. A socket filter selects frames at random in the kernel, so the
+ * other frames are never copied.
+ * Source: packet(7), linux/filter.h (SKF_AD_OFF).
  */
 import { openPacketSocket } from './ethernet/packet-socket.js';
 import { check, Errno, errno, libc } from './libc.js';
@@ -11,21 +12,28 @@ import { attachSocketFilter, Bpf, type Instruction } from './udp/socket-filter.j
 const ETH_P_ALL = 0x0003;
 const ETH_P_IPV4 = 0x0800;
 const ETH_P_IPV6 = 0x86dd;
-/** Ethernet, IPv6, ports; IPv4 with all its options is as long. */
+/**
+ * Bytes captured per frame: the Ethernet header, the largest IPv4 header (60 bytes), and the ports.
+ */
 const HEAD_BYTES = 78;
-/** Until they are read, samples hold the memory of whole frames. */
+/**
+ * Size of the socket receive buffer. Each queued sample is charged at the size of its whole frame.
+ */
 const BUFFER_BYTES = 4 * 1024 * 1024;
-/** Read at once; more than the buffer holds, so that a flood can't keep the caller busy. */
+/**
+ * Maximum number of samples per `receive` call. It exceeds the buffer's capacity, but stops a flood
+ * from blocking the caller.
+ */
 const MAX_SAMPLES = 8_192;
 
-/** Not in the packet: what the kernel knows about it. */
+/** Offsets of the ancillary data fields SKF_AD_PKTTYPE and SKF_AD_RANDOM. */
 const PACKET_TYPE = 0xffff_f004 | 0;
 const RANDOM = 0xffff_f038 | 0;
 const PACKET_OUTGOING = 4;
 
 export interface FrameSamplesOptions {
   readonly interfaceName: string;
-  /** Only frames that the host sends into the interface, not those that come out of it. */
+  /** Whether to sample only the frames that the host transmits on the interface. */
   readonly sentOnly: boolean;
 }
 
@@ -34,24 +42,27 @@ export class FrameSamples {
   readonly #sentOnly: boolean;
   readonly #head = new Memory(HEAD_BYTES);
 
-  /** @throws {SysError} e.g. `ENODEV` for an unknown interface */
+  /**
+   * Opens a sampling socket that initially captures every IP frame.
+   * @throws {SysError} `ENODEV` if the interface does not exist.
+   */
   constructor({ interfaceName, sentOnly }: FrameSamplesOptions) {
     this.#sentOnly = sentOnly;
     this.#fd = openPacketSocket(interfaceName, ETH_P_ALL, (fd) => {
       trySetIntOption(fd, SOL_SOCKET, SO_RCVBUFFORCE, BUFFER_BYTES);
-      attachSocketFilter(fd, oneOf(1, sentOnly), SO_ATTACH_FILTER);
+      attachSocketFilter(fd, samplingFilter(1, sentOnly), SO_ATTACH_FILTER);
     });
   }
 
-  /** @param count every frame counts as so many from now on; 1 takes all. @throws {SysError} */
+  /** Sets the sampling rate to one in `count` frames. */
   takeOneOf(count: number): void {
-    attachSocketFilter(this.#fd, oneOf(count, this.#sentOnly), SO_ATTACH_FILTER);
+    attachSocketFilter(this.#fd, samplingFilter(count, this.#sentOnly), SO_ATTACH_FILTER);
   }
 
   /**
-   * @param take gets the first bytes of each sampled frame, in a buffer that is used again.
-   * @returns how many there were.
-   * @throws {SysError} e.g. `ENETDOWN`: nothing comes any more
+   * Reads the queued samples and returns their number.
+   * @param take Receives the first bytes of each frame, in a buffer that is reused.
+   * @throws {SysError} `ENETDOWN` if the interface has gone down.
    */
   receive(take: (head: Uint8Array) => void): number {
     const { address, bytes } = this.#head;
@@ -69,8 +80,8 @@ export class FrameSamples {
   }
 }
 
-/** Drops all but some of the frames, at random. */
-function oneOf(count: number, sentOnly: boolean): Instruction[] {
+/** Builds a socket filter that accepts a random one in `count` IP frames. */
+function samplingFilter(count: number, sentOnly: boolean): Instruction[] {
   return [
     ...(sentOnly
       ? ([

@@ -1,7 +1,7 @@
 /**
- * What the kernel writes to its log from now on. Source: Documentation/ABI/testing/dev-kmsg.
+ * Reads new messages from the kernel log (/dev/kmsg). Source: Documentation/ABI/testing/dev-kmsg.
  *
- *   record    priority and facility, number, microseconds, flags ‖ ";" text "\n" further lines
+ *   record    priority and facility, sequence number, microseconds, flags ‖ ";" text "\n" continuation lines
  */
 import { Buffer } from 'node:buffer';
 import { statSync } from 'node:fs';
@@ -9,32 +9,36 @@ import { check, Errno, errno, libc, sysError } from './libc.js';
 import { Memory } from './memory.js';
 
 const PATH = '/dev/kmsg';
-/** Character device 1:11. */
+/** The device number of /dev/kmsg (1:11). */
 const DEVICE = 0x10b;
 const O_NONBLOCK = 0o4000;
 const O_CLOEXEC = 0o2000000;
 const SEEK_END = 2;
-/** The longest record; a shorter buffer would be refused. */
+/**
+ * Maximum record size. The kernel rejects a read into a buffer that is too small for the record.
+ */
 const RECORD_BYTES = 8192;
-/** Programs that write to the log have higher ones. */
+/**
+ * Priority values below this have the kernel facility. Messages from user space have higher values.
+ */
 const KERNEL_PRIORITIES = 8;
 
 export class KernelLog {
   readonly #fd: number;
   readonly #record = new Memory(RECORD_BYTES);
 
-  /** @throws {Error} if there is none, or without the right to read it */
+  /** Opens the kernel log and seeks to its end. Throws if the log is missing or not readable. */
   constructor(path = PATH) {
-    // Containers with a kubelet inside, as those of kind, have a link to the console or /dev/null.
-    if (statSync(path).rdev !== DEVICE) throw new Error(`${path} is not the log of the kernel`);
+    // In containers that run a kubelet, such as kind nodes, /dev/kmsg is a link to the console or
+    // /dev/null.
+    if (statSync(path).rdev !== DEVICE) throw new Error(`${path} is not the kernel log device`);
     this.#fd = check(libc.open(path, O_NONBLOCK | O_CLOEXEC), 'open', path);
     libc.lseek(this.#fd, 0, SEEK_END);
   }
 
   /**
-   * Never blocks.
-   * @returns the next text, empty if a program has written it; null: there is none.
-   * @throws {SysError}
+   * Returns the next message without blocking, or null if none is available. Messages written by
+   * user space are returned as empty strings.
    */
   next(): string | null {
     for (;;) {
@@ -44,7 +48,8 @@ export class KernelLog {
       }
       const code = errno();
       if (code === Errno.EAGAIN) return null;
-      // Records were overwritten before they were read: the rest follows.
+      // EPIPE means that some records were overwritten before being read, so continue with the next
+      // one.
       if (code !== Errno.EPIPE && code !== Errno.EINTR) throw sysError('read', PATH, code);
     }
   }
@@ -54,7 +59,7 @@ export class KernelLog {
   }
 }
 
-/** @returns the first line of a record; null: a program has written it. */
+/** Returns the first line of a log record, or null if the record did not come from the kernel. */
 export function kernelText(record: string): string | null {
   const text = /^(\d+),[^;]*;([^\n]*)/.exec(record);
   return text === null || Number(text[1]) >= KERNEL_PRIORITIES ? null : (text[2] as string);

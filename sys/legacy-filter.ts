@@ -1,6 +1,7 @@
 /**
- * Reads the table `filter` of iptables-legacy, which `nft` does not show. Where it exists, packets
- * have to pass it, too. Source: linux/netfilter_ipv4/ip_tables.h, linux/netfilter/x_tables.h.
+ * Reads the iptables-legacy `filter` table, which `nft` does not show. If the table exists, packets
+ * must pass it in addition to nftables.
+ * Source: linux/netfilter_ipv4/ip_tables.h, linux/netfilter/x_tables.h.
  */
 import { check, libc } from './libc.js';
 import { Memory } from './memory.js';
@@ -11,14 +12,14 @@ const SOL_IP = 0;
 const IPT_SO_GET_INFO = 64;
 const IPT_SO_GET_ENTRIES = 65;
 const TABLE_NAME_BYTES = 32;
-/** `struct ipt_getinfo` */
+/** Size and field offsets of `struct ipt_getinfo`. */
 const INFO_BYTES = 84;
 const ENTRY_POINT_AT = 36;
 const UNDERFLOW_AT = 56;
 const SIZE_AT = 80;
-/** `struct ipt_get_entries` without the entries. */
+/** Offset of the entries in `struct ipt_get_entries`. */
 const ENTRIES_AT = 40;
-/** Within `struct ipt_entry`. */
+/** Field offsets in `struct ipt_entry`. */
 const ENTRY = {
   sourceMask: 8,
   interfaceIn: 16,
@@ -29,10 +30,10 @@ const ENTRY = {
   bytes: 112,
 } as const;
 const INTERFACE_NAME_BYTES = 16;
-/** Within `struct xt_standard_target`; other targets have a name. */
+/** Field offsets in `struct xt_standard_target`. The standard target has an empty name. */
 const TARGET = { name: 2, verdict: 32 } as const;
 const HOOKS = { input: 1, forward: 2, output: 3 } as const;
-/** Within `struct xt_entry_match`, and the ports of `struct xt_udp` behind it. */
+/** Field offsets in `struct xt_entry_match` and in the `struct xt_udp` that follows it. */
 const MATCH = { name: 2, firstPort: 36, lastPort: 38, udpBytes: 48 } as const;
 const IPPROTO_UDP = 17;
 const ALL_PORTS = [0, 65535] as const;
@@ -40,25 +41,28 @@ const DROP = -1;
 const ACCEPT = -2;
 
 export interface LegacyFilter {
-  /** What no rule decides on is dropped. */
+  /** Whether the INPUT chain's policy is DROP. */
   readonly dropsInput: boolean;
   readonly dropsForwarded: boolean;
-  /** Interfaces from which some rule accepts packets. */
+  /** Input interfaces that appear in ACCEPT rules outside the INPUT chain. */
   readonly acceptedFrom: ReadonlySet<string>;
-  /** Interfaces to which some rule lets nothing pass. */
+  /** Output interfaces for which a rule drops all packets. */
   readonly droppedTo: ReadonlySet<string>;
-  /** UDP ports of this host that rules open. */
+  /** Local UDP port ranges that ACCEPT rules allow. */
   readonly openPorts: readonly OpenPorts[];
 }
 
 export interface OpenPorts {
-  /** Empty: any interface. */
+  /** The input interface, or an empty string for any interface. */
   readonly from: string;
   readonly first: number;
   readonly last: number;
 }
 
-/** Makes the table if there is none. @throws {SysError} */
+/**
+ * Reads and summarises the `filter` table. As a side effect, the kernel creates the table if it
+ * does not exist.
+ */
 export function readLegacyFilter(): LegacyFilter {
   const fd = check(libc.socket(AF_INET, SOCK_RAW | SOCK_CLOEXEC, IPPROTO_RAW), 'socket');
   try {
@@ -80,7 +84,7 @@ function getOption(fd: number, option: number, value: Memory): void {
   const length = new Memory(4);
   length.setInt(0, value.bytes.length);
   const result = libc.getsockopt(fd, SOL_IP, option, value.address, length.address);
-  check(result, 'getsockopt', 'table filter of iptables-legacy');
+  check(result, 'getsockopt', 'iptables-legacy filter table');
 }
 
 function parse(info: Memory, entries: Memory): LegacyFilter {
@@ -90,11 +94,11 @@ function parse(info: Memory, entries: Memory): LegacyFilter {
       ? entries.getInt(target + TARGET.verdict)
       : null;
   };
-  // The policy of a chain is its last rule.
+  // A built-in chain's policy is stored as its last rule.
   const drops = (hook: number): boolean =>
     verdictAt(ENTRIES_AT + info.getInt(UNDERFLOW_AT + 4 * hook)) === DROP;
   const nameAt = (at: number): string => entries.getText(at, INTERFACE_NAME_BYTES);
-  // Without addresses, which come first, an interface to come from, a protocol, or other matches.
+  // Tests whether a rule has no address, input interface, protocol or match conditions.
   const isForAll = (entry: number): boolean =>
     entries.bytes.subarray(entry, entry + ENTRY.interfaceOut).every((byte) => byte === 0) &&
     entries.getShort(entry + ENTRY.protocol) === 0 &&
@@ -122,7 +126,7 @@ function parse(info: Memory, entries: Memory): LegacyFilter {
   let at = ENTRIES_AT;
   while (at + ENTRY.bytes <= entries.bytes.length) {
     const verdict = verdictAt(at);
-    // Chains of users may be led to from anywhere.
+    // Treat user-defined chains as part of INPUT, because any chain may jump to them.
     const isInput = !isIn(HOOKS.forward, at) && !isIn(HOOKS.output, at);
     if (verdict === ACCEPT && !isIn(HOOKS.input, at)) {
       acceptedFrom.add(nameAt(at + ENTRY.interfaceIn));

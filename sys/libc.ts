@@ -1,7 +1,7 @@
 /**
- * The C library as the rest of sys/ calls it, through koffi. Pointers are declared `uintptr_t` and
- * passed as plain numbers, so calls do not allocate, and the address of a buffer is looked up only
- * once. The symbols come from the running process, so both glibc and musl work.
+ * Bindings to the C library, through koffi. Pointers are declared as `uintptr_t` and passed as
+ * plain numbers, so calls do not allocate and a buffer's address is looked up only once. Symbols
+ * are resolved in the running process, so both glibc and musl work.
  *
  * Structures are laid out by hand for 64-bit little-endian Linux. x86-64 and arm64 use the same
  * constants.
@@ -11,7 +11,7 @@ import { SysError } from '../core/errors.js';
 
 const self = koffi.load(null);
 
-/** Declares one function; the type argument must match the C prototype. */
+/** Binds a C function. The type argument must match the C prototype. */
 export function declare<T>(prototype: string): T {
   return self.func(prototype) as unknown as T;
 }
@@ -20,8 +20,8 @@ type Fd = number;
 type Address = number;
 
 /**
- * Each returns what the C function returns: −1 means failure, with the reason in `errno()` until
- * the next call. Variadic functions are declared with the arguments that are used.
+ * The libc functions. Most return −1 on failure, and `errno()` holds the cause until the next call.
+ * Variadic functions are declared with only the arguments that are used.
  */
 export const libc = {
   open: declare<(path: string, flags: number) => Fd>('int open(const char*, int)'),
@@ -89,12 +89,12 @@ export const libc = {
   ifNameToIndex: declare<(name: string) => number>('uint if_nametoindex(const char*)'),
 } as const;
 
-/** Reason of the last failed call on this thread, a positive Linux error number. */
+/** Returns the errno of the last failed call on this thread. */
 export function errno(): number {
   return koffi.errno();
 }
 
-/** Error numbers that code compares with; the same on every Linux architecture we run on. */
+/** The errno values that the code checks for. They are the same on all supported architectures. */
 export const Errno = {
   EPERM: 1,
   ENOENT: 2,
@@ -125,22 +125,23 @@ export const Errno = {
 
 const ERRNO_NAMES = new Map<number, string>();
 for (const [name, value] of Object.entries(koffi.os.errno)) {
-  // Two names may share a number (EWOULDBLOCK, EAGAIN): the table above knows the usual one.
+  // Some numbers have two names, such as EWOULDBLOCK and EAGAIN. The name in `Errno` takes
+  // precedence.
   if (!ERRNO_NAMES.has(value)) ERRNO_NAMES.set(value, name);
 }
 for (const [name, value] of Object.entries(Errno)) ERRNO_NAMES.set(value, name);
 
-/** e.g. `EMSGSIZE`; `errno-200` for a number without a name. */
+/** Returns the name of an errno, such as `EMSGSIZE`, or `errno-N` if it is unknown. */
 export function errnoName(value: number): string {
   return ERRNO_NAMES.get(value) ?? `errno-${value}`;
 }
 
-/** The error for a call that has just failed. `detail` says in words what it means here. */
+/** Creates a SysError for a call that has just failed. `detail` adds context to the message. */
 export function sysError(syscall: string, detail = '', value = errno()): SysError {
   return new SysError(syscall, value, errnoName(value), detail);
 }
 
-/** @throws {SysError} if `result` is negative. @returns `result`. */
+/** Returns a system call's result, or throws a SysError if the result is negative. */
 export function check(result: number, syscall: string, detail = ''): number {
   if (result < 0) throw sysError(syscall, detail);
   return result;

@@ -1,7 +1,7 @@
 /**
- * The file that a daemon's output goes to. After `logrotate` has renamed it, the daemon opens a new
- * one under the same name. Nothing needs to be told its path: whoever started the daemon opened the
- * file as standard error, and the kernel knows its name. Source: proc(5), dup(2).
+ * Reopens the daemon's log file after `logrotate` has renamed it. The path does not have to be
+ * configured, because the file is the daemon's standard error and its name is available in /proc.
+ * Source: proc(5), dup(2).
  */
 import { closeSync, fstatSync, openSync, readlinkSync } from 'node:fs';
 import { errorText } from '../core/errors.js';
@@ -12,9 +12,9 @@ const STDOUT = 1;
 const STDERR = 2;
 
 export class LogFile {
-  /** null: the output goes elsewhere, e.g. to the journal. */
+  /** The log file's path, or null if standard error is not a regular file. */
   readonly #path: string | null;
-  /** Of standard output and standard error, those that lead to the file. */
+  /** The standard output descriptors that refer to the log file. */
   readonly #descriptors: readonly number[];
 
   private constructor(path: string | null, descriptors: readonly number[]) {
@@ -22,7 +22,7 @@ export class LogFile {
     this.#descriptors = descriptors;
   }
 
-  /** To be called at the start, before the file can have been renamed. */
+  /** Identifies this process's log file. Call this at startup, before the file can be rotated. */
   static ofThisProcess(): LogFile {
     try {
       const file = fstatSync(STDERR);
@@ -32,12 +32,15 @@ export class LogFile {
       const path = readlinkSync(`/proc/self/fd/${STDERR}`);
       return new LogFile(path, isShared ? [STDOUT, STDERR] : [STDERR]);
     } catch {
-      // A closed descriptor, or no /proc.
+      // A descriptor is closed, or /proc is not mounted.
       return new LogFile(null, []);
     }
   }
 
-  /** If that fails, the old file stays in use and says why. */
+  /**
+   * Reopens the log file by path. On failure, the error is logged to the old file, which stays in
+   * use.
+   */
   reopen(log: Logger): void {
     if (this.#path === null) return;
     try {
@@ -50,7 +53,7 @@ export class LogFile {
       log.info('log file reopened', { file: this.#path });
     } catch (error) {
       const fields = { file: this.#path, error: errorText(error) };
-      log.error('log file could not be reopened; writing to the old one', fields);
+      log.error('failed to reopen log file; continuing with the old one', fields);
     }
   }
 }

@@ -1,12 +1,9 @@
-/**
- * Settings of the C library's allocator, which the runtime and its libraries use. Source:
- * mallopt(3).
- */
+/** Tunes the C library's allocator, which Node and its native libraries use. Source: mallopt(3). */
 import { declare } from './libc.js';
 
 const M_ARENA_MAX = -8;
 
-/** null: another C library than glibc. */
+/** The mallopt function, or null if the C library is not glibc. */
 const mallopt = find();
 
 function find(): ((parameter: number, value: number) => number) | null {
@@ -18,8 +15,8 @@ function find(): ((parameter: number, value: number) => number) | null {
 }
 
 /**
- * Limits the number of arenas. By default each thread has one, which keeps freed memory. Call it
- * before threads start. It has no effect with C libraries without arenas, such as musl.
+ * Limits the number of malloc arenas. By default, each thread gets its own arena, which retains
+ * freed memory. Call this before starting threads. It has no effect with musl.
  */
 export function limitArenas(count: number): void {
   mallopt?.(M_ARENA_MAX, count);

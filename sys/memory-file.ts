@@ -1,12 +1,13 @@
 /**
- * Text for a program that reads a file. Node makes standard input a socket, which cannot be opened
- * by name, as `nft` before version 1.0.2 does. Source: memfd_create(2).
+ * Creates in-memory files as input for child processes. Node provides a child's standard input as a
+ * socket, which cannot be opened by path, as `nft` before version 1.0.2 does. Source:
+ * memfd_create(2).
  */
 import { closeSync, writeSync } from 'node:fs';
 import { check, declare, Errno, errno } from './libc.js';
 
 const MFD_CLOEXEC = 1;
-/** Kernels since 6.3 may insist on it, older ones do not know it. */
+/** Linux 6.3 and later may require this flag, while older kernels reject it. */
 const MFD_NOEXEC_SEAL = 8;
 
 const create = declare<(name: string, flags: number) => number>(
@@ -14,8 +15,8 @@ const create = declare<(name: string, flags: number) => number>(
 );
 
 /**
- * A file in memory that is read from its beginning.
- * @returns its descriptor, which the caller closes. @throws {SysError}
+ * Creates an in-memory file with the given content, positioned at the start. Returns its
+ * descriptor, which the caller must close.
  */
 export function openMemoryFile(text: string): number {
   let fd = create('weave', MFD_CLOEXEC | MFD_NOEXEC_SEAL);

@@ -1,7 +1,7 @@
 /**
- * Memory that the kernel reads and writes by address. A `Memory` has an ArrayBuffer of its own,
- * outside Buffer's pool and the garbage-collected heap, so its address is valid as long as the
- * object is referenced. Code that passes `address` to the kernel must keep the Memory in a field.
+ * Buffers with stable addresses, for system calls. A `Memory` is backed by an ArrayBuffer outside
+ * the Buffer pool and the JavaScript heap, so its address stays valid while the object is
+ * referenced. Code that passes `address` to the kernel must keep a reference to the Memory.
  */
 import koffi from 'koffi';
 import { SocketAddress } from '../core/socket-address.js';
@@ -16,15 +16,15 @@ export const munmap = declare<(address: number, bytes: number) => number>(
 const PROT_READ_WRITE = 3;
 const MAP_PRIVATE_ANONYMOUS = 0x22;
 /**
- * V8 allocates an object for numbers from here on. The heap of the C library mostly lies below the
- * start.
+ * Bounds of the region used for low allocations. V8 has to box integers of 2^31 and above, and the
+ * C heap usually lies below LOW_START.
  */
 const LOW_END = 0x7fff_0000;
 const LOW_START = 0x4000_0000;
-/** How far apart places are that are tried. */
-const PLACE_BYTES = 0x400_0000;
-const MAX_PLACES = 16;
-/** Of any architecture we run on. */
+/** Distance between the candidate addresses for a low mapping. */
+const PROBE_STEP_BYTES = 0x400_0000;
+const MAX_PROBES = 16;
+/** The largest page size of any supported architecture. */
 const PAGE_BYTES = 65536;
 
 const TWO_32 = 0x1_0000_0000;
@@ -32,12 +32,12 @@ const AF_INET = 2;
 const AF_INET6 = 10;
 export const SOCKADDR_IN_BYTES = 16;
 const SOCKADDR_IN6_BYTES = 28;
-/** Room for a socket address of either family. */
+/** Size of a buffer that can hold an IPv4 or IPv6 socket address. */
 export const SOCKADDR_BYTES = SOCKADDR_IN6_BYTES;
 
 /**
- * Where the bytes lie. Valid while the array is referenced; arrays that live inside the
- * JavaScript heap are permanently moved out of it by this call.
+ * Returns the native address of an array, which stays valid while the array is referenced. An array
+ * stored on the JavaScript heap is moved off it permanently.
  */
 export function addressOf(bytes: Uint8Array): number {
   return Number(koffi.address(bytes));
@@ -49,14 +49,15 @@ const unmap = new FinalizationRegistry(({ address, bytes }: { address: number; b
 );
 
 /**
- * @returns null if there is no room. It is unmapped when it is garbage-collected.
+ * Maps memory below 2^31, or returns null if there is no space. The mapping is released when the
+ * buffer is garbage-collected.
  */
 function mapLow(byteLength: number): ArrayBuffer | null {
   const bytes = Math.ceil(byteLength / PAGE_BYTES) * PAGE_BYTES;
-  for (let i = 0; i < MAX_PLACES; i++) {
+  for (let i = 0; i < MAX_PROBES; i++) {
     if (nextLow + bytes > LOW_END) nextLow = LOW_START;
     const address = mmap(nextLow, bytes, PROT_READ_WRITE, MAP_PRIVATE_ANONYMOUS, -1, 0);
-    // MAP_FAILED is all ones, which no address can be.
+    // MAP_FAILED is (void *)-1, which is larger than any valid address.
     if (address > Number.MAX_SAFE_INTEGER) return null;
     if (address + bytes <= LOW_END) {
       nextLow = address + bytes;
@@ -64,9 +65,10 @@ function mapLow(byteLength: number): ArrayBuffer | null {
       unmap.register(buffer, { address, bytes });
       return buffer;
     }
-    // Somebody else is there: another thread, or the heap of the C library, which begins at random.
+    // The requested address is in use by another thread or the randomised C heap, so try the next
+    // candidate.
     munmap(address, bytes);
-    nextLow += PLACE_BYTES;
+    nextLow += PROBE_STEP_BYTES;
   }
   return null;
 }
@@ -77,34 +79,34 @@ export class Memory {
   readonly address: number;
 
   /**
-   * Zero-filled.
-   * @param whole makes this a part of another Memory, from `offset` on, or all of a buffer, instead
-   *   of one of its own.
+   * Allocates zero-filled memory, or wraps existing memory.
+   * @param backing A Memory of which this becomes a slice starting at `offset`, or an ArrayBuffer
+   *   to wrap entirely.
    */
-  constructor(byteLength: number, whole?: Memory | ArrayBuffer, offset = 0) {
-    if (whole instanceof ArrayBuffer) {
-      this.bytes = new Uint8Array(whole);
-      this.view = new DataView(whole);
+  constructor(byteLength: number, backing?: Memory | ArrayBuffer, offset = 0) {
+    if (backing instanceof ArrayBuffer) {
+      this.bytes = new Uint8Array(backing);
+      this.view = new DataView(backing);
       this.address = addressOf(this.bytes);
       return;
     }
-    const buffer = whole?.bytes.buffer ?? new ArrayBuffer(byteLength);
-    const from = whole === undefined ? 0 : whole.bytes.byteOffset + offset;
+    const buffer = backing?.bytes.buffer ?? new ArrayBuffer(byteLength);
+    const from = backing === undefined ? 0 : backing.bytes.byteOffset + offset;
     this.bytes = new Uint8Array(buffer, from, byteLength);
     this.view = new DataView(buffer, from, byteLength);
-    this.address = whole === undefined ? addressOf(this.bytes) : whole.address + offset;
+    this.address = backing === undefined ? addressOf(this.bytes) : backing.address + offset;
   }
 
   /**
-   * At an address below 2^31 if there is room. V8 passes such small integers to calls without
-   * allocating.
+   * Allocates memory at an address below 2^31 if possible. V8 can pass such addresses to native
+   * calls without allocating.
    */
   static low(byteLength: number): Memory {
     const buffer = mapLow(byteLength);
     return buffer === null ? new Memory(byteLength) : new Memory(byteLength, buffer);
   }
 
-  /** A pointer or `size_t` in the machine's order. Numbers up to 2^53 are exact. */
+  /** Writes a 64-bit pointer or `size_t` in host byte order. Values up to 2^53 are exact. */
   setWord(offset: number, value: number): void {
     this.view.setUint32(offset, value >>> 0, true);
     this.view.setUint32(offset + 4, Math.floor(value / TWO_32), true);
@@ -126,12 +128,12 @@ export class Memory {
     return this.view.getUint16(offset, true);
   }
 
-  /** Bytes of the text; no terminator, the memory behind it is expected to be zero. */
+  /** Writes a UTF-8 string without a terminating NUL. The following byte must already be zero. */
   setText(offset: number, text: string): void {
     this.bytes.set(Buffer.from(text, 'utf8'), offset);
   }
 
-  /** Text up to the first zero byte or `limit` bytes. */
+  /** Reads a NUL-terminated string of at most `limit` bytes. */
   getText(offset: number, limit: number): string {
     const slice = this.bytes.subarray(offset, offset + limit);
     const end = slice.indexOf(0);
@@ -139,14 +141,12 @@ export class Memory {
   }
 
   /**
-   * `struct sockaddr_in` or `sockaddr_in6`:
+   * Writes a `struct sockaddr_in` or `sockaddr_in6` and returns its length:
    *
    *   0 family | 2 port u16be | 4 IPv4 address (4)                                | 16
    *   0 family | 2 port u16be | 4 flow label | 8 IPv6 address (16) | 24 interface | 28
    *
-   * The interface only matters for link-local addresses, at which nobody is called.
-   *
-   * @returns its length.
+   * The interface (scope ID) is always 0, because peers are never dialled at link-local addresses.
    */
   setSocketAddress(offset: number, address: SocketAddress): number {
     const { view } = this;
@@ -163,7 +163,7 @@ export class Memory {
     return SOCKADDR_IN6_BYTES;
   }
 
-  /** The 16 bytes of an IPv6 address. */
+  /** Writes the 16 bytes of an IPv6 address. */
   setIpv6(offset: number, { w0, w1, w2, w3 }: SocketAddress): void {
     this.view.setInt32(offset, w0);
     this.view.setInt32(offset + 4, w1);
@@ -181,7 +181,7 @@ export class Memory {
     return new SocketAddress(6, port, word(0), word(1), word(2), word(3));
   }
 
-  /** Whether `getSocketAddress` would return an equal one. */
+  /** Returns whether the sockaddr at `offset` equals `address`, without allocating. */
   hasSocketAddress(offset: number, address: SocketAddress): boolean {
     const { view } = this;
     if (view.getUint16(offset + 2) !== address.port) return false;
@@ -198,7 +198,7 @@ export class Memory {
   }
 }
 
-/** Caches addresses and views of buffers, as the same few are used again and again. */
+/** Caches the native addresses and DataViews of frequently reused buffers. */
 export class AddressCache {
   readonly #addresses = new WeakMap<Uint8Array, number>();
   #last: Uint8Array | null = null;

@@ -1,24 +1,24 @@
 /**
- * Network namespaces. A socket or TAP device stays in the namespace it was opened in, so code
- * enters a namespace only to open it. Source: setns(2), namespaces(7), ip-netns(8).
+ * Switches the calling thread between network namespaces. A socket or TAP device stays in the
+ * namespace in which it was opened, so the thread needs to enter a namespace only briefly. Source:
+ * setns(2), namespaces(7), ip-netns(8).
  */
 import { WeaveError } from '../core/errors.js';
 import { check, libc, sysError } from './libc.js';
 
 const CLONE_NEWNET = 0x40000000;
 const O_RDONLY_CLOEXEC = 0x80000;
-/** The namespace of the calling thread; setns changes no other thread. */
+/** Path of the calling thread's network namespace. setns affects only the calling thread. */
 const OWN_NETNS = '/proc/thread-self/ns/net';
 
 /**
- * Runs `work` with the calling thread inside the namespace. `work` must be synchronous: after an
- * await, other code would run in the wrong network. If the thread cannot return to its own
- * namespace, the process aborts, because it would send the host's traffic into a workload's
- * network.
- * @throws {SysError} if the namespace cannot be entered; and whatever `work` throws.
+ * Runs `work` inside a network namespace. `work` must be synchronous, because other code would
+ * otherwise run in the wrong namespace. If the thread cannot switch back, the process aborts rather
+ * than send host traffic into a workload's network.
+ * @throws {SysError} If the namespace cannot be entered.
  */
 export function withNetns<T>(path: string, work: () => T): T {
-  return elsewhere(() => {
+  return runInNamespace(() => {
     const target = openNamespace(path);
     try {
       check(libc.setns(target, CLONE_NEWNET), 'setns', path);
@@ -29,15 +29,18 @@ export function withNetns<T>(path: string, work: () => T): T {
 }
 
 /**
- * Runs `work` like `withNetns`, in a new namespace without a name. It is deleted with the last
- * socket or device that `work` leaves open.
- * @throws {SysError} if none may be made; and whatever `work` throws.
+ * Runs `work` like `withNetns`, but in a new anonymous namespace. The namespace is destroyed when
+ * its last socket or device is closed.
+ * @throws {SysError} If the namespace cannot be created.
  */
 export function withNewNetns<T>(work: () => T): T {
-  return elsewhere(() => check(libc.unshare(CLONE_NEWNET), 'unshare', 'network namespace'), work);
+  return runInNamespace(
+    () => check(libc.unshare(CLONE_NEWNET), 'unshare', 'network namespace'),
+    work,
+  );
 }
 
-function elsewhere<T>(enter: () => void, work: () => T): T {
+function runInNamespace<T>(enter: () => void, work: () => T): T {
   const home = openNamespace(OWN_NETNS);
   try {
     enter();
@@ -56,9 +59,8 @@ function elsewhere<T>(enter: () => void, work: () => T): T {
 }
 
 /**
- * Moves the calling thread permanently: everything it opens later is opened there. Only for worker
- * threads; the main thread must use `withNetns`.
- * @throws {SysError}
+ * Moves the calling thread into a network namespace permanently. Only worker threads may call this;
+ * the main thread must use `withNetns`.
  */
 export function enterNetns(path: string): void {
   const target = openNamespace(path);

@@ -1,4 +1,4 @@
-/** Waits for several descriptors at once, without allocating. Source: poll(2). */
+/** Waits for several file descriptors without allocating. Source: poll(2). */
 import { check, Errno, errno, libc } from './libc.js';
 import { Memory } from './memory.js';
 
@@ -6,7 +6,10 @@ export const POLLIN = 1;
 export const POLLOUT = 4;
 const ENTRY_BYTES = 8;
 
-/** A fixed number of slots, each watching one descriptor for reading, or none (−1). */
+/**
+ * A fixed-size pollfd array. Each slot watches one descriptor, or is unused if the descriptor is
+ * −1.
+ */
 export class PollSet {
   readonly #memory: Memory;
   readonly #count: number;
@@ -17,7 +20,7 @@ export class PollSet {
     for (let slot = 0; slot < fds.length; slot++) this.watch(slot, fds[slot] as number);
   }
 
-  /** @param fd −1 leaves the slot out. */
+  /** Sets the descriptor and events of a slot. A descriptor of −1 disables the slot. */
   watch(slot: number, fd: number, events: number = POLLIN): void {
     this.#memory.setInt(slot * ENTRY_BYTES, fd);
     this.#memory.setShort(slot * ENTRY_BYTES + 4, events);
@@ -25,8 +28,8 @@ export class PollSet {
   }
 
   /**
-   * @param timeoutMs whole milliseconds; −1 waits for ever.
-   * @returns how many slots are ready; 0 also after a signal. @throws {SysError}
+   * Waits for events and returns the number of ready slots, or 0 after a timeout or signal.
+   * @param timeoutMs The timeout in whole milliseconds, or −1 to wait indefinitely.
    */
   wait(timeoutMs: number): number {
     const ready = libc.poll(this.#memory.address, this.#count, timeoutMs);
@@ -38,7 +41,7 @@ export class PollSet {
     return 0;
   }
 
-  /** The bits that the last wait found, 0 if none. */
+  /** Returns the events (`revents`) that the last wait reported for a slot. */
   ready(slot: number): number {
     return this.#memory.getShort(slot * ENTRY_BYTES + 6);
   }

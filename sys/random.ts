@@ -1,8 +1,7 @@
 /**
- * The system's random source behind core/random.ts: the kernel, and not the generator that OpenSSL
- * keeps in this process. If a virtual machine is cloned while it runs, or restored from a snapshot,
- * that one gives both copies the same numbers for minutes, and so the same keys. The kernel's own
- * begins anew as soon as the hypervisor tells it (VM generation ID, Linux 5.18).
+ * Implements core/random.ts with getrandom(2) rather than OpenSSL's in-process generator. After a
+ * VM is cloned or restored from a snapshot, OpenSSL would produce the same keys in both copies for
+ * minutes. The kernel reseeds as soon as the hypervisor changes the VM generation ID (Linux 5.18).
  */
 import type { Random } from '../core/random.js';
 import { Errno, errno, libc, sysError } from './libc.js';
@@ -18,7 +17,7 @@ export const systemRandom: Random = {
 
 function fill(count: number): Memory {
   const memory = new Memory(count);
-  // A signal may end a long call early.
+  // A signal can interrupt getrandom, so loop until the buffer is full.
   for (let filled = 0; filled < count; ) {
     const bytes = libc.getrandom(memory.address + filled, count - filled, 0);
     if (bytes >= 0) filled += bytes;

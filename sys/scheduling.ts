@@ -1,16 +1,19 @@
-/** How the kernel shares processors between threads. Source: sched_setattr(2), sched(7). */
+/**
+ * Adjusts the CPU scheduling of threads: time slices and nice values. Source: sched_setattr(2),
+ * sched(7).
+ */
 import { readFileSync, writeFileSync } from 'node:fs';
 import { setPriority } from 'node:os';
 import { errorCode } from '../core/errors.js';
 import { declare } from './libc.js';
 import { Memory } from './memory.js';
 
-/** Numbers of sched_setattr and sched_getattr. */
+/** System call numbers of sched_setattr and sched_getattr, by architecture. */
 const SYSCALLS: Readonly<Record<string, { readonly set: number; readonly get: number }>> = {
   x64: { set: 314, get: 315 },
   arm64: { set: 274, get: 275 },
 };
-/** struct sched_attr, first version: size, policy, flags, nice, priority, runtime and so on. */
+/** Size and field offsets of the first version of `struct sched_attr`. */
 const ATTR_BYTES = 48;
 const POLICY_AT = 4;
 const RUNTIME_AT = 24;
@@ -21,17 +24,17 @@ const syscall = declare<
 >('intptr_t syscall(intptr_t, intptr_t, uintptr_t, uintptr_t, uintptr_t)');
 
 /**
- * Requests a short time slice for the calling thread. Its share of the processor does not change,
- * but it runs sooner after it wakes up, because EEVDF gives shorter slices an earlier deadline.
- * Needs no privilege. A thread under another policy than SCHED_OTHER is left alone.
- * @param nanoseconds of a time slice, 100,000 to 100,000,000.
- * @returns false if nothing was changed. Kernels before 6.12 accept the request and ignore it.
+ * Requests a short time slice for the calling thread, which needs no privilege. The thread's CPU
+ * share is unchanged, but EEVDF schedules it sooner after a wakeup. Returns false if the call fails
+ * or the thread's policy is not SCHED_OTHER. Kernels before 6.12 accept the request but ignore it.
+ * @param nanoseconds The slice length, from 100,000 to 100,000,000.
  */
 export function askShortTurns(nanoseconds: number): boolean {
   const numbers = SYSCALLS[process.arch];
   if (numbers === undefined) return false;
   const attr = new Memory(ATTR_BYTES);
-  // Read first, because setting changes all values, including the nice value.
+  // Read the current attributes first, because sched_setattr overwrites all of them, including the
+  // nice value.
   if (syscall(numbers.get, 0, attr.address, ATTR_BYTES, 0) < 0) return false;
   if (attr.getInt(POLICY_AT) !== SCHED_OTHER) return false;
   attr.setInt(0, ATTR_BYTES);
@@ -40,10 +43,9 @@ export function askShortTurns(nanoseconds: number): boolean {
 }
 
 /**
- * Sets the nice value of the calling thread, which threads and processes that it starts later
- * inherit; see sched(7).
- * @param nice below zero for more than ordinary priority, which needs CAP_SYS_NICE.
- * @returns null, or the error code if nothing was changed.
+ * Sets the calling thread's nice value, which new threads and child processes inherit. Returns an
+ * error code, or null on success.
+ * @param nice Negative values raise the priority and require CAP_SYS_NICE.
  */
 export function preferThisThread(nice: number): string | null {
   try {
@@ -55,34 +57,34 @@ export function preferThisThread(nice: number): string | null {
 }
 
 /**
- * Where the kernel groups processes by session, nice values compare threads of one session only,
- * and busy programs in others take the larger part. This sets the nice value of the whole session,
- * if the calling process leads it; otherwise it would prefer a user's shell and all that it runs.
+ * Sets the nice value of this session's autogroup. With autogrouping, a thread's nice value matters
+ * only within its own session. Nothing is changed unless this process is the session leader, to
+ * avoid boosting a user's shell. Returns an error code, or null on success.
  * Source: sched(7), "The autogroup feature".
- * @returns null, or the error code if nothing was changed.
  */
 export function preferThisSession(nice: number): string | null {
   try {
     const stat = readFileSync('/proc/self/stat', 'utf8');
-    // Fields 3 to 6 of proc(5) behind the name, which may hold blanks: the last is the session.
+    // The session ID is the fourth field after the command name, which may itself contain spaces;
+    // see proc(5).
     const session = stat.slice(stat.lastIndexOf(')') + 2).split(' ')[3];
     if (Number(session) === process.pid) writeFileSync('/proc/self/autogroup', `${nice}`);
     return null;
   } catch (error) {
     const code = errorCode(error);
-    // A kernel without such groups needs nothing.
+    // ENOENT means that the kernel has no autogroup support, so there is nothing to do.
     return code === 'ENOENT' ? null : code;
   }
 }
 
 const schedYield = declare<() => number>('int sched_yield()');
 
-/** Lets other threads use this processor now. Source: sched_yield(2). */
+/** Yields the CPU to other threads. Source: sched_yield(2). */
 export function yieldProcessor(): void {
   schedYield();
 }
 
-/** Time slice of the calling thread in nanoseconds; 0 if unknown. */
+/** Returns the calling thread's time slice in nanoseconds, or 0 if it is unknown. */
 export function turnNanoseconds(): number {
   const numbers = SYSCALLS[process.arch];
   const attr = new Memory(ATTR_BYTES);

@@ -1,25 +1,26 @@
 /**
- * Notifies systemd of the service's state: one text datagram to the socket named in NOTIFY_SOCKET.
- * Node has no Unix datagram sockets. Source: sd_notify(3), unix(7).
+ * Sends service state notifications to systemd through the socket in NOTIFY_SOCKET. This uses libc
+ * because Node has no Unix datagram sockets. Source: sd_notify(3), unix(7).
  */
 import { check, libc } from './libc.js';
 import { Memory } from './memory.js';
 import { AF_UNIX, MSG_DONTWAIT, MSG_NOSIGNAL, SOCK_CLOEXEC, SOCK_DGRAM } from './socket.js';
 
-/** `sun_path` of `struct sockaddr_un`. */
+/** Size of `sun_path` in `struct sockaddr_un`. */
 const PATH_LIMIT_BYTES = 108;
 
 /**
- * @param socketPath value of NOTIFY_SOCKET: a path, or `@name` for an abstract socket.
- * @param state lines like `READY=1`, `WATCHDOG=1`, `STOPPING=1`, `STATUS=text`.
- * @throws {SysError} e.g. `ECONNREFUSED` if nobody listens.
- * @throws {RangeError} for a path that is too long.
+ * Sends a notification to systemd.
+ * @param socketPath The value of NOTIFY_SOCKET: a path, or `@name` for an abstract socket.
+ * @param state Lines such as `READY=1`, `WATCHDOG=1`, `STOPPING=1` or `STATUS=text`.
+ * @throws {SysError} `ECONNREFUSED` if no process is listening.
+ * @throws {RangeError} If the path is too long.
  */
 export function sdNotify(socketPath: string, state: string): void {
   const path = Buffer.from(socketPath, 'utf8');
   const text = Buffer.from(state, 'utf8');
   const abstract = path[0] === 0x40;
-  // A path needs room for its terminator, an abstract name does not.
+  // A path needs room for a terminating NUL, but an abstract name does not.
   if (path.length > PATH_LIMIT_BYTES - (abstract ? 0 : 1)) {
     throw new RangeError(`notification socket path of ${path.length} bytes is too long`);
   }

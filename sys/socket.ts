@@ -1,7 +1,4 @@
-/**
- * Socket numbers and options shared by the files that open sockets. Source: socket(7), ip(7),
- * tcp(7).
- */
+/** Socket constants and helpers for integer socket options. Source: socket(7), ip(7), tcp(7). */
 import { check, libc } from './libc.js';
 import { Memory } from './memory.js';
 
@@ -27,21 +24,21 @@ export const SO_ATTACH_REUSEPORT_CBPF = 51;
 export const IPPROTO_TCP = 6;
 export const TCP_MAXSEG = 2;
 
-/** @throws {SysError} */
+/** Sets an integer socket option, and throws a SysError on failure. */
 export function setIntOption(fd: number, level: number, option: number, value: number): void {
   if (!trySetIntOption(fd, level, option, value)) {
     check(-1, 'setsockopt', `level ${level} option ${option}`);
   }
 }
 
-/** @returns false if the kernel refused; the reason is in `errno()`. */
+/** Sets an integer socket option. Returns false on failure, with the cause in `errno()`. */
 export function trySetIntOption(fd: number, level: number, option: number, value: number): boolean {
   const memory = new Memory(4);
   memory.setInt(0, value);
   return libc.setsockopt(fd, level, option, memory.address, 4) === 0;
 }
 
-/** @throws {SysError} */
+/** Reads an integer socket option, and throws a SysError on failure. */
 export function getIntOption(fd: number, level: number, option: number): number {
   const memory = new Memory(8);
   memory.setInt(4, 4);

@@ -1,32 +1,34 @@
-/** What the kernel still holds of a TCP connection. Source: tcp(7), SIOCOUTQ, linux/tcp.h. */
+/**
+ * Reads a TCP connection's send queue length and retransmission state from the kernel. Source:
+ * tcp(7), SIOCOUTQ, linux/tcp.h.
+ */
 import { libc } from './libc.js';
 import { Memory } from './memory.js';
 import { IPPROTO_TCP } from './socket.js';
 
 const SIOCOUTQ = 0x5411;
 const TCP_INFO = 11;
-/** Of `struct tcp_info`, up to the last field wanted here. */
+/** Number of bytes of `struct tcp_info` to read, up to the last field needed. */
 const INFO_BYTES = 60;
 const RETRANSMITS_AT = 2;
 const LAST_ACK_AT = 56;
 
-/** @returns bytes written to a socket that its other end has not acknowledged; 0 if unknown. */
+/**
+ * Returns the number of bytes written to a socket but not yet acknowledged, or 0 if it is unknown.
+ */
 export function unacknowledgedBytes(fd: number): number {
   const memory = new Memory(4);
   return libc.ioctl(fd, SIOCOUTQ, memory.address) < 0 ? 0 : memory.getInt(0);
 }
 
 export interface TcpAnswers {
-  /**
-   * How often the kernel has sent the same bytes again since the last acknowledgement, each time
-   * after more than a round trip.
-   */
+  /** Number of retransmission timeouts since the last acknowledgement. */
   readonly vainRetransmissions: number;
-  /** Since the other end last acknowledged anything. */
+  /** Time since the last acknowledgement was received. */
   readonly silentMs: number;
 }
 
-/** @returns zeros if the kernel does not say. */
+/** Returns a connection's retransmission state, or zeros if TCP_INFO is unavailable. */
 export function tcpAnswers(fd: number): TcpAnswers {
   const memory = new Memory(INFO_BYTES + 4);
   memory.setInt(INFO_BYTES, INFO_BYTES);

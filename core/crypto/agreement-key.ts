@@ -1,27 +1,28 @@
-/** An X25519 key for handshakes (RFC 7748). */
+/** An X25519 key pair for Diffie-Hellman key agreement in handshakes (RFC 7748). */
 import { wipe } from '../bytes.js';
 import { keyPairFromPrivate, scalarMult } from './nacl.js';
 
 export class AgreementKey {
-  /** 32 bytes. */
+  /** The 32-byte X25519 public key. */
   readonly publicKey: Uint8Array;
   readonly #privateKey: Uint8Array;
 
-  /** @param privateKey 32 random bytes. Secret; kept, not copied. */
+  /** Creates a key pair from 32 secret random bytes. The array is retained, not copied. */
   constructor(privateKey: Uint8Array) {
     this.publicKey = keyPairFromPrivate(privateKey).publicKey;
     this.#privateKey = privateKey;
   }
 
   /**
-   * @returns 32 bytes that only the owners of the two keys can compute
-   * @throws {DecodeError} `public-key-invalid` for a key with which everybody could
+   * Computes the 32-byte shared secret with a peer's public key.
+   * @throws {DecodeError} `public-key-invalid` if the peer's key has low order, which would make
+   *   the secret predictable.
    */
   agreeWith(publicKey: Uint8Array): Uint8Array {
     return scalarMult(this.#privateKey, publicKey);
   }
 
-  /** It can't be used any more. */
+  /** Wipes the private key. The key must not be used afterwards. */
   dispose(): void {
     wipe(this.#privateKey);
   }

@@ -1,15 +1,21 @@
 /**
- * Ciphers that seal and open datagrams where they lie. sys/crypto makes them from the libraries of
- * the machine, the data plane uses them. All offsets and lengths are in bytes.
+ * Interfaces for ciphers that seal and open datagrams in place. sys/crypto implements them with
+ * native libraries, and the data plane uses them. All offsets and lengths are in bytes.
  */
 
-/** Datagrams of one size that are sealed, sent or opened together: UDP_MAX_SEGMENTS of Linux. */
+/**
+ * Maximum number of equal-sized datagrams that are sealed, sent or opened as one batch. Matches
+ * UDP_MAX_SEGMENTS in Linux.
+ */
 export const MAX_GROUP = 64;
 
 export interface Secretbox {
-  /** Name of the library in use, for the report. */
+  /** Name of the crypto library in use, shown in the status report. */
   readonly library: string;
-  /** Seals in place: plaintext at `offset + 16`, the box (16 bytes longer) at `offset`. */
+  /**
+   * Encrypts the plaintext at `offset + 16` in place. The resulting box starts at `offset` and is
+   * 16 bytes longer than the plaintext.
+   */
   seal(
     buffer: Uint8Array,
     offset: number,
@@ -18,8 +24,8 @@ export interface Secretbox {
     key: Uint8Array,
   ): void;
   /**
-   * Opens in place: the plaintext is left at `offset + 16`.
-   * @returns false if forged, or sealed with another key; nothing has changed then.
+   * Decrypts a box in place, leaving the plaintext at `offset + 16`. Returns false and leaves the
+   * buffer unchanged if authentication fails.
    */
   open(
     buffer: Uint8Array,
@@ -30,16 +36,20 @@ export interface Secretbox {
   ): boolean;
 }
 
-/** An AEAD cipher with one key, for one direction and epoch. Counts its nonces by itself. */
+/**
+ * Encrypts with a single AEAD key, for one direction and epoch. The sealer maintains its own nonce
+ * counter.
+ */
 export interface AeadSealer {
   /**
-   * Seals in place: plaintext at `offset + 8`; afterwards counter u64be, ciphertext and tag, 24
-   * bytes longer, at `offset`. No counter is ever used twice.
+   * Encrypts the plaintext at `offset + 8` in place. The result starts at `offset` and consists of
+   * the counter (u64be), ciphertext and tag, adding 24 bytes. Counter values are never reused.
    */
   seal(buffer: Uint8Array, offset: number, plaintextBytes: number): void;
   /**
-   * The same for several of one length, `stride` bytes apart, of which the last may be shorter.
-   * @param count 1 to MAX_GROUP.
+   * Seals a batch of plaintexts that are `stride` bytes apart. All have the same length, except
+   * that the last may be shorter.
+   * @param count The batch size, from 1 to MAX_BATCH_DATAGRAMS.
    */
   sealGroup(
     buffer: Uint8Array,
@@ -49,19 +59,23 @@ export interface AeadSealer {
     plaintextBytes: number,
     lastPlaintextBytes: number,
   ): void;
-  /** Wipes the key. Sealing afterwards throws. */
+  /** Wipes the key. Later attempts to seal throw an error. */
   destroy(): void;
 }
 
 export interface AeadOpener {
   /**
-   * Opens in place: counter, ciphertext and tag at `offset`; the plaintext is left at `offset + 8`.
-   * @param bytes of all three. @returns false if forged; the text is wiped or unchanged then.
+   * Decrypts the counter, ciphertext and tag at `offset` in place, leaving the plaintext at `offset
+   * + 8`. Returns false if authentication fails, in which case the ciphertext is either wiped or
+   * unchanged.
+   * @param bytes The total length of the counter, ciphertext and tag.
    */
   open(buffer: Uint8Array, offset: number, bytes: number): boolean;
   /**
-   * The same for several of one length, `stride` bytes apart, of which the last may be shorter.
-   * @param count 1 to MAX_GROUP. @param results 1 for each that is genuine, 0 for the others.
+   * Opens a batch of datagrams that are `stride` bytes apart. All have the same length, except that
+   * the last may be shorter.
+   * @param count The batch size, from 1 to MAX_BATCH_DATAGRAMS.
+   * @param results Receives 1 for each authentic datagram and 0 for each rejected one.
    */
   openGroup(
     buffer: Uint8Array,
@@ -72,25 +86,25 @@ export interface AeadOpener {
     lastBytes: number,
     results: Uint8Array,
   ): void;
-  /** Wipes the key. Nothing can be opened afterwards. */
+  /** Wipes the key. Later attempts to open a datagram fail. */
   destroy(): void;
 }
 
 /**
- * Nonce: salt (4) ‖ counter u64be. Authenticated besides the text: context (11) ‖ length of the
- * plaintext u16be. All arguments are copied.
+ * Creates AEAD sealers and openers, copying all arguments. The nonce is salt (4) ‖ counter (u64be).
+ * The associated data is context (11) ‖ plaintext length (u16be).
  */
 export interface AeadFactory {
-  /** Name of the library in use, for the report. */
+  /** Name of the crypto library in use, shown in the status report. */
   readonly library: string;
-  /** Counters begin at 0. */
+  /** Creates a sealer whose nonce counter starts at 0. */
   makeSealer(key: Uint8Array, salt: Uint8Array, context: Uint8Array): AeadSealer;
   makeOpener(key: Uint8Array, salt: Uint8Array, context: Uint8Array): AeadOpener;
 }
 
 export interface AeadCiphers {
-  /** AES-256-GCM. */
+  /** The AES-256-GCM implementation. */
   readonly aead: AeadFactory;
-  /** AEGIS-256, where the machine has it. */
+  /** The AEGIS-256 implementation, if it is available on this host. */
   readonly aegis?: AeadFactory | null;
 }

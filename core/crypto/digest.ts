@@ -1,18 +1,22 @@
-/** Digests: short ones tell two hosts whether they know the same, long ones go into keys. */
+/**
+ * Hash functions: 64-bit digests for comparing state between hosts, and SHA-512 for key derivation.
+ */
 import { createHash } from 'node:crypto';
 
-/** The first 64 bits of SHA-256: what differs has another digest, also if it was chosen not to. */
+/**
+ * Returns the first 64 bits of the SHA-256 hash. Use this when an attacker may choose the content.
+ */
 export function digestOf(content: string | Uint8Array): bigint {
   return createHash('sha256').update(content).digest().readBigUInt64BE(0);
 }
 
-/** 64 bytes. */
+/** Returns the 64-byte SHA-512 hash. */
 export const sha512 = (content: Uint8Array): Uint8Array =>
   new Uint8Array(createHash('sha512').update(content).digest());
 
 /**
- * 64 bits of some numbers, of which the lower 32 bits count. Takes a tenth of the time, and serves
- * where nobody gains by two contents with the same digest.
+ * Returns a non-cryptographic 64-bit hash of the low 32 bits of each number. It is ten times faster
+ * than SHA-256, but is safe only where an attacker gains nothing from a collision.
  */
 export function digestOfNumbers(...numbers: readonly number[]): bigint {
   let [a, b] = [0x9e3779b9, 0x85ebca6b];

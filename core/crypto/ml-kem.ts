@@ -1,7 +1,7 @@
 /**
- * ML-KEM-768 (FIPS 203), for keys that a quantum computer can't find out either. Always used
- * together with X25519. The library takes its randomness from us, which `node:crypto` does not, so
- * simulations can repeat a handshake.
+ * Wraps ML-KEM-768 (FIPS 203), a post-quantum key encapsulation mechanism that is always combined
+ * with X25519. Unlike `node:crypto`, this library accepts an external random source, which makes
+ * handshakes reproducible in simulations.
  */
 import { ml_kem768 } from '@noble/post-quantum/ml-kem.js';
 import { DecodeError, errorText } from '../errors.js';
@@ -11,9 +11,9 @@ export const KEM_PUBLIC_KEY_BYTES = 1184;
 export const KEM_CIPHERTEXT_BYTES = 1088;
 
 export interface KemKeyPair {
-  /** 1184 bytes. */
+  /** The 1184-byte encapsulation key. */
   readonly publicKey: Uint8Array;
-  /** 2400 bytes. */
+  /** The 2400-byte decapsulation key. */
   readonly secretKey: Uint8Array;
 }
 
@@ -22,8 +22,9 @@ export function kemKeyPair(random: Random): KemKeyPair {
 }
 
 /**
- * @returns `secret` 32 bytes, and what only the owner of the key can get it from.
- * @throws {DecodeError} `kem-key-invalid`
+ * Generates a 32-byte shared secret, and the ciphertext from which the owner of the public key can
+ * recover it.
+ * @throws {DecodeError} `kem-key-invalid` if the public key is malformed.
  */
 export function kemSeal(
   publicKey: Uint8Array,
@@ -38,12 +39,16 @@ export function kemSeal(
 }
 
 /**
- * A wrong ciphertext gives another secret than the sender has, and no error.
- * @throws {DecodeError} `kem-ciphertext-invalid`: wrong length
+ * Recovers the shared secret from a ciphertext. A corrupted ciphertext yields a different secret
+ * rather than an error.
+ * @throws {DecodeError} `kem-ciphertext-invalid` if the ciphertext has the wrong length.
  */
 export function kemOpen(ciphertext: Uint8Array, secretKey: Uint8Array): Uint8Array {
   if (ciphertext.length !== KEM_CIPHERTEXT_BYTES) {
-    throw new DecodeError('kem-ciphertext-invalid', `${ciphertext.length} bytes of ML-KEM`);
+    throw new DecodeError(
+      'kem-ciphertext-invalid',
+      `invalid ML-KEM ciphertext length: ${ciphertext.length} bytes`,
+    );
   }
   return ml_kem768.decapsulate(ciphertext, secretKey);
 }

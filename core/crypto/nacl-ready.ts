@@ -1,4 +1,4 @@
-/** Importing it waits until libsodium's WebAssembly has been compiled. */
+/** Importing this module blocks until libsodium's WebAssembly has been compiled. */
 import sodium from 'libsodium-wrappers';
 
 await sodium.ready;

@@ -1,6 +1,6 @@
 /**
- * The NaCl operations of the control plane, from libsodium-wrappers (WebAssembly). The data plane
- * uses the faster native libraries that sys/crypto/secretbox.ts finds; the results are the same.
+ * NaCl operations for the control plane, implemented with libsodium-wrappers (WebAssembly). The
+ * data plane uses faster, compatible native libraries, which sys/crypto/secretbox.ts loads.
  * Source: docs/reference/wire-protocol.md 3.7 and 15; libsodium documentation, "Secret-key
  * cryptography".
  */
@@ -13,29 +13,30 @@ import './nacl-ready.js';
 
 export interface KeyPair {
   readonly publicKey: Uint8Array;
-  /** Secret; the owner wipes it when the session key exists. */
+  /** The private key. The caller wipes it once the session key has been derived. */
   readonly privateKey: Uint8Array;
 }
 
-/** @param privateKey 32 random bytes; kept, not copied. */
+/** Creates an X25519 key pair from 32 random bytes. The array is retained, not copied. */
 export function keyPairFromPrivate(privateKey: Uint8Array): KeyPair {
   return { publicKey: sodium.crypto_scalarmult_base(privateKey), privateKey };
 }
 
 /**
- * SHA-256(box-beforenm(theirs, ours) ‖ password). Both ends get the same 32 bytes.
- * @throws {DecodeError} `public-key-invalid` for a key of wrong length or of low order.
+ * Derives the 32-byte session key as SHA-256(box_beforenm(remote public key, local private key) ‖
+ * password).
+ * @throws {DecodeError} `public-key-invalid` if the remote key has the wrong length or low order.
  */
 export function deriveSessionKey(
-  ours: KeyPair,
-  theirPublicKey: Uint8Array,
+  localKeys: KeyPair,
+  remotePublicKey: Uint8Array,
   password: Uint8Array,
 ): Uint8Array {
   let shared: Uint8Array;
   try {
-    shared = sodium.crypto_box_beforenm(theirPublicKey, ours.privateKey);
+    shared = sodium.crypto_box_beforenm(remotePublicKey, localKeys.privateKey);
   } catch {
-    throw new DecodeError('public-key-invalid', 'public key has a wrong length or is weak');
+    throw new DecodeError('public-key-invalid', 'public key has the wrong length or is weak');
   }
   const input = concatBytes(shared, password);
   const key = new Uint8Array(createHash('sha256').update(input).digest());
@@ -45,24 +46,24 @@ export function deriveSessionKey(
 }
 
 /**
- * X25519.
- * @param point 32 bytes: any u coordinate
- * @throws {DecodeError} `public-key-invalid` if the point has another length or a low order
+ * Performs X25519 scalar multiplication.
+ * @param point A 32-byte u coordinate.
+ * @throws {DecodeError} `public-key-invalid` if the point has the wrong length or low order.
  */
 export function scalarMult(scalar: Uint8Array, point: Uint8Array): Uint8Array {
   try {
     return sodium.crypto_scalarmult(scalar, point);
   } catch {
-    throw new DecodeError('public-key-invalid', 'public key has a wrong length or is weak');
+    throw new DecodeError('public-key-invalid', 'public key has the wrong length or is weak');
   }
 }
 
-/** @returns tag (16) ‖ ciphertext. */
+/** Encrypts a message and returns the 16-byte tag followed by the ciphertext. */
 export function secretboxSeal(message: Uint8Array, nonce: Uint8Array, key: Uint8Array): Uint8Array {
   return sodium.crypto_secretbox_easy(message, nonce, key);
 }
 
-/** @returns the message, or null if the box does not open under this nonce and key. */
+/** Decrypts a secretbox. Returns null if authentication fails. */
 export function secretboxOpen(
   box: Uint8Array,
   nonce: Uint8Array,

@@ -1,9 +1,10 @@
 /**
- * A handshake of the Noise Protocol Framework (revision 34) with its extension `hfs`, which adds
- * ML-KEM: a list of tokens, and the machine that runs it. All keys between our hosts come from it.
+ * Implements handshakes from the Noise Protocol Framework (revision 34), with the `hfs` extension
+ * that adds ML-KEM. All keys between v3 peers are derived from these handshakes. There are two
+ * patterns:
  *
- *   MEET     hosts that don't know each other, but the same secret (psk)
- *   RENEW    hosts that know each other's keys
+ *   XX   for hosts that share a PSK but do not know each other's static keys
+ *   KK   for hosts that already know each other's static keys
  *
  * Sources: noiseprotocol.org/noise.html; github.com/noiseprotocol/noise_hfs_spec.
  */
@@ -23,12 +24,12 @@ import {
 
 export interface Pattern {
   readonly name: string;
-  /** Both ends know each other's static keys before. */
+  /** Whether both sides know each other's static keys in advance. */
   readonly knowsKeys: boolean;
   /**
-   * The tokens of each message. Sent are `e`, a fresh key; `s`, the static one; `e1` and `ekem1`,
-   * key and ciphertext of ML-KEM. Mixed in are `psk`, and what two keys give: `es`, the initiator's
-   * fresh one and the responder's static one.
+   * The Noise tokens of each handshake message. `e` and `s` send the ephemeral and static keys, and
+   * `e1` and `ekem1` send the ML-KEM key and ciphertext. `psk` and the Diffie-Hellman tokens such
+   * as `es` mix a secret into the chaining key.
    */
   readonly messages: readonly string[];
 }
@@ -44,14 +45,17 @@ export const RENEW: Pattern = {
   messages: ['e es e1 ss', 'e ee ekem1 se'],
 };
 
-/** What keys are for. Independent of each other, whatever they come from. */
+/** Labels for key derivation. Keys with different labels are independent. */
 export const KeyPurpose = {
-  /** psk of sessions, from the door of the network, and of those who join, from their token. */
+  /**
+   * Labels for the handshake PSKs, derived from the network's pre-shared key and from a join token
+   * respectively.
+   */
   door: 'weave-net 3 door',
   join: 'weave-net 3 join',
-  /** Datagrams, and frames that relays can't read. */
+  /** Label for the keys that encrypt datagrams and end-to-end relayed frames. */
   data: 'weave-net 3 data',
-  /** Messages of mesh/pair/direct-links-through-nat.ts. */
+  /** Label for the key that protects NAT traversal messages (see mesh/pair/). */
   directLink: 'weave-net 3 direct link',
 } as const;
 type KeyPurpose = (typeof KeyPurpose)[keyof typeof KeyPurpose];
@@ -61,34 +65,40 @@ const CIPHER = 'chacha20-poly1305';
 const HASH_BYTES = 32;
 const KEY_BYTES = 32;
 const TAG = { authTagLength: 16 } as const;
-const NOTHING: Uint8Array = new Uint8Array(0);
-/** The first message of `MEET`, without its payload. */
+const EMPTY: Uint8Array = new Uint8Array(0);
+/** Size of the first message of the XX handshake, excluding its payload. */
 export const HELLO_BYTES = KEY_BYTES + KEM_PUBLIC_KEY_BYTES + 2 * TAG.authTagLength;
 
 export interface NoiseOptions {
   readonly initiator: boolean;
-  /** Never sent: both ends must have the same, or the first sealed message is refused. */
+  /**
+   * The Noise prologue. It is never sent, but the handshake fails unless both sides use the same
+   * bytes.
+   */
   readonly prologue: Uint8Array;
-  /** Our static key. */
+  /** The local static key. */
   readonly own?: AgreementKey;
-  /** Their static key, if the pattern knows it. */
+  /** The remote static public key, for patterns in which it is known in advance. */
   readonly theirs?: Uint8Array;
-  /** 32 bytes each, in the order of the tokens. */
+  /** The 32-byte pre-shared keys, in the order of the `psk` tokens. */
   readonly psks?: readonly Uint8Array[];
   readonly random: Random;
 }
 
-/** Replaced as a whole: its arrays never change. */
+/**
+ * The handshake state. Its arrays are replaced rather than modified, so a shallow copy serves as a
+ * snapshot.
+ */
 interface State {
-  /** From which all keys come. */
+  /** The chaining key, from which all other keys are derived. */
   chain: Uint8Array;
-  /** Of all that was said so far. */
+  /** The hash of the handshake transcript so far. */
   hash: Uint8Array;
-  /** Seals what follows; null: nothing does yet. */
+  /** The current encryption key, or null if no key has been derived yet. */
   key: Uint8Array | null;
-  /** Messages that `key` has sealed. */
+  /** Number of messages processed with `key`, used as the nonce. */
   sealed: number;
-  /** Messages of the pattern, and psks, that are used up. */
+  /** Index of the next message in the pattern. */
   turn: number;
   psks: number;
   own?: AgreementKey;
@@ -98,7 +108,7 @@ interface State {
   theirStatic?: Uint8Array | undefined;
 }
 
-/** Seals the messages of one direction, or opens them. */
+/** Encrypts or decrypts the transport messages of one direction. */
 export class MessageCipher {
   readonly #key: Uint8Array;
   #count = 0;
@@ -107,14 +117,17 @@ export class MessageCipher {
     this.#key = key;
   }
 
-  /** @returns 16 bytes more. */
+  /** Encrypts a message. The result is 16 bytes longer. */
   seal(message: Uint8Array): Uint8Array {
-    return seal(this.#key, this.#count++, message, NOTHING);
+    return seal(this.#key, this.#count++, message, EMPTY);
   }
 
-  /** @returns null if the message isn't authentic: nothing can be opened any more. */
+  /**
+   * Decrypts a message. Returns null if authentication fails, after which the cipher must be
+   * discarded.
+   */
   open(sealed: Uint8Array): Uint8Array | null {
-    return open(this.#key, this.#count++, sealed, NOTHING);
+    return open(this.#key, this.#count++, sealed, EMPTY);
   }
 
   dispose(): void {
@@ -126,10 +139,10 @@ export class NoiseHandshake {
   readonly #pattern: Pattern;
   readonly #options: NoiseOptions;
   #state: State;
-  /** Of the message that is being written; null: one is being read. */
+  /** Parts of the message being written, or null while a message is being read. */
   #written: Uint8Array[] | null = null;
-  /** What is left of the message that is being read. */
-  #unread: Uint8Array = NOTHING;
+  /** The unread remainder of the incoming message. */
+  #unread: Uint8Array = EMPTY;
 
   constructor(pattern: Pattern, options: NoiseOptions) {
     const { initiator, prologue, own, theirs } = options;
@@ -152,64 +165,66 @@ export class NoiseHandshake {
     return this.#state.turn === this.#pattern.messages.length;
   }
 
-  /** Their static key, 32 bytes, once it is known. */
+  /** The peer's 32-byte static public key. It is valid only after the handshake has provided it. */
   get theirKey(): Uint8Array {
     return this.#state.theirStatic as Uint8Array;
   }
 
-  /** 32 bytes that no other handshake has. Not secret. */
+  /** The 32-byte handshake hash, which uniquely identifies this handshake. It is not secret. */
   get hash(): Uint8Array {
     return this.#state.hash;
   }
 
-  write(payload: Uint8Array = NOTHING): Uint8Array {
+  write(payload: Uint8Array = EMPTY): Uint8Array {
     this.#written = [];
-    this.#takeTurn(payload);
+    this.#processMessage(payload);
     return concatBytes(...this.#written);
   }
 
   /**
-   * @returns the payload
-   * @throws {DecodeError} `handshake-forged` and others; it is as if the message had not come
+   * Processes an incoming handshake message and returns its payload. On failure, the handshake
+   * state is left unchanged.
+   * @throws {DecodeError} `handshake-forged` or another code if the message is invalid.
    */
   read(message: Uint8Array): Uint8Array {
     const before = { ...this.#state };
     this.#written = null;
     this.#unread = message;
     try {
-      return this.#takeTurn(NOTHING);
+      return this.#processMessage(EMPTY);
     } catch (error) {
       this.#state = before;
       throw error;
     }
   }
 
-  /** What seals our messages from now on, and what opens theirs. */
+  /** Derives the transport ciphers for outgoing and incoming messages. */
   split(): { readonly sealer: MessageCipher; readonly opener: MessageCipher } {
-    const [first, second] = this.#expand(NOTHING, 2) as [Uint8Array, Uint8Array];
+    const [first, second] = this.#expand(EMPTY, 2) as [Uint8Array, Uint8Array];
     const [ours, theirs] = this.#options.initiator ? [first, second] : [second, first];
     return { sealer: new MessageCipher(ours), opener: new MessageCipher(theirs) };
   }
 
-  /** @returns 32 bytes that both ends have. Secret. */
+  /** Derives a 32-byte secret key that both sides share. */
   export(purpose: KeyPurpose): Uint8Array {
     return this.#expand(utf8(purpose), 1)[0] as Uint8Array;
   }
 
-  /** Wipes its secrets. Keys that it has given stay. */
+  /** Wipes the handshake's secrets. Keys that were already exported remain valid. */
   dispose(): void {
     const { chain, key, own, ownKem } = this.#state;
     own?.dispose();
     for (const secret of [chain, key, ownKem?.secretKey]) if (secret) wipe(secret);
   }
 
-  /** @returns the payload. */
-  #takeTurn(payload: Uint8Array): Uint8Array {
+  /** Writes or reads the next handshake message and returns its payload. */
+  #processMessage(payload: Uint8Array): Uint8Array {
     const tokens = this.#pattern.messages[this.#state.turn];
-    if (tokens === undefined) throw new DecodeError('handshake-over', 'handshake is over');
+    if (tokens === undefined)
+      throw new DecodeError('handshake-over', 'the handshake is already complete');
     for (const token of tokens.split(' ')) this.#step(token);
     this.#state.turn++;
-    return this.#pass(payload, this.#unread.length - this.#overhead);
+    return this.#processField(payload, this.#unread.length - this.#overhead);
   }
 
   #step(token: string): void {
@@ -217,19 +232,19 @@ export class NoiseHandshake {
     const writes = this.#written !== null;
     if (token === 'e') {
       if (writes) state.own = new AgreementKey(random.bytes(KEY_BYTES));
-      const key = this.#passOpenly(state.own?.publicKey, KEY_BYTES);
+      const key = this.#processRawField(state.own?.publicKey, KEY_BYTES);
       if (!writes) state.theirs = key;
       if (this.#options.psks !== undefined) this.#mixKey(key.slice());
     } else if (token === 's') {
-      const key = this.#pass(own?.publicKey, KEY_BYTES);
+      const key = this.#processField(own?.publicKey, KEY_BYTES);
       if (!writes) state.theirStatic = key;
     } else if (token === 'e1') {
       if (writes) state.ownKem = kemKeyPair(random);
-      const key = this.#pass(state.ownKem?.publicKey, KEM_PUBLIC_KEY_BYTES);
+      const key = this.#processField(state.ownKem?.publicKey, KEM_PUBLIC_KEY_BYTES);
       if (!writes) state.theirKem = key;
     } else if (token === 'ekem1') {
       const made = writes ? kemSeal(state.theirKem as Uint8Array, random) : null;
-      const ciphertext = this.#pass(made?.ciphertext, KEM_CIPHERTEXT_BYTES);
+      const ciphertext = this.#processField(made?.ciphertext, KEM_CIPHERTEXT_BYTES);
       this.#mixKey(made?.secret ?? kemOpen(ciphertext, (state.ownKem as KemKeyPair).secretKey));
     } else if (token === 'psk') {
       this.#mixPsk(this.#options.psks?.[state.psks++] as Uint8Array);
@@ -238,7 +253,10 @@ export class NoiseHandshake {
     }
   }
 
-  /** @param token which keys of initiator and responder, `e` or `s` each. */
+  /**
+   * Performs Diffie-Hellman for a token such as `es`, whose letters select the initiator's and the
+   * responder's key.
+   */
   #agree([initiators, responders]: string): Uint8Array {
     const { own: ownStatic, initiator } = this.#options;
     const { own, theirs, theirStatic } = this.#state;
@@ -247,22 +265,26 @@ export class NoiseHandshake {
     return ourKey.agreeWith((theirKind === 'e' ? theirs : theirStatic) as Uint8Array);
   }
 
-  /** Writes a part of the message, or reads it. @returns it in clear; a copy if it was read. */
-  #pass(ours: Uint8Array | undefined, bytes: number): Uint8Array {
+  /**
+   * Writes or reads one message field, encrypted if a key is available. Returns the plaintext,
+   * which is a copy when reading.
+   */
+  #processField(ours: Uint8Array | undefined, bytes: number): Uint8Array {
     const { key, hash } = this.#state;
-    if (key === null) return this.#passOpenly(ours, bytes);
+    if (key === null) return this.#processRawField(ours, bytes);
     const number = this.#state.sealed++;
     if (this.#written !== null) {
       const plain = ours as Uint8Array;
-      this.#passOpenly(seal(key, number, plain, hash), 0);
+      this.#processRawField(seal(key, number, plain, hash), 0);
       return plain;
     }
-    const plain = open(key, number, this.#passOpenly(undefined, bytes + this.#overhead), hash);
-    if (plain === null) throw new DecodeError('handshake-forged', 'handshake does not open');
+    const plain = open(key, number, this.#processRawField(undefined, bytes + this.#overhead), hash);
+    if (plain === null)
+      throw new DecodeError('handshake-forged', 'handshake message failed authentication');
     return plain;
   }
 
-  #passOpenly(ours: Uint8Array | undefined, bytes: number): Uint8Array {
+  #processRawField(ours: Uint8Array | undefined, bytes: number): Uint8Array {
     const part = this.#written === null ? this.#take(bytes) : (ours as Uint8Array);
     this.#written?.push(part);
     this.#mixHash(part);
@@ -275,9 +297,9 @@ export class NoiseHandshake {
 
   #take(bytes: number): Uint8Array {
     if (bytes < 0 || this.#unread.length < bytes) {
-      throw new DecodeError('handshake-short', 'handshake is too short');
+      throw new DecodeError('handshake-short', 'handshake message is too short');
     }
-    // Not `slice`, which doesn't copy if the message is a Buffer.
+    // Copy explicitly, because `slice` returns a view if the message is a Buffer.
     const taken = new Uint8Array(this.#unread.subarray(0, bytes));
     this.#unread = this.#unread.subarray(bytes);
     return taken;
@@ -287,7 +309,7 @@ export class NoiseHandshake {
     this.#state.hash = sha256(this.#state.hash, data);
   }
 
-  /** @param secret is wiped. */
+  /** Mixes a secret into the chaining key, and then wipes the secret. */
   #mixKey(secret: Uint8Array): void {
     const [chain, key] = this.#expand(secret, 2) as [Uint8Array, Uint8Array];
     wipe(secret);
@@ -300,12 +322,15 @@ export class NoiseHandshake {
     Object.assign(this.#state, { chain, key, sealed: 0 });
   }
 
-  /** HKDF-SHA256 (RFC 5869) without info, with the chain as its salt. */
+  /**
+   * Derives `count` keys with HKDF-SHA256 (RFC 5869), using the chaining key as salt and empty
+   * info.
+   */
   #expand(input: Uint8Array, count: number): Uint8Array[] {
     const key = hmac(this.#state.chain, input);
     const outputs: Uint8Array[] = [];
     for (let i = 1; i <= count; i++) {
-      outputs.push(hmac(key, outputs.at(-1) ?? NOTHING, Uint8Array.of(i)));
+      outputs.push(hmac(key, outputs.at(-1) ?? EMPTY, Uint8Array.of(i)));
     }
     wipe(key);
     return outputs;
@@ -323,7 +348,7 @@ function seal(
   return concatBytes(cipher.update(message), cipher.final(), cipher.getAuthTag());
 }
 
-/** @returns null if it isn't authentic. */
+/** Decrypts with ChaCha20-Poly1305. Returns null if authentication fails. */
 function open(
   key: Uint8Array,
   number: number,
@@ -342,7 +367,7 @@ function open(
   }
 }
 
-/** 0 u32 ‖ number u64le. */
+/** Builds a 12-byte nonce: four zero bytes followed by the counter as u64le. */
 function nonceOf(number: number): Uint8Array {
   const nonce = new Uint8Array(12);
   new DataView(nonce.buffer).setBigUint64(4, BigInt(number), true);

@@ -1,6 +1,6 @@
 /**
- * Cuts a long stream into streams that say the same together, without decoding it. Each can be
- * processed in a moment. Both generators read no further than they have to for the next one.
+ * Splits a large gob stream into smaller, self-contained streams without decoding it, so that each
+ * part can be processed quickly. Both generators read the input lazily.
  */
 import { ByteWriter, concatBytes } from '../bytes.js';
 import { DecodeError } from '../errors.js';
@@ -8,18 +8,18 @@ import { GobReader, writeSmallInt, writeUint } from './primitives.js';
 import { WireTypes } from './wire-types.js';
 
 interface Message {
-  /** With its length in front. */
+  /** The encoded message, including its length prefix. */
   readonly bytes: Uint8Array;
   readonly content: Uint8Array;
-  /** 0 or less: it defines a type. */
+  /** The message's type ID. A value of 0 or less marks a type definition. */
   readonly typeId: number;
 }
 
 /**
- * Between values.
- * @param partBytes exceeded by one group of values at most
- * @param group so many values belong together
- * @throws {DecodeError} `truncated` and the codes of integers
+ * Splits a stream at value boundaries. Each part repeats the type definitions.
+ * @param partBytes The target part size, which may be exceeded by up to one group of values.
+ * @param group Number of consecutive values that must stay in the same part.
+ * @throws {DecodeError} If the stream is truncated or contains an invalid integer.
  */
 export function* cutValues(
   stream: Uint8Array,
@@ -45,8 +45,9 @@ export function* cutValues(
 }
 
 /**
- * Within one value: a struct that ends with a list. Each part has all fields before it.
- * @throws {DecodeError} as the decoder
+ * Splits a struct that ends with a list into several structs. Each part has all the preceding
+ * fields and a section of the list.
+ * @throws {DecodeError} If the stream is malformed.
  */
 export function* cutList(stream: Uint8Array, partBytes: number): Generator<Uint8Array> {
   const definitions: Uint8Array[] = [];
@@ -74,7 +75,7 @@ export function* cutList(stream: Uint8Array, partBytes: number): Generator<Uint8
         types.skip(fieldType, reader);
         continue;
       }
-      // With the delta of the list.
+      // The head includes the field delta of the list.
       const head = content.subarray(headStart, reader.offset);
       for (let left = reader.count(content.length); left > 0; ) {
         const start = reader.offset;

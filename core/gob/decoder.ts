@@ -1,7 +1,7 @@
 /**
- * Decodes gob streams against schemas. It tolerates what a Go decoder tolerates: unknown fields,
- * missing fields, extra bytes after a value. Where Go reports a normal end of input although data
- * is missing, this decoder reports an error.
+ * Decodes gob streams using schemas. Like Go's decoder, it tolerates unknown fields, missing fields
+ * and extra bytes after a value. Unlike Go's decoder, it always reports truncated input as an
+ * error.
  * Source: docs/reference/wire-protocol.md 2.2 to 2.4.
  */
 import { fromUtf8 } from '../bytes.js';
@@ -21,20 +21,23 @@ import { MAX_ELEMENTS, readStruct, WireTypes } from './wire-types.js';
 type Read = (reader: GobReader) => unknown;
 
 /**
- * Decodes single messages of a stream, given without their length prefix. Keeps the type
- * definitions for the life of the stream. Unusable after an error.
+ * Decodes the messages of a stream one at a time, without their length prefixes. Type definitions
+ * are kept for the life of the stream. The decoder cannot be used after an error.
  */
 export class GobMessageDecoder {
   readonly #types = new WireTypes();
-  /** How to read a wire type into a schema. BOUNDED by the schemas in use times the types. */
+  /**
+   * Compiled readers, keyed by schema and wire type ID. BOUNDED by the number of schemas times the
+   * number of types.
+   */
   readonly #readers = new Map<SchemaNode, Map<number, Read>>();
 
   /**
-   * @returns the value, or undefined if the message was a type definition.
-   * @throws {DecodeError} codes `gob-…` and `truncated`
+   * Decodes one message. Returns its value, or undefined if the message is a type definition.
+   * @throws {DecodeError} `truncated` or a `gob-…` code if the message is malformed.
    */
   decode<T>(message: Uint8Array, schema: Schema<T>): T | undefined {
-    if (message.length === 0) throw new DecodeError('gob-message-empty', 'gob message of length 0');
+    if (message.length === 0) throw new DecodeError('gob-message-empty', 'gob message is empty');
     const reader = new GobReader(message);
     const id = reader.smallInt();
     if (id < 0) {
@@ -42,9 +45,9 @@ export class GobMessageDecoder {
       return undefined;
     }
     const read = this.#readerFor(schema.node, id);
-    // Where a struct has its first field delta, any other value has a 0.
+    // A top-level value that is not a struct is preceded by a zero field delta.
     if (schema.node.kind !== 'struct' && reader.uint() !== 0) {
-      throw new DecodeError('gob-top-level', 'a 0 is missing before a value that is not a struct');
+      throw new DecodeError('gob-top-level', 'missing zero byte before a non-struct gob value');
     }
     return read(reader) as T;
   }
@@ -100,7 +103,10 @@ export class GobMessageDecoder {
       return { name: field.name, read: null, typeId: field.typeId };
     });
     if (fields.length > 0 && fields.every((field) => field.read === null)) {
-      throw new DecodeError('gob-type-mismatch', `no field in common with ${node.name}`);
+      throw new DecodeError(
+        'gob-type-mismatch',
+        `gob struct has no fields in common with ${node.name}`,
+      );
     }
     return (reader) => {
       const value = zeroStruct(node);
@@ -144,14 +150,17 @@ export class GobMessageDecoder {
     if (type.kind === 'array' && type.length !== node.length) {
       throw new DecodeError(
         'gob-type-mismatch',
-        `array of ${type.length}, expected ${node.length}`,
+        `gob array type has length ${type.length}, expected ${node.length}`,
       );
     }
     const readElement = this.#readerFor(node.element, (type as { element: number }).element);
     return (reader) => {
       const count = reader.count(MAX_ELEMENTS, node.most);
       if (node.kind === 'array' && count !== node.length) {
-        throw new DecodeError('gob-count', `${count} elements in an array of ${node.length}`);
+        throw new DecodeError(
+          'gob-count',
+          `gob array has ${count} elements, expected ${node.length}`,
+        );
       }
       const list: unknown[] = [];
       for (let left = count; left > 0; left--) list.push(readElement(reader));
@@ -160,32 +169,37 @@ export class GobMessageDecoder {
   }
 }
 
-/** Decodes a complete stream, such as a gossip payload. Unusable after an error. */
+/**
+ * Decodes a complete stream, such as a gossip payload. The decoder cannot be used after an error.
+ */
 export class GobDecoder {
   readonly #messages = new GobMessageDecoder();
   readonly #bytes: Uint8Array;
   #offset = 0;
 
-  /** @param bytes the whole stream; kept, and byte slices decode to views of it. */
+  /**
+   * Creates a decoder for a complete stream. Decoded byte slices are views of `bytes`, not copies.
+   */
   constructor(bytes: Uint8Array) {
     this.#bytes = bytes;
   }
 
-  /** True if no further message follows. */
+  /** Whether all messages have been read. */
   get atEnd(): boolean {
     return this.#offset >= this.#bytes.length;
   }
 
   /**
-   * The next value of the stream.
-   * @throws {DecodeError} `gob-end` if there is none; other `gob-…` codes and `truncated`
+   * Decodes the next value in the stream.
+   * @throws {DecodeError} `gob-end` if no value remains, or another code if the stream is
+   *   malformed.
    */
   next<T>(schema: Schema<T>): T {
     while (!this.atEnd) {
       const value = this.#messages.decode(this.#nextMessage(), schema);
       if (value !== undefined) return value;
     }
-    throw new DecodeError('gob-end', 'gob stream ends where a value is expected');
+    throw new DecodeError('gob-end', 'unexpected end of gob stream');
   }
 
   #nextMessage(): Uint8Array {
@@ -198,7 +212,7 @@ export class GobDecoder {
 
 function scalar(id: number, expected: number, read: Read): Read {
   if (id !== expected) {
-    throw new DecodeError('gob-type-mismatch', `type id ${id} received, ${expected} expected`);
+    throw new DecodeError('gob-type-mismatch', `expected gob type ID ${expected}, got ${id}`);
   }
   return read;
 }
@@ -228,6 +242,9 @@ function checkRange(value: bigint, node: IntegerNode): bigint {
 
 function mismatch(wanted: string, id: number, found: string | undefined): DecodeError {
   return found === undefined && id >= 64
-    ? new DecodeError('gob-type-undefined', `type id ${id} was never defined`)
-    : new DecodeError('gob-type-mismatch', `${wanted} expected, type id ${id} is ${found}`);
+    ? new DecodeError('gob-type-undefined', `gob type ID ${id} is not defined`)
+    : new DecodeError(
+        'gob-type-mismatch',
+        `expected a gob ${wanted}, but type ID ${id} is ${found}`,
+      );
 }

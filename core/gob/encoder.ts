@@ -1,6 +1,6 @@
 /**
- * Encodes values as gob streams: type definitions once, before the first value that needs them.
- * Given the same values it writes the bytes that a fresh Go process writes, down to type ids.
+ * Encodes values as gob streams. Each type is defined once, before the first value that uses it.
+ * The output, including type IDs, is identical to that of a newly started Go process.
  * Source: docs/reference/wire-protocol.md 2.1 to 2.3.
  */
 import { ByteWriter, utf8 } from '../bytes.js';
@@ -19,7 +19,7 @@ import type { IntegerNode, MapNode, Schema, SchemaNode, StructNode } from './sch
 type DefinedNode = Exclude<SchemaNode, { kind: 'optional' } | IntegerNode | { kind: ScalarKind }>;
 type ScalarKind = 'bool' | 'float' | 'string' | 'bytes';
 
-/** The bytes at the start of every stream whose first value has this type. */
+/** The encoded type definitions that start a stream, and the encoder state after writing them. */
 interface Prologue {
   readonly ids: ReadonlyMap<SchemaNode, number>;
   readonly defined: ReadonlySet<SchemaNode>;
@@ -27,12 +27,18 @@ interface Prologue {
   readonly definitions: Uint8Array;
 }
 
-/** Most messages are complete streams, so the encoded definitions are cached per schema. */
+/**
+ * Prologues cached by schema. Most messages start a new stream, so the same definitions are needed
+ * repeatedly.
+ */
 const prologues = new WeakMap<SchemaNode, Prologue>();
 
-/** Values come from our own code: a number outside its schema's range is a bug, a RangeError. */
+/**
+ * Encodes values to a gob stream. A number outside its schema's range is a programming error and
+ * throws a RangeError.
+ */
 export class GobEncoder {
-  /** BOUNDED by the schemas of the program. */
+  /** Type IDs assigned so far. BOUNDED by the number of schemas in the program. */
   #ids = new Map<SchemaNode, number>();
   #defined = new Set<SchemaNode>();
   #nextId = FIRST_USER_ID;
@@ -53,8 +59,8 @@ export class GobEncoder {
   }
 
   /**
-   * The bytes since the start or the last call. The stream may go on: types stay defined, as a
-   * protocol 1 session needs.
+   * Returns the bytes encoded since the previous call. Types remain defined, so the stream can
+   * continue, as protocol version 1 sessions require.
    */
   finish(): Uint8Array {
     const bytes = this.#out.finish();
@@ -62,7 +68,10 @@ export class GobEncoder {
     return bytes;
   }
 
-  /** Only before the first value, because everything in `#out` becomes part of the cached bytes. */
+  /**
+   * Writes the prologue for a schema. It must be called before the first value, because all of
+   * `#out` is cached.
+   */
   #begin(node: SchemaNode): void {
     this.#hasBegun = true;
     let prologue = prologues.get(node);
@@ -85,7 +94,10 @@ export class GobEncoder {
     this.#out.bytes(body.finish());
   }
 
-  /** Go numbers a struct before its fields, but lists and maps after their element types. */
+  /**
+   * Returns a schema's type ID, assigning one if needed. Like Go, it numbers a struct before its
+   * fields, but lists and maps after their element types.
+   */
   #idOf(node: SchemaNode): number {
     if (node.kind === 'optional') return this.#idOf(node.inner);
     if (!isDefined(node)) return BUILTIN[node.kind];
@@ -106,7 +118,10 @@ export class GobEncoder {
     return id;
   }
 
-  /** Sends the definitions of a type and its parts, the outer one first, each once. */
+  /**
+   * Writes the definitions of a type and its component types, outermost first, skipping any already
+   * written.
+   */
   #define(node: SchemaNode): void {
     if (node.kind === 'optional') {
       this.#define(node.inner);
@@ -122,9 +137,12 @@ export class GobEncoder {
     for (const child of parts(node)) this.#define(child);
   }
 
-  /** Writes the value of Go's wireType, with its field numbers as literal deltas. */
+  /**
+   * Writes a type definition in the format of Go's wireType struct, with hard-coded field deltas.
+   */
   #writeDefinition(body: ByteWriter, node: DefinedNode, id: number): void {
-    // Field of wireType: 0 array, 1 slice, 2 struct, 3 map; the first delta counts from -1.
+    // The wireType fields are 0 (array), 1 (slice), 2 (struct) and 3 (map). The first delta is
+    // relative to -1.
     const kind = { array: 0, slice: 1, struct: 2, map: 3 }[node.kind];
     body.u8(kind + 1).u8(1);
     if (node.name === '') {
@@ -216,7 +234,7 @@ function writeValue(body: ByteWriter, node: SchemaNode, value: unknown): void {
 function writeInteger(body: ByteWriter, node: IntegerNode, value: number | bigint): void {
   const big = BigInt(value);
   if (big < node.min || big > node.max) {
-    throw new RangeError(`${value} lies outside ${node.min} … ${node.max}`);
+    throw new RangeError(`${value} is outside the range ${node.min} to ${node.max}`);
   }
   if (node.kind === 'int') writeInt(body, big);
   else if (typeof value === 'number') writeUint(body, value);
@@ -240,7 +258,7 @@ function writeStruct(
   let last = -1;
   node.fields.forEach(([name, child], number) => {
     const field = value[name];
-    if (isLeftOut(child, field)) return;
+    if (isOmitted(child, field)) return;
     writeUint(body, number - last);
     last = number;
     writeValue(body, child, field);
@@ -248,8 +266,11 @@ function writeStruct(
   body.u8(0);
 }
 
-/** Structs omit fields that are zero, except structs, arrays, and maps that are not nil. */
-function isLeftOut(node: SchemaNode, value: unknown): boolean {
+/**
+ * Returns whether a struct field is omitted. Zero values are omitted, except for structs, arrays
+ * and non-nil maps.
+ */
+function isOmitted(node: SchemaNode, value: unknown): boolean {
   switch (node.kind) {
     case 'struct':
     case 'array':

@@ -1,4 +1,4 @@
-/** Go's `encoding/gob`, as far as Weave's messages use it. */
+/** Implements the subset of Go's `encoding/gob` that Weave Net messages use. */
 export { GobDecoder, GobMessageDecoder } from './decoder.js';
 export { GobEncoder } from './encoder.js';
 export type { Schema, ValueOf } from './schema.js';

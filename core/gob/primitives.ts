@@ -1,20 +1,26 @@
 /**
- * The primitive encodings of gob: variable-length unsigned integers and what is built on them.
+ * Reads and writes gob's primitive types, which are all based on variable-length unsigned integers.
  * Source: docs/reference/wire-protocol.md 2.1.
  */
 import type { ByteWriter } from '../bytes.js';
 import { DecodeError } from '../errors.js';
 
-/** Type ids that need no definition. */
+/** IDs of the built-in types, which need no definition. */
 export const BUILTIN = { bool: 1, int: 2, uint: 3, float: 4, bytes: 5, string: 6, complex: 7 };
-/** The lowest id a definition may have. */
+/** The lowest type ID that a definition may use. */
 export const FIRST_DEFINABLE_ID = 64;
-/** The lowest id that a Go process assigns. */
+/** The lowest type ID that a Go process assigns. */
 export const FIRST_USER_ID = 65;
 
-/** The average element of a long list takes at least as much: a peer name has six or seven. */
+/**
+ * Minimum plausible average size of an element in a long list. A peer name takes six or seven
+ * bytes.
+ */
 const BYTES_PER_ELEMENT = 6;
-/** Elements of any size, such as names with leading zeros. */
+/**
+ * Number of elements that a message may contain regardless of its size, to allow for very short
+ * elements.
+ */
 const FREE_ELEMENTS = 2 ** 14;
 
 const TWO_32 = 2 ** 32;
@@ -46,25 +52,30 @@ export function writeInt(writer: ByteWriter, value: bigint): void {
   writeUintBig(writer, value < 0n ? ((-value - 1n) << 1n) | 1n : value << 1n);
 }
 
-/** For type ids and lengths. */
+/** Writes a small signed integer, such as a type ID or an array length. */
 export function writeSmallInt(writer: ByteWriter, value: number): void {
   writeUint(writer, value < 0 ? (-value - 1) * 2 + 1 : value * 2);
 }
 
-/** The double's bytes reversed, so that short fractions take few bytes. */
+/**
+ * Writes a double with its bytes reversed, so that values with short mantissas encode compactly.
+ */
 export function writeFloat(writer: ByteWriter, value: number): void {
   floatView.setFloat64(0, value);
   writeUintBig(writer, floatView.getBigUint64(0, true));
 }
 
-/** Reads primitives from one message; never past its end. */
+/** Reads gob primitives from a single message, with bounds checks. */
 export class GobReader {
   readonly #bytes: Uint8Array;
   #at = 0;
-  /** The halves of the integer read last: numbers, so that reading allocates nothing. */
+  /**
+   * The high and low 32 bits of the last integer read. Using two numbers avoids allocating a
+   * bigint.
+   */
   #high = 0;
   #low = 0;
-  /** Elements of lists and maps made so far; see `count`. */
+  /** Total number of list and map elements read so far; see `count`. */
   #elements = 0;
 
   constructor(message: Uint8Array) {
@@ -79,7 +90,10 @@ export class GobReader {
     return this.#bytes.length - this.#at;
   }
 
-  /** @throws {DecodeError} `gob-integer-range` if it does not fit a JavaScript number exactly. */
+  /**
+   * Reads an unsigned integer.
+   * @throws {DecodeError} `gob-integer-range` if the value exceeds Number.MAX_SAFE_INTEGER.
+   */
   uint(): number {
     this.#readUint();
     if (this.#high >= 2 ** 21) throw outOfRange();
@@ -91,7 +105,7 @@ export class GobReader {
     return (BigInt(this.#high) << 32n) | BigInt(this.#low);
   }
 
-  /** True for an unsigned integer other than 0. */
+  /** Reads a boolean. Any non-zero integer is true. */
   bool(): boolean {
     this.#readUint();
     return this.#high !== 0 || this.#low !== 0;
@@ -102,7 +116,7 @@ export class GobReader {
     return (raw & 1n) === 0n ? raw >> 1n : -(raw >> 1n) - 1n;
   }
 
-  /** A signed integer within 32 bits: type ids. */
+  /** Reads a signed 32-bit integer, such as a type ID. */
   smallInt(): number {
     const raw = this.uint();
     if (raw >= TWO_32) throw outOfRange();
@@ -114,11 +128,14 @@ export class GobReader {
     return floatView.getFloat64(0);
   }
 
-  /** A byte count and that many bytes, as a view. */
+  /** Reads a length-prefixed byte string and returns it as a view of the message. */
   bytes(): Uint8Array {
     const length = this.uint();
     if (length > this.remaining) {
-      throw new DecodeError('truncated', `${length} bytes announced, ${this.remaining} left`);
+      throw new DecodeError(
+        'truncated',
+        `gob length is ${length} bytes, but only ${this.remaining} remain`,
+      );
     }
     const start = this.#at;
     this.#at += length;
@@ -126,22 +143,22 @@ export class GobReader {
   }
 
   /**
-   * The element count of a list or map. Every element takes at least one byte, so a count that
-   * exceeds the remaining bytes is invalid. The sum of all counts in a message is limited, too,
-   * also by its length, because a one-byte element may become an object a hundred times as large.
-   * @param limit for the whole message
-   * @param most for this list
-   * @throws {DecodeError} `gob-count`
+   * Reads the element count of a list or map. Every element takes at least one byte, so the count
+   * must not exceed the remaining bytes. The total count per message is also limited in proportion
+   * to the message size, because a one-byte element can decode to an object a hundred times larger.
+   * @param limit Maximum number of elements in the whole message.
+   * @param most Maximum number of elements in this list or map.
+   * @throws {DecodeError} `gob-count` if a limit is exceeded.
    */
   count(limit: number, most = limit): number {
     const count = this.uint();
     this.#elements += count;
-    const credible = FREE_ELEMENTS + this.#bytes.length / BYTES_PER_ELEMENT;
+    const plausible = FREE_ELEMENTS + this.#bytes.length / BYTES_PER_ELEMENT;
     const isTooLong = count > this.remaining || count > most;
-    if (isTooLong || this.#elements > Math.min(limit, credible)) {
+    if (isTooLong || this.#elements > Math.min(limit, plausible)) {
       throw new DecodeError(
         'gob-count',
-        `${count} elements announced, ${this.remaining} bytes left`,
+        `gob element count ${count} is too large (${this.remaining} bytes remain)`,
       );
     }
     return count;
@@ -163,7 +180,8 @@ export class GobReader {
 
   #byte(): number {
     const byte = this.#bytes[this.#at];
-    if (byte === undefined) throw new DecodeError('truncated', 'gob message ends within a value');
+    if (byte === undefined)
+      throw new DecodeError('truncated', 'gob message ends in the middle of a value');
     this.#at++;
     return byte;
   }

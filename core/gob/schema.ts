@@ -1,7 +1,7 @@
 /**
- * Schemas describe what a caller sends or expects; gob's own type definitions on the wire are
- * matched against them. A schema is an immutable constant: make it once, at module level, because
- * encoder and decoder recognise types by the identity of the schema object.
+ * Schemas describe the values that a caller encodes or expects to decode. The type definitions on
+ * the wire are matched against them. Create each schema once, at module level, because the encoder
+ * and decoder identify types by object identity.
  * Source: docs/reference/wire-protocol.md 2.
  */
 
@@ -9,7 +9,7 @@ export interface IntegerNode {
   readonly kind: 'uint' | 'int';
   readonly min: bigint;
   readonly max: bigint;
-  /** The value is a bigint; otherwise a number, which the range keeps exact. */
+  /** Whether values are represented as bigints rather than numbers. */
   readonly big: boolean;
 }
 
@@ -19,9 +19,9 @@ export interface ScalarNode {
 
 export interface StructNode {
   readonly kind: 'struct';
-  /** Go's type name; sent, but no decoder checks it. */
+  /** The Go type name. It is sent on the wire, but decoders ignore it. */
   readonly name: string;
-  /** In the order in which they are sent. */
+  /** The struct's fields, in wire order. */
   readonly fields: readonly (readonly [name: string, node: SchemaNode])[];
 }
 
@@ -29,9 +29,9 @@ export interface ListNode {
   readonly kind: 'slice' | 'array';
   readonly name: string;
   readonly element: SchemaNode;
-  /** Elements of an array; 0 for a slice. */
+  /** Number of elements in an array, or 0 for a slice. */
   readonly length: number;
-  /** Longer ones are refused before they are read. */
+  /** Maximum number of elements. Longer lists are rejected before they are decoded. */
   readonly most: number;
 }
 
@@ -40,9 +40,12 @@ export interface MapNode {
   readonly name: string;
   readonly key: SchemaNode;
   readonly value: SchemaNode;
-  /** Represent it as an array of pairs: for keys that a JavaScript Map cannot compare. */
+  /**
+   * Whether the map is represented as an array of pairs, for keys that a JavaScript Map cannot
+   * compare by value.
+   */
   readonly asPairs: boolean;
-  /** As of a list. */
+  /** Maximum number of entries. Larger maps are rejected before they are decoded. */
   readonly most: number;
 }
 
@@ -57,11 +60,11 @@ declare const valueType: unique symbol;
 /** A schema whose values have the type T. */
 export interface Schema<out T> {
   readonly node: SchemaNode;
-  /** Exists for the type checker only. */
+  /** Carries the value type for the compiler. It is never set at runtime. */
   readonly [valueType]?: T;
 }
 
-/** The type of a schema's values: `type PeerSummary = ValueOf<typeof peerSummary>`. */
+/** Extracts the value type of a schema, as in `type PeerSummary = ValueOf<typeof peerSummary>`. */
 export type ValueOf<S> = S extends Schema<infer T> ? T : never;
 
 function integer<T extends number | bigint>(
@@ -74,24 +77,27 @@ function integer<T extends number | bigint>(
 }
 
 export const bool: Schema<boolean> = { node: { kind: 'bool' } };
-/** A double; gob has no other. */
+/** A 64-bit float, which is gob's only floating-point type. */
 export const float: Schema<number> = { node: { kind: 'float' } };
-/** UTF-8; invalid sequences read as U+FFFD. */
+/** A UTF-8 string. Invalid sequences decode to U+FFFD. */
 export const string: Schema<string> = { node: { kind: 'string' } };
-/** Decodes to a view of the input, not a copy. */
+/** A byte slice. It decodes to a view of the input, not a copy. */
 export const bytes: Schema<Uint8Array> = { node: { kind: 'bytes' } };
 export const uint8 = integer<number>('uint', 0n, 0xffn, false);
 export const uint16 = integer<number>('uint', 0n, 0xffffn, false);
 export const uint32 = integer<number>('uint', 0n, 0xffff_ffffn, false);
-/** For peer names. */
+/** An unsigned 48-bit integer, used for peer names. */
 export const uint48 = integer<number>('uint', 0n, 0xffff_ffff_ffffn, false);
 export const uint64 = integer<bigint>('uint', 0n, 0xffff_ffff_ffff_ffffn, true);
 export const int32 = integer<number>('int', -(1n << 31n), (1n << 31n) - 1n, false);
-/** A signed integer that a JavaScript number holds exactly; others are out of range. */
+/** A signed integer within JavaScript's safe integer range. */
 export const int53 = integer<number>('int', -(1n << 53n) + 1n, (1n << 53n) - 1n, false);
 export const int64 = integer<bigint>('int', -(1n << 63n), (1n << 63n) - 1n, true);
 
-/** Field names are wire names and significant; fields that are missing decode to their zero. */
+/**
+ * Creates a struct schema. The field names must match those on the wire. Missing fields decode to
+ * their zero values.
+ */
 export function struct<F extends Readonly<Record<string, Schema<unknown>>>>(
   name: string,
   fields: F,
@@ -101,8 +107,9 @@ export function struct<F extends Readonly<Record<string, Schema<unknown>>>>(
 }
 
 /**
- * @param name Go names an unnamed slice inside a struct by its type (`[]string`); at top level the
- *   name is empty. No decoder checks it; it only makes our bytes equal to the original's.
+ * Creates a slice schema.
+ * @param name The Go type name, such as `[]string` for a struct field, or empty at top level.
+ *   Decoders ignore it; it only keeps the encoding identical to that of Weave Net 2.
  */
 export function slice<T>(
   element: Schema<T>,
@@ -112,12 +119,18 @@ export function slice<T>(
   return { node: { kind: 'slice', name, element: element.node, length: 0, most } };
 }
 
-/** A list of fixed length; unlike a slice it is never left out of a struct. */
+/**
+ * Creates a schema for a fixed-length array. Unlike a slice, an array is never omitted from a
+ * struct.
+ */
 export function array<T>(element: Schema<T>, length: number, name = ''): Schema<readonly T[]> {
   return { node: { kind: 'array', name, element: element.node, length, most: length } };
 }
 
-/** Never omitted from a struct; use `optional(map(…))` where Go's nil map has a meaning. */
+/**
+ * Creates a map schema. A map is never omitted from a struct, so use `optional(map(…))` where a nil
+ * map is significant in Go.
+ */
 export function map<K extends string | number | bigint | boolean, V>(
   key: Schema<K>,
   value: Schema<V>,
@@ -127,7 +140,10 @@ export function map<K extends string | number | bigint | boolean, V>(
   return { node: { kind: 'map', name, key: key.node, value: value.node, asPairs: false, most } };
 }
 
-/** The same on the wire as `map`, for keys that are structs. Repeated keys are all kept. */
+/**
+ * Creates a schema for a map with struct keys, represented as an array of pairs. Duplicate keys are
+ * preserved.
+ */
 export function pairs<K, V>(
   key: Schema<K>,
   value: Schema<V>,
@@ -137,14 +153,17 @@ export function pairs<K, V>(
   return { node: { kind: 'map', name, key: key.node, value: value.node, asPairs: true, most } };
 }
 
-/** A pointer or a map that may be nil: `null` is left out of its struct. Only for struct fields. */
+/**
+ * Creates a schema for a struct field that is a nillable pointer or map. A `null` value is omitted
+ * from the struct.
+ */
 export function optional<T>(inner: Schema<T>): Schema<T | null> {
   return { node: { kind: 'optional', inner: inner.node } };
 }
 
 const NO_BYTES = new Uint8Array(0);
 
-/** The value of a field that was not sent. */
+/** Returns the zero value for a field that is absent from the message. */
 function zeroValue(node: SchemaNode): unknown {
   switch (node.kind) {
     case 'bool':

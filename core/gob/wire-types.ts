@@ -1,6 +1,6 @@
 /**
- * The type definitions a stream has sent so far. Definitions may name ids that later messages
- * define, so ids are resolved only when a value arrives.
+ * Tracks the type definitions received on a gob stream. A definition may refer to types that are
+ * defined later, so IDs are resolved only when a value arrives.
  * Source: docs/reference/wire-protocol.md 2.3.
  */
 import { fromUtf8 } from '../bytes.js';
@@ -17,20 +17,23 @@ export type WireType =
   | { readonly kind: 'slice'; readonly element: number }
   | { readonly kind: 'array'; readonly element: number; readonly length: number }
   | { readonly kind: 'map'; readonly key: number; readonly value: number }
-  /** Types with a custom marshaller: a byte count and that many bytes. We can only skip them. */
+  /**
+   * A type with a custom marshaller, encoded as length-prefixed bytes. Such values can only be
+   * skipped.
+   */
   | { readonly kind: 'opaque' };
 
-/** Real payloads define a dozen types. A protocol 1 stream keeps its types for its whole life. */
+/** Maximum number of type definitions per stream. Real payloads define about a dozen. */
 const MAX_TYPES = 1024;
-/** Real payloads have at most three levels. */
+/** Maximum nesting depth of a skipped value. Real payloads have at most three levels. */
 const MAX_SKIP_DEPTH = 64;
 
-/** Elements in one message, more than a real frame of 10 MiB can hold. */
+/** Maximum number of elements per message. This exceeds what a legitimate 10 MiB frame contains. */
 export const MAX_ELEMENTS = 2 ** 20;
 
 /**
- * Calls `onField` for each field that is present, with its number. Like Go's decoder it accepts a
- * struct whose terminator is cut off by the end of the message.
+ * Calls `onField` with the number of each field that is present. Like Go's decoder, it accepts a
+ * struct that ends at the end of the message without a terminator.
  */
 export function readStruct(
   reader: GobReader,
@@ -43,34 +46,36 @@ export function readStruct(
     if (delta === 0) return;
     field += delta;
     if (field >= fieldCount) {
-      throw new DecodeError('gob-field-number', `field ${field} of a struct of ${fieldCount}`);
+      throw new DecodeError(
+        'gob-field-number',
+        `gob field number ${field} is out of range for a struct with ${fieldCount} fields`,
+      );
     }
     onField(field);
   }
 }
 
 export class WireTypes {
-  /** BOUNDED by MAX_TYPES. */
+  /** Type definitions by ID. BOUNDED by MAX_TYPES. */
   readonly #types = new Map<number, WireType>();
   /**
-   * Ids that are defined together with all types they refer to. Definitions never go away, and a
-   * struct with many fields of one large type would otherwise be checked once per field.
-   * BOUNDED by MAX_TYPES.
+   * IDs of types whose referenced types are all known to be defined. This cache avoids checking a
+   * large type again for every field that uses it. BOUNDED by MAX_TYPES.
    */
   readonly #complete = new Set<number>();
 
-  /** @returns undefined for ids that are built in or unknown. */
+  /** Returns a type definition, or undefined if the ID is built in or unknown. */
   get(id: number): WireType | undefined {
     return this.#types.get(id);
   }
 
   /**
-   * Stores the type that a definition message describes.
-   * @throws {DecodeError} `gob-definition` and the codes of malformed values
+   * Parses and stores a type definition.
+   * @throws {DecodeError} `gob-definition` or another code if the definition is malformed.
    */
   define(id: number, reader: GobReader): void {
     if (id < FIRST_DEFINABLE_ID || this.#types.has(id)) {
-      throw new DecodeError('gob-definition', `type id ${id} is defined already`);
+      throw new DecodeError('gob-definition', `gob type ID ${id} is already defined`);
     }
     if (this.#types.size >= MAX_TYPES) {
       throw new DecodeError('gob-definition', `more than ${MAX_TYPES} types in one stream`);
@@ -82,7 +87,10 @@ export class WireTypes {
     this.#types.set(id, type);
   }
 
-  /** @throws {DecodeError} `gob-type-undefined` if the type or one that it refers to is unknown. */
+  /**
+   * Checks that a type and all types that it refers to are defined.
+   * @throws {DecodeError} `gob-type-undefined` if a definition is missing.
+   */
   requireDefined(id: number): void {
     const seen = new Set<number>();
     const open = [id];
@@ -91,7 +99,7 @@ export class WireTypes {
       seen.add(next);
       const type = this.#types.get(next);
       if (type === undefined) {
-        throw new DecodeError('gob-type-undefined', `type id ${next} was never defined`);
+        throw new DecodeError('gob-type-undefined', `gob type ID ${next} is not defined`);
       }
       if (type.kind === 'struct') for (const field of type.fields) open.push(field.typeId);
       else if (type.kind === 'map') open.push(type.key, type.value);
@@ -102,7 +110,7 @@ export class WireTypes {
 
   /** Skips a value of a type that `requireDefined` has accepted. */
   skip(id: number, reader: GobReader, depth = 0): void {
-    // Types may contain themselves, so only the depth bounds the recursion.
+    // Types can be recursive, so the depth must be limited explicitly.
     if (depth > MAX_SKIP_DEPTH)
       throw new DecodeError('gob-depth', 'gob value is nested too deeply');
     const type = this.#types.get(id);
@@ -146,7 +154,10 @@ function skipBuiltin(id: number, reader: GobReader): void {
   if (id === BUILTIN.complex) reader.uintBig();
 }
 
-/** wireType: exactly one of its fields is present and says what kind of type it is. */
+/**
+ * Reads a Go wireType struct. Exactly one field must be present, and it determines the kind of
+ * type.
+ */
 function readWireType(reader: GobReader): WireType {
   const found: WireType[] = [];
   readStruct(reader, 7, (field) => {
@@ -161,12 +172,17 @@ function readWireType(reader: GobReader): WireType {
   });
   const [type] = found;
   if (type === undefined || found.length > 1) {
-    throw new DecodeError('gob-definition', `${found.length} kinds in a type definition`);
+    throw new DecodeError(
+      'gob-definition',
+      `gob type definition has ${found.length} kinds, expected 1`,
+    );
   }
   return type;
 }
 
-/** Name and id of the type; the id repeats the one in front of the definition. */
+/**
+ * Skips a definition's CommonType, which holds the type name and a redundant copy of the type ID.
+ */
 function skipCommon(reader: GobReader): void {
   readStruct(reader, 2, (field) => {
     if (field === 0) reader.bytes();

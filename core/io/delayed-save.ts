@@ -1,22 +1,30 @@
 /**
- * Saves something shortly after it has changed, so that many changes need only one write, and
- * without blocking the program: a disk may take half a minute. For what may lack the last changes
- * after a power failure.
+ * Saves state asynchronously shortly after it changes, coalescing many changes into one write. A
+ * slow disk never blocks the program. Use this only for state that can tolerate losing its latest
+ * changes in a power failure.
  */
 
 import { errorText } from '../errors.js';
 import type { Health } from '../health.js';
 
-/** Writing takes at most a tenth of the time: the slower the last write, the longer the delay. */
+/**
+ * The save delay grows with the duration of the previous write, so that writing takes at most a
+ * tenth of the time.
+ */
 const MIN_SAVE_DELAY_MS = 5;
 const SAVE_DELAY_FACTOR = 9;
-/** Commands wait for what they have changed, also on a disk that takes half a minute. */
+/**
+ * Upper limit on the save delay. CLI commands wait for their changes to be saved, so the delay must
+ * stay short even on a slow disk.
+ */
 const MAX_SAVE_DELAY_MS = 1_000;
-/** After a failure. */
+/** Delay before retrying a failed write. */
 const RETRY_MS = 10_000;
 
 export interface DelayedSaveModules {
-  /** Called for each write, and not again before that is over; may reject. */
+  /**
+   * Writes the current state. Calls never overlap. If the promise rejects, the write is retried.
+   */
   readonly save: () => Promise<void>;
   readonly health: Health;
 }
@@ -24,47 +32,55 @@ export interface DelayedSaveModules {
 export class DelayedSave {
   readonly #what: string;
   readonly #modules: DelayedSaveModules;
-  /** Since the last write has begun. */
+  /** Whether the state has changed since the last write started. */
   #isChanged = false;
-  /** Of the next write. */
+  /** Timer for the next write. */
   #timer: NodeJS.Timeout | null = null;
   #retryTimer: NodeJS.Timeout | null = null;
   #writing: Promise<void> | null = null;
   #fault: string | null = null;
-  /** BOUNDED by the requests of the API. */
+  /**
+   * Callers waiting for the next write to finish. BOUNDED by the number of concurrent API requests.
+   */
   readonly #waiting: ((fault: string | null) => void)[] = [];
   #lastSaveMs = 0;
   #isEnded = false;
 
-  /** @param what is saved, in the plural, e.g. `names`. */
+  /**
+   * Creates a saver.
+   * @param what A plural noun that describes the state in warnings, such as `names`.
+   */
   constructor(what: string, modules: DelayedSaveModules) {
     this.#what = what;
     this.#modules = modules;
   }
 
-  /** Why the last write failed; null: it did not. */
+  /** The error from the last write, or null if it succeeded. */
   get fault(): string | null {
     return this.#fault;
   }
 
-  /** @returns why the present content is not on disk, null if it is. Waits for a pending write. */
+  /**
+   * Waits for any pending write. Returns its error message, or null if the current state is on
+   * disk.
+   */
   async saved(): Promise<string | null> {
     if (this.#isChanged) return await new Promise((resolve) => this.#waiting.push(resolve));
     await this.#writing;
     return this.#fault;
   }
 
-  /** To be called after each change. */
+  /** Marks the state as changed and schedules a write. */
   touch(): void {
     if (this.#isEnded) return;
     this.#isChanged = true;
-    // Otherwise the end of that write leads to the next.
+    // If a write is in progress, it schedules the next one when it finishes.
     if (this.#writing === null) this.#schedule();
   }
 
   /**
-   * Writes now what is not on disk. A failure is logged; the content remains in memory, and is
-   * written as soon as that is possible.
+   * Writes unsaved changes immediately. If the write fails, a warning is raised and the write is
+   * retried later.
    */
   async flush(): Promise<void> {
     await this.#writing;
@@ -72,13 +88,15 @@ export class DelayedSave {
     await this.#writing;
   }
 
-  /** Pending and later changes are not written. Resolves when no write is under way any more. */
+  /**
+   * Stops saving and discards pending changes. Resolves when any write in progress has finished.
+   */
   async end(): Promise<void> {
     this.#isEnded = true;
     this.#isChanged = false;
     this.#stopTimers();
     await this.#writing;
-    this.#answer(this.#waiting.splice(0));
+    this.#resolveWaiters(this.#waiting.splice(0));
   }
 
   #schedule(): void {
@@ -97,19 +115,19 @@ export class DelayedSave {
     const startedMs = performance.now();
     try {
       await this.#modules.save();
-      this.#noteFault(null);
+      this.#recordResult(null);
     } catch (error) {
-      this.#noteFault(errorText(error));
+      this.#recordResult(errorText(error));
       if (!this.#isEnded) this.#retryTimer = setTimeout(() => this.#write(), RETRY_MS).unref();
     }
     this.#lastSaveMs = performance.now() - startedMs;
     this.#writing = null;
-    this.#answer(waiting);
+    this.#resolveWaiters(waiting);
     if (this.#isChanged) this.#schedule();
   }
 
-  #noteFault(fault: string | null): void {
-    const text = `${this.#what} would be lost at a restart, they cannot be saved: ${fault}`;
+  #recordResult(fault: string | null): void {
+    const text = `${this.#what} cannot be saved and will be lost on restart: ${fault}`;
     this.#modules.health.set(this.#what, fault === null ? null : text);
     this.#fault = fault;
   }
@@ -120,7 +138,7 @@ export class DelayedSave {
     this.#retryTimer = null;
   }
 
-  #answer(waiting: readonly ((fault: string | null) => void)[]): void {
+  #resolveWaiters(waiting: readonly ((fault: string | null) => void)[]): void {
     for (const resolve of waiting) resolve(this.#fault);
   }
 }

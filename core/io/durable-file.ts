@@ -1,8 +1,7 @@
 /**
- * A JSON file that survives `kill -9` and power loss at any time. A new version is written to a
- * temporary file, synced and renamed, so that the path always leads to a complete file. It starts
- * with the version of the state and a checksum. A damaged file is reported and kept under another
- * name, never silently overwritten.
+ * Stores JSON in a file that survives `kill -9` and power loss. Each update is written to a
+ * temporary file, synced and renamed, so the file is always complete. The file includes a format
+ * version and a checksum. A corrupt file is reported and renamed, never silently overwritten.
  */
 import { createHash } from 'node:crypto';
 import { readFileSync } from 'node:fs';
@@ -12,16 +11,21 @@ import type { Logger } from '../log.js';
 import { moveAside } from './move-aside.js';
 import { replaceFile, replaceFileSync } from './replace-file.js';
 
-/** Of all files of the state. Increased whenever an older router would misread one of them. */
+/**
+ * Format version of all state files. Increment it whenever an older router would misread one of
+ * them.
+ */
 export const STATE_VERSION = 2;
 
-/** @throws {WeaveError} `state-newer` */
+/**
+ * Checks that this router supports a state file's format version.
+ * @throws {WeaveError} `state-newer` if a newer version wrote the file.
+ */
 export function expectKnown(path: string, version: number): void {
   if (version <= STATE_VERSION) return;
   throw new WeaveError(
     'state-newer',
-    `${path} was written by a newer version of Weave Net, and stays as it is: install that version ` +
-      "again, or run 'weave reset --force' to start without it",
+    `${path} was written by a newer version of Weave Net and has been left unchanged: install that version again, or run 'weave reset --force' to discard it`,
   );
 }
 
@@ -32,7 +36,7 @@ export interface DurableFileOptions<T> {
 
 const fileSchema = z.object({
   schema: z.number().int(),
-  /** SHA-256 in hex of the JSON text of `state`. */
+  /** Hex-encoded SHA-256 of the JSON text of `state`. */
   sha256: z.string(),
   state: z.unknown(),
 });
@@ -52,9 +56,8 @@ export class DurableFile<T> {
   }
 
   /**
-   * @returns null if there is no file, or if it is damaged; it is then kept under another name.
-   * @throws {WeaveError} `state-newer` if a later version of the program wrote it,
-   * `state-unreadable`.
+   * Loads the file. Returns null if it is missing or corrupt. A corrupt file is renamed and kept.
+   * @throws {WeaveError} `state-newer` if a newer version wrote the file, or `state-unreadable`.
    */
   load(): T | null {
     let text: string;
@@ -73,7 +76,7 @@ export class DurableFile<T> {
     }
   }
 
-  /** Changes nothing, whatever is in the file. @returns null if it cannot be used. */
+  /** Reads the file without side effects. Returns null if it is missing or unusable. */
   peek(): T | null {
     try {
       return this.#parse(readFileSync(this.path, 'utf8'));
@@ -82,7 +85,10 @@ export class DurableFile<T> {
     }
   }
 
-  /** @throws {WeaveError} `state-unwritable`; the previous content remains intact. */
+  /**
+   * Atomically replaces the file's content.
+   * @throws {WeaveError} `state-unwritable`, in which case the previous content is intact.
+   */
   replaceSync(content: T): void {
     try {
       replaceFileSync(this.path, this.#format(content));
@@ -104,8 +110,8 @@ export class DurableFile<T> {
   }
 
   /**
-   * Renames the file, so that starting with an empty state loses nothing.
-   * @returns the new path; null on a read-only disk.
+   * Renames the file so that it is preserved when the router starts with empty state. Returns the
+   * new path, or null on a read-only file system.
    */
   moveAside(suffix: string): string | null {
     return moveAside(this.path, suffix);
@@ -123,7 +129,7 @@ export class DurableFile<T> {
   #parse(text: string): T {
     const file = fileSchema.parse(JSON.parse(text));
     expectKnown(this.path, file.schema);
-    // The original text, since parsing and serialising would reorder keys that look like numbers.
+    // Hash the raw text, because parsing and serialising it again would reorder numeric keys.
     const state = text.slice(text.indexOf(STATE_KEY) + STATE_KEY.length, text.lastIndexOf('}'));
     if (checksum(state) !== file.sha256) throw new Error('checksum mismatch');
     return this.#options.content.parse(file.state);

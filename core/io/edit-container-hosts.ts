@@ -1,7 +1,7 @@
 /**
- * The file that a container sees as /etc/hosts. Its engine has it on the host and mounts it, so it
- * is changed in place. The engine says where it is: a path through the container's own root folder
- * could lead anywhere, as the container can put links there.
+ * Locates and edits a container's /etc/hosts. The engine bind-mounts this file from the host, so it
+ * must be edited in place. The path comes from the engine, because a path through the container's
+ * root directory could be redirected by symlinks that the container creates.
  * Source: Docker Engine API, "Inspect a container"; open(2).
  */
 import { existsSync, statSync } from 'node:fs';
@@ -15,15 +15,16 @@ interface Inspection {
   readonly Mounts?: readonly { readonly Destination?: string }[] | null;
 }
 
-/** Calls `GET path` of the engine at a Unix socket. */
+/** Sends an HTTP GET request to a container engine's Unix socket. */
 export type EngineGet = (
   socket: string,
   path: string,
 ) => Promise<{ readonly status: number; readonly body: string }>;
 
 /**
- * @param sockets with Docker's API.
- * @returns null if none of these engines has the container. @throws {HostsFileError}
+ * Finds a container's /etc/hosts. Returns null if none of the engines has the container.
+ * @param sockets Unix sockets that serve the Docker API.
+ * @throws {HostsFileError} If the container mounts a user-supplied file as /etc/hosts.
  */
 export async function containerHosts(
   container: string,
@@ -32,13 +33,13 @@ export async function containerHosts(
 ): Promise<ContainerHosts | null> {
   const path = `/containers/${encodeURIComponent(container)}/json`;
   for (const socket of sockets) {
-    // An engine of another user could name any file.
+    // Trust only engines that run as root. Another user's engine could return the path of any file.
     if (!existsSync(socket) || statSync(socket).uid !== 0) continue;
     const { status, body } = await get(socket, path);
     if (status !== 200) continue;
     const { HostsPath: file = '', Config: config, Mounts: mounts } = JSON.parse(body) as Inspection;
     if (mounts?.some(({ Destination }) => Destination === '/etc/hosts')) {
-      const text = `${container} mounts a file of yours as /etc/hosts: change that one`;
+      const text = `${container} mounts a custom file as /etc/hosts; edit that file instead`;
       throw new HostsFileError(text);
     }
     const { Hostname: host = '', Domainname: domain = '' } = config ?? {};
@@ -54,7 +55,7 @@ function changeFile(path: string, edit: (text: string) => string): void {
   try {
     editFile(path, edit);
   } catch (error) {
-    const text = `/etc/hosts of the container could not be changed: ${errorText(error)}`;
+    const text = `failed to update the container's /etc/hosts: ${errorText(error)}`;
     throw new HostsFileError(text);
   }
 }

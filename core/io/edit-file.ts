@@ -1,6 +1,6 @@
 /**
- * Reads and changes text files that belong to others. Anything may be in their place: a pipe or a
- * device would block this process for ever.
+ * Safely reads and edits text files that other programs own. The file type is checked first,
+ * because reading a pipe or device at that path could block this process indefinitely.
  */
 import {
   closeSync,
@@ -15,25 +15,31 @@ import {
   writeSync,
 } from 'node:fs';
 
-/** Lists of advertisers make an /etc/hosts of some ten megabytes. */
+/** Maximum file size. Ad-blocking lists can grow /etc/hosts to tens of megabytes. */
 const MAX_BYTES = 128 * 1024 * 1024;
 
-/** @returns null if no regular file of at most that size is there. @throws {Error} e.g. EACCES */
+/**
+ * Reads a regular file. Returns null if it is missing, is not a regular file, or exceeds
+ * `maxBytes`. Other errors, such as EACCES, are thrown.
+ */
 export function readIfFile(path: string, maxBytes = MAX_BYTES): string | null {
   const stat = existsSync(path) ? statSync(path) : null;
   return stat?.isFile() && stat.size <= maxBytes ? readFileSync(path, 'latin1') : null;
 }
 
 export interface EditOptions {
-  /** Make one that everybody can read if there is none. */
+  /** Whether to create a world-readable file if none exists. */
   readonly create?: boolean;
-  /** `latin1` keeps whatever bytes others have written; only ASCII can be added then. */
+  /**
+   * The file encoding. `latin1` preserves arbitrary existing bytes, but allows only ASCII to be
+   * added.
+   */
   readonly encoding?: 'utf8' | 'latin1';
 }
 
 /**
- * The file stays the same one, as it may be mounted elsewhere, too, and is never empty in between.
- * @throws {Error} of the file system, and for a link: it could lead anywhere.
+ * Edits a file in place, so that bind mounts keep working and readers never see an empty file.
+ * @throws {Error} On file system errors, or if the path is a symlink.
  */
 export function editFile(
   path: string,
@@ -53,7 +59,7 @@ export function editFile(
     if (after === before) return;
     if (create && size === 0) fchmodSync(file, 0o644);
     const bytes = Buffer.from(after, encoding);
-    // A disk that is almost full takes a part, and says why only when it is asked for the rest.
+    // On a nearly full disk, a write can be partial. The error is reported only by the next write.
     for (let done = 0; done < bytes.length; ) {
       done += writeSync(file, bytes, done, bytes.length - done, done);
     }

@@ -1,6 +1,6 @@
 /**
- * Answers HTTP requests by a table of routes. Node.js does the rest. A framework would take a tenth
- * of the processor time of a daemon's start, and 5 MB.
+ * A minimal HTTP router on top of `node:http`. A web framework would add 5 MB of memory and 10% to
+ * the daemon's startup CPU time.
  */
 import type {
   IncomingHttpHeaders,
@@ -20,37 +20,49 @@ export type HttpResponse = ServerResponse;
 
 export interface HttpRequest {
   readonly headers: IncomingHttpHeaders;
-  /** Decoded segments of the path, by the names in that of the route. */
+  /** Decoded path parameters, keyed by their names in the route's path. */
   readonly params: Readonly<Partial<Record<string, string>>>;
   readonly query: URLSearchParams;
-  /** As `parseBody` returned it; null: the request has none. */
+  /** The result of `parseBody`, or null if the request has no body. */
   readonly body: unknown;
 }
 
 export interface HttpRoute {
   readonly method: HttpMethod;
-  /** `:name` stands for one segment. Of two that match, one without such names wins. */
+  /**
+   * The path pattern, in which `:name` matches one segment. Routes without parameters take
+   * precedence.
+   */
   readonly path: string;
   readonly handle: (request: HttpRequest, response: HttpResponse) => unknown;
 }
 
 export interface HttpApplication {
   readonly routes: readonly HttpRoute[];
-  /** Longer bodies are an error `body-too-large` with status 413. */
+  /** Maximum request body size. Larger bodies fail with `body-too-large` and status 413. */
   readonly maxBodyBytes: number;
-  /** @param type of the content; '' if the client did not say. */
+  /**
+   * Parses a request body. `type` is the Content-Type header, or an empty string if it is absent.
+   */
   readonly parseBody: (text: string, type: string) => unknown;
-  /** Called first. @returns false if it has refused the request and answered. */
+  /** Runs before routing. Returns false if it has rejected the request and sent a response. */
   readonly admit?: (message: HttpMessage, response: HttpResponse) => boolean;
-  /** @param isKnown whether the path exists with another method. */
+  /**
+   * Handles a request that matches no route. `isKnown` is true if the path exists for another
+   * method.
+   */
   readonly onUnknown: (path: string, isKnown: boolean, response: HttpResponse) => void;
-  /** Answers what went wrong while a request was read or handled. @param path of the route. */
+  /**
+   * Sends the response for an error thrown while reading or handling a request. `path` is the
+   * route's path pattern.
+   */
   readonly onError: (error: unknown, path: string, response: HttpResponse) => void;
 }
 
 /**
- * Ends a response that has begun already: only so can the client learn of an error by then.
- * @param body null: none, and no type either.
+ * Sends a response. If the headers have already been sent, it closes the connection instead, which
+ * is the only way left to signal an error.
+ * @param body The response body, or null to send neither a body nor a content type.
  */
 export function send(
   response: HttpResponse,
@@ -63,15 +75,18 @@ export function send(
     return;
   }
   if (body !== null) response.setHeader('Content-Type', type);
-  // With status 204 there is none.
+  // A 204 response must not have a Content-Length header.
   if (status !== 204) response.setHeader('Content-Length', Buffer.byteLength(body ?? ''));
   response.writeHead(status).end(body ?? undefined);
 }
 
-/** Clients that take the server for a proxy name it in the first line, too (RFC 9112, 3.2.2). */
+/**
+ * Matches the scheme and host of an absolute-form request target, as sent to proxies (RFC 9112,
+ * 3.2.2).
+ */
 const ORIGIN = /^https?:\/\/[^/?]*/i;
 
-interface Found {
+interface RouteMatch {
   readonly route: HttpRoute;
   readonly params: HttpRequest['params'];
 }
@@ -84,7 +99,7 @@ export function answerRoutes(application: HttpApplication): RequestListener {
     if (!route.path.includes(':')) fixed.set(`${route.method} ${route.path}`, route);
     else matching.push({ route, matches: match(route.path, { sensitive: true, trailing: false }) });
   }
-  const find = (path: string, method: string): Found | null => {
+  const find = (path: string, method: string): RouteMatch | null => {
     const route = fixed.get(`${method} ${path}`);
     if (route !== undefined) return { route, params: {} };
     for (const { route: one, matches } of matching) {
@@ -112,15 +127,16 @@ export function answerRoutes(application: HttpApplication): RequestListener {
     } catch (error) {
       if (message.destroyed && !message.complete) return;
       const isBadUrl = error instanceof URIError;
-      const text = 'the path of the URL is not encoded correctly';
+      const text = 'the URL path has invalid percent-encoding';
       onError(isBadUrl ? new RequestError('url-invalid', text) : error, place, response);
     }
   };
 }
 
 /**
- * @returns null if there is none.
- * @throws {RequestError} `body-too-large`, only at its end: who is still sending reads no answer.
+ * Reads the request body, or returns null if it is empty.
+ * @throws {RequestError} `body-too-large`. The body is drained first, because a client that is
+ *   still sending will not read the response.
  */
 async function readBody(
   message: HttpMessage,
@@ -133,7 +149,7 @@ async function readBody(
     if (bytes <= maxBodyBytes) chunks.push(chunk);
   }
   if (bytes > maxBodyBytes) {
-    const text = `the body of the request is longer than ${maxBodyBytes} bytes`;
+    const text = `the request body is longer than ${maxBodyBytes} bytes`;
     throw new RequestError('body-too-large', text, 413);
   }
   return bytes === 0 ? null : Buffer.concat(chunks).toString('utf8');

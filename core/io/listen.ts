@@ -1,5 +1,6 @@
 /**
- * Listening sockets for a daemon's HTTP API: TCP, and Unix sockets that only their owner may open.
+ * Creates the listeners for the daemon's HTTP APIs, on TCP or on Unix sockets that only their owner
+ * can access.
  * Source: docs/reference/http-api.md 1; unix(7).
  */
 import { existsSync } from 'node:fs';
@@ -16,24 +17,31 @@ import { errorCode, WeaveError } from '../errors.js';
 import { type ListenAddress, whyTaken } from '../listen-address.js';
 import { bindUnix, keepUnix } from './unix-socket.js';
 
-/** Beyond this, one on which no answer is being made has to go. */
+/**
+ * Maximum number of connections per listener. At the limit, an idle connection is closed to make
+ * room.
+ */
 export const MAX_CONNECTIONS = 256;
-/** For the whole request with its body. Answers may take longer. */
+/**
+ * Time limit for receiving a complete request, including its body. It does not apply to the
+ * response.
+ */
 export const REQUEST_TIMEOUT_MS = 10_000;
 const KEEP_ALIVE_TIMEOUT_MS = 5_000;
 
 export interface Listening {
-  /** The address in the form of the option, with the real port if 0 was asked for. */
+  /** The listen address in option syntax, with the actual port if port 0 was requested. */
   readonly address: string;
-  /** False while the file of a Unix socket is missing; it is soon there again. */
+  /** Returns false while a Unix socket's file is missing and has not been recreated yet. */
   isOpen(): boolean;
   close(): Promise<void>;
 }
 
 export type { RequestListener };
 /**
- * @param onMalformed called for each request that is no HTTP or came too slowly.
- * @throws {WeaveError} `listen-failed` with the option's value and the cause.
+ * Starts an HTTP server on the given address.
+ * @param onMalformed Called for each request that is not valid HTTP or that times out.
+ * @throws {WeaveError} `listen-failed`, with the address and the cause.
  */
 export async function listen(
   address: ListenAddress,
@@ -50,15 +58,16 @@ export async function listen(
   const lastReceived = limitConnections(server);
   const refuse = (socket: Duplex, code: string, status: string): void => {
     onMalformed(code);
-    // Destroyed rather than ended: a client that never closes its side would keep occupying one of
-    // the connections.
+    // Destroy the socket rather than ending it. Otherwise a client that never closes its side would
+    // occupy a connection slot forever.
     if (socket.writable) socket.write(`HTTP/1.1 ${status}\r\n\r\n`);
     if (socket instanceof Socket) socket.destroySoon();
     else socket.destroy();
   };
   server.on('clientError', ({ code = 'unknown' }: Error & { code?: string }, socket) => {
     if (code !== 'ERR_HTTP_REQUEST_TIMEOUT') return refuse(socket, code, '400 Bad Request');
-    // After a standstill of the host, Node looks at the clock before it reads what came in time.
+    // After the process stalls, Node checks timeouts before reading data that arrived in time. Let
+    // it read that data first.
     const before = lastReceived(socket);
     setImmediate(() => {
       if (lastReceived(socket) === before) refuse(socket, code, '408 Request Timeout');
@@ -70,7 +79,7 @@ export async function listen(
     isOpen: () => address.kind === 'tcp' || existsSync(address.path),
     close: () =>
       new Promise((resolve) => {
-        // Removes the socket file, too.
+        // Closing the server also removes the socket file.
         server.close(() => resolve());
         server.closeAllConnections();
       }),
@@ -78,13 +87,16 @@ export async function listen(
 }
 
 /**
- * Whoever opens connections and says nothing, or does not read what it asked for, must not lock out
- * others, such as health probes: the one that was used least recently makes room.
- * @returns the last request that a connection has delivered as a whole.
+ * Limits the number of connections by closing the least recently used idle one. This stops silent
+ * or slow clients from locking out others, such as health probes. Returns a function that gives a
+ * connection's latest request, if it was received completely.
  */
 function limitConnections(server: Server): (socket: Duplex) => IncomingMessage | null {
   type Exchange = { readonly request: IncomingMessage; readonly response: ServerResponse };
-  /** With their last requests, the one used last at the end. BOUNDED by MAX_CONNECTIONS. */
+  /**
+   * Open connections and their latest requests, least recently used first. BOUNDED by
+   * MAX_CONNECTIONS.
+   */
   const open = new Map<Duplex, Exchange | null>();
   const isAnswering = (exchange: Exchange | null): boolean =>
     exchange?.request.complete === true && !exchange.response.writableEnded;
@@ -110,9 +122,9 @@ function limitConnections(server: Server): (socket: Duplex) => IncomingMessage |
 }
 
 /**
- * Makes a server listen; a Unix socket can be opened by its owner only.
- * @returns the address in the form of the option, with the real port if 0 was asked for.
- * @throws {WeaveError} `listen-failed` with the option's value and the cause.
+ * Binds a server and returns its address in option syntax, with the actual port if port 0 was
+ * requested. A Unix socket is accessible only to its owner.
+ * @throws {WeaveError} `listen-failed`, with the address and the cause.
  */
 export async function bindServer(server: NetServer, address: ListenAddress): Promise<string> {
   try {
@@ -125,7 +137,7 @@ export async function bindServer(server: NetServer, address: ListenAddress): Pro
     const cause = whyTaken(errorCode(error));
     throw new WeaveError('listen-failed', `can't listen on ${addressText(address)}: ${cause}`);
   }
-  // A connection that the kernel could not accept must not end the program. The client tries again.
+  // Ignore accept errors so that they do not crash the process. The client will retry.
   server.on('error', () => undefined);
   const bound = server.address();
   const port = bound !== null && typeof bound === 'object' ? bound.port : 0;

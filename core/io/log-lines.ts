@@ -1,8 +1,9 @@
 /**
- * Log lines of the daemon. Text is the original's form, one line per event:
+ * Formats the daemon's log, one line per event. The text format matches Weave Net 2:
  *   INFO: 2022/04/06 12:30:00.123456 text key=value
- * json is pino's, one object per line. What peers send may sit in fields, so control characters
- * are escaped: a nickname can't forge a line. Source: docs/reference/cli.md 6 "Log line".
+ * The JSON format is pino's. Fields may contain data from peers, so control characters are escaped
+ * to prevent log injection.
+ * Source: docs/reference/cli.md 6 "Log line".
  */
 import { createRequire } from 'node:module';
 import type { Clock } from '../clock.js';
@@ -16,11 +17,11 @@ export interface LogOptions {
 
 export interface LogModules {
   readonly clock: Clock;
-  /** Takes one whole line with its newline. */
+  /** Writes one complete line, including its newline. */
   readonly write: (line: string, level: LogThreshold) => void;
 }
 
-/** Fields that never reach a line, whoever passes them. */
+/** Fields whose values are always redacted. */
 const SECRET_FIELDS = ['password', 'token', 'sessionKey', 'privateKey', 'key'];
 const LEVELS = ['debug', 'info', 'warning', 'error'] as const;
 const LABELS = { debug: 'DEBU', info: 'INFO', warning: 'WARN', error: 'ERRO' } as const;
@@ -51,11 +52,11 @@ function textEmitter({ clock, write }: LogModules): Emit {
 function fieldText(key: string, value: LogFields[string]): string {
   if (SECRET_FIELDS.includes(key)) return '<redacted>';
   const text = String(value);
-  // JSON.stringify leaves DEL, C1 controls and line separators as they are.
+  // JSON.stringify does not escape DEL, C1 control characters or line separators.
   return /^[^\s"=\p{Cc}]+$/u.test(text) ? printable(text) : printable(JSON.stringify(text));
 }
 
-/** `2022/04/06 12:30:00.123456`, local time. */
+/** Formats a timestamp in local time, such as `2022/04/06 12:30:00.123456`. */
 function timestamp(wallMs: number): string {
   const date = new Date(wallMs);
   const two = (number: number): string => String(number).padStart(2, '0');
@@ -65,7 +66,10 @@ function timestamp(wallMs: number): string {
   return `${day} ${time}.${String(micros).padStart(6, '0')}`;
 }
 
-/** Loads pino only when it is wanted: it costs some 9 MB, and text is the usual form. */
+/**
+ * Creates the JSON log writer. pino is loaded on demand, because it uses about 9 MB and most hosts
+ * log text.
+ */
 function jsonEmitter({ clock, write }: LogModules): Emit {
   const { pino } = createRequire(import.meta.url)('pino') as typeof import('pino');
   let current: LogThreshold = 'info';
@@ -78,11 +82,12 @@ function jsonEmitter({ clock, write }: LogModules): Emit {
       formatters: { level: (label) => ({ level: label === 'warn' ? 'warning' : label }) },
       timestamp: () => `,"time":"${new Date(clock.wallMs()).toISOString()}"`,
     },
-    // JSON leaves C1 controls as they are, which terminals obey; the escaped form means the same.
+    // JSON does not escape C1 control characters, which terminals interpret. Escaping them does not
+    // change the parsed value.
     { write: (line: string) => write(`${printable(line.trimEnd())}\n`, current) },
   );
   return (level, text, fields) => {
-    // JSON has no 64-bit integers; as text nothing is lost.
+    // Log bigints as strings, because JSON numbers cannot represent all 64-bit integers.
     const plain = Object.fromEntries(
       Object.entries(fields).map(([k, v]) => [k, typeof v === 'bigint' ? String(v) : v]),
     );

@@ -1,10 +1,12 @@
-/** Keeps damaged or foreign files for whoever wants to repair them. */
+/**
+ * Preserves corrupt or unrecognised files under a new name, so that an operator can recover them.
+ */
 import { existsSync, linkSync, renameSync } from 'node:fs';
 import { errorCode } from '../errors.js';
 
 /**
- * Renames a file to `PATH.SUFFIX-N` with the first free number, so that nothing is overwritten.
- * @returns the new path; null on a read-only disk, where nothing can be overwritten anyway.
+ * Renames a file to `PATH.SUFFIX-N`, using the first free number. Returns the new path, or null on
+ * a read-only file system.
  */
 export function moveAside(path: string, suffix: string): string | null {
   const aside = freePath(path, suffix);
@@ -18,8 +20,8 @@ export function moveAside(path: string, suffix: string): string | null {
 }
 
 /**
- * Gives such a name to a file that is about to be replaced, of which a part is still needed.
- * @returns null where a file can't have two names.
+ * Creates a hard link `PATH.SUFFIX-N` to preserve a file that is about to be replaced. Returns the
+ * new path, or null if the link cannot be created.
  */
 export function copyAside(path: string, suffix: string): string | null {
   const aside = freePath(path, suffix);

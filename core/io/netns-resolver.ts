@@ -1,6 +1,6 @@
 /**
- * The name server of a named network namespace. `ip netns exec` puts the files of /etc/netns/NAME in
- * place of those in /etc. Source: ip-netns(8).
+ * Manages resolv.conf for named network namespaces. `ip netns exec` mounts the files in
+ * /etc/netns/NAME over those in /etc. Source: ip-netns(8).
  */
 import {
   chmodSync,
@@ -17,31 +17,41 @@ import {
 import { basename, dirname, join, resolve } from 'node:path';
 import { readIfFile } from './edit-file.js';
 
-/** Where a namespace can ask for names. */
+/** The DNS server address and search domain for a namespace. */
 export interface Resolver {
   readonly address: string;
   readonly search: string;
 }
 
-const NETNS_FOLDERS = ['/run/netns', '/var/run/netns'];
+const NETNS_DIRECTORIES = ['/run/netns', '/var/run/netns'];
 const SETTINGS = '/etc/netns';
-/** Resolvers ignore it, and programs that write the file anew without comments keep it. */
-const MARK = 'options kept-by-weave-net';
-const isOurs = (file: string): boolean => readIfFile(file)?.split('\n').includes(MARK) ?? false;
-/** As many as Linux follows. */
+/**
+ * Marks the file as managed by Weave Net. Resolvers ignore unknown options, and unlike a comment,
+ * an option survives tools that rewrite the file.
+ */
+const MARKER = 'options kept-by-weave-net';
+const isManagedFile = (file: string): boolean =>
+  readIfFile(file)?.split('\n').includes(MARKER) ?? false;
+/** Maximum number of symlinks to follow, the same limit as in Linux. */
 const MAX_LINKS = 40;
 
-/** @returns the files that `setResolver` has written. */
+/** Returns the paths of all resolv.conf files written by `setResolver`. */
 export function writtenResolvers(root: string): string[] {
   const folder = `${root}${SETTINGS}`;
   const names = existsSync(folder) ? readdirSync(folder) : [];
-  return names.map((name) => join(folder, name, 'resolv.conf')).filter(isOurs);
+  return names.map((name) => join(folder, name, 'resolv.conf')).filter(isManagedFile);
 }
 
-/** The router's service sees /etc read-only, except by way of the first process. */
+/**
+ * Returns a path prefix under which /etc is writable. The systemd unit mounts /etc read-only, so
+ * writes go through the root directory of PID 1.
+ */
 export const writableRoot = (): string => (existsSync('/proc/1/root/etc') ? '/proc/1/root' : '');
 
-/** @returns the same; null for all network namespaces but the first, to which the files belong. */
+/**
+ * Returns `writableRoot()` if the inode identifies the initial network namespace, which owns the
+ * host's files. Returns null otherwise.
+ */
 export function hostRootOf(netnsInode: number): string | null {
   try {
     return statSync('/proc/1/ns/net').ino === netnsInode ? writableRoot() : null;
@@ -50,7 +60,10 @@ export function hostRootOf(netnsInode: number): string | null {
   }
 }
 
-/** @returns where a file of the host is. Links would lead out of `root`, into our own files. */
+/**
+ * Returns the path of a host file under `root`. Symlinks are resolved manually, because absolute
+ * links would otherwise escape `root`.
+ */
 export function hostFile(root: string, path: string): string {
   let at = path;
   for (let links = 0; links < MAX_LINKS; links++) {
@@ -61,22 +74,23 @@ export function hostFile(root: string, path: string): string {
 }
 
 /**
- * @param root folder with the files of the host.
- * @returns what went wrong, or null.
+ * Writes a named namespace's resolv.conf, or removes it if `resolver` is null. Files that Weave Net
+ * did not write are left unchanged. Returns an error message, or null on success.
+ * @param root The path prefix of the host's file system.
  */
 export function setResolver(target: string, resolver: Resolver | null, root = ''): string | null {
-  const name = nameOf(target, root);
+  const name = netnsName(target, root);
   if (name === null) return null;
   const file = join(`${root}${SETTINGS}`, name, 'resolv.conf');
   try {
-    if (existsSync(file) && !isOurs(file)) return null;
+    if (existsSync(file) && !isManagedFile(file)) return null;
     if (resolver === null) removeResolver(file);
     else {
-      // Programs of all users ask for names, whatever the umask of this process.
+      // Make the file readable by all users, regardless of this process's umask.
       const made = mkdirSync(dirname(file), { recursive: true });
       if (made !== undefined) for (const folder of [made, dirname(file)]) chmodSync(folder, 0o755);
       const { address, search } = resolver;
-      const text = `nameserver ${address}\nsearch ${search.replace(/\.$/, '')}\n${MARK}\n`;
+      const text = `nameserver ${address}\nsearch ${search.replace(/\.$/, '')}\n${MARKER}\n`;
       writeFileSync(file, text);
       chmodSync(file, 0o644);
     }
@@ -86,15 +100,19 @@ export function setResolver(target: string, resolver: Resolver | null, root = ''
   }
 }
 
-/** @returns null if the target is no named namespace. */
-function nameOf(target: string, root: string): string | null {
-  const isPath = NETNS_FOLDERS.includes(dirname(target));
+/**
+ * Returns the name of the target network namespace, or null if the target is not a named namespace.
+ */
+function netnsName(target: string, root: string): string | null {
+  const isPath = NETNS_DIRECTORIES.includes(dirname(target));
   const name = isPath ? basename(target) : target;
   if (name === '' || name === '.' || name === '..' || name.includes('/')) return null;
-  return NETNS_FOLDERS.some((folder) => existsSync(join(`${root}${folder}`, name))) ? name : null;
+  return NETNS_DIRECTORIES.some((folder) => existsSync(join(`${root}${folder}`, name)))
+    ? name
+    : null;
 }
 
-/** With the folders that were made for it. */
+/** Removes a resolv.conf file, and its two parent directories if they are empty. */
 export function removeResolver(file: string): void {
   if (!existsSync(file)) return;
   rmSync(file);
@@ -102,6 +120,6 @@ export function removeResolver(file: string): void {
     rmdirSync(dirname(file));
     rmdirSync(dirname(dirname(file)));
   } catch {
-    // Others have files there.
+    // The directory contains other files.
   }
 }

@@ -1,14 +1,17 @@
 /**
- * The ports and sockets on which this router serves other programs. It works without each of them,
- * so none prevents the start: it is tried again until it is free, and the board names it meanwhile.
- * Only the ports of the mesh are needed (--port), and the state must not belong to another router.
+ * Opens the router's optional listeners. Failing to bind one does not prevent startup: the router
+ * raises a health warning and retries until the address is free. Only the mesh ports (--port) are
+ * required.
  */
 
 import { errorText } from '../errors.js';
 import type { Health } from '../health.js';
 import type { Scheduler } from './scheduler.js';
 
-/** By the option that chooses another address. The name server has several: dns/io/listeners.ts. */
+/**
+ * Descriptions of the optional listeners, keyed by the option that sets each address. DNS listeners
+ * are handled in dns/io/listeners.ts.
+ */
 export const OFFERS = {
   socket: 'control socket of this host',
   'http-addr': 'control API',
@@ -25,7 +28,11 @@ export type Offer = keyof typeof OFFERS;
 
 const RETRY_MS = 5_000;
 
-/** @param open fails as long as another program is in the way. @returns after the first try. */
+/**
+ * Opens an optional listener, and retries periodically if that fails. Resolves after the first
+ * attempt.
+ * @param open Binds the listener, and rejects if the address is unavailable.
+ */
 export async function offer(
   option: Offer,
   open: () => Promise<unknown>,
@@ -39,7 +46,7 @@ export async function offer(
       end();
       health.set(what, null);
     } catch (error) {
-      const remedy = `stop what is in the way, or see --${option}`;
+      const remedy = `stop the conflicting program, or change --${option}`;
       health.set(what, `no ${what}: ${errorText(error)}; ${remedy}`);
     }
   };

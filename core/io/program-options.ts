@@ -1,9 +1,9 @@
-/** Options of the tools for developers. A mistake ends the program with one line. */
+/** Parses command-line options for the developer tools. */
 import { type ParseArgsConfig, parseArgs } from 'node:util';
 
 const BAD_INPUT_EXIT_CODE = 2;
 
-/** Like `parseArgs` of Node. Does not return if the words of the command line do not fit. */
+/** Wraps Node's `parseArgs`. If the arguments are invalid, it prints a one-line error and exits. */
 export function parseProgramOptions<T extends ParseArgsConfig>(
   config: T,
 ): ReturnType<typeof parseArgs<T>> {

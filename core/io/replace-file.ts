@@ -1,4 +1,7 @@
-/** Replaces files that others read meanwhile, and that must outlive a power failure. */
+/**
+ * Replaces files atomically and durably, so that concurrent readers and power failures never see
+ * partial content.
+ */
 import {
   closeSync,
   fchmodSync,
@@ -12,14 +15,17 @@ import { mkdir, open, rename } from 'node:fs/promises';
 import { dirname } from 'node:path';
 import { errorCode } from '../errors.js';
 
-/** Network file systems such as CIFS and 9p can't be asked, least of all about folders. */
+/**
+ * Rethrows an fsync error unless fsync is unsupported. Network file systems such as CIFS and 9p may
+ * not support it, especially for directories.
+ */
 function allowUnsynced(error: unknown): void {
   if (!UNSUPPORTED.has(errorCode(error))) throw error;
 }
 
 const UNSUPPORTED: ReadonlySet<string> = new Set(['EINVAL', 'ENOSYS', 'ENOTSUP', 'EOPNOTSUPP']);
 
-/** @param file descriptor of a file or folder. @throws {Error} of the file system */
+/** Calls fsync on a file or directory descriptor, ignoring file systems that do not support it. */
 export function syncToDisk(file: number): void {
   try {
     fsyncSync(file);
@@ -28,13 +34,15 @@ export function syncToDisk(file: number): void {
   }
 }
 
-/** Container runtimes read all files with certain endings. */
+/**
+ * Returns the temporary path for a file. The `.new` suffix stops container runtimes from reading it
+ * as a CNI configuration.
+ */
 const temporaryFor = (path: string): string => `${path}.new`;
 
 /**
- * Once it resolves, the new content is on disk. Readers see all of it, or what was there before.
- * Makes the folder if it is missing. Calls for one file must not overlap.
- * @throws {Error} of the file system
+ * Atomically replaces a file, creating its directory if needed. Resolves once the new content is on
+ * disk. Calls for the same file must not overlap.
  */
 export async function replaceFile(
   path: string,
@@ -46,7 +54,7 @@ export async function replaceFile(
   await mkdir(folder, { recursive: true, mode: 0o700 });
   const file = await open(temporary, 'w', mode);
   try {
-    // One that was left behind may be readable by others.
+    // A leftover temporary file may have more permissive access rights.
     await file.chmod(mode);
     await file.writeFile(content);
     await file.sync().catch(allowUnsynced);
@@ -57,7 +65,7 @@ export async function replaceFile(
   await syncFolder(folder);
 }
 
-/** Makes names of new and renamed files durable. */
+/** Syncs a directory so that newly created and renamed entries survive a power failure. */
 export async function syncFolder(path: string): Promise<void> {
   const folder = await open(path, 'r');
   try {
@@ -67,7 +75,7 @@ export async function syncFolder(path: string): Promise<void> {
   }
 }
 
-/** The same without letting others run, for a file that only its owner may read. */
+/** Synchronous version of `replaceFile`. The file is readable only by its owner. */
 export function replaceFileSync(path: string, content: string | Uint8Array): void {
   const folder = dirname(path);
   const temporary = temporaryFor(path);

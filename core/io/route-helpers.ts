@@ -5,7 +5,7 @@ import { RequestError } from '../errors.js';
 import type { GetEndpoint, PostEndpoint } from '../json-endpoint.js';
 import { type HttpRequest, type HttpResponse, type HttpRoute, send } from './http-routes.js';
 
-/** As in the original, only this exact value counts. */
+/** Returns whether a parameter is exactly `true`. Weave Net 2 accepts no other spelling. */
 export const isOn = (request: HttpRequest, name: string): boolean =>
   parameters(request, name)[0] === 'true';
 
@@ -77,7 +77,7 @@ export function postRoute<Body, Reply, Schema extends z.ZodType>(
 type AcceptsBody<Schema extends z.ZodType, Body> = z.input<Schema> extends Body ? unknown : never;
 
 const TEXT = 'text/plain; charset=utf-8';
-/** As in the original, an empty response has no content type. */
+/** Sends a plain-text response. As in Weave Net 2, an empty response has no content type. */
 export const sendText = (reply: HttpResponse, status: number, text: string): void =>
   send(reply, status, TEXT, text === '' ? null : text);
 
@@ -87,13 +87,16 @@ export const sendJsonText = (reply: HttpResponse, text: string, status = 200): v
 export const sendJson = (reply: HttpResponse, value: unknown, status = 200): void =>
   sendJsonText(reply, `${JSON.stringify(value)}\n`, status);
 
-/** @returns the values in the form body, then those in the query. */
+/** Returns all values of a parameter, first from the form body and then from the query string. */
 export function parameters(request: HttpRequest, name: string): readonly string[] {
   const form = request.body instanceof URLSearchParams ? request.body.getAll(name) : [];
   return [...form, ...request.query.getAll(name)];
 }
 
-/** @throws {RequestError} with the name of a parameter that this route would ignore */
+/**
+ * Rejects a request that has parameters other than the known ones.
+ * @throws {RequestError} `unknown-parameter`, naming the first unknown parameter.
+ */
 export function refuseUnknownParameters(request: HttpRequest, known: readonly string[]): void {
   const form = request.body instanceof URLSearchParams ? [...request.body.keys()] : [];
   const given = [...form, ...request.query.keys()];
@@ -124,7 +127,7 @@ export function jsonBody<T extends z.ZodType>(schema: T, request: HttpRequest): 
   throw new RequestError('bad-body', issues.join('; '));
 }
 
-/** @returns a signal that is aborted if the client disconnects before it gets its response. */
+/** Returns a signal that is aborted if the client disconnects before the response is sent. */
 export function clientSignal(reply: HttpResponse): AbortSignal {
   const gone = new AbortController();
   reply.once('close', () => {

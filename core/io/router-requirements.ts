@@ -1,4 +1,7 @@
-/** Checks what a router needs from the kernel, before anything is created on the host. */
+/**
+ * Checks that the router has the privileges and devices it needs, before it changes anything on the
+ * host.
+ */
 import { closeSync, openSync, readFileSync } from 'node:fs';
 
 /** The bit number in a capability set. Source: capabilities(7). */

@@ -33,7 +33,7 @@ export class Scheduler {
       } catch (error) {
         failures += 1;
         // A single failure can be a race with a component that is shutting down.
-        if (failures > 1) fault = `the check of ${name} fails: ${errorText(error)}`;
+        if (failures > 1) fault = `periodic check of ${name} failed: ${errorText(error)}`;
       }
       isRunning = false;
       if (this.#repetitions.has(repetition)) this.#health.set(`check of ${name}`, fault);

@@ -1,19 +1,22 @@
 /**
- * Repeated work of one thread, all by one timer: an idle program wakes up twice a second instead of
- * ten times, and waking up costs more than most of the work does.
+ * Runs all periodic tasks of a thread from a single timer. This reduces idle wakeups from about ten
+ * per second to two, and a wakeup costs more than most of the tasks.
  */
 const TICK_MS = 500;
 
 const repetitions = new Set<Repetition>();
 let timer: NodeJS.Timeout | null = null;
 
-/** As `setInterval`, without keeping the process alive. */
+/** A periodic task, like `setInterval`, that does not keep the process alive. */
 export class Repetition {
   readonly #everyTicks: number;
   readonly #work: () => void;
   #ticksLeft: number;
 
-  /** @param intervalMs is rounded up to half seconds. The first may be half a second shorter. */
+  /**
+   * Starts the task. The interval is rounded up to a multiple of 500 ms, and the first run may be
+   * up to 500 ms early.
+   */
   constructor(intervalMs: number, work: () => void) {
     this.#everyTicks = Math.ceil(intervalMs / TICK_MS);
     this.#ticksLeft = this.#everyTicks;
@@ -38,12 +41,14 @@ export class Repetition {
 }
 
 function tick(): void {
-  // Work may begin and end others. New ones wait for the next tick.
+  // Iterate over a copy, because a task may start or stop other tasks. New tasks wait for the next
+  // tick.
   for (const repetition of [...repetitions]) {
     try {
       if (repetitions.has(repetition)) repetition.tick();
     } catch (error) {
-      // It ends the program, as it would from a timer of its own, but not the others' turn.
+      // Rethrow asynchronously, so that the error still crashes the process but the remaining tasks
+      // run first.
       setImmediate(() => {
         throw error;
       });

@@ -1,13 +1,16 @@
-/** One run for all who ask while the one before goes on. */
+/** Coalesces concurrent requests for the same expensive operation. */
 import { setTimeout as delay } from 'node:timers/promises';
 
-/** Work that waits for others, such as a busy data plane, doesn't keep this thread busy. */
-const MAX_REST_MS = 100;
+/**
+ * Maximum pause between runs. A longer run was probably waiting for another thread rather than
+ * using this one.
+ */
+const MAX_PAUSE_MS = 100;
 
 /**
- * For what anybody may ask for, and what must be as new as the question. Those who ask while the
- * work is done share the next run, and as long as the last one took, everything else has its turn:
- * any number of questions takes about half of the thread's time.
+ * Wraps `work` so that each caller gets a result computed after its call. Callers that arrive
+ * during a run share the next run. Each run is followed by a pause of the same length, so a flood
+ * of requests uses at most about half of the thread's time.
  */
 export function singleFlight<T>(work: () => Promise<T>): () => Promise<T> {
   let running: Promise<unknown> = Promise.resolve();
@@ -16,7 +19,7 @@ export function singleFlight<T>(work: () => Promise<T>): () => Promise<T> {
     next = null;
     const startedMs = performance.now();
     const run = work();
-    const rest = (): Promise<void> => delay(Math.min(performance.now() - startedMs, MAX_REST_MS));
+    const rest = (): Promise<void> => delay(Math.min(performance.now() - startedMs, MAX_PAUSE_MS));
     running = run.catch(() => {}).then(rest);
     return run;
   };

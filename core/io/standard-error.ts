@@ -1,8 +1,8 @@
-/** Standard error as the destination of a daemon's log. */
+/** Writes the daemon's log to standard error, with priority prefixes for the systemd journal. */
 import { fstatSync, writeSync } from 'node:fs';
 import type { LogThreshold } from '../log.js';
 
-/** Source: syslog(3). */
+/** Syslog priority of each log level. Source: syslog(3). */
 const PRIORITIES: Readonly<Record<LogThreshold, number>> = {
   error: 3,
   warning: 4,
@@ -10,27 +10,28 @@ const PRIORITIES: Readonly<Record<LogThreshold, number>> = {
   debug: 7,
 };
 
-const isJournal = leadsToJournal(process.env['JOURNAL_STREAM'] ?? '');
+const isJournal = isJournalStream(process.env['JOURNAL_STREAM'] ?? '');
 
 /**
- * Writes synchronously, so that lines about a fatal error are out before the process ends. The
- * journal of systemd reads the priority of a line from its start, see sd-daemon(3).
- * @param text one or more whole lines.
+ * Writes one or more complete lines. The write is synchronous so that fatal errors appear before
+ * the process exits. For the journal, each line is prefixed with its priority; see sd-daemon(3).
  */
 export function writeToStandardError(text: string, level: LogThreshold): void {
   try {
     const start = isJournal ? `<${PRIORITIES[level]}>` : '';
     writeSync(process.stderr.fd, text.replaceAll(/^(?=.)/gm, start));
   } catch {
-    // A closed pipe or a full disk behind the log must not stop the daemon.
+    // A closed pipe or a full disk must not crash the daemon.
   }
 }
 
 /**
- * @param stream device and inode of the journal's socket as systemd sets them, see systemd.exec(5).
- *   Programs started by a service inherit the variable even if their output goes elsewhere.
+ * Returns whether standard error is connected to the journal. Child processes inherit
+ * JOURNAL_STREAM even if their output is redirected, so the value must be checked.
+ * @param stream The value of JOURNAL_STREAM: the device and inode of the journal socket. See
+ *   systemd.exec(5).
  */
-function leadsToJournal(stream: string): boolean {
+function isJournalStream(stream: string): boolean {
   if (stream === '') return false;
   try {
     const { dev, ino } = fstatSync(process.stderr.fd, { bigint: true });

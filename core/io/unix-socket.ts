@@ -1,6 +1,6 @@
 /**
- * Unix sockets of servers. Their files are below /run, which some programs clean while we run: a
- * socket without its file can't be reached any more, so the file is made again.
+ * Binds Unix server sockets and recreates their files if they are deleted. Some programs clean up
+ * /run while the router is running, which would leave the socket unreachable.
  */
 import {
   chmodSync,
@@ -16,23 +16,25 @@ import { dirname } from 'node:path';
 import { WeaveError } from '../errors.js';
 
 const PROBE_TIMEOUT_MS = 1_000;
-const LOOK_MS = 1_000;
+const POLL_INTERVAL_MS = 1_000;
 
 /**
- * Only the owner may use the socket, and the folder if it is created here.
- * @throws {WeaveError} `listen-failed`, or what the kernel says.
+ * Binds a server to a Unix socket that only its owner can access. A missing parent directory is
+ * created with mode 0700.
+ * @throws {WeaveError} `listen-failed` if another process is listening on the path. System errors
+ *   are passed through.
  */
 export async function bindUnix(server: Server, path: string): Promise<void> {
   mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
   if (existsSync(path)) {
-    if (await answers(path)) {
-      throw new WeaveError('listen-failed', `something else answers on ${path}`);
+    if (await isListening(path)) {
+      throw new WeaveError('listen-failed', `another process is already listening on ${path}`);
     }
     unlinkSync(path);
   }
   await new Promise<void>((resolve, reject) => {
     server.once('error', reject);
-    // bind(2) happens inside listen(), so that no other code runs under this mask.
+    // bind(2) runs synchronously inside listen(), so no other code runs with this umask.
     const before = process.umask(0o177);
     try {
       server.listen({ path }, () => {
@@ -46,8 +48,11 @@ export async function bindUnix(server: Server, path: string): Promise<void> {
   chmodSync(path, 0o600);
 }
 
-/** Connecting to a socket file without a listener fails at once. */
-function answers(path: string): Promise<boolean> {
+/**
+ * Returns whether a process is listening on the socket. Connecting to a stale socket file fails
+ * immediately.
+ */
+function isListening(path: string): Promise<boolean> {
   return new Promise((resolve) => {
     const socket = connect({ path });
     const done = (result: boolean) => (): void => {
@@ -63,27 +68,27 @@ function answers(path: string): Promise<boolean> {
 const statOf = (path: string): Stats | undefined => statSync(path, { throwIfNoEntry: false });
 
 /**
- * Makes the socket's file again whenever it is gone, with the owner and the mode that it had.
- * Connections come to the same server.
- * @throws {WeaveError} `folder-deleted` from a timer, so that it ends the program: a folder that is
- *   mounted here and was deleted outside takes no file any more. A new start mounts another one.
+ * Recreates the socket file whenever it is deleted, with its previous owner and mode. New
+ * connections go to the same server.
+ * @throws {WeaveError} `folder-deleted`, from a timer, to terminate the process. This happens if
+ *   the socket's directory is a bind mount whose source was deleted, which only a restart can fix.
  */
 export function keepUnix(server: Server, path: string): void {
   const folder = dirname(path);
-  let [file, around] = [statOf(path), statOf(folder)];
+  let [file, directoryStats] = [statOf(path), statOf(folder)];
   let isBinding = false;
-  const again = async (): Promise<void> => {
-    const door = createServer({ allowHalfOpen: true }, (socket) => {
+  const rebind = async (): Promise<void> => {
+    const listener = createServer({ allowHalfOpen: true }, (socket) => {
       server.emit('connection', socket);
     });
-    await bindUnix(door, path);
-    door.unref();
-    server.once('close', () => door.close());
-    if (around !== undefined) chmodSync(folder, around.mode);
+    await bindUnix(listener, path);
+    listener.unref();
+    server.once('close', () => listener.close());
+    if (directoryStats !== undefined) chmodSync(folder, directoryStats.mode);
     if (file !== undefined) chownSync(path, file.uid, file.gid);
     if (file !== undefined) chmodSync(path, file.mode);
     file = statOf(path);
-    if (!server.listening) door.close();
+    if (!server.listening) listener.close();
   };
   const timer = setInterval(() => {
     if (!server.listening) {
@@ -94,19 +99,20 @@ export function keepUnix(server: Server, path: string): void {
     if (folderNow?.nlink === 0) {
       throw new WeaveError(
         'folder-deleted',
-        `${folder} was deleted; only a new start brings it back`,
+        `${folder} was deleted; a restart is required to recreate it`,
       );
     }
-    if (fileNow !== undefined && fileNow.ino === file?.ino) [file, around] = [fileNow, folderNow];
+    if (fileNow !== undefined && fileNow.ino === file?.ino)
+      [file, directoryStats] = [fileNow, folderNow];
     else if (!isBinding) {
       isBinding = true;
-      // What fails now, e.g. on a full disk, is tried again.
-      void again()
+      // If binding fails, for example on a full disk, the next check retries it.
+      void rebind()
         .catch(() => {})
         .finally(() => {
           isBinding = false;
         });
     }
-  }, LOOK_MS);
+  }, POLL_INTERVAL_MS);
   timer.unref();
 }

@@ -1,5 +1,5 @@
 #!/bin/sh
-# build.sh IMAGE PLUGIN: makes a managed plugin of the router's container image.
+# build.sh IMAGE PLUGIN: builds a Docker managed plugin from the router's container image.
 set -eu
 image=$1 plugin=$2
 folder=$(mktemp -d)

@@ -1,6 +1,7 @@
 /**
- * Tells the router the IPv4 addresses of the managers of this host's swarm, its first peers. Runs
- * beside the router, since the engine answers only when it has finished starting the plugin.
+ * Connects the router to the IPv4 addresses of the swarm's managers, which are its initial peers.
+ * This runs as a separate process, because the Docker engine does not respond until the plugin has
+ * started.
  * Source: Docker Engine API, "Get system information".
  */
 import { request } from 'node:http';
@@ -19,7 +20,7 @@ interface Info {
   };
 }
 
-function askEngine(): Promise<Info> {
+function fetchEngineInfo(): Promise<Info> {
   return new Promise((resolve, reject) => {
     const options = { socketPath: '/var/run/docker.sock', path: '/info' };
     const call = request(options, async (response) => {
@@ -27,7 +28,7 @@ function askEngine(): Promise<Info> {
       for await (const chunk of response) text += chunk;
       resolve(JSON.parse(text));
     });
-    call.setTimeout(TIMEOUT_MS, () => call.destroy(new Error('no answer')));
+    call.setTimeout(TIMEOUT_MS, () => call.destroy(new Error('the Docker engine did not respond')));
     call.on('error', reject);
     call.end();
   });
@@ -37,7 +38,7 @@ const [path = ''] = process.argv.slice(2);
 const router = new RouterClient(httpTransport([{ kind: 'unix', path }]));
 for (let attempt = 0; attempt < ATTEMPTS; attempt += 1) {
   try {
-    const { NodeAddr: own = '', RemoteManagers: managers } = (await askEngine()).Swarm ?? {};
+    const { NodeAddr: own = '', RemoteManagers: managers } = (await fetchEngineInfo()).Swarm ?? {};
     const addresses = (managers ?? []).map(({ Addr }) => Addr.replace(/:\d+$/, ''));
     const others = addresses.filter((address) => /^[\d.]+$/.test(address) && address !== own);
     if (others.length > 0) await router.connect(others, { replace: false });

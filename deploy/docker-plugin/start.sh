@@ -1,12 +1,12 @@
 #!/bin/sh
-# Runs the router as a managed plugin: the plugin's settings become options.
+# Runs the router as a Docker managed plugin, translating the plugin's settings into options.
 set -eu
 here=/opt/weave-net/dist
 state=/host/var/lib/weave
 if [ "${WEAVE_MULTICAST:-}" = 1 ]; then set -- --plugin-v2-multicast "$@"; fi
 if [ -n "${IPALLOC_RANGE:-}" ]; then set -- "--ipalloc-range=$IPALLOC_RANGE" "$@"; fi
 node $here/deploy/docker-plugin/managers.js $state/weave.sock &
-# Blanks in EXTRA_ARGS separate options.
+# EXTRA_ARGS is deliberately split on whitespace.
 # shellcheck disable=SC2086
 exec node $here/router/main.js --plugin-v2 --plugin-mesh-socket= --docker-api= --no-dns --no-expose \
   --proc-path=/host/proc --host-root=/host --db-prefix=$state/weave --socket=$state/weave.sock \

@@ -1,7 +1,7 @@
 # Removes Weave Net from every node. Apply it after deleting weave-net.yaml, wait until all of its pods
 # are ready, then delete it, too. Running pods lose their network.
 
-# The record of peers, which the nodes have made themselves: it goes when this file is deleted.
+# The peer list that the nodes created. It is included here so that deleting this manifest removes it.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -25,7 +25,7 @@ spec:
       priorityClassName: system-node-critical
       automountServiceAccountToken: false
       nodeSelector: { kubernetes.io/os: linux }
-      # Not on nodes that are services of a cloud: there are no DaemonSets.
+      # Skip virtual-kubelet and Fargate nodes, which cannot run DaemonSets.
       affinity:
         nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -51,7 +51,7 @@ spec:
             - { name: run, mountPath: /run/weave }
             - { name: cni-bin, mountPath: /host/opt/cni/bin }
             - { name: cni-conf, mountPath: /host/etc/cni/net.d }
-            # To ask the container runtime whether it has other folders.
+            # Needed to query the container runtime for non-default CNI directories.
             - { name: proc, mountPath: /host/proc }
       containers:
         # Starts when the uninstall is complete, so a ready pod means a clean node.

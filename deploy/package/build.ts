@@ -1,6 +1,7 @@
 #!/usr/bin/env node
 /**
- * `npm run package`: executables that need neither Node nor npm, in `dist-packages/`.
+ * `npm run package`: builds executables and packages that need neither Node nor npm, and writes
+ * them to `dist-packages/`.
  *
  *   node dist/deploy/package/build.js [--out FOLDER] [--cache FOLDER] [--only bun|node]
  *                                     [--architecture x64|arm64|all] [--uncompressed]
@@ -20,7 +21,7 @@ import { buildRpmPackage } from './rpm-package.js';
 const hasTool = (name: string): boolean =>
   spawnSync('sh', ['-c', `command -v ${name}`]).status === 0;
 
-/** Packages of distributions, by the tool that makes them. */
+/** The package formats, each with the tool and the function that build it. */
 const PACKAGES = [
   ['deb', 'dpkg-deb', buildDebianPackage],
   ['rpm', 'rpmbuild', buildRpmPackage],
@@ -34,7 +35,7 @@ const { values } = parseProgramOptions({
     cache: { type: 'string', default: join(root, 'dist-packages/runtimes') },
     only: { type: 'string', default: '' },
     architecture: { type: 'string', default: process.arch },
-    // For tests: compressing takes longer than everything else.
+    // Tests use this option, because compression is the slowest step.
     uncompressed: { type: 'boolean', default: false },
   },
 });
@@ -54,7 +55,9 @@ if (values.only !== 'bun') {
   for (const architecture of architectures) {
     console.error(`Building the packages for ${architecture} …`);
     if (!existsSync(join(dist, `aegis/${architecture}.so`))) {
-      console.error('AEGIS-256 was not compiled for it, so its router will use AES-256-GCM.');
+      console.error(
+        `AEGIS-256 was not compiled for ${architecture}, so the router in these packages will use AES-256-GCM.`,
+      );
     }
     buildNodePrograms(root, out, architecture, cache);
     const programs = join(out, `weave-linux-${architecture}`);

@@ -66,8 +66,8 @@ function measure(tree: string): { kibibytes: number; md5sums: string } {
 }
 
 /**
- * Builds the package in `out`, and returns its path.
- * @param programs the directory with the executables.
+ * Builds the Debian package in `out`, and returns its path.
+ * @param programs The directory that contains the executables.
  */
 export function buildDebianPackage(
   root: string,
@@ -76,7 +76,7 @@ export function buildDebianPackage(
   { architecture, compressed }: PackageTarget,
 ): string {
   const tree = join(out, `debian-${architecture}`);
-  // A tilde sorts before everything, so that a release follows its prereleases.
+  // A tilde sorts before any other character, so a prerelease is older than the final release.
   const version = fillSystemTree(root, programs, tree, LAYOUT).version.replace('-', '~');
   const overrides = readFileSync(join(root, 'deploy/package/lintian-overrides'));
   writeInto(tree, `usr/share/lintian/overrides/${PACKAGE_NAME}`, overrides);

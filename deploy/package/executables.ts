@@ -2,19 +2,24 @@
 
 export type Architecture = 'x64' | 'arm64';
 
-/** Programs that are started for every call. They are built with Bun, which starts faster. */
+/**
+ * Short-lived programs that are executed for every CNI call. They are built with Bun, which starts
+ * faster than Node.
+ */
 export const QUICK_STARTERS: readonly { readonly name: string; readonly entry: string }[] = [
   { name: 'weave-net', entry: 'cni/plugin/weave-net-bun.js' },
 ];
 
-/** What the packages bring; package.json says which older ones also work. */
+/**
+ * The Node version bundled in the packages. package.json lists the older versions that also work.
+ */
 export const NODE_VERSION = '24.24.0';
 
-/** Programs that run with that Node. */
+/** Programs that run on the bundled Node. */
 export const NODE_PROGRAMS: readonly { readonly name: string; readonly entry: string }[] = [
   { name: 'weaver', entry: 'router/main.js' },
   { name: 'weave', entry: 'cli/weave.js' },
-  // For `weave setup`, on hosts without Kubernetes.
+  // `weave setup` installs this CNI plugin on hosts without Kubernetes.
   { name: 'weave-net', entry: 'cni/plugin/weave-net.js' },
 ];
 
@@ -22,7 +27,7 @@ const BUN_VERSION = '1.4.5';
 
 /** npm packages that contain Bun. Only the executable in them is used. */
 export const BUN_PACKAGES: Readonly<Record<Architecture, string>> = {
-  // Also runs on processors without AVX2.
+  // The baseline build also runs on CPUs without AVX2.
   x64: `@oven/bun-linux-x64-baseline@${BUN_VERSION}`,
   arm64: `@oven/bun-linux-aarch64@${BUN_VERSION}`,
 };

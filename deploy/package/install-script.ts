@@ -8,7 +8,10 @@ import { PACKAGE_NAME } from './system-files.js';
 const LOCK_TIMEOUT_MINUTES = 20;
 const LOCK_POLL_SECONDS = 2;
 
-/** @param publicKey the release key in ASCII armour, which apt and dnf read without gpg. */
+/**
+ * Returns the content of install.sh.
+ * @param publicKey The ASCII-armoured release key, which apt and dnf can read without gpg.
+ */
 export const installer = (publicKey: string): string => `#!/bin/sh
 { # The shell runs nothing before the closing brace, so a truncated download is a syntax error.
 

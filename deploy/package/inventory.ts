@@ -1,6 +1,6 @@
 /**
- * What is inside the executables: a list for programs (SBOM, CycloneDX, by npm), and the licences
- * of all parts for people.
+ * Generates the CycloneDX software bill of materials (SBOM) and the licence file for the packaged
+ * executables.
  */
 import { execFileSync } from 'node:child_process';
 import { existsSync, readdirSync, readFileSync, writeFileSync } from 'node:fs';
@@ -11,9 +11,9 @@ import { type Architecture, NODE_VERSION } from './executables.js';
 export const INVENTORY_FILES = ['sbom.cdx.json', 'licenses.txt'] as const;
 
 const LICENCE_FILE = /^(licen[cs]e|copying|notice)/i;
-/** The Python package that contains the cipher's source. */
+/** The Python package that provides the source of libaegis. */
 const CIPHER = 'pyaegis';
-/** Builds programs on hosts that start them from their sources; it is not in the executables. */
+/** esbuild is needed only when running from a source checkout, and is not packaged. */
 const BUILD_TOOL = /^@?esbuild\b/;
 
 interface Component {
@@ -37,8 +37,10 @@ interface Part {
 }
 
 /**
- * @param root of the project. @param folder of the programs, which gets both files.
- * @param node folder of the npm package with Node.
+ * Writes the SBOM and the licence file.
+ * @param root The project root.
+ * @param folder The output directory, which contains the executables.
+ * @param node The directory of the npm package that provides Node.
  */
 export function writeInventory(
   root: string,
@@ -46,16 +48,16 @@ export function writeInventory(
   architecture: Architecture,
   node: string,
 ): void {
-  const parts = [...partsOf(root), ...cipherOf(root, architecture)];
-  // The library of koffi is the only part that depends on the architecture.
+  const parts = [...runtimePackages(root), ...aegisComponent(root, architecture)];
+  // koffi's native package is the only component whose name depends on the architecture.
   const forTarget = (text: string): string =>
     text.replaceAll(`koffi-linux-${arch()}`, `koffi-linux-${architecture}`);
-  const sbom = JSON.stringify(listOf(root, parts, architecture !== arch()), null, 1);
+  const sbom = JSON.stringify(buildSbom(root, parts, architecture !== arch()), null, 1);
   writeFileSync(join(folder, INVENTORY_FILES[0]), `${forTarget(sbom)}\n`);
   const licence = readFileSync(join(node, 'LICENSE'), 'utf8').trim();
   const texts = parts.map((part) => {
     const title = `${part.name} ${part.version} (${part.license ?? 'see below'})`;
-    return `==== ${title}\n\n${licenceOf(part)}\n`;
+    return `==== ${title}\n\n${readLicence(part)}\n`;
   });
   writeFileSync(
     join(folder, INVENTORY_FILES[1]),
@@ -63,8 +65,8 @@ export function writeInventory(
   );
 }
 
-/** All packages that are needed at run time; optional ones for other platforms are not there. */
-function partsOf(root: string): Part[] {
+/** Returns the npm packages needed at runtime, excluding optional packages for other platforms. */
+function runtimePackages(root: string): Part[] {
   const { packages } = JSON.parse(readFileSync(join(root, 'package-lock.json'), 'utf8')) as {
     packages: Record<string, { version: string; license?: string; dev?: boolean }>;
   };
@@ -76,8 +78,8 @@ function partsOf(root: string): Part[] {
   });
 }
 
-/** The cipher that libaegis.sh builds, if it did. */
-function cipherOf(root: string, architecture: Architecture): Part[] {
+/** Returns the libaegis component, or an empty list if libaegis.sh did not build it. */
+function aegisComponent(root: string, architecture: Architecture): Part[] {
   const folder = join(root, 'dist/aegis');
   if (!existsSync(join(folder, `${architecture}.so`))) return [];
   const about = readFileSync(join(folder, 'PKG-INFO'), 'utf8');
@@ -85,8 +87,12 @@ function cipherOf(root: string, architecture: Architecture): Part[] {
   return [{ name: CIPHER, version, license: 'MIT', folder }];
 }
 
-/** @param isForeign the hashes of libraries are those of another architecture. */
-function listOf(root: string, parts: readonly Part[], isForeign: boolean): Sbom {
+/**
+ * Builds the SBOM.
+ * @param isCrossBuild Whether the target is another architecture, in which case koffi's local
+ *   hashes are omitted.
+ */
+function buildSbom(root: string, parts: readonly Part[], isCrossBuild: boolean): Sbom {
   const args = ['sbom', '--sbom-format', 'cyclonedx', '--sbom-type', 'application'];
   const text = execFileSync('npm', [...args, '--omit', 'dev', '--package-lock-only'], {
     cwd: root,
@@ -118,7 +124,7 @@ function listOf(root: string, parts: readonly Part[], isForeign: boolean): Sbom 
     }));
   return {
     ...head,
-    // npm names it after the folder.
+    // Override the name, which npm derives from the directory.
     metadata: { ...metadata, component: { ...metadata.component, name: 'weave-net' } },
     components: [
       node,
@@ -126,7 +132,7 @@ function listOf(root: string, parts: readonly Part[], isForeign: boolean): Sbom 
       ...components
         .filter((component) => isKept(component['bom-ref']))
         .map((component) =>
-          isForeign && component.name.includes('koffi-linux-')
+          isCrossBuild && component.name.includes('koffi-linux-')
             ? { ...component, hashes: [] }
             : component,
         ),
@@ -137,10 +143,13 @@ function listOf(root: string, parts: readonly Part[], isForeign: boolean): Sbom 
   };
 }
 
-/** @throws Error if a package says nothing about its licence: it must not be shipped then. */
-function licenceOf({ name, license, folder }: Part): string {
+/**
+ * Returns a package's licence text. Throws if the package declares no licence, because it then must
+ * not be shipped.
+ */
+function readLicence({ name, license, folder }: Part): string {
   const file = readdirSync(folder).find((entry) => LICENCE_FILE.test(entry));
   if (file !== undefined) return readFileSync(join(folder, file), 'utf8').trim();
-  if (license === undefined) throw new Error(`${name} names no licence`);
+  if (license === undefined) throw new Error(`${name} does not declare a licence`);
   return `Licence: ${license}`;
 }

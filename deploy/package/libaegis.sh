@@ -1,6 +1,6 @@
 #!/bin/sh
-# Builds the cipher AEGIS-256 as DIST/aegis/x64.so and DIST/aegis/arm64.so, as far as this machine
-# has compilers for them. The source is in the Python package of the cipher's author.
+# Builds libaegis as DIST/aegis/x64.so and DIST/aegis/arm64.so, for each architecture that has a compiler
+# installed. The source comes from the library author's Python package.
 set -eu
 mkdir -p "$1/aegis"
 out=$(cd "$1/aegis" && pwd)
@@ -28,13 +28,13 @@ compile() {
   is_due "$1" "$2" || return 0
   target=$out/$1.so compiler=$2
   shift 2
-  # aegis_init also sets up the cipher's other variants, which are left out.
+  # aegis_init also initialises the other AEGIS variants, which are not built, so alias their symbols.
   for variant in 128l 128x2 128x4 256x2 256x4; do
     set -- "$@" "-Wl,--defsym=aegis${variant}_pick_best_implementation=aegis256_pick_best_implementation"
   done
   "$compiler" -O3 -fPIC -shared -Ic_src/include "$@" c_src/aegis256/*.c c_src/common/common.c \
     c_src/common/cpu.c -o "$target"
 }
-# sys/crypto/aegis.ts asks whether the processor has these instructions.
+# sys/crypto/aegis.ts checks that the CPU supports these instructions before loading the library.
 compile x64 $x64_cc -maes -mavx
 compile arm64 $arm64_cc -march=armv8-a+crypto

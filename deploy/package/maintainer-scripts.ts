@@ -1,9 +1,9 @@
-/** What the deb and the rpm package run when they are installed, updated or removed. */
+/** Scripts that the Debian and RPM packages run on installation, upgrade and removal. */
 
 /**
- * The shell and systemd find the original's command and unit before ours.
- * @param root where the file system is, for tests.
- * @returns lines of the shell that set `original` to the paths.
+ * Returns shell code that sets `original` to the paths of any leftover Weave Net 2 command or unit
+ * file. Those files take precedence over the packaged ones.
+ * @param root A file system prefix, for tests.
  */
 export function whereOriginalRemains(root = ''): string {
   const files = ['/usr/local/bin/weave', '/etc/systemd/system/weave.service'];
@@ -12,34 +12,34 @@ export function whereOriginalRemains(root = ''): string {
 }
 
 /**
- * A new host gets an empty file, which the first start fills with a password, so that nobody runs
- * an open network by accident; `weave join` replaces it. An update starts the new version; the
- * workloads stay as they are meanwhile. It brings no password: a host that has none by now belongs
- * to a network without one. Its arguments are `configure OLD_VERSION` from dpkg, and the number of
- * versions from rpm.
+ * The post-install script. On a new host it creates an empty password file, which the first launch
+ * fills in or `weave join` replaces, so that the network is encrypted by default. On an upgrade it
+ * reloads the router without disturbing workloads, and creates no password file, because the host
+ * may belong to an unencrypted network. dpkg passes `configure OLD_VERSION`, and rpm passes the
+ * number of installed versions.
  */
 export const AFTER_INSTALLATION = `case "$1:$2" in configure:?* | [2-9]*) is_update=1 ;; *) is_update= ;; esac
 if [ ! "$is_update" ] && [ ! -e /etc/weave/weave.yaml ] && [ ! -e ${DEFAULT_PASSWORD_PATH} ]; then
   mkdir -p /etc/weave
   (umask 077; : > ${DEFAULT_PASSWORD_PATH})
-  echo "To start a new network, run 'weave launch'. It prints the line with which other hosts join."
+  echo "To start a new network, run 'weave launch'. It prints the command for joining other hosts."
 fi
 ${whereOriginalRemains()}if [ -n "$original" ]; then
-  echo "These files of Weave Net 2 take the place of this version's; move them away first:" $original
+  echo "These Weave Net 2 files override this version's; move them away first:" $original
 fi
 if [ -d /run/systemd/system ]; then
   systemctl daemon-reload
   case $original in
     *.service) ;;
-    # A router that runs starts the new version, which takes over without a pause.
+    # A running router starts the new version, which takes over without interrupting traffic.
     *) systemctl try-reload-or-restart weave.service || systemctl try-restart weave.service ;;
   esac
 fi
 `;
 
 /**
- * Whoever removes the package leaves the network: addresses go to others, devices are removed. Not
- * if Weave Net 2 runs here again, whose command and unit may be those that have our names.
+ * Shell code that leaves the network when the package is removed, releasing addresses and deleting
+ * devices. It does not disable weave.service if that unit belongs to Weave Net 2.
  */
 export const LEAVE_NETWORK = `  /usr/bin/weave reset >/dev/null 2>&1 \\
     || /usr/bin/weave reset --force >/dev/null 2>&1 || true

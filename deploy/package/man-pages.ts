@@ -1,5 +1,6 @@
 /**
- * Man pages weave(8), weaver(8), weave-net(8) and weave.yaml(5), from the same texts as `--help`.
+ * Generates the man pages weave(8), weaver(8), weave-net(8) and weave.yaml(5) from the `--help`
+ * texts.
  * Source: man(7), man-pages(7).
  */
 
@@ -9,7 +10,10 @@ import type { OptionSpec } from '../../core/option-spec.js';
 import { NOT_IN_FILE } from '../../router/options/option-sources.js';
 import { optionGroups } from '../../router/options/option-table.js';
 
-/** Backslashes, hyphens that are typed, and dots at the start of a line have a meaning in roff. */
+/**
+ * Escapes the characters that are special in roff: backslashes, hyphens, and a leading dot or
+ * apostrophe.
+ */
 const escaped = (text: string): string =>
   text
     .replaceAll('\\', '\\e')
@@ -29,7 +33,7 @@ function page(name: string, section: number, summary: string, version: string): 
 
 const FILES =
   '.SH FILES\n.TP\n.I /etc/weave/weave.yaml\nSettings, see\n.BR weave.yaml (5).\n' +
-  '.TP\n.I /etc/weave/password\nThe password of the network.\n' +
+  '.TP\n.I /etc/weave/password\nThe network password.\n' +
   '.TP\n.I /var/lib/weave\nStored state.\n';
 
 export function weavePage(version: string): string {
@@ -49,15 +53,15 @@ export function weavePage(version: string): string {
     'Starts and controls the router of this host,\n.BR weaver (8).\n' +
     `.SH COMMANDS\n${commands.join('')}` +
     `.SH OPTIONS\n${shared.join('')}` +
-    '.SH EXIT STATUS\n0 on success, 1 for wrong usage and other failures, 2 for an invalid value, 3 if a\n' +
-    'router is running already, 4 if the service that would answer is off, 7 if no router answers.\n' +
+    '.SH EXIT STATUS\n0 on success, 1 for usage errors and other failures, 2 for an invalid value, 3 if a\n' +
+    'router is already running, 4 if the required service is disabled, 7 if no router responds.\n' +
     `${FILES}.SH SEE ALSO\n.BR weaver (8),\n.BR weave.yaml (5)\n`
   );
 }
 
 type IsListed = (name: string) => boolean;
 
-/** @param prefix what stands before the name where the option is used. */
+/** Renders one man page section per option group. `name` formats the heading of each option. */
 function optionSections(isListed: IsListed, name: (option: string, spec: OptionSpec) => string) {
   return Object.entries(optionGroups)
     .map(([title, specs]) => {
@@ -108,8 +112,8 @@ export function settingsPage(version: string): string {
     `${page('weave.yaml', 5, 'settings of the Weave Net router', version)}.SH SYNOPSIS\n` +
     '.I /etc/weave/weave.yaml\n.SH DESCRIPTION\n' +
     'A YAML file with one setting on each line. The settings are the options of\n.BR weaver (8)\n' +
-    'without dashes, and a list of peers. A value may be a list instead of a text with commas.\n' +
-    'After a change, check the file and let the router read it:\n.PP\n.EX\n' +
+    'without dashes, and a list of peers. Comma-separated values may also be written as lists.\n' +
+    'After a change, validate the file and reload the router:\n.PP\n.EX\n' +
     'weaver \\-\\-check\\-config\nsystemctl reload weave\n.EE\n' +
     '.SH EXAMPLE\n.EX\npeers: [192.0.2.1, host3.example.com]\n' +
     'password\\-file: /etc/weave/password\nipalloc\\-range: 10.40.0.0/16\nsample\\-flows: true\n.EE\n' +

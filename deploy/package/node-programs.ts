@@ -1,6 +1,6 @@
 /**
- * Puts router, command line and CNI plugin into one directory together with Node, so that
- * they need nothing else. Node and the library of koffi come from the npm registry.
+ * Assembles the router, CLI and CNI plugin in one self-contained directory that includes Node. Node
+ * and koffi's native library are downloaded from the npm registry.
  *
  *   weaver, weave, …  scripts that start the programs
  *   lib/              Node, `dist` and the packages that it needs
@@ -34,26 +34,26 @@ const NOT_NEEDED = [
   // These are builds for the Bare runtime and for musl.
   /\.bare$|^musl_/,
 ];
-/** Builds programs on hosts that start them from their sources. */
+/** esbuild is needed only when running from a source checkout, and is not packaged. */
 const BUILD_TOOL = 'esbuild';
 
-/** @param entry relative to `dist/` */
-const starter = (entry: string): string => `#!/bin/sh
+/** Returns a shell script that runs `entry`, a path relative to `dist/`, with the bundled Node. */
+const launcherScript = (entry: string): string => `#!/bin/sh
 lib=$(dirname "$(readlink -f "$0")")/lib
 exec "$lib/node" "$lib/dist/${entry}" "$@"
 `;
 
 interface LockFile {
-  /** By folder, such as `node_modules/zod`. */
+  /** Packages keyed by directory, such as `node_modules/zod`. */
   readonly packages: Readonly<Record<string, { readonly dev?: boolean }>>;
 }
 
 const readJson = <T>(...path: string[]): T => JSON.parse(readFileSync(join(...path), 'utf8')) as T;
 
-/** @returns the folders of all packages that the project needs at run time. */
+/** Returns the directories of all npm packages needed at runtime. */
 function neededPackages(root: string): string[] {
   const { packages } = readJson<LockFile>(root, 'package-lock.json');
-  // Those inside of others are copied with them.
+  // Nested packages are copied along with their parents.
   const isOutermost = /^node_modules\/(@[^/]+\/)?[^/]+$/;
   return Object.entries(packages).flatMap(([folder, { dev }]) =>
     isOutermost.test(folder) &&
@@ -92,8 +92,10 @@ function disableScripts(lib: string): void {
 }
 
 /**
- * @param root of the project. @param cache for downloads.
- * @throws Error if the npm registry does not answer.
+ * Builds the directory `weave-linux-ARCHITECTURE` in `out`. Throws if the npm registry is
+ * unreachable.
+ * @param root The project root.
+ * @param cache The download cache directory.
  */
 export function buildNodePrograms(
   root: string,
@@ -128,6 +130,6 @@ export function buildNodePrograms(
   stripNativeCode(lib, architecture);
   writeInventory(root, folder, architecture, node);
   for (const { name, entry } of NODE_PROGRAMS) {
-    writeFileSync(join(folder, name), starter(entry), { mode: 0o755 });
+    writeFileSync(join(folder, name), launcherScript(entry), { mode: 0o755 });
   }
 }

@@ -4,10 +4,9 @@ import { existsSync, mkdirSync, mkdtempSync, renameSync, rmSync } from 'node:fs'
 import { join } from 'node:path';
 
 /**
- * @param name with version.
- * @param cache for downloads.
- * @returns folder of the package.
- * @throws Error
+ * Downloads and unpacks an npm package unless it is cached, and returns its directory.
+ * @param name The package name and version, as `NAME@VERSION`.
+ * @param cache The download cache directory.
  */
 export function fetchPackage(name: string, cache: string): string {
   const folder = join(cache, name.replaceAll('/', '+'));
@@ -22,7 +21,7 @@ export function fetchPackage(name: string, cache: string): string {
     rmSync(join(fresh, file));
     renameSync(fresh, folder);
   } catch (error) {
-    // Another build may have fetched it meanwhile, and be reading it.
+    // A concurrent build may have fetched the same package and may already be using it.
     if (!existsSync(content)) throw error;
   } finally {
     rmSync(fresh, { recursive: true, force: true });

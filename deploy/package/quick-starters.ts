@@ -1,4 +1,4 @@
-/** Builds executables with Bun, for both architectures. */
+/** Compiles short-lived programs into standalone executables with Bun. */
 import { execFileSync } from 'node:child_process';
 import { arch } from 'node:os';
 import { join } from 'node:path';
@@ -10,7 +10,11 @@ const TARGETS: Readonly<Record<Architecture, string>> = {
   arm64: 'bun-linux-arm64',
 };
 
-/** @param cache for downloads. @param out gets `NAME-linux-ARCHITECTURE`. @throws Error */
+/**
+ * Builds `NAME-linux-ARCHITECTURE` in `out` for each program and architecture, and returns the
+ * paths.
+ * @param cache The download cache directory.
+ */
 export function buildQuickStarters(
   dist: string,
   out: string,
@@ -24,11 +28,12 @@ export function buildQuickStarters(
   for (const { name, entry } of QUICK_STARTERS) {
     for (const architecture of architectures) {
       const file = join(out, `${name}-linux-${architecture}`);
-      // Otherwise files in the working directory could change what the program does.
-      const closed = ['--no-compile-autoload-dotenv', '--no-compile-autoload-bunfig'];
+      // Disable autoloading, so that files in the working directory cannot change the program's
+      // behaviour.
+      const noAutoload = ['--no-compile-autoload-dotenv', '--no-compile-autoload-bunfig'];
       const runtime = ['--compile-executable-path', bunOf(architecture)];
-      const target = ['--compile', `--target=${TARGETS[architecture]}`, ...runtime, ...closed];
-      // Dynamic imports become chunks of their own, which are loaded only when needed.
+      const target = ['--compile', `--target=${TARGETS[architecture]}`, ...runtime, ...noAutoload];
+      // Split dynamic imports into separate chunks, which are loaded only when needed.
       const chunks = ['--splitting', '--minify'];
       const args = ['build', ...target, ...chunks, '--outfile', file, join(dist, entry)];
       execFileSync(bun, args, { stdio: ['ignore', 'ignore', 'inherit'] });

@@ -1,11 +1,17 @@
-/** What makes a folder of files a release: the chart, notes, checksums and their signature. */
+/**
+ * Creates the remaining release artefacts: the Helm chart archive, release notes, checksums and
+ * signature.
+ */
 import { execFileSync } from 'node:child_process';
 import { createHash } from 'node:crypto';
 import { copyFileSync, readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 
 const CHECKSUMS = 'SHA256SUMS';
-/** In the folder `deploy` of the repository, too. */
+/**
+ * File name of the public release key, both in a release and in the repository's `deploy`
+ * directory.
+ */
 export const PUBLIC_KEY = 'release-key.asc';
 
 const VERIFY = `
@@ -17,7 +23,10 @@ The public key is also in the repository, in \`deploy/${PUBLIC_KEY}\`.
     sha256sum --check --ignore-missing ${CHECKSUMS}
 `;
 
-/** A prerelease has the section of the version that it leads to. @throws Error */
+/**
+ * Extracts the release notes from the changelog. A prerelease uses the section of its final
+ * version. Throws if the section is missing.
+ */
 export function notesOf(changelog: string, version: string): string {
   const [final = ''] = version.split('-');
   const section = changelog.split(/^(?=## )/m).find((text) => text.startsWith(`## ${final}\n`));
@@ -25,19 +34,19 @@ export function notesOf(changelog: string, version: string): string {
   return `# ${version}\n${section.slice(section.indexOf('\n') + 1).trimEnd()}\n${VERIFY}`;
 }
 
-/** Like \`helm package\`. */
+/** Packs the Helm chart, as `helm package` does. */
 export function packChart(root: string, out: string, version: string): void {
   const owner = ['--owner=0', '--group=0', '--sort=name', '--transform=s,^chart,weave-net,'];
   const from = ['--directory', join(root, 'deploy/kubernetes'), 'chart'];
   execFileSync('tar', ['-czf', join(out, `weave-net-${version}.tgz`), ...owner, ...from]);
 }
 
-/** The OpenPGP key that signs releases. Its private part is in the keyring of gpg, or on a card. */
+/** The OpenPGP key that signs releases. The private key is in gpg's keyring or on a smart card. */
 export class ReleaseKey {
   readonly file: string;
   readonly #fingerprint: string;
 
-  /** @param file the public part. @throws Error if the private part is missing. */
+  /** Loads the public key from `file`. Throws if gpg does not have the matching private key. */
   constructor(file: string) {
     this.file = file;
     const keys = gpg('--show-keys', '--with-colons', file);
@@ -45,11 +54,14 @@ export class ReleaseKey {
     try {
       gpg('--list-secret-keys', this.#fingerprint);
     } catch {
-      throw new Error(`gpg has no private key for ${file}; docs/releasing.md says how to make one`);
+      throw new Error(`gpg has no private key for ${file}; see docs/releasing.md to create one`);
     }
   }
 
-  /** @param option how. @returns the signature in ASCII armour. */
+  /**
+   * Signs a file and returns the ASCII-armoured signature.
+   * @param option The gpg signing mode, such as `--detach-sign`.
+   */
   sign = (option: string, file: string): string =>
     gpg('--armor', '--local-user', this.#fingerprint, '--output', '-', option, file);
 }
@@ -60,7 +72,10 @@ const gpg = (...args: readonly string[]): string =>
     stdio: ['ignore', 'pipe', 'pipe'],
   });
 
-/** Files in folders have signatures of their own. */
+/**
+ * Writes and signs the checksums of the top-level files. The package repository in the subdirectory
+ * is signed separately.
+ */
 export function signFiles(out: string, key: ReleaseKey): void {
   copyFileSync(key.file, join(out, PUBLIC_KEY));
   const names = readdirSync(out).filter(

@@ -1,6 +1,6 @@
 /**
- * A folder that apt and dnf can use from any web server, with the script that adds it to a host.
- * Both check the signature of its lists, and by these each package.
+ * Builds a static apt and dnf repository, with its install script, for hosting on any web server.
+ * Both package managers verify the signed metadata, which contains the checksum of each package.
  * Source: sources.list(5), "flat repository"; apt-secure(8); createrepo_c(8).
  */
 import { execFileSync } from 'node:child_process';
@@ -11,9 +11,10 @@ import { installer } from './install-script.js';
 const SECTIONS = { Origin: 'Weave Net', Label: 'Weave Net', Suite: 'stable' };
 
 /**
- * @param packages folder with the packages of both kinds.
- * @param publicKey in ASCII armour, as gpg exports it.
- * @param sign runs gpg with options and a file. Its result is a signature in ASCII armour.
+ * Builds the repository in `out`.
+ * @param packages The directory that contains the .deb and .rpm files.
+ * @param publicKey The ASCII-armoured release key.
+ * @param sign Signs a file using the given gpg option, and returns the ASCII-armoured signature.
  */
 export function buildRepository(
   packages: string,

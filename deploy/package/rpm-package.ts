@@ -1,7 +1,8 @@
 /**
- * The RPM package `weave-net`, made by `rpmbuild` from the same tree as the Debian one. Source:
- * rpm's documentation of spec files, and of scriptlets: their first argument is the number of
- * versions left.
+ * Builds the RPM package `weave-net` with `rpmbuild`, from the same file tree as the Debian
+ * package.
+ * Source: the rpm documentation on spec files and scriptlets. A scriptlet's first argument is the
+ * number of versions that will remain installed.
  */
 import { execFileSync } from 'node:child_process';
 import { copyFileSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
@@ -29,8 +30,10 @@ const RPM_ARCHITECTURES: Readonly<Record<Architecture, string>> = {
 };
 const LAYOUT: Layout = { zshCompletions: 'usr/share/zsh/site-functions' };
 
-/** All files and links of the tree, but no folder that belongs to other packages, too. */
-function listed(tree: string): string[] {
+/**
+ * Returns the entries of the `%files` section. Directories shared with other packages are excluded.
+ */
+function filesSection(tree: string): string[] {
   const entries = readdirSync(tree, { recursive: true, withFileTypes: true });
   const files = entries
     .filter((entry) => !entry.isDirectory())
@@ -53,7 +56,7 @@ function libraryRequirements(tree: string): string[] {
     .sort();
 }
 
-function specOf({ version, license }: PackageFacts, tree: string): string {
+function renderSpec({ version, license }: PackageFacts, tree: string): string {
   return `Name: ${PACKAGE_NAME}
 Version: ${version.replace('-', '~')}
 Release: 1
@@ -77,11 +80,11 @@ if [ -d /run/systemd/system ]; then systemctl daemon-reload || true; fi
 
 %files
 %defattr(-,root,root)
-${listed(tree).join('\n')}
+${filesSection(tree).join('\n')}
 `;
 }
 
-/** As `buildDebianPackage`. */
+/** Builds the RPM package in `out`, and returns its path. */
 export function buildRpmPackage(
   root: string,
   programs: string,
@@ -94,12 +97,13 @@ export function buildRpmPackage(
   writeInto(tree, `${DOCUMENTATION}/copyright`, readFileSync(join(root, 'LICENSE')));
   normalizeModes(tree);
   const spec = join(work, `${PACKAGE_NAME}.spec`);
-  writeFileSync(spec, specOf(facts, tree));
+  writeFileSync(spec, renderSpec(facts, tree));
   const settings = {
     _topdir: join(work, 'build'),
     _rpmdir: join(work, 'made'),
     _build_id_links: 'none',
-    // The binaries are stripped already, and may be for another architecture.
+    // Skip post-processing, because the binaries are already stripped and may be for another
+    // architecture.
     __os_install_post: '%{nil}',
     _binary_payload: compressed ? 'w3.zstdio' : 'w.ufdio',
   };

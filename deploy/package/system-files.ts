@@ -35,7 +35,7 @@ export interface PackageTarget {
   readonly compressed: boolean;
 }
 
-/** Where distributions differ. */
+/** Installation paths that differ between distributions. */
 export interface Layout {
   readonly zshCompletions: string;
 }
@@ -46,8 +46,9 @@ export interface PackageFacts {
 }
 
 /**
- * Where a network manager is told to configure all interfaces, it asks for addresses on those of
- * the overlay, and takes them off their bridge. Source: systemd.network(5), NetworkManager.conf(5).
+ * Marks the overlay's interfaces as unmanaged. A network manager that configures all interfaces
+ * would otherwise run DHCP on them and detach them from the bridge. Source: systemd.network(5),
+ * NetworkManager.conf(5).
  */
 const NOT_FOR_NETWORKD = `[Match]
 Name=weave vethwe*
@@ -60,7 +61,7 @@ match-device=interface-name:weave;interface-name:vethwe*
 managed=0
 `;
 
-/** Compresses at the highest level, as Debian Policy 12.1 asks. */
+/** Compresses text with gzip at the highest level, as Debian Policy 12.1 requires. */
 export const compress = (text: string): Buffer => gzipSync(text, { level: 9 });
 
 /** Writes a file below `tree`, and creates its directory. */

@@ -1,19 +1,20 @@
 /**
- * The command `weave` of the packages: a script that shows the router's status itself, within some
- * milliseconds, and leaves everything else to the program. Node alone takes ten times as long to
- * start. For the same time a join token would stand among its arguments, so it goes another way.
+ * Generates the packaged `weave` command. This Bash wrapper handles `weave status` itself in a few
+ * milliseconds, a tenth of Node's startup time, and passes all other commands to the CLI. It also
+ * moves a join token to standard input, so that the token is not visible in the process list while
+ * Node starts.
  *
- * Bash can't open the router's Unix socket, which `weave` prefers, so it asks the control API over
- * TCP. The answer counts only if root listens there, since while no router runs any user could, and
- * if that router has this very socket.
+ * Bash cannot open the router's Unix socket, so the wrapper uses the control API over TCP. Any user
+ * could listen on that port while the router is down. The wrapper therefore trusts the response
+ * only if root owns the listener and the router reports the expected Unix socket.
  * Source: bash(1), REDIRECTION and `read`; proc(5), `/proc/net/tcp`.
  */
 import { DEFAULT_HTTP_ADDRESS, DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
 import { SOCKET_HEADER } from '../../api/http-paths.js';
 import { STATUS_PAGES } from '../../cli/commands/status.js';
 
-/** As the kernel lists it on the architectures that have packages: the address byte by byte. */
-function listedAddress(text: string): string {
+/** Formats an IPv4 address and port as they appear in /proc/net/tcp on little-endian hosts. */
+function procNetTcpAddress(text: string): string {
   const [ip = '', port = ''] = text.split(':');
   const hex = (value: string, digits: number): string =>
     Number(value).toString(16).toUpperCase().padStart(digits, '0');
@@ -21,13 +22,13 @@ function listedAddress(text: string): string {
   return `${bytes.map((byte) => hex(byte, 2)).join('')}:${hex(port, 4)}`;
 }
 
-/** @param program to run for everything else. */
+/** Returns the wrapper script. `program` is the path of the CLI that handles all other commands. */
 export const weaveCommand = (program: string): string => `#!/bin/bash
-# Shows the router's status at once. The program does everything else.
-is_roots() {
+# Handles 'weave status' directly for speed, and passes all other commands to the CLI.
+is_root_listener() {
   local address state uid
   while read -r _ address _ state _ _ _ uid _; do
-    if [[ $address == ${listedAddress(DEFAULT_HTTP_ADDRESS)} && $state == 0A ]]; then
+    if [[ $address == ${procNetTcpAddress(DEFAULT_HTTP_ADDRESS)} && $state == 0A ]]; then
       [[ $uid == 0 ]]
       return
     fi
@@ -36,7 +37,7 @@ is_roots() {
 }
 show_status() {
   local LC_ALL=C page=$1 line length= socket= text
-  exec 3<>/dev/tcp/${DEFAULT_HTTP_ADDRESS.replace(':', '/')} && is_roots || return
+  exec 3<>/dev/tcp/${DEFAULT_HTTP_ADDRESS.replace(':', '/')} && is_root_listener || return
   printf 'GET /status%s HTTP/1.0\\r\\nHost: ${DEFAULT_HTTP_ADDRESS}\\r\\n\\r\\n' "\${page:+/$page}" >&3
   read -r -t 10 -u 3 line && [[ $line == HTTP/1.?' 200 '* ]] || return
   while read -r -t 10 -u 3 line && line=\${line%$'\\r'} && [[ $line ]]; do
@@ -57,7 +58,7 @@ then
   exec 3>&-
 fi
 if [[ $1 == join && \${3-} == weave-* ]]; then
-  # Until the program has started, all users could read the token among its arguments.
+  # Pass the token on standard input, so that it is not visible in the process list while Node starts.
   exec ${program} join "$2" "\${@:4}" <<<"$3"
 fi
 exec ${program} "$@"

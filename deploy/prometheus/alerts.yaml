@@ -1,4 +1,5 @@
-# Alert rules for Prometheus. Each alert names the command that tells more, to be run on the host of `instance`.
+# Prometheus alerting rules. For details on an alert, run the command in its description on the affected
+# host.
 groups:
   - name: weave-net
     rules:
@@ -8,20 +9,20 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} has no working connection to any other peer."
-          description: "'weave doctor' names the cause and what repairs it."
+          description: "Run 'weave doctor' to see the cause and the fix."
       - alert: WeaveConnectionsFailing
         expr: weave_faulty_hosts > 0
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot reach {{ $value }} hosts."
-          description: "'weave doctor' names the cause for each, and what repairs it."
+          description: "Run 'weave doctor' to see the cause and the fix for each host."
       - alert: WeaveConnectionsUnsteady
         expr: increase(weave_connection_terminations_total[15m]) > 10
         labels: { severity: warning }
         annotations:
-          summary: "Connections of {{ $labels.instance }} end again and again."
-          description: "The router's log has the reason of each end."
+          summary: "Connections on {{ $labels.instance }} are flapping."
+          description: "The router's log shows why each connection was closed."
       - alert: WeaveLossy
         expr: >-
           sum by (instance, peer) (increase(weave_peer_probes_total{result="lost"}[15m]))
@@ -29,46 +30,46 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the probes from {{ $labels.instance }} to {{ $labels.peer }} get lost."
-          description: "'weave ping PEER --sweep' tells whether it depends on the size."
+          summary: "{{ $value | humanizePercentage }} of the probes from {{ $labels.instance }} to {{ $labels.peer }} are being lost."
+          description: "Run 'weave ping PEER --sweep' to check whether the loss depends on packet size."
       - alert: WeaveAddressInUseTwice
         expr: weave_ipam_duplicates > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} addresses on {{ $labels.instance }} are in use on another host, too."
-          description: "'weave ipam check' names both workloads of each."
+          summary: "{{ $value }} addresses on {{ $labels.instance }} are also in use on another host."
+          description: "Run 'weave ipam check' to list the conflicting workloads."
       - alert: WeaveNoNewAddresses
         expr: max by (instance) (weave_ipam_held) > 0 or weave_ipam_pending_allocates > 0
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "Workloads on {{ $labels.instance }} wait for an address."
-          description: "'weave ipam check' says what they wait for."
+          summary: "Workloads on {{ $labels.instance }} are waiting for an address."
+          description: "Run 'weave ipam check' to see what is blocking allocation."
       - alert: WeaveRangeLost
         expr: weave_ipam_unreachable_ratio > 0.3
         for: 30m
         labels: { severity: warning }
         annotations:
           summary: "{{ $value | humanizePercentage }} of the address range belongs to peers that cannot be reached."
-          description: "'weave ipam check' names them, and says how to get the addresses back if they are gone for good."
+          description: "Run 'weave ipam check' to list the peers and to see how to reclaim their addresses if they are permanently gone."
       - alert: WeaveWarning
         expr: weave_warnings > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "The status of {{ $labels.instance }} has {{ $value }} warnings."
-          description: "'weave status' ends with them, and tells what helps."
+          summary: "{{ $labels.instance }} reports {{ $value }} warnings."
+          description: "Run 'weave status' to see the warnings and their fixes."
       - alert: WeavePoliciesNotEnforced
         expr: weavenpc_enforcing == 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "Network policies do not hold on {{ $labels.instance }}."
-          description: "'weave status npc' says why."
+          summary: "Network policies are not being enforced on {{ $labels.instance }}."
+          description: "Run 'weave status npc' to see the cause."
       - alert: WeavePoliciesOutdated
         expr: weavenpc_api_failing > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "Changes of network policies do not reach {{ $labels.instance }}."
-          description: "'weave status npc' says why the API server does not answer."
+          summary: "Network policy updates are not reaching {{ $labels.instance }}."
+          description: "Run 'weave status npc' to see why requests to the API server are failing."

@@ -1,17 +1,21 @@
 /**
- * Writes eBPF programs instruction by instruction, with labels for jumps. Each instruction is
- * 8 bytes: opcode, registers (destination in the low half), 16-bit offset, 32-bit constant.
+ * A minimal eBPF assembler with labels. Each instruction is 8 bytes: opcode, registers (destination
+ * in the low nibble), 16-bit offset and 32-bit immediate.
  * Source: Documentation/bpf/standardization/instruction-set.rst of the kernel.
  *
- * R1 to R5 hold arguments and are lost by each call, R0 the result; R6 to R9 survive calls. R10
- * points behind the 512 bytes of stack. R1 is the packet's context when the program starts.
+ * R1 to R5 hold call arguments and are clobbered by calls. R0 holds the result, and R6 to R9 are
+ * preserved. R10 is the frame pointer of the 512-byte stack. On entry, R1 points to the packet
+ * context.
  */
 import { WeaveError } from '../../core/errors.js';
 
 export type Register = 0 | 1 | 2 | 3 | 4 | 5 | 6 | 7 | 8 | 9 | 10;
-/** Bytes of a load or store. */
+/** Size of a load or store in bytes. */
 export type Width = 1 | 2 | 4 | 8;
-/** Comparisons of 64-bit numbers without a sign; `bits` is true if both have a bit in common. */
+/**
+ * Unsigned 64-bit comparisons. `bits` is true if the operands have any set bit in common
+ * (BPF_JSET).
+ */
 export type Condition = '==' | '!=' | '>' | '>=' | '<' | '<=' | 'bits';
 
 export const INSTRUCTION_BYTES = 8;
@@ -27,7 +31,7 @@ const CONDITIONS: Readonly<Record<Condition, number>> = {
   '<=': 0xb0,
 };
 const WIDTHS: Readonly<Record<Width, number>> = { 4: 0x00, 2: 0x08, 1: 0x10, 8: 0x18 };
-/** Classes of instructions, and modes of memory access. */
+/** Opcode components: instruction classes and memory access modes. */
 const LOAD = 0x61;
 const STORE_CONSTANT = 0x62;
 const STORE = 0x63;
@@ -35,7 +39,7 @@ const ATOMIC = 0xc3;
 const JUMP = 0x05;
 const MATH = 0x07;
 const BY_REGISTER = 0x08;
-/** The constant of a 16-byte load is the descriptor of a map. */
+/** BPF_PSEUDO_MAP_FD: the immediate of a 16-byte load instruction is a map's file descriptor. */
 const PSEUDO_MAP = 1;
 
 interface Instruction {
@@ -43,7 +47,7 @@ interface Instruction {
   readonly registers: number;
   readonly offset: number;
   readonly constant: number;
-  /** Instead of the offset. */
+  /** The label of a jump target, from which the offset is computed. */
   readonly target?: string;
 }
 
@@ -51,9 +55,9 @@ export class BpfAssembler {
   readonly #instructions: Instruction[] = [];
   readonly #labels = new Map<string, number>();
 
-  /** What follows can be jumped to. The verifier wants forward jumps only. */
+  /** Defines a jump target at the next instruction. The verifier accepts only forward jumps. */
   label(name: string): this {
-    if (this.#labels.has(name)) throw assemblyError(`label "${name}" is there twice`);
+    if (this.#labels.has(name)) throw assemblyError(`duplicate label "${name}"`);
     this.#labels.set(name, this.#instructions.length);
     return this;
   }
@@ -62,7 +66,7 @@ export class BpfAssembler {
     return this.#put(0xb0 | MATH | BY_REGISTER, to, from, 0, 0);
   }
 
-  /** A signed 32-bit constant, extended to 64 bits. */
+  /** Loads a signed 32-bit constant, sign-extended to 64 bits. */
   set(to: Register, constant: number): this {
     return this.#put(0xb0 | MATH, to, 0, 0, constant);
   }
@@ -103,7 +107,10 @@ export class BpfAssembler {
     return this.#put(0x70 | MATH | BY_REGISTER, to, bits, 0, 0);
   }
 
-  /** Between the machine's order and that of the network; the rest of the register becomes 0. */
+  /**
+   * Converts the low bits of a register between host and network byte order, and clears the
+   * remaining bits.
+   */
   networkOrder(register: Register, bits: 16 | 32 | 64): this {
     return this.#put(0xdc, register, 0, 0, bits);
   }
@@ -120,28 +127,31 @@ export class BpfAssembler {
     return this.#put(STORE_CONSTANT | WIDTHS[width], base, 0, offset, constant);
   }
 
-  /** Adds to a number of 4 or 8 bytes in memory that other processors change, too. */
+  /** Atomically adds a register to a 4- or 8-byte value in memory. */
   atomicAdd(width: 4 | 8, base: Register, offset: number, from: Register): this {
     return this.#put(ATOMIC | WIDTHS[width], base, from, offset, 0);
   }
 
-  /** The address of a place on the stack, `offset` below its end: negative. */
+  /**
+   * Loads the address of a stack slot. `offset` is relative to the frame pointer and must be
+   * negative.
+   */
   stackAddress(to: Register, offset: number): this {
     return this.copy(to, STACK_POINTER).addConstant(to, offset);
   }
 
-  /** @param fd descriptor of a map; it need not stay open once the program is loaded. */
+  /** Loads a reference to a map. The descriptor may be closed once the program is loaded. */
   loadMap(to: Register, fd: number): this {
     this.#put(0x18, to, PSEUDO_MAP, 0, fd);
     return this.#put(0, 0, 0, 0, 0);
   }
 
-  /** @param helper its number in linux/bpf.h. */
+  /** Calls a kernel helper function, identified by its number in linux/bpf.h. */
   call(helper: number): this {
     return this.#put(0x80 | JUMP, 0, 0, 0, helper);
   }
 
-  /** Ends the program with the value of R0. */
+  /** Exits the program, returning the value in R0. */
   exit(): this {
     return this.#put(0x90 | JUMP, 0, 0, 0, 0);
   }
@@ -158,7 +168,10 @@ export class BpfAssembler {
     return this.#put(JUMP | CONDITIONS[condition] | BY_REGISTER, a, b, 0, 0, target);
   }
 
-  /** The program as the kernel takes it. @throws {WeaveError} for a jump to nowhere. */
+  /**
+   * Resolves the labels and returns the bytecode.
+   * @throws {WeaveError} If a jump refers to an undefined label.
+   */
   assemble(): Uint8Array {
     const bytes = new Uint8Array(this.#instructions.length * INSTRUCTION_BYTES);
     const view = new DataView(bytes.buffer);
@@ -175,7 +188,7 @@ export class BpfAssembler {
   #offsetOf({ offset, target }: Instruction, index: number): number {
     if (target === undefined) return offset;
     const place = this.#labels.get(target);
-    if (place === undefined) throw assemblyError(`there is no label "${target}"`);
+    if (place === undefined) throw assemblyError(`undefined label "${target}"`);
     return place - index - 1;
   }
 

@@ -1,7 +1,7 @@
 /**
- * eBPF in the kernel: maps, which programs and this process share, and programs for packets. Both
- * live as long as somebody has a descriptor or, for programs, as long as they are attached; see
- * traffic-control.ts for that. Source: bpf(2), linux/bpf.h (`union bpf_attr`).
+ * Creates eBPF maps and loads eBPF programs with the bpf(2) system call. A map or program exists
+ * while a process holds its descriptor or while the program is attached (see traffic-control.ts).
+ * Source: bpf(2), linux/bpf.h (`union bpf_attr`).
  */
 import { type SysError, WeaveError } from '../../core/errors.js';
 import { declare, Errno, errno, libc, sysError } from '../libc.js';
@@ -26,21 +26,26 @@ export const Command = {
   lookupBatch: 24,
 } as const;
 const MAP_TYPES = { hash: 1, array: 2 } as const;
-/** Memory is taken by the entry, not for all of them at once. */
+/** Allocates hash map entries on demand instead of up front. */
 const BPF_F_NO_PREALLOC = 1;
 const PROGRAM_TYPES = { 'socket-filter': 1, 'traffic-control': 3 } as const;
-/** Longest name, without the final zero. */
+/** Maximum length of a map or program name, excluding the terminating NUL. */
 const NAME_BYTES = 15;
-/** More than any field used here, of kernels old and new: the rest is zero. */
+/**
+ * Size of the `bpf_attr` buffer. It covers every field used here, and the unused bytes stay zero.
+ */
 const ATTRIBUTE_BYTES = 128;
 const INFO_BYTES = 256;
 const LOG_BYTES = 1 << 18;
 const LOG_LINES = 25;
 const MAX_MAPS = 16;
-/** What a program may put before a packet. */
+/** Extra output space for headers that a program adds during a test run. */
 const TEST_GROWTH_BYTES = 256;
 const RLIMIT_MEMLOCK = 8;
-/** The kernel stops checking a program when a signal arrives, such as that of a child's end. */
+/**
+ * Maximum number of attempts per call. The verifier aborts whenever a signal such as SIGCHLD
+ * arrives.
+ */
 const MAX_TRIES = 50;
 
 const syscall = declare<(number: number, command: number, at: number, bytes: number) => number>(
@@ -57,12 +62,15 @@ export interface MapShape {
   readonly maxEntries: number;
 }
 
-/** The argument of one call. It keeps the memory that it points to from being collected. */
+/**
+ * The `bpf_attr` argument of a bpf(2) call. It keeps the buffers that it points to from being
+ * garbage-collected.
+ */
 export class Attribute {
   readonly memory = new Memory(ATTRIBUTE_BYTES);
   readonly #pointedTo: Memory[] = [];
 
-  /** Numbers of 32 bits, from an offset on. */
+  /** Writes consecutive 32-bit fields, starting at `offset`. */
   set(offset: number, ...values: readonly number[]): this {
     for (const [i, value] of values.entries()) this.memory.setInt(offset + i * 4, value);
     return this;
@@ -80,7 +88,7 @@ export class Attribute {
   }
 }
 
-/** A table in the kernel. Keys and values are plain bytes. All methods throw `SysError`. */
+/** An eBPF map whose keys and values are raw bytes. All methods throw `SysError` on failure. */
 export class BpfMap {
   readonly fd: number;
   readonly name: string;
@@ -88,7 +96,7 @@ export class BpfMap {
   readonly #key: Memory;
   readonly #next: Memory;
   readonly #value: Memory;
-  /** Arguments, made once: key and value, key alone, key and the next one. */
+  /** Preallocated `bpf_attr` arguments for lookups and updates, deletions, and key iteration. */
   readonly #element: Attribute;
   readonly #place: Attribute;
   readonly #list: Attribute;
@@ -105,7 +113,10 @@ export class BpfMap {
     this.#list = new Attribute().set(0, fd).point(16, this.#next);
   }
 
-  /** @param name at most 15 letters, digits, underscores; for `bpftool`. @throws {SysError} */
+  /**
+   * Creates a map.
+   * @param name The name shown by `bpftool`: up to 15 letters, digits and underscores.
+   */
   static create(name: string, shape: MapShape): BpfMap {
     const { type, keyBytes, valueBytes, maxEntries } = shape;
     const flags = type === 'hash' ? BPF_F_NO_PREALLOC : 0;
@@ -115,12 +126,12 @@ export class BpfMap {
     return new BpfMap(bpf(Command.createMap, attribute, `map ${name}`), name, shape);
   }
 
-  /** One that exists, of this process or another. @param fd stays the caller's on failure. */
+  /** Wraps the descriptor of an existing map, which another process may have created. */
   static adopt(fd: number, name: string, shape: MapShape): BpfMap {
     return new BpfMap(fd, name, shape);
   }
 
-  /** @returns a copy of the value, or null. */
+  /** Returns a copy of the value, or null if the key is absent. */
   get(key: Uint8Array): Uint8Array | null {
     this.#key.bytes.set(key);
     if (tryBpf(Command.lookup, this.#element) >= 0) return this.#value.bytes.slice();
@@ -128,7 +139,10 @@ export class BpfMap {
     return null;
   }
 
-  /** All values of an array, one behind the other; by one call since Linux 5.6. */
+  /**
+   * Returns the concatenated values of an array map. This takes a single system call on Linux 5.6
+   * and later.
+   */
   values(): Uint8Array {
     const { keyBytes, valueBytes, maxEntries } = this.shape;
     const values = new Memory(maxEntries * valueBytes);
@@ -151,7 +165,7 @@ export class BpfMap {
     bpf(Command.update, this.#element, `write to map ${this.name}`);
   }
 
-  /** @returns false if there was none. */
+  /** Deletes an entry. Returns false if the key was absent. */
   delete(key: Uint8Array): boolean {
     this.#key.bytes.set(key);
     if (tryBpf(Command.delete, this.#place) >= 0) return true;
@@ -159,10 +173,13 @@ export class BpfMap {
     return false;
   }
 
-  /** Copies of all keys, in no order. Deletions by others meanwhile may end the list early. */
+  /**
+   * Returns copies of all keys in arbitrary order. The list may be incomplete if entries are
+   * deleted concurrently.
+   */
   keys(): Uint8Array[] {
     const keys: Uint8Array[] = [];
-    // Without a key before it, the first.
+    // A null key pointer requests the first key.
     this.#list.memory.setWord(8, 0);
     while (keys.length < this.shape.maxEntries && tryBpf(Command.nextKey, this.#list) >= 0) {
       keys.push(this.#next.bytes.slice());
@@ -181,7 +198,7 @@ export class BpfMap {
   }
 }
 
-/** A program that looks at packets and says what becomes of them. */
+/** A loaded eBPF program that processes packets. */
 export class BpfProgram {
   readonly fd: number;
   readonly name: string;
@@ -192,9 +209,10 @@ export class BpfProgram {
   }
 
   /**
-   * @param code from BpfAssembler.
-   * @throws {WeaveError} `bpf-refused` with the end of the verifier's log
-   * @throws {SysError} where programs may not be loaded at all
+   * Loads a program into the kernel.
+   * @param code Bytecode from BpfAssembler.
+   * @throws {WeaveError} `bpf-refused`, with the end of the verifier log.
+   * @throws {SysError} If this process cannot load programs at all.
    */
   static load(
     name: string,
@@ -212,20 +230,21 @@ export class BpfProgram {
       .name(48, name);
     let fd = tryBpf(Command.loadProgram, attribute);
     if (fd >= 0) return new BpfProgram(fd, name);
-    // The log takes time, and fails a program if it is too long: only asked for when it is wanted.
+    // Retry with the verifier log enabled. Logging is off at first because it is slow, and a log
+    // overflow fails the load.
     const log = new Memory(LOG_BYTES);
     attribute.set(24, 1, LOG_BYTES).point(32, log);
     fd = tryBpf(Command.loadProgram, attribute);
     if (fd >= 0) return new BpfProgram(fd, name);
-    const error = refusal(`load program ${name}`);
+    const error = lastBpfError(`load program ${name}`);
     const lines = log.getText(0, LOG_BYTES).trimEnd().split('\n').slice(-LOG_LINES).join('\n');
     if (lines === '') throw error;
-    throw new WeaveError('bpf-refused', `${error.message}; the verifier says:\n${lines}`);
+    throw new WeaveError('bpf-refused', `${error.message}; verifier log:\n${lines}`);
   }
 
   /**
-   * Runs it over one packet without a network. @throws {SysError} for kernels before 4.12, or if
-   * the packet is shorter than an Ethernet header.
+   * Runs the program on one packet with BPF_PROG_TEST_RUN.
+   * @throws {SysError} On kernels before 4.12, or if the packet is shorter than an Ethernet header.
    */
   test(packet: Uint8Array): { readonly result: number; readonly packet: Uint8Array } {
     const sent = new Memory(packet.length);
@@ -247,9 +266,9 @@ export class BpfProgram {
 }
 
 /**
- * The maps that a loaded program uses, by name; the caller closes them. It takes CAP_SYS_ADMIN.
- * @param programId as traffic-control.ts tells it.
- * @throws {SysError} `EPERM`, `ENOENT`
+ * Opens the maps that a loaded program uses. The caller must close them. Requires CAP_SYS_ADMIN.
+ * @param programId A program ID from `attachedPrograms`.
+ * @throws {SysError} `EPERM` or `ENOENT`.
  */
 export function mapsOfProgram(programId: number): BpfMap[] {
   const program = openById(Command.programById, programId, 'program');
@@ -268,7 +287,7 @@ export function mapsOfProgram(programId: number): BpfMap[] {
   }
 }
 
-/** @param fd of a program. */
+/** Returns the name of the program with the given descriptor. */
 export function programName(fd: number): string {
   const info = new Memory(INFO_BYTES);
   readInfo(fd, info);
@@ -293,7 +312,7 @@ function openMap(id: number): BpfMap {
   });
 }
 
-/** @returns a descriptor. It takes CAP_SYS_ADMIN. @throws {SysError} */
+/** Opens a program or map by ID and returns its descriptor. Requires CAP_SYS_ADMIN. */
 export function openById(command: number, id: number, what: string): number {
   return bpf(command, new Attribute().set(0, id), `open ${what} ${id}`);
 }
@@ -302,26 +321,31 @@ function readInfo(fd: number, info: Memory): void {
   bpf(Command.info, new Attribute().set(0, fd, INFO_BYTES).point(8, info), 'describe');
 }
 
-/** @throws {SysError} */
+/** Calls bpf(2), and throws a SysError if it fails. */
 export function bpf(command: number, attribute: Attribute, what: string): number {
   const result = tryBpf(command, attribute);
-  if (result < 0) throw refusal(what);
+  if (result < 0) throw lastBpfError(what);
   return result;
 }
 
-/** The error of the last call, with what may be missing. */
-function refusal(what: string): SysError {
+/**
+ * Creates the error for the last bpf(2) call. For EPERM, the message names the required
+ * capabilities.
+ */
+function lastBpfError(what: string): SysError {
   const forbidden = errno() === Errno.EPERM;
-  return sysError('bpf', forbidden ? `${what}: it takes CAP_BPF and CAP_NET_ADMIN` : what);
+  return sysError('bpf', forbidden ? `${what}: requires CAP_BPF and CAP_NET_ADMIN` : what);
 }
 
 let limitRaised = false;
 
-/** @returns −1 on failure, with the reason in `errno()`. */
+/**
+ * Calls bpf(2), retrying if it is interrupted. Returns −1 on failure, with the cause in `errno()`.
+ */
 export function tryBpf(command: number, attribute: Attribute): number {
   const number = BPF_SYSCALL[process.arch];
   if (number === undefined) {
-    throw new WeaveError('bpf-architecture', `eBPF is not supported here on ${process.arch}`);
+    throw new WeaveError('bpf-architecture', `eBPF is not supported on ${process.arch}`);
   }
   if (!limitRaised) raiseMemoryLimit();
   for (let tries = 1; ; tries++) {
@@ -331,11 +355,15 @@ export function tryBpf(command: number, attribute: Attribute): number {
   }
 }
 
-/** Kernels before 5.11 count maps as locked memory, of which little is allowed by default. */
+/**
+ * Removes the RLIMIT_MEMLOCK limit. Kernels before 5.11 charge maps against it, and its default is
+ * low.
+ */
 function raiseMemoryLimit(): void {
   limitRaised = true;
   const limits = new Memory(16);
   limits.bytes.fill(0xff);
-  // Without the right to do so it stays as it is, which newer kernels don't mind.
+  // Ignore failure: without the privilege the limit stays unchanged, and newer kernels do not use
+  // it.
   setrlimit(RLIMIT_MEMLOCK, limits.address);
 }

@@ -1,28 +1,31 @@
 /**
- * eBPF programs right on an interface (TCX), where a packet pays less for them than as filters of a
- * queueing discipline. They stay there when this process ends. Used with CAP_SYS_ADMIN only, since
- * others can't tell programs that are there from each other.
- * Source: linux/bpf.h, kernel/bpf/tcx.c; since Linux 6.6.
+ * Attaches eBPF programs to interfaces with TCX (Linux 6.6 and later), which has less per-packet
+ * overhead than tc filters. Programs stay attached after this process exits. TCX is used only with
+ * CAP_SYS_ADMIN, which is needed to identify the programs that are already attached.
+ * Source: linux/bpf.h, kernel/bpf/tcx.c.
  */
 import { Errno, errno, libc } from '../libc.js';
 import { Memory } from '../memory.js';
 import { Attribute, bpf, Command, openById, programName, tryBpf } from './bpf.js';
 
-/** `BPF_TCX_INGRESS`, `BPF_TCX_EGRESS` */
-const PLACES = { in: 46, out: 47 } as const;
-type Direction = keyof typeof PLACES;
+/** The attach types `BPF_TCX_INGRESS` and `BPF_TCX_EGRESS`. */
+const ATTACH_TYPES = { in: 46, out: 47 } as const;
+type Direction = keyof typeof ATTACH_TYPES;
 const BPF_F_REPLACE = 4;
-/** The kernel allows no more in one place. */
+/** The kernel's limit on the number of programs per attach point. */
 const MAX_PROGRAMS = 64;
 
-/** @returns false where it can't be there: kernel or rights are missing. @throws {SysError} */
+/**
+ * Attaches a program, replacing any program with the same name. Returns false if the kernel lacks
+ * TCX or this process lacks CAP_SYS_ADMIN.
+ */
 export function attachTcx(
   device: number,
   direction: Direction,
   program: { readonly fd: number; readonly name: string },
 ): boolean {
   if (!isPermitted()) return false;
-  const attribute = new Attribute().set(0, device, program.fd, PLACES[direction]);
+  const attribute = new Attribute().set(0, device, program.fd, ATTACH_TYPES[direction]);
   const before = tcxPrograms(device, direction).find(({ name }) => name === program.name);
   if (before === undefined) {
     if (tryBpf(Command.attach, attribute) >= 0) return true;
@@ -39,13 +42,13 @@ export function attachTcx(
   }
 }
 
-/** Idempotent. @throws {SysError} */
+/** Detaches the program with the given name, if it is attached. */
 export function detachTcx(device: number, direction: Direction, name: string): void {
   for (const program of tcxPrograms(device, direction)) {
     if (program.name !== name) continue;
     const fd = openById(Command.programById, program.id, 'program');
     try {
-      const attribute = new Attribute().set(0, device, fd, PLACES[direction]);
+      const attribute = new Attribute().set(0, device, fd, ATTACH_TYPES[direction]);
       bpf(Command.detach, attribute, `detach program ${name}`);
     } finally {
       libc.close(fd);
@@ -53,23 +56,23 @@ export function detachTcx(device: number, direction: Direction, name: string): v
   }
 }
 
-/** @returns id and name of each program there, the first to run first. */
+/** Returns the ID and name of each attached program, in execution order. */
 export function tcxPrograms(
   device: number,
   direction: Direction,
 ): { readonly id: number; readonly name: string }[] {
   const ids = new Memory(MAX_PROGRAMS * 4);
   const attribute = new Attribute()
-    .set(0, device, PLACES[direction])
+    .set(0, device, ATTACH_TYPES[direction])
     .point(16, ids)
     .set(24, MAX_PROGRAMS);
-  // An older kernel knows no such place.
+  // The query fails on kernels without TCX.
   if (tryBpf(Command.query, attribute) < 0) return [];
   const found = [];
   for (let i = 0; i < attribute.memory.getInt(24); i++) {
     const id = ids.getInt(i * 4);
     const fd = tryBpf(Command.programById, new Attribute().set(0, id));
-    // Without the right to see it, or if it has just gone.
+    // Skip programs that this process may not open, or that have just been unloaded.
     if (fd < 0) continue;
     found.push({ id, name: programName(fd) });
     libc.close(fd);
@@ -77,7 +80,10 @@ export function tcxPrograms(
   return found;
 }
 
-/** No program has this number, which only those who may look are told. */
+/**
+ * Tests for CAP_SYS_ADMIN by opening program ID 0. A privileged caller gets ENOENT rather than
+ * EPERM.
+ */
 function isPermitted(): boolean {
   tryBpf(Command.programById, new Attribute());
   return errno() === Errno.ENOENT;

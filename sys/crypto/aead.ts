@@ -1,8 +1,8 @@
 /**
- * AEAD ciphers in place: what all libraries beside this file have in common. A library only has to
- * process a group of datagrams; a single one is a group too.
+ * Shared code for the in-place AEAD backends in this directory. A backend only has to process
+ * batches, because a single datagram is a batch of one.
  *
- *   datagram: 0 counter u64be · 8 text · tag (16)
+ *   datagram: 0 counter u64be · 8 ciphertext · tag (16)
  */
 import {
   type AeadFactory,
@@ -17,20 +17,24 @@ export const SALT_BYTES = 4;
 export const COUNTER_BYTES = 8;
 export const CONTEXT_BYTES = 11;
 export const TAG_BYTES = 16;
-/** Context and length. */
+/** Size of the associated data: the context plus a 16-bit length. */
 export const AAD_BYTES = CONTEXT_BYTES + 2;
 export const OVERHEAD = COUNTER_BYTES + TAG_BYTES;
-/** The length field has 16 bits and counts the overhead too. */
+/** Maximum datagram size including overhead, which must fit in a 16-bit length field. */
 const MAX_BYTES = 0xffff;
-/** After 32 bits the counter would begin again. Keys change long before. */
+/**
+ * Maximum number of datagrams per key, because only 32 bits of the counter are used. Rekeying
+ * happens long before this limit.
+ */
 const MAX_COUNT = 0x1_0000_0000;
-const FAILED = 'sealing failed';
+const FAILED = 'failed to encrypt datagram';
 
-/** One key of a library, for one direction. */
+/** A key held by a crypto backend, for either sealing or opening. */
 export interface LibraryKey {
   /**
-   * Seals or opens in place with the counter that each datagram begins with.
-   * @param bytes of all datagrams but the last. @param results 1: done, 0: failed or forged.
+   * Seals or opens a batch in place, using the counter at the start of each datagram.
+   * @param bytes The length of every datagram except the last.
+   * @param results Receives 1 for each success and 0 for each failure.
    */
   run(
     buffer: Uint8Array,
@@ -41,7 +45,7 @@ export interface LibraryKey {
     lastBytes: number,
     results: Uint8Array,
   ): void;
-  /** Called once. */
+  /** Wipes the key. It is called exactly once. */
   destroy(): void;
 }
 
@@ -56,7 +60,7 @@ export function aeadOver(library: string, makeKey: MakeKey): AeadFactory {
   const make = (isSealing: boolean, [key, salt, context]: Secrets): LibraryKey => {
     const isRight =
       key.length === KEY_BYTES && salt.length === SALT_BYTES && context.length === CONTEXT_BYTES;
-    if (!isRight) throw new RangeError('a key, salt or context has a wrong length');
+    if (!isRight) throw new RangeError('the key, salt or context has the wrong length');
     return makeKey(isSealing, key, salt, context);
   };
   return {
@@ -68,8 +72,11 @@ export function aeadOver(library: string, makeKey: MakeKey): AeadFactory {
 
 type Secrets = [key: Uint8Array, salt: Uint8Array, context: Uint8Array];
 
-/** Calls by address have no bounds check: a wrong length would reach other memory. */
-function checkGroup(
+/**
+ * Validates a batch's offsets and lengths. Native calls take raw addresses, so a wrong length would
+ * corrupt memory.
+ */
+function checkBatch(
   buffer: Uint8Array,
   offset: number,
   count: number,
@@ -88,7 +95,7 @@ function checkGroup(
 
 class Sealer implements AeadSealer {
   #key: LibraryKey | null;
-  /** Of the next datagram. */
+  /** The nonce counter for the next datagram. */
   #counter = 0;
   readonly #results = new Uint8Array(MAX_GROUP);
   readonly #buffers = new AddressCache();
@@ -111,7 +118,7 @@ class Sealer implements AeadSealer {
   ): void {
     const bytes = plaintextBytes + OVERHEAD;
     const lastBytes = lastPlaintextBytes + OVERHEAD;
-    checkGroup(buffer, offset, count, stride, bytes, lastBytes);
+    checkBatch(buffer, offset, count, stride, bytes, lastBytes);
     const key = this.#key;
     if (key === null || this.#counter + count > MAX_COUNT) throw new Error(FAILED);
     const view = this.#buffers.viewOf(buffer);
@@ -153,7 +160,7 @@ class Opener implements AeadOpener {
     lastBytes: number,
     results: Uint8Array,
   ): void {
-    checkGroup(buffer, offset, count, stride, bytes, lastBytes);
+    checkBatch(buffer, offset, count, stride, bytes, lastBytes);
     if (this.#key === null) results.fill(0, 0, count);
     else this.#key.run(buffer, offset, count, stride, bytes, lastBytes, results);
   }
@@ -164,7 +171,7 @@ class Opener implements AeadOpener {
   }
 }
 
-/** Additional data of a datagram: context ‖ length of its text u16be. */
+/** Writes the plaintext length (u16be) into the associated data, after the context. */
 export function setTextLength(aad: Uint8Array, offset: number, textBytes: number): void {
   aad[offset + CONTEXT_BYTES] = textBytes >>> 8;
   aad[offset + CONTEXT_BYTES + 1] = textBytes;

@@ -1,12 +1,12 @@
 /**
- * AEGIS-256 (RFC 10032) with tags of 16 bytes, in place, by libaegis. It needs half the time of
- * AES-256-GCM for a datagram, but only where the processor has instructions for AES: without them
- * it would be slow, and tell secrets by its timing. deploy/package/libaegis.sh builds the library.
+ * In-place AEGIS-256 (RFC 10032) with 16-byte tags, using libaegis. It is twice as fast as
+ * AES-256-GCM per datagram. It is used only on CPUs with AES instructions, because the software
+ * fallback is slow and leaks secrets through timing. deploy/package/libaegis.sh builds the library.
  *
  *   int aegis256_encrypt_detached(out, tag, tag bytes, in, bytes, aad, aad bytes, nonce, key)
  *   int aegis256_decrypt_detached(out, in, bytes, tag, tag bytes, aad, aad bytes, nonce, key)
  *
- * Source: aegis256.h. The nonce of 32 bytes is salt ‖ counter ‖ zeros.
+ * Source: aegis256.h. The 32-byte nonce is salt ‖ counter ‖ zeros.
  */
 
 import { readFileSync } from 'node:fs';
@@ -27,10 +27,13 @@ import {
 import { CallList, findFunction } from './call-list.js';
 
 const NONCE_BYTES = 32;
-/** Between the two forms of the additional data. */
+/** Distance in bytes between the two copies of the associated data. */
 const AAD_SPACE = 16;
 
-/** @returns null without the library, or on a processor that it is not meant for. */
+/**
+ * Loads the AEGIS-256 backend. Returns null if the library is missing or the CPU lacks the required
+ * instructions.
+ */
 export function aegisAead(makeCalls = () => new CallList()): AeadFactory | null {
   try {
     if (!hasFeatures(process.arch === 'x64' ? ['aes', 'avx'] : ['aes'])) return null;
@@ -52,7 +55,10 @@ export function aegisAead(makeCalls = () => new CallList()): AeadFactory | null 
   }
 }
 
-/** What a thread's keys of one direction use in turn. So question and answer find it ready. */
+/**
+ * State shared by a thread's keys for one direction. Sealing and opening have separate call lists,
+ * so alternating between them does not reset the constant arguments.
+ */
 interface Shared {
   readonly calls: CallList;
   readonly cipher: number;
@@ -65,7 +71,10 @@ class AegisKey implements LibraryKey {
   readonly #isSealing: boolean;
   readonly #key = new Memory(KEY_BYTES);
   readonly #salt: Uint8Array;
-  /** For the common length of a group, and for its last datagram. */
+  /**
+   * Two copies of the associated data: one for a batch's full-size datagrams and one for its last
+   * datagram.
+   */
   readonly #aads = new Memory(2 * AAD_SPACE);
   readonly #purpose: number;
 
@@ -98,7 +107,7 @@ class AegisKey implements LibraryKey {
     setTextLength(this.#aads.bytes, AAD_SPACE, lastBytes - OVERHEAD);
     const view = buffers.viewOf(buffer);
     const address = buffers.of(buffer);
-    // Sealing has the tag before the text.
+    // The encrypt function takes the tag before the input, and the decrypt function takes it after.
     const tagAt = this.#isSealing ? 2 : 4;
     const textAt = this.#isSealing ? 4 : 2;
     for (let i = 0; i < count; i++) {
@@ -135,7 +144,7 @@ class AegisKey implements LibraryKey {
   }
 }
 
-/** Whether the processor has all of these, as Linux names them: `aes`, `avx2` … */
+/** Returns whether /proc/cpuinfo lists all the given CPU features, such as `aes` and `avx`. */
 function hasFeatures(wanted: readonly string[]): boolean {
   const line = /^(?:flags|Features)\s*:(.*)$/m.exec(readFileSync('/proc/cpuinfo', 'utf8'))?.[1];
   const features = new Set(line?.split(' '));

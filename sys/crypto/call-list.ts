@@ -1,9 +1,9 @@
 /**
- * Many calls of C functions by one call from JavaScript. The way through koffi takes some 100 ns,
- * which counts where each datagram needs two calls. JavaScript writes functions and arguments into
- * a list, and some 90 bytes of machine code go through it. Source: the calling conventions, System
- * V ABI 3.2.3 for x86-64 and AAPCS64 6.8 for arm64. Where a process may not make memory executable,
- * each function is called through koffi.
+ * Batches many C function calls into one FFI call. Each koffi call costs about 100 ns, which
+ * matters when every datagram needs two. JavaScript writes function addresses and arguments to a
+ * list, and a 90-byte machine code trampoline executes the list. If the process may not create
+ * executable memory, each function is called through koffi instead.
+ * Source: System V ABI 3.2.3 for x86-64, AAPCS64 6.8 for arm64.
  *
  *   entry, 12 words of 8 bytes: 0 function · 1 to 10 arguments · 11 result
  */
@@ -12,7 +12,7 @@ import { declare } from '../libc.js';
 import { Memory, mmap } from '../memory.js';
 
 const ENTRY_WORDS = 12;
-/** As many as one call may run. */
+/** Maximum number of calls in one batch. */
 export const MAX_CALLS = 128;
 const PAGE_BYTES = 4096;
 const READ_WRITE = 3;
@@ -21,31 +21,34 @@ const PRIVATE_ANONYMOUS = 0x22;
 const RTLD_NOW = 2;
 const TWO_32 = 0x1_0000_0000;
 
-/** `void run(entry *list, long count)`; at most ten integers or pointers for each function. */
+/**
+ * The x86-64 trampoline, `void run(entry *list, long count)`. Each function takes up to ten integer
+ * or pointer arguments.
+ */
 const RUN_X64 = Uint8Array.of(
   ...[0x53, 0x55, 0x41, 0x54], // push rbx, rbp, r12
   ...[0x48, 0x89, 0xfb, 0x48, 0x89, 0xf5], // rbx = list, rbp = count
-  ...[0x48, 0x85, 0xed, 0x74, 0x37], // next: end if rbp == 0
+  ...[0x48, 0x85, 0xed, 0x74, 0x37], // Loop start: exit if rbp == 0.
   ...[0xff, 0x73, 0x50, 0xff, 0x73, 0x48], // push arguments 10 and 9
   ...[0xff, 0x73, 0x40, 0xff, 0x73, 0x38], // push arguments 8 and 7
-  ...[0x48, 0x8b, 0x7b, 0x08, 0x48, 0x8b, 0x73, 0x10], // rdi, rsi = 1, 2
-  ...[0x48, 0x8b, 0x53, 0x18, 0x48, 0x8b, 0x4b, 0x20], // rdx, rcx = 3, 4
-  ...[0x4c, 0x8b, 0x43, 0x28, 0x4c, 0x8b, 0x4b, 0x30], // r8, r9 = 5, 6
+  ...[0x48, 0x8b, 0x7b, 0x08, 0x48, 0x8b, 0x73, 0x10], // rdi, rsi = arguments 1, 2
+  ...[0x48, 0x8b, 0x53, 0x18, 0x48, 0x8b, 0x4b, 0x20], // rdx, rcx = arguments 3, 4
+  ...[0x4c, 0x8b, 0x43, 0x28, 0x4c, 0x8b, 0x4b, 0x30], // r8, r9 = arguments 5, 6
   ...[0xff, 0x13, 0x48, 0x89, 0x43, 0x58], // call the function, store rax
   ...[0x48, 0x83, 0xc4, 0x20, 0x48, 0x83, 0xc3, 0x60], // rsp += 32, rbx += 96
-  ...[0x48, 0xff, 0xcd, 0xeb, 0xc4], // rbp -= 1, next
-  ...[0x41, 0x5c, 0x5d, 0x5b, 0xc3], // end: pop r12, rbp, rbx; return
+  ...[0x48, 0xff, 0xcd, 0xeb, 0xc4], // rbp -= 1; jump to loop start
+  ...[0x41, 0x5c, 0x5d, 0x5b, 0xc3], // exit: pop r12, rbp, rbx; return
 );
 const RUN_ARM64 = Uint32Array.of(
   ...[0xa9be7bfd, 0xa90153f3], // push x29, x30, x19, x20
   ...[0xaa0003f3, 0xaa0103f4], // x19 = list, x20 = count
-  ...[0xb40001d4], // next: end if x20 == 0
+  ...[0xb40001d4], // Loop start: exit if x20 == 0.
   ...[0xa9448660, 0xa9bf07e0], // push arguments 9 and 10
-  ...[0xa9408660, 0xa9418e62, 0xa9429664, 0xa9439e66], // x0 to x7 = 1 to 8
+  ...[0xa9408660, 0xa9418e62, 0xa9429664, 0xa9439e66], // x0 to x7 = arguments 1 to 8
   ...[0xf9400268, 0xd63f0100, 0xf9002e60], // call the function, store x0
   ...[0x910043ff, 0x91018273], // sp += 16, x19 += 96
-  ...[0xd1000694, 0x17fffff3], // x20 -= 1, next
-  ...[0xa94153f3, 0xa8c27bfd, 0xd65f03c0], // end: pop x19, x20, x29, x30; return
+  ...[0xd1000694, 0x17fffff3], // x20 -= 1; jump to loop start
+  ...[0xa94153f3, 0xa8c27bfd, 0xd65f03c0], // exit: pop x19, x20, x29, x30; return
 );
 const RUN = process.arch === 'x64' ? RUN_X64 : new Uint8Array(RUN_ARM64.buffer);
 
@@ -62,73 +65,86 @@ const mprotect = declare<(address: number, bytes: number, protection: number) =>
   'int mprotect(uintptr_t, size_t, int)',
 );
 
-/** @returns the function's address. @throws if the library or the function is missing. */
+/** Returns the address of a C function. Throws if the library or the symbol is not found. */
 export function findFunction(name: string, library: string | null = null): number {
   const handle = library === null ? 0 : libdl.open(library, RTLD_NOW);
   const address = library !== null && handle === 0 ? 0 : libdl.symbol(handle, name);
-  if (address === 0) throw new Error(`there is no function ${name}`);
+  if (address === 0) throw new Error(`symbol ${name} not found`);
   return address;
 }
 
 type Run = (list: number, count: number) => void;
 
-/** undefined: not tried yet; null: impossible here. */
+/** The trampoline: undefined until first use, and null if executable memory is unavailable. */
 let runner: Run | null | undefined;
 
 function makeRunner(): Run | null {
   const page = mmap(0, PAGE_BYTES, READ_WRITE, PRIVATE_ANONYMOUS, -1, 0);
-  // MAP_FAILED is all ones, which no address can be.
+  // MAP_FAILED is (void *)-1, which is larger than any valid address.
   if (page > Number.MAX_SAFE_INTEGER) return null;
   copyTo(page, RUN, RUN.length);
-  // Never writable and executable at once. On arm64 this also makes the instruction cache see it.
+  // The page is never writable and executable at the same time. On arm64, mprotect also
+  // synchronises the instruction cache.
   if (mprotect(page, PAGE_BYTES, READ_EXECUTE) !== 0) return null;
   const type = koffi.proto('void (uintptr_t, intptr_t)');
   return koffi.decode(BigInt(page), type) as unknown as Run;
 }
 
-/** The callee ignores arguments that it has no parameters for. */
+/** A generic ten-argument prototype. The callee ignores any surplus arguments. */
 const ANY_FUNCTION = koffi.proto(`int (${new Array(10).fill('uintptr_t').join(', ')})`);
 type AnyFunction = (...words: number[]) => number;
 
 export class CallList {
-  /** Null: one by one. */
+  /** The trampoline, or null if each function is called through koffi. */
   readonly #run: Run | null;
-  /** By address. BOUNDED by the functions that the program looks up. */
+  /**
+   * koffi wrappers by function address. BOUNDED by the number of functions that the program looks
+   * up.
+   */
   readonly #functions = new Map<number, AnyFunction>();
   readonly #memory = Memory.low(MAX_CALLS * ENTRY_WORDS * 8);
   readonly #halves = new Int32Array(this.#memory.bytes.buffer, 0, MAX_CALLS * ENTRY_WORDS * 2);
   readonly #address = this.#memory.address;
-  /** Whose constant arguments each call has. */
-  readonly #purposes = new Float64Array(MAX_CALLS);
-  #purposeCount = 0;
+  /** For each call slot, the ID of the owner whose constant arguments it holds. */
+  readonly #owners = new Float64Array(MAX_CALLS);
+  #ownerCount = 0;
 
-  /** @param hasRunner false: as on a machine without one. */
+  /** Creates an empty list. Passing false for `hasRunner` disables the trampoline, for tests. */
   constructor(hasRunner = true) {
     if (runner === undefined) runner = makeRunner();
     this.#run = hasRunner ? runner : null;
   }
 
-  /** @returns a number for calls of which most arguments never change. */
+  /**
+   * Allocates an owner ID for `claim`. An owner is a caller whose arguments are mostly constant.
+   */
   newPurpose(): number {
-    this.#purposeCount += 1;
-    return this.#purposeCount;
+    this.#ownerCount += 1;
+    return this.#ownerCount;
   }
 
-  /** @param purpose 0: none. @returns false if the call still has the constant arguments for it. */
-  dedicate(call: number, purpose: number): boolean {
-    if (this.#purposes[call] === purpose) return false;
-    this.#purposes[call] = purpose;
+  /**
+   * Assigns a call slot to an owner. Returns true if the owner changed, so that the constant
+   * arguments must be written again.
+   */
+  dedicate(call: number, owner: number): boolean {
+    if (this.#owners[call] === owner) return false;
+    this.#owners[call] = owner;
     return true;
   }
 
-  /** @param word 0: the function, 1 to 10: an argument. @param value an integer or address ≥ 0. */
+  /**
+   * Sets one word of a call slot.
+   * @param word 0 for the function address, or 1 to 10 for an argument.
+   * @param value A non-negative integer or address.
+   */
   set(call: number, word: number, value: number): void {
     const at = (call * ENTRY_WORDS + word) * 2;
     this.#halves[at] = value;
     this.#halves[at + 1] = value < TWO_32 ? 0 : value / TWO_32;
   }
 
-  /** Calls the first `count`, in order. */
+  /** Executes the first `count` calls in order. */
   run(count: number): void {
     if (this.#run !== null) this.#run(this.#address, count);
     else for (let call = 0; call < count; call++) this.#callAlone(call);
@@ -149,7 +165,7 @@ export class CallList {
     this.#halves[first + (ENTRY_WORDS - 1) * 2] = run(...words);
   }
 
-  /** What a function returned, as `int`. */
+  /** Returns a call's result as a C `int`. */
   result(call: number): number {
     return this.#halves[(call * ENTRY_WORDS + 11) * 2] as number;
   }

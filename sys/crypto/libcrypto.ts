@@ -1,11 +1,11 @@
 /**
- * AES-256-GCM by the OpenSSL that is part of Node, whose functions are called directly.
+ * AES-256-GCM using direct calls into the OpenSSL that is built into Node.
  *
- * OpenSSL's mode for TLS records processes a datagram in two calls: the first sets the additional
- * data, the second seals or opens in place. Its explicit nonce is the datagram's counter, which
- * OpenSSL counts by itself when sealing. Source: EVP_EncryptInit(3), "AEAD INTERFACE" and "tlsaad";
- * RFC 5288 section 3 for the layout. The first call passes a parameter array (OSSL_PARAM(3)) that
- * is made once for each key, which takes 80 ns less than EVP_CIPHER_CTX_ctrl.
+ * OpenSSL's TLS record mode processes a datagram in two calls: one sets the associated data, and
+ * the other encrypts or decrypts in place. The explicit nonce is the datagram's counter, which
+ * OpenSSL increments itself when sealing. The first call passes an OSSL_PARAM array prepared once
+ * per key, which is 80 ns faster than EVP_CIPHER_CTX_ctrl.
+ * Source: EVP_EncryptInit(3), "AEAD INTERFACE" and "tlsaad"; OSSL_PARAM(3); RFC 5288 section 3.
  */
 import koffi from 'koffi';
 import type { AeadFactory } from '../../core/crypto/datagram-ciphers.js';
@@ -37,18 +37,18 @@ interface Evp {
     engine: Address,
     key: Address,
     iv: Address,
-    /** 1 seals, 0 opens. */
+    /** 1 to encrypt, or 0 to decrypt. */
     direction: number,
   ) => number;
   readonly control: (context: Address, type: number, bytes: number, data: Address) => number;
-  /** These two are called for each datagram, by `calls`. */
+  /** Addresses of the two functions that `calls` invokes for each datagram. */
   readonly setParameters: Address;
   readonly cipher: Address;
   readonly calls: CallList;
   readonly buffers: AddressCache;
 }
 
-/** @throws if this process does not export them, as some builds of Node do not. */
+/** Binds the OpenSSL functions. Throws if this build of Node does not export them. */
 function declareEvp(calls: CallList): Evp {
   const self = koffi.load(null);
   const declare = <T>(prototype: string): T => self.func(prototype) as unknown as T;
@@ -67,10 +67,11 @@ function declareEvp(calls: CallList): Evp {
   };
 }
 
-/** @returns null if the process has no OpenSSL to call. */
+/** Loads the OpenSSL backend. Returns null if this process does not export OpenSSL's functions. */
 export function processAead(makeCalls = () => new CallList()): AeadFactory | null {
   try {
-    // Each direction has its own calls, so that question and answer find them ready.
+    // Use a separate call list per direction, so that alternating between sealing and opening does
+    // not reset the constant arguments.
     const sealing = declareEvp(makeCalls());
     const opening = { ...sealing, calls: makeCalls(), buffers: new AddressCache() };
     return aeadOver(
@@ -82,14 +83,20 @@ export function processAead(makeCalls = () => new CallList()): AeadFactory | nul
   }
 }
 
-/** Where the AAD, its name and the array of one `OSSL_PARAM` and an empty one lie in memory. */
+/**
+ * Layout of the parameter block: the AAD, the parameter name, and an `OSSL_PARAM` array with one
+ * entry and a terminator.
+ */
 const AAD_NAME = 'tlsaad';
 const AAD_NAME_OFFSET = 16;
 const PARAMETERS_OFFSET = 24;
 const OSSL_PARAM_BYTES = 40;
 const OSSL_PARAM_OCTET_STRING = 5;
 
-/** Its address is all that is passed to OpenSSL for each datagram. */
+/**
+ * Builds the parameter block for the associated data. Only its address has to be passed for each
+ * datagram.
+ */
 function aadParameters(context: Uint8Array): Memory {
   const memory = new Memory(PARAMETERS_OFFSET + 2 * OSSL_PARAM_BYTES);
   memory.bytes.set(context);
@@ -105,7 +112,7 @@ class EvpKey implements LibraryKey {
   readonly #evp: Evp;
   /** OpenSSL's EVP_CIPHER_CTX. */
   readonly #context: Address;
-  /** For the common length of a group, and for its last datagram. */
+  /** Parameter blocks for a batch's full-size datagrams and for its last datagram. */
   readonly #aad: Memory;
   readonly #lastAad: Memory;
   readonly #purpose: number;
@@ -135,7 +142,7 @@ class EvpKey implements LibraryKey {
     secret.bytes.fill(0);
     if (isMade) return;
     this.destroy();
-    throw new Error('OpenSSL does not set up AES-256-GCM');
+    throw new Error('OpenSSL failed to initialise AES-256-GCM');
   }
 
   run(
@@ -177,12 +184,15 @@ class EvpKey implements LibraryKey {
     calls.set(second, 1, this.#context);
   }
 
-  /** OpenSSL authenticates the length less the counter; when it opens, less the tag too. */
+  /**
+   * Sets the length in the AAD. OpenSSL subtracts the counter size from it, and also the tag size
+   * when decrypting.
+   */
   #setLength(aad: Memory, bytes: number): void {
     setTextLength(aad.bytes, 0, this.#isSealing ? bytes - OVERHEAD + COUNTER_BYTES : bytes);
   }
 
-  /** OpenSSL wipes the key. */
+  /** Frees the OpenSSL context, which wipes the key. */
   destroy(): void {
     if (this.#context !== 0) this.#evp.freeContext(this.#context);
   }

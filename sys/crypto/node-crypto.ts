@@ -1,4 +1,7 @@
-/** AES-256-GCM by node:crypto: works wherever Node does, but ten times slower than the others. */
+/**
+ * The fallback AES-256-GCM backend, using node:crypto. It works everywhere, but is ten times slower
+ * than the native backends.
+ */
 import { createCipheriv, createDecipheriv } from 'node:crypto';
 import type { AeadFactory } from '../../core/crypto/datagram-ciphers.js';
 import {

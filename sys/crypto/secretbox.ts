@@ -1,19 +1,18 @@
 /**
- * NaCl secretbox in place, with the fastest library available: the system's libsodium, called by
- * address without allocating; else sodium-native; else WebAssembly. All of them are
- * crypto_secretbox of libsodium and give the same result. Measured for 1 400 bytes on x86-64: 1.5,
- * 2.3 and 5 µs.
+ * In-place NaCl secretbox using the fastest available libsodium. In order of preference, the
+ * backends are the system library, sodium-native and WebAssembly. Their output is identical, and
+ * they take 1.5, 2.3 and 5 µs respectively for 1,400 bytes on x86-64.
  */
 import koffi from 'koffi';
 import type { Secretbox } from '../../core/crypto/datagram-ciphers.js';
 import { KEY_BYTES, NONCE_BYTES, SEAL_OVERHEAD_BYTES } from '../../core/crypto/nacl-sizes.js';
 import { AddressCache } from '../memory.js';
 
-/** Sonames of libsodium 1.0.18 and later; both have the functions used. */
+/** Sonames of libsodium 1.0.18 and later. */
 const SYSTEM_LIBRARIES = ['libsodium.so.23', 'libsodium.so.26'];
 const TAG = SEAL_OVERHEAD_BYTES;
 
-/** Never fails: the fallback is part of the program. */
+/** Returns the fastest available backend. The WebAssembly fallback is always available. */
 export async function loadSecretbox(): Promise<Secretbox> {
   return systemSecretbox() ?? (await nativeSecretbox()) ?? (await portableSecretbox());
 }
@@ -29,7 +28,7 @@ type Detached = (
 
 const DETACHED_ARGUMENTS = '(uintptr_t, uintptr_t, uintptr_t, uint64_t, uintptr_t, uintptr_t)';
 
-/** @returns null if the system has no libsodium that we know. */
+/** Loads the system's libsodium, or returns null if no supported version is installed. */
 export function systemSecretbox(): Secretbox | null {
   for (const soname of SYSTEM_LIBRARIES) {
     try {
@@ -39,11 +38,12 @@ export function systemSecretbox(): Secretbox | null {
       const init = library.func('int sodium_init()') as unknown as () => number;
       const seal = declareDetached('crypto_secretbox_detached');
       const open = declareDetached('crypto_secretbox_open_detached');
-      // Chooses the implementations for this processor; 1 means somebody did so before.
+      // sodium_init selects the implementations for this CPU. It returns 1 if it has already been
+      // called.
       if (init() < 0) continue;
       return overAddresses(soname, seal, open);
     } catch {
-      // Not installed under this name: the next one may be.
+      // This soname is not installed, so try the next one.
     }
   }
   return null;
@@ -71,7 +71,10 @@ function overAddresses(library: string, seal: Detached, open: Detached): Secretb
   };
 }
 
-/** Calls by address have no bounds check: a wrong length would reach other memory. */
+/**
+ * Validates the offset and lengths. Native calls take raw addresses, so a wrong length would
+ * corrupt memory.
+ */
 function checkBounds(
   buffer: Uint8Array,
   offset: number,
@@ -85,7 +88,7 @@ function checkBounds(
   }
 }
 
-/** @returns null if sodium-native has no build for this machine. */
+/** Loads sodium-native, or returns null if it has no build for this platform. */
 export async function nativeSecretbox(): Promise<Secretbox | null> {
   try {
     const { default: sodium } = await import('sodium-native');
@@ -112,8 +115,8 @@ export async function nativeSecretbox(): Promise<Secretbox | null> {
 }
 
 /**
- * WebAssembly, which works wherever Node does. It is loaded only if necessary, as it allocates its
- * memory at once.
+ * Loads the WebAssembly backend, which works everywhere. It is imported on demand because it
+ * allocates its memory immediately.
  */
 export async function portableSecretbox(): Promise<Secretbox> {
   const { default: sodium } = await import('libsodium-wrappers');

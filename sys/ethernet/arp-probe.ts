@@ -1,7 +1,7 @@
 /**
- * ARP probes: ask whether anybody on an interface's network uses an address, without claiming it. A
- * probe has no sender address, so nobody changes what it knows. Source: packet(7), RFC 5227 section
- * 2.1.1.
+ * Sends ARP probes to detect whether an address is already in use on a link. A probe's sender
+ * address is 0.0.0.0, so it does not affect other hosts' ARP caches.
+ * Source: packet(7), RFC 5227 section 2.1.1.
  */
 import type { Ip } from '../../core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4 } from '../../core/ipv4.js';
@@ -15,8 +15,10 @@ import { openPacketSocket } from './packet-socket.js';
 
 const REPLY = 2;
 
-/** Replies to whoever has no address. */
-const ANSWERS_ONLY: readonly Instruction[] = [
+/**
+ * A socket filter that accepts only ARP replies addressed to 0.0.0.0, which are replies to probes.
+ */
+const PROBE_REPLY_FILTER: readonly Instruction[] = [
   [Bpf.loadHalf, 0, 0, 20],
   [Bpf.jumpIfEqual, 0, 3, REPLY],
   [Bpf.loadWord, 0, 0, 38],
@@ -31,36 +33,46 @@ export interface ArpAnswer {
 }
 
 /**
- * Stays open between probes: when a packet socket is closed, the kernel waits for all processors.
+ * A packet socket for ARP probes. It stays open between probes, because closing a packet socket
+ * waits for an RCU grace period.
  */
 export class ArpProbeSocket {
   readonly #fd: number;
   readonly #mac: Mac;
   readonly #frame = new Memory(ARP_FRAME_BYTES);
 
-  /** @throws {SysError} e.g. `ENODEV` for an unknown interface */
+  /**
+   * Opens a probe socket on an interface.
+   * @throws {SysError} `ENODEV` if the interface does not exist.
+   */
   constructor(interfaceName: string) {
     this.#mac = interfaceMac(interfaceName);
     this.#fd = openPacketSocket(interfaceName, ETH_P_ARP, (fd) =>
-      attachSocketFilter(fd, ANSWERS_ONLY, SO_ATTACH_FILTER),
+      attachSocketFilter(fd, PROBE_REPLY_FILTER, SO_ATTACH_FILTER),
     );
   }
 
-  /** @throws {SysError} e.g. `ENETDOWN`, `ENXIO` once the interface is gone */
+  /**
+   * Sends an ARP probe for an address.
+   * @throws {SysError} `ENETDOWN` or `ENXIO` if the interface is down or has been deleted.
+   */
   ask(address: Ip): void {
     writeArpRequest(this.#frame.view, 0, this.#mac, 0, toIpv4(address));
     const sent = libc.write(this.#fd, this.#frame.address, ARP_FRAME_BYTES);
     check(sent, 'write', 'ARP probe');
   }
 
-  /** What has come since the last call. @throws {SysError} `ENETDOWN` once after that */
+  /**
+   * Returns the replies received since the last call.
+   * @throws {SysError} `ENETDOWN`, once, after the interface goes down.
+   */
   receive(): ArpAnswer[] {
     const answers: ArpAnswer[] = [];
     const { address, view } = this.#frame;
     for (;;) {
       const bytes = libc.read(this.#fd, address, ARP_FRAME_BYTES);
       if (bytes < 0 && errno() === Errno.EAGAIN) return answers;
-      check(bytes, 'read', 'answers to ARP probes');
+      check(bytes, 'read', 'ARP probe replies');
       if (bytes < ARP_FRAME_BYTES) continue;
       const mac = (view.getUint16(22) * 0x1_0000_0000 + view.getUint32(24)) as Mac;
       answers.push({ address: formatIpv4(view.getUint32(28) as Ipv4), mac });

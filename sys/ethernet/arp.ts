@@ -1,7 +1,7 @@
 /**
- * ARP requests: gratuitous ones tell the neighbours of an interface where an address now lives.
- * Call this inside `withNetns` for interfaces of other namespaces. Source: packet(7), RFC 5227
- * section 3.
+ * Builds ARP requests and sends gratuitous ARP announcements. For an interface in another network
+ * namespace, call these functions inside `withNetns`.
+ * Source: packet(7), RFC 5227 section 3.
  */
 import { BROADCAST_MAC, type Mac } from '../../core/mac.js';
 import { ask, makeRequest } from './link.js';
@@ -12,21 +12,21 @@ const INTERFACE_NAME_LIMIT = 15;
 export const ETH_P_ARP = 0x0806;
 export const ARP_FRAME_BYTES = 42;
 
-/** An ARP announcement: request form, sender and target address alike. */
+/** Writes a gratuitous ARP request, in which the sender and target IP addresses are the same. */
 export function writeGratuitousArp(view: DataView, offset: number, mac: Mac, ip: number): void {
   writeArpRequest(view, offset, mac, ip, ip);
 }
 
 /**
- * Ethernet (14 bytes) + ARP for IPv4 over Ethernet (28 bytes), written at `offset`.
- * @param from 0: the sender has no address yet
+ * Writes an ARP request frame at `offset`: a 14-byte Ethernet header and a 28-byte ARP packet.
+ * @param senderIp The sender's IPv4 address, or 0 for a probe.
  */
 export function writeArpRequest(
   view: DataView,
   offset: number,
   mac: Mac,
-  from: number,
-  wanted: number,
+  senderIp: number,
+  targetIp: number,
 ): void {
   writeMac(view, offset, BROADCAST_MAC);
   writeMac(view, offset + 6, mac);
@@ -37,9 +37,9 @@ export function writeArpRequest(
   view.setUint8(offset + 19, 4);
   view.setUint16(offset + 20, 1);
   writeMac(view, offset + 22, mac);
-  view.setUint32(offset + 28, from);
+  view.setUint32(offset + 28, senderIp);
   writeMac(view, offset + 32, 0 as Mac);
-  view.setUint32(offset + 38, wanted);
+  view.setUint32(offset + 38, targetIp);
 }
 
 function writeMac(view: DataView, offset: number, mac: Mac): void {
@@ -48,8 +48,8 @@ function writeMac(view: DataView, offset: number, mac: Mac): void {
 }
 
 /**
- * Sends one announcement of `ip` with the interface's own hardware address.
- * @throws {SysError} e.g. `ENODEV` for an unknown interface, `ENETDOWN` for one that is down.
+ * Sends a gratuitous ARP for `ip`, using the interface's MAC address.
+ * @throws {SysError} `ENODEV` if the interface does not exist, or `ENETDOWN` if it is down.
  */
 export function sendGratuitousArp(interfaceName: string, ip: number): void {
   const frame = new Uint8Array(ARP_FRAME_BYTES);
@@ -59,7 +59,7 @@ export function sendGratuitousArp(interfaceName: string, ip: number): void {
 
 export function interfaceMac(interfaceName: string): Mac {
   const request = makeRequest(interfaceName.slice(0, INTERFACE_NAME_LIMIT));
-  ask(SIOCGIFHWADDR, request, `address of ${interfaceName}`);
-  // Behind the name, a sockaddr whose address begins after the family.
+  ask(SIOCGIFHWADDR, request, `MAC address of ${interfaceName}`);
+  // The MAC address follows the 16-byte interface name and the 2-byte address family.
   return (request.view.getUint16(18) * 0x1_0000_0000 + request.view.getUint32(20)) as Mac;
 }

@@ -1,6 +1,6 @@
 /**
- * Hears DHCP on an interface, as frames: port 67 stays free for other servers, and no firewall is
- * in the way. Source: packet(7).
+ * Captures DHCP frames on an interface with a packet socket. This leaves UDP port 67 free for other
+ * servers and bypasses the firewall. Source: packet(7).
  */
 import { check, Errno, errno, libc } from '../libc.js';
 import { Memory } from '../memory.js';
@@ -10,10 +10,10 @@ import { openPacketSocket } from './packet-socket.js';
 
 const ETH_P_IPV4 = 0x0800;
 const MAX_BYTES = 1514;
-/** Read at once: a flood must not keep the caller busy. */
+/** Maximum number of frames per `receive` call, so that a flood cannot block the caller. */
 const MAX_FRAMES = 256;
 
-/** UDP to port 67 or 68, behind a header without options, as all programs send it. */
+/** A socket filter that accepts UDP to port 67 or 68 in IPv4 packets without IP options. */
 const DHCP_ONLY: readonly Instruction[] = [
   [Bpf.loadByte, 0, 0, 14],
   [Bpf.jumpIfEqual, 0, 5, 0x45],
@@ -30,14 +30,20 @@ export class DhcpSocket {
   readonly #fd: number;
   readonly #frame = new Memory(MAX_BYTES);
 
-  /** @throws {SysError} e.g. `ENODEV` for an unknown interface */
+  /**
+   * Opens a DHCP capture socket on an interface.
+   * @throws {SysError} `ENODEV` if the interface does not exist.
+   */
   constructor(interfaceName: string) {
     this.#fd = openPacketSocket(interfaceName, ETH_P_IPV4, (fd) =>
       attachSocketFilter(fd, DHCP_ONLY, SO_ATTACH_FILTER),
     );
   }
 
-  /** What has come since the last call. @throws {SysError} `ENETDOWN` once the interface is gone */
+  /**
+   * Returns the frames received since the last call.
+   * @throws {SysError} `ENETDOWN` if the interface has been deleted.
+   */
   receive(): Uint8Array[] {
     const frames: Uint8Array[] = [];
     const { address, bytes } = this.#frame;

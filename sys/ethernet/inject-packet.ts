@@ -1,4 +1,7 @@
-/** Packets that this host seems to receive from others, or sends by itself. */
+/**
+ * Injects packets into the kernel's network stack, as if they had been received on an interface or
+ * sent by this host.
+ */
 import { ipFromBytes } from '../../core/ip.js';
 import { SocketAddress } from '../../core/socket-address.js';
 import { BpfProgram } from '../bpf/bpf.js';
@@ -8,20 +11,24 @@ import { Memory } from '../memory.js';
 import { AF_INET, AF_INET6, SOCK_CLOEXEC, SOCK_RAW } from '../socket.js';
 
 const CLONE_REDIRECT = 13;
-/** The device receives the frame instead of sending it. */
-const RECEIVES = 1;
+/** BPF_F_INGRESS: redirects the frame to the device's receive path instead of transmitting it. */
+const BPF_F_INGRESS = 1;
 const IPPROTO_RAW = 255;
 const SOCKADDR_IN6_BYTES = 28;
 
 /**
- * The kernel takes the frame for one that this interface has received, by a BPF program that runs
- * only once. Source: bpf-helpers(7), bpf_clone_redirect.
- * @throws {SysError} also where programs may not be loaded.
+ * Injects a frame into an interface's receive path by running a one-off eBPF program. Source:
+ * bpf-helpers(7), bpf_clone_redirect.
+ * @throws {SysError} If the interface does not exist or eBPF programs cannot be loaded.
  */
 export function receiveFrame(interfaceName: string, frame: Uint8Array): void {
   const index = libc.ifNameToIndex(interfaceName);
   if (index === 0) throw sysError('if_nametoindex', interfaceName);
-  const code = new BpfAssembler().set(2, index).set(3, RECEIVES).call(CLONE_REDIRECT).set(0, 0);
+  const code = new BpfAssembler()
+    .set(2, index)
+    .set(3, BPF_F_INGRESS)
+    .call(CLONE_REDIRECT)
+    .set(0, 0);
   const program = BpfProgram.load('weave_receive', code.exit().assemble());
   try {
     program.test(frame);
@@ -30,7 +37,7 @@ export function receiveFrame(interfaceName: string, frame: Uint8Array): void {
   }
 }
 
-/** @param packet from the IP header on. @returns false if the packet filter refused it. */
+/** Sends a complete IP packet through a raw socket. Returns false if the firewall rejected it. */
 export function sendPacket(packet: Uint8Array): boolean {
   const type = SOCK_RAW | SOCK_CLOEXEC;
   const isIpv6 = (packet[0] as number) >> 4 === 6;
@@ -41,7 +48,7 @@ export function sendPacket(packet: Uint8Array): boolean {
     data.bytes.set(packet);
     const destination = isIpv6 ? packet.subarray(24, 40) : packet.subarray(16, 20);
     const to = new Memory(SOCKADDR_IN6_BYTES);
-    // Raw sockets have no ports.
+    // Raw sockets do not use a port number.
     const bytes = to.setSocketAddress(
       0,
       SocketAddress.of({ ip: ipFromBytes(destination), port: 0 }),

@@ -1,6 +1,6 @@
 /**
- * Requests about network interfaces by ioctl, and those of the data plane's self-test: create a
- * bridge, add ports, set interfaces up. Source: netdevice(7), linux/sockios.h.
+ * Network interface ioctls. The data plane's self-test uses them to create a bridge, add ports and
+ * bring interfaces up. Source: netdevice(7), linux/sockios.h.
  */
 import { check, libc } from '../libc.js';
 import { Memory } from '../memory.js';
@@ -11,10 +11,10 @@ const SIOCSIFFLAGS = 0x8914;
 const SIOCBRADDBR = 0x89a0;
 const SIOCBRADDIF = 0x89a2;
 const IFF_UP = 1;
-/** `struct ifreq`: name, then what the request is about. */
+/** Size of `struct ifreq`: the interface name followed by a request-specific union. */
 const IFREQ_BYTES = 40;
 
-/** @throws {SysError} */
+/** Brings an interface up. */
 export function setLinkUp(name: string): void {
   const request = makeRequest(name);
   ask(SIOCGIFFLAGS, request, `flags of ${name}`);
@@ -22,30 +22,33 @@ export function setLinkUp(name: string): void {
   ask(SIOCSIFFLAGS, request, `set ${name} up`);
 }
 
-/** @throws {SysError} */
+/** Creates a Linux bridge. */
 export function addBridge(name: string): void {
   ask(SIOCBRADDBR, makeRequest(name), `add bridge ${name}`);
 }
 
-/** @throws {SysError} */
+/** Adds an interface to a bridge. */
 export function addBridgePort(bridge: string, port: string): void {
   const request = makeRequest(bridge);
   request.setInt(16, check(libc.ifNameToIndex(port) || -1, 'if_nametoindex', port));
   ask(SIOCBRADDIF, request, `add ${port} to ${bridge}`);
 }
 
-/** `struct ifreq` for an interface. */
+/** Allocates a `struct ifreq` for the named interface. */
 export function makeRequest(name: string): Memory {
   const request = new Memory(IFREQ_BYTES);
   request.setText(0, name);
   return request;
 }
 
-/** An ioctl about an interface. @param what for the error's text. @throws {SysError} */
-export function ask(request: number, argument: Memory, what: string): void {
+/**
+ * Runs an interface ioctl on a temporary socket.
+ * @param operation Describes the operation in the SysError that is thrown on failure.
+ */
+export function ask(request: number, argument: Memory, operation: string): void {
   const fd = check(libc.socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket');
   try {
-    check(libc.ioctl(fd, request, argument.address), 'ioctl', what);
+    check(libc.ioctl(fd, request, argument.address), 'ioctl', operation);
   } finally {
     libc.close(fd);
   }

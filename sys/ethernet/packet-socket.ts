@@ -1,4 +1,4 @@
-/** Frames of an interface, as they are: sends one, or hears those that pass. Source: packet(7). */
+/** Sends and captures raw Ethernet frames with AF_PACKET sockets. Source: packet(7). */
 import { check, libc, sysError } from '../libc.js';
 import { Memory } from '../memory.js';
 import { AF_PACKET, SOCK_CLOEXEC, SOCK_NONBLOCK, SOCK_RAW } from '../socket.js';
@@ -7,8 +7,8 @@ const SOCKADDR_LL_BYTES = 20;
 const MAC_BYTES = 6;
 
 /**
- * Sends one. @param frame from the destination address on.
- * @throws {SysError} e.g. `ENODEV` for an unknown interface, `ENETDOWN` for one that is down.
+ * Sends a complete Ethernet frame on an interface.
+ * @throws {SysError} `ENODEV` if the interface does not exist, or `ENETDOWN` if it is down.
  */
 export function sendFrame(interfaceName: string, frame: Uint8Array): void {
   const index = libc.ifNameToIndex(interfaceName);
@@ -19,7 +19,7 @@ export function sendFrame(interfaceName: string, frame: Uint8Array): void {
     memory.bytes.set(frame);
     const to = new Memory(SOCKADDR_LL_BYTES);
     to.setShort(0, AF_PACKET);
-    // The type of the frame, in network order as it stands there.
+    // Copy the EtherType from the frame, where it is already in network byte order.
     to.bytes.set(frame.subarray(12, 14), 2);
     to.setInt(4, index);
     to.bytes[11] = MAC_BYTES;
@@ -32,10 +32,10 @@ export function sendFrame(interfaceName: string, frame: Uint8Array): void {
 }
 
 /**
- * For frames that pass the interface; reads don't wait.
- * @param protocol of these frames, as in linux/if_ether.h.
- * @param prepare is called before the first can come.
- * @returns the descriptor. @throws {SysError} e.g. `ENODEV` for an unknown interface
+ * Opens a non-blocking packet socket on an interface and returns its descriptor.
+ * @param protocol The EtherType to capture, as in linux/if_ether.h.
+ * @param prepare Configures the socket before it can receive any frames.
+ * @throws {SysError} `ENODEV` if the interface does not exist.
  */
 export function openPacketSocket(
   interfaceName: string,
@@ -44,7 +44,7 @@ export function openPacketSocket(
 ): number {
   const index = libc.ifNameToIndex(interfaceName);
   if (index === 0) throw sysError('if_nametoindex', interfaceName);
-  // Without a protocol it receives nothing until it is bound.
+  // With protocol 0, the socket receives nothing until it is bound.
   const type = SOCK_RAW | SOCK_CLOEXEC | SOCK_NONBLOCK;
   const fd = check(libc.socket(AF_PACKET, type, 0), 'socket', 'AF_PACKET');
   try {

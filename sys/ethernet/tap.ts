@@ -1,7 +1,7 @@
 /**
- * A TAP device: a network interface whose frames this process reads and writes. It appears in the
- * network namespace of the thread that opens it. Source: Documentation/networking/tuntap.rst of
- * the kernel, ioctl numbers of linux/if_tun.h.
+ * Opens TAP devices and reads and writes their frames. A device is created in the network namespace
+ * of the thread that opens it.
+ * Source: Documentation/networking/tuntap.rst in the kernel tree, linux/if_tun.h.
  */
 import { totalmem } from 'node:os';
 import { type SysError, WeaveError } from '../../core/errors.js';
@@ -19,54 +19,70 @@ const TUNGETIFF = 0x800454d2;
 const TUNSETVNETHDRSZ = 0x400454d8;
 const TUNSETSTEERINGEBPF = 0x800454e0;
 const TUN_F_CSUM = 0x01;
-/** TUN_F_TSO4 | TUN_F_TSO6 */
+/** TCP segmentation offload: TUN_F_TSO4 | TUN_F_TSO6. */
 const TUN_F_TSO = 0x02 | 0x04;
-/** TUN_F_USO4 | TUN_F_USO6 */
+/** UDP segmentation offload: TUN_F_USO4 | TUN_F_USO6. */
 const TUN_F_USO = 0x20 | 0x40;
 const IFF_TAP = 0x0002;
 const IFF_MULTI_QUEUE = 0x0100;
 const IFF_PERSIST = 0x0800;
 const IFF_NO_PI = 0x1000;
 const IFF_VNET_HDR = 0x4000;
-/** Of `struct virtio_net_hdr` without later additions. */
+/** Size of the basic `struct virtio_net_hdr`. */
 const VNET_HEADER_BYTES = 10;
-/** `struct ifreq`: name, then flags. */
+/** Size of `struct ifreq`, which holds the interface name followed by the flags. */
 const IFREQ_BYTES = 40;
 const FLAGS_OFFSET = 16;
 const NAME_LIMIT = 15;
 const SIOCSIFTXQLEN = 0x8943;
 /**
- * Frames that wait for the reader; others are lost. An uncompressed camera image comes as a burst
- * of 700 to 4,000. On small machines fewer wait, as those of 64 KiB are to take a sixteenth of the
- * memory at most. By default the kernel keeps 500.
+ * Length of the TAP transmit queue, beyond which frames are dropped. The kernel's default of 500 is
+ * too short for bursts such as an uncompressed camera image (700 to 4,000 frames). On small hosts,
+ * the length is capped so that a queue of 64 KiB frames uses at most 1/16 of RAM.
  */
 const QUEUED_FRAMES = Math.max(500, Math.min(4096, Math.floor(totalmem() / 2 ** 20)));
 
 export interface TapOptions {
-  /** Name of the interface, 1 to 15 bytes. A persistent device of this name is adopted. */
+  /**
+   * The interface name, 1 to 15 bytes long. An existing persistent device with this name is reused.
+   */
   readonly name: string;
-  /** The device outlives the process and stays a port of its bridge. */
+  /** Whether the device survives the exit of this process and stays attached to its bridge. */
   readonly persist?: boolean;
   /**
-   * Every frame, read or written, has a 10-byte virtio_net_hdr before it; frames may be large ones
-   * to be cut into segments, with checksums left open.
+   * Whether to enable offloads. Every frame is then preceded by a 10-byte virtio_net_hdr, and may
+   * be a GSO frame or have a partial checksum.
    */
   readonly offloads?: boolean;
-  /** With offloads: whether TCP frames read may be larger than the MTU. Default true. */
+  /**
+   * Whether the kernel may deliver TCP GSO frames larger than the MTU. Requires `offloads`, and
+   * defaults to true.
+   */
   readonly segmentation?: boolean;
-  /** With segmentation: whether UDP frames may be, too, if the kernel can. Default true. */
+  /**
+   * Whether the kernel may also deliver UDP GSO frames, if it supports them. Requires
+   * `segmentation`, and defaults to true.
+   */
   readonly largeUdp?: boolean;
-  /** Further queues may follow. A persistent device that can't have them is replaced. */
+  /**
+   * Whether to create a multi-queue device. An existing single-queue persistent device is replaced.
+   */
   readonly isMultiQueue?: boolean;
-  /** This is a further queue of a persistent device, and this eBPF program chooses among all. */
+  /**
+   * The eBPF program that selects a queue for each frame. Set this when adding a queue to an
+   * existing persistent device.
+   */
   readonly steeringFd?: number;
 }
 
 export class Tap {
   readonly fd: number;
-  /** As the kernel has it: a `%d` in the wished name has become a number. */
+  /** The actual interface name. The kernel replaces `%d` in the requested name with a number. */
   readonly name: string;
-  /** With offloads: the kernel knows large frames of UDP (Linux 6.2 or later). */
+  /**
+   * Whether the kernel supports UDP GSO on TAP devices (Linux 6.2 and later). It is detected only
+   * if offloads are enabled.
+   */
   knowsLargeUdp = false;
 
   private constructor(fd: number, name: string) {
@@ -74,7 +90,10 @@ export class Tap {
     this.name = name;
   }
 
-  /** @throws {SysError} with a sentence for the user in its text. */
+  /**
+   * Creates a TAP device, or attaches to an existing one.
+   * @throws {SysError} With a user-facing explanation in its message.
+   */
   static open(options: TapOptions): Tap {
     if (options.name === '' || Buffer.byteLength(options.name) > NAME_LIMIT) {
       throw new WeaveError('interface-name-invalid', `invalid TAP name "${options.name}"`);
@@ -84,7 +103,8 @@ export class Tap {
     try {
       const tap = new Tap(fd, attach(fd, options));
       tap.#setSteering(options.steeringFd);
-      // An adopted device may have a receive filter from an earlier process; all frames are needed.
+      // Clear any MAC filter that a previous process left on the device, because all frames are
+      // needed.
       libc.ioctl(fd, TUNSETTXFILTER, new Memory(8).address);
       setQueue(tap.name);
       tap.#setOffloads(options);
@@ -96,20 +116,27 @@ export class Tap {
     }
   }
 
-  /** @param programFd undefined removes the program of an earlier process. */
+  /**
+   * Sets the queue steering program. Passing undefined removes a program left by a previous
+   * process.
+   */
   #setSteering(programFd: number | undefined): void {
     const request = new Memory(IFREQ_BYTES);
     request.setInt(0, programFd ?? -1);
     const result = libc.ioctl(this.fd, TUNSETSTEERINGEBPF, request.address);
     if (programFd === undefined) return;
-    check(result, 'ioctl', `steering of ${this.name}`);
+    check(result, 'ioctl', `set steering program of ${this.name}`);
     libc.ioctl(this.fd, TUNGETIFF, request.address);
-    // Otherwise opening has just created the device, and this would be its first queue.
+    // If the device is not persistent, it had been deleted, and opening it has just created a new
+    // one.
     if ((request.getShort(FLAGS_OFFSET) & IFF_PERSIST) !== 0) return;
     throw new WeaveError('tap-missing', `interface ${this.name} has disappeared`);
   }
 
-  /** Both are always set, because an adopted device has the settings of its last owner. */
+  /**
+   * Configures the offloads. They are always set explicitly, because a reused device keeps its
+   * previous owner's settings.
+   */
   #setOffloads({ offloads = false, segmentation = true, largeUdp = true }: TapOptions): void {
     if (!offloads) {
       libc.ioctl(this.fd, TUNSETOFFLOAD, 0);
@@ -118,22 +145,23 @@ export class Tap {
     const size = new Memory(8);
     size.setInt(0, VNET_HEADER_BYTES);
     const result = libc.ioctl(this.fd, TUNSETVNETHDRSZ, size.address);
-    check(result, 'ioctl', `header size of ${this.name}`);
-    // A kernel refuses what it does not know, and changes nothing then.
+    check(result, 'ioctl', `set vnet header size of ${this.name}`);
+    // Probe for UDP GSO. A kernel that does not support a flag rejects the call without changing
+    // anything.
     this.knowsLargeUdp = libc.ioctl(this.fd, TUNSETOFFLOAD, TUN_F_CSUM | TUN_F_USO) === 0;
     let features = TUN_F_CSUM;
     if (segmentation) features |= TUN_F_TSO | (largeUdp && this.knowsLargeUdp ? TUN_F_USO : 0);
     libc.ioctl(this.fd, TUNSETOFFLOAD, features);
   }
 
-  /** @throws {SysError} */
+  /** Sets whether the device survives the exit of this process. */
   setPersist(persist: boolean): void {
     check(libc.ioctl(this.fd, TUNSETPERSIST, persist ? 1 : 0), 'ioctl', `persist ${this.name}`);
   }
 
   /**
-   * One frame into memory. @returns its bytes, or a negative error number: −EAGAIN if none
-   * waits, −EBADFD if the interface has been deleted.
+   * Reads one frame. Returns its length, or a negative errno: −EAGAIN if no frame is queued, or
+   * −EBADFD if the interface has been deleted.
    */
   read(address: number, bytes: number): number {
     const count = libc.read(this.fd, address, bytes);
@@ -141,15 +169,18 @@ export class Tap {
   }
 
   /**
-   * One frame out of memory. @returns its bytes, or a negative error number: −EIO while the
-   * interface is down, −EBADFD if it has been deleted, −EINVAL for less than 14 bytes.
+   * Writes one frame. Returns its length, or a negative errno: −EIO if the interface is down,
+   * −EBADFD if it has been deleted, or −EINVAL for a frame under 14 bytes.
    */
   write(address: number, bytes: number): number {
     const count = libc.write(this.fd, address, bytes);
     return count < 0 ? failure() : count;
   }
 
-  /** The same for a frame in pieces. @param pieces address of an array of iovecs. */
+  /**
+   * Writes one frame from several buffers, with the same results as `write`.
+   * @param pieces The address of an iovec array.
+   */
   writev(pieces: number, count: number): number {
     const bytes = libc.writev(this.fd, pieces, count);
     return bytes < 0 ? failure() : bytes;
@@ -160,7 +191,7 @@ export class Tap {
   }
 }
 
-/** Creates or adopts the device. @returns its name. */
+/** Creates the device or attaches to an existing one, and returns its name. */
 function attach(fd: number, { name, offloads, isMultiQueue = false }: TapOptions): string {
   const request = new Memory(IFREQ_BYTES);
   request.setText(0, name);
@@ -170,7 +201,8 @@ function attach(fd: number, { name, offloads, isMultiQueue = false }: TapOptions
     return libc.ioctl(fd, TUNSETIFF, request.address) >= 0;
   };
   if (!tryAs(isMultiQueue ? IFF_MULTI_QUEUE : 0)) {
-    // A device keeps the kind that it was created with. One for several queues also works with one.
+    // A device's multi-queue mode is fixed at creation. Replace a single-queue device if
+    // multi-queue is needed. A multi-queue device also works with one queue.
     if (errno() !== Errno.EINVAL) throw createError(name);
     if (isMultiQueue) Tap.open({ name, persist: false }).close();
     if (!tryAs(IFF_MULTI_QUEUE)) throw createError(name);
@@ -178,7 +210,10 @@ function attach(fd: number, { name, offloads, isMultiQueue = false }: TapOptions
   return request.getText(0, 16);
 }
 
-/** Without the memory for it, the kernel keeps the queue that it has. */
+/**
+ * Sets the transmit queue length. If there is not enough memory, the kernel keeps the current
+ * queue.
+ */
 function setQueue(name: string): void {
   const fd = check(libc.socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket');
   const request = new Memory(IFREQ_BYTES);
@@ -188,7 +223,10 @@ function setQueue(name: string): void {
   libc.close(fd);
 }
 
-/** If errno was lost between the call and here, "try again" is the harmless choice. */
+/**
+ * Returns the negated errno. If errno was cleared after the call, it returns −EAGAIN, which is
+ * harmless.
+ */
 function failure(): number {
   return -(errno() || Errno.EAGAIN);
 }
@@ -220,7 +258,7 @@ function createError(name: string): SysError {
     case Errno.EBUSY:
       return sysError('ioctl', `interface ${name} is in use by another process`);
     case Errno.EINVAL:
-      return sysError('ioctl', `interface ${name} exists already and is not a TAP device`);
+      return sysError('ioctl', `interface ${name} already exists and is not a TAP device`);
     default:
       return sysError('ioctl', `create ${name}`);
   }

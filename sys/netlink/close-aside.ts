@@ -1,8 +1,7 @@
 /**
- * Closes sockets of the packet filter. The kernel then waits until no processor uses rules that
- * somebody has just replaced, some 10 ms, in which a thread of the runtime's pool is blocked and
- * not the caller. One wait is enough for all that were replaced by then, so sockets are closed one
- * after the other. Source: nft_rcv_nl_event in the kernel.
+ * Closes netfilter netlink sockets on the thread pool. Closing one blocks for an RCU grace period,
+ * about 10 ms, if rules were recently replaced. One grace period covers all earlier changes, so
+ * sockets are closed one at a time. Source: nft_rcv_nl_event in the kernel.
  */
 import { declare } from '../libc.js';
 
@@ -11,11 +10,11 @@ interface AsyncClose {
 }
 const close = declare<AsyncClose>('int close(int)');
 
-/** BOUNDED by the open files of this process. */
+/** Descriptors waiting to be closed. BOUNDED by this process's open file limit. */
 const waiting: number[] = [];
 let isClosing = false;
 
-/** The socket must not be used any more. */
+/** Queues a socket to be closed in the background. The caller must not use it afterwards. */
 export function closeAside(fd: number): void {
   waiting.push(fd);
   if (!isClosing) closeNext();

@@ -1,5 +1,5 @@
 /**
- * The kernel's table of tracked connections. Source: linux/netfilter/nfnetlink_conntrack.h.
+ * Deletes entries from the kernel's conntrack table. Source: linux/netfilter/nfnetlink_conntrack.h.
  */
 import { type Family, familyOf, type Ip, ipBytes, ipFromBytes } from '../../core/ip.js';
 import { Errno } from '../libc.js';
@@ -18,14 +18,14 @@ const SUBSYSTEM = 1;
 const MESSAGE_GET = (SUBSYSTEM << 8) | 1;
 const MESSAGE_DELETE = (SUBSYSTEM << 8) | 2;
 const AF_OF = { 4: 2, 6: 10 } as const;
-/** Family, version, resource. */
+/** Size of `struct nfgenmsg`: family, version and resource ID. */
 const GENERIC_BYTES = 4;
 const ATTRIBUTE = { original: 1, reply: 2, id: 12, zone: 18, filter: 25 } as const;
 const TUPLE_IP = 1;
-/** Of a tuple. */
+/** Attribute types of a tuple's source address, by address family. */
 const SOURCE = { 4: 1, 6: 3 } as const;
 const FILTER_BY_SOURCE = 1;
-/** Packets of either direction have the address as their source. */
+/** The two tuples of a connection. An address may be the source of either one. */
 const DIRECTIONS = [ATTRIBUTE.original, ATTRIBUTE.reply] as const;
 
 type Entry = ReadonlyMap<number, Buffer>;
@@ -34,21 +34,23 @@ export class Conntrack {
   readonly #netlink = new Netlink(NETLINK_NETFILTER);
 
   /**
-   * Deletes the connections of some addresses, whichever end they are, also behind a service.
-   * @returns how many. @throws {SysError} e.g. if the kernel lacks nf_conntrack_netlink.
+   * Deletes all conntrack entries that involve the given addresses, including connections that
+   * reach them through DNAT. Returns the number deleted.
+   * @throws {SysError} If the kernel lacks nf_conntrack_netlink, for example.
    */
   forget(addresses: ReadonlySet<Ip>): number {
     let count = 0;
-    /** Families of which every connection has been looked at. */
+    /** Address families whose entire table has already been scanned. */
     const done = new Set<Family>();
     for (const address of addresses) {
       const family = familyOf(address);
       for (const direction of DIRECTIONS) {
         if (done.has(family)) break;
-        // One at a time: there may be hundreds of thousands.
+        // Parse entries one at a time, because there may be hundreds of thousands.
         for (const { body } of this.#list(address, direction)) {
           const entry = parseAttributes(body.subarray(GENERIC_BYTES));
-          // Without the filter, which kernels before 5.8 don't know, it is all connections.
+          // An unrelated entry means that the dump is unfiltered (always before Linux 5.8), so this
+          // pass covers the whole family.
           if (!DIRECTIONS.some((one) => isIn(addresses, entry, one))) done.add(family);
           else if (this.#delete(body.readUInt8(0), entry)) count += 1;
         }
@@ -68,14 +70,15 @@ export class Conntrack {
       .nest(direction, (tuple) => {
         tuple.nest(TUPLE_IP, (ip) => ip.attribute(SOURCE[family], ipBytes(address)));
       });
-    // Of IPv6 connections most kernels list all others instead (fixed late in 2026).
+    // Filter only IPv4. Kernels before late 2026 invert the filter for IPv6 and return all the
+    // other connections.
     if (family === 4) {
       request.nest(ATTRIBUTE.filter, (filter) => filter.attributeU32(direction, FILTER_BY_SOURCE));
     }
-    return this.#netlink.request(request, 'list of connections');
+    return this.#netlink.request(request, 'list conntrack entries');
   }
 
-  /** @returns false if it has ended meanwhile. */
+  /** Deletes one conntrack entry. Returns false if it no longer exists. */
   #delete(family: number, entry: Entry): boolean {
     const request = new NetlinkWriter(MESSAGE_DELETE, NLM_F_REQUEST | NLM_F_ACK);
     request.u8(family, 0, 0, 0);
@@ -85,7 +88,7 @@ export class Conntrack {
       else if (value !== undefined) request.attribute(type, value);
     }
     try {
-      this.#netlink.request(request, 'end of a connection');
+      this.#netlink.request(request, 'delete conntrack entry');
       return true;
     } catch (error) {
       if (failedWith(error, Errno.ENOENT)) return false;

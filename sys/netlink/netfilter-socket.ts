@@ -1,7 +1,8 @@
 /**
- * Netlink sockets that receive events: packets that rules of the packet filter log (nflog), changes
- * of nftables, and changes of addresses and routes (route-events.ts). Messages come one call at a time without blocking; `waitReadable` waits for several
- * sockets in a thread of its own. Source: netlink(7), linux/netfilter/nfnetlink.h.
+ * Non-blocking netlink sockets for receiving events: logged packets (nflog), nftables changes, and
+ * address and route changes (route-events.ts). `waitReadable` waits for several sockets on the
+ * thread pool.
+ * Source: netlink(7), linux/netfilter/nfnetlink.h.
  */
 import { check, declare, Errno, errno, libc } from '../libc.js';
 import { addressOf, Memory } from '../memory.js';
@@ -22,9 +23,15 @@ export const NETLINK_NETFILTER = 12;
 const SOL_NETLINK = 270;
 const NETLINK_ADD_MEMBERSHIP = 1;
 const SOCKADDR_NL_BYTES = 12;
-/** The kernel never sends a longer datagram here: one packet copy is at most 64 KiB. */
+/**
+ * Size of the read buffer. It exceeds any datagram on these sockets, because a logged packet is at
+ * most 64 KiB.
+ */
 const RECEIVE_BYTES = 256 * 1024;
-/** Enough for the events of replacing a table with thousands of rules. */
+/**
+ * Size of the socket receive buffer. It holds the events from replacing a table with thousands of
+ * rules.
+ */
 const RECEIVE_BUFFER_BYTES = 8 * 1024 * 1024;
 const POLLIN = 1;
 const POLL_ENTRY_BYTES = 8;
@@ -40,7 +47,10 @@ interface AsyncPoll {
 
 const poll = declare<AsyncPoll>('int poll(uintptr_t, ulong, int)');
 
-/** What one call of `receive` found. `lost`: the kernel dropped messages for lack of room. */
+/**
+ * The result of `receive`: a datagram, `nothing` if none is queued, or `lost` if the socket buffer
+ * overflowed.
+ */
 export type Received = Uint8Array | 'nothing' | 'lost';
 
 export class NetfilterSocket {
@@ -53,10 +63,10 @@ export class NetfilterSocket {
   }
 
   /**
-   * In the calling thread's network namespace.
-   * @param groups multicast groups to join, e.g. 7 for events of nftables.
-   * @param receiveBytes the longest datagram that may come.
-   * @throws {SysError} `EPERM` without CAP_NET_ADMIN for groups that need it.
+   * Opens a socket in the calling thread's network namespace.
+   * @param groups The multicast groups to join, such as 7 for nftables events.
+   * @param receiveBytes The maximum datagram size.
+   * @throws {SysError} `EPERM` if a group requires CAP_NET_ADMIN.
    */
   static open(
     groups: readonly number[],
@@ -80,7 +90,7 @@ export class NetfilterSocket {
     }
   }
 
-  /** Names the socket in what the kernel tells others. @throws {SysError} */
+  /** The socket's netlink port ID. The kernel includes it in events caused by this socket. */
   get port(): number {
     const memory = new Memory(SOCKADDR_NL_BYTES + 4);
     memory.setInt(SOCKADDR_NL_BYTES, SOCKADDR_NL_BYTES);
@@ -89,7 +99,7 @@ export class NetfilterSocket {
     return memory.view.getUint32(4, true);
   }
 
-  /** One datagram of whole messages to the kernel. @throws {SysError} */
+  /** Sends one datagram of complete netlink messages to the kernel. */
   send(bytes: Uint8Array): void {
     const kernel = new Memory(SOCKADDR_NL_BYTES);
     kernel.setShort(0, AF_NETLINK);
@@ -104,7 +114,7 @@ export class NetfilterSocket {
     check(sent, 'sendto', 'netfilter');
   }
 
-  /** @returns bytes that stay valid until the next call. @throws {SysError} */
+  /** Reads one datagram without blocking. The returned bytes are valid only until the next call. */
   receive(): Received {
     const bytes = libc.read(this.fd, this.#buffer.address, this.#buffer.bytes.length);
     if (bytes >= 0) return this.#buffer.bytes.subarray(0, bytes);
@@ -121,8 +131,8 @@ export class NetfilterSocket {
 }
 
 /**
- * Resolves when one of the sockets has something or the time is over. Takes one thread of the
- * runtime's pool meanwhile, so sockets must be closed only after it has resolved.
+ * Resolves when one of the sockets is readable or the timeout expires. The wait runs on the thread
+ * pool, so the sockets must stay open until it resolves.
  */
 export function waitReadable(
   sockets: readonly NetfilterSocket[],
@@ -134,7 +144,7 @@ export function waitReadable(
     entries.setShort(slot * POLL_ENTRY_BYTES + 4, POLLIN);
   }
   return new Promise((resolve) => {
-    // Named in the callback, so that the memory outlives the call.
+    // Reference the buffer in the callback, so that it is not garbage-collected during the call.
     poll.async(entries.address, sockets.length, timeoutMs, () => {
       void entries.bytes;
       resolve();

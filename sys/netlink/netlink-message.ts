@@ -1,5 +1,5 @@
 /**
- * Bytes of netlink messages: header, body, attributes, in the machine's order (little endian).
+ * Builds and parses netlink messages and attributes in host byte order (little-endian).
  * Source: netlink(7), linux/netlink.h.
  *
  *   0 length u32 · 4 type u16 · 6 flags u16 · 8 sequence u32 · 12 port u32 · 16 body, attributes
@@ -11,7 +11,10 @@ export const HEADER_BYTES = 16;
 const ATTRIBUTE_HEADER_BYTES = 4;
 const NLA_F_NESTED = 0x8000;
 const NLA_TYPE_MASK = 0x3fff;
-/** Enough for nearly all requests. Larger buffers would be most of the garbage of a dense host. */
+/**
+ * Initial buffer size, which fits nearly all requests. Larger buffers would dominate garbage
+ * collection on hosts with many workloads.
+ */
 const USUAL_REQUEST_BYTES = 512;
 
 export const NLM_F_REQUEST = 1;
@@ -20,9 +23,9 @@ export const NLM_F_EXCL = 0x200;
 export const NLM_F_DUMP = 0x300;
 export const NLM_F_CREATE = 0x400;
 export const NLM_F_APPEND = 0x800;
-/** In an answer: something changed while the kernel wrote the list. */
+/** Response flag: the dump may be inconsistent because the data changed while it was being read. */
 export const NLM_F_DUMP_INTR = 0x10;
-/** In an answer: attributes with an explanation follow the error. */
+/** Response flag: extended ACK attributes follow the error code. */
 export const NLM_F_ACK_TLVS = 0x200;
 export const NLMSG_ERROR = 2;
 export const NLMSG_DONE = 3;
@@ -31,13 +34,13 @@ export interface NetlinkMessage {
   readonly type: number;
   readonly flags: number;
   readonly sequence: number;
-  /** Of the socket that caused it, if the kernel tells all. */
+  /** In notifications, the port ID of the socket that caused the change. */
   readonly port: number;
-  /** A view of the received bytes. */
+  /** The message body, as a view of the received bytes. */
   readonly body: Buffer;
 }
 
-/** Writes one request from front to back. */
+/** Builds a netlink request by appending fields and attributes. */
 export class NetlinkWriter {
   #bytes = Buffer.allocUnsafe(USUAL_REQUEST_BYTES).fill(0);
   #length = HEADER_BYTES;
@@ -89,7 +92,7 @@ export class NetlinkWriter {
       .u32(value);
   }
 
-  /** With its final zero. */
+  /** Appends a NUL-terminated string attribute. */
   attributeText(type: number, text: string): this {
     return this.attribute(type, Buffer.from(`${text}\0`, 'utf8'));
   }
@@ -102,7 +105,7 @@ export class NetlinkWriter {
     return this;
   }
 
-  /** The whole message. The writer may not be used any more. */
+  /** Fills in the header and returns the message. The writer must not be used afterwards. */
   finish(sequence: number): Buffer {
     this.#bytes.writeUInt32LE(this.#length, 0);
     this.#bytes.writeUInt32LE(sequence, 8);
@@ -120,13 +123,16 @@ export class NetlinkWriter {
     if (needed <= this.#bytes.length) return;
     const larger = Buffer.alloc(2 * needed);
     larger.set(this.#bytes);
-    // It may hold a key.
+    // Wipe the old buffer, because it may contain a key.
     this.#bytes.fill(0);
     this.#bytes = larger;
   }
 }
 
-/** @throws {DecodeError} `netlink-message` if a length contradicts the bytes. */
+/**
+ * Splits a datagram into netlink messages.
+ * @throws {DecodeError} `netlink-message` if a length field is invalid.
+ */
 export function parseMessages(bytes: Buffer): NetlinkMessage[] {
   const messages: NetlinkMessage[] = [];
   for (let at = 0; at < bytes.length; ) {
@@ -145,9 +151,10 @@ export function parseMessages(bytes: Buffer): NetlinkMessage[] {
 }
 
 /**
- * Of several attributes of one type, the last.
- * @param wanted types; all unless given. Worth it for interfaces, which have fifty and are many.
- * @throws {DecodeError} `netlink-attribute`
+ * Parses attributes into a map by type. If a type is repeated, the last value wins.
+ * @param wanted The types to keep. Filtering speeds up link dumps, which have about 50 attributes
+ *   per interface.
+ * @throws {DecodeError} `netlink-attribute` if a length field is invalid.
  */
 export function parseAttributes(bytes: Buffer, wanted?: ReadonlySet<number>): Map<number, Buffer> {
   const attributes = new Map<number, Buffer>();
@@ -164,7 +171,10 @@ export function parseAttributes(bytes: Buffer, wanted?: ReadonlySet<number>): Ma
   return attributes;
 }
 
-/** Values of a list, whose attributes all have one type. @throws {DecodeError} as above */
+/**
+ * Returns the values of a list of attributes, ignoring their types.
+ * @throws {DecodeError} `netlink-attribute` if a length field is invalid.
+ */
 export function parseList(bytes: Buffer = Buffer.alloc(0)): Buffer[] {
   const values: Buffer[] = [];
   for (let at = 0; at < bytes.length; ) {
@@ -176,7 +186,7 @@ export function parseList(bytes: Buffer = Buffer.alloc(0)): Buffer[] {
   return values;
 }
 
-/** Up to the final zero. */
+/** Decodes a NUL-terminated string attribute. A missing attribute yields an empty string. */
 export function textOf(value: Buffer | undefined): string {
   if (value === undefined) return '';
   const end = value.indexOf(0);
@@ -186,4 +196,4 @@ export function textOf(value: Buffer | undefined): string {
 const align = (length: number): number => (length + 3) & ~3;
 
 const badLength = (what: 'message' | 'attribute'): DecodeError =>
-  new DecodeError(`netlink-${what}`, `netlink ${what}: the length contradicts the bytes received`);
+  new DecodeError(`netlink-${what}`, `netlink ${what} has an invalid length`);

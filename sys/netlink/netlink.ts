@@ -1,7 +1,7 @@
 /**
- * A netlink socket: requests and their answers, dumps. The kernel executes a request during the
- * write, so the answer is ready and reading it never blocks. A socket stays in the network
- * namespace in which it was opened. Source: netlink(7).
+ * A netlink socket for requests and dumps. The kernel handles a request during the write call, so
+ * reading the response never blocks. The socket stays in the network namespace in which it was
+ * opened. Source: netlink(7).
  */
 import { DecodeError } from '../../core/errors.js';
 import { check, declare, Errno, errno, errnoName, libc, sysError } from '../libc.js';
@@ -26,17 +26,23 @@ const SOL_NETLINK = 270;
 const NETLINK_CAP_ACK = 10;
 const NETLINK_EXT_ACK = 11;
 const NLMSGERR_ATTR_MSG = 1;
-/** Error number and the header of the request, which comes back without its body. */
+/** Size of an error message body: the errno followed by the request's header. */
 const ERROR_BYTES = 4 + 16;
-/** The kernel never sends more in one piece. */
+/** Maximum size of a netlink datagram from the kernel. */
 const RECEIVE_BYTES = 65536;
 
 export const NETLINK_ROUTE = 0;
 const MAX_ATTEMPTS = 5;
 
-/** One for all sockets of a thread, since an answer is copied before the next is read. */
+/**
+ * Receive buffer shared by all sockets of this thread. Each response is copied out before the next
+ * read.
+ */
 const received = new Memory(RECEIVE_BYTES);
-/** Likewise for requests, of which the kernel is done when the write returns. */
+/**
+ * Send buffer shared by all sockets of this thread. The kernel has consumed a request when the
+ * write returns.
+ */
 const sent = new Memory(8192);
 
 interface AsyncWrite {
@@ -54,81 +60,79 @@ export class Netlink {
   readonly #protocol: number;
   #sequence = 0;
 
-  /** In the namespace that the calling thread is in. @throws {SysError} */
+  /** Opens a socket in the calling thread's network namespace. */
   constructor(protocol: number) {
     const type = SOCK_RAW | SOCK_CLOEXEC;
     this.#fd = check(libc.socket(AF_NETLINK, type, protocol), 'socket', 'AF_NETLINK');
     this.#protocol = protocol;
-    // Kernels that lack these give shorter explanations.
+    // Enable extended ACKs if available. Older kernels return less detailed errors.
     trySetIntOption(this.#fd, SOL_NETLINK, NETLINK_CAP_ACK, 1);
     trySetIntOption(this.#fd, SOL_NETLINK, NETLINK_EXT_ACK, 1);
   }
 
   /**
-   * One request with NLM_F_ACK.
-   * @param what for the error's text.
-   * @returns the messages before the end; copies.
-   * @throws {SysError} with the kernel's error number and words; the socket is still usable.
+   * Sends a request and returns copies of the response messages, excluding the final ACK.
+   * @param operation Describes the request in error messages.
+   * @throws {SysError} With the kernel's errno and message. The socket remains usable.
    */
-  request(writer: NetlinkWriter, what: string): NetlinkMessage[] {
-    return finishAnswers(this.#ask(writer, what), what);
+  request(writer: NetlinkWriter, operation: string): NetlinkMessage[] {
+    return checkResponses(this.#exchange(writer, operation), operation);
   }
 
   /**
-   * One request with NLM_F_DUMP: a list of all there is.
-   * @param makeRequest called for each attempt.
-   * @throws {SysError} as `request`
+   * Runs an NLM_F_DUMP request, retrying if the dump is interrupted. Errors are reported as for
+   * `request`.
+   * @param makeRequest Builds the request for each attempt.
    */
-  dump(makeRequest: () => NetlinkWriter, what: string): NetlinkMessage[] {
-    return finishAnswers(
-      readWhole(() => this.#ask(makeRequest(), what)),
-      what,
+  dump(makeRequest: () => NetlinkWriter, operation: string): NetlinkMessage[] {
+    return checkResponses(
+      readWhole(() => this.#exchange(makeRequest(), operation)),
+      operation,
     );
   }
 
-  #ask(writer: NetlinkWriter, what: string): NetlinkMessage[] {
+  #exchange(writer: NetlinkWriter, operation: string): NetlinkMessage[] {
     this.#sequence += 1;
     const bytes = writer.finish(this.#sequence);
     const message = bytes.length <= sent.bytes.length ? sent : new Memory(bytes.length);
     message.bytes.set(bytes);
     const written = libc.write(this.#fd, message.address, bytes.length);
-    // Some requests contain keys.
+    // Wipe both copies, because some requests contain keys.
     message.bytes.fill(0, 0, bytes.length);
     bytes.fill(0);
-    check(written, 'netlink', what);
-    return this.#answers(what);
+    check(written, 'netlink', operation);
+    return this.#readResponses(operation);
   }
 
   /**
-   * The same for requests that take the kernel long: a thread of the runtime's pool waits for the
-   * result. No other request of this socket may be made meanwhile, and it must stay open.
-   * @throws {SysError} as `request`
+   * Like `request`, but runs on the thread pool, for slow operations. The socket must stay open and
+   * unused until the promise settles.
    */
-  async requestAside(writer: NetlinkWriter, what: string): Promise<NetlinkMessage[]> {
+  async requestAside(writer: NetlinkWriter, operation: string): Promise<NetlinkMessage[]> {
     this.#sequence += 1;
     const bytes = writer.finish(this.#sequence);
     const message = new Memory(bytes.length);
     message.bytes.set(bytes);
     const written = await new Promise((resolve) => {
-      // Named in the callback, so that the memory outlives the call.
+      // Reference the buffer in the callback, so that it is not garbage-collected during the call.
       write.async(this.#fd, message.address, bytes.length, (_error, count) => {
         resolve(count === message.bytes.length);
       });
     });
-    // errno belongs to the thread that made the call.
-    if (written !== true) throw sysError('netlink', what, Errno.EIO);
-    return finishAnswers(this.#answers(what), what);
+    // The real errno belongs to the pool thread and is unavailable here, so report EIO.
+    if (written !== true) throw sysError('netlink', operation, Errno.EIO);
+    return checkResponses(this.#readResponses(operation), operation);
   }
 
-  /** @returns the last one says how it ended. */
-  #answers(what: string): NetlinkMessage[] {
-    const answers: NetlinkMessage[] = [];
+  /** Reads the responses to the current request, including the final ACK or NLMSG_DONE. */
+  #readResponses(operation: string): NetlinkMessage[] {
+    const responses: NetlinkMessage[] = [];
     for (;;) {
-      for (const answer of this.#receive(what)) {
-        // Left over from a request that failed half-way through its dump.
-        if (answer.sequence !== this.#sequence) continue;
-        answers.push(answer);
-        if (answer.type === NLMSG_ERROR || answer.type === NLMSG_DONE) return answers;
+      for (const response of this.#receive(operation)) {
+        // Skip messages left over from an earlier dump that failed partway through.
+        if (response.sequence !== this.#sequence) continue;
+        responses.push(response);
+        if (response.type === NLMSG_ERROR || response.type === NLMSG_DONE) return responses;
       }
     }
   }
@@ -138,44 +142,49 @@ export class Netlink {
     else libc.close(this.#fd);
   }
 
-  #receive(what: string): NetlinkMessage[] {
+  #receive(operation: string): NetlinkMessage[] {
     let bytes = libc.read(this.#fd, received.address, RECEIVE_BYTES);
     while (bytes < 0 && errno() === Errno.EINTR) {
       bytes = libc.read(this.#fd, received.address, RECEIVE_BYTES);
     }
-    check(bytes, 'netlink', what);
+    check(bytes, 'netlink', operation);
     return parseMessages(Buffer.from(received.bytes.subarray(0, bytes)));
   }
 }
 
 /**
- * The kernel writes a long list in pieces. If something comes or goes in between, it may leave out
- * others that were there all the time, and says so; then the list is read again.
- * @param read asks for the list. @returns its answers.
+ * Calls `read` until it returns a consistent dump, up to MAX_ATTEMPTS times. If objects are added
+ * or removed during a multipart dump, the kernel may skip unrelated entries, and sets
+ * NLM_F_DUMP_INTR.
  */
 export function readWhole(read: () => NetlinkMessage[]): NetlinkMessage[] {
   for (let attempt = 1; ; attempt++) {
-    const answers = read();
-    const isInterrupted = answers.some(({ flags }) => (flags & NLM_F_DUMP_INTR) !== 0);
-    if (!isInterrupted || attempt === MAX_ATTEMPTS) return answers;
+    const responses = read();
+    const isInterrupted = responses.some(({ flags }) => (flags & NLM_F_DUMP_INTR) !== 0);
+    if (!isInterrupted || attempt === MAX_ATTEMPTS) return responses;
   }
 }
 
-/** @returns all but the last one, which says how it ended. */
-function finishAnswers(answers: NetlinkMessage[], what: string): NetlinkMessage[] {
-  const { type, flags, body } = answers.pop() as NetlinkMessage;
-  if (body.length < 4) throw new DecodeError('netlink-message', `${what}: answer without result`);
+/** Checks the status in the final message, and returns the messages before it. */
+function checkResponses(responses: NetlinkMessage[], operation: string): NetlinkMessage[] {
+  const { type, flags, body } = responses.pop() as NetlinkMessage;
+  if (body.length < 4)
+    throw new DecodeError(
+      'netlink-message',
+      `${operation}: the netlink response has no status code`,
+    );
   const error = -body.readInt32LE(0);
-  if (error === 0) return answers;
-  // The end of a dump has no header of the request between number and attributes.
+  if (error === 0) return responses;
+  // Unlike NLMSG_ERROR, NLMSG_DONE has no request header between the status code and the
+  // attributes.
   const attributesAt = type === NLMSG_DONE ? 4 : ERROR_BYTES;
   const explained = (flags & NLM_F_ACK_TLVS) !== 0 && body.length > attributesAt;
   const attributes = explained ? parseAttributes(body.subarray(attributesAt)) : null;
-  const words = textOf(attributes?.get(NLMSGERR_ATTR_MSG));
-  throw sysError('netlink', words === '' ? what : `${what}: ${words}`, error);
+  const detail = textOf(attributes?.get(NLMSGERR_ATTR_MSG));
+  throw sysError('netlink', detail === '' ? operation : `${operation}: ${detail}`, error);
 }
 
-/** Whether a failed request failed with one of these. */
+/** Returns whether an error has one of the given errno values. */
 export function failedWith(error: unknown, ...numbers: readonly number[]): boolean {
   const code = (error as { code?: unknown } | null)?.code;
   return numbers.some((number) => errnoName(number) === code);

@@ -1,7 +1,7 @@
 /**
- * The id by which one network namespace refers to another. The kernel uses it to tell where the far
- * end of a veth pair is. Source: rtnetlink(7), `RTM_GETNSID` of linux/rtnetlink.h,
- * linux/net_namespace.h.
+ * Looks up network namespace IDs (nsids). The kernel uses them to report which namespace holds the
+ * other end of a veth pair.
+ * Source: rtnetlink(7), `RTM_GETNSID` in linux/rtnetlink.h, linux/net_namespace.h.
  */
 import { check, libc, sysError } from '../libc.js';
 import { Memory } from '../memory.js';
@@ -14,16 +14,18 @@ const NLM_F_REQUEST = 1;
 const RTM_GETNSID = 90;
 const NETNSA_NSID = 1;
 const NETNSA_FD = 3;
-/** `struct nlmsghdr` (16 bytes), `struct rtgenmsg` padded to 4 bytes, then attributes. */
+/**
+ * Offset of the attributes, after `struct nlmsghdr` (16 bytes) and `struct rtgenmsg` (padded to 4
+ * bytes).
+ */
 const ATTRIBUTES_AT = 20;
 const REQUEST_BYTES = ATTRIBUTES_AT + 8;
 const REPLY_BYTES = 256;
 
 /**
- * The id of the namespace behind `fd` as seen from the calling thread's one. Call it inside
- * `withNetns` for another point of view.
- * @returns null if the kernel has given it no id there.
- * @throws {SysError} e.g. `EINVAL` if `fd` is no network namespace.
+ * Returns the nsid of the namespace `fd` as seen from the calling thread's namespace, or null if
+ * none is assigned. Use `withNetns` to query from another namespace.
+ * @throws {SysError} `EINVAL` if `fd` is not a network namespace.
  */
 export function netnsIdOf(fd: number): number | null {
   const socket = check(
@@ -39,7 +41,7 @@ export function netnsIdOf(fd: number): number | null {
     memory.setShort(ATTRIBUTES_AT, 8);
     memory.setShort(ATTRIBUTES_AT + 2, NETNSA_FD);
     memory.setInt(ATTRIBUTES_AT + 4, fd);
-    // The kernel answers while it handles the write, so the read never waits.
+    // The kernel queues the response during the write, so the read never blocks.
     check(libc.write(socket, memory.address, REQUEST_BYTES), 'write', 'RTM_GETNSID');
     memory.bytes.fill(0);
     const bytes = check(libc.read(socket, memory.address, REPLY_BYTES), 'read', 'RTM_GETNSID');
@@ -60,7 +62,8 @@ function parseReply(memory: Memory, bytes: number): number | null {
       const id = memory.getInt(at + 4);
       return id < 0 ? null : id;
     }
-    // Attributes are padded to 4 bytes; a length below its header would never end.
+    // Attributes are padded to 4 bytes. Always advance by at least 4, so that an invalid length
+    // cannot cause an infinite loop.
     at += Math.max(4, (length + 3) & ~3);
   }
   return null;

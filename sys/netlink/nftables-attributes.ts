@@ -1,10 +1,10 @@
-/** Numbers of attributes in messages of nftables. Source: linux/netfilter/nf_tables.h. */
+/** Attribute numbers for nftables netlink messages. Source: linux/netfilter/nf_tables.h. */
 
-/** Subsystem of netfilter. */
+/** The nfnetlink subsystem ID of nftables. */
 export const NFTABLES = 10;
-/** `struct nfgenmsg`, before the attributes. */
+/** Size of `struct nfgenmsg`, which precedes the attributes. */
 export const GENERIC_BYTES = 4;
-/** Of all messages. */
+/** The table name attribute, which has the same number in all message types. */
 export const TABLE_NAME = 1;
 export const CHAIN = { table: 1, name: 3, hook: 4, policy: 5, type: 7 } as const;
 export const HOOK = { number: 1, priority: 2 } as const;
@@ -17,5 +17,5 @@ export const COMPARE = { register: 1, operation: 2, data: 3 } as const;
 export const EQUAL = 0;
 export const DATA = { value: 1, verdict: 2 } as const;
 export const VERDICT = { code: 1, chain: 2 } as const;
-/** Of what `nft` keeps beside rules and elements. */
+/** The TLV type under which `nft` stores comments in the user data of rules and elements. */
 export const USERDATA_COMMENT = 0;

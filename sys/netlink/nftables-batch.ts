@@ -1,8 +1,9 @@
 /**
- * Transactions of nftables without the `nft` program: tables, chains and rules.
+ * Builds nftables transactions for tables, chains and rules, and sends them over netlink without
+ * running `nft`.
  * Source: linux/netfilter/nfnetlink.h, nf_tables.h.
  *
- *   batch begin | messages | batch end        all of it or nothing
+ *   batch begin | messages | batch end        applied atomically
  *   message: header 16 | family 1, version 1, resource 2 | attributes
  */
 import { Errno, sysError } from '../libc.js';
@@ -56,47 +57,47 @@ export interface ChainPlace {
 }
 
 export interface HookedChain extends ChainPlace {
-  /** Number of the hook in the family, e.g. as in linux/netfilter_bridge.h. */
+  /** The hook number within the family, as defined in linux/netfilter_bridge.h for example. */
   readonly hook: number;
   readonly priority: number;
 }
 
-/** One step of a rule: compares something, or decides. */
+/** An nftables expression, such as a load, a comparison or a verdict. */
 export interface Expression {
   readonly name: string;
   readonly write: (data: NetlinkWriter) => void;
 }
 
-/** Applied at once by `commit`. */
+/** A list of nftables changes that `commit` applies atomically. */
 export class NftablesBatch {
   readonly #family: number;
   readonly #messages: NetlinkWriter[] = [];
 
-  /** @param family number of the tables' family, e.g. 7 for `bridge`. */
+  /** Creates a batch for one address family, such as 7 for `bridge`. */
   constructor(family: number) {
     this.#family = family;
   }
 
-  /** @param flags further ones. @returns what the caller adds attributes to. */
+  /** Appends a message and returns its writer, so that the caller can add attributes. */
   add(type: number, flags = 0): NetlinkWriter {
     const writer = new NetlinkWriter(type, NLM_F_REQUEST | flags).u8(this.#family, 0, 0, 0);
     this.#messages.push(writer);
     return writer;
   }
 
-  /** Does nothing if there is one. */
+  /** Adds a table unless it already exists. */
   addTable(name: string): this {
     this.add(MESSAGE.newTable, NLM_F_CREATE).attributeText(TABLE_NAME, name);
     return this;
   }
 
-  /** With all that is in it. */
+  /** Deletes a table and all of its contents. */
   deleteTable(name: string): this {
     this.add(MESSAGE.deleteTable).attributeText(TABLE_NAME, name);
     return this;
   }
 
-  /** Accepts what no rule decides on. Does nothing if there is one. */
+  /** Adds a base chain with an accept policy, unless it already exists. */
   addChain({ table, name, hook, priority }: HookedChain): this {
     this.add(MESSAGE.newChain, NLM_F_CREATE)
       .attributeText(CHAIN.table, table)
@@ -115,14 +116,14 @@ export class NftablesBatch {
     return this;
   }
 
-  /** One without rules. */
+  /** Deletes a chain, which must be empty. */
   deleteChain({ table, name }: ChainPlace): this {
     const writer = this.add(MESSAGE.deleteChain).attributeText(CHAIN.table, table);
     writer.attributeText(CHAIN.name, name);
     return this;
   }
 
-  /** Behind those that are there. */
+  /** Appends a rule to a chain. */
   addRule({ table, name }: ChainPlace, expressions: readonly Expression[]): this {
     this.add(MESSAGE.newRule, NLM_F_CREATE | NLM_F_APPEND)
       .attributeText(RULE.table, table)
@@ -137,13 +138,16 @@ export class NftablesBatch {
     return this;
   }
 
-  /** @throws {SysError} with the first error; then nothing has changed. */
+  /**
+   * Applies the batch atomically.
+   * @throws {SysError} With the first error, in which case nothing has changed.
+   */
   commit(socket: Pick<NetfilterSocket, 'send' | 'receive'>, what: string): void {
     const end = (type: number): NetlinkWriter =>
       new NetlinkWriter(type, NLM_F_REQUEST).u8(0, 0, 0, NFTABLES);
     const all = [end(MESSAGE_BATCH_BEGIN), ...this.#messages, end(MESSAGE_BATCH_END)];
     socket.send(Buffer.concat(all.map((writer, index) => writer.finish(index + 1))));
-    // The kernel has done all of it when `send` returns; only errors are answered.
+    // The kernel has processed the batch when `send` returns, and responds only to errors.
     let error = 0;
     for (let received = socket.receive(); received !== 'nothing'; received = socket.receive()) {
       if (received === 'lost') {
@@ -158,7 +162,7 @@ export class NftablesBatch {
   }
 }
 
-/** Numbers of verdicts. */
+/** Verdict codes. */
 const [DROP, ACCEPT, GOTO] = [0, 1, -4];
 
 const verdict = (code: number, chain?: string): Expression => ({
@@ -190,7 +194,10 @@ const equals = (value: Uint8Array): Expression => ({
   },
 });
 
-/** The packet has arrived over this interface, which need not exist yet. */
+/**
+ * Returns expressions that match the input interface by name. The interface does not have to exist
+ * yet.
+ */
 export function arrivedOver(interfaceName: string): Expression[] {
   const name = Buffer.alloc(INTERFACE_NAME_BYTES);
   name.write(interfaceName, 'latin1');
@@ -203,7 +210,7 @@ export function arrivedOver(interfaceName: string): Expression[] {
   return [load, equals(name)];
 }
 
-/** Offsets in the header of IPv4. */
+/** Field offsets in the IPv4 header. */
 const FIELDS = { protocol: 9, source: 12, destination: 16 } as const;
 
 const loadField = (field: keyof typeof FIELDS, bytes: number): Expression => ({
@@ -217,13 +224,13 @@ const loadField = (field: keyof typeof FIELDS, bytes: number): Expression => ({
   },
 });
 
-/** @param protocol its number in the header of IPv4. */
+/** Returns expressions that match an IPv4 protocol number. */
 export const isOfProtocol = (protocol: number): Expression[] => [
   loadField('protocol', 1),
   equals(Buffer.from([protocol])),
 ];
 
-/** @param network its address, and the length of its prefix in bits. */
+/** Returns expressions that match packets whose source or destination is in an IPv4 network. */
 export function isInNetwork(
   field: 'source' | 'destination',
   network: { readonly address: number; readonly prefixLength: number },
@@ -244,11 +251,12 @@ export function isInNetwork(
         });
     },
   };
-  // `nft` writes single addresses without a mask, and reads them so.
+  // Omit the mask for a single address, as `nft` does, so that `nft` lists the rule in its usual
+  // form.
   return [loadField(field, 4), ...(mask === -1 ? [] : [cut]), equals(u32(network.address & mask))];
 }
 
-/** In network order, as everywhere in nftables. */
+/** Encodes a 32-bit integer in network byte order, as nftables requires. */
 function u32(value: number): Uint8Array {
   const bytes = Buffer.alloc(4);
   bytes.writeInt32BE(value | 0);

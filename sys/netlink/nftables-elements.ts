@@ -1,7 +1,7 @@
 /**
- * Elements of nftables sets, changed and read without starting `nft`: for what somebody waits for.
- * nftables-batch.ts makes the transactions. Source: linux/netfilter/nfnetlink.h,
- * nf_tables.h; the layout of comments is that of nft(8).
+ * Reads and modifies nftables set elements over netlink. This avoids the cost of running `nft` in
+ * latency-sensitive operations.
+ * Source: linux/netfilter/nfnetlink.h, nf_tables.h. Comments use the same encoding as nft(8).
  *
  *   message: header 16 | family 1, version 1, resource 2 | table, set, elements
  *   key of a concatenation: its parts, each padded to 4 bytes
@@ -45,22 +45,24 @@ export class NftablesElements {
   readonly #family: number;
 
   /**
-   * In the calling thread's network namespace.
-   * @param family number of the tables' family, e.g. 7 for `bridge`. @throws {SysError}
+   * Opens a netfilter socket in the calling thread's network namespace.
+   * @param family The address family of the tables, such as 7 for `bridge`.
    */
   constructor(family: number) {
     this.#family = family;
   }
 
-  /** See `NetfilterSocket.port`. */
+  /** The socket's netlink port ID, which identifies its changes in nftables events. */
   get port(): number {
     return this.#socket.port;
   }
 
   /**
-   * One transaction. What is to be removed need not be there.
-   * @param hooks makes packets pass a chain, by another one at a hook, or removes that one.
-   * @throws {SysError} `ENOENT` if a table, set or chain is missing; then nothing has changed.
+   * Removes and adds set elements in one transaction. Removing an absent element is not an error.
+   * @param hooks Base chains to create or delete in the same transaction. Each passes packets to
+   *   its target chain.
+   * @throws {SysError} `ENOENT` if a table, set or chain is missing, in which case nothing has
+   *   changed.
    */
   change(
     removed: readonly SetElement[],
@@ -69,7 +71,8 @@ export class NftablesElements {
   ): void {
     const batch = new NftablesBatch(this.#family);
     for (const element of removed) {
-      // Adding what exists does no harm, whereas deleting what does not would fail.
+      // Add the element first, because deleting an absent element fails whereas adding an existing
+      // one does not.
       this.#write(batch.add(MESSAGE_NEW_ELEMENTS, NLM_F_CREATE), element, true);
       this.#write(batch.add(MESSAGE_DELETE_ELEMENTS), element, false);
     }
@@ -78,15 +81,19 @@ export class NftablesElements {
     }
     for (const { table, name, hook, priority, chain } of hooks?.chains ?? []) {
       const place = { table, name };
-      // Deleting a chain that is not there would fail, and a rule that is there would come twice.
+      // Create and flush the chain first. Otherwise deleting an absent chain would fail, and an
+      // existing rule would be duplicated.
       batch.addChain({ ...place, hook, priority }).deleteRules(place);
       if (hooks?.isHooked === true) batch.addRule(place, [goto(chain)]);
       else batch.deleteChain(place);
     }
-    batch.commit(this.#socket, 'change of elements');
+    batch.commit(this.#socket, 'update set elements');
   }
 
-  /** @throws {SysError} `ENOENT` if there is no such set. */
+  /**
+   * Returns the elements of a set.
+   * @throws {SysError} `ENOENT` if the set does not exist.
+   */
   list(set: string, table: string): ListedElement[] {
     for (let attempt = 1; ; attempt++) {
       const request = new NetlinkWriter(MESSAGE_GET_ELEMENTS, NLM_F_REQUEST | NLM_F_DUMP)
@@ -99,7 +106,10 @@ export class NftablesElements {
     }
   }
 
-  /** The kernel makes each part of a dump when the one before is read, so nothing is waited for. */
+  /**
+   * Reads a dump of set elements. The kernel generates each part when the previous one is read, so
+   * no waiting is needed.
+   */
   #receiveDump(what: string): { elements: ListedElement[]; isInterrupted: boolean } {
     const elements: ListedElement[] = [];
     let isInterrupted = false;
@@ -163,7 +173,7 @@ function u64(value: number): Uint8Array {
   return bytes;
 }
 
-/** As `nft` files a comment: type 1, length 1, text with its final zero. */
+/** Encodes a comment as `nft` does: a type byte, a length byte and a NUL-terminated string. */
 function tlv(comment: string): Uint8Array {
   const text = Buffer.from(`${comment}\0`, 'utf8');
   return Buffer.concat([Uint8Array.of(USERDATA_COMMENT, text.length), text]);

@@ -1,5 +1,5 @@
 /**
- * Changes of nftables by any program of a network namespace, as the kernel tells them.
+ * Monitors nftables changes made by any process in a network namespace.
  * Source: linux/netfilter/nfnetlink.h, nf_tables.h.
  */
 import { NetfilterSocket, waitReadable } from './netfilter-socket.js';
@@ -12,25 +12,25 @@ import {
 } from './netlink-message.js';
 import { GENERIC_BYTES, NFTABLES, TABLE_NAME } from './nftables-attributes.js';
 
-/** NFNLGRP_NFTABLES. */
+/** The multicast group NFNLGRP_NFTABLES. */
 const GROUP = 7;
 const MESSAGE_NEW_GENERATION = (NFTABLES << 8) | 15;
 const MESSAGE_GET_GENERATION = (NFTABLES << 8) | 16;
-/** In all messages that change something. */
+/** The only attribute that is needed is the table name, which every change event has. */
 const WANTED: ReadonlySet<number> = new Set([TABLE_NAME]);
 
 export interface TableChange {
-  /** Number of the family, e.g. 7 for `bridge`. */
+  /** The numeric address family, such as 7 for `bridge`. */
   readonly family: number;
   readonly table: string;
-  /** Of the socket that asked for it: the process id of `nft`, for one. */
+  /** The netlink port ID of the socket that made the change. For `nft`, this is its process ID. */
   readonly port: number;
 }
 
-/** The end of the process waits for the threads of the pool. */
+/** Maximum duration of one wait. It is limited because process exit waits for the thread pool. */
 const WAIT_MS = 10_000;
 
-/** @throws {DecodeError} */
+/** Extracts the table changes from a datagram. Throws a DecodeError if it is malformed. */
 const parse = (datagram: Buffer): TableChange[] =>
   parseMessages(datagram).flatMap(({ type, port, body }) => {
     if (type >> 8 !== NFTABLES || type === MESSAGE_NEW_GENERATION) return [];
@@ -42,12 +42,12 @@ export class NftablesEvents {
   readonly #socket = NetfilterSocket.open([GROUP]);
   readonly #wake = (): void => this.wake();
 
-  /** In the calling thread's network namespace. @throws {SysError} */
+  /** Subscribes to nftables events in the calling thread's network namespace. */
   constructor() {
     process.once('exit', this.#wake);
   }
 
-  /** Without waiting. @returns null if some were lost. */
+  /** Returns the pending changes without blocking, or null if any events were lost. */
   take(): readonly TableChange[] | null {
     const changes: TableChange[] = [];
     let isLost = false;
@@ -66,18 +66,18 @@ export class NftablesEvents {
     }
   }
 
-  /** Takes a thread of the runtime's pool until there may be something, or `wake` is called. */
+  /** Waits on the thread pool until events may be available or `wake` is called. */
   wait(): Promise<void> {
     return waitReadable([this.#socket], WAIT_MS);
   }
 
-  /** The kernel answers this question, which nobody reads. */
+  /** Ends a pending `wait` by sending a dummy request, whose response makes the socket readable. */
   wake(): void {
-    const question = new NetlinkWriter(MESSAGE_GET_GENERATION, NLM_F_REQUEST).u8(0, 0, 0, 0);
-    this.#socket.send(question.finish(1));
+    const request = new NetlinkWriter(MESSAGE_GET_GENERATION, NLM_F_REQUEST).u8(0, 0, 0, 0);
+    this.#socket.send(request.finish(1));
   }
 
-  /** Not while `wait` is under way. */
+  /** Closes the socket. This must not be called while `wait` is pending. */
   close(): void {
     process.off('exit', this.#wake);
     this.#socket.close();

@@ -1,6 +1,7 @@
 /**
- * Chains of nftables and what is in them, read without starting `nft`: enough to see whether
- * somebody has changed them. Source: linux/netfilter/nf_tables.h, nfnetlink.h.
+ * Lists nftables chains and rules over netlink, without running `nft`, in enough detail to detect
+ * changes by other programs.
+ * Source: linux/netfilter/nf_tables.h, nfnetlink.h.
  */
 import { createHash } from 'node:crypto';
 import type { ListedChain, ListedRule } from '../../core/nftables.js';
@@ -42,25 +43,24 @@ const [SET_CONSTANT, SET_TIMEOUT, SET_FILLED_BY_RULES] = [0x2, 0x10, 0x20];
 const ELEMENTS = 3;
 const ELEMENT_TIMEOUT = 4;
 const META_OIFNAME = 7;
-/** Of an extension of iptables. */
+/** The attribute that holds the name of an iptables match or target. */
 const EXTENSION_NAME = 1;
-/** By their numbers. Source: linux/netfilter/nf_tables.h, linux/netfilter.h. */
+/** Verdict names by code. Source: linux/netfilter/nf_tables.h, linux/netfilter.h. */
 const VERDICTS = new Map([
   ...([[0, 'drop'] as const, [1, 'accept'] as const] as const),
   ...([[-3, 'jump'] as const, [-4, 'goto'] as const, [-5, 'return'] as const] as const),
 ]);
 const POLICY_DROP = 0;
 
-/** All chains of the calling thread's network namespace. @throws {SysError} */
+/** Returns all nftables chains in the calling thread's network namespace. */
 export function listChains(): ListedChain[] {
   return dump(() => new NetlinkWriter(MESSAGE_GET_CHAIN, REQUEST).u8(0, 0, 0, 0)).map(parseChain);
 }
 
 /**
- * What changes if and only if a table does: its flags, chains, rules, and sets with their elements.
- * Counters, elements that expire and what rules add to sets are left out. The same rules, made
- * anew, have another.
- * @returns empty if there is no such table. @throws {SysError}
+ * Returns a hash of a table's flags, chains, rules, sets and elements, or an empty string if the
+ * table does not exist. Counter values, expiring elements and dynamic set contents are ignored.
+ * Recreating identical rules changes the hash.
  */
 export function fingerprintTable(family: number, table: string): string {
   const netlink = new Netlink(NETLINK_NETFILTER);
@@ -73,9 +73,10 @@ export function fingerprintTable(family: number, table: string): string {
     };
     return (
       netlink
-        .dump(request, `content of table ${table}`)
+        .dump(request, `list table ${table}`)
         .map(({ body }) => body.subarray(GENERIC_BYTES))
-        // Kernels that do not know the filter send what all tables have. Its name comes first.
+        // Older kernels ignore the table filter and dump all tables, so check the table name, which
+        // is the first attribute.
         .filter((body) => name.equals(body.subarray(4, 4 + name.length)))
     );
   };
@@ -85,16 +86,16 @@ export function fingerprintTable(family: number, table: string): string {
     const hash = createHash('sha256');
     for (const part of [...tables, ...list(MESSAGE_GET_CHAIN)]) hash.update(part);
     for (const rule of list(MESSAGE_GET_RULE)) {
-      hash.update(rule.includes('counter') ? digestOf(parseAttributes(rule)) : rule);
+      hash.update(rule.includes('counter') ? ruleDigest(parseAttributes(rule)) : rule);
     }
     for (const set of list(MESSAGE_GET_SET).map((body) => parseAttributes(body))) {
       const flags = set.get(SET.flags)?.readUInt32BE() ?? 0;
-      // Sets inside rules can't be changed.
+      // Skip constant sets, because they cannot be modified.
       if ((flags & SET_CONSTANT) !== 0) continue;
       for (const type of Object.values(SET)) hash.update(set.get(type) ?? EMPTY);
       if ((flags & SET_FILLED_BY_RULES) !== 0) continue;
       for (const elements of list(MESSAGE_GET_ELEMENTS, textOf(set.get(SET.name)))) {
-        for (const part of (flags & SET_TIMEOUT) === 0 ? [elements] : lasting(elements)) {
+        for (const part of (flags & SET_TIMEOUT) === 0 ? [elements] : permanentElements(elements)) {
           hash.update(part);
         }
       }
@@ -105,14 +106,14 @@ export function fingerprintTable(family: number, table: string): string {
   }
 }
 
-const lasting = (elements: Buffer): Buffer[] =>
+const permanentElements = (elements: Buffer): Buffer[] =>
   parseList(parseAttributes(elements).get(ELEMENTS)).filter(
     (element) => !parseAttributes(element).has(ELEMENT_TIMEOUT),
   );
 
 /**
- * The rules of one chain, top down. Unlike `nft list chain`, this leaves out the elements of sets,
- * which can be hundreds of thousands. @throws {SysError}
+ * Returns the rules of a chain in order. Unlike `nft list chain`, it does not fetch set elements,
+ * of which there may be hundreds of thousands.
  */
 export function readRules(family: number, table: string, chain: string): ListedRule[] {
   const rules = dump(() =>
@@ -131,14 +132,17 @@ export function readRules(family: number, table: string, chain: string): ListedR
 function parseRule(attributes: ReadonlyMap<number, Buffer>): ListedRule {
   return {
     handle: Number(attributes.get(RULE.handle)?.readBigUInt64BE() ?? 0),
-    comment: commentIn(attributes.get(RULE.userdata) ?? EMPTY),
-    digest: digestOf(attributes),
+    comment: parseComment(attributes.get(RULE.userdata) ?? EMPTY),
+    digest: ruleDigest(attributes),
     steps: parseList(attributes.get(RULE.expressions)).map(describe),
   };
 }
 
-/** What `nft` keeps beside a rule: type u8, length u8, value, and so on. */
-function commentIn(userdata: Buffer): string | null {
+/**
+ * Extracts the comment from a rule's user data, which is a sequence of TLVs (type u8, length u8,
+ * value).
+ */
+function parseComment(userdata: Buffer): string | null {
   for (let at = 0; at + 2 <= userdata.length; at += 2 + userdata.readUInt8(at + 1)) {
     const end = at + 2 + userdata.readUInt8(at + 1);
     if (userdata.readUInt8(at) === USERDATA_COMMENT) return textOf(userdata.subarray(at + 2, end));
@@ -166,8 +170,8 @@ function describe(expression: Buffer): string {
   return target === undefined ? text : `${text} ${textOf(target)}`;
 }
 
-/** Of a rule: its comment and expressions, without what counters have counted. */
-function digestOf(attributes: ReadonlyMap<number, Buffer>): string {
+/** Hashes a rule's comment and expressions, ignoring counter values. */
+function ruleDigest(attributes: ReadonlyMap<number, Buffer>): string {
   const expressions = parseList(attributes.get(RULE.expressions)).flatMap((expression) => {
     const parts = parseAttributes(expression);
     const name = parts.get(EXPRESSION.name) ?? EMPTY;
@@ -175,7 +179,7 @@ function digestOf(attributes: ReadonlyMap<number, Buffer>): string {
   });
   const hash = createHash('sha256');
   for (const part of [attributes.get(RULE.userdata) ?? EMPTY, ...expressions]) {
-    // With its length, so that what belongs to one part can't pass for another's.
+    // Prefix each part with its length, so that the boundaries between parts are unambiguous.
     hash.update(`${part.length} `).update(part);
   }
   return hash.digest('hex');
@@ -203,7 +207,7 @@ function parseChain({ body }: NetlinkMessage): ListedChain {
 function dump(makeRequest: () => NetlinkWriter): NetlinkMessage[] {
   const netlink = new Netlink(NETLINK_NETFILTER);
   try {
-    return netlink.dump(makeRequest, 'list of packet-filter rules');
+    return netlink.dump(makeRequest, 'list nftables rules');
   } finally {
     netlink.close();
   }

@@ -1,6 +1,6 @@
 /**
- * Packets that rules of the packet filter log: `log prefix TEXT group N`. One program can read a
- * group. Source: linux/netfilter/nfnetlink_log.h.
+ * Receives packets logged by nftables rules with `log prefix TEXT group N` (nflog). Only one socket
+ * can bind to a group. Source: linux/netfilter/nfnetlink_log.h.
  */
 import { sysError } from '../libc.js';
 import { NetfilterSocket } from './netfilter-socket.js';
@@ -19,15 +19,15 @@ const MESSAGE_CONFIG = MESSAGE_PACKET | 1;
 const CONFIG = { command: 1, mode: 2, timeout: 4 } as const;
 const COMMAND_BIND = 1;
 const MODE_COPY_PACKET = 2;
-/** The kernel may collect packets for a tenth of a second. */
+/** How long the kernel may batch packets, in hundredths of a second. */
 const TIMEOUT_HUNDREDTHS = 10;
 const PACKET = { payload: 9, prefix: 10 } as const;
 const GENERIC_BYTES = 4;
 
 export interface LoggedPacket {
-  /** As the rule has it. */
+  /** The log prefix of the matching rule. */
   readonly prefix: string;
-  /** From the network header on, cut to what was asked for. */
+  /** The packet from its network header onwards, truncated to the requested length. */
   readonly payload: Buffer;
 }
 
@@ -35,8 +35,9 @@ export class PacketLog {
   readonly #socket = NetfilterSocket.open([]);
 
   /**
-   * In the calling thread's network namespace.
-   * @param copyBytes of each packet. @throws {SysError} `EBUSY`: another program reads the group.
+   * Binds to an nflog group in the calling thread's network namespace.
+   * @param copyBytes Number of bytes to capture from each packet.
+   * @throws {SysError} `EBUSY` if another process is bound to the group.
    */
   constructor(group: number, copyBytes: number) {
     const mode = Buffer.alloc(6);
@@ -55,9 +56,9 @@ export class PacketLog {
   }
 
   /**
-   * Never blocks. Each datagram has some fifteen packets.
-   * @returns null if there are no more; `lost`: the kernel has dropped some for lack of room.
-   * @throws {DecodeError}
+   * Reads one batch of about 15 packets without blocking. Returns null if none is queued, or `lost`
+   * if the socket buffer overflowed.
+   * @throws {DecodeError} If the datagram is malformed.
    */
   take(): readonly LoggedPacket[] | 'lost' | null {
     const received = this.#socket.receive();
@@ -73,13 +74,13 @@ export class PacketLog {
     const request = new NetlinkWriter(MESSAGE_CONFIG, NLM_F_REQUEST | NLM_F_ACK);
     request.u8(0, 0, group >> 8, group & 0xff).attribute(type, value);
     this.#socket.send(request.finish(type));
-    // Packets may come before the answer.
+    // Logged packets may arrive before the ACK.
     for (
-      let answer = this.#socket.receive();
-      answer !== 'nothing';
-      answer = this.#socket.receive()
+      let response = this.#socket.receive();
+      response !== 'nothing';
+      response = this.#socket.receive()
     ) {
-      const messages = answer === 'lost' ? [] : parseMessages(Buffer.from(answer));
+      const messages = response === 'lost' ? [] : parseMessages(Buffer.from(response));
       const result = messages.find((message) => message.type === NLMSG_ERROR);
       const code = -(result?.body.readInt32LE() ?? 0);
       if (code !== 0) throw sysError('nflog', `log group ${group}`, code);
@@ -88,7 +89,7 @@ export class PacketLog {
   }
 }
 
-/** Exported for tests. @throws {DecodeError} */
+/** Parses the packets in an nflog datagram. Exported for tests. */
 export function parseLoggedPackets(datagram: Buffer): LoggedPacket[] {
   return parseMessages(datagram).flatMap(({ type, body }) => {
     if (type !== MESSAGE_PACKET) return [];

@@ -1,7 +1,7 @@
 /**
- * What the packet filter does with packets that a rule has marked with `meta nftrace set 1`, as
- * `nft monitor trace` shows it. Rules of iptables-nft are reported as well, those of iptables-legacy
- * are not. Source: linux/netfilter/nf_tables.h, NFT_MSG_TRACE.
+ * Receives nftables trace events for packets marked with `meta nftrace set 1`, like `nft monitor
+ * trace`. The events cover iptables-nft rules, but not iptables-legacy rules.
+ * Source: linux/netfilter/nf_tables.h, NFT_MSG_TRACE.
  */
 import type { TraceStep } from '../../core/nftables.js';
 import { NetfilterSocket, waitReadable } from './netfilter-socket.js';
@@ -25,13 +25,16 @@ const TRACE = {
 const TYPE_POLICY = 1;
 const VERDICT_CODE = 1;
 const DROP = 0;
-/** A workload can send packets that look like probes faster than we read what becomes of them. */
+/**
+ * Maximum number of datagrams per `read`. A workload could otherwise block the reader by flooding
+ * packets that look like probes.
+ */
 const MAX_READS = 1_000;
 
 export class PacketTrace {
   readonly #socket = NetfilterSocket.open([GROUP]);
 
-  /** In the network namespace that opened this. @returns steps so far, of all traced packets. */
+  /** Returns the pending trace events for all traced packets in the socket's network namespace. */
   read(): TraceStep[] {
     const steps: TraceStep[] = [];
     for (let reads = 0; reads < MAX_READS; reads++) {
@@ -44,7 +47,7 @@ export class PacketTrace {
     return steps;
   }
 
-  /** Until there is more to read, or the time is over. */
+  /** Resolves when more events are available or the timeout expires. */
   wait(timeoutMs: number): Promise<void> {
     return waitReadable([this.#socket], timeoutMs);
   }

@@ -1,5 +1,6 @@
 /**
- * Tells that addresses, routes, rules or interfaces of the calling thread's network namespace have changed.
+ * Detects changes to addresses, routes, routing rules and interfaces in the calling thread's
+ * network namespace.
  * Source: rtnetlink(7).
  */
 
@@ -26,10 +27,10 @@ const AF_INET6 = 10;
 const ADDRESS_BODY_BYTES = 8;
 const IFA_CACHEINFO = 6;
 const RT_SCOPE_UNIVERSE = 0;
-/** `struct rtmsg` */
+/** Size of `struct rtmsg`. */
 const ROUTE_BODY_BYTES = 12;
 const RTA_DST = 1;
-/** That of the host's own addresses, and of multicast. */
+/** The routing table for the host's own addresses and multicast routes. */
 const RT_TABLE_LOCAL = 255;
 const LINK_BODY_BYTES = 16;
 const IFLA_MASTER = 10;
@@ -38,24 +39,27 @@ const IFLA_INFO_KIND = 1;
 const IFLA_EVENT = 44;
 const IFLA_EVENT_FEATURES = 2;
 const IFF_UP = 1;
-/** A host with a routing daemon may get thousands at once; the rest waits for the next call. */
+/**
+ * Maximum number of datagrams per call. A routing daemon can generate thousands of events in a
+ * burst.
+ */
 const MAX_DATAGRAMS = 1_000;
 
 export class RouteEvents {
   readonly #socket: NetfilterSocket;
 
-  /** @throws {SysError} */
+  /** Subscribes to link, address, route and rule events. */
   constructor() {
     this.#socket = NetfilterSocket.open(Object.values(RTNLGRP), NETLINK_ROUTE);
   }
 
-  /** @returns whether anything has changed since the last call. Never blocks. @throws {SysError} */
+  /** Returns whether a relevant change has occurred since the last call, without blocking. */
   take(): boolean {
     let hasChanged = false;
     for (let count = 0; count < MAX_DATAGRAMS; count++) {
       const received = this.#socket.receive();
       if (received === 'nothing') break;
-      hasChanged ||= received === 'lost' || parseMessages(Buffer.from(received)).some(matters);
+      hasChanged ||= received === 'lost' || parseMessages(Buffer.from(received)).some(isRelevant);
     }
     return hasChanged;
   }
@@ -66,36 +70,46 @@ export class RouteEvents {
 }
 
 /**
- * Ports of bridges come and go with containers; packets of this host do not leave by them. When
- * they are made and when they go, they are on no bridge, but down.
+ * Returns whether an event could affect how this host reaches its peers. Bridge ports, which come
+ * and go with containers, are ignored. So are veth devices that are down, because a port has no
+ * bridge while it is being created or deleted.
  */
-function matters({ type, body }: { readonly type: number; readonly body: Buffer }): boolean {
+function isRelevant({ type, body }: { readonly type: number; readonly body: Buffer }): boolean {
   if (RTM_RULES.includes(type)) return true;
   if (body.readUInt8(0) === AF_INET6) {
-    return type === RTM_NEWADDR || type === RTM_DELADDR ? isNew(type, body) : isRoute(body);
+    return type === RTM_NEWADDR || type === RTM_DELADDR
+      ? isGlobalAddressChange(type, body)
+      : isRelevantRoute(body);
   }
   if (type !== RTM_NEWLINK && type !== RTM_DELLINK) return true;
   const attributes = parseAttributes(body.subarray(LINK_BODY_BYTES));
   if (attributes.has(IFLA_MASTER)) return false;
-  // Newer kernels say so of a bridge whenever a port comes or goes.
+  // Newer kernels report a feature change on a bridge whenever a port is added or removed.
   if (attributes.get(IFLA_EVENT)?.readUInt32LE() === IFLA_EVENT_FEATURES) return false;
   const info = attributes.get(IFLA_LINKINFO);
   const kind = info === undefined ? '' : textOf(parseAttributes(info).get(IFLA_INFO_KIND));
   return kind !== 'veth' || (body.readUInt32LE(8) & IFF_UP) !== 0;
 }
 
-/** Each interface gets a link-local address, also the ports of bridges. */
-function isNew(type: number, body: Buffer): boolean {
+/**
+ * Returns whether a global IPv6 address was added or removed. Link-local addresses are ignored,
+ * because every bridge port gets one.
+ */
+function isGlobalAddressChange(type: number, body: Buffer): boolean {
   if (body.readUInt8(3) !== RT_SCOPE_UNIVERSE) return false;
   const times = parseAttributes(body.subarray(ADDRESS_BODY_BYTES)).get(IFA_CACHEINFO);
   if (type === RTM_DELADDR || times === undefined) return true;
-  // In hundredths of a second. Routers prolong addresses all the time, some every few seconds.
+  // Ignore lifetime refreshes, which router advertisements can trigger every few seconds. The
+  // timestamps are in hundredths of a second.
   const [madeAt, changedAt] = [times.readUInt32LE(8), times.readUInt32LE(12)];
   return changedAt - madeAt < 100;
 }
 
-/** The same for their routes. */
-function isRoute(body: Buffer): boolean {
+/**
+ * Returns whether an IPv6 route event is relevant. Routes in the local table and link-local routes
+ * are ignored.
+ */
+function isRelevantRoute(body: Buffer): boolean {
   if (body.readUInt8(4) === RT_TABLE_LOCAL) return false;
   const destination = parseAttributes(body.subarray(ROUTE_BODY_BYTES)).get(RTA_DST);
   return destination === undefined || !isLinkLocal({ address: ipFromBytes(destination) });

@@ -1,5 +1,5 @@
 /**
- * Routes, and the rules by which packets find their table, as netlink messages.
+ * Encodes and decodes netlink messages for routes and policy routing rules.
  * Source: rtnetlink(7), linux/rtnetlink.h, linux/fib_rules.h.
  */
 import {
@@ -13,7 +13,7 @@ import {
 } from '../../core/ip.js';
 import { NetlinkWriter, parseAttributes, textOf } from './netlink-message.js';
 
-/** Numbers of the families. */
+/** The AF_INET and AF_INET6 constants, by IP version. */
 export const AF_OF = { 4: 2, 6: 10 } as const;
 const RTA_DST = 1;
 const RTA_OIF = 4;
@@ -21,11 +21,11 @@ const RTA_GATEWAY = 5;
 const RTA_MULTIPATH = 9;
 const RTA_TABLE = 15;
 export const RT_TABLE_MAIN = 254;
-/** All that a host has without any setting: default, main, local. */
+/** The kernel's built-in routing tables: default, main and local. */
 export const KERNEL_TABLES: readonly number[] = [253, RT_TABLE_MAIN, 255];
-/** Stands for tables whose number has more than eight bits. */
+/** Placeholder in the message header for table IDs above 255. */
 const RT_TABLE_COMPAT = 252;
-/** The gateway is on the link, whatever routes say. */
+/** Treats the gateway as directly reachable, even if no route covers it. */
 const RTNH_F_ONLINK = 4;
 const FRA = {
   destination: 1,
@@ -44,60 +44,74 @@ export const RT_SCOPE_UNIVERSE = 0;
 const RT_SCOPE_LINK = 253;
 const RTN_UNICAST = 1;
 const RTN_UNREACHABLE = 7;
-/** `struct rtmsg`, `struct fib_rule_hdr` */
+/** Size of `struct rtmsg` and of `struct fib_rule_hdr`. */
 const ROUTE_BODY_BYTES = 12;
-/** `struct rtnexthop` */
+/** Size of `struct rtnexthop`. */
 const NEXT_HOP_BYTES = 8;
 
 export interface Route {
   readonly destination: Cidr;
-  /** Index of the interface; 0 for routes that lead nowhere. */
+  /** The output interface index, or 0 for an unreachable route. */
   readonly device: number;
-  /** Next hop of the same family; null: directly on the interface. */
+  /** The next hop, or null for a directly connected route. */
   readonly gateway: Ip | null;
 }
 
-/** Both included. */
+/** An inclusive range of port numbers. */
 export interface PortRange {
   readonly first: number;
   readonly last: number;
 }
 
-/** Which packets follow which table of routes. The lowest priority comes first. */
+/** A policy routing rule, as in `ip rule`. Rules with lower priority values are evaluated first. */
 export interface RoutingRule {
   readonly priority: number;
-  /** 0.0.0.0/0 and ::/0: any. 0.0.0.0/32: none yet, as of a new connection. */
+  /**
+   * The source prefix. 0.0.0.0/0 and ::/0 match any source, and 0.0.0.0/32 matches new connections
+   * that have no source address yet.
+   */
   readonly source: Cidr;
-  /** Of the same family. */
+  /** The destination prefix, in the same family as `source`. */
   readonly destination: Cidr;
-  /** Only what this host sends itself. */
+  /** Whether the rule matches only locally generated packets (`iif lo`). */
   readonly isOwn: boolean;
   readonly table: number;
-  /** Only routes with longer prefixes count; null: all. */
+  /**
+   * Ignores routes with this prefix length or less (`suppress_prefixlength`). Null means that all
+   * routes apply.
+   */
   readonly longerThan: number | null;
-  /** Of TCP, UDP and the like; absent: any. */
+  /** The source ports to match. If omitted, any port matches. */
   readonly sourcePorts?: PortRange;
   readonly destinationPorts?: PortRange;
-  /** Who has made it: 0 unknown, 3 `ip rule`, from 5 on one program each. */
+  /**
+   * The rule's originator: 0 if unknown, 3 for `ip rule`, or a program-specific value of 5 or more.
+   */
   readonly protocol: number;
 }
 
-/** A host without IPv6 answers a question for its addresses, routes or rules with all it has. */
+/**
+ * Returns whether a message has the given address family, or is IPv4 or IPv6 if `family` is
+ * undefined. A kernel without IPv6 responds to IPv6 dumps with the entries of all families.
+ */
 export const isOf = (body: Buffer, family: Family | undefined): boolean =>
   family === undefined
     ? Object.values<number>(AF_OF).includes(body.readUInt8(0))
     : body.readUInt8(0) === AF_OF[family];
 
-/** @param bytes undefined for networks that contain everything. */
+/** Builds a CIDR from an address attribute. The attribute is absent for a default route. */
 const cidrOf = (family: Family, bytes: Buffer | undefined, prefixLength: number): Cidr => ({
   address: ipFromBytes(bytes ?? new Uint8Array(family === 4 ? 4 : 16)),
   prefixLength,
 });
 
-/** @returns one for each of its ways; none if it is of another family or table. */
+/**
+ * Parses a route message into one route per next hop. Returns an empty list if it belongs to
+ * another family or table.
+ */
 export function parseRoutes(body: Buffer, family: Family, table: number): Route[] {
   if (!isOf(body, family)) return [];
-  // Most hosts have one large table, that of their own addresses and broadcasts.
+  // Check the table in the header first, to cheaply skip the local table, which is often large.
   if (body.readUInt8(4) !== (table > 255 ? RT_TABLE_COMPAT : table)) return [];
   const attributes = parseAttributes(body.subarray(ROUTE_BODY_BYTES));
   if (attributes.get(RTA_TABLE)?.readUInt32LE(0) !== table) return [];
@@ -107,22 +121,22 @@ export function parseRoutes(body: Buffer, family: Family, table: number): Route[
     device,
     gateway: gateway === undefined ? null : ipFromBytes(gateway),
   });
-  let ways = attributes.get(RTA_MULTIPATH);
-  if (ways === undefined) {
+  let nextHops = attributes.get(RTA_MULTIPATH);
+  if (nextHops === undefined) {
     return [by(attributes.get(RTA_OIF)?.readUInt32LE(0) ?? 0, attributes.get(RTA_GATEWAY))];
   }
   const routes: Route[] = [];
-  // Each is a `struct rtnexthop`, with its length in front, and attributes.
-  while (ways.length >= NEXT_HOP_BYTES) {
-    const length = Math.max(ways.readUInt16LE(0), NEXT_HOP_BYTES);
-    const gateway = parseAttributes(ways.subarray(NEXT_HOP_BYTES, length)).get(RTA_GATEWAY);
-    routes.push(by(ways.readInt32LE(4), gateway));
-    ways = ways.subarray(length);
+  // Each next hop is a length-prefixed `struct rtnexthop` followed by its attributes.
+  while (nextHops.length >= NEXT_HOP_BYTES) {
+    const length = Math.max(nextHops.readUInt16LE(0), NEXT_HOP_BYTES);
+    const gateway = parseAttributes(nextHops.subarray(NEXT_HOP_BYTES, length)).get(RTA_GATEWAY);
+    routes.push(by(nextHops.readInt32LE(4), gateway));
+    nextHops = nextHops.subarray(length);
   }
   return routes;
 }
 
-/** @returns null: of another family, or it leads to no table. */
+/** Parses a routing rule. Returns null if it belongs to another family or is not a table lookup. */
 export function parseRule(body: Buffer, family: Family): RoutingRule | null {
   if (!isOf(body, family) || body.readUInt8(7) !== FR_ACT_TO_TBL) return null;
   const attributes = parseAttributes(body.subarray(ROUTE_BODY_BYTES));
@@ -140,7 +154,7 @@ export function parseRule(body: Buffer, family: Family): RoutingRule | null {
   };
 }
 
-/** `struct fib_rule_port_range` */
+/** Parses a `struct fib_rule_port_range`. */
 const portsOf = <Name extends string>(
   name: Name,
   bytes?: Buffer,
@@ -151,14 +165,14 @@ const portsOf = <Name extends string>(
         [name in Name]: PortRange;
       });
 
-/** Asks for the route that packets to the address take. */
+/** Builds a request that looks up the route to an address, like `ip route get`. */
 export const routeQuestion = (type: number, flags: number, address: Ip): NetlinkWriter =>
   new NetlinkWriter(type, flags)
     .u8(AF_OF[familyOf(address)], bitsOf(address), 0, 0, 0, 0, 0, 0)
     .u32(0)
     .attribute(RTA_DST, ipBytes(address));
 
-/** @returns index of the interface over which a route leads; 0: none. */
+/** Returns the output interface index of a route message, or 0 if it has none. */
 export const deviceOf = (body: Buffer): number =>
   parseAttributes(body.subarray(ROUTE_BODY_BYTES)).get(RTA_OIF)?.readUInt32LE(0) ?? 0;
 
@@ -174,7 +188,8 @@ export function routeWriter(
   const kind = device === 0 ? RTN_UNREACHABLE : RTN_UNICAST;
   const writer = new NetlinkWriter(type, flags)
     .u8(AF_OF[familyOf(address)], prefixLength, 0, 0, 0, RTPROT_BOOT, scope, kind)
-    // Other tables lack the routes by which the kernel would know that.
+    // Set onlink outside the main table, because other tables have no connected route to the
+    // gateway.
     .u32(gateway !== null && table !== RT_TABLE_MAIN ? RTNH_F_ONLINK : 0)
     .attributeU32(RTA_TABLE, table);
   if (prefixLength > 0) writer.attribute(RTA_DST, ipBytes(address));
@@ -182,7 +197,7 @@ export function routeWriter(
   return device === 0 ? writer : writer.attributeU32(RTA_OIF, device);
 }
 
-/** `struct fib_rule_hdr` */
+/** Builds a routing rule request, which starts with a `struct fib_rule_hdr`. */
 export function ruleWriter(type: number, flags: number, rule: RoutingRule): NetlinkWriter {
   const { source, destination } = rule;
   const writer = new NetlinkWriter(type, flags)

@@ -1,5 +1,5 @@
 /**
- * Manages interfaces, addresses and routes by netlink, without starting a process for each step.
+ * Manages interfaces, addresses and routes over rtnetlink, without running `ip`.
  * Source: rtnetlink(7), linux/if_link.h, linux/if_addr.h, linux/rtnetlink.h, linux/veth.h.
  */
 import {
@@ -71,14 +71,14 @@ const IFLA = {
   extendedMask: 29,
   linkNetnsId: 37,
 } as const;
-/** Leave out counters, half of what the kernel says about an interface. */
+/** Omits statistics from a link dump, which halves its size. */
 const RTEXT_FILTER_SKIP_STATS = 8;
 const IFLA_INFO_KIND = 1;
 const IFLA_INFO_DATA = 2;
 const IFLA_INFO_SLAVE_DATA = 5;
 const VETH_INFO_PEER = 1;
 const IFLA_BRIDGE_PORT = { mode: 4, multicastRouter: 25 } as const;
-/** Of a port: it gets all groups, whatever it reports. */
+/** Marks a bridge port as a permanent multicast router port, which receives all groups. */
 const PERMANENT_ROUTER = 2;
 const IFLA_BRIDGE = {
   spanningTree: 5,
@@ -89,7 +89,10 @@ const IFLA_BRIDGE = {
   maxLearned: 49,
 } as const;
 const IFLA_VXLAN = { learning: 7, port: 15, collectMetadata: 25 } as const;
-/** By the kind of tunnel. Source: linux/if_link.h, linux/if_tunnel.h. */
+/**
+ * The attributes that hold a tunnel's remote address, by tunnel kind. Source: linux/if_link.h,
+ * linux/if_tunnel.h.
+ */
 const REMOTE_ATTRIBUTES: Readonly<Record<string, readonly number[]>> = {
   vxlan: [2, 16],
   geneve: [2, 7],
@@ -104,7 +107,7 @@ const REMOTE_ATTRIBUTES: Readonly<Record<string, readonly number[]>> = {
 const IFA_ADDRESS = 1;
 const IFA_LOCAL = 2;
 const IFA_BROADCAST = 4;
-/** Of an IPv6 address: usable at once, without a search for others that have it. */
+/** Skips duplicate address detection, so that an IPv6 address is usable immediately. */
 const IFA_F_NODAD = 2;
 const LINK_BODY_BYTES = 16;
 const ADDRESS_BODY_BYTES = 8;
@@ -116,80 +119,92 @@ export interface Link {
   readonly index: number;
   readonly name: string;
   readonly isUp: boolean;
-  /** The lower layer is up. Of a TAP device: some process has it open. */
+  /** Whether the link has carrier. For a TAP device, this means that a process has it open. */
   readonly hasCarrier: boolean;
-  /** The kernel has acted on the carrier, which it does later: only then a bridge forwards. */
+  /**
+   * Whether the link is operationally up. This lags behind the carrier, and a bridge forwards only
+   * once it is set.
+   */
   readonly isRunning: boolean;
   readonly mtu: number;
-  /** `aa:bb:…`, empty for interfaces without one. */
+  /** The MAC address in colon notation, or an empty string if the interface has none. */
   readonly mac: string;
-  /** Index of the bridge, 0 for none. */
+  /** Index of the bridge that the interface belongs to, or 0 if it has none. */
   readonly master: number;
   readonly alias: string;
-  /** Number of its group. */
+  /** The interface group number. */
   readonly group: number;
-  /** `veth`, `bridge`, …; empty for physical ones. */
+  /** The link kind, such as `veth` or `bridge`. It is empty for physical interfaces. */
   readonly kind: string;
-  /** Index of the other end, in its namespace, or of the interface below; 0 for none. */
+  /**
+   * Index of the veth peer (in the peer's namespace) or of the parent interface, or 0 if there is
+   * neither.
+   */
   readonly peerIndex: number;
-  /** By which this namespace refers to that of the other end; null: the same namespace. */
+  /** The nsid of the peer's namespace, or null if the peer is in this namespace. */
   readonly peerNetnsId: number | null;
-  /** Of the port of a bridge: frames may leave where they came from. */
+  /**
+   * Whether this bridge port is in hairpin mode, which lets frames leave through the port on which
+   * they arrived.
+   */
   readonly hairpin: boolean;
-  /** The same: multicast snooping leaves nothing out. */
+  /** Whether this bridge port is a permanent multicast router port, which receives all groups. */
   readonly getsAllGroups: boolean;
-  /** UDP port of a VXLAN device, 0 for others. */
+  /** The UDP port of a VXLAN device, or 0 for other interfaces. */
   readonly vxlanPort: number;
-  /** Address of the far end of a tunnel; null for others, and where there are several. */
+  /** A tunnel's remote address, or null if the interface is not a point-to-point tunnel. */
   readonly remote: Ip | null;
-  /** Options of a bridge, null for others. */
+  /** The bridge options, or null if the interface is not a bridge. */
   readonly bridge: BridgeOptions | null;
 }
 
 export interface BridgeOptions {
   readonly spanningTree: boolean;
   readonly multicastSnooping: boolean;
-  /** It asks for groups by itself. */
+  /** Whether the bridge sends its own IGMP and MLD queries. */
   readonly multicastQuerier: boolean;
-  /** Packets between its ports pass the packet filter, whatever sysctls say. */
+  /**
+   * Whether bridged packets pass through the IP firewall (br_netfilter) regardless of the global
+   * sysctls.
+   */
   readonly filtersPackets: boolean;
 }
 
-/** An address of an interface. */
+/** An IP address assigned to an interface. */
 export interface InterfaceAddress extends Cidr {
-  /** Index of the interface. */
+  /** The interface index. */
   readonly device: number;
-  /** Valid everywhere, as opposed to on this link or host only. */
+  /** Whether the address has global scope, as opposed to link or host scope. */
   readonly isGlobal: boolean;
 }
 
 export interface VethPlan {
   readonly name: string;
   readonly peerName: string;
-  /** Where the other end is to be. */
+  /** Descriptor of the network namespace in which to create the peer. */
   readonly peerNetnsFd: number;
-  /** Of the other end; null: the kernel's choice. */
+  /** The peer's MAC address, or null to let the kernel choose one. */
   readonly peerMac: number | null;
   readonly mtu: number;
-  /** Index of the bridge that gets the near end. */
+  /** Index of the bridge to which the local end is attached. */
   readonly master: number;
 }
 
 export interface BridgePlan {
   readonly name: string;
-  /** `aa:bb:…` */
+  /** The MAC address in colon notation. */
   readonly mac: string;
   readonly mtu: number;
 }
 
 export interface VxlanPlan {
   readonly name: string;
-  /** UDP, its own and that of all it sends to. */
+  /** The UDP port, used both for listening and as the destination port. */
   readonly port: number;
   readonly mtu: number;
 }
 
-/** The interfaces of one network namespace. All methods throw `SysError`. */
+/** An rtnetlink client for one network namespace. All methods throw `SysError` on failure. */
 export class RouteNetlink {
   readonly #socket = new Netlink(NETLINK_ROUTE);
 
@@ -197,12 +212,19 @@ export class RouteNetlink {
     this.#socket.close();
   }
 
-  /** @param which name or index. @throws {SysError} `ENODEV` */
-  link(which: string | number): Link {
-    const writer = linkWriter(RTM_GETLINK, CHANGE, typeof which === 'number' ? which : 0);
-    if (typeof which === 'string') writer.attributeText(IFLA.name, which);
-    const [answer] = this.#socket.request(writer, `interface ${which}`);
-    return parseLink(answer as NetlinkMessage);
+  /**
+   * Returns the interface with the given name or index.
+   * @throws {SysError} `ENODEV` if it does not exist.
+   */
+  link(nameOrIndex: string | number): Link {
+    const writer = linkWriter(
+      RTM_GETLINK,
+      CHANGE,
+      typeof nameOrIndex === 'number' ? nameOrIndex : 0,
+    );
+    if (typeof nameOrIndex === 'string') writer.attributeText(IFLA.name, nameOrIndex);
+    const [response] = this.#socket.request(writer, `interface ${nameOrIndex}`);
+    return parseLink(response as NetlinkMessage);
   }
 
   links(): Link[] {
@@ -212,17 +234,17 @@ export class RouteNetlink {
   #dumpLinks(filter: number): NetlinkMessage[] {
     return this.#socket.dump(
       () => linkWriter(RTM_GETLINK, DUMP, 0).attributeU32(IFLA.extendedMask, filter),
-      'list of interfaces',
+      'list interfaces',
     );
   }
 
-  /** What each interface has received, by its name. */
+  /** Returns the receive counters of each interface, keyed by name. */
   received(): ReadonlyMap<string, { readonly frames: number; readonly bytes: number }> {
     const all = this.#dumpLinks(0).flatMap(({ body }) => {
       const attributes = parseAttributes(body.subarray(LINK_BODY_BYTES));
       const counts = attributes.get(IFLA.statistics);
       if (counts === undefined) return [];
-      // Frames received, frames sent, bytes received.
+      // `struct rtnl_link_stats64` starts with rx_packets, tx_packets and rx_bytes.
       const frames = Number(counts.readBigUInt64LE(0));
       const bytes = Number(counts.readBigUInt64LE(16));
       return [[textOf(attributes.get(IFLA.name)), { frames, bytes }] as const];
@@ -230,7 +252,10 @@ export class RouteNetlink {
     return new Map(all);
   }
 
-  /** Without spanning tree and multicast snooping. @throws {SysError} `EEXIST` */
+  /**
+   * Creates a bridge with STP and multicast snooping disabled.
+   * @throws {SysError} `EEXIST` if the name is in use.
+   */
   addBridge({ name, mac, mtu }: BridgePlan): void {
     const writer = linkWriter(RTM_NEWLINK, CREATE, 0)
       .attributeText(IFLA.name, name)
@@ -248,7 +273,10 @@ export class RouteNetlink {
     this.#socket.request(writer, `add bridge ${name}`);
   }
 
-  /** Both ends at once, the far one in its namespace. @throws {SysError} `EEXIST` */
+  /**
+   * Creates a veth pair, with the peer placed directly in its target namespace.
+   * @throws {SysError} `EEXIST` if a name is in use.
+   */
   addVeth(plan: VethPlan): void {
     const writer = linkWriter(RTM_NEWLINK, CREATE, 0)
       .attributeText(IFLA.name, plan.name)
@@ -270,9 +298,9 @@ export class RouteNetlink {
   }
 
   /**
-   * A VXLAN device whose peers and network ids come from eBPF programs, packet by packet
-   * (`external` in ip-link(8)). There is one for each UDP port of a namespace.
-   * @throws {SysError} `EEXIST`; `EOPNOTSUPP` where the kernel has no VXLAN
+   * Creates a VXLAN device in `external` mode, in which eBPF programs set the remote address and
+   * VNI of each packet. A namespace can have one such device per UDP port.
+   * @throws {SysError} `EEXIST`, or `EOPNOTSUPP` if the kernel lacks VXLAN.
    */
   addVxlan({ name, port, mtu }: VxlanPlan): void {
     const networkOrder = Uint8Array.of(port >> 8, port & 0xff);
@@ -301,28 +329,37 @@ export class RouteNetlink {
     this.#socket.request(writer, 'set alias');
   }
 
-  /** @throws {SysError} `EINVAL` for one that the device can't have */
+  /**
+   * Sets an interface's MTU.
+   * @throws {SysError} `EINVAL` if the device does not support the value.
+   */
   setMtu(index: number, mtu: number): void {
     const writer = linkWriter(RTM_SETLINK, CHANGE, index).attributeU32(IFLA.mtu, mtu);
     this.#socket.request(writer, 'set MTU');
   }
 
   setUp(index: number): void {
-    this.#socket.request(linkWriter(RTM_SETLINK, CHANGE, index, IFF_UP, IFF_UP), 'set up');
+    this.#socket.request(
+      linkWriter(RTM_SETLINK, CHANGE, index, IFF_UP, IFF_UP),
+      'bring interface up',
+    );
   }
 
-  /** @param bridge index; 0: none. */
+  /** Attaches an interface to the bridge with the given index, or detaches it if `bridge` is 0. */
   setMaster(index: number, bridge: number): void {
     const writer = linkWriter(RTM_SETLINK, CHANGE, index).attributeU32(IFLA.master, bridge);
-    this.#socket.request(writer, 'set bridge of port');
+    this.#socket.request(writer, 'set interface master');
   }
 
-  /** Whether a bridge sends frames back through the port they came from. */
+  /** Enables or disables hairpin mode on a bridge port. */
   setHairpin(port: number, isOn: boolean): void {
     this.#setPort(port, (info) => info.attributeU8(IFLA_BRIDGE_PORT.mode, isOn ? 1 : 0));
   }
 
-  /** Multicast snooping leaves nothing out for this port of a bridge. */
+  /**
+   * Makes a bridge port a permanent multicast router port, so that it receives all groups despite
+   * snooping.
+   */
   giveAllGroups(port: number): void {
     this.#setPort(port, (info) =>
       info.attributeU8(IFLA_BRIDGE_PORT.multicastRouter, PERMANENT_ROUTER),
@@ -337,12 +374,13 @@ export class RouteNetlink {
       .u32(0)
       .u32(0)
       .nest(IFLA.protocolInfo, write);
-    this.#socket.request(writer, 'set options of port');
+    this.#socket.request(writer, 'set bridge port options');
   }
 
   /**
-   * Makes packets between the ports of a bridge pass the packet filter, whatever the sysctls
-   * `net.bridge.bridge-nf-call-…` say. It has no effect without the kernel module br_netfilter.
+   * Sets whether bridged packets pass through the IP firewall even if the
+   * `net.bridge.bridge-nf-call-…` sysctls are off. This has no effect unless br_netfilter is
+   * loaded.
    */
   filterBridge(index: number, isOn = true): void {
     const { filterIpv4, filterIpv6 } = IFLA_BRIDGE;
@@ -350,7 +388,10 @@ export class RouteNetlink {
     this.#setBridge(index, (data) => data.attributeU8(filterIpv4, on).attributeU8(filterIpv6, on));
   }
 
-  /** Turns off what can cut ports off: spanning tree, and queries for groups by the bridge. */
+  /**
+   * Disables STP and the multicast querier on a bridge, because either could block traffic to a
+   * port.
+   */
   openBridge(index: number): void {
     const { spanningTree, multicastQuerier } = IFLA_BRIDGE;
     this.#setBridge(index, (data) =>
@@ -358,12 +399,17 @@ export class RouteNetlink {
     );
   }
 
-  /** Has a bridge send groups only to ports that have reported them, while it hears queries. */
+  /**
+   * Enables multicast snooping. While a querier is present, the bridge forwards each group only to
+   * ports that have joined it.
+   */
   snoopMulticast(index: number): void {
     this.#setBridge(index, (data) => data.attributeU8(IFLA_BRIDGE.multicastSnooping, 1));
   }
 
-  /** How many MAC addresses a bridge remembers. Kernels before 6.7 ignore it. */
+  /**
+   * Limits the number of MAC addresses that a bridge learns. Kernels before 6.7 ignore the limit.
+   */
   limitLearnedAddresses(index: number, limit: number): void {
     this.#setBridge(index, (data) => data.attributeU32(IFLA_BRIDGE.maxLearned, limit));
   }
@@ -378,31 +424,33 @@ export class RouteNetlink {
   }
 
   /**
-   * Makes the kernel tell the neighbours of an interface all of its IPv4 addresses, by gratuitous
-   * ARP: it does so when the hardware address is set, be it the same, if the setting `arp_notify`
-   * of the interface is on. A packet socket would take milliseconds to close.
-   * @throws {SysError} `ENODEV`
+   * Makes the kernel send a gratuitous ARP for each of an interface's IPv4 addresses, by setting
+   * its MAC address to the current value. The interface must have `arp_notify` enabled. This avoids
+   * a packet socket, which takes milliseconds to close.
    */
   announce({ index, mac }: Link): void {
     this.setMac(index, mac);
   }
 
-  /** @param mac `aa:bb:…` @throws {SysError} `EADDRNOTAVAIL` for one that no interface can have */
+  /**
+   * Sets an interface's MAC address, given in colon notation.
+   * @throws {SysError} `EADDRNOTAVAIL` if the address is not a valid unicast address.
+   */
   setMac(index: number, mac: string): void {
     const writer = linkWriter(RTM_SETLINK, CHANGE, index).attribute(IFLA.address, bytesOf(mac));
-    this.#socket.request(writer, 'set hardware address');
+    this.#socket.request(writer, 'set MAC address');
   }
 
-  /** A number of the user's own for some interfaces. @throws {SysError} `ENODEV` */
+  /** Moves an interface into an interface group. */
   setGroup(index: number, group: number): void {
     const writer = linkWriter(RTM_SETLINK, CHANGE, index).attributeU32(IFLA.group, group);
-    this.#socket.request(writer, 'set group');
+    this.#socket.request(writer, 'set interface group');
   }
 
   /**
-   * Deletes all interfaces of a group. This takes little longer than deleting one, as the kernel
-   * waits only once until no processor uses them. This object must not be used meanwhile.
-   * @throws {SysError} `ENODEV`: nothing is in the group
+   * Deletes all interfaces in a group. This is almost as fast as deleting one, because the kernel
+   * waits for a single RCU grace period. The client must not be used until the promise settles.
+   * @throws {SysError} `ENODEV` if the group is empty.
    */
   async deleteGroup(group: number): Promise<void> {
     const writer = linkWriter(RTM_DELLINK, CHANGE, 0).attributeU32(IFLA.group, group);
@@ -410,8 +458,9 @@ export class RouteNetlink {
   }
 
   /**
-   * An IPv6 address is valid at once: the caller knows that no other host has it.
-   * @throws {SysError} `EEXIST`
+   * Adds an address to an interface. IPv6 addresses skip duplicate address detection, so the caller
+   * must ensure that they are unique.
+   * @throws {SysError} `EEXIST` if the interface already has the address.
    */
   addAddress(device: number, cidr: Cidr): void {
     const writer = addressWriter(RTM_NEWADDR, CREATE, device, cidr);
@@ -420,24 +469,28 @@ export class RouteNetlink {
     this.#socket.request(writer, `add address ${formatCidr(cidr)}`);
   }
 
-  /** @throws {SysError} `EADDRNOTAVAIL` if the interface does not have it with this prefix. */
+  /**
+   * Removes an address from an interface.
+   * @throws {SysError} `EADDRNOTAVAIL` if the interface does not have the address with this prefix
+   *   length.
+   */
   deleteAddress(device: number, cidr: Cidr): void {
     const writer = addressWriter(RTM_DELADDR, CHANGE, device, cidr);
     this.#socket.request(writer, `delete address ${formatCidr(cidr)}`);
   }
 
   /**
-   * Of all interfaces, whether up or down, in the kernel's order.
-   * @param family both unless given.
+   * Returns the addresses of all interfaces, including those that are down.
+   * @param family The address family to list. Defaults to both.
    */
   addresses(family?: Family): InterfaceAddress[] {
     const number = family === undefined ? AF_UNSPEC : AF_OF[family];
     const request = (): NetlinkWriter =>
       new NetlinkWriter(RTM_GETADDR, DUMP).u8(number, 0, 0, 0).u32(0);
-    return this.#socket.dump(request, 'list of addresses').flatMap(({ body }) => {
+    return this.#socket.dump(request, 'list addresses').flatMap(({ body }) => {
       if (!isOf(body, family)) return [];
       const attributes = parseAttributes(body.subarray(ADDRESS_BODY_BYTES));
-      // At an end of a tunnel, the other one is that of the far end.
+      // Prefer IFA_LOCAL, because on a point-to-point link IFA_ADDRESS is the remote address.
       const bytes = attributes.get(IFA_LOCAL) ?? attributes.get(IFA_ADDRESS);
       if (bytes === undefined) return [];
       return [
@@ -451,59 +504,76 @@ export class RouteNetlink {
     });
   }
 
-  /** Routes of one table. */
+  /** Returns the routes in a routing table. */
   routes(family: Family, table = RT_TABLE_MAIN): Route[] {
     const request = (): NetlinkWriter =>
       new NetlinkWriter(RTM_GETROUTE, DUMP).u8(AF_OF[family], 0, 0, 0, 0, 0, 0, 0).u32(0);
-    const messages = this.#socket.dump(request, 'list of routes');
+    const messages = this.#socket.dump(request, 'list routes');
     return messages.flatMap(({ body }) => parseRoutes(body, family, table));
   }
 
   /**
-   * @returns index of the interface over which this host sends to the address, by all its tables
-   *   and rules. @throws {SysError} `ENETUNREACH` and the like
+   * Returns the index of the interface through which this host routes to an address, taking policy
+   * rules into account.
+   * @throws {SysError} `ENETUNREACH` or a similar error if there is no route.
    */
   deviceTo(address: Ip): number {
     const question = routeQuestion(RTM_GETROUTE, CHANGE, address);
-    const [answer] = this.#socket.request(question, `find route to ${address}`);
-    return deviceOf((answer as NetlinkMessage).body);
+    const [response] = this.#socket.request(question, `find route to ${address}`);
+    return deviceOf((response as NetlinkMessage).body);
   }
 
-  /** @throws {SysError} `EEXIST`; `ENETUNREACH` for a gateway that no route leads to. */
+  /**
+   * Adds a route.
+   * @throws {SysError} `EEXIST` if the route exists, or `ENETUNREACH` if the gateway is
+   *   unreachable.
+   */
   addRoute(route: Route, table = RT_TABLE_MAIN): void {
     this.#socket.request(routeWriter(RTM_NEWROUTE, CREATE, route, table), 'add route');
   }
 
-  /** @throws {SysError} `ESRCH` */
+  /**
+   * Deletes a route.
+   * @throws {SysError} `ESRCH` if the route does not exist.
+   */
   deleteRoute(route: Route, table = RT_TABLE_MAIN): void {
     this.#socket.request(routeWriter(RTM_DELROUTE, CHANGE, route, table), 'delete route');
   }
 
-  /** Those that lead to a table. */
+  /** Returns the policy routing rules that look up a table. */
   rules(family: Family): RoutingRule[] {
     const request = (): NetlinkWriter =>
       new NetlinkWriter(RTM_GETRULE, DUMP).u8(AF_OF[family], 0, 0, 0, 0, 0, 0, 0).u32(0);
-    const messages = this.#socket.dump(request, 'list of rules');
+    const messages = this.#socket.dump(request, 'list routing rules');
     return messages.flatMap(({ body }) => parseRule(body, family) ?? []);
   }
 
-  /** @throws {SysError} `EEXIST` */
+  /**
+   * Adds a policy routing rule.
+   * @throws {SysError} `EEXIST` if the rule exists.
+   */
   addRule(rule: RoutingRule): void {
     this.#socket.request(ruleWriter(RTM_NEWRULE, CREATE, rule), 'add rule');
   }
 
-  /** @throws {SysError} `ENOENT` */
+  /**
+   * Deletes a policy routing rule.
+   * @throws {SysError} `ENOENT` if the rule does not exist.
+   */
   deleteRule(rule: RoutingRule): void {
     this.#socket.request(ruleWriter(RTM_DELRULE, CHANGE, rule), 'delete rule');
   }
 }
 
-/** `struct ifinfomsg` */
+/** Starts a link request with a `struct ifinfomsg`. */
 function linkWriter(type: number, flags: number, index: number, up = 0, change = 0): NetlinkWriter {
   return new NetlinkWriter(type, flags).u8(0, 0).u16(0).u32(index).u32(up).u32(change);
 }
 
-/** `struct ifaddrmsg`, then the address, which is also that of the other end. */
+/**
+ * Builds an address request: a `struct ifaddrmsg`, followed by the address as both IFA_LOCAL and
+ * IFA_ADDRESS.
+ */
 function addressWriter(type: number, flags: number, device: number, cidr: Cidr): NetlinkWriter {
   const family = familyOf(cidr.address);
   const bytes = ipBytes(cidr.address);
@@ -514,7 +584,7 @@ function addressWriter(type: number, flags: number, device: number, cidr: Cidr):
     .attribute(IFA_ADDRESS, bytes);
 }
 
-/** @returns null for IPv6, and for networks with a prefix of 31 or 32 bits, which have none. */
+/** Returns a network's broadcast address, or null for IPv6 and for /31 and /32 networks. */
 function broadcastOf({ address, prefixLength }: Cidr): Uint8Array | null {
   if (familyOf(address) === 6 || prefixLength > 30) return null;
   const bytes = ipBytes(address);
@@ -585,17 +655,19 @@ function vxlanPort(data: Buffer | undefined): number {
   return parseAttributes(data).get(IFLA_VXLAN.port)?.readUInt16BE(0) ?? 0;
 }
 
-/** @param mac `aa:bb:…` */
+/** Converts a MAC address in colon notation to bytes. */
 const bytesOf = (mac: string): Uint8Array => Buffer.from(mac.replaceAll(':', ''), 'hex');
 
-/** @param mac as a 48-bit number. */
+/** Converts a MAC address from a 48-bit integer to bytes. */
 function macBytes(mac: number): Uint8Array {
   const bytes = Buffer.alloc(6);
   bytes.writeUIntBE(mac, 0, 6);
   return bytes;
 }
 
-/** Addresses of this namespace, also of interfaces that are down. @throws {SysError} */
+/**
+ * Returns all IP addresses in this network namespace, including those of interfaces that are down.
+ */
 export function ownAddresses(family?: Family): Ip[] {
   const netlink = new RouteNetlink();
   try {

@@ -1,11 +1,11 @@
 /**
- * Which user a TCP socket of this host belongs to, as the kernel knows it. A program can ask this
- * about the other end of a connection within the host.
+ * Looks up the user that owns a local TCP socket. A server can use this to identify the client of a
+ * loopback connection.
  * Source: sock_diag(7), linux/inet_diag.h.
  *
- *   request  0 family u8 · 1 protocol u8 · 2 extensions u8 · 4 states u32 · 8 socket id
- *   answer   0 family u8 · 1 state u8 · 4 socket id · 64 user u32 · 68 inode u32
- *   id       0 its port · 2 other port · 4 its address · 20 other address · 36 device · 40 cookie
+ *   request   0 family u8 · 1 protocol u8 · 2 extensions u8 · 4 states u32 · 8 socket ID
+ *   response  0 family u8 · 1 state u8 · 4 socket ID · 64 user u32 · 68 inode u32
+ *   ID        0 local port · 2 remote port · 4 local address · 20 remote address · 36 device · 40 cookie
  */
 import { isIPv4 } from 'node:net';
 import { Errno } from '../libc.js';
@@ -21,28 +21,27 @@ const TCP_LISTEN = 10;
 const ALL_STATES = 0xffffffff;
 const ID_BYTES = 48;
 const COOKIE_AT = 40;
-const ANSWER = { state: 1, id: 4, user: 64, inode: 68, bytes: 72 } as const;
+const RESPONSE = { state: 1, id: 4, user: 64, inode: 68, bytes: 72 } as const;
 
 export interface TcpEnd {
-  /** In text form. */
+  /** The IP address as a string. */
   readonly address: string;
   readonly port: number;
 }
 
 /**
- * @param end the end in question. @param other the other one.
- * @returns null if no open socket of this network namespace has these ends. One that its program
- *   has closed already counts as none: the kernel then reports the user as root.
- * @throws {SysError}
+ * Returns the UID that owns the TCP socket with the given local and remote endpoints, or null if
+ * this network namespace has no such socket. A closed socket also yields null, because the kernel
+ * would report root as its owner.
  */
-export function ownerOfTcpSocket(end: TcpEnd, other: TcpEnd): number | null {
-  const [own, far] = [addressBytes(end.address), addressBytes(other.address)];
+export function ownerOfTcpSocket(local: TcpEnd, remote: TcpEnd): number | null {
+  const [own, far] = [addressBytes(local.address), addressBytes(remote.address)];
   const id = Buffer.alloc(ID_BYTES);
-  id.writeUInt16BE(end.port, 0);
-  id.writeUInt16BE(other.port, 2);
+  id.writeUInt16BE(local.port, 0);
+  id.writeUInt16BE(remote.port, 2);
   own.copy(id, 4);
   far.copy(id, 20);
-  // Any cookie.
+  // INET_DIAG_NOCOOKIE matches any socket cookie.
   id.fill(0xff, COOKIE_AT);
   const family = own.length === 4 ? AF_INET : AF_INET6;
   const request = new NetlinkWriter(SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST | NLM_F_ACK)
@@ -51,14 +50,15 @@ export function ownerOfTcpSocket(end: TcpEnd, other: TcpEnd): number | null {
     .bytes(id);
   const netlink = new Netlink(NETLINK_SOCK_DIAG);
   try {
-    const body = netlink.request(request, 'owner of a socket')[0]?.body;
-    if (body === undefined || body.length < ANSWER.bytes) return null;
-    // Without such a connection the kernel answers with a socket that listens on the port.
-    const isListener = body.readUInt8(ANSWER.state) === TCP_LISTEN;
-    const isClosed = body.readUInt32LE(ANSWER.inode) === 0;
-    return isListener || isClosed ? null : body.readUInt32LE(ANSWER.user);
+    const body = netlink.request(request, 'look up socket owner')[0]?.body;
+    if (body === undefined || body.length < RESPONSE.bytes) return null;
+    // If the connection does not exist, the kernel returns the listening socket on that port
+    // instead.
+    const isListener = body.readUInt8(RESPONSE.state) === TCP_LISTEN;
+    const isClosed = body.readUInt32LE(RESPONSE.inode) === 0;
+    return isListener || isClosed ? null : body.readUInt32LE(RESPONSE.user);
   } catch (error) {
-    // No such socket, or a kernel without the module `tcp_diag`.
+    // The socket does not exist, or the kernel lacks the `tcp_diag` module.
     if (failedWith(error, Errno.ENOENT)) return null;
     throw error;
   } finally {
@@ -66,7 +66,7 @@ export function ownerOfTcpSocket(end: TcpEnd, other: TcpEnd): number | null {
   }
 }
 
-/** @param text as Node reports it; an IPv4 address may be mapped into an IPv6 one. */
+/** Converts an address reported by Node to bytes. An IPv4-mapped IPv6 address yields 4 bytes. */
 function addressBytes(text: string): Buffer {
   const plain = text.replace(/^::ffff:(?=[\d.]+$)/i, '');
   if (isIPv4(plain)) return Buffer.from(plain.split('.').map(Number));

@@ -1,7 +1,7 @@
 /**
- * Puts eBPF programs on interfaces, where they see each packet that comes in or goes out. They
- * stay there when this process ends. Where the kernel has no place for them on the interface itself
- * (../bpf/tcx.ts), they are filters of a queueing discipline, which runs after that place.
+ * Attaches eBPF programs to the ingress or egress of an interface. They stay attached after this
+ * process exits. TCX is used where available (../bpf/tcx.ts). Otherwise programs are attached as tc
+ * filters on a clsact qdisc, which runs after TCX.
  * Source: tc(8), tc-bpf(8), linux/pkt_sched.h, linux/pkt_cls.h.
  */
 import { attachTcx, detachTcx, tcxPrograms } from '../bpf/tcx.js';
@@ -28,17 +28,17 @@ const PARENTS = { in: 0xffff_fff2, out: 0xffff_fff3 } as const;
 const TCA_KIND = 1;
 const TCA_OPTIONS = 2;
 const TCA_BPF = { fd: 6, name: 7, flags: 8, id: 11 } as const;
-/** The program's result is what becomes of the packet. */
+/** Direct-action mode, in which the program's return value is the verdict for the packet. */
 const DIRECT_ACTION = 1;
-/** Priority 1, ETH_P_ALL in network order. */
-const FIRST_OF_ALL_KINDS = (1 << 16) | 0x0300;
-/** Of the same priority, for an EtherType that no frame has. */
-const FIRST_OF_NO_KIND = (1 << 16) | 0xffff;
+/** The `tcm_info` value for priority 1 and all protocols (ETH_P_ALL in network byte order). */
+const ALL_PROTOCOLS_INFO = (1 << 16) | 0x0300;
+/** The `tcm_info` value for priority 1 and an EtherType that no frame uses. */
+const NO_PROTOCOL_INFO = (1 << 16) | 0xffff;
 const HANDLE = 1;
 const BODY_BYTES = 20;
 const CHANGE = NLM_F_REQUEST | NLM_F_ACK;
 
-/** Packets that the interface has received, or is about to send. */
+/** The attach point on an interface: `in` for ingress or `out` for egress. */
 export type Direction = keyof typeof PARENTS;
 
 export interface AttachedProgram {
@@ -46,7 +46,7 @@ export interface AttachedProgram {
   readonly name: string;
 }
 
-/** What a program tells the kernel to do with a packet. `TC_ACT_…` in linux/pkt_cls.h. */
+/** Return values of a tc program. See `TC_ACT_…` in linux/pkt_cls.h. */
 export const Verdict = { pass: 0, drop: 2 } as const;
 
 interface LoadedProgram {
@@ -55,10 +55,10 @@ interface LoadedProgram {
 }
 
 /**
- * Puts a program in place of the one that is there; no packet passes between the two.
- * @param device index of the interface.
- * @returns whether it is on the interface itself, where no filter runs any more.
- * @throws {SysError} `ENODEV`; `EOPNOTSUPP` or `ENOENT` where the kernel has no clsact or cls_bpf
+ * Attaches a program, atomically replacing the previous one. Returns true if it was attached with
+ * TCX, or false if it is a tc filter.
+ * @param device The interface index.
+ * @throws {SysError} `ENODEV`, or `EOPNOTSUPP` or `ENOENT` if the kernel lacks clsact or cls_bpf.
  */
 export function attachProgram(
   device: number,
@@ -66,24 +66,27 @@ export function attachProgram(
   program: LoadedProgram,
 ): boolean {
   const isOnInterface = attachTcx(device, direction, program);
-  // An earlier version of the router has put it there.
+  // Remove any tc filter left by an earlier version of the router.
   if (isOnInterface) detachFilter(device, direction, program.name);
   else attachFilter(device, direction, program);
   return isOnInterface;
 }
 
-/** As `attachProgram`, but always as a filter: every version and every kernel can remove it. */
+/**
+ * Attaches a program as a tc filter, never with TCX, so that any router version on any kernel can
+ * remove it.
+ */
 export function attachFilter(device: number, direction: Direction, program: LoadedProgram): void {
-  putFilter(device, direction, program, FIRST_OF_ALL_KINDS);
+  putFilter(device, direction, program, ALL_PROTOCOLS_INFO);
 }
 
 /**
- * Makes `attachFilter` fail there with `EINVAL`, whoever calls it: the kernel allows one EtherType
- * for each priority.
- * @param fd of any program.
+ * Installs a placeholder filter that makes later `attachFilter` calls fail with `EINVAL`. This
+ * works because the kernel allows only one EtherType per priority.
+ * @param fd The descriptor of any loaded program.
  */
 export function refuseFilters(device: number, direction: Direction, fd: number): void {
-  putFilter(device, direction, { fd, name: 'none' }, FIRST_OF_NO_KIND);
+  putFilter(device, direction, { fd, name: 'none' }, NO_PROTOCOL_INFO);
 }
 
 function putFilter(
@@ -110,7 +113,10 @@ function putFilter(
   }
 }
 
-/** Takes away what `attachProgram` put there. Idempotent. @throws {SysError} */
+/**
+ * Detaches the named program, whether it uses TCX or a tc filter. Does nothing if it is not
+ * attached.
+ */
 export function detachProgram(device: number, direction: Direction, name: string): void {
   detachTcx(device, direction, name);
   detachFilter(device, direction, name);
@@ -120,7 +126,7 @@ function detachFilter(device: number, direction: Direction, name: string): void 
   if (!filters(device, direction).some((program) => program.name === name)) return;
   const socket = new Netlink(NETLINK_ROUTE);
   try {
-    const place = [device, HANDLE, PARENTS[direction], FIRST_OF_ALL_KINDS] as const;
+    const place = [device, HANDLE, PARENTS[direction], ALL_PROTOCOLS_INFO] as const;
     const writer = message(RTM_DELTFILTER, CHANGE, ...place);
     socket.request(writer.attributeText(TCA_KIND, 'bpf'), `detach program ${name}`);
   } finally {
@@ -128,7 +134,10 @@ function detachFilter(device: number, direction: Direction, name: string): void 
   }
 }
 
-/** @returns id and name of each program there, whoever attached it, the first to run first. */
+/**
+ * Returns the ID and name of every attached program in execution order, including those of other
+ * processes.
+ */
 export function attachedPrograms(device: number, direction: Direction): AttachedProgram[] {
   return [...tcxPrograms(device, direction), ...filters(device, direction)];
 }
@@ -139,7 +148,7 @@ function filters(device: number, direction: Direction): AttachedProgram[] {
     const flags = NLM_F_REQUEST | NLM_F_DUMP;
     const request = (): NetlinkWriter =>
       message(RTM_GETTFILTER, flags, device, 0, PARENTS[direction]);
-    return socket.dump(request, 'list of filters').flatMap(({ body }) => {
+    return socket.dump(request, 'list tc filters').flatMap(({ body }) => {
       const options = parseAttributes(body.subarray(BODY_BYTES)).get(TCA_OPTIONS);
       if (options === undefined) return [];
       const program = parseAttributes(options);
@@ -151,7 +160,7 @@ function filters(device: number, direction: Direction): AttachedProgram[] {
   }
 }
 
-/** The place on an interface where programs can be. */
+/** Adds the clsact qdisc, which provides the ingress and egress hooks, unless it already exists. */
 function addClsact(socket: Netlink, device: number): void {
   const flags = CHANGE | NLM_F_CREATE | NLM_F_EXCL;
   const writer = message(RTM_NEWQDISC, flags, device, CLSACT_HANDLE, CLSACT_PARENT);
@@ -162,7 +171,7 @@ function addClsact(socket: Netlink, device: number): void {
   }
 }
 
-/** `struct tcmsg` */
+/** Starts a traffic control request with a `struct tcmsg`. */
 function message(
   type: number,
   flags: number,

@@ -1,9 +1,9 @@
 /**
- * Receives many datagrams by one system call into fixed slots. With UDP_GRO on the socket, one
- * slot may hold several datagrams of one sender, all of the same size but the last; the control
- * message tells that size. Source: recvmmsg(2), udp(7).
+ * Receives many datagrams per system call into preallocated slots. With UDP_GRO, one slot may hold
+ * several datagrams from the same sender. They have the size given in the control message, except
+ * that the last may be shorter. Source: recvmmsg(2), udp(7).
  *
- * Memory: the mmsghdr array (64 bytes each), then per slot an annex:
+ * Memory layout: the mmsghdr array (64 bytes per entry), followed by one metadata block per slot:
  *
  *   +0 iovec (16)   +16 sockaddr (28)   +48 control messages, space to 112
  */
@@ -14,28 +14,36 @@ import { MSG_DONTWAIT } from '../socket.js';
 import { Senders } from './senders.js';
 
 const HEADER_BYTES = 64;
-/** Places in the annex. */
+/** Field offsets in a slot's metadata block. */
 const ADDRESS = 16;
 const CONTROL = 48;
 const CONTROL_SPACE = 64;
-const ANNEX_BYTES = CONTROL + CONTROL_SPACE;
-/** The largest message, joined datagrams included. */
+const METADATA_BYTES = CONTROL + CONTROL_SPACE;
+/** Size of a receive slot, which fits the largest GRO-coalesced message. */
 export const SLOT_BYTES = 65536;
 const SOL_UDP = 17;
 const UDP_GRO = 104;
 const MSG_TRUNC = 0x20;
 
-/** `buffer` may be changed by the handler: it is overwritten by the next receive. */
+/**
+ * Handles a received datagram. The handler may modify `buffer`, and the next receive overwrites it.
+ */
 export type DatagramHandler = (
   buffer: Uint8Array,
   offset: number,
   bytes: number,
   from: SocketAddress,
-  /** As the `GroupHandler` said; 0 without one, and for datagrams that came alone. */
+  /**
+   * The value that the `GroBatchHandler` returned for this datagram, or 0 if it was not part of a
+   * handled batch.
+   */
   mark: number,
 ) => void;
 
-/** Sees datagrams that were received as one before each is handed on. @returns a mark for each. */
+/**
+ * Processes a GRO batch before its datagrams are dispatched individually. Returns one mark per
+ * datagram.
+ */
 export type GroupHandler = (
   buffer: Uint8Array,
   offset: number,
@@ -47,29 +55,29 @@ export class ReceiveBatch {
   readonly #fd: number;
   readonly #slots: number;
   readonly #memory: Memory;
-  readonly #annexes: number;
+  readonly #metadataOffset: number;
   readonly #data: Memory;
   readonly #senders = new Senders();
 
-  /** @param data where messages are received, `slots` × SLOT_BYTES. */
+  /** Creates a receiver. `data` is the receive buffer, of `slots` × SLOT_BYTES bytes. */
   constructor(fd: number, slots: number, data = new Memory(slots * SLOT_BYTES)) {
     this.#fd = fd;
     this.#slots = slots;
-    this.#memory = new Memory(slots * (HEADER_BYTES + ANNEX_BYTES));
-    this.#annexes = slots * HEADER_BYTES;
+    this.#memory = new Memory(slots * (HEADER_BYTES + METADATA_BYTES));
+    this.#metadataOffset = slots * HEADER_BYTES;
     this.#data = data;
-    for (let slot = 0; slot < slots; slot++) this.#link(slot);
+    for (let slot = 0; slot < slots; slot++) this.#initSlot(slot);
   }
 
-  /** Where all datagrams lie; each stays untouched until the next `receive`. */
+  /** The buffer that holds the received datagrams until the next `receive`. */
   get buffer(): Uint8Array {
     return this.#data.bytes;
   }
 
   /**
-   * Receives waiting messages, at most as many as there are slots, and hands on each datagram.
-   * @returns messages received: fewer than the slots means that the socket is drained; a negative
-   * error number if the call failed, never −EAGAIN or −EINTR.
+   * Receives up to one message per slot and dispatches each datagram. Returns the number of
+   * messages, which is less than the slot count if the socket is drained. On failure, it returns a
+   * negative errno other than −EAGAIN or −EINTR.
    */
   receive(onDatagram: DatagramHandler, onGroup: GroupHandler | null = null): number {
     const count = libc.recvmmsg(this.#fd, this.#memory.address, this.#slots, MSG_DONTWAIT, 0);
@@ -77,19 +85,19 @@ export class ReceiveBatch {
       const error = errno() || Errno.EAGAIN;
       return error === Errno.EAGAIN || error === Errno.EINTR ? 0 : -error;
     }
-    for (let slot = 0; slot < count; slot++) this.#handOn(slot, onDatagram, onGroup);
+    for (let slot = 0; slot < count; slot++) this.#dispatch(slot, onDatagram, onGroup);
     return count;
   }
 
-  #handOn(slot: number, onDatagram: DatagramHandler, onGroup: GroupHandler | null): void {
+  #dispatch(slot: number, onDatagram: DatagramHandler, onGroup: GroupHandler | null): void {
     const memory = this.#memory;
     const header = slot * HEADER_BYTES;
-    const annex = this.#annexes + slot * ANNEX_BYTES;
+    const metadata = this.#metadataOffset + slot * METADATA_BYTES;
     const bytes = memory.view.getUint32(header + 56, true);
-    const segment = this.#segmentBytes(header, annex + CONTROL, bytes);
+    const segment = this.#segmentBytes(header, metadata + CONTROL, bytes);
     const flags = memory.getInt(header + 48);
-    const from = this.#senders.find(memory, annex + ADDRESS);
-    // The kernel shortened these fields to what it filled in.
+    const from = this.#senders.find(memory, metadata + ADDRESS);
+    // Reset the length and flag fields, which the kernel overwrote.
     memory.setInt(header + 8, SOCKADDR_BYTES);
     memory.setWord(header + 40, CONTROL_SPACE);
     memory.setInt(header + 48, 0);
@@ -101,7 +109,7 @@ export class ReceiveBatch {
       onGroup === null || bytes <= segment ? null : onGroup(buffer, start, bytes, segment);
     let at = start;
     let index = 0;
-    // An empty datagram is handed on too, so that it is counted.
+    // Dispatch empty datagrams too, so that they are counted.
     do {
       const mark = marks?.[index++] ?? 0;
       onDatagram(buffer, at, Math.min(segment, end - at), from, mark);
@@ -119,17 +127,17 @@ export class ReceiveBatch {
     return segment > 0 ? segment : bytes;
   }
 
-  #link(slot: number): void {
+  #initSlot(slot: number): void {
     const header = slot * HEADER_BYTES;
-    const annex = this.#annexes + slot * ANNEX_BYTES;
+    const metadata = this.#metadataOffset + slot * METADATA_BYTES;
     const memory = this.#memory;
-    memory.setWord(annex, this.#data.address + slot * SLOT_BYTES);
-    memory.setWord(annex + 8, SLOT_BYTES);
-    memory.setWord(header, memory.address + annex + ADDRESS);
+    memory.setWord(metadata, this.#data.address + slot * SLOT_BYTES);
+    memory.setWord(metadata + 8, SLOT_BYTES);
+    memory.setWord(header, memory.address + metadata + ADDRESS);
     memory.setInt(header + 8, SOCKADDR_BYTES);
-    memory.setWord(header + 16, memory.address + annex);
+    memory.setWord(header + 16, memory.address + metadata);
     memory.setWord(header + 24, 1);
-    memory.setWord(header + 32, memory.address + annex + CONTROL);
+    memory.setWord(header + 32, memory.address + metadata + CONTROL);
     memory.setWord(header + 40, CONTROL_SPACE);
   }
 }

@@ -1,15 +1,17 @@
 /**
- * Destinations that refuse grouped datagrams (UDP_SEGMENT) although single ones work: the route or
- * its network card cannot segment them. Datagrams to such a destination are sent singly for a
- * while, then grouping is tried again, as routes change. Other destinations are not affected.
+ * Tracks destinations for which UDP GSO (UDP_SEGMENT) fails although single datagrams work, because
+ * the route or NIC cannot segment. GSO is disabled for such a destination and retried after a
+ * while, since routes can change.
  */
 
 import type { Ip } from '../../core/ip.js';
 
-/** Refusals in a row, each of a group that then went out singly. */
+/** Number of recent GSO failures after which GSO is disabled for a destination. */
 const LIMIT = 4;
 const RETRY_MS = 60_000;
-/** Destinations remembered. Beyond that the oldest is forgotten, and tried again earlier. */
+/**
+ * Maximum number of destinations tracked. When the oldest is evicted, GSO is retried for it early.
+ */
 const MAX_DESTINATIONS = 64;
 
 interface Refusals {
@@ -18,10 +20,10 @@ interface Refusals {
 }
 
 export class RefusedGroups {
-  /** BOUNDED by MAX_DESTINATIONS. */
+  /** Recent GSO failures by destination. BOUNDED by MAX_DESTINATIONS. */
   readonly #destinations = new Map<Ip, Refusals>();
 
-  /** Whether any destination is remembered. Most routers never have one. */
+  /** Whether any destination has a recorded failure. This is false on most hosts. */
   get any(): boolean {
     return this.#destinations.size > 0;
   }
@@ -29,7 +31,7 @@ export class RefusedGroups {
   note(destIp: Ip, nowMs: number): void {
     const known = this.#destinations.get(destIp);
     const count = known === undefined || nowMs - known.lastMs >= RETRY_MS ? 0 : known.count;
-    // Put at the end: the map keeps the order of the last refusals.
+    // Reinsert the entry, so that the map stays ordered by most recent failure.
     this.#destinations.delete(destIp);
     this.#destinations.set(destIp, { count: count + 1, lastMs: nowMs });
     if (this.#destinations.size <= MAX_DESTINATIONS) return;
@@ -39,7 +41,7 @@ export class RefusedGroups {
     }
   }
 
-  /** Whether datagrams to the destination have to be sent singly for now. */
+  /** Returns whether GSO is currently disabled for a destination. */
   has(destIp: Ip, nowMs: number): boolean {
     const known = this.#destinations.get(destIp);
     if (known === undefined) return false;

@@ -1,10 +1,11 @@
 /**
- * Sends many datagrams by few system calls. Datagrams to one destination that have the same size
- * are handed over as one message, which the kernel segments again (UDP_SEGMENT), also if there are
- * others between them, as when a multicast stream goes to several hosts. The packets on the wire
- * are the same. Source: sendmmsg(2), udp(7), ip(7) IP_PKTINFO, ipv6(7) IPV6_PKTINFO.
+ * Sends many datagrams with few system calls. Equal-sized datagrams for one destination are
+ * combined into a single UDP GSO message (UDP_SEGMENT), even if they are interleaved with datagrams
+ * for other hosts. The packets on the wire are unchanged.
+ * Source: sendmmsg(2), udp(7), ip(7) IP_PKTINFO, ipv6(7) IPV6_PKTINFO.
  *
- * Memory: the mmsghdr array (64 bytes each), then per message an annex:
+ * Memory layout: the mmsghdr array (64 bytes per entry), followed by one metadata block per
+ * message:
  *
  *   +0 sockaddr (28)   +32 control messages (64)                       +96 iovecs, 16 each, one
  *                          PKTINFO (32 or 40) if a source is given,        for each piece of memory
@@ -23,35 +24,34 @@ const IPPROTO_IP = 0;
 const IP_PKTINFO = 8;
 const IPPROTO_IPV6 = 41;
 const IPV6_PKTINFO = 50;
-/** Of a control message. */
+/** Size of `struct cmsghdr`. */
 const CMSG_HEADER_BYTES = 16;
 const SEGMENT_SPACE = 24;
 const SOL_UDP = 17;
 const UDP_SEGMENT = 103;
-/** UDP_MAX_SEGMENTS of older kernels; newer ones take 128. */
+/** UDP_MAX_SEGMENTS in older kernels. Newer kernels allow 128. */
 const MAX_SEGMENTS = 64;
-/** Places in the annex. */
+/** Field offsets in a message's metadata block. */
 const CONTROL = 32;
 const PIECES = 96;
-const ANNEX_BYTES = PIECES + 16 * MAX_SEGMENTS;
-/** So many messages before the last one are asked whether they take a datagram. */
+const METADATA_BYTES = PIECES + 16 * MAX_SEGMENTS;
+/** Number of recently queued messages to search for one that a new datagram can be appended to. */
 const LOOK_BACK = 16;
 const MAX_MESSAGE_BYTES = 65507;
-/**
- * A full socket buffer drains at the speed of the link. If it takes longer than this, datagrams are
- * dropped.
- */
+/** How long to wait for space in a full socket buffer before dropping datagrams. */
 const BUFFER_WAIT_MS = 20;
 
-/** Told of each datagram the kernel refused. `tag` is the caller's, from `add`. */
-export type SendFailureHandler = (tag: number, errorNumber: number, way: Way) => void;
+/** Called for each datagram that could not be sent. `tag` is the value that was passed to `add`. */
+export type SendFailureHandler = (tag: number, errorNumber: number, path: Way) => void;
 
 export interface SendCounters {
   datagrams: number;
-  /** Messages handed to the kernel, each of one datagram or more. */
+  /** Number of messages passed to the kernel. A GSO message contains several datagrams. */
   messages: number;
   failures: number;
-  /** Groups that the kernel refused although each of their datagrams went out. */
+  /**
+   * Number of GSO messages that failed, but whose datagrams all succeeded when sent individually.
+   */
   groupRefusals: number;
 }
 
@@ -60,59 +60,63 @@ export class SendBatch {
   readonly #fd: number;
   readonly #limit: number;
   readonly #memory: Memory;
-  readonly #annexes: number;
+  readonly #metadataOffset: number;
   readonly #writable: PollSet;
-  // The queued messages, a column each.
+  // The queued messages, stored as parallel arrays.
   readonly #tag: Int32Array;
-  readonly #way: (Way | null)[];
+  readonly #paths: (Way | null)[];
   readonly #pieces: Int32Array;
   readonly #segmentBytes: Int32Array;
   readonly #totalBytes: Int32Array;
-  // Their pieces of memory, MAX_SEGMENTS places for each message.
+  // The buffer fragments of the queued messages, with MAX_SEGMENTS entries per message.
   readonly #address: Float64Array;
   readonly #bytes: Int32Array;
   #count = 0;
   #grouping: boolean;
-  /** Tags whose datagrams go singly. BOUNDED by the caller. */
+  /** Tags for which GSO is disabled. BOUNDED by the caller. */
   readonly #single = new Set<number>();
   readonly #refusedGroups = new RefusedGroups();
   readonly #nowMs: () => number;
 
-  /** @param limit messages queued at most. @param grouping use UDP_SEGMENT. */
+  /**
+   * Creates a send queue.
+   * @param limit Maximum number of queued messages.
+   * @param grouping Whether to use UDP GSO.
+   */
   constructor(fd: number, limit: number, grouping = true, nowMs = () => performance.now()) {
     this.#nowMs = nowMs;
     this.#fd = fd;
     this.#limit = limit;
     this.#grouping = grouping;
-    // Enough for one group that has to be sent singly, and a slot to resend the datagrams of a
-    // refused group.
+    // Reserve extra slots for one batch that has to be queued without GSO, plus one for resending
+    // the datagrams of a failed GSO message.
     const slots = limit + MAX_SEGMENTS + 1;
-    this.#memory = new Memory(slots * (HEADER_BYTES + ANNEX_BYTES));
-    this.#annexes = slots * HEADER_BYTES;
+    this.#memory = new Memory(slots * (HEADER_BYTES + METADATA_BYTES));
+    this.#metadataOffset = slots * HEADER_BYTES;
     this.#writable = new PollSet([-1]);
     this.#writable.watch(0, fd, POLLOUT);
     this.#tag = new Int32Array(slots);
-    this.#way = new Array<Way | null>(slots).fill(null);
+    this.#paths = new Array<Way | null>(slots).fill(null);
     this.#pieces = new Int32Array(slots);
     this.#segmentBytes = new Int32Array(slots);
     this.#totalBytes = new Int32Array(slots);
     this.#address = new Float64Array(slots * MAX_SEGMENTS);
     this.#bytes = new Int32Array(slots * MAX_SEGMENTS);
-    for (let slot = 0; slot < slots; slot++) this.#link(slot);
+    for (let slot = 0; slot < slots; slot++) this.#initSlot(slot);
   }
 
-  /** From now on each datagram is a message of its own. */
+  /** Disables GSO for all subsequent datagrams. */
   sendAllSingly(): void {
     this.#grouping = false;
   }
 
-  /** The same for datagrams with this tag. */
+  /** Disables or re-enables GSO for datagrams with the given tag. */
   setSingle(tag: number, isSingle: boolean): void {
     if (isSingle) this.#single.add(tag);
     else this.#single.delete(tag);
   }
 
-  /** Messages waiting for `flush`. */
+  /** Number of messages waiting for `flush`. */
   get count(): number {
     return this.#count;
   }
@@ -122,35 +126,39 @@ export class SendBatch {
   }
 
   /**
-   * Queues a datagram, or up to MAX_SEGMENTS of `segmentBytes` each but for the last; `full` must
-   * be false. The bytes stay in place until `flush`.
-   * @param address of the payload. @param way the same object for what may share a message.
+   * Queues one datagram, or up to MAX_SEGMENTS datagrams of `segmentBytes` each, of which the last
+   * may be shorter. The queue must not be full, and the payload must stay unchanged until `flush`.
+   * @param address The native address of the payload.
+   * @param path The underlay path. Datagrams are combined only if they use the same path object.
    */
-  add(address: number, bytes: number, segmentBytes: number, way: Way, tag: number): void {
+  add(address: number, bytes: number, segmentBytes: number, path: Way, tag: number): void {
     const grouping =
       this.#grouping &&
       !(this.#single.size > 0 && this.#single.has(tag)) &&
-      !(this.#refusedGroups.any && this.#refusedGroups.has(way.remote.ip, this.#nowMs()));
+      !(this.#refusedGroups.any && this.#refusedGroups.has(path.remote.ip, this.#nowMs()));
     if (bytes > segmentBytes) {
       this.counters.datagrams += Math.ceil(bytes / segmentBytes);
       const step = grouping ? bytes : segmentBytes;
       for (let at = 0; at < bytes; at += step) {
         const end = Math.min(bytes, at + step);
-        this.#take(address + at, end - at, segmentBytes, way, tag);
+        this.#addMessage(address + at, end - at, segmentBytes, path, tag);
       }
       return;
     }
     this.counters.datagrams++;
-    const slot = grouping ? this.#lastTo(way, tag) : -1;
-    if (slot >= 0 && this.#takes(slot, bytes)) this.#append(slot, address, bytes);
-    else this.#take(address, bytes, bytes, way, tag);
+    const slot = grouping ? this.#findLastMessage(path, tag) : -1;
+    if (slot >= 0 && this.#canAppend(slot, bytes)) this.#append(slot, address, bytes);
+    else this.#addMessage(address, bytes, bytes, path, tag);
   }
 
-  /** The last message for a destination, so that datagrams keep their order; −1: none lately. */
-  #lastTo(way: Way, tag: number): number {
+  /**
+   * Returns the slot of the most recent message for a destination, or −1 if none is within
+   * LOOK_BACK. Appending only to that message preserves datagram order.
+   */
+  #findLastMessage(path: Way, tag: number): number {
     const end = Math.max(0, this.#count - LOOK_BACK);
     for (let slot = this.#count - 1; slot >= end; slot--) {
-      if (way === this.#way[slot] && tag === this.#tag[slot]) return slot;
+      if (path === this.#paths[slot] && tag === this.#tag[slot]) return slot;
     }
     return -1;
   }
@@ -168,23 +176,23 @@ export class SendBatch {
     this.#pieces[slot] = (this.#pieces[slot] as number) + 1;
   }
 
-  /** Takes a message of its own. */
-  #take(address: number, bytes: number, segmentBytes: number, way: Way, tag: number): void {
+  /** Queues a new message. */
+  #addMessage(address: number, bytes: number, segmentBytes: number, path: Way, tag: number): void {
     const slot = this.#count++;
     this.#tag[slot] = tag;
-    this.#way[slot] = way;
+    this.#paths[slot] = path;
     this.#segmentBytes[slot] = Math.min(bytes, segmentBytes);
     this.#setPiece(slot, address, bytes);
   }
 
-  /** The only one. */
+  /** Makes a single buffer fragment the entire content of a message. */
   #setPiece(slot: number, address: number, bytes: number): void {
     this.#pieces[slot] = 1;
     this.#address[slot * MAX_SEGMENTS] = address;
     this.#bytes[slot * MAX_SEGMENTS] = this.#totalBytes[slot] = bytes;
   }
 
-  /** Hands everything to the kernel; each datagram that it refuses is told to `onFailure`. */
+  /** Sends all queued messages, and calls `onFailure` for each datagram that cannot be sent. */
   flush(onFailure: SendFailureHandler): void {
     const count = this.#count;
     for (let slot = 0; slot < count; slot++) this.#write(slot);
@@ -195,7 +203,7 @@ export class SendBatch {
         done += sent;
         continue;
       }
-      // The first message was not sent; those behind it are still to be tried.
+      // The first remaining message failed. Handle it, then continue with the rest.
       if (this.#isGroup(done)) this.#sendSingly(done, onFailure);
       else this.#fail(done, -sent, onFailure);
       done++;
@@ -203,8 +211,11 @@ export class SendBatch {
     this.#count = 0;
   }
 
-  /** Only the last datagram of a group may be smaller; being smaller makes it the last. */
-  #takes(slot: number, bytes: number): boolean {
+  /**
+   * Returns whether a datagram can be appended to a GSO message. Only the last segment may be
+   * shorter than the others.
+   */
+  #canAppend(slot: number, bytes: number): boolean {
     const segment = this.#segmentBytes[slot] as number;
     const total = this.#totalBytes[slot] as number;
     return (
@@ -219,27 +230,27 @@ export class SendBatch {
     return (this.#totalBytes[slot] as number) > (this.#segmentBytes[slot] as number);
   }
 
-  /** The pointers between the structures, which never change. */
-  #link(slot: number): void {
+  /** Initialises a slot's constant pointers from the mmsghdr to its metadata block. */
+  #initSlot(slot: number): void {
     const header = slot * HEADER_BYTES;
-    const annex = this.#annexes + slot * ANNEX_BYTES;
-    this.#memory.setWord(header, this.#memory.address + annex);
-    this.#memory.setWord(header + 16, this.#memory.address + annex + PIECES);
-    this.#memory.setWord(header + 32, this.#memory.address + annex + CONTROL);
+    const metadata = this.#metadataOffset + slot * METADATA_BYTES;
+    this.#memory.setWord(header, this.#memory.address + metadata);
+    this.#memory.setWord(header + 16, this.#memory.address + metadata + PIECES);
+    this.#memory.setWord(header + 32, this.#memory.address + metadata + CONTROL);
   }
 
   #write(slot: number): void {
     const memory = this.#memory;
-    const annex = this.#annexes + slot * ANNEX_BYTES;
+    const metadata = this.#metadataOffset + slot * METADATA_BYTES;
     const pieces = this.#pieces[slot] as number;
     for (let piece = 0; piece < pieces; piece++) {
       const at = slot * MAX_SEGMENTS + piece;
-      memory.setWord(annex + PIECES + 16 * piece, this.#address[at] as number);
-      memory.setWord(annex + PIECES + 16 * piece + 8, this.#bytes[at] as number);
+      memory.setWord(metadata + PIECES + 16 * piece, this.#address[at] as number);
+      memory.setWord(metadata + PIECES + 16 * piece + 8, this.#bytes[at] as number);
     }
-    const { remote, source } = this.#way[slot] as Way;
-    const addressBytes = memory.setSocketAddress(annex, remote);
-    let control = annex + CONTROL;
+    const { remote, source } = this.#paths[slot] as Way;
+    const addressBytes = memory.setSocketAddress(metadata, remote);
+    let control = metadata + CONTROL;
     if (source !== null) control += this.#writeSource(control, source);
     if (this.#isGroup(slot)) {
       memory.setWord(control, CMSG_HEADER_BYTES + 2);
@@ -250,10 +261,12 @@ export class SendBatch {
     }
     memory.setInt(slot * HEADER_BYTES + 8, addressBytes);
     memory.setWord(slot * HEADER_BYTES + 24, pieces);
-    memory.setWord(slot * HEADER_BYTES + 40, control - annex - CONTROL);
+    memory.setWord(slot * HEADER_BYTES + 40, control - metadata - CONTROL);
   }
 
-  /** @returns the space it takes. */
+  /**
+   * Writes the PKTINFO control message that sets the source address, and returns its padded size.
+   */
   #writeSource(control: number, source: SocketAddress): number {
     const memory = this.#memory;
     const info = control + CMSG_HEADER_BYTES;
@@ -276,7 +289,10 @@ export class SendBatch {
     return 40;
   }
 
-  /** @returns messages sent, or a negative error number that concerns the first. */
+  /**
+   * Calls sendmmsg. Returns the number of messages sent, or the negative errno of the first
+   * message.
+   */
   #send(slot: number, count: number): number {
     const address = this.#memory.address + slot * HEADER_BYTES;
     for (let waited = false; ; ) {
@@ -294,15 +310,15 @@ export class SendBatch {
   }
 
   /**
-   * A group fails as a whole, with error numbers that differ between kernels (EINVAL or EMSGSIZE
-   * for too big a segment, EIO where the path cannot cut), so its datagrams are sent singly, each
-   * with its own result.
+   * Resends the datagrams of a failed GSO message individually, to get a separate result for each.
+   * The error for the whole message is ambiguous: kernels report an oversized segment as EINVAL or
+   * EMSGSIZE, and a path without GSO support as EIO.
    */
   #sendSingly(group: number, onFailure: SendFailureHandler): void {
     const segment = this.#segmentBytes[group] as number;
     const slot = this.#limit + MAX_SEGMENTS;
     this.#tag[slot] = this.#tag[group] as number;
-    this.#way[slot] = this.#way[group] as Way;
+    this.#paths[slot] = this.#paths[group] as Way;
     let refused = 0;
     for (let piece = 0; piece < (this.#pieces[group] as number); piece++) {
       const start = this.#address[group * MAX_SEGMENTS + piece] as number;
@@ -319,11 +335,11 @@ export class SendBatch {
     }
     if (refused > 0) return;
     this.counters.groupRefusals++;
-    this.#refusedGroups.note((this.#way[group] as Way).remote.ip, this.#nowMs());
+    this.#refusedGroups.note((this.#paths[group] as Way).remote.ip, this.#nowMs());
   }
 
   #fail(slot: number, errorNumber: number, onFailure: SendFailureHandler): void {
     this.counters.failures++;
-    onFailure(this.#tag[slot] as number, errorNumber, this.#way[slot] as Way);
+    onFailure(this.#tag[slot] as number, errorNumber, this.#paths[slot] as Way);
   }
 }

@@ -1,26 +1,28 @@
 /**
- * The addresses from which datagrams came lately, so that those of neighbours are read once and
- * their texts made once. Strangers only take each other's places.
+ * A direct-mapped cache of recent source addresses, so that a neighbour's address is parsed and
+ * formatted only once. Its size is fixed, so traffic from unknown senders can only evict entries.
  */
 import type { SocketAddress } from '../../core/socket-address.js';
 import type { Memory } from '../memory.js';
 import { AF_INET6 } from '../socket.js';
 
-const PLACE_BITS = 10;
+const SLOT_BITS = 10;
 
 export class Senders {
-  readonly #places = new Array<SocketAddress | null>(2 ** PLACE_BITS).fill(null);
+  readonly #slots = new Array<SocketAddress | null>(2 ** SLOT_BITS).fill(null);
 
-  /** @returns mostly the same object for the same address. @param offset of a `sockaddr` */
+  /**
+   * Returns the SocketAddress for the sockaddr at `offset`, reusing the cached object if possible.
+   */
   find(memory: Memory, offset: number): SocketAddress {
     const { view } = memory;
     const lastWord = view.getInt32(offset + (memory.getShort(offset) === AF_INET6 ? 20 : 4));
     const hash = Math.imul(lastWord ^ view.getUint16(offset + 2), 0x9e37_79b1);
-    const place = hash >>> (32 - PLACE_BITS);
-    const known = this.#places[place] ?? null;
+    const slot = hash >>> (32 - SLOT_BITS);
+    const known = this.#slots[slot] ?? null;
     if (known !== null && memory.hasSocketAddress(offset, known)) return known;
     const address = memory.getSocketAddress(offset);
-    this.#places[place] = address;
+    this.#slots[slot] = address;
     return address;
   }
 }

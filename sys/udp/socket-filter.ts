@@ -1,6 +1,6 @@
 /**
- * Classic BPF programs that choose the receiving socket among those that share a port, or the
- * packets that a socket receives. Source: socket(7), linux/filter.h, linux/bpf_common.h.
+ * Attaches classic BPF programs to sockets, either to select a socket within an SO_REUSEPORT group
+ * or to filter received packets. Source: socket(7), linux/filter.h, linux/bpf_common.h.
  */
 import { check, libc } from '../libc.js';
 import { Memory } from '../memory.js';
@@ -8,9 +8,12 @@ import { SO_ATTACH_REUSEPORT_CBPF, SOL_SOCKET } from '../socket.js';
 
 const INSTRUCTION_BYTES = 8;
 
-/** Instruction codes; the program sees a datagram without its headers, or a whole frame. */
+/**
+ * Classic BPF opcodes. A reuseport program sees the UDP payload, and a packet socket filter sees
+ * the whole frame.
+ */
 export const Bpf = {
-  /** Load a big-endian word, half or byte at an offset. What is too short returns 0. */
+  /** Big-endian loads at a fixed offset. If the packet is too short, the program returns 0. */
   loadWord: 0x20,
   loadHalf: 0x28,
   loadByte: 0x30,
@@ -28,11 +31,10 @@ export type Instruction = readonly [
 ];
 
 /**
- * Applies to all sockets of the SO_REUSEPORT group. The program returns a socket's number in the
- * order of binding.
- * @param option `SO_ATTACH_FILTER`: to this socket alone; the program returns how many bytes of a
- *   packet are received, 0 for none.
- * @throws {SysError}
+ * Attaches a classic BPF program to a socket. By default, it applies to the whole SO_REUSEPORT
+ * group and returns the index of the receiving socket, in bind order.
+ * @param option With `SO_ATTACH_FILTER`, the program applies only to this socket and returns the
+ *   number of bytes to keep, or 0 to drop the packet.
  */
 export function attachSocketFilter(
   fd: number,
@@ -52,5 +54,5 @@ export function attachSocketFilter(
   argument.setShort(0, instructions.length);
   argument.setWord(8, program.address);
   const result = libc.setsockopt(fd, SOL_SOCKET, option, argument.address, argument.bytes.length);
-  check(result, 'setsockopt', `classic BPF, option ${option}`);
+  check(result, 'setsockopt', `attach socket filter (option ${option})`);
 }

@@ -1,7 +1,7 @@
 /**
- * The UDP sockets of the data plane for one family, both bound to one port: `plain`, whose datagrams
- * may be fragmented and which receives everything, and `df`, whose datagrams may not. Source:
- * udp(7), ip(7), ipv6(7), socket(7).
+ * Opens the data plane's two UDP sockets for one address family, both bound to the same port. The
+ * `plain` socket allows fragmentation and receives all traffic. The `df` socket sends with
+ * fragmentation disabled. Source: udp(7), ip(7), ipv6(7), socket(7).
  */
 import { totalmem } from 'node:os';
 import { WeaveError } from '../../core/errors.js';
@@ -33,47 +33,56 @@ const IPV6_V6ONLY = 26;
 const IPV6_ADDR_PREFERENCES = 72;
 const IPV6_PREFER_SRC_PUBLIC = 2;
 const UDP_GRO = 104;
-/** The options that both families have, by other numbers. */
+/** Socket option numbers for IPv4 and IPv6. */
 const OPTIONS = {
   4: { domain: AF_INET, level: 0, mtuDiscover: 10, mtu: 14 },
   6: { domain: AF_INET6, level: IPPROTO_IPV6, mtuDiscover: 23, mtu: 24 },
 } as const;
-/** Of IP_MTU_DISCOVER and IPV6_MTU_DISCOVER. */
+/** Values for IP_MTU_DISCOVER and IPV6_MTU_DISCOVER. */
 const PMTUDISC_DONT = 0;
 const PMTUDISC_DO = 2;
-/** Routers don't fragment IPv6, so the kernel makes fragments that pass every link. */
+/**
+ * IPv6 routers do not fragment packets, so the sender fragments to the minimum MTU that every link
+ * supports.
+ */
 const IPV6_FRAGMENT_BYTES = 1280;
-/** The kernel doubles both for its own bookkeeping, and takes the memory only while it is used. */
+/**
+ * The requested send buffer size. The kernel doubles it for bookkeeping, and allocates memory only
+ * as needed.
+ */
 const SEND_BUFFER_BYTES = 4 << 20;
 /**
- * Where the receiving router is the slowest part of the path, all that TCP streams have in flight
- * waits here. Machines with less than 4 GiB keep less.
+ * The requested receive buffer size. If this router is the bottleneck, all in-flight TCP data
+ * queues here. Hosts with less than 4 GiB of RAM use a smaller buffer.
  */
 const RECEIVE_BUFFER_BYTES = Math.max(4 << 20, Math.min(16 << 20, Math.floor(totalmem() / 256)));
-/** Any will do: connecting a UDP socket sends nothing, it only selects the route. */
+/**
+ * An arbitrary port for route lookups. Connecting a UDP socket selects a route without sending
+ * anything.
+ */
 const ANY_PORT = 9;
 
 export const ANY_ADDRESS = { 4: '0.0.0.0' as Ip, 6: '::' as Ip } as const;
 
 export interface UdpPairOptions {
   readonly port: number;
-  /** Address to bind, which decides about the family; all IPv4 addresses unless given. */
+  /** The address to bind, which also determines the family. Defaults to 0.0.0.0. */
   readonly address?: Ip;
   readonly bufferBytes?: number;
-  /** Let the kernel join datagrams of one flow on receipt (see ReceiveBatch). Default true. */
+  /** Whether to enable UDP GRO (see ReceiveBatch). Defaults to true. */
   readonly gro?: boolean;
 }
 
-/** Of the sockets that share the port, the one bound first receives everything. */
+/** A reuseport program that steers all datagrams to the `plain` socket, which is bound first. */
 const TO_PLAIN: readonly Instruction[] = [[Bpf.returnConstant, 0, 0, 0]];
 
 export class UdpPair {
   readonly family: Family;
   readonly plainFd: number;
   readonly dfFd: number;
-  /** The port bound, also when 0 was asked for. */
+  /** The bound port. If port 0 was requested, this is the port that the kernel chose. */
   readonly port: number;
-  /** Receive buffer in bytes that the kernel granted. */
+  /** The receive buffer size that the kernel granted. */
   readonly receiveBufferBytes: number;
 
   private constructor(family: Family, plainFd: number, dfFd: number, port: number) {
@@ -85,8 +94,9 @@ export class UdpPair {
   }
 
   /**
-   * @throws {WeaveError} `udp-port-in-use` if anybody else has the port.
-   * @throws {SysError} for other failures: `EAFNOSUPPORT` on a host without IPv6.
+   * Opens and binds both sockets.
+   * @throws {WeaveError} `udp-port-in-use` if another socket is bound to the port.
+   * @throws {SysError} For other failures, such as `EAFNOSUPPORT` on a host without IPv6.
    */
   static open(options: UdpPairOptions): UdpPair {
     const fds: number[] = [];
@@ -97,8 +107,8 @@ export class UdpPair {
       if (family === 6) {
         setIntOption(plain, IPPROTO_IPV6, OPTIONS[6].mtu, IPV6_FRAGMENT_BYTES);
       }
-      // Bound without SO_REUSEPORT, so this fails if any other socket uses the port. The port is
-      // shared only afterwards, which the kernel allows only within one user.
+      // Bind without SO_REUSEPORT first, so that this fails if another socket uses the port.
+      // Sharing is enabled afterwards, and the kernel allows it only for the same user.
       bind(plain, SocketAddress.of({ ip: address, port }));
       setIntOption(plain, SOL_SOCKET, SO_REUSEPORT, 1);
       const bound = SocketAddress.of({ ip: address, port: localAddress(plain).port });
@@ -106,8 +116,8 @@ export class UdpPair {
       setIntOption(df, SOL_SOCKET, SO_REUSEPORT, 1);
       bind(df, bound);
       attachSocketFilter(plain, TO_PLAIN);
-      // Kernels before 5.0 lack it; datagrams then come one by one. The kernel asks a socket that
-      // it picks by hash, so both have to say it.
+      // Enable UDP GRO if available (Linux 5.0 and later). Both sockets need the option, because
+      // the kernel checks it on a socket chosen by hash.
       if (options.gro !== false) for (const fd of fds) trySetIntOption(fd, IPPROTO_UDP, UDP_GRO, 1);
       return new UdpPair(family, plain, df, bound.port);
     } catch (error) {
@@ -136,7 +146,8 @@ function openSocket(
   setIntOption(fd, level, mtuDiscover, discovery);
   const receiveBytes = options.bufferBytes ?? RECEIVE_BUFFER_BYTES;
   const sendBytes = options.bufferBytes ?? SEND_BUFFER_BYTES;
-  // The first option exceeds the system's limit and needs CAP_NET_ADMIN; the second one is capped.
+  // The FORCE options can exceed the system limit but need CAP_NET_ADMIN. Fall back to the capped
+  // options.
   if (!trySetIntOption(fd, SOL_SOCKET, SO_RCVBUFFORCE, receiveBytes)) {
     trySetIntOption(fd, SOL_SOCKET, SO_RCVBUF, receiveBytes);
   }
@@ -163,11 +174,11 @@ function localAddress(fd: number): SocketAddress {
   return memory.getSocketAddress(0);
 }
 
-/** Runs `ask` with a socket to which the kernel has given a route. */
+/** Calls `query` with a temporary UDP socket that is connected to `remote`. */
 function withRoute<T>(
   remote: SocketAddress,
   source: SocketAddress | null,
-  ask: (fd: number) => T,
+  query: (fd: number) => T,
 ): T {
   const { domain, level, mtuDiscover } = OPTIONS[remote.family];
   const fd = check(libc.socket(domain, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket', 'UDP');
@@ -182,15 +193,15 @@ function withRoute<T>(
     setIntOption(fd, level, mtuDiscover, PMTUDISC_DO);
     const length = address.setSocketAddress(0, remote);
     check(libc.connect(fd, address.address, length), 'connect', 'route query');
-    return ask(fd);
+    return query(fd);
   } finally {
     libc.close(fd);
   }
 }
 
 /**
- * The system's path MTU to a destination: size of the IP packet in bytes.
- * @throws {SysError} e.g. `ENETUNREACH`.
+ * Returns the kernel's path MTU to a destination, as an IP packet size in bytes.
+ * @throws {SysError} `ENETUNREACH` if there is no route.
  */
 export function pathMtu({ remote, source }: Way): number {
   const { level, mtu } = OPTIONS[remote.family];
@@ -198,9 +209,9 @@ export function pathMtu({ remote, source }: Way): number {
 }
 
 /**
- * The address from which this host calls another one now; with IPv6, one that stays (RFC 8981 has
- * others, for privacy).
- * @throws {SysError} e.g. `ENETUNREACH`.
+ * Returns the source address that this host would use to reach `remote`. For IPv6, it prefers a
+ * stable address to a temporary one (RFC 8981).
+ * @throws {SysError} `ENETUNREACH` if there is no route.
  */
 export function sourceAddress(remote: Ip): Ip {
   const to = SocketAddress.of({ ip: remote, port: ANY_PORT });

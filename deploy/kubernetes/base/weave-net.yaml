@@ -1,5 +1,5 @@
-# Weave Net for Kubernetes, for kubectl apply -f or as the base of a kustomize overlay. The settings are
-# environment variables, which docs/kubernetes.md describes.
+# Weave Net for Kubernetes. Use this file with kubectl apply -f or as a kustomize base. The router is
+# configured with environment variables; see docs/kubernetes.md.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -7,7 +7,7 @@ metadata:
   namespace: kube-system
   labels: { name: weave-net }
 ---
-# The password of the mesh. The first node fills it in; applying this again leaves it as it is.
+# The network password. The first node generates it, and reapplying this manifest does not change it.
 apiVersion: v1
 kind: Secret
 metadata:
@@ -16,9 +16,9 @@ metadata:
   labels: { name: weave-net }
 type: Opaque
 ---
-# The router watches nodes, to connect to them and to notice when one leaves, and clears the condition
-# NetworkUnavailable of its own node. To enforce network policies, it watches pods, namespaces and
-# policies. Beside another network it tells the pods of its own node which addresses they have instead.
+# The router watches nodes to discover peers and detect removed nodes, and clears its own node's
+# NetworkUnavailable condition. It watches pods, namespaces and policies to enforce network policies. As
+# a second network, it instead reports the addresses of its node's pods in their status.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -49,7 +49,7 @@ subjects:
     name: weave-net
     namespace: kube-system
 ---
-# The record of peers. It ensures that only one node takes over the addresses of a deleted node.
+# Access to the peer list, which ensures that only one node reclaims a deleted node's addresses.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -80,7 +80,7 @@ subjects:
     name: weave-net
     namespace: kube-system
 ---
-# The first node stores the password.
+# Allows the first node to store the generated password.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -121,8 +121,8 @@ spec:
   updateStrategy:
     type: RollingUpdate
     rollingUpdate:
-      # The new pod starts beside the old one and takes over from it. Therefore no ports may be
-      # declared below: two pods of one node could not both have them.
+      # The new pod starts alongside the old one and takes over from it. Do not declare any ports below,
+      # because two pods on one node cannot both claim the same host port.
       maxSurge: 1
       maxUnavailable: 0
   template:
@@ -130,13 +130,13 @@ spec:
       labels: { name: weave-net }
     spec:
       hostNetwork: true
-      # The names of the host. Those of the cluster are there only when this network is.
+      # Use the node's resolver, because cluster DNS does not work until this network is up.
       dnsPolicy: Default
       priorityClassName: system-node-critical
       serviceAccountName: weave-net
       terminationGracePeriodSeconds: 30
       nodeSelector: { kubernetes.io/os: linux }
-      # Not on nodes that are services of a cloud: there are no DaemonSets.
+      # Skip virtual-kubelet and Fargate nodes, which cannot run DaemonSets.
       affinity:
         nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -154,16 +154,17 @@ spec:
             - name: HOSTNAME
               valueFrom:
                 fieldRef: { apiVersion: v1, fieldPath: spec.nodeName }
-            # 0: no network policies.
+            # Set EXPECT_NPC to "0" to disable network policy enforcement.
             - { name: EXPECT_NPC, value: "1" }
-            # Where the password is when the variable below is not there yet.
+            # The Secret from which to read the password if it was still empty when the pod started.
             - { name: PASSWORD_SECRET, value: kube-system/weave-password/password }
             - name: WEAVE_PASSWORD
               valueFrom:
                 secretKeyRef: { name: weave-password, key: password, optional: true }
-          # There is no livenessProbe: slow is not dead. /livez exists.
-          # The pod's own: during an update two pods share the host's addresses.
-          # At the start it is asked often, since an update waits for it on each node.
+          # There is deliberately no livenessProbe, because restarting a slow router would not help;
+          # /livez is available if you want one. The probes are specific to this pod, because two pods
+          # share the host's addresses during an update. The startup probe runs often, since a rollout
+          # waits for it.
           startupProbe:
             exec: &ready
               command:
@@ -176,7 +177,7 @@ spec:
                   echo "${state:-the router has not started yet}"; test "$state" = ok
             periodSeconds: 1
             timeoutSeconds: 5
-            # For ever.
+            # Effectively unlimited.
             failureThreshold: 2147483647
           readinessProbe:
             exec: *ready
@@ -185,7 +186,7 @@ spec:
           resources:
             requests: { cpu: 50m, memory: 100Mi }
           securityContext:
-            # For /proc/sys/net, /dev/net/tun and the network namespaces of pods.
+            # Required for access to /proc/sys/net, /dev/net/tun and the pods' network namespaces.
             privileged: true
           volumeMounts:
             - { name: state, mountPath: /weavedb }
@@ -194,9 +195,9 @@ spec:
             - { name: cni-bin, mountPath: /host/opt/cni/bin }
             - { name: cni-conf, mountPath: /host/etc/cni/net.d }
             - { name: machine-id, mountPath: /host/etc/machine-id, readOnly: true }
-            # The namespaces of pods, and the files of the host, with which the CNI plugin is tried before it
-            # is installed. /run/netns is not mounted, since it would have to be a shared mount, which nodes
-            # that are containers do not have.
+            # Gives access to the pods' namespaces, and to the host's files for testing the CNI plugin
+            # before it is installed. /run/netns is not mounted, because that needs a shared mount, which
+            # containerised nodes do not have.
             - { name: proc, mountPath: /host/proc }
       volumes:
         - name: ready
@@ -210,13 +211,14 @@ spec:
         - name: cni-conf
           hostPath: { path: /etc/cni/net.d, type: DirectoryOrCreate }
         - name: machine-id
-          # Without systemd there may be none. The peer name is derived from hardware and host name then.
+          # Hosts without systemd may lack this file. The peer name is then derived from the hardware and
+          # host name.
           hostPath: { path: /etc/machine-id, type: FileOrCreate }
         - name: proc
           hostPath: { path: /proc, type: Directory }
 ---
-# Every node has a token of the same account; this keeps each to its own node. Kubernetes knows the last
-# two objects since version 1.30.
+# All nodes share one service account, so this policy restricts each router to its own node. The last two
+# objects require Kubernetes 1.30 or later.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:

@@ -1,5 +1,5 @@
-# The kind MultiNetworkPolicy, for clusters that lack it: network policies for second networks, of the
-# Network Plumbing Working Group. Others may use it, too, so it stays when Weave Net goes.
+# The Network Plumbing Working Group's MultiNetworkPolicy CRD, for clusters that do not have it yet.
+# Other software may use it too, so it is not removed with Weave Net.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -19,7 +19,7 @@ spec:
       storage: true
       schema:
         openAPIV3Schema:
-          description: A NetworkPolicy for the networks that the annotation k8s.v1.cni.cncf.io/policy-for names.
+          description: A NetworkPolicy for the networks listed in the k8s.v1.cni.cncf.io/policy-for annotation.
           type: object
           properties:
             spec:

@@ -1,5 +1,5 @@
-# For clusters with Multus: pods can ask for the second network by the annotation
-# k8s.v1.cni.cncf.io/networks: default/weave. Apply it after weave-beside.yaml.
+# For clusters with Multus. Pods request the second network with the annotation
+# k8s.v1.cni.cncf.io/networks: default/weave. Apply this file after weave-beside.yaml.
 apiVersion: k8s.cni.cncf.io/v1
 kind: NetworkAttachmentDefinition
 metadata:
@@ -7,7 +7,7 @@ metadata:
   namespace: default
   labels: { name: weave-net }
 spec:
-  # Without a gateway and a default route, which the first network has. Multicast goes here.
+  # The primary network provides the gateway and default route. Multicast is routed to this network.
   config: |
     {
       "cniVersion": "1.0.0",

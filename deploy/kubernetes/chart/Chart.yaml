@@ -1,6 +1,6 @@
 apiVersion: v2
 name: weave-net
-description: Encrypted Ethernet overlay as the network of a Kubernetes cluster
+description: Encrypted Ethernet overlay network for Kubernetes pods
 type: application
 version: 3.0.0
 appVersion: 3.0.0

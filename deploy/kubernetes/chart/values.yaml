@@ -1,20 +1,20 @@
-# values.schema.json checks these values.
+# These values are validated against values.schema.json.
 image:
   repository: weave-net
   tag: 3.0.0
-  # Always, IfNotPresent or Never; empty: as Kubernetes chooses.
+  # Always, IfNotPresent or Never. Leave empty to use the Kubernetes default.
   pullPolicy: ""
 # Secrets with the credentials of a private registry, such as [{name: NAME}].
 imagePullSecrets: []
-# Secret with the encryption password. With `create` the release has one, which the first node fills in;
-# to use a secret of your own, set it to false.
+# The Secret that holds the network password. With `create`, the chart creates it and the first node
+# generates the password. Set `create` to false to use your own Secret.
 passwordSecret:
   name: weave-password
   key: password
   create: true
-# Environment variables of the router as strings, see docs/kubernetes.md.
+# Environment variables for the router, as strings. See docs/kubernetes.md.
 env: {}
-# The cluster has another network, and pods that ask for it get an interface on this one, too: see
+# Run as a second network, which gives an additional interface to the pods that request it. See
 # docs/second-network.md.
 secondNetwork: false
 # Enforce network policies.
@@ -22,12 +22,12 @@ policies: true
 resources:
   requests: { cpu: 50m, memory: 100Mi }
 podAnnotations: {}
-# The nodes with this network. Pods on others have none.
+# The nodes that run Weave Net. Pods on other nodes cannot use this network.
 nodeSelector: { kubernetes.io/os: linux }
 tolerations:
   - { effect: NoSchedule, operator: Exists }
   - { effect: NoExecute, operator: Exists }
-# Not on nodes that are services of a cloud: there are no DaemonSets.
+# Skip virtual-kubelet and Fargate nodes, which cannot run DaemonSets.
 affinity:
   nodeAffinity:
     requiredDuringSchedulingIgnoredDuringExecution:
@@ -35,7 +35,8 @@ affinity:
         - matchExpressions:
             - { key: type, operator: NotIn, values: [virtual-kubelet] }
             - { key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate] }
-# Where the container runtime looks for CNI plugins and their configuration. containerd is asked for it.
+# The container runtime's CNI plugin and configuration directories. With containerd, they are detected
+# automatically.
 cni:
   binDir: /opt/cni/bin
   confDir: /etc/cni/net.d

@@ -1,5 +1,5 @@
 #!/bin/sh
-# The manifests of Weave Net 2 start this file, which the image has in its place only to say so.
+# Weave Net 2 manifests run this script. It exists only to report that they are out of date.
 cat >&2 <<'TEXT'
 This is Weave Net 3, but its DaemonSet still has settings of version 2, so new pods would get no network.
 Apply the manifests of version 3 as docs/migration.md says. If they have been applied, the old settings were

@@ -1,5 +1,5 @@
-# With the default values the result equals base/weave-net.yaml, and with `secondNetwork` also
-# beside/weave-beside.yaml; a test compares them.
+# The default values render base/weave-net.yaml, and `secondNetwork` renders beside/weave-beside.yaml. A
+# test checks that they match.
 {{- with lookup "apps/v1" "DaemonSet" .Release.Namespace "weave-net" }}
 {{- if ne $.Values.secondNetwork (contains "SECOND_NETWORK" (toJson .spec.template.spec.containers)) }}
 {{- fail "secondNetwork cannot change, as the running routers would lose their rights: keep its value, or remove Weave Net first (docs/kubernetes.md)" }}
@@ -13,7 +13,7 @@ metadata:
   labels: { name: weave-net }
 ---
 {{- if .Values.passwordSecret.create }}
-# The password of the mesh. The first node fills it in; applying this again leaves it as it is.
+# The network password. The first node generates it, and reapplying this manifest does not change it.
 apiVersion: v1
 kind: Secret
 metadata:
@@ -23,9 +23,9 @@ metadata:
 type: Opaque
 ---
 {{- end }}
-# The router watches nodes, to connect to them and to notice when one leaves, and clears the condition
-# NetworkUnavailable of its own node. To enforce network policies, it watches pods, namespaces and
-# policies. Beside another network it tells the pods of its own node which addresses they have instead.
+# The router watches nodes to discover peers and detect removed nodes, and clears its own node's
+# NetworkUnavailable condition. It watches pods, namespaces and policies to enforce network policies. As
+# a second network, it instead reports the addresses of its node's pods in their status.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -77,7 +77,7 @@ subjects:
     name: weave-net
     namespace: {{ .Release.Namespace }}
 ---
-# The record of peers. It ensures that only one node takes over the addresses of a deleted node.
+# Access to the peer list, which ensures that only one node reclaims a deleted node's addresses.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -108,7 +108,7 @@ subjects:
     name: weave-net
     namespace: {{ .Release.Namespace }}
 ---
-# The first node stores the password.
+# Allows the first node to store the generated password.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -149,8 +149,8 @@ spec:
   updateStrategy:
     type: RollingUpdate
     rollingUpdate:
-      # The new pod starts beside the old one and takes over from it. Therefore no ports may be
-      # declared below: two pods of one node could not both have them.
+      # The new pod starts alongside the old one and takes over from it. Do not declare any ports below,
+      # because two pods on one node cannot both claim the same host port.
       maxSurge: 1
       maxUnavailable: 0
   template:
@@ -161,7 +161,7 @@ spec:
       {{- end }}
     spec:
       hostNetwork: true
-      # The names of the host. Those of the cluster are there only when this network is.
+      # Use the node's resolver, because cluster DNS does not work until this network is up.
       dnsPolicy: Default
       priorityClassName: system-node-critical
       serviceAccountName: weave-net
@@ -189,7 +189,7 @@ spec:
             {{- range $name, $value := .Values.env }}
             - {name: {{ $name }}, value: {{ printf "%q" $value }}}
             {{- end }}
-            # Where the password is when the variable below is not there yet.
+            # The Secret from which to read the password if it was still empty when the pod started.
             - { name: PASSWORD_SECRET, value: {{ .Release.Namespace }}/{{ .Values.passwordSecret.name }}/{{ .Values.passwordSecret.key }} }
             - name: WEAVE_PASSWORD
               valueFrom:
@@ -197,9 +197,10 @@ spec:
                   name: {{ printf "%q" .Values.passwordSecret.name }}
                   key: {{ printf "%q" .Values.passwordSecret.key }}
                   optional: {{ .Values.passwordSecret.create }}
-          # There is no livenessProbe: slow is not dead. /livez exists.
-          # The pod's own: during an update two pods share the host's addresses.
-          # At the start it is asked often, since an update waits for it on each node.
+          # There is deliberately no livenessProbe, because restarting a slow router would not help;
+          # /livez is available if you want one. The probes are specific to this pod, because two pods
+          # share the host's addresses during an update. The startup probe runs often, since a rollout
+          # waits for it.
           startupProbe:
             exec: &ready
               command:
@@ -212,7 +213,7 @@ spec:
                   echo "${state:-the router has not started yet}"; test "$state" = ok
             periodSeconds: 1
             timeoutSeconds: 5
-            # For ever.
+            # Effectively unlimited.
             failureThreshold: 2147483647
           readinessProbe:
             exec: *ready
@@ -220,7 +221,7 @@ spec:
             timeoutSeconds: 5
           resources: {{ toJson .Values.resources }}
           securityContext:
-            # For /proc/sys/net, /dev/net/tun and the network namespaces of pods.
+            # Required for access to /proc/sys/net, /dev/net/tun and the pods' network namespaces.
             privileged: true
           volumeMounts:
             - { name: state, mountPath: /weavedb }
@@ -231,9 +232,9 @@ spec:
             - { name: cni-conf, mountPath: /host/etc/cni/net.d }
             {{- end }}
             - { name: machine-id, mountPath: /host/etc/machine-id, readOnly: true }
-            # The namespaces of pods, and the files of the host, with which the CNI plugin is tried before it
-            # is installed. /run/netns is not mounted, since it would have to be a shared mount, which nodes
-            # that are containers do not have.
+            # Gives access to the pods' namespaces, and to the host's files for testing the CNI plugin
+            # before it is installed. /run/netns is not mounted, because that needs a shared mount, which
+            # containerised nodes do not have.
             - { name: proc, mountPath: /host/proc }
       volumes:
         - name: ready
@@ -249,13 +250,14 @@ spec:
           hostPath: { path: {{ printf "%q" .Values.cni.confDir }}, type: DirectoryOrCreate }
         {{- end }}
         - name: machine-id
-          # Without systemd there may be none. The peer name is derived from hardware and host name then.
+          # Hosts without systemd may lack this file. The peer name is then derived from the hardware and
+          # host name.
           hostPath: { path: /etc/machine-id, type: FileOrCreate }
         - name: proc
           hostPath: { path: /proc, type: Directory }
 {{- if ge .Capabilities.KubeVersion.Minor "30" }}
 ---
-# Every node has a token of the same account; this keeps each to its own node.
+# All nodes share one service account, so this policy restricts each router to its own node.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -288,7 +290,8 @@ spec:
   validationActions: [Deny]
 {{- if .Values.secondNetwork }}
 ---
-# Names of pods on this network. Without ports, no traffic for a service goes there.
+# Restricts the EndpointSlices that publish DNS names for pods on this network. They must have no ports,
+# so that they cannot attract Service traffic.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
