@@ -165,8 +165,8 @@ spec:
             - name: HOSTNAME
               valueFrom:
                 fieldRef: { apiVersion: v1, fieldPath: spec.nodeName }
-            # Set EXPECT_NPC to "0" to disable network policy enforcement.
             - { name: SECOND_NETWORK, value: "1" }
+            # Set EXPECT_NPC to "0" to disable network policy enforcement.
             - { name: EXPECT_NPC, value: "1" }
             # The Secret from which to read the password if it was still empty when the pod started.
             - { name: PASSWORD_SECRET, value: kube-system/weave-password/password }

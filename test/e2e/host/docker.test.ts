@@ -114,7 +114,7 @@ dockerTest('the file of names in a container shows the address', [], async ({ ho
   writeFileSync(own, 'own\n');
   await docker.run('c2', '-v', `${own}:/etc/hosts`);
   const refused = await host.weave('attach', '--rewrite-hosts', 'c2');
-  assert.match(refused.stderr, /^c2 mounts a file of yours as \/etc\/hosts/);
+  assert.match(refused.stderr, /^c2 mounts a custom file as \/etc\/hosts/);
 });
 
 dockerTest('killed and removed containers lose address and name in time', [], async (rig) => {

@@ -66,7 +66,7 @@ e2e('the router starts when other programs have its ports and sockets', [], asyn
   program.kill('SIGKILL');
   await waitFor('its own socket', DEADLINE_MS, async () => {
     const { body } = await h1.api('GET', '/status');
-    return body.includes('Service: router') && !body.includes('in the way');
+    return body.includes('Service: router') && !body.includes('stop the conflicting program');
   });
   await h1.weaveOk('attach', lab.addNetns('w'));
 });

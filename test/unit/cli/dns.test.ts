@@ -71,11 +71,11 @@ test('what is no name or no address ends with 2 and what was wrong', async (t) =
   for (const [words, text] of [
     [['10.2.1.500', '-h', 'x.weave.local'], /^invalid IP Address: 10\.2\.1\.500$/m],
     [['fd00:::1', '-h', 'x.weave.local'], /^invalid IP Address: fd00:::1$/m],
-    [['10.2.1.1', '-h', 'a b.weave.local'], /is no name: labels hold letters/],
+    [['10.2.1.1', '-h', 'a b.weave.local'], /is not a valid name: labels may contain only letters/],
     [['10.2.1.1', '-h', `${'a'.repeat(64)}.weave.local`], /longer than 63 characters/],
     [['10.2.1.1', '-h', 'a..weave.local'], /an empty label/],
     [['--srv', '1 2 x', '-h', 's.weave.local'], /expected PRIORITY WEIGHT PORT TARGET/],
-    [['--cname=-x', '-h', 's.weave.local'], /is no name/],
+    [['--cname=-x', '-h', 's.weave.local'], /is not a valid name/],
   ] as const) {
     const { code, stdout, stderr } = await weave(['dns-add', ...words]);
     assert.deepEqual([code, stdout], [2, ''], words.join(' '));
@@ -118,7 +118,7 @@ test('attach and expose give names', async (t) => {
   assert.equal(control.calls[1], 'attach red 10.2.1.9/24 multicast=true names=none');
   const bad = await weave(['attach', '10.2.1.9/24', '--name', 'a b', 'red']);
   assert.equal(bad.code, 2);
-  assert.match(bad.stderr, /is no name/);
+  assert.match(bad.stderr, /is not a valid name/);
   await weave(['expose', '10.2.1.254/24', '-h', 'host.weave.local']);
   assert.deepEqual(names.live(), ['host.weave.local. 10.2.1.254 weave:expose']);
 });

@@ -24,7 +24,7 @@ test('a complaint is logged when it appears and when it ends, however often it i
   assert.deepEqual(board.all, ['two is wrong', 'three is wrong']);
   assert.deepEqual(lines, [
     ...['the disk is full', 'one is wrong', 'two is wrong', 'three is wrong'],
-    'no longer a problem',
+    'warning cleared',
   ]);
 });
 
@@ -54,7 +54,7 @@ test('a check that fails twice is on the board until it succeeds; none overtakes
   runs[0]?.();
   await turn();
   assert.deepEqual(await failWith(new Error('EMFILE')), []);
-  assert.deepEqual(await failWith(new Error('EMFILE')), ['the check of the bridge fails: EMFILE']);
+  assert.deepEqual(await failWith(new Error('EMFILE')), ['periodic check of the bridge failed: EMFILE']);
   assert.deepEqual(await failWith(), []);
   end();
   t.mock.timers.tick(5000);

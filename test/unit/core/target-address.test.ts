@@ -61,7 +61,7 @@ test('IPv6 addresses that mean something else than they say are refused with a r
   );
   assert.equal(parseTargetAddress('[2001:db8::1:6783]').ip, '2001:db8::1:6783');
   for (const text of ['fe80::1', '[fe80::1]:6783', 'fe80::1%eth0', '[fe80::1%eth0]:1']) {
-    assert.throws(() => parseTargetAddress(text), /link-local addresses are valid on one link/);
+    assert.throws(() => parseTargetAddress(text), /link-local addresses are not supported/);
   }
 });
 

@@ -37,7 +37,7 @@ test('on a processor for which there is no version, npm start says so', async (t
   const argv = [process.execPath, '--import', pretend, join(folder, 'deploy/bootstrap.mjs')];
   const { code, stderr } = await run([...argv, 'start']);
   assert.equal(code, 1);
-  assert.match(stderr, /^this Node is for arm, .* x64 and arm64 only\. .*64-bit/);
+  assert.match(stderr, /^This Node binary is for arm, .* only x64 and arm64\. .*64-bit/);
 });
 
 test('where Node is too old, npm start goes on with one of its own', async (t) => {

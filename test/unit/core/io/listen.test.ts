@@ -133,5 +133,5 @@ test('a program ends whose mounted folder somebody deletes', async (t) => {
   rmSync(source as string, { recursive: true });
   const [code] = await once(child, 'exit');
   assert.notEqual(code, 0);
-  assert.match(said, /was deleted; only a new start brings it back/);
+  assert.match(said, /was deleted; a restart is required to recreate it/);
 });

@@ -296,7 +296,7 @@ test('the socket is private; a stale one is replaced, one in use is not', async 
   const page = await transport.send({ method: 'GET', path: '/status' });
   assert.equal(page.status, 200);
 
-  await assert.rejects(server({}).api.start(), /something else answers on/);
+  await assert.rejects(server({}).api.start(), /another process is already listening on/);
   const [tcp = ''] = first.api.addresses;
   const port = Number(tcp.split(':')[1]);
   const taken = server({ socketPath: null, http: { kind: 'tcp', host: '127.0.0.1', port } });

@@ -96,7 +96,7 @@ test('what a full disk refuses is written later, and the status tells until then
   writeFileSync(folder, 'in the place of the folder');
   store.update({ targets: ['192.0.2.1'] });
   await store.flush();
-  assert.match(board.all.join(), /they cannot be saved: .*ENOTDIR|EEXIST/);
+  assert.match(board.all.join(), /cannot be saved and will be lost on restart: .*ENOTDIR|EEXIST/);
   rmSync(folder);
   await store.flush();
   assert.deepEqual([reopen(store).load().targets, board.all], [['192.0.2.1'], []]);

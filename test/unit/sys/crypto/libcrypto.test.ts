@@ -225,7 +225,7 @@ test('the caller may wipe what it gave; destroyed, nothing works', () => {
     assert.deepEqual([...reference(buffer, library)], new Array(8).fill(3), library);
     assert.ok(opener.open(buffer.slice(), 0, buffer.length));
     for (const made of [sealer, opener, sealer, opener]) made.destroy();
-    assert.throws(() => sealer.seal(new Uint8Array(32), 0, 8), /sealing failed/);
+    assert.throws(() => sealer.seal(new Uint8Array(32), 0, 8), /failed to encrypt datagram/);
     assert.equal(opener.open(buffer, 0, buffer.length), false);
   }
 });
