@@ -1,6 +1,6 @@
 /**
  * Declares a JSON endpoint of the control API. The declarations are in `api/`, and both sides are
- * derived from them: `jsonRoute` serves an endpoint, and `RouterClient.call` calls it.
+ * derived from them: `getRoute` and `postRoute` serve endpoints, and `RouterClient.call` calls them.
  */
 
 export interface EndpointOptions {

@@ -56,7 +56,7 @@ export function parseTargetAddress(text: string): TargetText {
     throw fail(`: write [${before}]:${after}, or [${text}] for that address`);
   const outOfRange = port !== null && /^\d+$/.test(port) && Number(port) > 65535;
   if (ip !== null && (toMachineIp(ip) === null || UNSPECIFIED.includes(ip))) {
-    throw fail(': no host can have this address');
+    throw fail(': this is not a valid unicast address');
   }
   // Brackets are allowed only around IPv6 addresses.
   const isValid =

@@ -13,14 +13,14 @@ import type { Scheduler } from './scheduler.js';
  * are handled in dns/io/listeners.ts.
  */
 export const OFFERS = {
-  socket: 'control socket of this host',
+  socket: 'control socket',
   'http-addr': 'control API',
-  'status-addr': 'status page',
-  'metrics-addr': 'additional metrics',
-  'npc-metrics-addr': 'metrics of network policies',
-  discovery: 'discovery on the local network',
-  'plugin-mesh-socket': 'Docker network plugin of this host',
-  'plugin-socket': 'Docker network plugin of a swarm',
+  'status-addr': 'dashboard',
+  'metrics-addr': 'metrics listener',
+  'npc-metrics-addr': 'network policy metrics listener',
+  discovery: 'LAN discovery listener',
+  'plugin-mesh-socket': 'local-scope Docker network plugin',
+  'plugin-socket': 'swarm-scope Docker network plugin',
   proxy: 'Docker API proxy',
 } as const;
 
@@ -47,7 +47,7 @@ export async function offer(
       health.set(what, null);
     } catch (error) {
       const remedy = `stop the conflicting program, or change --${option}`;
-      health.set(what, `no ${what}: ${errorText(error)}; ${remedy}`);
+      health.set(what, `failed to start the ${what}: ${errorText(error)}; ${remedy}`);
     }
   };
   end = scheduler.every(RETRY_MS, what, attempt);

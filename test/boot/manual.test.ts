@@ -106,7 +106,7 @@ const STORIES: Readonly<Record<string, Story>> = {
     await p1.ok(`weave stop; ${serve('other', '127.0.0.1:6782')}`);
     await sees(p1, 'ss -Hlnt', /:6782/);
     await p1.ok('weave launch');
-    await sees(p1, 'weave status', /no status page/);
+    await sees(p1, 'weave status', /failed to start the dashboard/);
     await p1.ok('systemctl stop other');
   },
   'a router that is killed comes back, and remembers its events': async (p1) => {

@@ -245,7 +245,7 @@ e2e('the configuration waits for network policies', [], async (lab, t) => {
   await waitFor('readiness', LIMIT_MS, () => node.readiness('pod') === 'ok');
   assert.equal(api.watchCount, 4, 'one for each kind of objects');
   await waitFor('the complaint', LIMIT_MS, () =>
-    /no additional metrics: .* another program uses this address/.test(logOf(pod)),
+    /failed to start the metrics listener: .* another program uses this address/.test(logOf(pod)),
   );
   older.down();
   const read = "fetch('http://127.0.0.1:6781/metrics').then((r) => r.text()).then(console.log)";

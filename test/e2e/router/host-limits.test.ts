@@ -77,7 +77,10 @@ e2e('a full or read-only disk stops new addresses, nothing else', ['mount'], asy
     /nine\.weave\.local was added but could not be saved, .* router restarts: .*ENOSPC/,
   );
   await h1.weaveOk('connect', '198.51.100.77');
-  assert.match(await h1.weaveOk('status'), /Warning: .* cannot be saved: .*ENOSPC/);
+  assert.match(
+    await h1.weaveOk('status'),
+    /Warning: .* cannot be saved and will be lost on restart: .*ENOSPC/,
+  );
   assert.ok(await w1.reaches(w2.address));
   await restart();
 

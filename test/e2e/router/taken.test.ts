@@ -61,7 +61,11 @@ e2e('the router starts when other programs have its ports and sockets', [], asyn
   await waitFor('the start', DEADLINE_MS, () => /ready$/m.test(logOf(h1)));
   const missing = (Object.keys(all) as Offer[]).filter((option) => option !== 'npc-metrics-addr');
   for (const option of missing) {
-    assert.match(logOf(h1), new RegExp(`no ${OFFERS[option]}: .*--${option}`), option);
+    assert.match(
+      logOf(h1),
+      new RegExp(`failed to start the ${OFFERS[option]}: .*--${option}`),
+      option,
+    );
   }
   program.kill('SIGKILL');
   await waitFor('its own socket', DEADLINE_MS, async () => {

@@ -54,7 +54,9 @@ test('a check that fails twice is on the board until it succeeds; none overtakes
   runs[0]?.();
   await turn();
   assert.deepEqual(await failWith(new Error('EMFILE')), []);
-  assert.deepEqual(await failWith(new Error('EMFILE')), ['periodic check of the bridge failed: EMFILE']);
+  assert.deepEqual(await failWith(new Error('EMFILE')), [
+    'periodic check of the bridge failed: EMFILE',
+  ]);
   assert.deepEqual(await failWith(), []);
   end();
   t.mock.timers.tick(5000);

@@ -54,7 +54,7 @@ test('where Node is too old, npm start goes on with one of its own', async (t) =
   };
   const refused = await start('exit 1');
   assert.equal(refused.code, 1);
-  assert.match(refused.stderr, /^Node 18\.20\.4 is too old.*\n.*package weave-net.*nodejs\.org/);
+  assert.match(refused.stderr, /^Node 18\.20\.4 is too old.*\n.*weave-net package.*nodejs\.org/);
   const fetched = await start(`while [ "$1" != --prefix ]; do shift; done
     folder=$2; for name; do :; done; folder=$folder/node_modules/\${name%@*}/bin
     mkdir -p "$folder"; printf '#!/bin/sh\\necho "$*"\\n' > "$folder/node"; chmod +x "$folder/node"`);
