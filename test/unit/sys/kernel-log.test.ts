@@ -32,6 +32,6 @@ test('reading begins at the end of the log, and never waits', (t) => {
 
 test('another file in place of the log is refused, as it would never end', () => {
   for (const path of ['/dev/null', '/dev/zero', '/proc/self/stat']) {
-    assert.throws(() => new KernelLog(path), /not the log/);
+    assert.throws(() => new KernelLog(path), /not the kernel log/);
   }
 });
