@@ -319,7 +319,7 @@ export class HostNetwork {
     ip.change(netns.host, this.#aliases.review(bridge.name, links));
     const guarded = guardedBridge(bridge, links);
     await this.portSecurity.review(linkNames(links), guarded);
-    health.set('full tables', this.#fullTables.check(netns.readTables(netns.host)));
+    health.set('kernel table overflow', this.#fullTables.check(netns.readTables(netns.host)));
     return totalRepairs(counters) > before;
   }
 
@@ -357,7 +357,7 @@ export class HostNetwork {
     if (this.#netfilter?.check()) this.#counters.ruleRepairs += 1;
     const problem = this.policyFault;
     const what = 'network policies and Services do not work between pods on this host';
-    this.#deps.env.health.set('filter of the bridge', problem && `${what}: ${problem}`);
+    this.#deps.env.health.set('bridge netfilter', problem && `${what}: ${problem}`);
   }
 
   /**

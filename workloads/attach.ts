@@ -268,7 +268,7 @@ export class Attachments implements AttachControl {
     await this.#deps.names?.exposureChanged(hidden);
     await this.reconciler.check();
     await this.#deps.store.flush();
-    const [fault] = this.#deps.env.health.of('gateway of workloads');
+    const [fault] = this.#deps.env.health.of('workload gateway');
     return { addresses: hidden, ...(fault === undefined ? {} : { fault }) };
   }
 

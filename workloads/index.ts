@@ -139,7 +139,7 @@ export function resolveRange(
   // A cluster changes its range on all nodes at the same time, and restarts all pods.
   const range = config.kubernetes === null ? store.state.range : null;
   const { ipam, fault } = withKeptRange(config.ipam, range);
-  env.health.set('range of addresses', fault);
+  env.health.set('allocation range', fault);
   return { ipam, previousRange: range && parseCidr(range.universe) };
 }
 

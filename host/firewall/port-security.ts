@@ -327,7 +327,7 @@ export class PortSecurity {
     if (this.#state === 'failed') {
       const why = errorText(this.#rules.fault);
       const text = `port security is inactive, so pods can spoof addresses: the kernel rejected the nftables rules: ${why}`;
-      health.set('ports of pods', text);
+      health.set('port security', text);
       return;
     }
     const count = [...this.#closedFor.values()].filter(
@@ -335,7 +335,7 @@ export class PortSecurity {
     ).length;
     const pods = count === 1 ? '1 pod on this node has' : `${count} pods on this node have`;
     const text = `${pods} been isolated for more than a minute, waiting for network policies to be applied; run "weave status npc" for details`;
-    health.set('ports of pods', count === 0 ? null : text);
+    health.set('port security', count === 0 ? null : text);
   }
 }
 

@@ -32,10 +32,7 @@ export function createSysctlTool(procPath: string, health: Health): SysctlTool {
       if (code === 'ENOENT') return;
       failures.set(settingOf(key), code);
       const codes = [...new Set(failures.values())].join(', ');
-      health.set(
-        'host settings',
-        `failed to set sysctls (${codes}): ${[...failures.keys()].join(', ')}`,
-      );
+      health.set('sysctls', `failed to set sysctls (${codes}): ${[...failures.keys()].join(', ')}`);
     }
   };
   return {

@@ -353,7 +353,7 @@ export class Exposures {
     );
     health.set('exposed addresses', withheld);
     const names = `workloads cannot resolve names because the kernel rejected the port 53 redirect (${this.#dnsRedirectError}); set dns-listen-address to an address with port 53`;
-    health.set('redirect of port 53', this.#dnsRedirectError === null ? null : names);
+    health.set('DNS redirect', this.#dnsRedirectError === null ? null : names);
   }
 
   /** Clears the in-memory list of exposed addresses. */

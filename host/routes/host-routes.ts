@@ -74,7 +74,7 @@ export class HostRoutes {
     const parts = divertedParts(exposed, foreign);
     const deviceTo = (address: Ip): string => ip.deviceTo(netns.host, address);
     const diverted = parts.length > 0 ? parts : ruledAway(exposed, this.#bridge, deviceTo);
-    health.set('routes into the overlay', diverted);
+    health.set('overlay route conflicts', diverted);
     this.#keepUnderlay(exposed);
     this.leadAnswers(true);
   }
@@ -118,7 +118,7 @@ export class HostRoutes {
     } catch (error) {
       warning = `failed to install routing rules (${errorText(error)}); a route over the overlay may disconnect this host from its peers`;
     }
-    health.set('routes of the underlay', warning);
+    health.set('underlay routes', warning);
   }
 
   /**
@@ -141,7 +141,7 @@ export class HostRoutes {
       warning = `failed to install routing rules (${errorText(error)}); external clients with addresses in the overlay range may be unable to reach this host until you run 'weave hide'`;
     }
     // Without an overlay address no rules are needed, so a failure is harmless.
-    health.set('answers over the default route', own === undefined ? null : warning);
+    health.set('reply routes', own === undefined ? null : warning);
   }
 
   /**

@@ -15,7 +15,7 @@ import type { ExposeOptions } from '../attach-control.js';
 
 /** The fraction of the range that hosts may take automatically. The rest is left for workloads. */
 const MAX_HOST_FRACTION = 1 / 16;
-const WARNING_KEY = 'address of this host';
+const WARNING_KEY = 'host address';
 /** While idle, only every tenth check is performed, which is one every five seconds. */
 const IDLE_CHECK_RATIO = 10;
 

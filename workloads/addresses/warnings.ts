@@ -9,7 +9,7 @@ export function reviewAddresses(
   health: Health,
   { status, store, findings, renumbered }: IpamReportInput,
 ): void {
-  health.set('addresses on disk', store.fault && storeSentence(store.fault));
+  health.set('IPAM storage', store.fault && storeSentence(store.fault));
   const list = renumbered.map(printable).join(', ');
   health.set(
     'renumbered workloads',
@@ -22,7 +22,7 @@ export function reviewAddresses(
     status.conflicts.map(({ reason }) => reason),
   );
   health.set(
-    'addresses in use twice',
+    'duplicate addresses',
     aboutAddresses(findings.filter(({ code }) => code === 'used-twice')).map(inOneLine),
   );
 }

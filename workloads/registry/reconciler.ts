@@ -127,8 +127,8 @@ export class Reconciler {
     // exiting.
     const lasting = [...errors].filter(([id]) => this.#failed.has(id)).map(([, text]) => text);
     this.#failed = new Set(errors.keys());
-    health.set('configuration of workloads', lasting);
-    health.set('gateway of workloads', this.#missingText(all));
+    health.set('workload configuration', lasting);
+    health.set('workload gateway', this.#missingText(all));
   }
 
   #desiredState(entry: StoredWorkload, state: HostState): DesiredState {

@@ -187,7 +187,7 @@ export class MachineService {
     const refused = [...ports].filter(([, { index, isOn }]) => isOn && this.#refused.has(index));
     this.#refused = new Set(refused.map(([, { index }]) => index));
     const text = `the VM on port ${refused.map(([name]) => name).join(', ')} exceeds the limit of ${MAX_ADDRESSES_OF_PORT} addresses per port or ${MAX_MACHINES} NICs per host, so further addresses are neither reserved nor offered by DHCP. Use addresses outside --ipalloc-range, or detach the unused NICs listed by 'weave ps'`;
-    this.#deps.env.health.set('addresses of a machine', refused.length === 0 ? null : text);
+    this.#deps.env.health.set('VM address limit', refused.length === 0 ? null : text);
   }
 
   #ports(): ReadonlyMap<string, ForeignPort> {
@@ -268,7 +268,7 @@ export class MachineService {
     const lasting = duplicateMacs.filter((mac) => this.#duplicateMacs.includes(mac));
     this.#duplicateMacs = duplicateMacs;
     health.set(
-      'copied machines',
+      'duplicate VM MAC addresses',
       lasting.map(
         (mac) =>
           `a VM on this host and a VM on another host share the MAC address ${formatMac(mac)}, and therefore the same IP address; change the MAC address of one of them`,
