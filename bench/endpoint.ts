@@ -1,4 +1,4 @@
-/** One end of the traffic: a namespace and its address there. */
+/** A source or destination of benchmark traffic: a network namespace and its IP address. */
 export interface Endpoint {
   readonly netns: string;
   readonly address: string;

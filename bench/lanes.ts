@@ -1,7 +1,8 @@
 #!/usr/bin/env node
 /**
- * `npm run bench -- lanes`: what lanes add and what they cost, on any number of cores. The numbers
- * of lanes take turns, each on new hosts, and the table has the medians.
+ * Implements `npm run bench -- lanes`, which measures the throughput gain and CPU cost of lanes
+ * (additional data plane threads). Each round tests every lane count on new hosts. The table shows
+ * the medians.
  */
 import { readdirSync, readFileSync } from 'node:fs';
 import { parseArgs } from 'node:util';
@@ -25,19 +26,21 @@ import { Setting } from './setting.js';
 
 const WARM_UP_SECONDS = 5;
 const SECONDS = 5;
-/** Fills the MTU of workloads; 44 of them become one message of the router. */
+/**
+ * The UDP payload size that fills the workload MTU. The router sends 44 such datagrams per batch.
+ */
 const UDP_BYTES = 1348;
 const UDP_GROUP = 44;
 const UDP_PORTS = '7001,7002,7003,7004,7005,7006,7007,7008';
 
 const ROWS = {
-  gbits: 'TCP streams, Gbit/s',
-  cost: 'time of the data planes, s/GB; wanted: at most 1.15 times',
-  resent: 'segments sent again, %',
-  share: 'least used lane, of its share; wanted: at least 0.25',
-  alone: 'sender alone, UDP, Gbit/s; wanted: at least 1.2 times',
-  closed: 'ports of lanes close, longest pause, s; wanted: at most 3',
-  move: 'a workload moves, longest pause, s; wanted: the same',
+  gbits: 'TCP throughput, Gbit/s',
+  cost: 'data plane CPU time, s/GB (target: at most 1.15x)',
+  resent: 'retransmitted TCP segments, %',
+  share: 'least used lane vs. even split (target: at least 0.25)',
+  alone: 'UDP send rate, Gbit/s (target: at least 1.2x)',
+  closed: 'longest stall when lane ports are blocked, s (target: 3)',
+  move: 'longest stall when a workload moves, s (target: unchanged)',
 };
 type Figures = Partial<Record<keyof typeof ROWS, number>>;
 
@@ -52,14 +55,14 @@ const counts = values.lanes.split(',').map(Number);
 
 const routerWith = (lanes: number) => ({ password: PASSWORD, args: [`--lanes=${lanes}`] });
 
-/** Data planes are the threads with a nice value of −10. */
+/** Returns the total CPU time of the data plane threads, identified by their nice value of -10. */
 function dataPlaneSeconds(hosts: readonly Host[]): number {
   let nanoseconds = 0;
   for (const { router } of hosts) {
     const folder = `/proc/${router?.pid}/task`;
     for (const task of readdirSync(folder)) {
       const stat = readFileSync(`${folder}/${task}/stat`, 'utf8');
-      // Field 19 of proc(5).
+      // The nice value is field 19 of the stat file; see proc(5).
       if (stat.slice(stat.lastIndexOf(')') + 2).split(' ')[16] !== '-10') continue;
       nanoseconds += Number.parseInt(readFileSync(`${folder}/${task}/schedstat`, 'utf8'), 10);
     }
@@ -85,7 +88,7 @@ async function measureSpeed(lanes: number): Promise<Figures> {
     const cost = (dataPlaneSeconds(hosts) - before) / tcp.gigabytes;
     const bytes = (await counted()).slice(0, lanes + 1);
     const share = (Math.min(...bytes) * bytes.length) / bytes.reduce((sum, each) => sum + each);
-    // The receiver's router has nothing to do, so that the sender has all cores.
+    // Drop the traffic in the receiver's firewall, so that the sender can use all CPU cores.
     const flood = async (seconds: number): Promise<number> => {
       const dropped = setFirewall(hosts[1], 'meta length > 20000 counter drop');
       const load = [UDP_PORTS, UDP_BYTES, seconds, 0, UDP_GROUP].map(String);
@@ -100,7 +103,10 @@ async function measureSpeed(lanes: number): Promise<Figures> {
   }
 }
 
-/** Pauses include some 0.2 s in which each stream shows that it moves. */
+/**
+ * Measures how long TCP streams stall when a workload moves and when lane ports are blocked. Each
+ * result includes about 0.2 s for detecting that the streams have resumed.
+ */
 async function measureFaults(lanes: number): Promise<Figures> {
   const lab = new Lab();
   try {
@@ -132,7 +138,7 @@ const printRow = (title: string, cells: readonly string[]): void =>
   console.log(title.padEnd(60) + cells.map((cell) => cell.padStart(16)).join(''));
 console.log();
 printRow(
-  'median (times the first column)',
+  'median (ratio to the first column)',
   counts.map((lanes) => `--lanes=${lanes}`),
 );
 for (const [name, title] of Object.entries(ROWS) as [keyof Figures, string][]) {

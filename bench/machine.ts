@@ -1,4 +1,4 @@
-/** Describes the machine that the figures were measured on. */
+/** Describes the hardware and software that the benchmark runs on. */
 import { availableParallelism, cpus, loadavg, release, totalmem } from 'node:os';
 import type { Machine } from './sample.js';
 

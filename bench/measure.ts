@@ -1,7 +1,7 @@
 /**
- * One measurement: sets up the hosts, starts one system, and takes all measures one after the
- * other. A measure that fails results in null and a note. Only a system that does not start fails
- * as a whole.
+ * Measures one system for one round: creates the hosts, starts the system and runs each test in
+ * turn. A failed test is recorded as null with a note. The measurement as a whole fails only if the
+ * system does not start.
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { errorText } from '../core/errors.js';
@@ -17,24 +17,27 @@ import type { RunningSystem, System } from './system.js';
 
 const WARM_UP_SECONDS = 3;
 const PACED_SHARE = 0.8;
-/** Other work that lasts longer than this is not waited for. */
+/** The maximum time to wait for the machine to become idle. */
 const QUIET_LIMIT_MS = 6_000;
 const QUICK_QUIET_LIMIT_MS = 2_000;
 
 export interface MeasureModules {
   readonly keepFolder: string;
-  /** Told the name of each measure as it begins. */
+  /** Called with the name of each step when the step begins. */
   readonly progress: (step: string) => void;
 }
 
-/** @throws Error if the system does not come up, with the ends of its logs. */
+/**
+ * Starts a system on two new hosts and runs all tests against it.
+ * @throws {Error} If the system fails to start. The message includes the tail of each log.
+ */
 export async function measureSystem(
   system: System,
   round: number,
   options: BenchOptions,
   modules: MeasureModules,
 ): Promise<Sample> {
-  modules.progress('waiting for an idle machine');
+  modules.progress('waiting for the machine to become idle');
   const busyBefore = await waitQuiet(options.quick ? QUICK_QUIET_LIMIT_MS : QUIET_LIMIT_MS);
   const setting = new Setting(options, modules.keepFolder);
   try {
@@ -83,13 +86,13 @@ async function takeMeasures(
   };
   values.residentIdleMb = readResidentMb(running.pids);
   await startTcpServer(lab, running);
-  // The first seconds do not count, because runtimes compile code and TCP finds its rate.
+  // Warm up first, so that JIT compilation and TCP slow start don't affect the results.
   await step('warm-up', async () => {
     await measureTcp(lab, running, 1, WARM_UP_SECONDS);
     return {};
   });
   await step('TCP', async () => {
-    // Reading starts a new period, so that the next reading covers the load alone.
+    // Reading the event loop delay resets it, so the next reading covers only the TCP test.
     await running.loopDelayP99Ms?.();
     const tcp = await measureTcp(lab, running, 1, effort.tcpSeconds);
     return {
@@ -127,9 +130,9 @@ async function takeMeasures(
   };
   await udpPair(smallPayloadBytes, 'smallFps', 'smallLossPercent');
   await udpPair(largePayloadBytes(setting.workloadMtu), 'largeFps', 'largeLossPercent');
-  await step('UDP in groups', async () => {
+  await step('batched UDP', async () => {
     const flood = await measureUdp(lab, running, QUIC, effort.floodSeconds, 0);
-    // Without loss, as a protocol that adapts to the path.
+    // Measure CPU time at a rate without loss, as a congestion-controlled protocol would send.
     const pace = flood.framesPerSecond * PACED_SHARE;
     const paced = await measureUdp(lab, running, QUIC, 2 * effort.pacedSeconds, pace);
     return { quicMbps: flood.megabits, quicCpuPerGb: paced.machineSecondsPerGb };

@@ -1,7 +1,7 @@
 #!/usr/bin/env node
 /**
- * Measures a mesh of two routers on this machine: start time, handshake, memory and TCP throughput.
- * Optionally compares them with the original in the same run.
+ * Measures startup time, handshake time, memory usage and TCP throughput for a mesh of two routers.
+ * With --real, the same run also measures Weave Net 2.
  *
  *   node dist/bench/mesh.js [--seconds 10] [--rounds 3] [--real PATH] [--json FILE] [--check]
  */
@@ -26,7 +26,7 @@ interface Contender {
   readonly kind: RouterKind;
 }
 
-/** One round of one contender with or without a password. */
+/** The results of one round for one router implementation, with or without encryption. */
 interface Round {
   readonly contender: string;
   readonly sealed: boolean;
@@ -34,7 +34,7 @@ interface Round {
   readonly handshakeMs: number;
   readonly idleMegabytes: number;
   readonly megabits: number;
-  /** Processor seconds of both routers for each second of the transfer. */
+  /** The average number of CPU cores that the two routers used during the transfer. */
   readonly routerCpus: number;
   readonly retransmits: number;
 }
@@ -49,7 +49,7 @@ const { values: options } = parseProgramOptions({
   },
 });
 
-function requirements(): string[] {
+function missingRequirements(): string[] {
   const missing = ['ip', 'nft', 'iperf3', 'ping', 'ethtool'].filter(
     (tool) => spawnSync('sh', ['-c', `command -v ${tool}`]).status !== 0,
   );
@@ -57,7 +57,9 @@ function requirements(): string[] {
   return missing;
 }
 
-/** From the request to connect until this end reports the connection as established. */
+/**
+ * Returns the milliseconds from a connect request until `from` reports an established connection.
+ */
 async function timeHandshake(from: Host, to: Host): Promise<number> {
   const form = { 'Content-Type': 'application/x-www-form-urlencoded' };
   const startedMs = performance.now();
@@ -73,7 +75,7 @@ interface Transfer {
   readonly retransmits: number;
 }
 
-/** What `iperf3 -J` prints; without sums when the test did not come about. */
+/** The output of `iperf3 -J`. The totals are missing if the test failed to run. */
 interface IperfReport {
   readonly end: {
     readonly sum_received?: { readonly bits_per_second: number };
@@ -89,7 +91,7 @@ async function transfer(from: Workload, to: Workload, seconds: number): Promise<
     const argv = ['iperf3', '-J', '-c', to.address, '-t', `${seconds}`, '-O', '1'];
     const client = await from.exec(argv, { timeoutMs });
     const { sum_received, sum_sent } = (JSON.parse(client.stdout) as IperfReport).end;
-    // Until the server listens, the client ends at once.
+    // The client fails immediately if the server is not listening yet, so retry.
     if (sum_received === undefined || sum_sent === undefined) return null;
     return { megabits: sum_received.bits_per_second / 1e6, retransmits: sum_sent.retransmits };
   });
@@ -111,7 +113,7 @@ async function measure(contender: Contender, sealed: boolean, seconds: number): 
     const [w1, w2] = hosts.map((host, index) =>
       Workload.plug(host, `w${index + 1}`, `10.40.0.${index + 1}/16`, WORKLOAD_MTU),
     ) as [Workload, Workload];
-    await waitFor('first answer', 10_000, () => w1.reaches(w2.address));
+    await waitFor('the first ping reply', 10_000, () => w1.reaches(w2.address));
     const cpuBefore = h1.cpuSeconds() + h2.cpuSeconds();
     const { megabits, retransmits } = await transfer(w1, w2, seconds);
     const routerCpus = (h1.cpuSeconds() + h2.cpuSeconds() - cpuBefore) / (seconds + 1);
@@ -138,13 +140,13 @@ function median(values: readonly number[]): number {
 
 type Measure = 'startMs' | 'handshakeMs' | 'idleMegabytes' | 'megabits' | 'routerCpus';
 const ROWS: readonly { key: Measure; label: string; digits: number; sealed: boolean }[] = [
-  { key: 'startMs', label: 'start until the API answers, ms', digits: 0, sealed: true },
-  { key: 'handshakeMs', label: 'connect until established, ms', digits: 0, sealed: true },
-  { key: 'idleMegabytes', label: 'resident memory, one peer, MB', digits: 1, sealed: true },
-  { key: 'megabits', label: 'TCP with password, Mbit/s', digits: 0, sealed: true },
-  { key: 'routerCpus', label: '  processors used by both routers', digits: 2, sealed: true },
-  { key: 'megabits', label: 'TCP unencrypted, Mbit/s', digits: 0, sealed: false },
-  { key: 'routerCpus', label: '  processors used by both routers', digits: 2, sealed: false },
+  { key: 'startMs', label: 'startup until the API is ready, ms', digits: 0, sealed: true },
+  { key: 'handshakeMs', label: 'connection setup time, ms', digits: 0, sealed: true },
+  { key: 'idleMegabytes', label: 'RSS with one peer, MB', digits: 1, sealed: true },
+  { key: 'megabits', label: 'encrypted TCP, Mbit/s', digits: 0, sealed: true },
+  { key: 'routerCpus', label: '  CPU cores used by both routers', digits: 2, sealed: true },
+  { key: 'megabits', label: 'unencrypted TCP, Mbit/s', digits: 0, sealed: false },
+  { key: 'routerCpus', label: '  CPU cores used by both routers', digits: 2, sealed: false },
 ];
 
 function printTable(rounds: readonly Round[], labels: readonly string[]): void {
@@ -160,20 +162,20 @@ function printTable(rounds: readonly Round[], labels: readonly string[]): void {
   }
 }
 
-/** @returns sentences about limits that ours does not keep. */
+/** Returns a message for each performance limit that this version exceeds. */
 function overLimits(rounds: readonly Round[]): string[] {
-  const of = (contender: string, key: Measure): number =>
+  const medianOf = (contender: string, key: Measure): number =>
     median(rounds.filter((r) => r.contender === contender && r.sealed).map((r) => r[key]));
   const over = (Object.keys(LIMITS) as (keyof typeof LIMITS)[])
-    .filter((key) => of('ours', key) >= LIMITS[key])
-    .map((key) => `${key} is ${of('ours', key).toFixed(0)}, the limit ${LIMITS[key]}`);
-  if (of('ours', 'megabits') < of('original', 'megabits')) over.push('slower than the original');
+    .filter((key) => medianOf('ours', key) >= LIMITS[key])
+    .map((key) => `${key} is ${medianOf('ours', key).toFixed(0)}, but the limit is ${LIMITS[key]}`);
+  if (medianOf('ours', 'megabits') < medianOf('original', 'megabits')) over.push('TCP throughput is lower than with Weave Net 2');
   return over;
 }
 
-const missing = requirements();
+const missing = missingRequirements();
 if (missing.length > 0) {
-  console.error(`the benchmark needs: ${missing.join(', ')}`);
+  console.error(`this benchmark requires: ${missing.join(', ')}`);
   process.exit(2);
 }
 const contenders: Contender[] = [{ label: 'ours', kind: ownRouter }];
@@ -181,7 +183,7 @@ if (options.real !== '') contenders.push({ label: 'original', kind: realRouter(o
 const rounds: Round[] = [];
 for (let index = 1; index <= Number(options.rounds); index += 1) {
   for (const sealed of [true, false]) {
-    // Contenders take turns, so that a slow minute of the machine does not hit only one of them.
+    // Alternate between routers, so that background load affects them equally.
     for (const contender of contenders) {
       const round = await measure(contender, sealed, Number(options.seconds));
       rounds.push(round);
@@ -206,5 +208,5 @@ const machine = {
 if (options.json !== '') writeFileSync(options.json, `${JSON.stringify({ machine, rounds })}\n`);
 console.log(JSON.stringify({ machine, rounds }));
 const over = overLimits(rounds);
-for (const sentence of over) console.log(`over the limit: ${sentence}`);
+for (const message of over) console.log(`performance target missed: ${message}`);
 process.exitCode = options.check && over.length > 0 ? 1 : 0;

@@ -1,8 +1,9 @@
 #!/usr/bin/env node
 /**
- * `npm run bench -- messages`: for how long one message of a member keeps the main thread of its
- * neighbour busy. Each kind is sent as large as a router of ours takes it, to a simulated host that
- * runs the product's own machines. The figure is the longest step, in processor time.
+ * Implements `npm run bench -- messages`, which measures how long a single control message can
+ * block the receiver's main thread. The largest acceptable message of each type is sent to a
+ * simulated host that runs the real state machines. The result is the CPU time of the longest
+ * processing step.
  */
 import { ByteWriter, utf8 } from '../core/bytes.js';
 import type { Ipv4 } from '../core/ipv4.js';
@@ -25,7 +26,10 @@ import { entry, link, linkMap } from '../test/support/topology.js';
 import { alignColumns } from './report/table.js';
 
 const [RECEIVER, SENDER] = [1, 2] as PeerName[] as [PeerName, PeerName];
-/** The shortest counts: the first ones are compiled while they run. */
+/**
+ * The number of runs per message. The fastest is reported, because early runs include JIT
+ * compilation.
+ */
 const ROUNDS = 5;
 
 const times = <T>(count: number, make: (index: number) => T): T[] =>
@@ -72,22 +76,22 @@ type Kind = readonly [what: string, channel: string, payload: (sender: FullHost)
 
 const KINDS: readonly Kind[] = [
   ['topology, 200 entries', 'topology', () => changes(200, 12)],
-  ['topology, as many links as fit', 'topology', () => changes(40, 400)],
-  ['topology, an entry with all links', 'topology', () => changes(1, MAX_PEERS - 10)],
-  ['topology of an original, 900 hosts', 'topology', () => encodeTopology(entries(900, 100))],
+  ['topology, maximum number of links', 'topology', () => changes(40, 400)],
+  ['topology, one entry linked to all peers', 'topology', () => changes(1, MAX_PEERS - 10)],
+  ['Weave Net 2 topology, 900 hosts', 'topology', () => encodeTopology(entries(900, 100))],
   [
-    'full pages of names',
+    'full DNS name records',
     'book',
     () => pagesOf(pages.SUBJECT.names, (number) => encodeNames(names(16, 16 * number))),
   ],
   [
-    'overfull pages of names',
+    'oversized DNS name records',
     'book',
     () => pagesOf(pages.SUBJECT.names, (number) => encodeNames(names(700, 700 * number))),
   ],
-  ['largest pages', 'book', () => pagesOf(99, () => new Uint8Array(pages.MAX_CONTENT_BYTES))],
+  ['maximum-size records', 'book', () => pagesOf(99, () => new Uint8Array(pages.MAX_CONTENT_BYTES))],
   [
-    'cards of members',
+    'member identities',
     'cards',
     () => {
       const hosts = times(MAX_HOSTS, (index) => ({
@@ -99,7 +103,7 @@ const KINDS: readonly Kind[] = [
     },
   ],
   [
-    '10,000 names of an original',
+    '10,000 DNS names from Weave Net 2',
     'nameserver',
     () => addressCodec.encode({ timestamp: 1_700_000_000, entries: names(10_000) }),
   ],
@@ -112,9 +116,9 @@ const KINDS: readonly Kind[] = [
       return want.finish();
     },
   ],
-  ['ring of 3,000 ranges', 'IPallocation', (sender) => ring(sender, 3_000)],
-  ['largest ring', 'IPallocation', (sender) => ring(sender, MAX_RING_ENTRIES)],
-  ['largest message, unknown', 'other', () => new Uint8Array(MAX_CONTROL_FRAME_BYTES - 2_000)],
+  ['IPAM ring with 3,000 ranges', 'IPallocation', (sender) => ring(sender, 3_000)],
+  ['maximum-size IPAM ring', 'IPallocation', (sender) => ring(sender, MAX_RING_ENTRIES)],
+  ['maximum-size message on an unknown channel', 'other', () => new Uint8Array(MAX_CONTROL_FRAME_BYTES - 2_000)],
 ];
 
 const cpuMs = (): number => {
@@ -122,14 +126,17 @@ const cpuMs = (): number => {
   return (user + system) / 1000;
 };
 
-/** A step is an input with all that it makes the mesh do. @returns the longest so far, in ms */
+/**
+ * Instruments the mesh and returns a function that reports the longest step so far, in
+ * milliseconds. A step is one input plus the polling of the actions that it produces.
+ */
 function watch({ node: { mesh } }: FullHost): () => number {
   let [stepMs, longestMs] = [0, 0];
   for (const name of ['handleBytes', 'handleTimeout', 'pollAction'] as const) {
-    const method = mesh[name].bind(mesh) as (...words: unknown[]) => unknown;
-    const timed = (...words: unknown[]): unknown => {
+    const method = mesh[name].bind(mesh) as (...args: unknown[]) => unknown;
+    const timed = (...args: unknown[]): unknown => {
       const startMs = cpuMs();
-      const result = method(...words);
+      const result = method(...args);
       stepMs = (name === 'pollAction' ? stepMs : 0) + cpuMs() - startMs;
       longestMs = Math.max(longestMs, stepMs);
       return result;

@@ -1,4 +1,7 @@
-/** Runs the micro benchmarks in child processes, each with a heap of its own, and gathers them. */
+/**
+ * Runs each microbenchmark in its own process, so that they don't share a heap, and collects the
+ * results.
+ */
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { run } from '../test/support/shell.js';
@@ -6,19 +9,19 @@ import { run } from '../test/support/shell.js';
 const folder = join(dirname(fileURLToPath(import.meta.url)), 'micro');
 const LIMIT_MS = 120_000;
 
-/** Cost of one stage, as its file prints it. */
+/** The per-packet cost of one data path stage. */
 export interface StageCost {
   readonly stage: string;
   readonly nanoseconds: number;
 }
 
-/** In milliseconds. */
+/** The CPU cost of a handshake, in milliseconds. */
 export interface HandshakeCost {
-  /** Of both ends together. */
+  /** The combined cost for the initiator and the responder. */
   readonly handshakeMs: number;
-  /** What ML-KEM has of that. */
+  /** The part of `handshakeMs` that is spent in ML-KEM. */
   readonly kemMs: number;
-  /** Of a called router, for a caller without the password. */
+  /** The responder's cost of rejecting an initiator that doesn't know the password. */
   readonly strangerMs: number;
 }
 
@@ -26,7 +29,7 @@ export interface MicroReport {
   readonly stages: readonly StageCost[];
   readonly heapMbPerMillionFrames: number | null;
   readonly residentMbHundredPeers: number | null;
-  /** All of it for people. */
+  /** The results as human-readable text. */
   readonly text: string;
 }
 
@@ -38,7 +41,9 @@ async function child(script: string, flags: readonly string[] = []): Promise<unk
   return JSON.parse(last);
 }
 
-/** A part that fails is missing from the report and named in its text. */
+/**
+ * Runs all microbenchmarks. If one fails, its results are omitted and the error is added to `text`.
+ */
 export async function runMicro(progress: (step: string) => void): Promise<MicroReport> {
   const lines: string[] = [];
   const attempt = async <T>(script: string, flags: readonly string[] = []): Promise<T | null> => {
@@ -58,15 +63,15 @@ export async function runMicro(progress: (step: string) => void): Promise<MicroR
   const peers = await attempt<{ residentMb: number; established: number }>('peers.js');
   const handshake = await attempt<HandshakeCost>('handshake.js');
   if (handshake !== null) {
-    const [both, kem, stranger] = Object.values(handshake).map((ms: number) => ms.toFixed(2));
-    lines.push(`  handshake: ${both} ms for both ends, ${kem} of it for ML-KEM`);
-    lines.push(`  a caller without the password: ${stranger} ms`);
+    const [both, kem, rejection] = Object.values(handshake).map((ms: number) => ms.toFixed(2));
+    lines.push(`  handshake CPU time: ${both} ms for both peers, including ${kem} ms for ML-KEM`);
+    lines.push(`  CPU time to reject a wrong password: ${rejection} ms`);
   }
   if (heap !== null) {
     lines.push(`  heap growth per million frames: ${heap.mbPerMillionFrames.toFixed(3)} MB`);
   }
   if (peers !== null) {
-    lines.push(`  resident with ${peers.established} peers: ${peers.residentMb.toFixed(1)} MB`);
+    lines.push(`  RSS with ${peers.established} peers: ${peers.residentMb.toFixed(1)} MB`);
   }
   return {
     stages,

@@ -42,8 +42,8 @@ function goModuleVersion(path: string, run: RunTool): string | null {
 }
 
 /**
- * Installs the newest release of a Go module as `path`, or else the newest one that builds.
- * Returns null if `path` is now the newest release, and otherwise the reason why it is not.
+ * Installs the newest release of a Go module as `path`, falling back to the newest one that builds.
+ * Returns null if `path` is now the newest release, or the reason for the fallback.
  */
 function buildWithGo(source: Source, path: string, run: RunTool): string | null {
   const { module, programs = [], rename } = source;
@@ -76,7 +76,10 @@ function buildWithGo(source: Source, path: string, run: RunTool): string | null 
   return `${newestName} needs Go ${go}; set GOTOOLCHAIN=go${go} to build it`;
 }
 
-/** Returns null if `path` is now the newest release, and otherwise the reason why it is not. */
+/**
+ * Builds a competitor from source. Returns null if `path` is now the newest release, or the reason
+ * why not.
+ */
 function build(source: Source, path: string, cache: string, run: RunTool): string | null {
   if (run([source.tool, 'version']).error !== null) {
     return `building the newest release needs ${source.tool}, which is not installed`;

@@ -1,31 +1,34 @@
-/** Command line of `npm run bench`: what runs, how often, and how long each measure takes. */
+/** Parses the command-line options of `npm run bench` and defines the duration of each test. */
 import { parseArgs } from 'node:util';
 
 export interface BenchOptions {
-  /** Rounds at most; every system is measured once in each. */
+  /** The maximum number of rounds. Each round measures every system once. */
   readonly rounds: number;
-  /** No round begins that would probably end later than this. */
+  /** The time budget. A round is not started if it is expected to exceed the budget. */
   readonly maxMinutes: number;
-  /** Ids or groups of systems; empty is all. */
+  /** The system IDs or groups to measure. An empty list selects all systems. */
   readonly only: readonly string[];
-  /** Underlay of 9000 bytes, workloads of 8900, instead of 1500 and 1376. */
+  /**
+   * Whether to use an MTU of 9000 on the underlay and 8900 on workloads, instead of 1500 and 1376.
+   */
   readonly jumbo: boolean;
   readonly quick: boolean;
-  /** Variants of our data path besides the default one. */
+  /** Whether to also measure the non-default variants of the Weave Net data path. */
   readonly engines: boolean;
-  /** Stage costs, allocation and many-peer memory besides the systems. */
+  /** Whether to also run the microbenchmarks. */
   readonly micro: boolean;
   readonly microOnly: boolean;
   readonly outFolder: string | null;
-  /** Exit 1 if a target is missed. */
+  /** Whether to exit with status 1 if a performance target is missed. */
   readonly check: boolean;
 }
 
-/** Seconds and counts of the measures. */
+/** The durations and packet counts of the individual tests. */
 export interface Effort {
   /**
-   * After the start. V8 gives back what only the start needed up to twelve seconds later, which
-   * takes as much processor time as some hundred megabytes of traffic; the warm-up is part of that.
+   * The delay between starting a system and the warm-up. V8 frees startup memory up to 12 seconds
+   * after launch, which uses as much CPU time as several hundred megabytes of traffic. This delay
+   * and the warm-up together cover that period.
    */
   readonly settleMs: number;
   readonly tcpSeconds: number;
@@ -56,16 +59,16 @@ export const WORKLOAD_MTU = 1376;
 export const JUMBO_WORKLOAD_MTU = 8900;
 
 export const USAGE = `usage: npm run bench -- [options]
-  --quick           one round with shorter measurements
+  --quick           run one round with shorter measurements
   --rounds N        maximum number of rounds (3)
-  --minutes N       start no round that would end later than this (12)
+  --minutes N       time budget in minutes; skip rounds that would exceed it (12)
   --only LIST       comma-separated ids or groups: baseline, field, ours, tinc, ours-aes, ...
-  --engines         also measure each variant of our data path that an option can force
+  --engines         also measure the non-default variants of the Weave Net data path
   --jumbo           workload MTU 8900 over an underlay MTU of 9000 (default: 1376 over 1500)
-  --no-micro        skip stage costs, allocation and memory with many peers
-  --micro           measure only those
-  --out FOLDER      folder for latest.json and latest.svg (bench/results)
-  --check           exit with 1 if a target is missed
+  --no-micro        skip the microbenchmarks
+  --micro           run only the microbenchmarks
+  --out DIRECTORY   output directory for latest.json and latest.svg (bench/results)
+  --check           exit with status 1 if a performance target is missed
   --list            list the systems and the programs that they need
 `;
 
@@ -78,7 +81,7 @@ export function effortOf(options: BenchOptions): Effort {
   return options.quick ? QUICK : FULL;
 }
 
-/** Never throws: a mistake becomes a request to show the usage. */
+/** Parses the command line. Invalid arguments produce a usage request instead of an exception. */
 export function parseBenchOptions(argv: readonly string[]): BenchRequest {
   let values: ReturnType<typeof parse>;
   try {
@@ -91,13 +94,13 @@ export function parseBenchOptions(argv: readonly string[]): BenchRequest {
   const rounds = Number(values.rounds ?? (values.quick ? '1' : '3'));
   const maxMinutes = Number(values.minutes);
   if (!(Number.isInteger(rounds) && rounds >= 1) || !(maxMinutes > 0)) {
-    return { kind: 'usage', error: '--rounds and --minutes take positive numbers' };
+    return { kind: 'usage', error: '--rounds must be a positive integer and --minutes a positive number' };
   }
-  const only = (values.only ?? '').split(',').map((word) => word.trim());
+  const only = (values.only ?? '').split(',').map((item) => item.trim());
   const options: BenchOptions = {
     rounds,
     maxMinutes,
-    only: only.filter((word) => word !== ''),
+    only: only.filter((item) => item !== ''),
     jumbo: values.jumbo,
     quick: values.quick,
     engines: values.engines,

@@ -1,7 +1,7 @@
 #!/usr/bin/env node
 /**
- * `npm run bench`: compares our overlay with others in one run on one machine. Systems take turns,
- * so that a slow minute of the machine does not affect only one of them. See README.md.
+ * Implements `npm run bench`, which compares Weave Net with other overlays on one machine. Each
+ * round measures every system, so that background load affects them all equally. See README.md.
  */
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -28,9 +28,9 @@ import type { System } from './system.js';
 import { chosenSystems, missingPrograms, SYSTEMS } from './systems.js';
 
 const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../..');
-/** A busy machine makes every figure smaller and ratios uncertain. */
+/** The load average above which the benchmark warns that its results are unreliable. */
 const BUSY_LOAD = 0.5;
-/** What the micro benchmarks take at the end of a run. */
+/** The time reserved for the microbenchmarks at the end of a run. */
 const MICRO_MS = 45_000;
 
 const startedMs = performance.now();
@@ -39,7 +39,7 @@ const elapsed = (): string => {
   return `${Math.floor(seconds / 60)}:${String(seconds % 60).padStart(2, '0')}`;
 };
 
-/** A line for people who watch; where it goes to a terminal, steps overwrite each other. */
+/** Shows the current step on a terminal, overwriting the previous step. */
 function showStep(text: string): void {
   if (process.stderr.isTTY) process.stderr.write(`\r\x1b[2K${elapsed()} ${text}`);
 }
@@ -72,7 +72,7 @@ async function usable(
 
 function summary({ values, notes, otherShare }: Sample): string {
   const other = Math.round(otherShare * 100);
-  const disturbed = otherShare > QUIET_SHARE ? ` (DISTURBED: other work took ${other} %)` : '';
+  const disturbed = otherShare > QUIET_SHARE ? ` (UNRELIABLE: background load used ${other}% of the CPU)` : '';
   const failed = notes.filter((note) => note.includes(' failed: '));
   return (
     `${formatValue(values.tcp1Mbps, 0)} / ${formatValue(values.tcp4Mbps, 0)} Mbit/s, ` +
@@ -94,7 +94,7 @@ async function runRounds(
   for (let round = 1; round <= options.rounds; round++) {
     const beganMs = performance.now();
     if (round > 1 && beganMs - startedMs + longestRoundMs > budgetMs) {
-      say(`no further round: it would end after ${options.maxMinutes} minutes`);
+      say(`skipping the remaining rounds to stay within ${options.maxMinutes} minutes`);
       break;
     }
     for (const [index, system] of systems.entries()) {
@@ -124,7 +124,7 @@ interface Outcome {
   readonly skipped: readonly Skipped[];
   readonly targets: readonly Target[];
   readonly micro: MicroReport | null;
-  /** The tables as printed. */
+  /** The formatted result tables. */
   readonly text: string;
 }
 
@@ -136,14 +136,14 @@ function writeResults(options: BenchOptions, machine: object, caption: string, a
   const medians = Object.fromEntries(systems.map(({ id }) => [id, mediansOf(samples, id)]));
   const content = { date, machine, options, releases, targets, medians, skipped, micro, samples };
   writeFileSync(join(folder, `${name}.json`), `${JSON.stringify(content, null, 1)}\n`);
-  const stages = micro === null ? '' : `\nmicro benchmarks\n${micro.text}\n`;
+  const stages = micro === null ? '' : `\nmicrobenchmarks\n${micro.text}\n`;
   const busy = samples.filter(({ otherShare }) => otherShare > QUIET_SHARE).length;
-  const quiet = `${samples.length} measurements, ${busy} of them disturbed by other work`;
+  const quiet = `${samples.length} measurements, ${busy} of them affected by background load`;
   writeFileSync(join(folder, `${name}.txt`), `${caption}\n${quiet}\n\n${all.text}${stages}`);
   if (samples.length > 0) {
     writeFileSync(join(folder, `${name}.svg`), drawChart(samples, systems, caption));
   }
-  say(`written: ${join(folder, name)}.json`);
+  say(`results written to ${join(folder, name)}.json`);
 }
 
 async function main(options: BenchOptions): Promise<void> {
@@ -151,12 +151,12 @@ async function main(options: BenchOptions): Promise<void> {
   const date = new Date().toISOString().slice(0, 10);
   console.log(machineLine(machine, date));
   if (machine.loadBefore > BUSY_LOAD) {
-    say(`load is ${machine.loadBefore.toFixed(1)} before the run: other work disturbs the figures`);
+    say(`the load average is already ${machine.loadBefore.toFixed(1)}, so the results may be unreliable`);
   }
   const skipped: Skipped[] = [];
   const chosen = chosenSystems(options);
   if (chosen.length === 0 && !options.microOnly) {
-    console.error(`--only ${options.only.join(',')} names no system; see --list`);
+    console.error(`--only ${options.only.join(',')} does not match any system; use --list to see the available systems`);
     process.exitCode = 2;
     return;
   }
@@ -178,13 +178,13 @@ async function main(options: BenchOptions): Promise<void> {
   const micro = options.micro ? await runMicro(showStep) : null;
   const disturbed = samples.filter(({ otherShare }) => otherShare > QUIET_SHARE).length;
   if (disturbed > 0) {
-    say(`${disturbed} of ${samples.length} measurements were disturbed by other work`);
+    say(`${disturbed} of ${samples.length} measurements were affected by background load`);
   }
   const targets = targetsOf(samples, {
     heapMbPerMillionFrames: micro?.heapMbPerMillionFrames ?? null,
     residentMbHundredPeers: micro?.residentMbHundredPeers ?? null,
   });
-  if (micro !== null) say(`micro benchmarks\n${micro.text}`);
+  if (micro !== null) say(`microbenchmarks\n${micro.text}`);
   const lines = [formatResults(samples, systems, targets), ''];
   lines.push(...formatReleases(releases, samples));
   for (const { system, reason } of skipped) lines.push(`skipped ${system}: ${reason}`);
@@ -206,7 +206,7 @@ if (request.kind === 'usage') {
     console.log(`${id.padEnd(22)}${group.padEnd(10)}${label.padEnd(48)}${packages}`);
   }
 } else if (process.getuid?.() !== 0) {
-  console.error('The benchmark makes network namespaces and needs root.');
+  console.error('The benchmark must run as root because it creates network namespaces.');
   process.exitCode = 2;
 } else {
   await main(request.options);

@@ -1,4 +1,4 @@
-/** What is measured of one system in one round, and what a whole run writes to latest.json. */
+/** Defines the metrics collected for each system and the result types stored in latest.json. */
 import { median, present } from './report/statistics.js';
 
 export const MEASURES = {
@@ -26,7 +26,10 @@ export const MEASURES = {
 export type MeasureKey = keyof typeof MEASURES;
 export const MEASURE_KEYS = Object.keys(MEASURES) as MeasureKey[];
 
-/** null: does not apply, or failed; `notes` of the sample tell which. */
+/**
+ * The value of each metric, or null if it does not apply or failed. Failures are listed in
+ * `Sample.notes`.
+ */
 export type Values = Record<MeasureKey, number | null>;
 
 export function noValues(): Values {
@@ -35,12 +38,15 @@ export function noValues(): Values {
 
 export interface Sample {
   readonly system: string;
-  /** Counts from 1. */
+  /** The round number, starting at 1. */
   readonly round: number;
   readonly values: Values;
-  /** Share of the machine, 0 to 1, that other work took before, or other guests during it. */
+  /**
+   * The background CPU load (0 to 1): the larger of utilisation before the test and steal time
+   * during it.
+   */
   readonly otherShare: number;
-  /** Measures that failed, and what the system itself says it does. */
+  /** Errors from failed tests, and the configuration that the system reported. */
   readonly notes: readonly string[];
 }
 
@@ -50,7 +56,7 @@ export interface Machine {
   readonly kernel: string;
   readonly node: string;
   readonly memoryMb: number;
-  /** One-minute load when the run began; above 0.5 other work disturbed it. */
+  /** The one-minute load average at the start of the run. Above 0.5, results are unreliable. */
   readonly loadBefore: number;
 }
 
@@ -68,7 +74,7 @@ export interface Skipped {
   readonly reason: string;
 }
 
-/** Median over the rounds of each measure, per system. */
+/** Returns the median of each metric over all rounds for one system. */
 export function mediansOf(samples: readonly Sample[], system: string): Values {
   const own = samples.filter((sample) => sample.system === system);
   const values = noValues();

@@ -1,7 +1,7 @@
 #!/usr/bin/env node
 /**
- * `npm run bench -- scale`: what a host pays for the number of the others. Simulated networks of
- * several sizes run the product's own machines; see scale/grow.ts for what is measured.
+ * Implements `npm run bench -- scale`, which measures how per-host cost grows with the network
+ * size. It runs the real state machines in simulated networks; scale/grow.ts defines the metrics.
  *
  *   node dist/bench/scale.js [--hosts 10,30,100,300] [--addresses] [--seed 1] [--out FOLDER]
  *   node dist/bench/scale.js --routes 10000
@@ -29,22 +29,24 @@ const { values: options } = parseProgramOptions({
 if (options.routes !== '') {
   const hosts = Number(options.routes);
   if (!Number.isInteger(hosts) || hosts < 4 || hosts > MAX_PEERS) {
-    console.error(`--routes takes a number from 4 to ${MAX_PEERS}`);
+    console.error(`--routes must be an integer from 4 to ${MAX_PEERS}`);
     process.exit(2);
   }
   const tookMs = measureRouteChange(hosts).toFixed(1);
-  console.log(`routes after the change of a link among ${hosts} hosts: ${tookMs} ms`);
+  console.log(`recomputing routes for ${hosts} hosts after a link change took ${tookMs} ms`);
   process.exit(0);
 }
 const sizes = options.hosts.split(',').map(Number);
 if (!sizes.every((size) => Number.isInteger(size) && size >= 4 && size <= 10_000)) {
-  console.error('--hosts takes numbers from 4 to 10000, separated by commas');
+  console.error('--hosts must be a comma-separated list of integers from 4 to 10000');
   process.exit(2);
 }
 
-// All hosts of a network live in this process, and these options count at its start only.
+// All simulated hosts share this process, so it needs a large heap. V8 only reads these flags at
+// startup.
 const HEAP_OPTIONS = ['--expose-gc', '--max-old-space-size=17000', '--max-semi-space-size=128'];
-// V8 would collect gigabytes for each 64 MB of messages. Older versions cannot be told not to.
+// Without this flag, V8 runs a full GC for every 64 MB of message buffers. Older versions lack the
+// flag.
 if (Number.parseInt(process.versions.v8, 10) >= 13) {
   HEAP_OPTIONS.push('--external-memory-accounted-in-global-limit');
 }
@@ -63,7 +65,7 @@ const modules = {
     return (user + system) / 1000;
   },
   onProgress: (done: string) => {
-    console.error(`  ${done} (${(modules.cpuMs() / 1000).toFixed(0)} s of processor time so far)`);
+    console.error(`  ${done} (${(modules.cpuMs() / 1000).toFixed(0)} s of CPU time so far)`);
   },
 };
 

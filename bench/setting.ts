@@ -1,12 +1,12 @@
 /**
- * The two hosts between which every system is measured, created for each measurement:
+ * Creates the two-host test network that is used for each measurement:
  *
  *   w1 ethwe ── bridge weave [h1] eth0 ── veth ── eth0 [h2] bridge weave ── ethwe w2
  *                         198.51.100.1            198.51.100.2
  *                         2001:db8:1::1           2001:db8:1::2
  *
- * Overlays of frames put the workloads into one network, 10.77.0.0/24. Overlays of packets get a
- * network for each host, 10.77.1.0/24 and 10.77.2.0/24, which the host routes to its tunnel.
+ * L2 overlays put both workloads in 10.77.0.0/24. L3 overlays get one subnet per host, 10.77.1.0/24
+ * and 10.77.2.0/24, and each host routes the other subnet through its tunnel.
  */
 import { readFileSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
@@ -22,10 +22,10 @@ const TUNNEL_DEADLINE_MS = 15_000;
 const LOG_TAIL_CHARACTERS = 400;
 
 export interface HostSide {
-  /** 1 or 2. */
+  /** The host number, 1 or 2. */
   readonly index: number;
   readonly netns: string;
-  /** Underlay addresses. */
+  /** The host's IPv4 underlay address. */
   readonly address: string;
   readonly ipv6: string;
 }
@@ -35,7 +35,10 @@ export class Setting {
   readonly hosts: readonly [HostSide, HostSide];
   readonly workloadMtu: number;
   readonly underlayMtu: number;
-  /** Lives as long as the whole run; keys and certificates that take long are kept in it. */
+  /**
+   * A directory that persists across rounds. It caches keys and certificates that are slow to
+   * generate.
+   */
   readonly keepFolder: string;
 
   constructor(options: Pick<BenchOptions, 'jumbo'>, keepFolder: string) {
@@ -56,7 +59,9 @@ export class Setting {
     this.hosts = [sideOf(1, left), sideOf(2, right)];
   }
 
-  /** A workload on a bridge, and the tunnel's device on the same bridge. */
+  /**
+   * Creates a workload for an L2 overlay, and attaches both it and the tunnel device to the bridge.
+   */
   bridged(host: HostSide, tunnelDevice: string): Endpoint {
     const address = `10.77.0.${host.index}`;
     const netns = this.#plug(host);
@@ -69,7 +74,9 @@ export class Setting {
     return { netns, address };
   }
 
-  /** A workload in its host's own network; what else routes there is the system's business. */
+  /**
+   * Creates a workload in the host's subnet for an L3 overlay. The caller adds the tunnel routes.
+   */
   routed(host: HostSide): Endpoint {
     const address = `10.77.${host.index}.2`;
     const netns = this.#plug(host);
@@ -80,7 +87,7 @@ export class Setting {
     return { netns, address };
   }
 
-  /** The network behind the other host, for routes of packet overlays. */
+  /** Returns the host's workload subnet, which L3 overlays use in their routes. */
   networkBehind(host: HostSide): string {
     return `10.77.${host.index}.0/24`;
   }
@@ -94,19 +101,19 @@ export class Setting {
     return this.lab.start(host.netns, argv, { label, ...(cwd === undefined ? {} : { cwd }) });
   }
 
-  /** Waits until a program has made its network device. */
+  /** Waits until `program` has created its network device. Throws if the program exits. */
   async waitDevice(host: HostSide, device: string, program: BackgroundProcess): Promise<void> {
     const there = (): boolean => {
       if (!program.running()) return true;
       return runSync(['ip', '-n', host.netns, '-o', 'link']).includes(` ${device}: `);
     };
     await waitFor(`device ${device}`, TUNNEL_DEADLINE_MS, there);
-    // It may still be about to end because of a wrong option.
+    // Wait briefly, because the program may still exit with a configuration error.
     await delay(50);
-    if (!program.running()) throw new Error(`the program ended: ${this.logTails()}`);
+    if (!program.running()) throw new Error(`the overlay process exited unexpectedly: ${this.logTails()}`);
   }
 
-  /** Ends of all logs on one line, for the sentence that says why a system is skipped. */
+  /** Returns the tail of every log as a single line, for use in error messages. */
   logTails(): string {
     const tails = this.lab.logs().map((path) => {
       const text = readFileSync(path, 'utf8').trim().slice(-LOG_TAIL_CHARACTERS);

@@ -1,14 +1,14 @@
 #!/usr/bin/env node
 /**
- * Soak test: mixed load over two routers for a long time. Passes if memory is flat, no descriptors
- * leak, nothing hangs and there are no errors. Needs root.
+ * Runs a long soak test with mixed traffic between two routers. It fails on memory growth, file
+ * descriptor leaks, stalls or errors. Requires root.
  *
- *   node dist/bench/soak.js [--minutes 60] [--every SECONDS] [--tcp] [--megabits N] [--plain]
  *                           [--real BINARY] [-- OPTION_OF_WEAVER…]
  *
- * With --real the second host runs the original's router, which only has to keep going.
  *
- *   w1 10.40.0.1 ── [h1] ── switch ── [h2] ── 10.40.0.2 w2
+ * With --real, the second host runs Weave Net 2, which is only checked for staying up.
+ *
+ * /
  */
 import { readdirSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
@@ -23,7 +23,7 @@ import { waitFor } from '../test/support/wait.js';
 import { MixedLoad } from './soak/load.js';
 import { judge, type SoakSample } from './soak/verdict.js';
 
-/** The original's; ours is told nothing else. */
+/** The default MTU of Weave Net 2. */
 const WORKLOAD_MTU = 1376;
 const REPORT_LIMIT_MS = 60_000;
 const FAULT_COUNTERS = ['loopErrors', 'receiveFailures', 'tapMalformed', 'tapWriteFailures'];
@@ -65,7 +65,7 @@ if (!(seconds >= 10) || !(everySeconds >= 1) || isRateWrong) {
   process.exit(2);
 }
 
-/** A report that is late on a machine with other work is no fault; one that never comes is. */
+/** Fetches a router's report. Retries for up to a minute, because a busy machine can be slow. */
 const reportOf = (host: Host): Promise<SoakReport> =>
   waitFor(
     `report of ${host.label}`,
@@ -104,7 +104,7 @@ function show(host: Host, now: SoakSample, last: SoakSample | undefined): void {
   );
 }
 
-/** Two hosts with a connection, and a workload on each. */
+/** Creates two connected hosts with one workload each. */
 async function setUp(lab: Lab): Promise<{ hosts: Host[]; workloads: [Workload, Workload] }> {
   const password = values.plain ? {} : { password: PASSWORD };
   if (values.real === '') {
@@ -126,13 +126,13 @@ async function soak(lab: Lab): Promise<boolean> {
   const { hosts, workloads } = await setUp(lab);
   const [w1, w2] = workloads;
   const ours = hosts.filter((host) => host.kind === ownRouter);
-  await waitFor('first answer', 10_000, () => w1.reaches(w2.address));
+  await waitFor('the first ping reply', 10_000, () => w1.reaches(w2.address));
   const load = new MixedLoad(w1, w2, {
     tcpOnly: values.tcp,
     megabits: values.megabits === '' ? null : Number(values.megabits),
   });
   const startedMs = performance.now();
-  // It begins a second later and outlasts the samples.
+  // The streams start after a one-second delay and run until after the last sample.
   load.start(seconds + Math.ceil(everySeconds));
   await delay(3000);
   const samples = new Map<Host, SoakSample[]>(ours.map((host) => [host, []]));

@@ -1,4 +1,4 @@
-/** Interface of a system under test: one way to connect two hosts. */
+/** Defines the interface that each benchmarked overlay or baseline implements. */
 import type { Endpoint } from './endpoint.js';
 import type { BenchOptions } from './options.js';
 import type { Setting } from './setting.js';
@@ -6,43 +6,49 @@ import type { Setting } from './setting.js';
 export interface RunningSystem {
   readonly from: Endpoint;
   readonly to: Endpoint;
-  /** Processes of the overlay on both hosts; none if the kernel does the work. */
+  /** The PIDs of the overlay's processes on both hosts. Empty for an in-kernel overlay. */
   readonly pids: readonly number[];
-  /** What the system says it negotiated, for the results. */
+  /** The negotiated settings that the system reports, which are recorded in the results. */
   readonly note?: string;
   /**
-   * Event-loop delay of the control threads since the last call, milliseconds at the 99th
-   * percentile, the worse of both hosts.
+   * Returns the control thread's p99 event loop delay since the previous call, in milliseconds. The
+   * higher value of the two hosts is used.
    */
   readonly loopDelayP99Ms?: () => Promise<number | null>;
 }
 
 export type SystemGroup = 'baseline' | 'field' | 'ours';
 
-/** Where the programs of a system come from. */
+/** Describes how to build a system's binaries from source. */
 export interface Source {
   readonly tool: 'go' | 'cargo';
-  /** The module of Go, or the package of Rust. */
+  /** The Go module path or Rust crate name. */
   readonly module: string;
-  /** Of Go: folders of its programs within the module. */
+  /** The paths of the main packages within the Go module. */
   readonly programs?: readonly string[];
-  /** What one of the programs is called when it is built, and by the distribution. */
+  /** Renames a built binary to the name that the distribution uses, as [from, to]. */
   readonly rename?: readonly [string, string];
 }
 
 export interface System {
-  /** Short, as given to `--only`. */
+  /** The short name used with `--only`. */
   readonly id: string;
   readonly label: string;
   readonly group: SystemGroup;
-  /** Measured only with `--engines` or when named by `--only`. */
+  /** Whether the system is measured only with `--engines` or when `--only` names it. */
   readonly optional?: boolean;
-  /** Programs that must be on this machine, with the Debian package of each. */
+  /** Maps each required binary to the Debian package that provides it. */
   readonly needs: Readonly<Record<string, string>>;
-  /** How to build the newest release of these programs, where the distribution's is old. */
+  /** How to build the newest release. If unset, the distribution's package is used. */
   readonly source?: Source;
-  /** A sentence why it cannot run here, or null. Asked once before the first round. */
+  /**
+   * Returns the reason why the system cannot run on this machine, or null. Called before the first
+   * round.
+   */
   readonly refusal?: (options: BenchOptions) => Promise<string | null>;
-  /** Brings it up on both hosts. The setting removes all of it afterwards. @throws Error */
+  /**
+   * Starts the system on both hosts, or throws on failure. Closing the test network stops the
+   * system.
+   */
   readonly start: (setting: Setting) => Promise<RunningSystem>;
 }

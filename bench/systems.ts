@@ -1,4 +1,4 @@
-/** All systems in the order of the table, and which of them a run takes. */
+/** Lists all benchmarked systems in table order, and selects the systems for a run. */
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import type { BenchOptions } from './options.js';
@@ -18,7 +18,10 @@ export const SYSTEMS: readonly System[] = [
   ...ours,
 ];
 
-/** @returns an empty list for `--micro`, and for `--only` words that name nothing. */
+/**
+ * Returns the systems that the options select. The list is empty for `--micro` or if `--only`
+ * matches nothing.
+ */
 export function chosenSystems(options: BenchOptions): System[] {
   const { only, engines, microOnly } = options;
   if (microOnly) return [];
@@ -29,13 +32,13 @@ export function chosenSystems(options: BenchOptions): System[] {
   });
 }
 
-/** A sentence about programs that are missing, or null. */
+/** Returns a message that lists the system's missing binaries, or null if all are installed. */
 export function missingPrograms(system: System): string | null {
   const folders = `${process.env['PATH'] ?? ''}:/usr/sbin:/sbin`.split(':');
-  const isThere = (program: string): boolean =>
+  const isInstalled = (program: string): boolean =>
     folders.some((folder) => folder !== '' && existsSync(join(folder, program)));
-  const missing = Object.entries(system.needs).filter(([program]) => !isThere(program));
+  const missing = Object.entries(system.needs).filter(([program]) => !isInstalled(program));
   if (missing.length === 0) return null;
   const list = missing.map(([program, name]) => `${program} (Debian package ${name})`);
-  return `not installed: ${list.join(', ')}`;
+  return `required programs are not installed: ${list.join(', ')}`;
 }

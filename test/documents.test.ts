@@ -1,6 +1,6 @@
 /**
- * Holds the documents to the code and to each other: tables of commands and options are those of
- * `--help`, and every link leads to a file and a heading that exist.
+ * Checks that the documentation is consistent with the code: command and option tables match
+ * `--help`, and every link points to an existing file and heading.
  */
 import assert from 'node:assert/strict';
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
@@ -12,23 +12,29 @@ import { documentPaths, withTables } from '../deploy/manual-tables.js';
 import { optionGroups } from '../router/options/option-table.js';
 import { projectRoot } from './support/vectors.js';
 
-const UNREAD = new Set(['node_modules', 'dist', 'dist-packages', '.git', '.tmp']);
+const IGNORED_DIRECTORIES = new Set(['node_modules', 'dist', 'dist-packages', '.git', '.tmp']);
 
 function filesIn(folder: string, ending: string): string[] {
   return readdirSync(folder, { withFileTypes: true }).flatMap((entry) => {
     const path = join(folder, entry.name);
-    if (entry.isDirectory()) return UNREAD.has(entry.name) ? [] : filesIn(path, ending);
+    if (entry.isDirectory()) return IGNORED_DIRECTORIES.has(entry.name) ? [] : filesIn(path, ending);
     return entry.name.endsWith(ending) ? [path] : [];
   });
 }
 
-/** Paths of all documents, also those beside the code. */
+/**
+ * Returns the paths of all Markdown files under a directory, including READMEs in source
+ * directories.
+ */
 const documentsIn = (folder: string): string[] => filesIn(folder, '.md');
 
 const withoutCode = (text: string): string =>
   text.replace(/^```[\s\S]*?^```/gm, '').replace(/`[^`\n]*`/g, 'code');
 
-/** The anchors of headings as GitHub makes them; repeated ones are numbered. */
+/**
+ * Returns the heading anchors that GitHub generates for a document. Duplicates get a numeric
+ * suffix.
+ */
 function anchorsOf(path: string): ReadonlySet<string> {
   const text = readFileSync(path, 'utf8').replace(/^```[\s\S]*?^```/gm, '');
   const seen = new Map<string, number>();
@@ -42,7 +48,7 @@ function anchorsOf(path: string): ReadonlySet<string> {
   return new Set(anchors);
 }
 
-test('every link in a document leads to a file and a heading that exist', () => {
+test("every link in the documentation points to an existing file and heading", () => {
   const wrong: string[] = [];
   for (const path of documentsIn(projectRoot)) {
     const links = withoutCode(readFileSync(path, 'utf8')).matchAll(/\]\(([^)\s]+)\)/g);
@@ -57,7 +63,7 @@ test('every link in a document leads to a file and a heading that exist', () => 
   assert.deepEqual(wrong, []);
 });
 
-test('every source file that a document or a comment names exists', () => {
+test("every source file mentioned in a document or comment exists", () => {
   const sources = filesIn(projectRoot, '.ts');
   const wrong = [...documentsIn(projectRoot), ...sources].flatMap((path) => {
     const text = readFileSync(path, 'utf8');
@@ -69,7 +75,7 @@ test('every source file that a document or a comment names exists', () => {
   assert.deepEqual(wrong, []);
 });
 
-test('ARCHITECTURE.md names every gossip channel, thread and stored file', () => {
+test("ARCHITECTURE.md mentions every gossip channel, worker thread and state file", () => {
   const text = readFileSync(join(projectRoot, 'ARCHITECTURE.md'), 'utf8');
   const sources = filesIn(projectRoot, '.ts')
     .map((path) => relative(projectRoot, path))
@@ -92,14 +98,14 @@ test('ARCHITECTURE.md names every gossip channel, thread and stored file', () =>
   );
 });
 
-test('tables of commands and options are those of --help; npm run docs writes them', () => {
+test("the command and option tables in the documentation match --help (run npm run docs to update them)", () => {
   for (const path of documentPaths(projectRoot)) {
     const text = readFileSync(path, 'utf8');
     assert.equal(text, withTables(text), path);
   }
 });
 
-test('every command and option is in a table', () => {
+test("the documentation has a table for every group of commands and options", () => {
   const text = documentPaths(projectRoot)
     .map((path) => readFileSync(path, 'utf8'))
     .join('');

@@ -1,10 +1,11 @@
 #!/usr/bin/env node
 /**
- * Runs test files concurrently, shows progress and the output of failures, and ends with a summary.
- * `npm test -- --help` lists the arguments.
+ * Runs test files concurrently, shows progress and failure output, and prints a summary. `npm test
+ * -- --help` lists the arguments.
  *
- * A file that failed runs a second time at the end, alone. A test that passes only then is reported
- * as UNSTEADY, because it has a defect of its own, such as a timeout that a busy machine exceeds.
+ * Each failed file is run again on its own at the end. A test that passes only on the second
+ * attempt is flaky and is reported as UNSTEADY. The usual cause is a timeout that is too short for
+ * a busy machine.
  */
 import { availableParallelism } from 'node:os';
 import { isolation } from './runner/isolation.js';
@@ -15,7 +16,10 @@ import { type FileResult, runTestFile } from './runner/test-file.js';
 import { UNDERLAY_VARIABLE } from './support/lab/underlay.js';
 import { IN_KERNEL_VARIABLE, THOROUGH_VARIABLE } from './support/thoroughness.js';
 
-/** If more files than this fail, load is not the cause, and they are not run again. */
+/**
+ * The maximum number of failed files to retry. More failures than this are unlikely to be caused by
+ * load.
+ */
 const RETRY_LIMIT = 8;
 const SLOWEST_SHOWN = 10;
 
@@ -33,8 +37,8 @@ function describeFile(name: string, { seconds, cpuSeconds, output }: FileResult)
 }
 
 /**
- * Runs two files per CPU, of which one has hosts while any are left. Files with hosts wait for half
- * of their time, so more of them run once the CPU-bound files are done.
+ * Runs two files per CPU: one CPU-bound file and one end-to-end file. End-to-end files spend half
+ * their time waiting, so more of them run once the CPU-bound files have finished.
  */
 async function runPlan({ computing, hosts, clusters }: Plan, verbose: boolean): Promise<void> {
   const progress = new Progress(computing.length + hosts.length + clusters.length);
@@ -50,21 +54,21 @@ async function runPlan({ computing, hosts, clusters }: Plan, verbose: boolean): 
     const next = () => queues.find((queue) => queue.length > 0)?.shift();
     for (let name = next(); name !== undefined; name = next()) await runFile(name);
   };
-  const perProcessor = (...queues: string[][]) =>
+  const perCpu = (...queues: string[][]) =>
     Array.from({ length: availableParallelism() }, () => work(...queues));
-  const computers = perProcessor(toCompute);
-  const helpers = [...computers, Promise.race(computers)];
+  const cpuWorkers = perCpu(toCompute);
+  const helpers = [...cpuWorkers, Promise.race(cpuWorkers)];
   await Promise.all([
     work(withCluster),
-    ...perProcessor(withHosts, toCompute),
+    ...perCpu(withHosts, toCompute),
     ...helpers.map((done) => done.then(() => work(withHosts, withCluster))),
   ]);
   progress.stop();
 }
 
 /**
- * Runs the failed files again. A test that is skipped the second time still counts as failed.
- * @returns the names of the tests that passed only the second time.
+ * Runs the failed files again and returns the tests that passed only on the second attempt. A test
+ * that is skipped on the second attempt still counts as failed.
  */
 async function retryFailed(): Promise<string[]> {
   const failed = [...results].filter(([, result]) => result.failed.length > 0);

@@ -1,10 +1,10 @@
 #!/usr/bin/env node
 /**
- * Compares ADD and DEL of our CNI plugin with the reference plugins `bridge` and `host-local` in
- * one run on one host: one by one, and many pods at once.
+ * Compares the ADD and DEL latency of the Weave Net CNI plugin with the reference `bridge` and
+ * `host-local` plugins, both sequentially and with many pods concurrently.
  *
- *   node dist/bench/cni/attach.js [--rounds 3] [--pods 50] [--only reference,package]
- *     [--json FILE]
+ *    node dist/bench/cni/attach.js [--rounds 3] [--pods 50] [--only reference,package]
+ *      [--json FILE]
  */
 import { existsSync, statSync, writeFileSync } from 'node:fs';
 import { arch } from 'node:os';
@@ -63,25 +63,25 @@ function contendersOn({ socketPath, folder }: Host): Contender[] {
   ];
 }
 
-/** Milliseconds from the start to the end of a program that has nothing to do. */
+/** Returns the median run time of the plugin's VERSION command, in milliseconds. */
 async function startTime({ argv }: Contender): Promise<number> {
   const times: number[] = [];
   for (let count = 0; count < STARTS; count += 1) {
     const startedMs = performance.now();
     const input = '{"cniVersion":"1.0.0","name":"weave","type":"weave-net"}';
     const { code } = await run(argv, { input, env: { CNI_COMMAND: 'VERSION' } });
-    if (code !== 0) throw new Error(`${argv.join(' ')} ended with ${code}`);
+    if (code !== 0) throw new Error(`${argv.join(' ')} exited with status ${code}`);
     times.push(performance.now() - startedMs);
   }
   return median(times) as number;
 }
 
-/** @param labels the first is what the others are compared with. */
+/** Prints latency percentiles for each plugin, with ratios to the first plugin in `labels`. */
 function printTable(samples: readonly Sample[], labels: readonly string[]): void {
   const [reference] = labels as [string];
   const head = labels.map((label) => label.padStart(20)).join('');
-  console.log(`${'ms, times the reference'.padEnd(24)}${head}`);
-  for (const mode of ['alone', 'at once'] as const) {
+  console.log(`${'ms (ratio to reference)'.padEnd(24)}${head}`);
+  for (const mode of ['alone', 'parallel'] as const) {
     for (const command of ['ADD', 'DEL'] as const) {
       for (const percent of [50, 99]) {
         const of = (label: string): number => {
@@ -105,7 +105,7 @@ function printTable(samples: readonly Sample[], labels: readonly string[]): void
 
 async function main(): Promise<void> {
   console.log(machineLine(describeMachine(), new Date().toISOString().slice(0, 10)));
-  if (!existsSync(PACKAGED)) console.log(`${PACKAGED} is missing: "npm run package" builds it`);
+  if (!existsSync(PACKAGED)) console.log(`${PACKAGED} is missing; run "npm run package" to build it`);
   const lab = new Lab();
   try {
     const [host] = switchedHosts(lab, 1).hosts as [Host];
@@ -135,7 +135,7 @@ async function main(): Promise<void> {
 }
 
 if (process.getuid?.() !== 0 || !existsSync(join(REFERENCE, 'bridge'))) {
-  console.error(`the benchmark needs root, and the reference plugins in ${REFERENCE}`);
+  console.error(`this benchmark requires root and the reference CNI plugins in ${REFERENCE}`);
   process.exit(2);
 }
 await main();

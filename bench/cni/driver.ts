@@ -1,9 +1,9 @@
 #!/usr/bin/env node
 /**
- * Calls CNI plugins in turns inside the host's namespace and prints the milliseconds of each call.
- * It is a process of its own so that no call pays for entering the namespace.
+ * Runs CNI plugins in the host's network namespace and prints the duration of each call. The driver
+ * is a separate process so that the timings exclude entering the namespace.
  *
- *   stdin: DriverInput as JSON   stdout: Sample[] as JSON
+ *    stdin: DriverInput as JSON   stdout: Sample[] as JSON
  */
 import { spawn } from 'node:child_process';
 
@@ -16,7 +16,7 @@ export interface Contender {
 
 export interface DriverInput {
   readonly contenders: readonly Contender[];
-  /** Names of the pods' namespaces. */
+  /** The names of the pods' network namespaces. */
   readonly pods: readonly string[];
   readonly rounds: number;
 }
@@ -24,12 +24,12 @@ export interface DriverInput {
 export interface Sample {
   readonly contender: string;
   readonly command: 'ADD' | 'DEL';
-  /** At once: all pods together. */
-  readonly mode: 'alone' | 'at once';
+  /** Whether the call ran alone or in parallel with the calls for all other pods. */
+  readonly mode: 'alone' | 'parallel';
   readonly ms: number;
 }
 
-/** @returns milliseconds from the start of the process until it has ended. */
+/** Runs one CNI command and returns the plugin's run time in milliseconds. */
 function call(contender: Contender, command: string, pod: string): Promise<number> {
   const [program, ...args] = contender.argv as [string, ...string[]];
   const startedMs = performance.now();
@@ -65,7 +65,7 @@ async function measure({ contenders, pods, rounds }: DriverInput): Promise<Sampl
   const samples: Sample[] = [];
   const commands = ['ADD', 'DEL'] as const;
   for (let round = 0; round < rounds; round += 1) {
-    // Contenders take turns at each pod, so that a slow second does not hit only one of them.
+    // Alternate between plugins for each pod, so that a load spike affects them all equally.
     for (const pod of pods) {
       for (const contender of contenders) {
         for (const command of commands) {
@@ -78,7 +78,7 @@ async function measure({ contenders, pods, rounds }: DriverInput): Promise<Sampl
       for (const command of commands) {
         const all = await Promise.all(pods.map((pod) => call(contender, command, pod)));
         for (const ms of all) {
-          samples.push({ contender: contender.label, command, mode: 'at once', ms });
+          samples.push({ contender: contender.label, command, mode: 'parallel', ms });
         }
       }
     }

@@ -1,6 +1,6 @@
 /**
- * What one allocation costs a host that has handed out few addresses or very many: the allocator
- * with its files on disk, without a network. Each answer waits for its write, as in the router.
+ * Measures how allocation latency depends on the number of allocated addresses. The allocator runs
+ * without a network but with its on-disk store. As in the router, each request waits for its write.
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -19,18 +19,19 @@ const UNIVERSE = parseCidr('10.32.0.0/12');
 const SIZES = [500, 10_000, 100_000];
 const ROUNDS = 5;
 const TIMED = 200;
-/** Requests at once while the table is filled. */
-const AT_ONCE = 5_000;
+/** The number of concurrent requests used to fill the table. */
+const CONCURRENCY = 5_000;
 
 export interface TableCost {
   readonly addresses: number;
-  /** Medians, of an allocation and of a release. */
+  /** The median latency of an allocation. */
   readonly allocateMs: number;
   readonly releaseMs: number;
 }
 
 /**
- * @returns in the order of the sizes. Tables take turns, so that a slow moment hits all of them.
+ * Returns the allocation and release latency for each table size. Rounds alternate between the
+ * tables, so that a load spike affects them all equally.
  */
 export async function measureTables(): Promise<TableCost[]> {
   const folder = mkdtempSync(join(tmpdir(), 'weave-bench-ipam-'));
@@ -46,10 +47,10 @@ export async function measureTables(): Promise<TableCost[]> {
         for (let i = 0; i < TIMED; i++) {
           const beganMs = performance.now();
           await runner.allocate({ ident: 'timed', subnet: null, watched: true });
-          const givenMs = performance.now();
+          const allocatedMs = performance.now();
           await runner.freeAll('timed');
-          allocateMs.push(givenMs - beganMs);
-          releaseMs.push(performance.now() - givenMs);
+          allocateMs.push(allocatedMs - beganMs);
+          releaseMs.push(performance.now() - allocatedMs);
         }
       }
     }
@@ -99,7 +100,7 @@ function makeRunner(dbPrefix: string): IpamRunner {
 async function fill(runner: IpamRunner, addresses: number): Promise<void> {
   for (let next = 0; next < addresses; ) {
     const batch: Promise<unknown>[] = [];
-    for (; next < addresses && batch.length < AT_ONCE; next++) {
+    for (; next < addresses && batch.length < CONCURRENCY; next++) {
       batch.push(runner.allocate({ ident: `c${next}`, subnet: null, watched: true }));
     }
     await Promise.all(batch);

@@ -1,10 +1,10 @@
 #!/usr/bin/env node
 /**
- * Measures how fast hosts get addresses over the control API: one host alone, three at once, and
- * the first address after three have been started from nothing. Optionally the original beside
- * ours, in the same run. Then what a change costs beside few or many addresses (full-table.ts).
+ * Measures the IP allocation rate over the control API on one host and on three hosts, and the time
+ * from a cold start to the first address. With --real, the same run also measures Weave Net 2. The
+ * last table shows how latency depends on the number of allocated addresses (full-table.ts).
  *
- *   node dist/bench/ipam/hosts.js [--rounds 3] [--count 1000] [--real PATH] [--json FILE]
+ *    node dist/bench/ipam/hosts.js [--rounds 3] [--count 1000] [--real PATH] [--json FILE]
  */
 import { spawnSync } from 'node:child_process';
 import { writeFileSync } from 'node:fs';
@@ -20,7 +20,7 @@ import { FINE_INTERVAL_MS, waitFor } from '../../test/support/wait.js';
 import { measureTables, median, type TableCost } from './full-table.js';
 
 const HOSTS = 3;
-const AT_ONCE = 32;
+const CONCURRENCY = 32;
 const ARGS = ['--ipalloc-range', '10.32.0.0/12', '--ipalloc-init', `consensus=${HOSTS}`];
 const FIRST_DEADLINE_MS = 60_000;
 
@@ -31,9 +31,9 @@ interface Contender {
 
 interface Round {
   readonly contender: string;
-  /** From the start of the first process until each host has an address. */
+  /** The time from starting the first router until every host has allocated an address. */
   readonly firstAddressMs: number;
-  /** Allocations per second. */
+  /** The sequential allocation rate, per second. The next two rates use concurrent requests. */
   readonly oneByOne: number;
   readonly oneHost: number;
   readonly threeHosts: number;
@@ -48,7 +48,7 @@ const { values: options } = parseProgramOptions({
   },
 });
 
-function requirements(): string[] {
+function missingRequirements(): string[] {
   const missing = ['ip', 'nft', 'unshare'].filter(
     (tool) => spawnSync('sh', ['-c', `command -v ${tool}`]).status !== 0,
   );
@@ -74,9 +74,9 @@ function allocate(host: Host, ident: string, agent: Agent): Promise<string> {
   });
 }
 
-/** @returns addresses given, by connections that are kept. */
-async function load(host: Host, prefix: string, count: number, atOnce: number): Promise<string[]> {
-  const agent = new Agent({ keepAlive: true, maxSockets: atOnce });
+/** Allocates `count` addresses over keep-alive connections and returns them. */
+async function load(host: Host, prefix: string, count: number, concurrency: number): Promise<string[]> {
+  const agent = new Agent({ keepAlive: true, maxSockets: concurrency });
   const addresses: string[] = [];
   let next = 0;
   const work = async (): Promise<void> => {
@@ -86,7 +86,7 @@ async function load(host: Host, prefix: string, count: number, atOnce: number): 
       addresses.push(await allocate(host, ident, agent));
     }
   };
-  await Promise.all(Array.from({ length: atOnce }, work));
+  await Promise.all(Array.from({ length: concurrency }, work));
   agent.destroy();
   return addresses;
 }
@@ -98,7 +98,9 @@ async function perSecond(work: () => Promise<string[]>, all: string[]): Promise<
   return (given.length * 1000) / (performance.now() - startedMs);
 }
 
-/** Each dials those before it; nobody waits for anybody. */
+/**
+ * Starts all routers concurrently and returns the milliseconds until each has allocated an address.
+ */
 async function firstAddresses(hosts: readonly Host[]): Promise<number> {
   const startedMs = performance.now();
   for (const [index, host] of hosts.entries()) {
@@ -108,7 +110,7 @@ async function firstAddresses(hosts: readonly Host[]): Promise<number> {
   const agent = new Agent();
   await Promise.all(
     hosts.map((host) =>
-      // Asked again only until the API is there: then the request waits for the vote.
+      // Retry until the API is listening. The request then blocks until IPAM reaches consensus.
       waitFor(
         `address on ${host.label}`,
         FIRST_DEADLINE_MS,
@@ -129,12 +131,12 @@ async function measure({ label, kind }: Contender, count: number): Promise<Round
     const [h1] = hosts as [Host];
     const all: string[] = [];
     const oneByOne = await perSecond(() => load(h1, 'a', count / 4, 1), all);
-    const oneHost = await perSecond(() => load(h1, 'b', count, AT_ONCE), all);
+    const oneHost = await perSecond(() => load(h1, 'b', count, CONCURRENCY), all);
     const threeHosts = await perSecond(async () => {
-      const given = await Promise.all(hosts.map((host) => load(host, 'c', count, AT_ONCE)));
+      const given = await Promise.all(hosts.map((host) => load(host, 'c', count, CONCURRENCY)));
       return given.flat();
     }, all);
-    if (new Set(all).size !== all.length) throw new Error(`${label} gave an address twice`);
+    if (new Set(all).size !== all.length) throw new Error(`the ${label} router allocated the same address twice`);
     return { contender: label, firstAddressMs, oneByOne, oneHost, threeHosts };
   } finally {
     lab.close();
@@ -144,10 +146,10 @@ async function measure({ label, kind }: Contender, count: number): Promise<Round
 const kindsOf = (kind: RouterKind): RouterKind[] => new Array<RouterKind>(HOSTS).fill(kind);
 
 const ROWS: readonly { readonly key: keyof Omit<Round, 'contender'>; readonly label: string }[] = [
-  { key: 'firstAddressMs', label: 'three from nothing to addresses, ms' },
-  { key: 'oneByOne', label: 'one host, one by one, per second' },
-  { key: 'oneHost', label: `one host, ${AT_ONCE} at once, per second` },
-  { key: 'threeHosts', label: `three hosts, ${AT_ONCE} each, per second` },
+  { key: 'firstAddressMs', label: 'cold start to first address, ms' },
+  { key: 'oneByOne', label: 'allocations/s, 1 host, sequential' },
+  { key: 'oneHost', label: `allocations/s, 1 host, ${CONCURRENCY} concurrent` },
+  { key: 'threeHosts', label: `allocations/s, 3 hosts, ${CONCURRENCY} concurrent` },
 ];
 
 function printTable(rounds: readonly Round[], labels: readonly string[]): void {
@@ -163,16 +165,16 @@ function printTable(rounds: readonly Round[], labels: readonly string[]): void {
 }
 
 function printTables(tables: readonly TableCost[]): void {
-  console.log('\naddresses in use      allocate, ms   release, ms   (one by one, on disk)');
+  console.log('\naddresses in use      allocate, ms   release, ms   (sequential, with disk writes)');
   for (const { addresses, allocateMs, releaseMs } of tables) {
     const cells = [allocateMs, releaseMs].map((ms) => ms.toFixed(2).padStart(14)).join('');
     console.log(`${`${addresses}`.padStart(16)}    ${cells}`);
   }
 }
 
-const missing = requirements();
+const missing = missingRequirements();
 if (missing.length > 0) {
-  console.error(`the benchmark needs: ${missing.join(', ')}`);
+  console.error(`this benchmark requires: ${missing.join(', ')}`);
   process.exit(2);
 }
 const contenders: Contender[] = [{ label: 'ours', kind: ownRouter }];
@@ -181,7 +183,7 @@ if (options.real !== '') {
 }
 const rounds: Round[] = [];
 for (let index = 1; index <= Number(options.rounds); index += 1) {
-  // Contenders take turns, so that a slow minute of the machine does not hit only one of them.
+  // Alternate between routers, so that background load affects them equally.
   for (const contender of contenders) {
     const round = await measure(contender, Number(options.count));
     rounds.push(round);

@@ -1,7 +1,8 @@
 #!/usr/bin/env node
 /**
- * The allocator without a host around it: allocations a second, memory of a full table, bytes of
- * gossip. Run it with --expose-gc; the last line is the result as JSON.
+ * Benchmarks the IP allocator in-process, without I/O. It measures the allocation rate, the heap
+ * size of a full table and the gossip traffic. Run it with --expose-gc. The result is printed as
+ * JSON.
  */
 import { parseCidr } from '../../core/ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -11,7 +12,7 @@ import { SeededRandom } from '../../test/sim/world/seeded-random.js';
 const UNIVERSE = parseCidr('10.32.0.0/12');
 const ADDRESSES = 100_000;
 const TIMED = 2_000;
-/** Requests between two looks at the actions, when a caller batches. */
+/** The number of requests between action polls in batched mode. */
 const BATCH = 1_000;
 const HOSTS = 3;
 const SHARED = 3_000;
@@ -54,7 +55,7 @@ function makeHost(name: number, among: readonly number[]): Allocator {
   return allocator;
 }
 
-/** Carries out what a host wants done; everything arrives at once. */
+/** Delivers a host's pending messages, and any replies to them, with no latency. */
 function drain(name: PeerName, host: Allocator): void {
   for (let action = host.pollAction(); action !== null; action = host.pollAction()) {
     if (action.type === 'unicast') {
@@ -80,7 +81,7 @@ function count(payload: Uint8Array): void {
   traffic.messages++;
 }
 
-/** @returns allocations a second */
+/** Allocates `many` addresses and returns the rate in allocations per second. */
 function allocateMany(host: Allocator, first: number, many: number, batch: number): number {
   const began = performance.now();
   for (let i = 0; i < many; i++) {
@@ -116,7 +117,7 @@ function measureOneHost(): Record<string, number> {
   };
 }
 
-/** Allocations in turn on three hosts, with periodic gossip as if they came ten a second. */
+/** Measures the gossip traffic while three hosts allocate a total of ten addresses per second. */
 function measureGossip(): Record<string, number> {
   const names = Array.from({ length: HOSTS }, (_, i) => i + 1);
   for (const name of names) hosts.set(name as PeerName, makeHost(name, names));

@@ -1,4 +1,4 @@
-/** Round trips by ping: the mean while flooding, percentiles with one request in flight. */
+/** Measures RTT with ping: the mean of a flood ping, and percentiles with one request in flight. */
 import type { Lab } from '../../test/support/lab/lab.js';
 import { waitFor } from '../../test/support/wait.js';
 import { median, percentile } from '../report/statistics.js';
@@ -7,21 +7,21 @@ import { parsePingMean, parsePingTimes } from './parse.js';
 
 const FIRST_ANSWER_MS = 20_000;
 const PING_LIMIT_MS = 60_000;
-/** One takes a fraction of a second, so a single pause of the machine would decide the result. */
+/** The number of flood pings. Each is so short that one scheduling delay could skew its result. */
 const FLOODS = 5;
 
-/** Until the first answer: tunnels agree on keys by the first packets. */
+/** Waits for the first ping reply. Some tunnels only exchange keys once traffic starts. */
 export async function waitReachable(lab: Lab, { from, to }: RunningSystem): Promise<void> {
   const argv = ['ping', '-n', '-q', '-c', '1', '-W', '1', to.address];
   await waitFor(
-    'answer through the overlay',
+    'a ping reply over the overlay',
     FIRST_ANSWER_MS,
     async () => (await lab.exec(from.netns, argv)).code === 0,
   );
 }
 
 export interface LatencyMeasure {
-  /** Of the median flood. */
+  /** The mean RTT of a flood ping, as the median over all floods. */
   readonly floodMeanMs: number | null;
   readonly p50Ms: number | null;
   readonly p99Ms: number | null;
@@ -38,7 +38,8 @@ export async function measureLatency(
   };
   const means: number[] = [];
   for (let flood = 0; flood < FLOODS; flood++) means.push(parsePingMean(await ping('-f', '-q')));
-  // A flood prints no single times; the adaptive mode sends the next request upon each answer.
+  // Flood mode doesn't print individual RTTs, so use adaptive mode, which sends a request after
+  // each reply.
   const times = parsePingTimes(await ping('-A'));
   return { floodMeanMs: median(means), p50Ms: percentile(times, 50), p99Ms: percentile(times, 99) };
 }

@@ -1,10 +1,12 @@
-/** Reads what the measuring tools and the kernel print. Sources: iperf3(1), ping(8), proc(5). */
+/**
+ * Parses the output of iperf3 and ping, and files in /proc. Sources: iperf3(1), ping(8), proc(5).
+ */
 
-/** Bytes and time of one iperf3 run, seen by the client unless stated otherwise. */
+/** The result of one iperf3 run. */
 export interface TcpResult {
-  /** Received by the server after the omitted start. */
+  /** The throughput at the server in Mbit/s, excluding the omitted warm-up period. */
   readonly megabits: number;
-  /** Sent in all, the omitted start included: what the processor time was spent on. */
+  /** The total bytes sent, including the warm-up period. Used to calculate CPU time per GB. */
   readonly totalBytes: number;
   readonly retransmits: number;
 }
@@ -18,13 +20,16 @@ interface IperfOutput {
   };
 }
 
-/** @param json of `iperf3 -J -c`. @throws Error with iperf3's own words if it failed. */
+/**
+ * Parses the output of `iperf3 -J -c`.
+ * @throws {Error} With iperf3's error message if the run failed.
+ */
 export function parseTcp(json: string): TcpResult {
   let output: IperfOutput;
   try {
     output = JSON.parse(json) as IperfOutput;
   } catch {
-    throw new Error(`iperf3 printed no JSON: ${json.slice(0, 200)}`);
+    throw new Error(`iperf3 output is not valid JSON: ${json.slice(0, 200)}`);
   }
   const received = output.end?.sum_received;
   if (output.error !== undefined || received === undefined) {
@@ -38,58 +43,69 @@ export function parseTcp(json: string): TcpResult {
   };
 }
 
-/** Mean round trip in milliseconds of `ping -q`. @throws Error if nothing came back. */
+/**
+ * Returns the mean RTT in milliseconds from the output of `ping -q`.
+ * @throws {Error} If ping received no replies.
+ */
 export function parsePingMean(output: string): number {
   const match = /^rtt min\/avg\/max\/mdev = [\d.]+\/([\d.]+)\//m.exec(output);
-  if (match === null) throw new Error(`ping: no answers: ${output.slice(-200)}`);
+  if (match === null) throw new Error(`ping received no replies: ${output.slice(-200)}`);
   return Number(match[1]);
 }
 
-/** Round trips in milliseconds, one for each answer that ping printed. */
+/** Returns the RTT of each reply in ping's output, in milliseconds. */
 export function parsePingTimes(output: string): number[] {
   return [...output.matchAll(/\btime=([\d.]+) ms/g)].map((match) => Number(match[1]));
 }
 
-/** USER_HZ, 100 on every Linux that Node runs on. */
+/** USER_HZ, which is 100 on every Linux platform that Node supports. */
 const TICKS_PER_SECOND = 100;
 
-/** user nice system idle iowait irq softirq steal; the rest is also counted in user. */
+/**
+ * Returns the CPU tick counters in /proc/stat: user, nice, system, idle, iowait, irq, softirq and
+ * steal. The guest counters that follow are already included in user and nice.
+ */
 function parseTicks(stat: string): number[] {
   const fields = /^cpu +(.*)$/m.exec(stat)?.[1]?.split(/\s+/).map(Number);
   if (fields === undefined) throw new Error('/proc/stat has no cpu line');
   return fields;
 }
 
-/** Seconds that all processors were busy since boot. @param stat content of /proc/stat. */
+/** Returns the total busy time of all CPUs since boot, given the contents of /proc/stat. */
 export function parseBusySeconds(stat: string): number {
   const [user = 0, nice = 0, system = 0, , , irq = 0, softirq = 0] = parseTicks(stat);
   return (user + nice + system + irq + softirq) / TICKS_PER_SECOND;
 }
 
-/** Seconds in which a virtual machine's processors waited for other guests. Likewise. */
+/** Returns the total CPU steal time since boot, given the contents of /proc/stat. */
 export const parseStolenSeconds = (stat: string): number =>
   (parseTicks(stat)[7] ?? 0) / TICKS_PER_SECOND;
 
-/** User and system seconds. @param stat content of /proc/PID/stat. */
+/** Returns a process's user and system CPU time, given the contents of /proc/PID/stat. */
 export function parseProcessSeconds(stat: string): number {
-  // Counted behind the name, which may hold blanks and parentheses.
+  // Skip past the process name, which may contain spaces and parentheses.
   const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ');
   return (Number(fields[11]) + Number(fields[12])) / TICKS_PER_SECOND;
 }
 
-/** Resident set in bytes. @param status content of /proc/PID/status. */
+/** Returns a process's RSS in bytes, given the contents of /proc/PID/status. */
 export function parseResidentBytes(status: string): number {
   return Number(/^VmRSS:\s+(\d+) kB/m.exec(status)?.[1] ?? 0) * 1024;
 }
 
-/** Value of one series of a Prometheus page, or null. @param labels as printed, with braces. */
+/**
+ * Returns the value of a series in Prometheus text output, or null if it is absent. `labels` must
+ * match the output exactly, including the braces.
+ */
 export function parseMetric(page: string, name: string, labels = ''): number | null {
   const prefix = `${name}${labels} `;
   const line = page.split('\n').find((candidate) => candidate.startsWith(prefix));
   return line === undefined ? null : Number(line.slice(prefix.length).split(' ')[0]);
 }
 
-/** Whether a TCP socket listens on the port. @param table content of /proc/PID/net/tcp6 or tcp. */
+/**
+ * Reports whether a socket is listening on `port`, given the contents of /proc/PID/net/tcp or tcp6.
+ */
 export function hasListener(table: string, port: number): boolean {
   const hex = port.toString(16).toUpperCase().padStart(4, '0');
   return new RegExp(`^\\s*\\d+: [0-9A-F]+:${hex} [0-9A-F]+:0000 0A `, 'm').test(table);

@@ -1,11 +1,14 @@
-/** Processor time and memory of the machine and of the overlay's processes, from /proc. */
+/**
+ * Reads CPU time and memory usage from /proc, for the whole machine and for the overlay's
+ * processes.
+ */
 import { readFileSync } from 'node:fs';
 import { parseBusySeconds, parseProcessSeconds, parseResidentBytes } from './parse.js';
 
 export interface ProcessorTime {
-  /** Of the whole machine, iperf3 and other work included. */
+  /** The CPU time of the whole machine, including iperf3 and unrelated processes. */
   readonly machineSeconds: number;
-  /** Of the given processes; 0 without any. */
+  /** The CPU time of the overlay's processes, or 0 if it has none. */
   readonly overlaySeconds: number;
 }
 
@@ -18,7 +21,7 @@ export function readProcessorTime(pids: readonly number[]): ProcessorTime {
   return { machineSeconds, overlaySeconds };
 }
 
-/** Resident set per process in units of 2^20 bytes, or null without processes. */
+/** Returns the mean RSS of the processes in MiB, or null if `pids` is empty. */
 export function readResidentMb(pids: readonly number[]): number | null {
   if (pids.length === 0) return null;
   let bytes = 0;

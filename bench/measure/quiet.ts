@@ -1,14 +1,17 @@
-/** Whether the machine is idle: other work would make an overlay look slow. */
+/** Detects background load on the machine, which would make an overlay appear slower than it is. */
 import { readFileSync } from 'node:fs';
 import { availableParallelism } from 'node:os';
 import { setTimeout as delay } from 'node:timers/promises';
 import { parseBusySeconds, parseStolenSeconds } from './parse.js';
 
 const WINDOW_MS = 400;
-/** What a machine at rest does besides. */
+/** The highest CPU utilisation at which the machine is considered idle. */
 export const QUIET_SHARE = 0.1;
 
-/** @returns what tells the share of all processors, 0 to 1, that the seconds have had since now. */
+/**
+ * Starts tracking a CPU time counter. Returns a function that reports the counter's increase as a
+ * fraction (0 to 1) of total CPU capacity.
+ */
 function startShare(parse: (stat: string) => number): () => number {
   const read = (): number => parse(readFileSync('/proc/stat', 'utf8'));
   const [beganMs, before] = [performance.now(), read()];
@@ -18,7 +21,7 @@ function startShare(parse: (stat: string) => number): () => number {
   };
 }
 
-/** What other guests of the same host take shows only while this machine has work. */
+/** Starts tracking CPU steal time. Steal time only accrues while this VM is under load. */
 export const startStolenShare = (): (() => number) => startShare(parseStolenSeconds);
 
 async function busyShare(): Promise<number> {
@@ -28,8 +31,8 @@ async function busyShare(): Promise<number> {
 }
 
 /**
- * Waits until the machine is idle, at most `limitMs`.
- * To be called while nothing of the benchmark runs. @returns the share that was busy at the end.
+ * Waits up to `limitMs` for the machine to become idle, and returns the last CPU utilisation (0 to
+ * 1). Call this only while no benchmark processes are running.
  */
 export async function waitQuiet(limitMs: number): Promise<number> {
   const endMs = performance.now() + limitMs;

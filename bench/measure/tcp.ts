@@ -1,4 +1,4 @@
-/** TCP throughput between two workloads by iperf3, with the processor time it cost. */
+/** Measures TCP throughput between two workloads with iperf3, and the CPU time that it uses. */
 import { readFileSync } from 'node:fs';
 import type { BackgroundProcess, Lab } from '../../test/support/lab/lab.js';
 import { waitFor } from '../../test/support/wait.js';
@@ -9,24 +9,24 @@ import { readProcessorTime } from './processor.js';
 
 const PORT = 5201;
 const SERVER_DEADLINE_MS = 5_000;
-/** A start that TCP takes to find the path's rate, not counted. */
+/** The initial period that iperf3 omits from its result, to exclude TCP slow start. */
 const OMIT_SECONDS = 1;
 const GRACE_MS = 15_000;
-/** Behind the headers of IP and TCP, with time stamps. */
+/** The TCP payload per segment: the MTU minus the IP and TCP headers, including timestamps. */
 const SEGMENT_BYTES = WORKLOAD_MTU - 52;
 
 export interface TcpMeasure {
   readonly megabits: number;
-  /** Sent in all. */
+  /** The total amount of data sent. */
   readonly gigabytes: number;
-  /** Of the segments, with the usual MTU. */
+  /** The percentage of segments that were retransmitted, assuming the default MTU. */
   readonly resentPercent: number;
   readonly machineSecondsPerGb: number;
-  /** null if the kernel does the overlay's work. */
+  /** The overlay's own CPU time per GB, or null for an in-kernel overlay. */
   readonly overlaySecondsPerGb: number | null;
 }
 
-/** One server serves all runs of a measurement. */
+/** Starts the iperf3 server that all TCP tests of a measurement share. */
 export async function startTcpServer(lab: Lab, system: RunningSystem): Promise<BackgroundProcess> {
   const server = lab.start(system.to.netns, ['iperf3', '-s'], { label: 'iperf3-server' });
   await waitFor('iperf3 server', SERVER_DEADLINE_MS, () =>
@@ -37,7 +37,10 @@ export async function startTcpServer(lab: Lab, system: RunningSystem): Promise<B
   return server;
 }
 
-/** @param seconds in all, the omitted one included. @throws Error if iperf3 fails. */
+/**
+ * Runs an iperf3 TCP test for `seconds`, including the omitted first second.
+ * @throws {Error} If iperf3 fails.
+ */
 export async function measureTcp(
   lab: Lab,
   system: RunningSystem,
@@ -50,7 +53,7 @@ export async function measureTcp(
   const before = readProcessorTime(pids);
   const result = await lab.exec(from.netns, argv, { timeoutMs: seconds * 1000 + GRACE_MS });
   const after = readProcessorTime(pids);
-  if (result.code === null) throw new Error('iperf3 did not end');
+  if (result.code === null) throw new Error('iperf3 timed out');
   const { megabits, totalBytes, retransmits } = parseTcp(result.stdout);
   const gigabytes = totalBytes / 1e9;
   return {

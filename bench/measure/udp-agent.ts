@@ -1,16 +1,16 @@
 #!/usr/bin/env node
 /**
- * Sends or counts UDP datagrams as fast as batched system calls allow; iperf3 makes several calls
- * per datagram and would be the bottleneck.
+ * Sends or counts UDP datagrams using batched system calls. iperf3 makes several system calls per
+ * datagram and would be the bottleneck.
  *
- *   udp-agent send ADDRESS PORTS PAYLOAD_BYTES SECONDS RATE GROUP  rate per second, 0 = all it can
- *   udp-agent count PORT GROUP                                     ends after a silence
+ *    udp-agent send ADDRESS PORTS PAYLOAD_BYTES SECONDS RATE GROUP  RATE is per second, 0 = unlimited
+ *    udp-agent count PORT GROUP                                     exits when traffic stops
  *
- * With GROUP 1 each datagram is one packet for the kernel: neither segmentation nor receive offload
- * is used, so the number of frames is the number of datagrams. With more, the sender hands over so
- * many by one call, and the receiver takes them joined, as implementations of QUIC do.
+ * If GROUP is 1, UDP GSO and GRO are disabled, so each datagram is one frame. Otherwise the sender
+ * passes GROUP datagrams to the kernel in one GSO buffer and the receiver uses GRO, as QUIC
+ * implementations do.
  *
- * Each prints one JSON object at its end; `count` prints `ready` before.
+ * Both commands print a JSON report on exit. `count` also prints `ready` once it is listening.
  */
 import { parseIp } from '../../core/ip.js';
 import { SocketAddress, type Way } from '../../core/socket-address.js';
@@ -21,9 +21,9 @@ import { SendBatch } from '../../sys/udp/send-batch.js';
 import { UdpPair } from '../../sys/udp/udp-pair.js';
 
 const BATCH = 64;
-/** Paced sending wakes up this often and sends what has fallen due. */
+/** The interval at which a rate-limited sender wakes up to send the datagrams that are due. */
 const TICK_MS = 1;
-/** No datagram for so long: the sender has ended and what was under way has arrived or is lost. */
+/** The receiver assumes that the sender has finished after this long without a datagram. */
 const SILENCE_MS = 400;
 const FIRST_DATAGRAM_MS = 10_000;
 
@@ -34,7 +34,7 @@ export interface SendReport {
 
 export interface CountReport {
   readonly received: number;
-  /** From the first datagram to the last. */
+  /** The time from the first received datagram to the last. */
   readonly seconds: number;
 }
 
@@ -53,11 +53,11 @@ function send(
   const { plainFd, dfFd } = UdpPair.open({ port: 0, gro: false });
   const batch = new SendBatch(group > 1 ? dfFd : plainFd, BATCH, group > 1);
   const payload = new Memory(group * bytes);
-  const ways = ports.map((port) => ({
+  const paths = ports.map((port) => ({
     remote: SocketAddress.of({ ip: parseIp(address), port }),
     source: null,
   }));
-  let turn = 0;
+  let pathIndex = 0;
   const pause = new Int32Array(new SharedArrayBuffer(4));
   const startedMs = performance.now();
   const endMs = startedMs + seconds * 1000;
@@ -72,8 +72,8 @@ function send(
       continue;
     }
     for (let left = Math.min(BATCH, due); left >= group; left -= group) {
-      batch.add(payload.address, group * bytes, bytes, ways[turn] as Way, 0);
-      turn = (turn + 1) % ways.length;
+      batch.add(payload.address, group * bytes, bytes, paths[pathIndex] as Way, 0);
+      pathIndex = (pathIndex + 1) % paths.length;
     }
     batch.flush(() => {});
   }

@@ -1,8 +1,8 @@
 #!/usr/bin/env node
 /**
- * What the data plane allocates in steady state: two data planes joined in memory carry frames for
- * each cipher, with heartbeats and timers going on. The young generation is made so large that no
- * collection runs meanwhile, so the growth of the heap is all that was allocated.
+ * Measures the data plane's steady-state heap allocation for each cipher. Two data planes are
+ * connected in memory and forward frames while heartbeats and timers run. V8's young generation is
+ * made large enough to avoid garbage collection, so heap growth equals the total allocated.
  *
  *   node --expose-gc --min-semi-space-size=... allocation.js
  */
@@ -30,7 +30,7 @@ import {
 const FRAMES = 1_000_000;
 const BATCH = 64;
 const WARM_UP_BATCHES = 3000;
-/** Simulated time per batch; whole, as the loop's clock is. */
+/** The simulated time per batch. It is an integer, like the clock of the real I/O loop. */
 const BATCH_MS = 1;
 const SEMI_SPACE_FLAGS = ['--expose-gc', '--min-semi-space-size=256', '--max-semi-space-size=256'];
 const MEGABYTE = 1024 * 1024;
@@ -74,21 +74,21 @@ class Pair {
     b.confirm(1, this.#nowMs);
     a.confirm(1, this.#nowMs);
     for (let i = 0; i < 4000; i++) this.step();
-    // An answer teaches where the destination lives, so that frames are no broadcasts.
-    const answer = makeFrame(64);
-    answer.set(this.#frame.subarray(6, 12), 0);
-    answer.set(this.#frame.subarray(0, 6), 6);
-    b.handleFrame(answer, 0, answer.length, this.#nowMs);
+    // Send a reply so that the destination MAC is learned and later frames are not flooded.
+    const reply = makeFrame(64);
+    reply.set(this.#frame.subarray(6, 12), 0);
+    reply.set(this.#frame.subarray(0, 6), 6);
+    b.handleFrame(reply, 0, reply.length, this.#nowMs);
     b.flush(this.#nowMs);
     this.step();
-    if (this.#taps[0].frames !== 1) throw new Error(`no answer for ${LOCAL_MAC}`);
+    if (this.#taps[0].frames !== 1) throw new Error(`the reply frame was not delivered to ${LOCAL_MAC}`);
   }
 
   get delivered(): number {
     return this.#taps[1].frames;
   }
 
-  /** A batch of frames from one end to the other. */
+  /** Sends a batch of frames from the first data plane to the second. */
   carry(frames: number): void {
     const plane = this.#planes[0];
     for (let i = 0; i < frames; i++) {
@@ -98,7 +98,9 @@ class Pair {
     this.step();
   }
 
-  /** What the loop does in a round: datagrams, timers, events. */
+  /**
+   * Simulates one iteration of the I/O loop: receives datagrams, runs timers and handles events.
+   */
   step(): void {
     this.#nowMs += BATCH_MS;
     for (let index = 0; index < 2; index++) {
@@ -133,13 +135,13 @@ async function measure(cipher: DataCipher): Promise<number> {
   const grown = process.memoryUsage().heapUsed - heapBefore;
   await nextTurn();
   observer.disconnect();
-  if (pair.delivered - before < FRAMES) throw new Error(`${cipher}: frames were lost`);
-  if (collections > 0) throw new Error(`${cipher}: more than the young generation was allocated`);
+  if (pair.delivered - before < FRAMES) throw new Error(`frames were lost with cipher ${cipher}`);
+  if (collections > 0) throw new Error(`garbage collection ran while measuring ${cipher}, so the result is invalid`);
   return grown / MEGABYTE;
 }
 
 if (globalThis.gc === undefined || !process.execArgv.includes(SEMI_SPACE_FLAGS[1] as string)) {
-  // These flags only count at the start of a process.
+  // These V8 flags only take effect at startup, so run the script again with them.
   const argv = [...SEMI_SPACE_FLAGS, fileURLToPath(import.meta.url)];
   process.exitCode = spawnSync(process.execPath, argv, { stdio: 'inherit' }).status ?? 1;
 } else {

@@ -1,4 +1,4 @@
-/** Parsing a captured frame and learning its source. */
+/** Benchmarks parsing a captured frame and learning its source MAC address. */
 
 import { captureFrame } from '../../fastdp/outbound/capture.js';
 import { Frame } from '../../fastdp/packet/frame.js';

@@ -1,6 +1,6 @@
 /**
- * A whole data plane over one socket of node:dgram, without a TAP device: for peers that only have
- * to be there. Slow and simple, and established like any other.
+ * Runs a complete data plane over a node:dgram socket, without a TAP device. It is slow, but is
+ * enough for idle benchmark peers that only need to establish a connection.
  */
 import { createSocket, type Socket } from 'node:dgram';
 import { systemClock } from '../../core/clock.js';
@@ -18,7 +18,7 @@ import type {
 } from '../../mesh/overlay.js';
 import { SinkTap } from './ports.js';
 
-/** One datagram of the largest size is under construction at a time. */
+/** The arena only needs to hold one maximum-size datagram at a time. */
 const ARENA_BYTES = 65_536;
 const MAX_SLEEP_MS = 1_000;
 
@@ -36,7 +36,10 @@ class DgramPort implements DatagramPort {
     return 0;
   }
 
-  /** The kernel copies it later, so it leaves the arena at once. Probes that are too big vanish. */
+  /**
+   * Sends a copy of each segment, because sending is asynchronous and the arena is reused. Send
+   * errors, such as those for oversized MTU probes, are ignored.
+   */
   commit(bytes: number, segmentBytes: number, { remote }: Way): void {
     for (let at = 0; at < bytes; at += segmentBytes) {
       const copy = this.arena.slice(at, Math.min(bytes, at + segmentBytes));
@@ -65,24 +68,24 @@ export class DgramOverlay implements Overlay {
     this.#socket.on('message', (message, { address, port }) => {
       const from = SocketAddress.of({ ip: parseIp(address), port });
       this.#plane.handleDatagram(message, 0, message.length, from, systemClock.nowMs());
-      this.#after();
+      this.#flushAndSchedule();
     });
     this.#socket.bind(port, host);
   }
 
   prepare(peering: OverlayPeering): void {
     this.#plane.prepare(peering);
-    this.#after();
+    this.#flushAndSchedule();
   }
 
   confirm(connId: number): void {
     this.#plane.confirm(connId, systemClock.nowMs());
-    this.#after();
+    this.#flushAndSchedule();
   }
 
   handleControl(connId: number, subTag: number, data: Uint8Array): void {
     this.#plane.handleControl(connId, subTag, data, systemClock.nowMs());
-    this.#after();
+    this.#flushAndSchedule();
   }
 
   stop(connId: number): void {
@@ -97,8 +100,11 @@ export class DgramOverlay implements Overlay {
     this.#plane.forgetPeer(peer);
   }
 
-  /** Sends, sets the timer anew and tells events, which may not happen within a call of theirs. */
-  #after(): void {
+  /**
+   * Flushes output and rearms the timer. Events are emitted asynchronously to avoid re-entering the
+   * caller.
+   */
+  #flushAndSchedule(): void {
     const nowMs = systemClock.nowMs();
     this.#plane.flush(nowMs);
     if (this.#timer !== null) clearTimeout(this.#timer);
@@ -106,7 +112,7 @@ export class DgramOverlay implements Overlay {
     this.#timer = setTimeout(
       () => {
         this.#plane.handleTimeout(systemClock.nowMs());
-        this.#after();
+        this.#flushAndSchedule();
       },
       Math.min(MAX_SLEEP_MS, Math.max(1, dueMs)),
     );

@@ -1,4 +1,6 @@
-/** One opened record: for this router's bridge, and on to another neighbour. */
+/**
+ * Benchmarks dispatching a decrypted record, either to the local bridge or to another neighbour.
+ */
 import type { PeerName } from '../../core/peer-name.js';
 import { Datagram } from '../../fastdp/inbound/datagram.js';
 import { RecordDispatcher } from '../../fastdp/inbound/dispatch.js';
@@ -8,7 +10,7 @@ import { LOCAL, makeFrame, makeRig, REMOTE, type Rig } from './rig.js';
 import type { Stage } from './timing.js';
 
 const PACKETS = 64;
-/** Behind us, seen from the neighbour that sends; reached over another one. */
+/** A third peer, which is the source of the relayed frames. */
 const FAR = 0x8200_0000_0003 as PeerName;
 
 function makeRecord(frame: Uint8Array, source: PeerName, destination: PeerName): Uint8Array {
@@ -30,7 +32,7 @@ export function dispatchStages(): Stage[] {
   const frame = makeFrame();
   const onwards = makeRecord(frame, FAR, REMOTE);
   const inwards = makeRecord(frame, LOCAL, REMOTE);
-  // From our local peer's view, frames go out to REMOTE; they come from FAR over another link.
+  // The local peer receives frames from FAR on one link and relays them to REMOTE on another.
   const onward = makeRig('none');
   onward.routes.setTables({
     peers: new Set([LOCAL, REMOTE, FAR]),
@@ -59,11 +61,11 @@ export function dispatchStages(): Stage[] {
       ending.handleRecord(inwards, RECORD_HEADER_BYTES, frame.length);
   };
   deliver();
-  if (arriving.tap.frames !== PACKETS) throw new Error('frames did not reach the bridge');
+  if (arriving.tap.frames !== PACKETS) throw new Error('benchmark frames were not delivered to the bridge');
   relay();
-  if (onward.datagrams.committed !== PACKETS) throw new Error('frames were not passed on');
+  if (onward.datagrams.committed !== PACKETS) throw new Error('benchmark frames were not relayed');
   return [
     { name: 'relay to a neighbour, one copy', packets: PACKETS, run: relay },
-    { name: 'relay to our own bridge', packets: PACKETS, run: deliver },
+    { name: 'deliver to the local bridge', packets: PACKETS, run: deliver },
   ];
 }

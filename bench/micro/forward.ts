@@ -1,4 +1,7 @@
-/** Forwarding: MAC table, routes, fitting and an unencrypted datagram, which includes one copy. */
+/**
+ * Benchmarks forwarding: the MAC and route lookups, the MTU check and one copy into a plaintext
+ * datagram.
+ */
 import { SendTarget } from '../../fastdp/outbound/send-target.js';
 import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
 import { LOCAL, makeFrame, makeRig } from './rig.js';
@@ -14,7 +17,7 @@ export function forwardStages(): Stage[] {
   target.source = LOCAL;
   const run = (): void => {
     for (let i = 0; i < PACKETS; i++) {
-      if (forwarding.forward(target, frame, 0) !== 0) throw new Error('the frame was dropped');
+      if (forwarding.forward(target, frame, 0) !== 0) throw new Error('the benchmark frame was dropped');
     }
     sealer.sealAll();
     datagrams.flush();

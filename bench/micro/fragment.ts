@@ -1,4 +1,4 @@
-/** Cutting a large IPv4 packet without the don't-fragment bit. */
+/** Benchmarks fragmenting a large IPv4 packet that does not have the DF bit set. */
 
 import { type FragmentSink, fragmentFrame } from '../../fastdp/outbound/fragment.js';
 import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
@@ -26,5 +26,5 @@ export function fragmentStages(): Stage[] {
     }
   };
   run();
-  return [{ name: 'fragment, each fragment', packets: fragments, run }];
+  return [{ name: 'IP fragmentation, per fragment', packets: fragments, run }];
 }

@@ -1,7 +1,7 @@
 #!/usr/bin/env node
 /**
- * Prints what a handshake costs both ends together as one JSON object, in milliseconds: with
- * protocol 3, the share of ML-KEM in it, and what a called router spends on a stranger.
+ * Measures the CPU time of a protocol 3 handshake, of its ML-KEM operations, and of rejecting a
+ * wrong password. Prints the results in milliseconds as a JSON object.
  */
 import { concatBytes, utf8 } from '../../core/bytes.js';
 import { kemKeyPair, kemOpen, kemSeal } from '../../core/crypto/ml-kem.js';
@@ -24,21 +24,21 @@ const millisecondsOf = (run: () => void): number =>
 
 const cost: HandshakeCost = {
   handshakeMs: millisecondsOf(() => {
-    const [caller, called] = [start(true), start(false)];
-    exchange(caller, called);
-    if (called.introduction?.version !== 3) throw new Error('no session with protocol 3');
+    const [initiator, responder] = [start(true), start(false)];
+    exchange(initiator, responder);
+    if (responder.introduction?.version !== 3) throw new Error('the handshake did not negotiate protocol 3');
   }),
   kemMs: millisecondsOf(() => {
     const { publicKey, secretKey } = kemKeyPair(systemRandom);
     kemOpen(kemSeal(publicKey, systemRandom).ciphertext, secretKey);
   }),
   strangerMs: millisecondsOf(() => {
-    const called = start(false).feed(HEADER);
-    const share = called.writes.at(-1) as Uint8Array;
-    // Any 32 bytes are a share.
-    called.feed(share.map((byte, at) => (at === 0 ? byte : byte ^ 1)));
-    called.feed(new Uint8Array(TAG_BYTES));
-    if (called.reason?.code !== 'wrong-password') throw new Error('the stranger was not refused');
+    const responder = start(false).feed(HEADER);
+    const share = responder.writes.at(-1) as Uint8Array;
+    // Any 32 bytes are accepted as a key share, so send back a modified copy of the responder's.
+    responder.feed(share.map((byte, at) => (at === 0 ? byte : byte ^ 1)));
+    responder.feed(new Uint8Array(TAG_BYTES));
+    if (responder.reason?.code !== 'wrong-password') throw new Error('the responder did not reject the wrong password');
   }),
 };
 console.log(JSON.stringify(cost));

@@ -1,4 +1,4 @@
-/** Cutting a large frame of the device into segments, and joining them again. */
+/** Benchmarks splitting a GSO frame into TCP segments and coalescing the segments again. */
 
 import { FrameJoiner, type JoinSink } from '../../fastdp/io/offload/join-segments.js';
 import { FrameSplitter } from '../../fastdp/io/offload/split-segments.js';
@@ -20,15 +20,15 @@ const SEGMENTS = 40;
 const TCP_AT = 34;
 const CHECKSUM_AT = 16;
 
-/** As a TAP device gives it: vnet header, headers, the payload of many segments. */
-function makeLargeFrame(): Uint8Array {
+/** Builds a GSO frame as read from a TAP device: a vnet header, packet headers and the payload. */
+function makeGsoFrame(): Uint8Array {
   const frame = makeFrame(HEADER_BYTES + SEGMENTS * SEGMENT_BYTES);
   frame[TCP_AT + 12] = 5 << 4;
   frame[TCP_AT + 13] = TCP_ACK;
   const tcpBytes = frame.length - TCP_AT;
   let pseudo = checksumAdd(0, frame, 26, 8);
   pseudo = checksumAdd(pseudo, new Uint8Array([0, 6, tcpBytes >>> 8, tcpBytes & 255]), 0, 4);
-  // The field holds the sum that the device is to go on with, so not its complement.
+  // A partial checksum holds the pseudo-header sum itself, not its complement.
   writeU16(frame, TCP_AT + CHECKSUM_AT, ~checksumFinish(pseudo) & 0xffff);
   const buffer = new Uint8Array(VNET_HEADER_BYTES + frame.length);
   const view = new DataView(buffer.buffer);
@@ -43,7 +43,7 @@ function makeLargeFrame(): Uint8Array {
 }
 
 export function offloadStages(): Stage[] {
-  const original = makeLargeFrame();
+  const original = makeGsoFrame();
   const large = original.slice();
   const view = new DataView(large.buffer);
   const splitter = new FrameSplitter();
@@ -56,7 +56,7 @@ export function offloadStages(): Stage[] {
   splitter.split(large, view, large.length, keep);
   if (count !== SEGMENTS) throw new Error(`${count} segments`);
   const ignore = (): boolean => true;
-  // Splitting writes each header over payload already handed on; the first one must come back.
+  // Splitting overwrites the frame in place with segment headers, so restore it before each run.
   const prepare = (): void => large.set(original);
   const split = (): void => {
     splitter.split(large, view, large.length, ignore);
@@ -76,9 +76,9 @@ export function offloadStages(): Stage[] {
     joiner.flush();
   };
   join();
-  if (joined !== SEGMENTS) throw new Error(`${joined} of ${SEGMENTS} segments were joined`);
+  if (joined !== SEGMENTS) throw new Error(`only ${joined} of ${SEGMENTS} TCP segments were coalesced`);
   return [
-    { name: 'split, each segment', packets: SEGMENTS, prepare, run: split },
-    { name: 'join, each segment', packets: SEGMENTS, run: join },
+    { name: 'TCP segmentation, per segment', packets: SEGMENTS, prepare, run: split },
+    { name: 'TCP coalescing, per segment', packets: SEGMENTS, run: join },
   ];
 }

@@ -1,4 +1,4 @@
-/** Sender look-up, replay window and cipher of received datagrams, each of them fresh. */
+/** Benchmarks opening a received datagram: sender lookup, replay check and decryption. */
 import { Datagram } from '../../fastdp/inbound/datagram.js';
 import { linkOfDatagram } from '../../fastdp/inbound/ingest.js';
 import { openDatagram } from '../../fastdp/inbound/open.js';
@@ -17,7 +17,7 @@ function openStage(cipher: DataCipher): Stage {
   const datagram = new Datagram();
   const received = new Uint8Array(PACKETS * SLOT_BYTES);
   const sizes = new Int32Array(PACKETS);
-  // A datagram opens only once, so new ones are sealed before each timed run.
+  // Replay protection rejects repeated datagrams, so seal new ones before each timed run.
   const prepare = (): void => {
     const { sealer, datagrams } = sender;
     for (let i = 0; i < PACKETS; i++) {
@@ -35,9 +35,9 @@ function openStage(cipher: DataCipher): Stage {
       datagram.offset = i * SLOT_BYTES;
       datagram.bytes = sizes[i] as number;
       const link = linkOfDatagram(receiver.routes, datagram);
-      if (link == null) throw new Error('the sender is not known');
+      if (link == null) throw new Error('no link matches the sender of the datagram');
       const reason = openDatagram(link, datagram, secretbox);
-      if (reason !== 0) throw new Error(`a datagram did not open: ${reason}`);
+      if (reason !== 0) throw new Error(`failed to decrypt a datagram: drop reason ${reason}`);
     }
   };
   return { name: `open ${cipher}, ${FRAME_BYTES} bytes`, packets: PACKETS, prepare, run };

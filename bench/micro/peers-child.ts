@@ -1,7 +1,7 @@
 #!/usr/bin/env node
 /**
- * Many peers in one process, each a whole control plane of its own and a data plane without a
- * device, all connected to one router. Runs until it is killed.
+ * Runs many peers in one process and connects them all to one router. Each peer has a full control
+ * plane and a data plane without a TAP device. The process runs until it is killed.
  *
  *   peers-child ROUTER_IP NETWORK COUNT    peers have the addresses NETWORK.1 to NETWORK.COUNT
  */
@@ -22,7 +22,10 @@ import { systemRandom } from '../../sys/random.js';
 import { DgramOverlay } from './dgram-overlay.js';
 
 const PORT = 6783;
-/** The router accepts one caller per 50 ms after a burst. */
+/**
+ * The delay between peer starts. After an initial burst, the router accepts one connection per 50
+ * ms.
+ */
 const START_INTERVAL_MS = 60;
 const FIRST_NAME = 0x8200_0001_0000;
 
@@ -44,7 +47,7 @@ async function startPeer(index: number): Promise<void> {
       members: new Members({ name, hostKey, password }, { random: systemRandom, wallMs: () => 0 }),
       minVersion: 1,
       maxVersion: 3,
-      // A star: each of them is connected to the router alone.
+      // Disable discovery so that each peer connects only to the router.
       discovery: false,
       connLimit: 10,
       trustedSubnets: [],

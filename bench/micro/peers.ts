@@ -1,7 +1,7 @@
 #!/usr/bin/env node
 /**
- * Resident memory of a real router with 100 established peers and no traffic. The peers share one
- * other process in a namespace next to the router's; see peers-child.ts.
+ * Measures the RSS of a real router with 100 idle peers. The peers all run in one process in a
+ * separate network namespace; see peers-child.ts.
  */
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
@@ -15,7 +15,7 @@ const NETWORK = '198.51.100';
 const ROUTER_IP = '198.51.100.254';
 const PASSWORD = 'a-password-of-the-benchmark';
 const ESTABLISH_LIMIT_MS = 90_000;
-/** Path MTU searches end, and garbage of the handshakes is collected. */
+/** The time allowed for path MTU discovery to finish and for handshake garbage to be collected. */
 const SETTLE_MS = 10_000;
 
 const lab = new Lab();
@@ -42,7 +42,7 @@ try {
   });
   await holdFor(SETTLE_MS);
   const count = await established();
-  if (count !== PEERS) throw new Error(`${count} of ${PEERS} peers are established`);
+  if (count !== PEERS) throw new Error(`only ${count} of ${PEERS} peer connections were established`);
   const residentMb = host.residentBytes() / 1024 / 1024;
   console.log(JSON.stringify({ residentMb, established: count }));
 } finally {

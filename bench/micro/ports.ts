@@ -1,4 +1,7 @@
-/** The data plane's ports without a kernel behind them: bytes go nowhere, and nothing is made. */
+/**
+ * In-memory implementations of the data plane's I/O ports. They make no system calls and don't
+ * allocate per packet.
+ */
 import type { Family } from '../../core/ip.js';
 import type { Way } from '../../core/socket-address.js';
 import { BUILDER_BYTES } from '../../fastdp/outbound/seal.js';
@@ -8,7 +11,7 @@ import { Memory } from '../../sys/memory.js';
 const ARENA_BYTES = 512 * 1024;
 const FRAME_BYTES = 1376 + 14;
 
-/** Datagrams are overwritten by later ones; the last one's place and size can be asked for. */
+/** A port that discards datagrams, but records the offset and size of the most recent one. */
 export class SinkDatagrams implements DatagramPort {
   readonly families: readonly Family[] = [4];
   readonly arena = new Uint8Array(ARENA_BYTES);
@@ -44,33 +47,33 @@ export class SinkTap implements TapPort {
   }
 }
 
-/** Datagrams that one end may have under way to the other. */
-const MAX_UNDER_WAY = 1024;
-/** Of IP packets, as on most underlays: a full frame fills a datagram. */
+/** The maximum number of datagrams in flight in each direction. */
+const MAX_IN_FLIGHT = 1024;
+/** The simulated underlay MTU. At this typical value, one full-size frame fills a datagram. */
 const PATH_MTU_BYTES = 1500;
 const OUTER_HEADER_BYTES = 28;
 const EMSGSIZE = 90;
 const INBOX_BYTES = 4 * ARENA_BYTES;
 const PORT_BYTES = ARENA_BYTES + BUILDER_BYTES + FRAME_BYTES + INBOX_BYTES;
 
-/** Carries datagrams to another port's `deliver` by copying, without an object per datagram. */
+/** A port that copies datagrams to its peer port without allocating an object per datagram. */
 export class WirePort implements DatagramPort {
-  /** One for both ends, as copies within one memory make no view. */
+  /** The buffer that both ports share, so that `copyWithin` can copy without allocating a view. */
   readonly #memory: Uint8Array;
   readonly families: readonly Family[] = [4];
   readonly arena: Uint8Array;
   readonly scratch: Uint8Array;
-  /** Room for a captured frame, in one memory with the arena as in the real loop. */
+  /** The buffer for a captured frame. As in the real I/O loop, it shares memory with the arena. */
   readonly capture: Uint8Array;
   onSendFailure: (failure: SendFailure) => void = () => {};
   readonly #inbox: Uint8Array;
-  readonly #inboxBytes = new Int32Array(MAX_UNDER_WAY);
+  readonly #inboxBytes = new Int32Array(MAX_IN_FLIGHT);
   #inboxCount = 0;
   #inboxEnd = 0;
   #other: WirePort | null = null;
-  readonly #offsets = new Int32Array(MAX_UNDER_WAY);
-  readonly #bytes = new Int32Array(MAX_UNDER_WAY);
-  /** Connection of the datagram committed last: one at most is too large. */
+  readonly #offsets = new Int32Array(MAX_IN_FLIGHT);
+  readonly #bytes = new Int32Array(MAX_IN_FLIGHT);
+  /** The connection ID of the last committed datagram, used when reporting EMSGSIZE. */
   #connId = 0;
   #count = 0;
   #next = 0;
@@ -88,7 +91,7 @@ export class WirePort implements DatagramPort {
     this.#inbox = take(INBOX_BYTES);
   }
 
-  /** Two ends of one wire. */
+  /** Creates two ports that are connected to each other. */
   static pair(): readonly [WirePort, WirePort] {
     const { bytes } = Memory.low(2 * PORT_BYTES);
     const [a, b] = [new WirePort(bytes, 0), new WirePort(bytes, PORT_BYTES)];
@@ -98,7 +101,7 @@ export class WirePort implements DatagramPort {
   }
 
   reserve(bytes: number): number {
-    if (this.#next + bytes > ARENA_BYTES || this.#count === MAX_UNDER_WAY) this.flush();
+    if (this.#next + bytes > ARENA_BYTES || this.#count === MAX_IN_FLIGHT) this.flush();
     return this.#next;
   }
 
@@ -119,12 +122,15 @@ export class WirePort implements DatagramPort {
     this.#next = 0;
     for (let i = 0; i < count && other !== null; i++) {
       const bytes = this.#bytes[i] as number;
-      if (bytes + OUTER_HEADER_BYTES > PATH_MTU_BYTES) this.#refuse();
-      else other.#take(this.arena, this.#offsets[i] as number, bytes);
+      if (bytes + OUTER_HEADER_BYTES > PATH_MTU_BYTES) this.#reportTooBig();
+      else other.#enqueue(this.arena, this.#offsets[i] as number, bytes);
     }
   }
 
-  /** Hands on what has arrived; the handler may change the bytes. @returns how many. */
+  /**
+   * Passes each received datagram to `handle`, which may modify it. Returns the number of
+   * datagrams.
+   */
   deliver(handle: (buffer: Uint8Array, offset: number, bytes: number) => void): number {
     const count = this.#inboxCount;
     let at = 0;
@@ -138,14 +144,14 @@ export class WirePort implements DatagramPort {
     return count;
   }
 
-  #refuse(): void {
+  #reportTooBig(): void {
     const connId = this.#connId;
     this.onSendFailure({ connId, errno: EMSGSIZE, pathMtuBytes: PATH_MTU_BYTES });
   }
 
-  /** What does not fit is lost, as on a real wire. */
-  #take(from: Uint8Array, offset: number, bytes: number): void {
-    if (this.#inboxCount === MAX_UNDER_WAY) return;
+  /** Copies a datagram into the receive queue, or drops it if the queue is full. */
+  #enqueue(from: Uint8Array, offset: number, bytes: number): void {
+    if (this.#inboxCount === MAX_IN_FLIGHT) return;
     if (this.#inboxEnd + bytes > this.#inbox.length) return;
     const start = from.byteOffset + offset - this.#memory.byteOffset;
     const to = this.#inbox.byteOffset + this.#inboxEnd - this.#memory.byteOffset;

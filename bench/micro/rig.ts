@@ -1,4 +1,7 @@
-/** One neighbour and what the stages need around it, over ports that lead nowhere. */
+/**
+ * A fixture for the microbenchmarks: the data plane components for one link, with ports that
+ * discard output.
+ */
 
 import type { Secretbox } from '../../core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -24,7 +27,7 @@ export const LOCAL = 0x8200_0000_0001 as PeerName;
 export const REMOTE = 0x8200_0000_0002 as PeerName;
 export const LOCAL_MAC = 0x0200_0000_0001;
 export const REMOTE_MAC = 0x0200_0000_0002;
-/** Ethernet frame of a full packet at the default workload MTU. */
+/** The size of a full Ethernet frame at the default workload MTU. */
 export const FRAME_BYTES = 1376 + 14;
 const UNDERLAY_MTU = 1500;
 const UID = 0x0123_4567_89ab_cdefn;
@@ -36,7 +39,7 @@ export const CIPHERS: readonly DataCipher[] = ['aes-256-gcm', 'nacl', 'none'];
 export const secretbox: Secretbox = await loadSecretbox();
 export const aead = loadAead();
 
-/** @param outbound which of the two ends this is; one end's datagrams open at the other only. */
+/** Returns the connection parameters for one end of the link. `outbound` selects which end. */
 export function peeringOf(cipher: DataCipher, outbound: boolean): OverlayPeering {
   return {
     connId: 1,
@@ -68,7 +71,7 @@ export interface Rig {
   readonly pairs: Pairs;
 }
 
-/** An end whose link is established and knows its path MTU. */
+/** Creates one end of an established link whose path MTU is already known. */
 export function makeRig(cipher: DataCipher, outbound = true): Rig {
   const counters = new Counters();
   const datagrams = new SinkDatagrams();
@@ -99,18 +102,22 @@ export function makeRig(cipher: DataCipher, outbound = true): Rig {
   return { link, datagrams, tap: new SinkTap(), forwarding, loops, pairs, ...modules };
 }
 
-/** Answers what the link waits for, as a neighbour behind an ordinary Ethernet would. */
+/**
+ * Completes path MTU discovery by simulating the replies of a neighbour on a 1500-byte underlay.
+ */
 function settleMtu(link: Link): void {
   const { path } = link;
   path.handleControl(ACK, new Uint8Array(0), 0);
   path.handleTooBig(UNDERLAY_MTU, 0);
   const { mtu } = path;
   path.handleControl(MTU_VERIFIED, new Uint8Array([mtu >>> 8, mtu & 255]), 0);
-  if (!path.mtuKnown) throw new Error('the path MTU search has not ended');
+  if (!path.mtuKnown) throw new Error('path MTU discovery did not finish');
   while (path.pollAction() !== null);
 }
 
-/** An IPv4 frame of a TCP segment from the local workload to the remote one. */
+/**
+ * Builds an Ethernet frame with an IPv4 TCP packet from the local workload to the remote workload.
+ */
 export function makeFrame(frameBytes = FRAME_BYTES, df = true): Uint8Array {
   const frame = new Uint8Array(frameBytes);
   writeU48(frame, 0, REMOTE_MAC);

@@ -1,5 +1,5 @@
 #!/usr/bin/env node
-/** Prints the cost of every stage of the data path as one JSON array, in the order of a frame. */
+/** Prints the cost of each data path stage as a JSON array, in pipeline order. */
 import { captureStages } from './capture.js';
 import { dispatchStages } from './dispatch.js';
 import { forwardStages } from './forward.js';

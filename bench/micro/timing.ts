@@ -1,19 +1,22 @@
-/** Nanoseconds per packet of a piece of code, as the median of many short runs. */
+/** Measures the per-packet cost of a function in nanoseconds, as the median of many short runs. */
 import type { StageCost } from '../micro.js';
 import { median } from '../report/statistics.js';
 
 export interface Stage {
   readonly name: string;
-  /** Packets that one call of `run` handles. */
+  /** The number of packets that one call to `run` processes. */
   readonly packets: number;
-  /** Not timed; before each call of `run`. */
+  /** Untimed setup that runs before each call to `run`. */
   readonly prepare?: () => void;
   readonly run: () => void;
 }
 
 const WARM_UP_MS = 200;
 const SAMPLES = 31;
-/** Longer than the clock's grain, shorter than what the scheduler interrupts every time. */
+/**
+ * The sample duration: well above the clock resolution, but short enough to usually avoid
+ * preemption.
+ */
 const SAMPLE_NS = 2_000_000n;
 
 function sample(stage: Stage): number {

@@ -1,4 +1,4 @@
-/** Learning the sender and handing a frame to the device, without the device. */
+/** Benchmarks learning a frame's source MAC address and writing the frame to a fake TAP device. */
 
 import { writeFrame } from '../../fastdp/inbound/write.js';
 import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
@@ -11,7 +11,7 @@ export function writeStages(): Stage[] {
   const rig = makeRig('none', false);
   const frame = makeFrame();
   const info = parseFrame(new Frame(), frame, 0, frame.length);
-  // Where the frame's destination lives decides whether it is flooded on: here.
+  // Mark the destination MAC as local, so that the frame is not flooded to other peers.
   rig.macs.learnLocal(info.destinationMac, 0);
   const run = (): void => {
     for (let i = 0; i < PACKETS; i++) {

@@ -1,11 +1,11 @@
 /**
- * A cluster that changes without rest, on one node with real pods: policies, labels and pods come,
- * change and go, while connections are tried and others are held open.
+ * Stress-tests network policy enforcement on one node with real pods. Policies, labels and pods are
+ * continuously created, updated and deleted while probes open connections. The test checks that:
  *
- * - A try that succeeds must have been allowed at some moment from `graceMs` before it on; one that
- *   was allowed all that time should succeed.
- * - After each stretch of changes the kernel's table is compared with a fresh compile.
- * - Connections that were made before the first policy stay open.
+ *  - A probe succeeds only if it was allowed at some point from `graceMs` before its start to its end.
+ *  - A probe that was allowed throughout that period succeeds.
+ *  - After each period of changes, the nftables table matches a freshly compiled ruleset.
+ *  - Connections established before the first policy stay open.
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { parseIp } from '../../core/ip.js';
@@ -36,11 +36,11 @@ export interface ChurnOptions {
   readonly podsPerHome: number;
   readonly policies: number;
   readonly changesPerSecond: number;
-  /** Of changes, before the kernel's state is compared. */
+  /** How long to apply changes between comparisons of the kernel's rules. */
   readonly stretchSeconds: number;
   readonly seconds: number;
   readonly holds: number;
-  /** How late the kernel may follow. */
+  /** The maximum allowed delay between a change and its enforcement. */
   readonly graceMs: number;
   readonly seed: number;
 }
@@ -49,13 +49,17 @@ export interface ChurnResult {
   readonly changes: number;
   readonly tries: number;
   readonly succeeded: number;
-  /** Succeeded though forbidden for longer than the grace, in words. */
+  /**
+   * Descriptions of probes that succeeded although they had been denied for longer than `graceMs`.
+   */
   readonly late: readonly string[];
-  /** Allowed all the time, and those of them that failed. */
+  /**
+   * The number of probes that were allowed throughout. `refused` counts those that still failed.
+   */
   readonly allowed: number;
   readonly refused: number;
   readonly comparisons: number;
-  /** Of the kernel's table with a fresh compile, in words. */
+  /** Descriptions of differences between the nftables table and a freshly compiled ruleset. */
   readonly differences: readonly string[];
   readonly holdsOpened: number;
   readonly holdsOpen: number;
@@ -65,15 +69,15 @@ export interface ChurnResult {
 
 const SETTLE_LIMIT_MS = 60_000;
 const PROBES = 16;
-/** Less than a second, so that no second SYN is sent. */
+/** The probe timeout. It is under one second so that the SYN is never retransmitted. */
 const TRY_TIMEOUT_MS = 900;
 const HOLD_TIMEOUT_MS = 20_000;
-/** A byte is echoed each tenth of a second. */
+/** The longest silence allowed on a long-lived connection, which echoes a byte every 100 ms. */
 const ECHO_LIMIT_MS = 2_000;
 const OPTIONS = { allowMulticast: false } as const;
 
-interface Moment {
-  /** Milliseconds since 1970. */
+interface RulesetSnapshot {
+  /** When the ruleset became current, in milliseconds since the Unix epoch. */
   readonly fromMs: number;
   readonly ruleset: Ruleset;
 }
@@ -83,11 +87,14 @@ export class Churn {
   readonly #bridges: PolicyBridges;
   readonly #controller: RunningController;
   readonly #random: SeededNumbers;
-  /** The cluster as it should be enforced, kept beside the controller's. */
+  /** A reference model of the cluster, kept independently of the controller under test. */
   readonly #cluster = new Cluster();
   readonly #compiler = new Compiler(this.#cluster, NODE, OPTIONS);
-  /** BOUNDED: those that a try in flight can still meet. */
-  #history: Moment[] = [];
+  /**
+   * Recent expected rulesets. BOUNDED by age: only those that can apply to a running probe are
+   * kept.
+   */
+  #history: RulesetSnapshot[] = [];
   #changes = 0;
   #tries = 0;
   #succeeded = 0;
@@ -119,10 +126,10 @@ export class Churn {
     return churn;
   }
 
-  /** @param tell for people who watch. */
-  async run(tell: (line: string) => void): Promise<ChurnResult> {
+  /** Runs the test, and calls `onProgress` with a status line after each comparison. */
+  async run(onProgress: (line: string) => void): Promise<ChurnResult> {
     const { seconds, stretchSeconds, policies } = this.#options;
-    const holdsOpened = await this.#openHolds();
+    const holdsOpened = await this.#openLongLivedConnections();
     for (let index = 0; index < policies; index++) this.#putPolicy(index);
     await this.#controller.settle(SETTLE_LIMIT_MS);
     const probes = Array.from({ length: PROBES }, () => this.#probe());
@@ -133,11 +140,11 @@ export class Churn {
       await this.#changeFor(Math.min(stretchSeconds * 1000, endMs - performance.now()));
       found.push(...(await this.#compare()));
       comparisons += 1;
-      tell(`${this.#changes} changes, ${this.#tries} tries, ${found.length} differences`);
+      onProgress(`${this.#changes} changes, ${this.#tries} probes, ${found.length} differences`);
     }
     this.#ended = true;
     await Promise.all(probes);
-    const holdsOpen = await this.#livingHolds();
+    const holdsOpen = await this.#countLiveConnections();
     const { rules } = await this.#controller.report();
     return {
       changes: this.#changes,
@@ -155,7 +162,7 @@ export class Churn {
     };
   }
 
-  async #openHolds(): Promise<number> {
+  async #openLongLivedConnections(): Promise<number> {
     const made = await Promise.all(
       Array.from({ length: this.#options.holds }, () => {
         const [from, to] = this.#pair();
@@ -165,8 +172,11 @@ export class Churn {
     return made.filter(Boolean).length;
   }
 
-  /** A connection whose packets are dropped is open for long; its echo tells. */
-  async #livingHolds(): Promise<number> {
+  /**
+   * Returns the number of open long-lived connections, or 0 if their echo traffic has stalled. A
+   * connection whose packets are being dropped would otherwise appear open for a long time.
+   */
+  async #countLiveConnections(): Promise<number> {
     const endMs = performance.now() + HOLD_TIMEOUT_MS;
     for (;;) {
       const { open, quietMs } = await this.#bridges.holds();
@@ -176,7 +186,7 @@ export class Churn {
     }
   }
 
-  /** Changes at the wanted rate, those that a busy machine missed included. */
+  /** Applies changes at the configured rate for `ms`, catching up if the machine falls behind. */
   async #changeFor(ms: number): Promise<void> {
     const startedMs = performance.now();
     const wanted = Math.round((ms / 1000) * this.#options.changesPerSecond);
@@ -184,7 +194,7 @@ export class Churn {
       const dueMs = startedMs + (done * 1000) / this.#options.changesPerSecond;
       const waitMs = dueMs - performance.now();
       if (waitMs > 0) await delay(waitMs);
-      // One turn of the loop for what arrived meanwhile, also when changes are late.
+      // Yield to the event loop even when behind schedule, so that I/O is still processed.
       else await new Promise((resolve) => setImmediate(resolve));
       this.#change();
       this.#changes += 1;
@@ -226,26 +236,26 @@ export class Churn {
   #put(kind: PolicyKind, object: RawObject): void {
     this.#controller.api.put(kind, object);
     putInto(this.#cluster, kind, object);
-    this.#remember();
+    this.#recordRuleset();
   }
 
   #remove(kind: PolicyKind, object: RawObject): void {
     this.#controller.api.remove(kind, object);
     this.#cluster.delete(kind === 'networkpolicies' ? 'policies' : kind, object.metadata);
-    this.#remember();
+    this.#recordRuleset();
   }
 
-  #remember(): void {
+  #recordRuleset(): void {
     const fromMs = Date.now();
     const ruleset = this.#compiler.compile();
     const oldestMs = fromMs - 2 * (this.#options.graceMs + TRY_TIMEOUT_MS) - 5000;
-    // The last one before that time was still in force at it.
-    const first = this.#history.findLastIndex((moment) => moment.fromMs < oldestMs);
+    // Keep the last ruleset from before the cutoff, because it was still in effect at the cutoff.
+    const first = this.#history.findLastIndex((snapshot) => snapshot.fromMs < oldestMs);
     if (first > 0) this.#history = this.#history.slice(first);
     this.#history.push({ fromMs, ruleset });
   }
 
-  /** Two pods that reach each other over the bridge. */
+  /** Picks two pods in different network namespaces, so that their traffic crosses the bridge. */
   #pair(): [string, string] {
     const { homes, podsPerHome } = this.#options;
     const from = this.#random.below(homes);
@@ -261,7 +271,7 @@ export class Churn {
       const { ok, startedMs, endedMs } = await this.#bridges.connect(
         ...([from, to, port, TRY_TIMEOUT_MS] as const),
       );
-      this.#judge(
+      this.#checkProbe(
         { from: parseIp(from), to: parseIp(to), protocol: 'TCP', port },
         ok,
         startedMs,
@@ -270,29 +280,29 @@ export class Churn {
     }
   }
 
-  #judge(attempt: Attempt, ok: boolean, startedMs: number, endedMs: number): void {
+  #checkProbe(attempt: Attempt, ok: boolean, startedMs: number, endedMs: number): void {
     this.#tries += 1;
     const sinceMs = startedMs - this.#options.graceMs;
     const first = Math.max(
       0,
       this.#history.findLastIndex(({ fromMs }) => fromMs <= sinceMs),
     );
-    const moments = this.#history.slice(first).filter(({ fromMs }) => fromMs <= endedMs);
-    const allows = ({ ruleset }: Moment): boolean =>
+    const snapshots = this.#history.slice(first).filter(({ fromMs }) => fromMs <= endedMs);
+    const allows = ({ ruleset }: RulesetSnapshot): boolean =>
       passes(ruleset, 'egress', attempt) && passes(ruleset, 'ingress', attempt);
     if (ok) this.#succeeded += 1;
-    if (ok && !moments.some(allows)) {
+    if (ok && !snapshots.some(allows)) {
       const { from, to, port } = attempt;
       this.#late.push(`${from} > ${to}:${port} at ${new Date(startedMs).toISOString()}`);
     }
-    if (!moments.every(allows)) return;
+    if (!snapshots.every(allows)) return;
     this.#allowed += 1;
     if (!ok) this.#refused += 1;
   }
 
   async #compare(): Promise<string[]> {
     await this.#controller.settle(SETTLE_LIMIT_MS);
-    // Settled may still mean that the last event is on its way.
+    // The controller may report that it is idle before it has received the last watch event.
     const known = async (): Promise<boolean> => {
       const { objects } = await this.#controller.report();
       return objects.policies === this.#cluster.policies.size;

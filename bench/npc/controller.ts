@@ -1,4 +1,6 @@
-/** A router that enforces policies on the first of the bridges, with an API server of the tests. */
+/**
+ * Runs a router that enforces network policies on the first bridge, backed by a fake API server.
+ */
 import { PolicyEndpoints } from '../../api/policies.js';
 import type { NpcReport } from '../../policy/network-policy/report.js';
 import { KubernetesApi } from '../../test/support/fakes/kubernetes-api.js';
@@ -19,16 +21,16 @@ export class RunningController {
     bridges.lab.onClose(() => this.api.down());
   }
 
-  /** Starts it and waits until the kernel has what the API server holds. */
+  /** Starts the router and waits until it enforces all policies in the API server. */
   async start(): Promise<void> {
     const env = { KUBE_API: this.api.url, HOSTNAME: NODE };
     await this.#host.startRouter({ args: ['--expect-npc', '--npc-metrics-addr', ''], env });
     await this.settle(START_LIMIT_MS);
   }
 
-  /** Waits until nothing is in flight and nothing waits. */
+  /** Waits until the controller has no pending or in-progress updates. */
   async settle(limitMs: number): Promise<void> {
-    await waitFor('enforced policies', limitMs, async () => {
+    await waitFor('network policies to be enforced', limitMs, async () => {
       const { phase, settled } = await this.report();
       return phase === 'enforcing' && settled;
     });

@@ -1,7 +1,8 @@
 #!/usr/bin/env node
 /**
- * Measures network policies with 1 000 pods and 10, 100 and 1 000 policies: from a change at
- * the API server to the kernel's commit; what a packet and a new connection cost; memory.
+ * Benchmarks network policies with 1,000 pods and up to 1,000 policies. It measures the latency
+ * from an API server change to the nftables commit, the RTT, the connection setup time and memory
+ * usage.
  *
  *   node dist/bench/npc/enforcement.js [--changes 100] [--json FILE]
  */
@@ -30,12 +31,12 @@ import {
 
 interface Row {
   readonly policies: number;
-  /** From a change to the kernel's commit, milliseconds. */
+  /** The median latency from an API server change to the nftables commit. */
   readonly p50Ms: number | null;
   readonly p99Ms: number | null;
-  /** A round trip on an established connection, microseconds. */
+  /** The RTT on an established connection, in microseconds. */
   readonly roundTripUs: number;
-  /** A new TCP connection, microseconds. */
+  /** The time to open a TCP connection, in microseconds. */
   readonly connectUs: number;
   readonly residentMb: number;
 }
@@ -43,7 +44,10 @@ interface Row {
 const PODS = 1000;
 const COUNTS = [0, 10, 100, 1000];
 const NFTABLES_GROUP = 7;
-/** Ends each transaction. Source: linux/netfilter/nfnetlink.h. */
+/**
+ * NFT_MSG_NEWGEN, which the kernel sends after each transaction. Source:
+ * linux/netfilter/nfnetlink.h.
+ */
 const NEW_GENERATION = (10 << 8) | 15;
 const COMMIT_LIMIT_MS = 20_000;
 const PAUSE_MS = 60;
@@ -58,7 +62,10 @@ const { values } = parseProgramOptions({
   },
 });
 
-/** The first two stand in namespaces of their own and carry traffic; the rest have names only. */
+/**
+ * Returns a pod's IP address. Only the first two pods carry traffic; the rest exist only in the
+ * API.
+ */
 function addressOf(index: number): string {
   if (index < 2) return addressIn(index, 0);
   return `10.32.${3 + (index >> 7)}.${1 + (index & 127)}`;
@@ -69,7 +76,10 @@ function pod(index: number, random: SeededNumbers, extra: Record<string, string>
   return podObject({ index, address: addressOf(index), labels });
 }
 
-/** Isolates and allows: traffic has to pass the chains of all policies that select its ends. */
+/**
+ * Returns a policy that isolates the two traffic pods but allows everything, so that their packets
+ * traverse the policy chains.
+ */
 function trafficPolicy(index: number): RawObject {
   return {
     apiVersion: 'networking.k8s.io/v1',
@@ -84,7 +94,7 @@ function trafficPolicy(index: number): RawObject {
   };
 }
 
-/** Each call asks for another port, so that each is a change of rules. */
+/** Returns a policy whose port depends on `count`, so that each update changes the rules. */
 function changingPolicy(count: number): RawObject {
   return {
     apiVersion: 'networking.k8s.io/v1',
@@ -109,7 +119,7 @@ class Commits {
     while (this.#socket.receive() !== 'nothing');
   }
 
-  /** Waits for the next commit. @returns its time by this process's clock. */
+  /** Waits for the next nftables commit and returns its time from `performance.now()`. */
   async next(): Promise<number> {
     const endMs = performance.now() + COMMIT_LIMIT_MS;
     while (performance.now() < endMs) {
@@ -121,7 +131,7 @@ class Commits {
         if (messages.some(({ type }) => type === NEW_GENERATION)) return nowMs;
       }
     }
-    throw new Error(`no commit within ${COMMIT_LIMIT_MS} ms`);
+    throw new Error(`no nftables commit was seen within ${COMMIT_LIMIT_MS} ms`);
   }
 
   close(): void {
@@ -164,7 +174,9 @@ async function measure(policies: number, changes: number): Promise<Row> {
   }
 }
 
-/** By turns a policy changes, or a pod gets labels that another policy selects it by. */
+/**
+ * Returns the enforcement latency of each change, alternating between policy and pod label updates.
+ */
 async function changeTimes(
   controller: RunningController,
   netns: string,
@@ -201,7 +213,7 @@ const cell = (value: number | null, digits = 0): string =>
 
 const rows: Row[] = [];
 console.log(machineLine(describeMachine(), new Date().toISOString().slice(0, 10)));
-console.log(`${PODS} pods; times in ms, costs in µs, memory of the router in MB`);
+console.log(`${PODS} pods; change latency in ms, round trip and connect time in µs, router RSS in MB`);
 console.log(' policies  change p50  change p99  round trip     connect      memory');
 for (const policies of COUNTS) {
   const row = await measure(policies, Number(values.changes));

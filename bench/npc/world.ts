@@ -1,15 +1,17 @@
 /**
- * Objects of a cluster as the API gives them, for the benchmark and the soak of the policy
- * controller: pods with labels and an address, and policies of the kinds that people write.
+ * Generates Kubernetes namespaces, pods and realistic network policies for the policy benchmark and
+ * soak test.
  */
 import type { SeededNumbers } from '../../test/support/traffic/garbage.js';
 
 export const NODE = 'node-a';
-/** On which pods are served; policies allow them or not. */
+/** The TCP ports that every pod listens on. */
 export const POD_PORTS = [8080, 9090] as const;
 
-/** @param home namespaces of pods are numbered. */
-export const addressIn = (home: number, pod: number): string => `10.32.${home + 1}.${pod + 1}`;
+/**
+ * Returns the IP address of a pod, given the index of its network namespace and its index there.
+ */
+export const addressIn = (netnsIndex: number, pod: number): string => `10.32.${netnsIndex + 1}.${pod + 1}`;
 
 export const NAMESPACES = 10;
 const APPS = ['web', 'api', 'db', 'cache', 'queue'];
@@ -39,7 +41,7 @@ export function namespaceObject(index: number, labels: Labels = {}): RawObject {
   };
 }
 
-/** @param address null: the pod has none yet. */
+/** Builds a Pod object. If `address` is null, the pod is pending and has no IP address. */
 export function podObject(pod: {
   readonly index: number;
   readonly address: string | null;
@@ -75,7 +77,7 @@ export function podLabels(random: SeededNumbers): Labels {
   };
 }
 
-/** A random policy of the kinds that people write. */
+/** Builds a random NetworkPolicy from commonly used selectors and ports. */
 export function policyObject(index: number, random: SeededNumbers): RawObject {
   const pick = <T>(list: readonly T[]): T => list[random.below(list.length)] as T;
   const selector = (): object =>

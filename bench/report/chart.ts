@@ -1,4 +1,4 @@
-/** Bar charts of the medians as one SVG file, without any library. */
+/** Renders the median results as bar charts in a single SVG file. */
 import { MEASURES, type MeasureKey, mediansOf, type Sample } from '../sample.js';
 import type { System, SystemGroup } from '../system.js';
 
@@ -34,7 +34,7 @@ function panel(
   const { label, unit, digits, better } = MEASURES[key];
   const values = systems.map(({ id }) => mediansOf(samples, id)[key]);
   const largest = Math.max(...values.map((value) => value ?? 0), Number.MIN_VALUE);
-  const title = `${label}, ${unit} (${better} is better)`;
+  const title = `${label}, ${unit} (${better === 'more' ? 'higher' : 'lower'} is better)`;
   const parts = [text(0, top + 22, title, ' font-weight="bold"')];
   systems.forEach(({ label: name, group }, index) => {
     const y = top + TITLE_HEIGHT + index * ROW_HEIGHT;
@@ -52,7 +52,7 @@ function panel(
   return parts.join('\n');
 }
 
-/** @param caption one line below the charts: machine and date. */
+/** Returns the charts as an SVG document, with `caption` printed below them. */
 export function drawChart(
   samples: readonly Sample[],
   systems: readonly Charted[],

@@ -1,11 +1,11 @@
-/** Medians and percentiles of small samples. Empty samples give null, never NaN. */
+/** Computes medians and percentiles. An empty sample gives null, never NaN. */
 
-/** Lower middle of an even count, so that the value is one that was measured. */
+/** Returns the median. For an even count, this is the lower of the two middle values. */
 export function median(values: readonly number[]): number | null {
   return percentile(values, 50);
 }
 
-/** Nearest rank. @param percent 0 to 100. */
+/** Returns the nearest-rank percentile for `percent` between 0 and 100. */
 export function percentile(values: readonly number[], percent: number): number | null {
   if (values.length === 0) return null;
   const sorted = [...values].sort((a, b) => a - b);
@@ -13,7 +13,7 @@ export function percentile(values: readonly number[], percent: number): number |
   return sorted[Math.max(0, rank - 1)] as number;
 }
 
-/** Those that are numbers. */
+/** Returns the finite values, dropping nulls and NaNs. */
 export function present(values: readonly (number | null)[]): number[] {
   return values.filter((value): value is number => value !== null && Number.isFinite(value));
 }

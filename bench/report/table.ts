@@ -1,4 +1,4 @@
-/** The results as text: one row per system, columns of figures, ratios and targets. */
+/** Formats benchmark results as text tables of measurements, ratios and targets. */
 import { MEASURES, type MeasureKey, mediansOf, type Release, type Sample } from '../sample.js';
 import type { System } from '../system.js';
 import { ratioToField, ratioToVxlan, type Target } from './targets.js';
@@ -23,7 +23,7 @@ export function formatValue(value: number | null, digits: number): string {
   return value === null ? '–' : value.toFixed(digits);
 }
 
-/** Columns as wide as their widest cell; the first to the left, the others to the right. */
+/** Formats rows as a table. The first column is left-aligned and the others are right-aligned. */
 export function alignColumns(rows: readonly (readonly string[])[]): string {
   const widths = (rows[0] ?? []).map((_, column) =>
     Math.max(...rows.map((row) => (row[column] ?? '').length)),
@@ -49,12 +49,15 @@ function figures(
     const medians = mediansOf(samples, id);
     return [label, ...keys.map((key) => formatValue(medians[key], MEASURES[key].digits))];
   });
-  const heads = ['median of the rounds', ...keys.map((key) => MEASURES[key].label)];
+  const heads = ['median of all rounds', ...keys.map((key) => MEASURES[key].label)];
   const units = ['', ...keys.map((key) => MEASURES[key].unit)];
   return alignColumns([heads, units, ...rows]);
 }
 
-/** One stream and small frames as multiples, which is what lasts when machines change. */
+/**
+ * Formats the results relative to VXLAN and to the best competitor. Ratios depend less on the
+ * machine than absolute values do.
+ */
 function ratios(samples: readonly Sample[], systems: readonly Labelled[]): string {
   const rows = systems.map(({ id, label }) => [
     label,
@@ -64,8 +67,8 @@ function ratios(samples: readonly Sample[], systems: readonly Labelled[]): strin
     formatValue(ratioToField(samples, id, 'smallFps', 'more'), 2),
     formatValue(ratioToField(samples, id, 'floodMeanMs', 'less'), 2),
   ]);
-  const heads = ['ratio', 'TCP / VXLAN', 'TCP / field', '64 B / VXLAN', '64 B / field'];
-  return alignColumns([[...heads, 'ping / field'], ...rows]);
+  const heads = ['ratio', 'TCP / VXLAN', 'TCP / best rival', '64 B / VXLAN', '64 B / best rival'];
+  return alignColumns([[...heads, 'ping / best rival'], ...rows]);
 }
 
 export function formatTargets(targets: readonly Target[]): string {
@@ -79,7 +82,10 @@ export function formatTargets(targets: readonly Target[]): string {
   return alignColumns([['target', 'limit', 'result', 'verdict'], ...rows]);
 }
 
-/** Says which version of a competitor is measured and, unless it is the newest release, why. */
+/**
+ * Describes which version of a competitor is measured, with the reason if it is not the newest
+ * release.
+ */
 export function formatRelease(id: string, { version, origin, fallbackReason }: Release): string {
   const name = `${id} ${version ?? '(unknown version)'}`;
   const from = origin === 'source' ? 'built from source' : "the distribution's package";

@@ -1,24 +1,24 @@
 /**
- * The performance targets of the project, as ratios within one run, because absolute figures vary
- * with the machine. Each ratio is the median over the rounds of that round's ratio.
+ * Defines the project's performance targets. Most are ratios within one run, because absolute
+ * results depend on the machine. Each ratio is computed per round, and the median is reported.
  */
 import type { MeasureKey, Sample } from '../sample.js';
 import { median, present } from './statistics.js';
 
-/** The userspace overlays that ours is compared with. */
+/** The userspace overlays that Weave Net is compared with. */
 export const FIELD = ['tinc', 'openvpn', 'vpncloud', 'nebula', 'wireguard-go'] as const;
 
 export interface Target {
   readonly what: string;
-  /** e.g. `at least 0.42`. */
+  /** The threshold as text, such as `at least 0.42`. */
   readonly wanted: string;
-  /** null: not measured in this run. */
+  /** The measured value, or null if this run did not measure it. */
   readonly value: number | null;
   readonly digits: number;
   readonly reached: boolean | null;
 }
 
-/** What is measured besides the systems; null where it was not. */
+/** The microbenchmark results that have targets. A value is null if it was not measured. */
 export interface MicroFigures {
   readonly heapMbPerMillionFrames: number | null;
   readonly residentMbHundredPeers: number | null;
@@ -34,8 +34,8 @@ const of =
   (round, key) =>
     figureOf(round, system, key);
 
-/** Largest or smallest value of the field, whichever is better. */
-const bestOfField =
+/** Returns a function that selects the best competitor's result in a round. */
+const bestCompetitor =
   (better: 'more' | 'less'): Denominator =>
   (round, key) => {
     const values = present(FIELD.map((system) => figureOf(round, system, key)));
@@ -43,7 +43,7 @@ const bestOfField =
     return better === 'more' ? Math.max(...values) : Math.min(...values);
   };
 
-/** Median of the rounds' ratios; null if no round has both. */
+/** Returns the median of the per-round ratios, or null if no round has both values. */
 export function medianRatio(
   samples: readonly Sample[],
   system: string,
@@ -72,7 +72,7 @@ export const ratioToField = (
   system: string,
   key: MeasureKey,
   better: 'more' | 'less',
-) => medianRatio(samples, system, key, bestOfField(better));
+) => medianRatio(samples, system, key, bestCompetitor(better));
 
 const atLeast = (what: string, limit: number, value: number | null): Target => ({
   what,
@@ -98,8 +98,8 @@ const below = (what: string, limit: number, value: number | null, digits: number
   reached: value === null ? null : value < limit,
 });
 
-/** The worst of our routers counts. */
-function worstOfOurs(samples: readonly Sample[], key: MeasureKey): number | null {
+/** Returns the highest median among all Weave Net variants, or null if none was measured. */
+function worstWeaveResult(samples: readonly Sample[], key: MeasureKey): number | null {
   const ours = [...new Set(samples.map(({ system }) => system))].filter((system) =>
     system.startsWith('ours'),
   );
@@ -112,11 +112,11 @@ function worstOfOurs(samples: readonly Sample[], key: MeasureKey): number | null
 
 export function targetsOf(samples: readonly Sample[], micro: MicroFigures): Target[] {
   const flood = ratioToField(samples, 'ours-aes', 'floodMeanMs', 'less');
-  const toField = (system: string, key: MeasureKey) => ratioToField(samples, system, key, 'more');
+  const toBestCompetitor = (system: string, key: MeasureKey) => ratioToField(samples, system, key, 'more');
   return [
     atLeast('AES, TCP 1 stream / VXLAN', 0.42, ratioToVxlan(samples, 'ours-aes', 'tcp1Mbps')),
-    atLeast('AES, TCP 1 stream / best of field', 2, toField('ours-aes', 'tcp1Mbps')),
-    atLeast('AES, TCP 4 streams / best of field', 2, toField('ours-aes', 'tcp4Mbps')),
+    atLeast('AES, TCP 1 stream / best competitor', 2, toBestCompetitor('ours-aes', 'tcp1Mbps')),
+    atLeast('AES, TCP 4 streams / best competitor', 2, toBestCompetitor('ours-aes', 'tcp4Mbps')),
     atLeast('plain, TCP 1 stream / VXLAN', 0.65, ratioToVxlan(samples, 'ours-plain', 'tcp1Mbps')),
     atLeast('kernel, TCP 1 stream / VXLAN', 0.85, ratioToVxlan(samples, 'ours-kernel', 'tcp1Mbps')),
     atMost(
@@ -136,18 +136,18 @@ export function targetsOf(samples: readonly Sample[], micro: MicroFigures): Targ
         medianRatio(samples, `${id}-ipv6`, 'tcp1Mbps', of(id)),
       ),
     ),
-    atLeast('AES, 64-byte frames/s / best of field', 2, toField('ours-aes', 'smallFps')),
+    atLeast('AES, 64-byte frames/s / best competitor', 2, toBestCompetitor('ours-aes', 'smallFps')),
     {
-      what: 'AES, flood ping mean / best of field',
+      what: 'AES, flood ping mean / best competitor',
       value: flood,
       digits: 2,
       wanted: 'at most 1',
-      // Judged as printed, with two digits.
+      // Round to two decimal places, so that the verdict matches the printed value.
       reached: flood === null ? null : Math.round(flood * 100) <= 100,
     },
-    below('loop delay p99 at full load, ms', 20, worstOfOurs(samples, 'loopDelayP99Ms'), 1),
-    below('heap per million frames, MB', 1, micro.heapMbPerMillionFrames, 2),
-    below('resident memory, 1 peer, MB', 110, worstOfOurs(samples, 'residentIdleMb'), 1),
+    below('p99 event loop delay at full load, ms', 20, worstWeaveResult(samples, 'loopDelayP99Ms'), 1),
+    below('heap growth per million frames, MB', 1, micro.heapMbPerMillionFrames, 2),
+    below('resident memory, 1 peer, MB', 110, worstWeaveResult(samples, 'residentIdleMb'), 1),
     below('resident memory, 100 peers, MB', 140, micro.residentMbHundredPeers, 1),
   ];
 }

@@ -1,4 +1,4 @@
-/** How each figure grows with the number of hosts, as one SVG file. Both axes are logarithmic. */
+/** Plots each metric against the number of hosts, as log-log charts in a single SVG file. */
 import { escapeXml } from '../report/chart.js';
 import { FIGURES, type Figure } from './figures.js';
 import type { Growth } from './grow.js';
@@ -48,7 +48,7 @@ function panel(rows: readonly Growth[], figure: Figure, left: number, top: numbe
   return parts.join('\n');
 }
 
-/** @param caption one line below the charts: machine and date. */
+/** Returns the charts as an SVG document, with `caption` printed below them. */
 export function drawGrowth(rows: readonly Growth[], caption: string): string {
   const figures = FIGURES.filter(({ key }) => CHARTED.includes(key));
   const [width, height] = [

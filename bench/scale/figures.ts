@@ -1,4 +1,7 @@
-/** The figures of `npm run bench -- scale`: names, units and table. */
+/**
+ * Defines the labels and units of the `npm run bench -- scale` metrics, and formats them as a
+ * table.
+ */
 import { alignColumns } from '../report/table.js';
 import type { Growth } from './grow.js';
 
@@ -6,7 +9,7 @@ export interface Figure {
   readonly key: keyof Growth;
   readonly label: string;
   readonly unit: string;
-  /** From the measured unit to the one that is shown. */
+  /** The divisor that converts the measured value to the displayed unit. */
   readonly divisor: number;
   readonly digits: number;
 }
@@ -15,23 +18,23 @@ const kilobytes = { unit: 'KB', divisor: 1_000, digits: 1 } as const;
 const seconds = { unit: 's', divisor: 1_000, digits: 1 } as const;
 const milliseconds = { unit: 'ms', divisor: 1, digits: 1 } as const;
 
-/** All but the number of hosts are per host. */
+/** The table columns. Traffic, heap and CPU values are per host. */
 export const FIGURES: readonly Figure[] = [
   { key: 'hosts', label: 'hosts', unit: '', divisor: 1, digits: 0 },
   { key: 'links', label: 'links', unit: 'most', divisor: 1, digits: 0 },
-  { key: 'oneMeshMs', label: 'one mesh', ...seconds },
-  { key: 'newcomerMs', label: 'newcomer known', ...seconds },
-  { key: 'deadMs', label: 'death known', ...seconds },
-  { key: 'lossyMs', label: 'with loss', ...seconds },
-  { key: 'fifthMs', label: 'a fifth dead', ...seconds },
-  { key: 'healedMs', label: 'halves joined', ...seconds },
+  { key: 'oneMeshMs', label: 'initial convergence', ...seconds },
+  { key: 'newcomerMs', label: 'host join', ...seconds },
+  { key: 'deadMs', label: 'failure detection', ...seconds },
+  { key: 'lossyMs', label: 'join with 5% loss', ...seconds },
+  { key: 'fifthMs', label: '20% of hosts fail', ...seconds },
+  { key: 'healedMs', label: 'partition recovery', ...seconds },
   { key: 'idleBytes', label: 'idle', ...kilobytes, unit: 'KB/min' },
   { key: 'nameBytes', label: 'new name', ...kilobytes },
-  { key: 'newcomerBytes', label: 'new host', ...kilobytes },
-  { key: 'deadBytes', label: 'dead host', ...kilobytes },
+  { key: 'newcomerBytes', label: 'host join', ...kilobytes },
+  { key: 'deadBytes', label: 'host failure', ...kilobytes },
   { key: 'heapBytes', label: 'heap', unit: 'MB', divisor: 1_000_000, digits: 2 },
   { key: 'idleCpuMs', label: 'idle CPU', ...milliseconds, unit: 'ms/min' },
-  { key: 'startCpuMs', label: 'CPU to start', ...milliseconds },
+  { key: 'startCpuMs', label: 'startup CPU', ...milliseconds },
 ];
 
 export function formatGrowth(rows: readonly Growth[]): string {

@@ -1,6 +1,7 @@
 /**
- * One simulated network of a given size, from its start to the death of a host, and what that
- * takes. Routers are the product's own machines; time, sockets and datagrams are simulated.
+ * Measures convergence time, traffic, memory and CPU time in one simulated network during startup,
+ * joins, failures and a partition. The routers run the real state machines; the clock and the
+ * network are simulated.
  */
 import { utf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -13,58 +14,63 @@ import type { SimNode } from '../../test/sim/world/sim-node.js';
 const MINUTE_MS = 60_000;
 const CHECK_MS = 100;
 const LIMIT_MS = 10 * MINUTE_MS;
-/** Connections that only the start needed end after a minute. */
+/** The wait before idle measurements. Connections needed only at startup close after one minute. */
 const SETTLING_MS = 1.5 * MINUTE_MS;
-/** After each change, to see all that it causes. */
+/** How long to keep counting traffic after a change has converged. */
 const AFTERMATH_MS = 10_000;
-/** Rounds in which names are registered, each on a host of its own. */
+/**
+ * The number of rounds of DNS name registration. In each round, every name comes from a different
+ * host.
+ */
 const NAME_ROUNDS = 3;
 const NAMES_IN_ROUND = 30;
-/** Others that each host is given when it starts. */
+/** The number of initial peers that each host is given at startup. */
 const KNOWN_HOSTS = 3;
-/** With a name and an address each: the cost of having them is measured by one name more. */
+/** The number of existing workloads, each with a DNS name and an IP address. */
 const WORKLOADS = 30;
-/** Longer than routers wait for each other. */
+/** The duration of the partition, which is long enough for connections to time out. */
 const PARTITION_MS = 2 * MINUTE_MS;
 const LOSS = 0.05;
 const PASSWORD = utf8('wfvAwt7sj');
 
 export interface Growth {
   readonly hosts: number;
-  /** Links of the host that has most. */
+  /** The largest number of connections on any host. */
   readonly links: number;
-  /** Until every host knows and reaches every other one. */
+  /** The time from startup until every host has a route to every other host. */
   readonly oneMeshMs: number;
-  /** Until all know it. */
+  /** The time until all hosts have learned about a new host. */
   readonly newcomerMs: number;
-  /** Until all have dropped a host that died. */
+  /** The time until all hosts have removed a failed host. */
   readonly deadMs: number;
-  /** Until those left are one mesh after a fifth of all hosts has died at once. */
+  /** The time to reconverge after 20% of the hosts fail simultaneously. */
   readonly fifthMs: number;
-  /** Until two halves that could not see each other are one mesh. */
+  /** The time to reconverge after a partition into two halves heals. */
   readonly healedMs: number;
-  /** As newcomerMs, while 5 % of all packets get lost. */
+  /** The same as `newcomerMs`, but with 5% packet loss. */
   readonly lossyMs: number;
-  /** Bytes sent per host and minute while nothing happens. */
+  /** The bytes that an idle host sends per minute. */
   readonly idleBytes: number;
-  /** Bytes sent per host because of one new name, one new host, and one that died. */
+  /**
+   * The bytes sent per host for one new DNS name. The next two fields cover a join and a failure.
+   */
   readonly nameBytes: number;
   readonly newcomerBytes: number;
   readonly deadBytes: number;
-  /** Of the control plane, per host. */
+  /** The control plane's heap usage per host. */
   readonly heapBytes: number;
-  /** Processor time per host and simulated minute while nothing happens. */
+  /** The CPU time of an idle host per simulated minute. */
   readonly idleCpuMs: number;
-  /** Processor time per host until there is one mesh. */
+  /** The CPU time per host from startup to convergence. */
   readonly startCpuMs: number;
 }
 
 export interface GrowthModules {
-  /** Bytes in use after a collection of garbage. */
+  /** Runs the garbage collector and returns the heap usage in bytes. */
   readonly heapUsed: () => number;
-  /** Processor time of this process, milliseconds. */
+  /** Returns the CPU time of this process in milliseconds. */
   readonly cpuMs: () => number;
-  /** Large networks take minutes. @param done what has been measured, per host */
+  /** Called with each intermediate result, because large networks take minutes to simulate. */
   readonly onProgress: (done: string) => void;
 }
 
@@ -72,8 +78,8 @@ export interface GrowthOptions {
   readonly hosts: number;
   readonly seed: number;
   /**
-   * Hosts also allocate addresses. Any two allocators shake hands, so a start costs each host some
-   * messages for every other one, and most of the time here.
+   * Whether hosts also run IPAM. Every pair of allocators performs a handshake at startup, which
+   * dominates the simulation time.
    */
   readonly allocates: boolean;
 }
@@ -81,11 +87,11 @@ export interface GrowthOptions {
 interface Host {
   readonly node: SimNode;
   readonly names: Names;
-  /** null: it only relays what allocators say. */
+  /** The host's IP allocator, or null if the host only relays IPAM gossip. */
   readonly allocator: SimAllocator | null;
 }
 
-class Measured {
+class ScaleSimulation {
   readonly network: SimNetwork;
   readonly hosts: Host[] = [];
   idleBytesPerMs = 0;
@@ -103,7 +109,7 @@ class Measured {
     return this.hosts.map(({ node }) => node).filter(({ alive }) => alive);
   }
 
-  /** The host is given some that live. */
+  /** Starts a host and connects it to a few random running hosts. */
   start(name: number): Host {
     const node = this.network.addNode({ name: name as PeerName, channels: [] });
     const names = addNames(node);
@@ -121,8 +127,8 @@ class Measured {
     return this.hosts.reduce((sum, { node }) => sum + node.bytesSent, 0);
   }
 
-  /** All know and reach all that live, and nobody else. */
-  isOne(): boolean {
+  /** Reports whether every running host's topology and routes cover exactly the running hosts. */
+  isConverged(): boolean {
     const nodes = this.living;
     return nodes.every(
       ({ mesh }) =>
@@ -130,7 +136,10 @@ class Measured {
     );
   }
 
-  /** @returns how long it took; NaN if it never happened. */
+  /**
+   * Runs the simulation until `condition` holds. Returns the elapsed milliseconds, or NaN on
+   * timeout.
+   */
   until(condition: () => boolean): number {
     const { network } = this;
     const startMs = network.nowMs;
@@ -141,7 +150,7 @@ class Measured {
     return network.nowMs - startMs;
   }
 
-  /** @returns milliseconds until all know of the change, and the bytes that it caused per host. */
+  /** Applies a change, and returns its convergence time and the extra bytes sent per host. */
   change(act: () => void, isKnown: () => boolean): { ms: number; bytes: number } {
     const startMs = this.network.nowMs;
     const before = this.bytes();
@@ -161,12 +170,12 @@ export function grow(options: GrowthOptions, modules: GrowthModules): Growth {
   const { cpuMs, heapUsed, onProgress } = modules;
   const heapBefore = heapUsed();
   const cpuBefore = cpuMs();
-  const world = new Measured(options);
-  const { network, hosts } = world;
-  for (let name = 1; name <= count; name++) world.start(name);
-  const oneMeshMs = world.until(() => world.isOne());
+  const simulation = new ScaleSimulation(options);
+  const { network, hosts } = simulation;
+  for (let name = 1; name <= count; name++) simulation.start(name);
+  const oneMeshMs = simulation.until(() => simulation.isConverged());
   const startCpuMs = (cpuMs() - cpuBefore) / count;
-  onProgress(`one mesh after ${seconds(oneMeshMs)}`);
+  onProgress(`mesh converged after ${seconds(oneMeshMs)}`);
   for (const host of hosts.slice(0, WORKLOADS)) {
     const { names, node } = host;
     const record = { type: 'A', data: `10.40.${node.name >> 8}.${node.name & 255}` } as const;
@@ -175,14 +184,14 @@ export function grow(options: GrowthOptions, modules: GrowthModules): Growth {
   }
   network.run(SETTLING_MS);
 
-  const [bytesBefore, idleCpuBefore] = [world.bytes(), cpuMs()];
+  const [bytesBefore, idleCpuBefore] = [simulation.bytes(), cpuMs()];
   network.run(MINUTE_MS);
-  const idleBytes = (world.bytes() - bytesBefore) / count;
+  const idleBytes = (simulation.bytes() - bytesBefore) / count;
   const idleCpuMs = (cpuMs() - idleCpuBefore) / count;
-  world.idleBytesPerMs = (idleBytes * count) / MINUTE_MS;
+  simulation.idleBytesPerMs = (idleBytes * count) / MINUTE_MS;
   const heapBytes = (heapUsed() - heapBefore) / count;
-  onProgress(`${kilobytes(idleBytes)} in an idle minute, heap ${kilobytes(heapBytes)}`);
-  const links = Math.max(...world.living.map(({ mesh }) => mesh.topology.self.connections.size));
+  onProgress(`idle traffic ${kilobytes(idleBytes)}/min per host, heap ${kilobytes(heapBytes)} per host`);
+  const links = Math.max(...simulation.living.map(({ mesh }) => mesh.topology.self.connections.size));
 
   const costs: number[] = [];
   for (let round = 0; round < NAME_ROUNDS; round++) {
@@ -198,42 +207,42 @@ export function grow(options: GrowthOptions, modules: GrowthModules): Growth {
       hosts.every(({ names }) =>
         authors.every((author) => [...names.table.lookUp(nameOf(author))].length === 1),
       );
-    costs.push(world.change(register, isKnown).bytes / authors.length);
+    costs.push(simulation.change(register, isKnown).bytes / authors.length);
   }
-  // The median: all hosts have started at once, so they all renew their keys during one of these.
+  // Use the median, because all hosts started together and therefore rekey during the same round.
   const nameBytes = costs.sort((a, b) => a - b)[NAME_ROUNDS >> 1] as number;
-  onProgress(`${nameBytes.toFixed(0)} bytes for a new name`);
-  const joined = world.change(
-    () => world.start(count + 1),
-    () => world.isOne(),
+  onProgress(`each host sent ${nameBytes.toFixed(0)} bytes per new DNS name`);
+  const joined = simulation.change(
+    () => simulation.start(count + 1),
+    () => simulation.isConverged(),
   );
-  const died = world.change(
+  const died = simulation.change(
     () => hosts[count >> 1]?.node.kill(),
-    () => world.isOne(),
+    () => simulation.isConverged(),
   );
-  onProgress(`newcomer known after ${seconds(joined.ms)}, ${kilobytes(joined.bytes)}`);
-  onProgress(`death known after ${seconds(died.ms)}, ${kilobytes(died.bytes)}`);
+  onProgress(`host join converged after ${seconds(joined.ms)}, ${kilobytes(joined.bytes)} sent per host`);
+  onProgress(`host failure detected after ${seconds(died.ms)}, ${kilobytes(died.bytes)} sent per host`);
   network.loss = LOSS;
-  const lossy = world.change(
-    () => world.start(count + 2),
-    () => world.isOne(),
+  const lossy = simulation.change(
+    () => simulation.start(count + 2),
+    () => simulation.isConverged(),
   );
   network.loss = 0;
-  onProgress(`with loss, newcomer known after ${seconds(lossy.ms)}`);
-  const fifth = world.change(
+  onProgress(`host join with packet loss converged after ${seconds(lossy.ms)}`);
+  const fifth = simulation.change(
     () => {
-      for (const [i, node] of world.living.entries()) if (i % 5 === 0) node.kill();
+      for (const [i, node] of simulation.living.entries()) if (i % 5 === 0) node.kill();
     },
-    () => world.isOne(),
+    () => simulation.isConverged(),
   );
-  onProgress(`one mesh ${seconds(fifth.ms)} after the death of a fifth`);
-  const { living } = world;
+  onProgress(`mesh reconverged ${seconds(fifth.ms)} after 20% of the hosts failed`);
+  const { living } = simulation;
   const half = living.length >> 1;
   network.partition(living.slice(0, half), living.slice(half));
   network.run(PARTITION_MS);
   network.heal();
-  const healedMs = world.until(() => world.isOne());
-  onProgress(`one mesh ${seconds(healedMs)} after two halves see each other`);
+  const healedMs = simulation.until(() => simulation.isConverged());
+  onProgress(`mesh reconverged ${seconds(healedMs)} after the partition healed`);
   return {
     lossyMs: lossy.ms,
     fifthMs: fifth.ms,

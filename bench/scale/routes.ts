@@ -1,16 +1,19 @@
-/** What one change of a link costs a router that knows many hosts: its routes are made anew. */
+/** Measures the CPU time to recompute routes after one link changes in a large mesh. */
 import type { PeerName } from '../../core/peer-name.js';
 import { LinkReader, type RoutedPeer } from '../../mesh/topology/link-graph.js';
 import { Routes } from '../../mesh/topology/routes.js';
 import { SeededRandom } from '../../test/sim/world/seeded-random.js';
 
-/** Each host opens so many, and has twice as many. */
+/**
+ * The number of outbound links per host. Including inbound links, a host has twice as many on
+ * average.
+ */
 const OPENED_LINKS = 4;
 const CHANGES = 100;
-/** Until the compiler has done its work. */
+/** The number of untimed iterations that warm up the JIT compiler. */
 const WARM_UP = 50;
 
-/** @returns the median of the processor time, milliseconds. */
+/** Returns the median CPU time of a route recomputation, in milliseconds. */
 export function measureRouteChange(hosts: number): number {
   const random = new SeededRandom(1);
   const links = new Map<PeerName, Map<PeerName, { remotePeer: PeerName; established: boolean }>>();

@@ -1,14 +1,14 @@
 #!/usr/bin/env node
 /**
- * Soak test of a real Kubernetes cluster with two nodes: events of its life in random order, and
- * for each how long traffic between nodes paused; see living-cluster.ts for what must hold. Needs
- * root and the programs of Kubernetes (test/README.md).
+ * Soak-tests a real two-node Kubernetes cluster. It triggers lifecycle events in random order and
+ * measures how long each one interrupts traffic between the nodes. living-cluster.ts lists the
+ * invariants. Requires root and the Kubernetes binaries (see test/README.md).
  *
- *   node dist/bench/soak/cluster.js [--minutes 60] [--seed 1]
- *       [--only EVENT,…] [--limit MS] [--rest SECONDS]
+ *    node dist/bench/soak/cluster.js [--minutes 60] [--seed 1]
+ *        [--only EVENT,…] [--limit MS] [--rest SECONDS]
  *
- * For pauses longer than a second, it prints what the routers logged meanwhile. Events that switch
- * a node off have no limit. The rest between events leaves the machine to others.
+ * Router logs are printed for outages longer than one second. --limit does not apply to events that
+ * power off a node. --rest sets the idle time between events.
  */
 import { loadavg } from 'node:os';
 import { setTimeout as delay } from 'node:timers/promises';
@@ -20,7 +20,7 @@ import { Lab } from '../../test/support/lab/lab.js';
 import { seededRandom } from '../../test/support/topology.js';
 import { EVENTS, LivingCluster, OFF } from './living-cluster.js';
 
-/** The causes of longer pauses are of interest. */
+/** Router logs are printed for any outage longer than this. */
 const EXPLAINED_MS = 1000;
 
 const { values } = parseProgramOptions({
@@ -37,8 +37,8 @@ const [minutes = 0, seed = 0, limitMs = 0, restSeconds = 0] = [
 ].map(Number);
 const chosen = values.only.split(',');
 const unknown = chosen.find((name) => !Object.hasOwn(EVENTS, name));
-const isRight = minutes > 0 && Number.isInteger(seed) && limitMs > 0 && restSeconds >= 0;
-if (!isRight || unknown !== undefined) {
+const isValid = minutes > 0 && Number.isInteger(seed) && limitMs > 0 && restSeconds >= 0;
+if (!isValid || unknown !== undefined) {
   console.error(
     'usage: soak cluster [--minutes N] [--seed N] [--only EVENT,…] [--limit MS] [--rest SECONDS]; ' +
       `events: ${Object.keys(EVENTS).join(' ')}`,
@@ -47,7 +47,7 @@ if (!isRight || unknown !== undefined) {
 }
 const programs = requirePrograms({
   skip: (reason) => {
-    console.error(`This soak test ${reason}`);
+    console.error(`This soak test cannot run: ${reason}`);
   },
 });
 if (programs === null) process.exit(2);
@@ -61,7 +61,7 @@ try {
   const longest = new Map<string, { count: number; ms: number }>();
   let faults = 0;
   for (let round = 0; performance.now() - startedMs < minutes * 60_000; round += 1) {
-    // Each one once, then in random order.
+    // Run each event once, then pick events at random.
     const event = chosen[round] ?? pick(chosen);
     const node = pick(life.cluster.nodes) as ClusterNode;
     const result = await life.run(event, node, () => random.float());
@@ -71,7 +71,7 @@ try {
     longest.set(event, { count: count + 1, ms: Math.max(ms, result.pauseMs) });
     const at = ((performance.now() - startedMs) / 1000).toFixed(0).padStart(5);
     const load = (loadavg()[0] ?? 0).toFixed(0);
-    const pause = `no answer for ${result.pauseMs} ms, load ${load}`;
+    const pause = `traffic interrupted for ${result.pauseMs} ms, load average ${load}`;
     console.log(`${at} s  ${event} on ${node.name}: ${pause}`);
     if (result.pauseMs > EXPLAINED_MS && !OFF.has(event)) {
       for (const line of result.log) console.log(`         ${line}`);
@@ -80,9 +80,9 @@ try {
     await delay(restSeconds * 1000);
   }
   for (const [event, { count, ms }] of longest) {
-    console.log(`${event}: ${count} times, longest pause ${ms} ms`);
+    console.log(`${event}: ${count} runs, longest outage ${ms} ms`);
   }
-  console.log(faults === 0 ? 'VERDICT: passed' : `VERDICT: failed, ${faults} faults`);
+  console.log(faults === 0 ? 'VERDICT: passed' : `VERDICT: failed, ${faults} errors`);
   process.exitCode = faults === 0 ? 0 : 1;
 } finally {
   lab.close();

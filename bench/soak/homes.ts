@@ -1,13 +1,13 @@
 #!/usr/bin/env node
 /**
- * Many real routers behind few that translate addresses, with a verdict: what an idle host sends
- * and receives, and whether the only public host has to relay frames. Needs root and some 150 MB of
- * memory for each host.
+ * Runs many real routers behind a few NATs, plus one public router. It measures idle traffic, and
+ * fails if the public router still relays frames after NAT traversal. Requires root and about 150
+ * MB of memory per host.
  *
- *   node dist/bench/soak/homes.js [--homes 10] [--hosts 5] [--peers 5] [--seconds 60]
+ *    node dist/bench/soak/homes.js [--homes 10] [--hosts 5] [--peers 5] [--seconds 60]
  *
- *   [public] ── backbone ──┬── NAT ══ h3 … h7        a workload on each but the public host
- *                          └── NAT ══ h8 … h12
+ *    [public] ── backbone ──┬── NAT ══ h3 … h7        each private host has one workload
+ *                           └── NAT ══ h8 … h12
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { parseProgramOptions } from '../../core/io/program-options.js';
@@ -22,7 +22,7 @@ const { values } = parseProgramOptions({
   options: {
     homes: { type: 'string', default: '10' },
     hosts: { type: 'string', default: '5' },
-    /** To how many others each host talks. If all do so to all, this measures the processors. */
+    /** The number of hosts that each host pings. All-to-all traffic would overload the CPUs. */
     peers: { type: 'string', default: '5' },
     seconds: { type: 'string', default: '60' },
   },
@@ -30,17 +30,17 @@ const { values } = parseProgramOptions({
 const [homeCount, hostsEach, peerCount, seconds] = [
   ...[values.homes, values.hosts, values.peers, values.seconds],
 ].map(Number) as [number, number, number, number];
-const isPossible = homeCount >= 2 && hostsEach >= 1 && homeCount * hostsEach <= 100;
-if (!isPossible || !(peerCount >= 1) || !(seconds >= 10)) {
+const isValid = homeCount >= 2 && hostsEach >= 1 && homeCount * hostsEach <= 100;
+if (!isValid || !(peerCount >= 1) || !(seconds >= 10)) {
   console.error(
-    'usage: soak homes [--homes N] [--hosts N] [--peers N] [--seconds N], at most 100 hosts in all',
+    'usage: soak homes [--homes N] [--hosts N] [--peers N] [--seconds N] (at most 100 hosts in total)',
   );
   process.exit(2);
 }
 
-/** What the start needed has ended by then. */
+/** The time allowed for startup traffic to die down. */
 const SETTLE_MS = 90_000;
-/** From the first frame of a pair until its frames need no relay. */
+/** The time allowed for two hosts to establish a direct path after their first frame. */
 const DIRECT_MS = 10_000;
 const WORKLOAD_MTU = 1376;
 const PINGS_TIMEOUT_MS = 10 * 60_000;
@@ -49,14 +49,14 @@ const peersOf = <T>(all: readonly T[], index: number): readonly T[] =>
   all.slice(index + 1, index + 1 + peerCount);
 const sum = (numbers: readonly number[]): number => numbers.reduce((a, b) => a + b, 0);
 
-/** Bytes that the host's underlay interface has sent and received. */
+/** Returns the total bytes sent and received on the host's underlay interface. */
 async function underlayBytes(host: Host): Promise<number> {
   const files = ['rx_bytes', 'tx_bytes'].map((name) => `/sys/class/net/eth0/statistics/${name}`);
   const { stdout } = await host.lab.exec(host.netns, ['cat', ...files]);
   return sum(stdout.trim().split('\n').map(Number));
 }
 
-/** Bytes a second of each host, on average. */
+/** Returns the mean underlay traffic per host, in bytes per second. */
 async function rateOf(hosts: readonly Host[], forSeconds: number): Promise<number> {
   const total = async (): Promise<number> => sum(await Promise.all(hosts.map(underlayBytes)));
   const before = await total();
@@ -64,19 +64,22 @@ async function rateOf(hosts: readonly Host[], forSeconds: number): Promise<numbe
   return ((await total()) - before) / forSeconds / hosts.length;
 }
 
-/** Each workload pings those after it. @returns pairs without an answer. */
+/** Pings the next `peerCount` workloads from each workload. Returns the number of lost pings. */
 async function pingPairs(workloads: readonly Workload[]): Promise<number> {
-  const ask = async (from: Workload, others: readonly Workload[]): Promise<number> => {
+  const pingFrom = async (from: Workload, others: readonly Workload[]): Promise<number> => {
     const pings = others.map(({ address }) => `ping -n -q -c 1 -W 2 ${address} || echo lost`);
     const { stdout } = await from.exec(['sh', '-c', pings.join('\n')], {
       timeoutMs: PINGS_TIMEOUT_MS,
     });
     return stdout.split('\n').filter((line) => line === 'lost').length;
   };
-  return sum(await Promise.all(workloads.map((from, i) => ask(from, peersOf(workloads, i)))));
+  return sum(await Promise.all(workloads.map((from, i) => pingFrom(from, peersOf(workloads, i)))));
 }
 
-/** Frames that came to the host, which has no workload. */
+/**
+ * Returns the number of frames that a host has received. The host has no workload, so it only
+ * relays.
+ */
 async function relayedFrames(host: Host): Promise<number> {
   const { WeaveNet } = await host.report();
   return sum((WeaveNet?.DataPlane?.Traffic ?? []).map(({ FramesReceived }) => FramesReceived));
@@ -93,26 +96,26 @@ try {
     await host.startRouter({ password: PASSWORD, peers: [relay.address] });
   }
   await waitOneMesh([relay, ...hosts]);
-  console.log(`${hosts.length} hosts behind ${homeCount} NATs, and a public one: one mesh`);
+  console.log(`mesh converged with one public host and ${hosts.length} hosts behind ${homeCount} NATs`);
   const workloads = hosts.map((host, i) =>
     Workload.plug(host, `w${i + 1}`, `10.40.0.${i + 1}/16`, WORKLOAD_MTU),
   );
   await delay(SETTLE_MS);
-  console.log(`idle: ${(await rateOf(hosts, seconds)).toFixed(0)} bytes a second and host`);
+  console.log(`idle traffic: ${(await rateOf(hosts, seconds)).toFixed(0)} bytes/s per host`);
 
   let before = await relayedFrames(relay);
   const firstLost = await pingPairs(workloads);
   const first = (await relayedFrames(relay)) - before;
-  console.log(`first pings of ${pairs} pairs: ${firstLost} lost, ${first} frames relayed`);
+  console.log(`first ping between ${pairs} workload pairs: ${firstLost} lost, ${first} frames relayed`);
   await delay(DIRECT_MS);
   before = await relayedFrames(relay);
   const lost = await pingPairs(workloads);
   const relayed = (await relayedFrames(relay)) - before;
-  console.log(`ten seconds later: ${lost} lost, ${relayed} frames relayed`);
-  console.log(`with links: ${(await rateOf(hosts, seconds)).toFixed(0)} bytes a second and host`);
-  const isSound = lost === 0 && relayed === 0;
-  console.log(`VERDICT: ${isSound ? 'sound' : 'not as promised'}`);
-  process.exitCode = isSound ? 0 : 1;
+  console.log(`second ping after 10 s: ${lost} lost, ${relayed} frames relayed`);
+  console.log(`idle traffic with direct connections: ${(await rateOf(hosts, seconds)).toFixed(0)} bytes/s per host`);
+  const passed = lost === 0 && relayed === 0;
+  console.log(`VERDICT: ${passed ? 'passed' : 'failed'}`);
+  process.exitCode = passed ? 0 : 1;
 } finally {
   lab.close();
 }

@@ -1,13 +1,13 @@
 #!/usr/bin/env node
 /**
- * Many real routers on one machine, with a verdict: they become one mesh, idle hosts take little
- * processor time, and a workload on each reaches those on all others. Needs root and some 100 MB of
- * memory for each host.
+ * Runs many real routers on one machine. It checks that the mesh converges, that idle hosts use
+ * little CPU time, and that every workload can reach every other. Requires root and about 100 MB of
+ * memory per host.
  *
- *   node dist/bench/soak/hosts.js [--hosts 40] [--eager 10] [--seconds 60]
+ *    node dist/bench/soak/hosts.js [--hosts 40] [--eager 10] [--seconds 60]
  *
- *   w1 ── [h1] ──┐
- *   wn ── [hn] ──┴── switch
+ *    w1 ── [h1] ──┐
+ *    wn ── [hn] ──┴── switch
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { parseProgramOptions } from '../../core/io/program-options.js';
@@ -35,17 +35,17 @@ if (!(count >= 2 && count <= 200) || !(eager >= 0) || !(seconds >= 10)) {
   process.exit(2);
 }
 
-/** Connections that only the start needed end after a minute. */
+/** The wait before idle measurements. Connections needed only at startup close after one minute. */
 const SETTLE_MS = 90_000;
-/** An idle host may take so many times the processor time of one of a pair. */
+/** The maximum idle CPU time per host, relative to a host in a two-host mesh. */
 const MAX_RATIO = 1.5;
 const WORKLOAD_MTU = 1376;
-const ASKING_AT_ONCE = 8;
-/** While every host opens connections to all others at once, a busy machine loses requests. */
-const ANSWER_SECONDS = 20;
+const PING_CONCURRENCY = 8;
+/** The ping timeout. It is generous because packets are lost while all hosts dial each other. */
+const PING_TIMEOUT_SECONDS = 20;
 const PINGS_TIMEOUT_MS = 10 * 60_000;
 
-/** Processor milliseconds per second and host while nothing happens. */
+/** Returns the idle CPU usage per host, in milliseconds per second. */
 async function idleTime(hosts: readonly Host[]): Promise<number> {
   await delay(SETTLE_MS);
   const total = (): number => hosts.reduce((sum, host) => sum + host.cpuSeconds(), 0);
@@ -60,32 +60,32 @@ async function connectionRange(hosts: readonly Host[]): Promise<string> {
   return `${Math.min(...counts)} to ${Math.max(...counts)}`;
 }
 
-/** A pair whose first requests were lost, or all. */
-interface Slow {
+/** A pair of workloads that lost at least one ping. */
+interface LossyPair {
   readonly pair: string;
-  /** Sent until there was an answer, one a second. */
+  /** The number of echo requests sent, at one per second. */
   readonly requests: number;
   readonly isAnswered: boolean;
 }
 
 /**
- * `ADDRESS REQUESTS ANSWERS`. A single ping would give up after three seconds, when as many
- * questions for the MAC address have had no answer, and would look like a pair that never answers.
+ * Returns a shell script that pings until it gets a reply, then prints `ADDRESS SENT RECEIVED`. The
+ * script loops because ping exits after three seconds if ARP resolution fails.
  */
-const pingUntilAnswer = (address: string): string => `
+const pingUntilReply = (address: string): string => `
   sent=0 received=0
-  while [ $received = 0 ] && [ $sent -lt ${ANSWER_SECONDS} ]; do
-    set -- $(ping -q -c 1 -w $((${ANSWER_SECONDS} - sent)) ${address} | grep received)
+  while [ $received = 0 ] && [ $sent -lt ${PING_TIMEOUT_SECONDS} ]; do
+    set -- $(ping -q -c 1 -w $((${PING_TIMEOUT_SECONDS} - sent)) ${address} | grep received)
     sent=$((sent + \${1:-1})) received=\${4:-0}
   done
   echo "${address} $sent $received"`;
 
-/** Each workload asks all others, some at a time. */
-async function pingAll(workloads: readonly Workload[]): Promise<Slow[]> {
-  const slow: Slow[] = [];
-  const ask = async (from: Workload): Promise<void> => {
+/** Pings every workload from every other workload, and returns the pairs that lost packets. */
+async function pingAll(workloads: readonly Workload[]): Promise<LossyPair[]> {
+  const slow: LossyPair[] = [];
+  const pingFrom = async (from: Workload): Promise<void> => {
     const others = workloads.filter((other) => other !== from).map(({ address }) => address);
-    const script = others.map(pingUntilAnswer).join('');
+    const script = others.map(pingUntilReply).join('');
     const { stdout } = await from.exec(['sh', '-c', script], { timeoutMs: PINGS_TIMEOUT_MS });
     for (const [, to, sent, received] of stdout.matchAll(/^(\S+) (\d+) (\d+)$/gm)) {
       if (received === '1' && sent === '1') continue;
@@ -93,8 +93,8 @@ async function pingAll(workloads: readonly Workload[]): Promise<Slow[]> {
       slow.push({ pair, requests: Number(sent), isAnswered: received !== '0' });
     }
   };
-  for (let at = 0; at < workloads.length; at += ASKING_AT_ONCE) {
-    await Promise.all(workloads.slice(at, at + ASKING_AT_ONCE).map(ask));
+  for (let at = 0; at < workloads.length; at += PING_CONCURRENCY) {
+    await Promise.all(workloads.slice(at, at + PING_CONCURRENCY).map(pingFrom));
   }
   return slow;
 }
@@ -106,34 +106,33 @@ try {
   const startedMs = performance.now();
   await startOneByOne(hosts.slice(0, 2), () => options);
   const pair = await idleTime(hosts.slice(0, 2));
-  console.log(`a pair: ${pair.toFixed(1)} ms of processor time a second and host`);
+  console.log(`idle CPU time with 2 hosts: ${pair.toFixed(1)} ms/s per host`);
   await startOneByOne(hosts, () => options);
   await waitOneMesh(hosts);
   const tookSeconds = (performance.now() - startedMs) / 1000;
   const links = await connectionRange(hosts);
   const memory = hosts.reduce((sum, host) => sum + host.residentBytes(), 0) / count / 1e6;
   console.log(
-    `${count} hosts: one mesh after ${tookSeconds.toFixed(0)} s, ${links} connections, ` +
-      `${memory.toFixed(0)} MB each`,
+    `${count} hosts converged after ${tookSeconds.toFixed(0)} s, with ${links} connections and ${memory.toFixed(0)} MB per host`,
   );
   const idle = await idleTime(hosts);
   const ratio = idle / pair;
-  console.log(`idle: ${idle.toFixed(1)} ms a second and host, ${ratio.toFixed(2)} times a pair's`);
+  console.log(`idle CPU time: ${idle.toFixed(1)} ms/s per host, ${ratio.toFixed(2)} times that of a 2-host mesh`);
   const workloads = hosts.map((host, i) =>
     Workload.plug(host, `w${i + 1}`, `10.40.0.${i + 1}/16`, WORKLOAD_MTU),
   );
   const slow = await pingAll(workloads);
   const silent = slow.filter(({ isAnswered }) => !isAnswered);
-  for (const { pair } of silent.slice(0, 20)) console.log(`no answer: ${pair}`);
+  for (const { pair } of silent.slice(0, 20)) console.log(`no ping reply: ${pair}`);
   for (const { pair, requests } of slow.filter(({ isAnswered }) => isAnswered).slice(0, 20)) {
-    console.log(`${pair}: answer to request ${requests}`);
+    console.log(`${pair}: first ping reply after ${requests} requests`);
   }
   const pairs = count * (count - 1);
-  console.log(`${pairs - silent.length} of ${pairs} pairs answer`);
-  console.log(`with data between all: ${await connectionRange(hosts)} connections`);
-  const isSound = silent.length === 0 && ratio <= MAX_RATIO;
-  console.log(`VERDICT: ${isSound ? 'sound' : 'not as promised'}`);
-  process.exitCode = isSound ? 0 : 1;
+  console.log(`${pairs - silent.length} of ${pairs} workload pairs are reachable`);
+  console.log(`connections per host after all-to-all traffic: ${await connectionRange(hosts)}`);
+  const passed = silent.length === 0 && ratio <= MAX_RATIO;
+  console.log(`VERDICT: ${passed ? 'passed' : 'failed'}`);
+  process.exitCode = passed ? 0 : 1;
 } finally {
   lab.close();
 }

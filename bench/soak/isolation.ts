@@ -1,9 +1,9 @@
 #!/usr/bin/env node
 /**
- * Random frames against network policies, with a verdict. Runs as root; see
- * test/support/policies/kernel/frame-search.ts.
+ * Sends random frames to search for a network policy bypass. Requires root. The search is
+ * implemented in test/support/policies/kernel/frame-search.ts.
  *
- *   node dist/bench/soak/isolation.js [--frames 100000] [--seed 1]
+ *    node dist/bench/soak/isolation.js [--frames 100000] [--seed 1]
  */
 import { parseProgramOptions } from '../../core/io/program-options.js';
 import { Lab } from '../../test/support/lab/lab.js';
@@ -24,13 +24,13 @@ if (!(frames >= 1) || !Number.isInteger(seed)) {
 
 const lab = new Lab();
 try {
-  const stage = await PolicyRouters.start(lab);
-  const result = await searchWays(stage, { frames, seed }, (line) => console.log(line));
+  const routers = await PolicyRouters.start(lab);
+  const result = await searchWays(routers, { frames, seed }, (line) => console.log(line));
   for (const fault of result.faults) console.log(`FAILED ${fault}`);
-  console.log(`${result.sent} frames sent, ${result.arrived} ordinary packets arrived`);
-  const isSound = result.faults.length === 0 && result.arrived > 0;
-  console.log(isSound ? 'VERDICT: no way around' : 'VERDICT: a way around, or packets lost');
-  process.exitCode = isSound ? 0 : 1;
+  console.log(`${result.sent} frames sent, ${result.arrived} legitimate packets delivered`);
+  const passed = result.faults.length === 0 && result.arrived > 0;
+  console.log(passed ? 'VERDICT: passed, no network policy bypass was found' : 'VERDICT: failed, a network policy was bypassed or allowed packets were lost');
+  process.exitCode = passed ? 0 : 1;
 } finally {
   lab.close();
 }

@@ -1,7 +1,7 @@
 /**
- * What happens to a real cluster in its life, one event after the other, and what must hold after
- * each: traffic between nodes is back, no two pods have one address, the allocators hold the
- * addresses of existing pods and no others, and nobody reaches a pod that a policy isolates.
+ * Applies lifecycle events to a real Kubernetes cluster. After each event, it checks that traffic
+ * between nodes recovers, that pod IP addresses are unique, that IPAM holds exactly the addresses
+ * of existing pods, and that an isolated pod stays unreachable.
  *
  *   node-1 ── ping ──> pod b     node-2 ── ping ──> pod a     pod b ── ping ──> isolated pod
  */
@@ -21,31 +21,31 @@ import { holdFor, waitFor } from '../../test/support/wait.js';
 const LIMIT_MS = 120_000;
 const PORT = 8080;
 const MAX_REPLICAS = 8;
-/** Addresses of pods that have ended are free some time later. */
+/** The time allowed for IPAM to release the addresses of deleted pods. */
 const RELEASE_MS = 60_000;
-/** From the logs, for the cause of a pause. */
+/** How much log context to include before and after an outage. */
 const MARGIN_MS = 1500;
 const MAX_LINES = 24;
 
 export interface EventResult {
   readonly event: string;
   readonly node: string;
-  /** The longest time without an answer, over both streams. */
+  /** The longest gap between ping replies on either stream. */
   readonly pauseMs: number;
-  /** What the containers of the product logged meanwhile. */
+  /** The lines that the Weave Net containers logged around the outage. */
   readonly log: readonly string[];
-  /** What must not be, one sentence each. */
+  /** A message for each violated invariant. */
   readonly faults: readonly string[];
 }
 
-/** @param random from 0 to 1. */
+/** Applies one lifecycle event. `random` returns a number between 0 and 1. */
 type Event = (life: LivingCluster, node: ClusterNode, random: () => number) => Promise<void>;
 
 export const EVENTS: Readonly<Record<string, Event>> = {
   quiet: async () => {
     await holdFor(10_000);
   },
-  /** All nodes get a new pod of the router. */
+  /** Performs a rolling restart of the router pods on all nodes. */
   update: async ({ cluster }) => {
     await cluster.kubectlOk('rollout', 'restart', '-n', 'kube-system', 'ds/weave-net');
     await cluster.waitRollout();
@@ -72,7 +72,7 @@ export const EVENTS: Readonly<Record<string, Event>> = {
     await node.boot();
     await cluster.waitReboot(node, before);
   },
-  /** Another machine with the same name, as clouds and administrators replace them. */
+  /** Replaces the node with a new machine that has the same name. */
   replace: async (life, node) => {
     const { cluster } = life;
     await node.powerOff();
@@ -86,13 +86,16 @@ export const EVENTS: Readonly<Record<string, Event>> = {
   },
 };
 
-/** Events after which the machine has no ping that runs, and its pods may have other addresses. */
+/**
+ * Events that power off a node. The ping streams must be restarted afterwards, and pod IPs may
+ * change.
+ */
 export const OFF: ReadonlySet<string> = new Set(['reboot', 'replace']);
 
 export class LivingCluster {
   readonly cluster: Cluster;
   #streams: readonly PingStream[] = [];
-  /** To the isolated pod: nobody may ever answer. */
+  /** A ping to the isolated pod, which must never get a reply. */
   #forbidden: PingStream | null = null;
   #count = 0;
 
@@ -100,7 +103,7 @@ export class LivingCluster {
     this.cluster = cluster;
   }
 
-  /** Installs the product, and pods on both nodes. */
+  /** Installs Weave Net and starts the test pods on both nodes. */
   static async start(cluster: Cluster): Promise<LivingCluster> {
     await cluster.apply(manifestText('base/weave-net.yaml'));
     await cluster.waitRollout();
@@ -111,7 +114,7 @@ export class LivingCluster {
     return life;
   }
 
-  /** Those that are not there. */
+  /** Creates any test pods that are missing. */
   async startPods(): Promise<void> {
     const [first, second] = this.cluster.nodes as [ClusterNode, ClusterNode];
     const pods = [server('a', first.name), server('b', second.name), server('alone', first.name)];
@@ -122,7 +125,7 @@ export class LivingCluster {
     const startedAtMs = Date.now();
     await EVENTS[event]?.(this, node, random);
     if (OFF.has(event)) await this.#startStreams();
-    await this.#waitAnswers();
+    await this.#waitForReplies();
     const pauses = this.#streams.map((stream) => stream.longestPause(startedAtMs - MARGIN_MS));
     const longest = pauses.reduce((a, b) => (b.ms > a.ms ? b : a));
     const from = longest.startedAtMs - MARGIN_MS;
@@ -155,11 +158,11 @@ export class LivingCluster {
     this.#streams = [...ping(first, b), ...ping(second, a)];
     const argv = ['ip', 'netns', 'exec', await netnsOf(second, b), ...pingArguments(alone)];
     this.#forbidden = new PingStream(second.start(argv, `forbidden-${this.#count}`));
-    await this.#waitAnswers();
+    await this.#waitForReplies();
   }
 
-  /** Until each stream has been answered for a while. */
-  async #waitAnswers(): Promise<void> {
+  /** Waits until each ping stream has received 50 more replies. */
+  async #waitForReplies(): Promise<void> {
     const sinceMs = Date.now();
     for (const stream of this.#streams) {
       await waitFor('traffic', LIMIT_MS, () => stream.countSince(sinceMs) >= 50);
@@ -178,30 +181,30 @@ export class LivingCluster {
       pods.find(({ metadata }) => metadata.name === name)?.status.podIP ?? '';
     const request = `printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 1 ${addressOf('alone')} ${PORT}`;
     const { stdout } = await this.cluster.kubectl('exec', 'b', '--', 'sh', '-c', request);
-    const answers = this.#forbidden?.countSince(sinceMs) ?? 0;
-    if (stdout.includes('open') || answers > 0) {
-      faults.push(`an isolated pod was reached, ${answers} pings were answered`);
+    const replies = this.#forbidden?.countSince(sinceMs) ?? 0;
+    if (stdout.includes('open') || replies > 0) {
+      faults.push(`an isolated pod was reachable (${replies} ping replies)`);
     }
     const own = pods.filter(({ spec }) => spec.hostNetwork !== true);
     const addresses = own.map(({ status }) => status.podIP ?? '').sort();
-    const twice = addresses.filter((address, i) => address === addresses[i - 1]);
-    if (twice.length > 0) faults.push(`two pods have ${twice.join(' ')}`);
+    const duplicates = addresses.filter((address, i) => address === addresses[i - 1]);
+    if (duplicates.length > 0) faults.push(`multiple pods have the same IP address: ${duplicates.join(' ')}`);
     try {
-      await waitFor('release of addresses', RELEASE_MS, async () => {
-        const held = await this.#held();
+      await waitFor('unused IP addresses to be released', RELEASE_MS, async () => {
+        const held = await this.#allocatedAddresses();
         if (held.join() === addresses.join()) return true;
         const leaked = held.filter((address) => !addresses.includes(address));
         const missing = addresses.filter((address) => !held.includes(address));
-        throw new Error(`held without a pod: ${leaked}; pods without: ${missing}`);
+        throw new Error(`allocated addresses without a pod: ${leaked}; pod addresses that are not allocated: ${missing}`);
       });
     } catch (error) {
       faults.push((error as Error).message);
     }
     try {
-      await waitFor('recovery of address ranges', RELEASE_MS, async () => {
-        const { stdout } = await this.#ask(this.cluster.nodes[0], 'status/ipam');
+      await waitFor('IP ranges to be reclaimed', RELEASE_MS, async () => {
+        const { stdout } = await this.#apiGet(this.cluster.nodes[0], 'status/ipam');
         if (!stdout.includes('unreachable')) return true;
-        throw new Error(`owned by nobody: ${stdout}`);
+        throw new Error(`an unreachable peer still owns IP ranges: ${stdout}`);
       });
     } catch (error) {
       faults.push((error as Error).message);
@@ -209,11 +212,11 @@ export class LivingCluster {
     return faults;
   }
 
-  /** Addresses that the allocators hold for pods. */
-  async #held(): Promise<string[]> {
+  /** Returns the sorted pod addresses that IPAM has allocated across all nodes. */
+  async #allocatedAddresses(): Promise<string[]> {
     const held: string[] = [];
     for (const node of this.cluster.nodes) {
-      const { stdout } = await this.#ask(node, 'ip');
+      const { stdout } = await this.#apiGet(node, 'ip');
       const { owned } = JSON.parse(stdout) as {
         owned: { containerid: string; addrs: string[] }[] | null;
       };
@@ -225,12 +228,15 @@ export class LivingCluster {
     return held.sort();
   }
 
-  async #ask(node: ClusterNode | undefined, path: string): Promise<{ readonly stdout: string }> {
+  async #apiGet(node: ClusterNode | undefined, path: string): Promise<{ readonly stdout: string }> {
     const command = ['busybox', 'wget', '-q', '-O', '-', `http://127.0.0.1:6784/${path}`];
     return (await node?.exec(command)) ?? { stdout: '' };
   }
 
-  /** Lines of the product on all nodes between two moments, with their time after a third one. */
+  /**
+   * Returns all nodes' router log lines between `fromMs` and `toMs`, with times relative to
+   * `zeroMs`.
+   */
   #logs(fromMs: number, toMs: number, zeroMs: number): string[] {
     const lines: (readonly [number, string])[] = [];
     for (const node of this.cluster.nodes) {
@@ -255,7 +261,7 @@ export class LivingCluster {
   }
 }
 
-/** @returns the name of the network namespace of a pod on its node. */
+/** Returns the name of the network namespace on `node` that has the pod's address. */
 async function netnsOf(node: ClusterNode, address: string): Promise<string> {
   const search =
     'for name in $(ls /run/netns); do ip netns exec $name ip -4 -o addr show | ' +

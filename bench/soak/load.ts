@@ -1,16 +1,21 @@
-/** Mixed load between two workloads, for as long as a soak lasts. */
+/** Generates mixed TCP and UDP traffic between two workloads during a soak test. */
 import { readFileSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
 import type { BackgroundProcess } from '../../test/support/lab/lab.js';
 import type { Workload } from '../../test/support/lab/workload.js';
 
 const ECHO_PORT = '5300';
-/** Sizes that fill, exceed and hardly use the overlay's MTU. */
+/**
+ * The UDP echo payload sizes (first, last and step), which range from one byte to well above the
+ * MTU.
+ */
 const SIZES = ['1', '9000', '97'];
 const SIZES_LIMIT_MS = 120_000;
 const RESTART_MS = 1000;
 
-/** Each: arguments of the iperf3 client, from the first workload or from the second. */
+/**
+ * The iperf3 client arguments for each stream. A `reverse` stream starts at the second workload.
+ */
 const STREAMS: readonly { readonly reverse: boolean; readonly args: readonly string[] }[] = [
   { reverse: false, args: ['-P', '2'] },
   { reverse: true, args: [] },
@@ -20,14 +25,14 @@ const STREAMS: readonly { readonly reverse: boolean; readonly args: readonly str
 
 export interface MixedLoadOptions {
   readonly tcpOnly: boolean;
-  /** Of each TCP stream, per second; null: all it can. */
+  /** The rate limit for each TCP stream in Mbit/s, or null for no limit. */
   readonly megabits: number | null;
 }
 
 export class MixedLoad {
-  /** Failed or changed UDP payloads and streams that ended early, in words. */
+  /** Error messages for lost or corrupted UDP payloads and for failed iperf3 streams. */
   readonly faults: string[] = [];
-  /** What each stream carried, as iperf3 says it. */
+  /** The iperf3 summary line of each stream. */
   readonly totals: string[] = [];
   readonly #w1: Workload;
   readonly #w2: Workload;
@@ -58,7 +63,7 @@ export class MixedLoad {
     this.#running.push(this.#echo());
   }
 
-  /** Waits for the streams, which end by themselves. */
+  /** Stops the UDP echo test and waits for the iperf3 streams to finish. */
   async end(): Promise<void> {
     this.#ended = true;
     await Promise.all(this.#running);
@@ -86,13 +91,13 @@ export class MixedLoad {
       );
       return;
     }
-    // The last line that tells what arrived.
+    // The last "receiver" line has the totals for the stream.
     const total = result.stdout.split('\n').findLast((line) => line.includes('receiver'));
     this.totals.push(`${from.label} → ${to.label} ${total?.trim() ?? ''}`);
   }
 
   async #echo(): Promise<void> {
-    // The echo needs a moment; a size that is lost is sent again anyway.
+    // Give the echo server time to start. Datagrams that are lost before then are retried.
     await delay(RESTART_MS);
     while (!this.#ended) {
       const result = await this.#w1.agentResult<{ missing: number[]; changed: number[] }>(
@@ -100,8 +105,8 @@ export class MixedLoad {
         'sizes',
         ...[this.#w2.address, ECHO_PORT, ...SIZES],
       );
-      if (result.changed.length > 0) this.faults.push(`changed UDP of ${result.changed} bytes`);
-      if (result.missing.length > 0) this.faults.push(`lost UDP of ${result.missing} bytes`);
+      if (result.changed.length > 0) this.faults.push(`UDP payloads of these sizes were corrupted: ${result.changed}`);
+      if (result.missing.length > 0) this.faults.push(`UDP payloads of these sizes were lost: ${result.missing}`);
     }
   }
 }

@@ -1,8 +1,10 @@
-/** Whether network policies stayed right under churn: the counts of a run in, findings out. */
+/** Evaluates the results of the network policy churn test. */
 import type { ChurnResult } from '../npc/churn.js';
 import type { Finding } from './verdict.js';
 
-/** Of tries that were allowed: a busy machine loses a SYN now and then. */
+/**
+ * The fraction of allowed probes that may fail, because a busy machine occasionally drops a SYN.
+ */
 const REFUSED_SHARE = 0.01;
 const MIN_TRIES = 20;
 
@@ -11,34 +13,34 @@ export function judgeChurn(result: ChurnResult): Finding[] {
   const forbidden = result.tries - result.succeeded;
   return [
     {
-      what: 'enough was tried',
+      what: 'enough probes ran',
       ok: result.succeeded >= MIN_TRIES && forbidden >= MIN_TRIES && comparisons > 0,
-      detail: `${result.changes} changes, ${result.succeeded} connections made, ${forbidden} not`,
+      detail: `${result.changes} changes, ${result.succeeded} connections succeeded, ${forbidden} failed`,
     },
     {
-      what: 'the kernel has what a fresh compile says',
+      what: 'kernel rules match the policies',
       ok: differences.length === 0,
       detail: `${comparisons} comparisons, ${differences.length} differences`,
     },
     {
-      what: 'nothing forbidden succeeds late',
+      what: 'denied connections are blocked in time',
       ok: late.length === 0,
-      detail: `${late.length} of ${result.tries} tries`,
+      detail: `${late.length} of ${result.tries} probes`,
     },
     {
-      what: 'what is allowed succeeds',
+      what: 'allowed connections succeed',
       ok: refused <= allowed * REFUSED_SHARE,
       detail: `${refused} of ${allowed} failed`,
     },
     {
-      what: 'established connections last',
+      what: 'established connections stay open',
       ok: holdsOpened > 0 && holdsOpen === holdsOpened,
       detail: `${holdsOpen} of ${holdsOpened}`,
     },
     {
-      what: 'every transaction was accepted',
+      what: 'all nftables transactions succeeded',
       ok: result.failures === 0,
-      detail: `${result.failures} failed, controller at ${result.residentMb.toFixed(0)} MB`,
+      detail: `${result.failures} transactions failed, controller RSS ${result.residentMb.toFixed(0)} MB`,
     },
   ];
 }

@@ -1,7 +1,7 @@
 #!/usr/bin/env node
 /**
- * Soak test of network policies: 200 pods, 100 policies, 50 changes a second; see
- * ../npc/churn.ts for what is checked. Needs root.
+ * Soak-tests network policies with 200 pods, 100 policies and 50 changes per second. Requires root.
+ * The checks are described in ../npc/churn.ts.
  *
  *   node dist/bench/soak/npc.js [--minutes 5] [--seed 1] [--rate 50]
  */

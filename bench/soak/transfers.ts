@@ -1,11 +1,11 @@
 #!/usr/bin/env node
 /**
- * Long TCP streams in both directions at once over a link that loses 1 % and reorders 2 %, with
- * each cipher and each variant of the data path. The data must arrive unchanged. Needs root.
+ * Runs long bidirectional TCP transfers over a link with 1% loss and 2% reordering, and checks that
+ * the data arrives intact. Every cipher and data path variant is tested. Requires root.
  *
- *   node dist/bench/soak/transfers.js [--gib 1] [--cipher NAME,…] [--engine NAME,…] [--seed 1]
+ *    node dist/bench/soak/transfers.js [--gib 1] [--cipher NAME,…] [--engine NAME,…] [--seed 1]
  *
- *   w1 10.40.0.1 ── [h1] ══ loses 1 %, reorders 2 % ══ [h2] ── 10.40.0.2 w2
+ *    w1 10.40.0.1 ── [h1] ══ 1% loss, 2% reordering ══ [h2] ── 10.40.0.2 w2
  */
 import { parseProgramOptions } from '../../core/io/program-options.js';
 import { attachOneEach, PASSWORD, startMesh } from '../../test/support/e2e.js';
@@ -25,7 +25,7 @@ import { waitFor } from '../../test/support/wait.js';
 
 const GIB = 2 ** 30;
 const PORT = '5001';
-/** The link only loses and reorders, so these are errors of the router. */
+/** Drop reasons that indicate a router bug, because loss and reordering alone cannot cause them. */
 const FAULT_DROPS = ['forged', 'replayed', 'epoch-unknown', 'tap-refused'];
 
 const { values } = parseProgramOptions({
@@ -50,39 +50,41 @@ if (!(bytes >= 1) || !isKnown || !/^\d{1,9}$/.test(values.seed)) {
   process.exit(2);
 }
 
-/** What is wrong with a stream, in words; null: nothing. */
-function faultOf({ sent, received }: Transfer): string | null {
-  if (received.bytes !== sent.bytes) return `${received.bytes} of ${sent.bytes} bytes arrived`;
+/**
+ * Returns an error message if the data was truncated or corrupted, or null if it arrived intact.
+ */
+function transferError({ sent, received }: Transfer): string | null {
+  if (received.bytes !== sent.bytes) return `only ${received.bytes} of ${sent.bytes} bytes were received`;
   return received.sha256 === sent.sha256 ? null : 'SHA-256 differs';
 }
 
-/** @returns what went wrong, in words. */
+/** Runs the transfers with one cipher and data path variant, and returns the error messages. */
 async function run(lab: Lab, cipher: string, engine: string): Promise<string[]> {
   const { sealed, args } = CIPHERS[cipher] as (typeof CIPHERS)[string];
   const hosts = await badlyCabledHosts(lab, { seed: Number(values.seed), ...BAD_CABLE });
   const password = sealed ? { password: PASSWORD } : {};
   await startMesh(hosts, { ...password, args: [...args, ...(ENGINES[engine] ?? [])] });
   const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
-  await waitFor('first answer', 60_000, () => w1.reaches(w2.address));
+  await waitFor('the first ping reply', 60_000, () => w1.reaches(w2.address));
   const options = { port: PORT, bytes, limitMs: transferLimitMs(bytes) };
   const streams = await Promise.all([transfer(w1, w2, options), transfer(w2, w1, options)]);
   const faults: string[] = [];
   for (const [index, stream] of streams.entries()) {
-    const fault = faultOf(stream);
-    const way = index === 0 ? 'w1 → w2' : 'w2 → w1';
+    const fault = transferError(stream);
+    const direction = index === 0 ? 'w1 → w2' : 'w2 → w1';
     const rate = (bytes * 8) / stream.sent.ms / 1000;
     const hash = stream.received.sha256.slice(0, 16);
-    console.log(`  ${way}  ${rate.toFixed(0)} Mbit/s  SHA-256 ${hash}…  ${fault ?? 'equal'}`);
-    if (fault !== null) faults.push(`${way}: ${fault}`);
+    console.log(`  ${direction}  ${rate.toFixed(0)} Mbit/s  SHA-256 ${hash}…  ${fault ?? 'equal'}`);
+    if (fault !== null) faults.push(`${direction}: ${fault}`);
   }
   for (const host of hosts) {
     const { Drops, KeyChanges } = await dataPlaneOf(host);
     const counts = FAULT_DROPS.map((name) => [name, Drops[name] ?? 0] as const);
     const found = counts.filter(([, count]) => count > 0).map((entry) => entry.join(' '));
-    const faultText = found.join(', ') || 'no faults';
-    console.log(`  ${host.label}  ${KeyChanges} key changes, ${faultText}`);
+    const faultText = found.join(', ') || 'no errors';
+    console.log(`  ${host.label}  ${KeyChanges} rekeys, ${faultText}`);
     faults.push(...found.map((text) => `${host.label}: ${text}`));
-    if (!host.router?.running()) faults.push(`${host.label}: the router ended`);
+    if (!host.router?.running()) faults.push(`the router on ${host.label} exited unexpectedly`);
   }
   return faults;
 }

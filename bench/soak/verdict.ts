@@ -1,21 +1,21 @@
 /**
- * Decides from samples whether a router stayed healthy under load. Memory is flat if its line of
- * best fit rises no more than noise explains, or only a little.
+ * Evaluates soak test samples to decide whether a router stayed healthy under load. Memory usage
+ * counts as stable if its least-squares trend is within the noise or a small fixed allowance.
  */
 
 export interface SoakSample {
-  /** Since the load began. */
+  /** The time since the load started. */
   readonly seconds: number;
   readonly residentMb: number;
   readonly descriptors: number;
-  /** Of the data plane's thread. */
+  /** The number of loop iterations of the data plane thread. */
   readonly rounds: number;
   readonly tapReads: number;
   readonly tapWrites: number;
   readonly datagramsReceived: number;
-  /** Counters that must stay at zero, by name. */
+  /** Error counters by name. All of them must stay at zero. */
   readonly faults: Readonly<Record<string, number>>;
-  /** Established connections. */
+  /** The number of established connections. */
   readonly established: number;
 }
 
@@ -25,40 +25,43 @@ export interface Finding {
   readonly detail: string;
 }
 
-/** Of the run, while heaps grow to their working size and code is compiled. */
+/**
+ * The initial fraction of the run that leak checks ignore, while the heap grows and the JIT warms
+ * up.
+ */
 const WARM_UP_SHARE = 0.3;
-/** Growth that is borne in any case: in short runs the warm-up is hardly over. */
+/** Runs shorter than this are allowed more memory growth, because they barely finish warming up. */
 const LONG_RUN_SECONDS = 600;
 const GROWTH_MB = { short: 24, long: 8 };
-/** Standard errors of the slope that still are noise. */
+/** The number of standard errors within which the slope is treated as noise. */
 const NOISE = 3;
 const MIN_SAMPLES = 6;
-/** Counters that stand still between two samples mean a stuck loop. */
-const MOVING = ['rounds', 'tapReads', 'tapWrites', 'datagramsReceived'] as const;
+/** Counters that must increase between samples. Otherwise the data plane loop has stalled. */
+const PROGRESS_COUNTERS = ['rounds', 'tapReads', 'tapWrites', 'datagramsReceived'] as const;
 
 export function judge(samples: readonly SoakSample[]): Finding[] {
   if (samples.length < MIN_SAMPLES) {
-    const detail = `${samples.length} of ${MIN_SAMPLES} at least`;
+    const detail = `only ${samples.length} samples were collected, but at least ${MIN_SAMPLES} are required`;
     return [{ what: 'samples', ok: false, detail }];
   }
   const total = (samples.at(-1) as SoakSample).seconds;
   const warm = samples.filter(({ seconds }) => seconds >= total * WARM_UP_SHARE);
   return [
     judgeMemory(warm, total < LONG_RUN_SECONDS ? GROWTH_MB.short : GROWTH_MB.long),
-    judgeDescriptors(warm),
-    judgeMovement(samples),
-    judgeFaults(samples.at(-1) as SoakSample),
-    judgeConnections(samples),
+    checkDescriptors(warm),
+    checkProgress(samples),
+    checkErrorCounters(samples.at(-1) as SoakSample),
+    checkConnections(samples),
   ];
 }
 
 /**
- * @param samples after the warm-up, three at least.
- * @param borneMb growth that is no fault even if noise does not explain it.
+ * Checks that memory grew by no more than the noise or `allowedGrowthMb`, whichever is larger.
+ * Requires at least three samples, taken after the warm-up.
  */
 export function judgeMemory(
   samples: readonly Pick<SoakSample, 'seconds' | 'residentMb'>[],
-  borneMb: number,
+  allowedGrowthMb: number,
 ): Finding {
   const fit = fitLine(samples.map(({ seconds, residentMb }) => [seconds, residentMb] as const));
   const span = (samples.at(-1)?.seconds ?? 0) - (samples[0]?.seconds ?? 0);
@@ -66,47 +69,50 @@ export function judgeMemory(
   const noise = NOISE * fit.slopeError * span;
   const rate = (fit.slope * 3600).toFixed(1);
   return {
-    what: 'memory is flat',
-    ok: growth <= Math.max(noise, borneMb),
+    what: 'memory usage is stable',
+    ok: growth <= Math.max(noise, allowedGrowthMb),
     detail: `${growth.toFixed(1)} MB (noise ${noise.toFixed(1)}) in ${span.toFixed(0)} s, ${rate} MB/h`,
   };
 }
 
-/** The least of each half: a request of the API or a reconnection may hold some for a moment. */
-function judgeDescriptors(warm: readonly SoakSample[]): Finding {
+/**
+ * Checks for file descriptor leaks by comparing the minimum count in each half of the run. Using
+ * the minimum ignores descriptors that are briefly open for API requests or reconnections.
+ */
+function checkDescriptors(warm: readonly SoakSample[]): Finding {
   const middle = warm.length >> 1;
   const least = (part: readonly SoakSample[]): number =>
     Math.min(...part.map(({ descriptors }) => descriptors));
   const [first, last] = [least(warm.slice(0, middle)), least(warm.slice(middle))];
-  return { what: 'no descriptor leaks', ok: last <= first, detail: `${first} → ${last}` };
+  return { what: 'no file descriptor leaks', ok: last <= first, detail: `${first} → ${last}` };
 }
 
-function judgeMovement(samples: readonly SoakSample[]): Finding {
+function checkProgress(samples: readonly SoakSample[]): Finding {
   for (let i = 1; i < samples.length; i++) {
     const [before, after] = [samples[i - 1] as SoakSample, samples[i] as SoakSample];
-    const stuck = MOVING.find((counter) => after[counter] <= before[counter]);
+    const stuck = PROGRESS_COUNTERS.find((counter) => after[counter] <= before[counter]);
     if (stuck !== undefined) {
-      const detail = `${stuck} stood still at ${after.seconds.toFixed(0)} s`;
-      return { what: 'nothing is stuck', ok: false, detail };
+      const detail = `the ${stuck} counter stopped increasing at ${after.seconds.toFixed(0)} s`;
+      return { what: 'no data plane stalls', ok: false, detail };
     }
   }
   const last = samples.at(-1) as SoakSample;
   const detail = `${last.rounds} rounds, ${last.tapReads} reads, ${last.tapWrites} writes`;
-  return { what: 'nothing is stuck', ok: true, detail };
+  return { what: 'no data plane stalls', ok: true, detail };
 }
 
-function judgeFaults(last: SoakSample): Finding {
+function checkErrorCounters(last: SoakSample): Finding {
   const found = Object.entries(last.faults).filter(([, count]) => count > 0);
   const detail = found.map(([name, count]) => `${name} ${count}`).join(', ') || 'none';
-  return { what: 'no faults', ok: found.length === 0, detail };
+  return { what: 'no data plane errors', ok: found.length === 0, detail };
 }
 
-function judgeConnections(samples: readonly SoakSample[]): Finding {
+function checkConnections(samples: readonly SoakSample[]): Finding {
   const lost = samples.filter(({ established }) => established === 0).length;
-  return { what: 'the connection lasts', ok: lost === 0, detail: `${lost} samples without` };
+  return { what: 'the connection stays up', ok: lost === 0, detail: `${lost} samples had no established connection` };
 }
 
-/** Least squares. @param points x and y; at least three of different x. */
+/** Fits a least-squares line to [x, y] points. Requires at least three distinct x values. */
 export function fitLine(points: readonly (readonly [number, number])[]): {
   readonly slope: number;
   readonly slopeError: number;

@@ -1,7 +1,7 @@
 #!/usr/bin/env node
 /**
- * What hosts cost on the wire, by tcpdump, with Ethernet headers: while no frames flow, and when
- * one more joins. Needs root and some 100 MB of memory for each host.
+ * Measures underlay traffic with tcpdump, including Ethernet headers, while the mesh is idle and
+ * when a host joins. Requires root and about 100 MB of memory per host.
  *
  *   node dist/bench/soak/wire.js [--hosts 12] [--minutes 60] [--in-kernel] [--sizes]
  */
@@ -28,19 +28,22 @@ if (!(count >= 2 && count <= 200) || !(minutes >= 1)) {
   process.exit(2);
 }
 
-/** Connections that only the start needed end after a minute. */
+/** The wait before idle measurements. Connections needed only at startup close after one minute. */
 const SETTLE_MS = 120_000;
 const JOIN_MS = 30_000;
-/** Hosts whose cable is watched. */
+/** The number of hosts whose traffic is captured. */
 const WATCHED = 3;
 
 interface Cost {
-  /** Bytes, by direction, protocol and, with `--sizes`, length. */
+  /** Byte counts by direction and protocol, and also by frame length if `--sizes` is set. */
   readonly bytes: ReadonlyMap<string, number>;
   readonly cpuMs: number;
 }
 
-/** @returns a function that tells what each host has cost during some work, on average */
+/**
+ * Starts tcpdump on the hosts. Returns a function that measures the mean traffic and CPU time per
+ * host while `work` runs.
+ */
 function watch(lab: Lab, hosts: readonly Host[]): (work: () => Promise<unknown>) => Promise<Cost> {
   const logs = hosts.map((host) => {
     const argv = ['tcpdump', '-i', 'eth0', '-p', '-l', '-t', '-nn', '-e', '-q', 'ip'];
@@ -89,13 +92,13 @@ try {
   );
   await delay(SETTLE_MS);
   const idle = await costOf(() => delay(minutes * 60_000));
-  console.log(`${count} idle hosts, each in a minute: ${kilobytes(totalOf(idle) / minutes)}`);
+  console.log(`idle traffic with ${count} hosts: ${kilobytes(totalOf(idle) / minutes)} per host per minute`);
   list(idle, minutes);
   const join = await costOf(() => Promise.all([startOneByOne(hosts, options), delay(JOIN_MS)]));
   const share = JOIN_MS / 60_000 / minutes;
   const cpuMs = (join.cpuMs - share * idle.cpuMs).toFixed(0);
   const bytes = kilobytes(totalOf(join) - share * totalOf(idle));
-  console.log(`a host that joins costs each other one ${bytes} and ${cpuMs} ms of processor time`);
+  console.log(`adding a host costs each existing host ${bytes} of traffic and ${cpuMs} ms of CPU time`);
   list(join, 1);
 } finally {
   lab.close();

@@ -1,4 +1,4 @@
-/** No overlay: the hosts themselves over their cable, its MTU lowered to that of the workloads. */
+/** A baseline without an overlay: traffic crosses the veth pair directly, at the workload MTU. */
 import type { System } from '../system.js';
 
 export const bare: System = {

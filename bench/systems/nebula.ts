@@ -1,6 +1,6 @@
 /**
- * Nebula with AES. It carries packets, so the workloads' networks are routed through the hosts as
- * its "unsafe routes". Source: the example configuration of Nebula, nebula-cert(1).
+ * Benchmarks Nebula with AES. Nebula is an L3 overlay, so the workload subnets are configured as
+ * `unsafe_routes`. Source: Nebula's example configuration, nebula-cert(1).
  */
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -12,10 +12,13 @@ import type { System } from '../system.js';
 
 const DEVICE = 'nebula0';
 const PORT = 4242;
-/** The UDP socket buffer size in Nebula's example configuration. The default holds few GSO batches. */
+/**
+ * The UDP socket buffer size from Nebula's example configuration. The default fits only a few GSO
+ * batches.
+ */
 const SOCKET_BUFFER_BYTES = 3_412_512;
 const START_DEADLINE_MS = 5_000;
-/** What Nebula 1.12 logs for each offload that the kernel has accepted. */
+/** The log messages with which Nebula 1.12 confirms that each offload is enabled. */
 const OFFLOAD_MESSAGES = {
   'TUN TSO': /TUN offload status.* tso=true/,
   'TUN USO': /TUN offload status.* uso=true/,
@@ -43,7 +46,7 @@ function makeCertificates(setting: Setting): void {
 function configurationOf(setting: Setting, host: HostSide): string {
   const other = setting.otherOf(host);
   const any = [{ port: 'any', proto: 'any', host: 'any' }];
-  // JSON is YAML.
+  // Nebula reads YAML, which is a superset of JSON.
   return JSON.stringify({
     pki: {
       ca: at(setting, 'ca.crt'),
@@ -73,11 +76,11 @@ function configurationOf(setting: Setting, host: HostSide): string {
         },
       ],
     },
-    // From 1.10 on, rules otherwise leave out the networks behind a host.
+    // Since 1.10, firewall rules don't cover unsafe routes unless default_local_cidr_any is set.
     firewall: { outbound: any, inbound: any, default_local_cidr_any: true },
     // By default, both instances would create the same control socket outside the lab's directory.
     local_api: { control: { enabled: false } },
-    // The offloads are reported at this level. Nothing is logged per packet.
+    // Nebula logs its offload status at info level. It logs nothing per packet at this level.
     logging: { level: 'info' },
   });
 }

@@ -1,6 +1,7 @@
 /**
- * OpenVPN point to point over UDP with a TAP device and AES-256-GCM; the ends know each other by
- * the fingerprint of a throw-away certificate. Source: openvpn(8), `--peer-fingerprint`.
+ * Benchmarks point-to-point OpenVPN over UDP with a TAP device and AES-256-GCM. The peers
+ * authenticate with the fingerprints of temporary certificates. Source: openvpn(8),
+ * `--peer-fingerprint`.
  */
 import { existsSync, mkdirSync } from 'node:fs';
 import { join } from 'node:path';

@@ -1,6 +1,6 @@
 /**
- * Our router, once for each cipher and, with `--engines`, for each variant of the data path that an
- * option can force. Workloads are attached with the command line.
+ * Benchmarks Weave Net with each cipher and, with `--engines`, with each optional data path
+ * variant. Workloads are attached using the CLI.
  */
 
 import { Host, WEAVER } from '../../test/support/lab/host.js';
@@ -18,14 +18,17 @@ const PASSWORD = 'a-password-of-the-benchmark';
 interface Variant {
   readonly id: string;
   readonly label: string;
-  /** `none` runs without a password. */
+  /** The expected cipher. `none` runs the router without a password. */
   readonly cipher: 'aegis-256' | 'aes-256-gcm' | 'nacl' | 'none';
-  /** The first list that the router takes is used, so that older routers are measured too. */
+  /**
+   * Alternative flag lists. The first list that the router accepts is used, so older versions also
+   * work.
+   */
   readonly flags: readonly (readonly string[])[];
   readonly optional?: boolean;
-  /** What must carry the connection; `sleeve` unless given. */
+  /** The overlay that the connection must use. Defaults to `sleeve`. */
   readonly overlay?: string;
-  /** The hosts call each other over IPv6. */
+  /** Whether the hosts connect over an IPv6 underlay. */
   readonly isOverIpv6?: boolean;
 }
 
@@ -35,7 +38,7 @@ const NACL = ['--cipher', 'nacl'];
 const OVER_IPV4: readonly Variant[] = [
   { id: 'ours-aegis', label: 'ours, AEGIS-256', cipher: 'aegis-256', flags: [AEGIS] },
   { id: 'ours-aes', label: 'ours, AES-256-GCM', cipher: 'aes-256-gcm', flags: [AES] },
-  // Routers that know one cipher only have no flag for it.
+  // Older routers support only NaCl and have no --cipher flag.
   { id: 'ours-nacl', label: 'ours, NaCl', cipher: 'nacl', flags: [NACL, []] },
   { id: 'ours-plain', label: 'ours, plaintext', cipher: 'none', flags: [['--no-fastdp'], []] },
   {
@@ -53,7 +56,7 @@ const VARIANTS: readonly Variant[] = [
   ...engine('no-vnet', ['--disable=tap-checksum']),
 ];
 
-/** Measured beside the same over IPv4. */
+/** Returns a copy of an IPv4 variant that uses an IPv6 underlay. */
 function overIpv6(id: string): Variant {
   const variant = OVER_IPV4.find((one) => one.id === id) as Variant;
   const label = `${variant.label}, over IPv6`;
@@ -80,12 +83,15 @@ function engine(name: string, flags: readonly string[]): Variant[] {
   ];
 }
 
-/** @returns null, or what the router says against the flags. */
-async function objection(flags: readonly string[]): Promise<string | null> {
+/**
+ * Validates router flags with --check-config. Returns the error message, or null if they are
+ * accepted.
+ */
+async function checkFlags(flags: readonly string[]): Promise<string | null> {
   const result = await run([process.execPath, WEAVER, '--check-config', ...flags]);
   if (result.code === 0) return null;
   const why = result.stderr.trim().replaceAll(/\s+/g, ' ').slice(0, MAX_REASON_CHARACTERS);
-  return `the router refuses ${flags.join(' ') || 'to start'}: ${why}`;
+  return `the router rejected its configuration (${flags.join(' ') || 'default flags'}): ${why}`;
 }
 
 async function loopDelayP99Ms(hosts: readonly Host[]): Promise<number | null> {
@@ -106,18 +112,19 @@ async function startVariant(setting: Setting, variant: Variant, flags: readonly 
   const [h1, h2] = hosts;
   const args = ['--mtu', `${setting.workloadMtu}`, ...flags];
   const password = variant.cipher === 'none' ? {} : { password: PASSWORD };
-  // As for users; tests have none.
+  // Use the production default for lanes. The test harness disables them otherwise.
   const env = { WEAVE_LANES: 'auto' };
   await h1.startRouter({ args, env, ...password });
   await h2.startRouter({ args, env, ...password, peers: [h1.address] });
   await h1.waitEstablished(h2);
-  // The cipher is told together with the path MTU, a moment after the connection is established.
+  // The router reports the cipher together with the path MTU, shortly after the connection is
+  // established.
   const attrs = await waitFor('path MTU', PATH_MTU_DEADLINE_MS, async () => {
     const { Attrs } = await h2.waitEstablished(h1);
     const isAsWanted = Attrs?.['name'] === (variant.overlay ?? 'sleeve');
     return Attrs?.['mtu'] === undefined || !isAsWanted ? null : Attrs;
   });
-  // A connection with NaCl names no cipher, as the original's does not.
+  // As in Weave Net 2, a NaCl connection has no cipher attribute.
   const cipher = attrs['encrypted'] === true ? (attrs['cipher'] ?? 'nacl') : 'none';
   if (cipher !== variant.cipher) {
     throw new Error(
@@ -146,7 +153,7 @@ function systemOf(variant: Variant): System {
     refusal: async () => {
       let last: string | null = null;
       for (const flags of variant.flags) {
-        last = await objection(flags);
+        last = await checkFlags(flags);
         accepted = flags;
         if (last === null) return null;
       }

@@ -1,4 +1,7 @@
-/** tinc 1.0 in switch mode with its default cipher and digest. Source: tinc.conf(5), tincd(8). */
+/**
+ * Benchmarks tinc 1.0 in switch mode with its default cipher and digest. Source: tinc.conf(5),
+ * tincd(8).
+ */
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { runSync } from '../../test/support/shell.js';
@@ -11,7 +14,10 @@ const nameOf = (host: HostSide): string => `bench${host.index}`;
 const folderOf = (setting: Setting, host: HostSide): string =>
   join(setting.keepFolder, 'tinc', nameOf(host));
 
-/** Key pairs take seconds, so they are made once per run. */
+/**
+ * Creates each host's configuration and keys. This is done once per run because key generation is
+ * slow.
+ */
 function makeFolders(setting: Setting): void {
   if (existsSync(join(setting.keepFolder, 'tinc'))) return;
   for (const host of setting.hosts) {
@@ -21,7 +27,7 @@ function makeFolders(setting: Setting): void {
     conf.push('DeviceType = tap', 'AddressFamily = ipv4');
     if (host.index === 2) conf.push(`ConnectTo = ${nameOf(setting.otherOf(host))}`);
     writeFileSync(join(folder, 'tinc.conf'), `${conf.join('\n')}\n`);
-    // The public key is appended to this file.
+    // `tincd -K` appends the public key to this host file.
     writeFileSync(join(folder, 'hosts', nameOf(host)), `Address = ${host.address}\n`);
     runSync(['tincd', '-c', folder, '-K', '2048']);
   }

@@ -1,4 +1,4 @@
-/** VpnCloud in switch mode with its default cipher. Source: vpncloud(1). */
+/** Benchmarks VpnCloud in switch mode with its default cipher. Source: vpncloud(1). */
 import type { Endpoint } from '../endpoint.js';
 import type { System } from '../system.js';
 
@@ -15,7 +15,7 @@ export const vpncloud: System = {
     const ends: Endpoint[] = [];
     const pids: number[] = [];
     for (const host of setting.hosts) {
-      // It looks for its own address on the way to the internet.
+      // VpnCloud needs a default route to determine its own IP address.
       setting.lab.ip(host.netns, [`route add default via ${setting.otherOf(host).address}`]);
       const program = setting.start(host, [
         ...['vpncloud', '--type', 'tap', '--device', DEVICE, '--mode', 'switch'],

@@ -1,4 +1,7 @@
-/** The kernel's own overlay, unencrypted, on the same bridges. */
+/**
+ * A baseline that uses unencrypted in-kernel VXLAN, attached to the same bridges as the other
+ * overlays.
+ */
 import type { Endpoint } from '../endpoint.js';
 import type { System } from '../system.js';
 

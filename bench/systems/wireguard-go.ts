@@ -1,6 +1,7 @@
 /**
- * WireGuard in user space. Debian's version is from before its offloads. It carries packets, so the workloads' networks
- * are its allowed addresses. Source: wg(8), README of wireguard-go.
+ * Benchmarks wireguard-go. Debian's version predates its offload support. WireGuard is an L3
+ * overlay, so the workload subnets are configured as allowed IPs. Source: wg(8), the wireguard-go
+ * README.
  */
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -13,7 +14,10 @@ import type { System } from '../system.js';
 const PORT = 51820;
 const CONTROL_DEADLINE_MS = 5_000;
 
-/** Control sockets lie in one folder for all namespaces, so the names differ between runs too. */
+/**
+ * Returns a device name that includes the PID, because all network namespaces share the control
+ * socket directory.
+ */
 const deviceOf = (host: HostSide): string => `wgb${process.pid % 1_000_000}-${host.index}`;
 
 export const wireguardGo: System = {
@@ -48,8 +52,8 @@ export const wireguardGo: System = {
         ]);
         return true;
       };
-      // The control socket appears a moment after the device.
-      await waitFor('control socket of wireguard-go', CONTROL_DEADLINE_MS, configure);
+      // The control socket is created shortly after the device, so retry.
+      await waitFor('the wireguard-go control socket', CONTROL_DEADLINE_MS, configure);
       ends.push(setting.routed(host));
       setting.lab.ip(host.netns, [
         `link set ${device} mtu ${setting.workloadMtu}`,

@@ -1,6 +1,6 @@
 /**
- * Runs one fuzz target in a thread of its own, so that the runner survives a hang or an exhausted
- * heap and still knows which input did it.
+ * Runs one fuzz target in a worker thread, so that the runner survives a hang or heap exhaustion
+ * and can report the input that caused it.
  */
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
@@ -8,7 +8,7 @@ import { parentPort, workerData } from 'node:worker_threads';
 import { loadTargets } from './load-targets.js';
 import { Mutator } from './mutator.js';
 
-/** A slower input is run again. Only if each run is slow was it the input and not the collector. */
+/** Inputs slower than this are run again and the fastest time is used, to rule out GC pauses. */
 const SUSPECT_MS = 5;
 const SLOW_REPEATS = 3;
 const MEMORY_SAMPLES = 20;
@@ -17,7 +17,10 @@ export interface FuzzJob {
   readonly target: string;
   readonly firstSeed: number;
   readonly inputs: number;
-  /** Number of inputs begun (Int32 at 0), bytes of the present one (at 4), then the input. */
+  /**
+   * Progress shared with the runner: the input count (Int32 at 0), the input length (at 4) and the
+   * current input.
+   */
   readonly shared: SharedArrayBuffer;
 }
 
@@ -25,7 +28,7 @@ export interface FuzzResult {
   readonly inputs: number;
   readonly slowestMs: number;
   readonly slowestSeed: number;
-  /** Live bytes after a full collection, early in the run and at its end. */
+  /** Live memory in bytes after a full GC, sampled at regular intervals during the run. */
   readonly memory: readonly number[];
   readonly crash: { readonly seed: number; readonly error: string; readonly hex: string } | null;
 }
@@ -47,9 +50,9 @@ function timeOf(run: () => void): number {
 
 async function work(job: FuzzJob): Promise<FuzzResult> {
   const target = (await loadTargets()).find(({ name }) => name === job.target);
-  if (target === undefined) throw new Error(`no target ${job.target}`);
+  if (target === undefined) throw new Error(`unknown fuzz target ${job.target}`);
   const progress = new Int32Array(job.shared, 0, 2);
-  const present = new Uint8Array(job.shared, 8);
+  const currentInput = new Uint8Array(job.shared, 8);
   const mutator = new Mutator(target.seeds);
   const sampleEvery = Math.max(1, Math.floor(job.inputs / MEMORY_SAMPLES));
   const memory: number[] = [];
@@ -58,10 +61,10 @@ async function work(job: FuzzJob): Promise<FuzzResult> {
   for (let count = 0; count < job.inputs; count += 1) {
     const seed = job.firstSeed + count;
     const input = mutator.make(seed);
-    present.set(input);
+    currentInput.set(input);
     progress[1] = input.length;
     Atomics.store(progress, 0, count + 1);
-    // Targets may work in place, so each run gets a copy of its own.
+    // Targets may modify their input, so pass a copy to each run.
     const once = (): void => target.run(input.slice());
     try {
       let ms = timeOf(once);

@@ -1,4 +1,4 @@
-/** Collects the fuzz targets of all `targets-*.ts` files beside this one. */
+/** Loads the fuzz targets from the `targets-*.ts` files in this directory. */
 import { readdirSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath, pathToFileURL } from 'node:url';
@@ -6,7 +6,10 @@ import type { FuzzTarget } from './target.js';
 
 const here = dirname(fileURLToPath(import.meta.url));
 
-/** @throws Error if two targets share a name. */
+/**
+ * Returns all fuzz targets.
+ * @throws {Error} If two targets have the same name.
+ */
 export async function loadTargets(): Promise<FuzzTarget[]> {
   const files = readdirSync(here).filter((name) => /^targets-[a-z0-9-]+\.js$/.test(name));
   const targets: FuzzTarget[] = [];

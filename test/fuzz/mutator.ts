@@ -1,21 +1,21 @@
 /**
- * Makes bad inputs out of good ones: flipped bits, cut, doubled and spliced parts, edited length
- * fields, random bytes. The same seed gives the same inputs, so a number reproduces a crash.
+ * Generates fuzz inputs by mutating valid ones with bit flips, truncation, duplication, splicing,
+ * length field edits and random bytes. The output is deterministic, so a seed reproduces a crash.
  */
 import { SeededNumbers } from '../support/traffic/garbage.js';
 
-/** Longer inputs only repeat what shorter ones show. */
+/** The maximum input size. Longer inputs are unlikely to find additional bugs. */
 export const MAX_INPUT_BYTES = 64 * 1024;
 const MAX_MUTATIONS = 6;
 const MAX_RANDOM_BYTES = 512;
 
-/** Values at which lengths, counts and signs go wrong. */
+/** Boundary values that often expose bugs in length, count and sign handling. */
 const EDGE_VALUES = [0, 1, 2, 0x7f, 0x80, 0xf8, 0xff, 0x100, 0x7fff, 0x8000, 0xffff, 0x10000];
 const EDGE_WORDS = [0x7fffffff, 0x80000000, 0xa00001, 0xfffffffe, 0xffffffff];
 
 export class Mutator {
   readonly #seeds: readonly Uint8Array[];
-  /** Two buffers, since an insertion reads from one and writes into the other. */
+  /** The current input. An insertion copies it into `#spare` and then swaps the two buffers. */
   #input = new Uint8Array(MAX_INPUT_BYTES);
   #spare = new Uint8Array(MAX_INPUT_BYTES);
   #inputBytes = 0;
@@ -25,10 +25,10 @@ export class Mutator {
     this.#seeds = seeds.filter((seed) => seed.length <= MAX_INPUT_BYTES);
   }
 
-  /** @returns a view that stays valid until the next call. */
+  /** Generates the input for a seed. The returned view is valid until the next call. */
   make(seed: number): Uint8Array {
     this.#numbers = new SeededNumbers(seed);
-    // Every sixteenth input owes nothing to a valid one.
+    // On average, one input in 16 is completely random.
     if (this.#seeds.length === 0 || this.#numbers.below(16) === 0) this.#fillRandom();
     else this.#load(this.#pickSeed());
     const mutations = this.#numbers.below(MAX_MUTATIONS) + 1;
@@ -91,7 +91,7 @@ export class Mutator {
     return bytes;
   }
 
-  /** A copy of some part, so that it survives the buffer it came from. */
+  /** Returns a copy of a random slice of `from`. */
   #part(from: Uint8Array): Uint8Array {
     if (from.length === 0) return this.#randomPart();
     const start = this.#numbers.below(from.length);
@@ -116,7 +116,7 @@ export class Mutator {
     this.#inputBytes += added.length;
   }
 
-  /** The head of this input, the tail of another seed. */
+  /** Replaces the input from `at` onwards with a random slice of a seed input. */
   #splice(at: number): void {
     if (this.#seeds.length === 0) return;
     const tail = this.#part(this.#pickSeed()).subarray(0, MAX_INPUT_BYTES - at);
@@ -124,7 +124,10 @@ export class Mutator {
     this.#inputBytes = at + tail.length;
   }
 
-  /** Writes an edge value, or one that nearly fits what is left, as a number of 1, 2 or 4 bytes. */
+  /**
+   * Overwrites 1 to 4 bytes with a big-endian boundary value, or with a value near the remaining
+   * length.
+   */
   #editNumber(at: number): void {
     const left = this.#inputBytes - at;
     const width = Math.min([1, 2, 4][this.#numbers.below(3)] as number, left);

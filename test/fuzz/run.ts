@@ -1,7 +1,7 @@
 #!/usr/bin/env node
 /**
- * Fuzzes every decoder that reads bytes from outside. Fails on a crash, on an input that takes
- * longer than 50 ms, and on memory that grows; the seed printed with a crash repeats it.
+ * Fuzzes every decoder that handles untrusted input. The run fails on a crash, on memory growth, or
+ * if an input takes longer than 50 ms. Each crash is printed with a seed that reproduces it.
  *
  *   node dist/test/fuzz/run.js [--inputs 1000000] [--seed 1] [--target TEXT] [--list]
  */
@@ -13,10 +13,13 @@ import { loadTargets } from './load-targets.js';
 import { MAX_INPUT_BYTES } from './mutator.js';
 
 const HANG_LIMIT_MS = 50;
-/** After so long without progress an input counts as an endless loop. */
+/** A target that makes no progress for this long is assumed to be in an infinite loop. */
 const STUCK_LIMIT_MS = 10_000;
 const WATCH_INTERVAL_MS = 1_000;
-/** More than caches and compiled code need; a leak of a few bytes an input exceeds it soon. */
+/**
+ * The allowed memory growth. It covers caches and JIT code, but a small leak per input soon exceeds
+ * it.
+ */
 const ALLOWED_GROWTH_BYTES = 6 * 1024 * 1024;
 const WORKER_HEAP_MB = 512;
 
@@ -32,26 +35,29 @@ const { values: options } = parseProgramOptions({
 function positive(name: string, text: string): number {
   const value = Number(text);
   if (Number.isSafeInteger(value) && value > 0) return value;
-  console.error(`--${name}: expected a whole number above 0, got "${text}"`);
+  console.error(`--${name}: expected a positive integer, got "${text}"`);
   process.exit(2);
 }
 
 interface Outcome {
   readonly target: string;
   readonly result: FuzzResult | null;
-  /** Why the target failed; empty if it did not. */
+  /** The failure messages, or an empty list if the target passed. */
   readonly failures: readonly string[];
 }
 
 const megabytes = (bytes: number): string => (bytes / 1024 / 1024).toFixed(1);
 
-/** Live memory once warm, against that at the end. */
+/**
+ * Returns the growth in live memory from the end of the warm-up (the first quarter) to the last
+ * sample.
+ */
 function memoryGrowth(memory: readonly number[]): number {
   const warm = memory[Math.floor(memory.length / 4)] ?? 0;
   return (memory.at(-1) ?? 0) - warm;
 }
 
-function judge(result: FuzzResult): string[] {
+function findFailures(result: FuzzResult): string[] {
   const failures: string[] = [];
   if (result.crash !== null) {
     const { seed, error, hex } = result.crash;
@@ -84,7 +90,7 @@ function fuzz(target: string, firstSeed: number, inputs: number): Promise<Outcom
       resolve({ target, result, failures });
       void worker.terminate();
     };
-    const present = (): string => {
+    const describeCurrentInput = (): string => {
       const input = Buffer.from(new Uint8Array(shared, 8, Atomics.load(progress, 1)));
       return `seed ${firstSeed + Atomics.load(progress, 0) - 1}\n  input ${input.toString('hex')}`;
     };
@@ -92,10 +98,10 @@ function fuzz(target: string, firstSeed: number, inputs: number): Promise<Outcom
       const now = Atomics.load(progress, 0);
       stuckMs = now === seen ? stuckMs + WATCH_INTERVAL_MS : 0;
       seen = now;
-      if (stuckMs >= STUCK_LIMIT_MS) finish(null, [`no end of ${present()}`]);
+      if (stuckMs >= STUCK_LIMIT_MS) finish(null, [`timed out at ${describeCurrentInput()}`]);
     }, WATCH_INTERVAL_MS);
-    worker.on('message', (result: FuzzResult) => finish(result, judge(result)));
-    worker.on('error', (error) => finish(null, [`${error} at ${present()}`]));
+    worker.on('message', (result: FuzzResult) => finish(result, findFailures(result)));
+    worker.on('error', (error) => finish(null, [`${error} at ${describeCurrentInput()}`]));
   });
 }
 
@@ -124,14 +130,14 @@ const startedMs = performance.now();
 const share = Math.ceil(inputs / names.length);
 const waiting = [...names];
 const outcomes: Outcome[] = [];
-async function takeTurns(): Promise<void> {
+async function runQueuedTargets(): Promise<void> {
   for (let name = waiting.shift(); name !== undefined; name = waiting.shift()) {
     const outcome = await fuzz(name, seed, share);
     report(outcome);
     outcomes.push(outcome);
   }
 }
-await Promise.all(Array.from({ length: availableParallelism() }, takeTurns));
+await Promise.all(Array.from({ length: availableParallelism() }, runQueuedTargets));
 
 const failed = outcomes.filter(({ failures }) => failures.length > 0).length;
 const total = outcomes.reduce((sum, { result }) => sum + (result?.inputs ?? 0), 0);

@@ -1,9 +1,9 @@
-/** What the fuzz runner drives: a function that must survive any bytes. */
+/** A fuzz target: a function that must handle arbitrary bytes without crashing. */
 export interface FuzzTarget {
-  /** Stable, for `--target`. */
+  /** The name used to select the target with `--target`. */
   readonly name: string;
-  /** Valid inputs to start from; the runner mutates copies. */
+  /** Valid inputs that the runner copies and mutates. */
   readonly seeds: Uint8Array[];
-  /** @throws whatever the code under test must not let out; that is a finding. */
+  /** Processes one input. Any exception is reported as a failure. */
   run(input: Uint8Array): void;
 }

@@ -1,4 +1,4 @@
-/** What virtual machines send before they have an address. */
+/** Fuzzes the parser for DHCP messages from VMs. */
 import { DecodeError } from '../../core/errors.js';
 import { parseMac } from '../../core/mac.js';
 import { dhcpSearch, parseDhcp } from '../../workloads/vms/dhcp-message.js';

@@ -1,4 +1,4 @@
-/** What finds peers: announcements on the local network, and the record of a cluster. */
+/** Fuzzes peer discovery: LAN announcements and the peer list stored in Kubernetes. */
 import { concatBytes } from '../../core/bytes.js';
 import { parseIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -14,8 +14,8 @@ const SELF = 1 as PeerName;
 const announcement = (name: number): Uint8Array =>
   encodeAnnouncement({ name: name as PeerName, port: 6783, atMs: 1_790_000_000_000 }, KEY);
 
-/** As it came, and with a seal that fits whatever it says. */
-function hear(input: Uint8Array): void {
+/** Delivers the input as an announcement, both unchanged and spliced with a valid announcement. */
+function fuzzAnnouncement(input: Uint8Array): void {
   const neighbours = new MulticastDiscovery(
     { name: SELF, port: 6783, key: KEY },
     { random: new SeededRandom(1), isKnown: (peer) => peer === 3 },
@@ -45,8 +45,11 @@ const record = writeRecord(
   },
 );
 
-/** Each action is answered as well as can be, until the machine rests. */
-function keep(input: Uint8Array): void {
+/**
+ * Uses the input as the peer list annotation, and completes each action until the state machine is
+ * idle.
+ */
+function fuzzPeerList(input: Uint8Array): void {
   const annotations = { ...record, [PEERS]: Buffer.from(input).toString('utf8'), other: 'kept' };
   const membership = new AddressReclaim(self, { random: () => 0.5 }, 0);
   membership.handleNodes(new Set(['node-a']), 0);
@@ -56,7 +59,7 @@ function keep(input: Uint8Array): void {
     const action = membership.pollAction();
     if (action === null) return;
     if (action.kind === 'write') {
-      if (action.annotations['other'] !== 'kept') throw new Error("another's annotation is gone");
+      if (action.annotations['other'] !== 'kept') throw new Error("an unrelated annotation was removed");
       stored = action.annotations;
     }
     if (action.kind === 'look-up') membership.handleNode(false, 60_000);
@@ -67,10 +70,10 @@ function keep(input: Uint8Array): void {
       membership.handleRecord(record, 60_000);
     }
   }
-  throw new Error('it does not come to rest');
+  throw new Error('the state machine never became idle');
 }
 
 export const targets: readonly FuzzTarget[] = [
-  { name: 'lan-announcement', seeds: [announcement(2), announcement(3)], run: hear },
-  { name: 'cluster-record', seeds: [Buffer.from(record[PEERS] ?? '')], run: keep },
+  { name: 'lan-announcement', seeds: [announcement(2), announcement(3)], run: fuzzAnnouncement },
+  { name: 'cluster-record', seeds: [Buffer.from(record[PEERS] ?? '')], run: fuzzPeerList },
 ];

@@ -1,4 +1,4 @@
-/** Queries of hostile clients and names of hostile peers. */
+/** Fuzzes DNS queries, DNS gossip, resolv.conf parsing, and the records for rules and routes. */
 
 import { decode, encode } from 'dns-packet';
 import { DecodeError } from '../../core/errors.js';
@@ -16,12 +16,12 @@ import { decodeRecords, encodeRecords } from '../../policy/allow/shared-rules.js
 import { SeededRandom } from '../sim/world/seeded-random.js';
 import type { FuzzTarget } from './target.js';
 
-const US = 1 as PeerName;
+const SELF = 1 as PeerName;
 
-/** @param isGone whether the peers above 10 have left. */
+/** Creates a name table. `isGone` reports whether peer 11 has left the mesh. */
 function newNames(isGone: () => boolean = () => false): Names {
   return new Names(
-    { localPeer: US, domain: 'weave.local.' },
+    { localPeer: SELF, domain: 'weave.local.' },
     {
       clock: { nowMs: () => 0, wallMs: () => 1_700_000_000_000 },
       isKnownPeer: (name) => name < (isGone() ? 11 : 12),
@@ -58,16 +58,16 @@ function queryTarget(): FuzzTarget {
         const limit = limitOf(verdict.query, transport);
         const answer = encodeAnswer(verdict.query, content, limit, random);
         if (answer.length > limit) throw new Error(`${answer.length} bytes for ${limit}`);
-        // The OPT record is what an error may have beyond the query's own bytes.
-        if (isError && answer.length > query.length + 11) throw new Error('an error amplifies');
+        // An error response may exceed the query's size only by an 11-byte OPT record.
+        if (isError && answer.length > query.length + 11) throw new Error('the error response is larger than the query');
         const { id, flag_qr: isResponse } = decode(answer);
-        if (id !== query.readUInt16BE(0) || !isResponse) throw new Error('no answer to this query');
+        if (id !== query.readUInt16BE(0) || !isResponse) throw new Error('the response does not match the query');
       }
     },
   };
 }
 
-/** Good queries, about names of ours and of others. */
+/** Returns valid DNS queries for local and external names. */
 export function querySeeds(): Uint8Array[] {
   const names = ['many', 'six', 'alias', 'circle', '_http._tcp', 'nope'].map(
     (name) => `${name}.weave.local`,
@@ -96,7 +96,7 @@ export function querySeeds(): Uint8Array[] {
   );
 }
 
-/** Everything that a message can set off, and the state that it leaves. */
+/** Returns a target that processes a DNS gossip message and checks the resulting name table. */
 function gossipTarget(seeds: Uint8Array[]): FuzzTarget {
   return {
     name: 'dns-gossip-nameserver',
@@ -118,8 +118,8 @@ function gossipTarget(seeds: Uint8Array[]): FuzzTarget {
       isGone = true;
       names.handlePeerGone(11 as PeerName, 1000);
       names.handleTimeout(20_000);
-      if (names.own().length !== 1) throw new Error('a peer changed our names');
-      if (names.table.hasEntriesOf(11 as PeerName)) throw new Error('a peer that left has names');
+      if (names.own().length !== 1) throw new Error('a remote peer changed the local names');
+      if (names.table.hasEntriesOf(11 as PeerName)) throw new Error('a departed peer still has names');
     },
   };
 }
@@ -143,7 +143,7 @@ const addressSeeds = [
     ],
   }),
 ];
-/** What a page of names has. */
+/** Fuzzes the decoding of replicated DNS name records. */
 const pages: FuzzTarget = {
   name: 'dns-pages',
   seeds: [

@@ -1,4 +1,4 @@
-/** Address gossip of hostile peers, against a whole allocator with addresses in use. */
+/** Fuzzes IPAM gossip against a complete allocator that has addresses in use. */
 import { ByteReader } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
 import { type Ipv4, parseCidr } from '../../core/ipv4.js';
@@ -58,20 +58,20 @@ function drain(allocator: Allocator): void {
   }
 }
 
-/** Invariants that no message may break. */
+/** Checks the allocator invariants that must hold after any message. */
 function check(allocator: Allocator, nowMs: number): void {
   const status = allocator.status(nowMs);
   const own = status.entries.filter(({ peer }) => peer === SELF);
   const size = own.reduce((sum, entry) => sum + entry.size, 0);
   const free = status.owners.find(({ peer }) => peer === SELF)?.free ?? 0;
-  if (free + status.activeAddresses !== size) throw new Error('free and used are not all');
+  if (free + status.activeAddresses !== size) throw new Error('free and used addresses do not add up to the owned total');
   const total = status.entries.reduce((sum, entry) => sum + entry.size, 0);
-  if (total !== 0 && total !== status.universeAddresses) throw new Error('the ring has a hole');
+  if (total !== 0 && total !== status.universeAddresses) throw new Error('the ring does not cover the whole range');
   const stranded = new Set(status.stranded.map(({ cidr }) => cidr.address));
   for (const { cidrs } of allocator.list()) {
     for (const { address } of cidrs) {
       const isOwn = own.some((e) => address >= e.token && address < e.token + e.size);
-      if (isOwn === stranded.has(address)) throw new Error('an address is neither ours nor lost');
+      if (isOwn === stranded.has(address)) throw new Error('an allocated address must be either owned or stranded');
     }
   }
 }
@@ -101,7 +101,7 @@ function feed(init: IpamInit, inputs: readonly Uint8Array[]): void {
   for (const payload of allocator.completeState().encode()) decodeState(payload);
 }
 
-const WORD = {
+const RANGE_CLAIM = {
   uid: 0n,
   version: 1n,
   ring: 3n,
@@ -118,7 +118,7 @@ function ringState(change: (ring: Ring) => void): GossipState {
     nicknames: new Map([[OTHER, 'other']]),
     paxos: null,
     ring: { ...ring.state, peer: OTHER },
-    healing: { healers: new Set([OTHER]), reclaimAfterMs: null, ballot: null, word: WORD },
+    healing: { healers: new Set([OTHER]), reclaimAfterMs: null, ballot: null, word: RANGE_CLAIM },
   };
 }
 
@@ -154,14 +154,14 @@ const unicasts = [
     type: 'ring-update',
     state: {
       ...asking,
-      healing: { healers: new Set([OTHER]), reclaimAfterMs: 1000, ballot, word: WORD },
+      healing: { healers: new Set([OTHER]), reclaimAfterMs: 1000, ballot, word: RANGE_CLAIM },
     },
   }),
 ];
 const all = [...states.map(encodeState), encodeState(vote), ...unicasts];
 
-/** Cuts the input into messages: each has a 16-bit length before it. */
-function cut(input: Uint8Array): Uint8Array[] {
+/** Splits the input into messages, each with a 16-bit length prefix. */
+function splitMessages(input: Uint8Array): Uint8Array[] {
   const reader = new ByteReader(input);
   const payloads: Uint8Array[] = [];
   while (reader.remaining >= 2) {
@@ -180,5 +180,5 @@ const VOTING: IpamInit = { mode: 'consensus', peers: 2 };
 export const targets: FuzzTarget[] = [
   { name: 'ipam-message', seeds: all, run: (input) => feed(SEEDED, [input]) },
   { name: 'ipam-vote', seeds: all, run: (input) => feed(VOTING, [input]) },
-  { name: 'ipam-messages', seeds: [joined], run: (input) => feed(SEEDED, cut(input)) },
+  { name: 'ipam-messages', seeds: [joined], run: (input) => feed(SEEDED, splitMessages(input)) },
 ];

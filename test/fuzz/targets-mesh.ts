@@ -1,4 +1,4 @@
-/** Fuzz targets of gob, control messages and the session machine. */
+/** Fuzzes gob decoding, control messages, handshakes and the session state machine. */
 import { ByteReader, concatBytes, fromHex, utf8 } from '../../core/bytes.js';
 import type { AgreementKey } from '../../core/crypto/agreement-key.js';
 import { MEET, NoiseHandshake, RENEW } from '../../core/crypto/noise.js';
@@ -33,7 +33,7 @@ const messages = loadVectors<{ cases: { hex: string; tag: number }[] }>('protoco
 const handshakes = loadVectors<{ cases: Handshake[] }>('handshakes.json');
 
 const inner = gob.struct('Inner', { A: gob.string, B: gob.uint64 });
-/** One schema of every kind, to be offered whatever the stream contains. */
+/** Schemas that cover every gob type. Each input is decoded with all of them. */
 const SCHEMAS: readonly Schema<unknown>[] = [
   gob.uint64,
   gob.uint16,
@@ -59,7 +59,7 @@ const SCHEMAS: readonly Schema<unknown>[] = [
   }),
 ];
 
-function tolerate(run: () => void): void {
+function ignoreExpectedErrors(run: () => void): void {
   try {
     run();
   } catch (error) {
@@ -69,7 +69,7 @@ function tolerate(run: () => void): void {
 
 function decodeWithEverySchema(input: Uint8Array): void {
   for (const schema of SCHEMAS) {
-    tolerate(() => {
+    ignoreExpectedErrors(() => {
       const decoder = new GobDecoder(input);
       while (!decoder.atEnd) decoder.next(schema);
     });
@@ -79,13 +79,15 @@ function decodeWithEverySchema(input: Uint8Array): void {
 function decodeMessage(input: Uint8Array): void {
   const tag = input[0] ?? 0;
   const payload = input.subarray(1);
-  tolerate(() => decodeGossip(TAG.gossip, payload));
-  tolerate(() => decodeGossip(TAG.gossipUnicast, payload));
+  ignoreExpectedErrors(() => decodeGossip(TAG.gossip, payload));
+  ignoreExpectedErrors(() => decodeGossip(TAG.gossipUnicast, payload));
   decodeOverlayControl(tag, payload, false);
   decodeOverlayControl(tag, payload, true);
 }
 
-/** The first byte chooses how the stream is cut; the rest is what the other end sends. */
+/**
+ * Feeds the input to a session as data from the remote peer. The first byte sets the chunk size.
+ */
 function runSession(end: HandshakeEnd, outbound: boolean, input: Uint8Array): void {
   const rig = new ConnectionRig({
     outbound,
@@ -98,7 +100,7 @@ function runSession(end: HandshakeEnd, outbound: boolean, input: Uint8Array): vo
     rig.feed(input.subarray(at, at + chunkBytes));
   }
   rig.advanceTo(rig.nowMs + 3_600_000);
-  if (rig.connection.state !== 'closed') throw new Error('a silent session lived for an hour');
+  if (rig.connection.state !== 'closed') throw new Error('an idle session did not time out within an hour');
 }
 
 const sessionTargets = (['outbound', 'inbound'] as const).map((side): FuzzTarget => {
@@ -109,7 +111,8 @@ const sessionTargets = (['outbound', 'inbound'] as const).map((side): FuzzTarget
     seeds: handshakes.cases.map((item) =>
       concatBytes(Uint8Array.of(255), fromHex(item[other].writes_hex.join(''))),
     ),
-    // A sealed session cannot be reached by mutation, but its keys in the clear can.
+    // Mutated input cannot produce a valid encrypted session, but it does exercise the plaintext
+    // key exchange.
     run: (input) => {
       runSession(own[0]!, side === 'outbound', input);
       runSession(own[1]!, side === 'outbound', input);
@@ -118,7 +121,7 @@ const sessionTargets = (['outbound', 'inbound'] as const).map((side): FuzzTarget
 });
 
 const PASSWORD = networkPassword(utf8('open sesame'));
-/** Made once, as that takes longer than what is tested. */
+/** Credentials shared by all runs, because deriving them is slower than the code under test. */
 const doorkeeper = doorkeeperFor(hostKeyOf(1 as PeerName), PASSWORD);
 const PRIVATE_KEYS = { outbound: '11'.repeat(32), inbound: '22'.repeat(32) };
 
@@ -130,24 +133,24 @@ const rigWithPassword = (side: 'outbound' | 'inbound'): ConnectionRig =>
     maxVersion: 3,
   }).start();
 
-/** Protocol 3: the end answers the start of a real handshake, damaged anywhere. */
+/** Targets that feed a mutated protocol 3 handshake to the initiator and to the responder. */
 const passwordTargets = (['outbound', 'inbound'] as const).map((side): FuzzTarget => {
   const ends = { outbound: rigWithPassword('outbound'), inbound: rigWithPassword('inbound') };
-  const said: Record<'outbound' | 'inbound', Uint8Array[]> = { outbound: [], inbound: [] };
+  const sent: Record<'outbound' | 'inbound', Uint8Array[]> = { outbound: [], inbound: [] };
   const other = side === 'outbound' ? 'inbound' : 'outbound';
   for (let round = 0; round < 4; round++) {
     const writes = {
       outbound: ends.outbound.writes.splice(0),
       inbound: ends.inbound.writes.splice(0),
     };
-    said.outbound.push(...writes.outbound);
-    said.inbound.push(...writes.inbound);
+    sent.outbound.push(...writes.outbound);
+    sent.inbound.push(...writes.inbound);
     for (const bytes of writes.outbound) ends.inbound.feed(bytes);
     for (const bytes of writes.inbound) ends.outbound.feed(bytes);
   }
   return {
     name: `password exchange, ${side} end`,
-    seeds: [concatBytes(Uint8Array.of(255), ...said[other])],
+    seeds: [concatBytes(Uint8Array.of(255), ...sent[other])],
     run: (input) => {
       const rig = rigWithPassword(side);
       const chunkBytes = 1 + (input[0] ?? 0);
@@ -155,7 +158,7 @@ const passwordTargets = (['outbound', 'inbound'] as const).map((side): FuzzTarge
         rig.feed(input.subarray(at, at + chunkBytes));
       }
       rig.advanceTo(3_600_000);
-      if (rig.connection.state !== 'closed') throw new Error('a silent session lived for an hour');
+      if (rig.connection.state !== 'closed') throw new Error('an idle session did not time out within an hour');
     },
   };
 });
@@ -164,7 +167,9 @@ const CANDIDATES: readonly Candidate[] = ['198.51.100.1', '2001:db8::1'].map((ip
   return { ip: parseIp(ip), port: 6783, isSeen: i === 0 };
 });
 
-/** Signatures are not checked, so that changed rosters get past them. */
+/**
+ * Creates a member list that skips signature checks, so that mutated messages are still processed.
+ */
 function makeMembers(number: number): Members {
   const name = number as PeerName;
   return new Members(
@@ -194,7 +199,7 @@ function membersSeeds(): Uint8Array[] {
   ];
 }
 
-function hearOfMembers(input: Uint8Array): void {
+function handleMembersMessage(input: Uint8Array): void {
   const message = decodeMembers(input);
   if (message.kind !== 'tell') return;
   const members = makeMembers(2);
@@ -207,7 +212,7 @@ const [ours, theirs] = [1, 2].map((number) => hostKeyOf(number as PeerName).agre
   AgreementKey,
   AgreementKey,
 ];
-/** Both ends of handshakes whose first message is mutated. */
+/** Targets that feed a mutated first Noise message to the responder of each handshake pattern. */
 const handshakeTargets = [MEET, RENEW].map((pattern): FuzzTarget => {
   const begin = (initiator: boolean): NoiseHandshake => {
     const [own, other] = initiator ? [ours, theirs] : [theirs, ours];
@@ -218,7 +223,7 @@ const handshakeTargets = [MEET, RENEW].map((pattern): FuzzTarget => {
   return {
     name: `handshake ${pattern.name}`,
     seeds: [begin(true).write(new Uint8Array(1))],
-    run: (input) => tolerate(() => begin(false).read(input)),
+    run: (input) => ignoreExpectedErrors(() => begin(false).read(input)),
   };
 });
 
@@ -241,24 +246,24 @@ export const targets: FuzzTarget[] = [
     seeds: gobCases.cases
       .filter((item) => item.hex.startsWith('0eff8104'))
       .map((item) => fromHex(item.hex)),
-    run: (input) => tolerate(() => parseFeatures(decodeFeatures(input))),
+    run: (input) => ignoreExpectedErrors(() => parseFeatures(decodeFeatures(input))),
   },
   {
     name: 'message about a peer name',
     seeds: (['question', 'kept', 'released'] as const).map((kind) =>
       encodeNameMessage({ ...claim, kind, about: 7n, proof, nickname: 'web1' }),
     ),
-    run: (input) => tolerate(() => decodeNameMessage(input)),
+    run: (input) => ignoreExpectedErrors(() => decodeNameMessage(input)),
   },
   {
     name: 'message about members',
     seeds: membersSeeds(),
-    run: (input) => tolerate(() => hearOfMembers(input)),
+    run: (input) => ignoreExpectedErrors(() => handleMembersMessage(input)),
   },
   {
     name: 'where a host may be reached',
     seeds: [writeCandidates(CANDIDATES)],
-    run: (input) => tolerate(() => readCandidates(new ByteReader(input))),
+    run: (input) => ignoreExpectedErrors(() => readCandidates(new ByteReader(input))),
   },
   ...sessionTargets,
   ...passwordTargets,

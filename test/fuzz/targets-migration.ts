@@ -1,4 +1,6 @@
-/** The original's database, damaged in all ways: what is read from it is bounded and checked. */
+/**
+ * Fuzzes the reader for Weave Net 2's database, which must reject corrupt files with a DecodeError.
+ */
 import { DecodeError } from '../../core/errors.js';
 import { readOriginalState } from '../../router/state/legacy/decode-state.js';
 import { originalDatabase } from '../support/original-database.js';

@@ -1,4 +1,4 @@
-/** Reports and queries of hostile workloads, and pages of hostile hosts. */
+/** Fuzzes IGMP and MLD reports from workloads, and multicast group records from peers. */
 import { fromHex } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
 import type { Mac } from '../../core/mac.js';
@@ -13,7 +13,7 @@ import { LocalListeners } from '../../multicast/local-listeners.js';
 import { MulticastTable } from '../../multicast/multicast-table.js';
 import type { FuzzTarget } from './target.js';
 
-const US = 1 as PeerName;
+const SELF = 1 as PeerName;
 const OTHER = 2 as PeerName;
 const IPV4 = '01005e000016620303ed2713080046c00028000040000102f9ee0a090002e0000016940400002200';
 const IPV6 =
@@ -52,20 +52,20 @@ const pages: FuzzTarget = {
   seeds: [
     seedOf(OTHER, new Set([G, G6])),
     seedOf(OTHER, 'it has a multicast router'),
-    seedOf(US, new Set<Group>()),
+    seedOf(SELF, new Set<Group>()),
   ],
   run(input) {
     const book = new Book({
-      self: US,
+      self: SELF,
       keys: null,
       isPresent: () => true,
       nowMs: () => 0,
       wallMs: () => 0,
       count: () => {},
     });
-    const table = new MulticastTable(US, { book, hosts: () => [US, OTHER], uidOf: () => 5n }, 0);
+    const table = new MulticastTable(SELF, { book, hosts: () => [SELF, OTHER], uidOf: () => 5n }, 0);
     table.onAction = (action) => {
-      if (action.type === 'needs' && action.host === US) throw new Error('a host spoke for us');
+      if (action.type === 'needs' && action.host === SELF) throw new Error('a remote record changed the local groups');
     };
     try {
       const news = book.onGossip(input, OTHER, 0);

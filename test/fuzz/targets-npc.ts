@@ -1,4 +1,4 @@
-/** Objects of the API server: parsed, compiled and rendered, whatever they hold. */
+/** Fuzzes the parsing, compilation and rendering of Kubernetes objects, and the nflog parser. */
 import { DecodeError } from '../../core/errors.js';
 import { Cluster } from '../../policy/compiler/cluster.js';
 import { compile } from '../../policy/compiler/compiler.js';
@@ -11,7 +11,10 @@ import { parseLoggedPackets } from '../../sys/netlink/packet-log.js';
 import type { FuzzTarget } from './target.js';
 
 const START = startRuleset({ bridge: 'weave', allowMulticast: true });
-/** Nothing else may reach the tool: a name or a label in it would be a way to add rules. */
+/**
+ * The characters allowed in an nft script. Anything else suggests injection through a name or
+ * label.
+ */
 const SCRIPT = /^[a-zA-Z0-9 .:/_\-{}@!=,;"\n]*$/;
 
 const pod = {
@@ -53,16 +56,16 @@ function runObjects(raw: unknown): void {
   }
   const ruleset = compile(cluster, 'n1', { allowMulticast: true });
   for (const script of [renderAll(ruleset), renderChange(START, ruleset)]) {
-    if (!SCRIPT.test(script)) throw new Error('a foreign text reached the script');
+    if (!SCRIPT.test(script)) throw new Error('the nft script contains unexpected characters');
   }
 }
 
 const bytes = (hex: string): Uint8Array => Buffer.from(hex.replaceAll(/\s/g, ''), 'hex');
-/** UDP behind a fragment header. */
+/** An IPv6 UDP packet with a fragment header. */
 const IPV6_PACKET = bytes(`60000000 0010 2c 40 fd000000000000000000000000000001
   fd000000000000000000000000000002 11 00 0000 00000000 0400003500080000`);
 
-/** As the kernel logs it. */
+/** The same packet wrapped in an nflog netlink message. */
 const LOGGED = new NetlinkWriter(4 << 8, 0)
   .u8(2, 0, 0, 86)
   .attributeText(10, 'ingress')
@@ -78,7 +81,7 @@ export const targets: readonly FuzzTarget[] = [
       try {
         raw = JSON.parse(Buffer.from(input).toString('utf8'));
       } catch {
-        // The client of the API server refuses it before it comes here.
+        // The API client rejects invalid JSON before it reaches these parsers.
         return;
       }
       runObjects(raw);

@@ -1,6 +1,6 @@
 /**
- * Fuzz targets of the data plane. Seeds are the original's datagrams and frames; the state lives
- * on between inputs, as it does in a router.
+ * Fuzzes the data plane, using datagrams and frames from Weave Net 2 as seeds. As in a real router,
+ * state persists between inputs.
  */
 
 import type { AeadFactory, Secretbox } from '../../core/crypto/datagram-ciphers.js';
@@ -25,7 +25,7 @@ interface Seeds {
 const LOCAL = 0x8200_0000_0002 as PeerName;
 const REMOTE = 0x8200_0000_0001 as PeerName;
 const FAR = 0x8200_0000_0003 as PeerName;
-/** Reached over REMOTE, and with a key. */
+/** A peer that is reached through REMOTE and has an end-to-end key. */
 const BEHIND = 0x8200_0000_0004 as PeerName;
 const FROM = SocketAddress.of({ ip: parseIp('198.51.100.1'), port: 6783 });
 const ARENA_BYTES = 1 << 18;
@@ -42,7 +42,7 @@ const frameSeeds = [
   ...seeds.fragmentation.map(({ frame_base64 }) => base64(frame_base64)),
 ];
 
-/** Checks what it is given and keeps nothing. */
+/** A port that validates its arguments and discards the datagrams. */
 class SinkPort implements DatagramPort {
   readonly families: readonly Family[] = [4];
   readonly arena = new Uint8Array(ARENA_BYTES);
@@ -63,14 +63,17 @@ class SinkPort implements DatagramPort {
   flush(): void {}
 }
 
-/** Boxes whose tag is zeros open, so that mutated ones get past it. */
+/**
+ * A fake secretbox that accepts any box starting with a zero byte, so that mutated input gets
+ * through.
+ */
 const transparentBox: Secretbox = {
   library: 'none',
   seal: () => {},
   open: (buffer, offset) => buffer[offset] === 0,
 };
 
-/** Likewise for datagrams that end in a zero. */
+/** A fake AEAD that accepts any datagram ending in a zero byte. */
 const transparentAead: AeadFactory = {
   library: 'none',
   makeSealer: () => ({ seal: () => {}, sealGroup: () => {}, destroy: () => {} }),
@@ -131,7 +134,10 @@ function makePlane(cipher: DataCipher): DataPlane {
   return plane;
 }
 
-/** Both neighbours anew: without heartbeats they would fail after a minute. */
+/**
+ * Reconnects both neighbours, whose links would otherwise time out after a minute without
+ * heartbeats.
+ */
 function connect(plane: DataPlane, cipher: DataCipher, nowMs: number): void {
   const sessionKey = cipher === 'none' ? null : new Uint8Array(32);
   for (const connId of [1, 2]) {
@@ -145,7 +151,10 @@ function connect(plane: DataPlane, cipher: DataCipher, nowMs: number): void {
   plane.setPairKey(BEHIND, { ...key, isReady: true }, nowMs);
 }
 
-/** Runs inputs through one plane, with time passing and the outputs taken. */
+/**
+ * Returns a function that feeds each input to the same data plane, advances the clock and drains
+ * events.
+ */
 function driver(
   cipher: DataCipher,
   use: (plane: DataPlane, input: Uint8Array, nowMs: number) => void,
@@ -161,7 +170,7 @@ function driver(
       plane.handleTimeout(nowMs);
     }
     while (plane.pollEvent() !== null) {
-      // Only their number matters: it must not grow.
+      // Discard the events so that the queue doesn't grow.
     }
   };
 }
@@ -173,7 +182,10 @@ const sealedSeeds = packetSeeds.map((packet) => {
   return sealed;
 });
 
-/** The same records under the first two keys, each under a number of its own. */
+/**
+ * The seed packets in AES-GCM format, alternating between two key epochs, with distinct sequence
+ * numbers.
+ */
 const gcmSeeds = packetSeeds.map((packet, index) => {
   const sealed = new Uint8Array(packet.length + 26);
   sealed.set(packet.subarray(0, 6));
@@ -183,7 +195,7 @@ const gcmSeeds = packetSeeds.map((packet, index) => {
   return sealed;
 });
 
-/** Frames that BEHIND has sealed, each under a number of its own. */
+/** The seed frames as sealed end to end by BEHIND, with distinct sequence numbers. */
 const relayedSeeds = frameSeeds.map((frame, index) => {
   const sealed = new Uint8Array(6 + 14 + 20 + frame.length + 16);
   writeU48(sealed, 0, REMOTE);

@@ -1,4 +1,4 @@
-/** Topology updates of hostile peers, against the table, the routes and the connection maker. */
+/** Fuzzes topology updates against the peer table, route computation and the dialer. */
 import { ByteReader } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -31,14 +31,14 @@ function newTable(): PeerTable {
   return topology;
 }
 
-/** Invariants that no update may break. */
+/** Checks the peer table invariants that must hold after any update. */
 function check(topology: PeerTable): void {
   if (topology.self.uid !== 100n) throw new Error('an update changed our UID');
   if (topology.self.connections.size !== 1) throw new Error('an update changed our connections');
   const { shortId } = topology.self;
-  if (!topology.shortIds.owns(SELF, shortId)) throw new Error('we use a short id of another peer');
+  if (!topology.shortIds.owns(SELF, shortId)) throw new Error('the local short ID belongs to another peer');
   const owner = topology.peers.get(OWNER);
-  if ((owner?.version ?? 0n) > 2n ** 32n) throw new Error('a forged entry counts');
+  if ((owner?.version ?? 0n) > 2n ** 32n) throw new Error('a forged entry was accepted');
   topology.collectGarbage();
   for (const peer of topology.peers.values()) {
     for (const target of peer.connections.keys()) {
@@ -81,12 +81,12 @@ function applyAndUse(payloads: readonly Uint8Array[]): void {
     routes.randomNeighbours(null, seededRandom(index));
     dialer.refresh(index);
     const again = topology.applyUpdate(topology.encode(topology.peers.keys()));
-    if (again.improved.size > 0) throw new Error('our own table is news to us');
+    if (again.improved.size > 0) throw new Error('reapplying the local table changed it');
   }
 }
 
-/** Cuts the input into updates: each has a 16-bit length before it. */
-function cut(input: Uint8Array): Uint8Array[] {
+/** Splits the input into updates, each with a 16-bit length prefix. */
+function splitUpdates(input: Uint8Array): Uint8Array[] {
   const reader = new ByteReader(input);
   const payloads: Uint8Array[] = [];
   while (reader.remaining >= 2) {
@@ -103,7 +103,7 @@ const updates = [
   encodeTopology([entry(4, { connections: linkMap([link(2, { outbound: false })]) })]),
 ];
 
-/** In the form that routers of ours use; the second one changes what the first one brought. */
+/** Updates in the v3 format: a complete entry, followed by a delta to that entry. */
 const changes = [
   encodeChanges([{ kind: 'complete', entry: entry(3, { connections: linkMap([link(1)]) }) }]),
   encodeChanges([
@@ -127,10 +127,10 @@ function joined(parts: readonly Uint8Array[]): Uint8Array {
 
 export const targets: FuzzTarget[] = [
   { name: 'topology-update', seeds: updates, run: (input) => applyAndUse([input]) },
-  { name: 'topology-updates', seeds: [joined(updates)], run: (input) => applyAndUse(cut(input)) },
+  { name: 'topology-updates', seeds: [joined(updates)], run: (input) => applyAndUse(splitUpdates(input)) },
   {
     name: 'topology-changes',
     seeds: [joined(changes)],
-    run: (input) => applyAndUse(cut(input)),
+    run: (input) => applyAndUse(splitUpdates(input)),
   },
 ];

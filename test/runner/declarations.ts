@@ -11,17 +11,17 @@ import { NETWORK_TOOLS, SYSTEM_PROGRAMS, TOOLS } from './tools.js';
 export const COMPILED_TESTS = dirname(dirname(fileURLToPath(import.meta.url)));
 
 export interface Declarations {
-  /** Keys of `TOOLS`. */
+  /** The declared tools, as keys of `TOOLS`. */
   readonly tools: readonly string[];
   readonly isShort: boolean;
 }
 
-/** Files in these groups are slow as a rule, so they have to opt in to the short suite. */
+/** Files in these groups are usually slow, so they have to opt in to the short suite. */
 const SLOW_GROUPS = /^(sim|e2e|cluster|interop|boot)\//;
 
 /**
- * @param name of the test file, such as `unit/core/text`.
- * @throws Error if the header names an unknown tool or suite.
+ * Parses the header comment of a test file. `name` is the file's name, such as `unit/core/text`.
+ * @throws {Error} If the header names an unknown tool or suite.
  */
 export function parseDeclarations(name: string, source: string): Declarations {
   const header = /^\/\*\*[\s\S]*?\*\//.exec(source)?.[0] ?? '';
@@ -41,7 +41,10 @@ export function parseDeclarations(name: string, source: string): Declarations {
   return { tools, isShort: suite === 'short' };
 }
 
-/** Reads the source file, because the compiler drops a comment that precedes a type import. */
+/**
+ * Returns a test file's declarations. It reads the TypeScript source, because the compiler drops a
+ * comment that precedes a type import.
+ */
 export function declarationsOf(name: string): Declarations {
   const path = join(COMPILED_TESTS, '../../test', `${name}.test.ts`);
   return parseDeclarations(name, readFileSync(path, 'utf8'));

@@ -1,6 +1,6 @@
 /**
  * Gives each test file its own network, mount and PID namespaces. Files can then run concurrently
- * and beside this machine's router, and they leave nothing behind, however they end.
+ * without affecting a router on this machine, and leave nothing behind even if they crash.
  */
 import { spawnSync } from 'node:child_process';
 import { fileURLToPath } from 'node:url';
@@ -13,14 +13,17 @@ const PRIVATE_DIRECTORIES = '/run/netns /etc/netns /etc/weave /var/lib/weave /ru
 
 const NAMESPACES = ['--net', '--mount', '--pid', '--fork', '--kill-child', '--mount-proc'];
 
-/** The shell stays as process 1 because it reaps orphans, which Node does not. */
+/**
+ * Wraps a command in a shell that runs as PID 1 and reaps orphaned processes, which Node does not
+ * do.
+ */
 const withShell = (mounts: string): string[] => [
   ...['sh', '-ec', `${mounts}\nip link set lo up; code=0; "$@" || code=$?; exit $code`, 'sh'],
 ];
 
 export interface Isolation {
   readonly kind: 'root' | 'user-namespace' | 'none';
-  /** The command that precedes the test's own. */
+  /** The arguments to prepend to the test command. */
   readonly prefix: readonly string[];
 }
 

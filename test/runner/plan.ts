@@ -1,12 +1,12 @@
-/** Which test files run, and in which order. */
+/** Selects the test files to run and decides their order. */
 import { readdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { COMPILED_TESTS, declarationsOf } from './declarations.js';
 import type { RunOptions } from './run-options.js';
 
 /**
- * They take longest and begin first, so that the run does not end with one of them. Those that
- * mostly wait are on top: they run while others compute.
+ * The slowest test files, which start first to shorten the total run time. Files that mostly wait
+ * come first, so that they overlap with CPU-bound files.
  */
 export const LONGEST: readonly string[] = [
   'e2e/documents/examples',
@@ -33,11 +33,16 @@ export const LONGEST: readonly string[] = [
 ];
 
 export interface Plan {
-  /** Files that compute. As many run at a time as there are processors. */
+  /** CPU-bound files. One runs per CPU. */
   readonly computing: readonly string[];
-  /** Files with hosts. More run at a time, because hosts mostly wait. */
+  /**
+   * Files that start routers in network namespaces. They mostly wait, so more can run concurrently.
+   */
   readonly hosts: readonly string[];
-  /** Files with a cluster. Hardly anything but waiting: one always runs beside all others. */
+  /**
+   * Files that start a Kubernetes cluster. They use little CPU, so one always runs alongside the
+   * others.
+   */
   readonly clusters: readonly string[];
 }
 
@@ -68,7 +73,7 @@ export function planOf(chosen: readonly string[]): Plan {
 const hasHosts = (name: string): boolean => /^(e2e|interop|boot)\//.test(name);
 const hasCluster = (name: string): boolean => name.startsWith('cluster/');
 
-/** @returns names such as `unit/core/text`, in alphabetical order. */
+/** Returns the sorted names of a group's test files, such as `unit/core/text`. */
 export function filesOf(group: string): string[] {
   if (group === 'import-rules') return ['documents', 'import-rules'];
   const [folder = ''] = group.split('/');

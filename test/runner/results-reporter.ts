@@ -1,11 +1,12 @@
 /**
- * A reporter for `node --test-reporter`: one JSON line for each test that ended, suites left out,
- * and one for the processor time of the file. The runner reads them when the file has ended.
+ * A reporter for `node --test-reporter` that writes one JSON line per finished test, excluding
+ * suites, and a final line with the CPU time. The runner reads these lines after the test file
+ * exits.
  */
 import { readFileSync } from 'node:fs';
 import type { TestEvent } from 'node:test/reporters';
 
-/** USER_HZ, 100 on every Linux that Node runs on. */
+/** USER_HZ, which is 100 on every Linux platform that Node supports. */
 const CLOCK_TICKS_PER_SECOND = 100;
 
 export type ResultLine =
@@ -30,10 +31,11 @@ function resultOf(event: TestEvent): ResultLine | null {
   return { kind: 'skipped', name, reason: typeof skip === 'string' ? skip : 'no reason given' };
 }
 
-/** Of this process and all children that ended, user and system. */
+/** Returns the user and system CPU time of this process and its terminated children. */
 function cpuSeconds(): number {
   const stat = readFileSync('/proc/self/stat', 'utf8');
-  // Fields 14 to 17 of proc(5), counted behind the name, which may hold blanks.
+  // Sum fields 14 to 17 of proc(5). Skip past the process name first, because it may contain
+  // spaces.
   const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ');
   const ticks = fields.slice(11, 15).reduce((sum, field) => sum + Number(field), 0);
   return ticks / CLOCK_TICKS_PER_SECOND;

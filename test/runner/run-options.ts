@@ -1,9 +1,9 @@
 /** Parses the arguments of `npm test` and `npm run test:all`. */
 import { UNDERLAYS } from '../support/lab/underlay.js';
 
-/** The groups that run if none is named. */
+/** The test groups that run by default. */
 const DEFAULT_GROUPS = ['import-rules', 'unit', 'sim', 'e2e', 'cluster/life'] as const;
-/** Groups that take very long, or need more than this project installs. */
+/** Groups that run only on request, because they are very slow or need additional software. */
 const OTHER_GROUPS = ['interop', 'cluster', 'boot'] as const;
 export const GROUPS: readonly string[] = [...DEFAULT_GROUPS, ...OTHER_GROUPS];
 
@@ -31,7 +31,10 @@ export class UsageError extends Error {}
 
 const SWITCHES = ['--all-tools', '--yes', '--verbose', '--thorough', '--in-kernel'];
 
-/** @throws {UsageError} with one sentence for the user. */
+/**
+ * Parses the test runner's command-line arguments.
+ * @throws {UsageError} If an argument is invalid.
+ */
 export function parseRunOptions(argv: readonly string[]): RunOptions {
   const groups: string[] = [];
   const switches = new Set<string>();

@@ -8,21 +8,23 @@ import { withOuterNetwork } from '../support/outer-network.js';
 import { isolation } from './isolation.js';
 import type { ResultLine } from './results-reporter.js';
 
-/** A file that hangs fails after this time instead of stopping the run. */
+/** Returns the timeout for a test file, in minutes. */
 const minutesFor = (file: string): number => (file.endsWith('/newcomer.test.js') ? 90 : 20);
 
 export interface FileResult {
   readonly seconds: number;
-  /** Processor time of the test and of the programs it waited for. */
+  /** The CPU time of the test process and of the child processes that it waited for. */
   readonly cpuSeconds: number;
   readonly passed: number;
   readonly failed: readonly string[];
   readonly skipped: readonly { readonly name: string; readonly reason: string }[];
-  /** What the tests and the reporter printed. */
+  /** The combined stdout and stderr of the test process. */
   readonly output: string;
 }
 
-/** Ends a file that runs now, and removes its folder, when the runner is ended by a signal. */
+/**
+ * Cleanup functions that kill each running test and remove its directory if the runner exits early.
+ */
 const running = new Set<() => void>();
 process.on('exit', () => {
   for (const abort of running) abort();
@@ -46,7 +48,8 @@ export async function runTestFile(file: string): Promise<FileResult> {
     const results = readResults(resultsPath);
     const failed = results.flatMap((line) => (line.kind === 'failed' ? [line.name] : []));
     const tests = results.filter((line) => line.kind !== 'cpu').length;
-    // A crash, a time limit, and a file without a test are failures that no test tells.
+    // Report a crash, a timeout or a file without tests as a failure, because no test result covers
+    // these.
     if (failed.length === 0 && (end !== 'ended with 0' || tests === 0)) {
       failed.push(`${file} ${end} after ${tests} tests`);
     }
@@ -66,7 +69,7 @@ export async function runTestFile(file: string): Promise<FileResult> {
 const reporter = (name: string): string =>
   fileURLToPath(new URL(`./${name}-reporter.js`, import.meta.url));
 
-/** @returns how it ended, in words. */
+/** Runs a test process and returns a description of how it exited. */
 function runToEnd(
   argv: readonly string[],
   outputPath: string,
@@ -107,7 +110,7 @@ function runToEnd(
 function readResults(path: string): ResultLine[] {
   try {
     const lines = readFileSync(path, 'utf8').split('\n');
-    // The last line of a process that was killed may be cut.
+    // Drop the last line, which may be truncated if the process was killed.
     return lines.slice(0, -1).map((line) => JSON.parse(line) as ResultLine);
   } catch {
     return [];

@@ -1,4 +1,6 @@
-/** A reporter for `node --test-reporter`: Node's own text without the closing counts of each file. */
+/**
+ * A reporter for `node --test-reporter` that prints Node's spec output without the per-file totals.
+ */
 import { Readable } from 'node:stream';
 import { spec, type TestEvent } from 'node:test/reporters';
 

@@ -1,4 +1,4 @@
-/** The tools that a test file can declare with `@tools`, and the Debian packages that provide them. */
+/** Defines the tools that a test file can declare with `@tools`, and their Debian packages. */
 
 export interface Tool {
   /** Maps each program name or absolute path that must exist to its Debian package. */
@@ -36,7 +36,7 @@ export const SYSTEM_PROGRAMS: readonly string[] = [
 ];
 
 const CNI_PLUGINS = { '/usr/lib/cni/portmap': 'containernetworking-plugins' };
-/** Test containers hold no libraries, so the dynamically linked busybox is not enough. */
+/** Test containers have no shared libraries, so they need the statically linked busybox. */
 const STATIC_BUSYBOX = {
   busybox: 'busybox-static',
   '/var/lib/dpkg/info/busybox-static.list': 'busybox-static',
@@ -57,7 +57,8 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   socat: small({ socat: 'socat' }),
   tcpdump: small({ tcpdump: 'tcpdump' }),
 
-  // deploy/bootstrap.mjs installs a compiler for this one, and builds the library from source.
+  // For this tool, deploy/bootstrap.mjs installs a compiler and builds the AEGIS library from
+  // source.
   aegis: large({}),
   'apt-ftparchive': large({ 'apt-ftparchive': 'apt-utils' }),
   binutils: large({ strip: 'binutils' }),
@@ -79,7 +80,8 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   gpg: large({ gpg: 'gpg', 'gpg-agent': 'gpg-agent' }),
   gstreamer: large({
     'gst-launch-1.0': 'gstreamer1.0-tools',
-    // The path of the plugins depends on the architecture, so their documentation is checked.
+    // The plugin path depends on the architecture, so check for the documentation directories
+    // instead.
     '/usr/share/doc/gstreamer1.0-plugins-base': 'gstreamer1.0-plugins-base',
     '/usr/share/doc/gstreamer1.0-plugins-good': 'gstreamer1.0-plugins-good',
   }),
@@ -114,7 +116,7 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   ufw: service({ ufw: 'ufw' }),
 };
 
-/** Returns the programs and packages of those named tools that are of the given kind. */
+/** Returns the programs and Debian packages of the named tools, filtered by `kind`. */
 export function packagesOf(names: readonly string[], kind: Tool['kind']): Tool['packages'] {
   const tools = names.flatMap((name) => TOOLS[name] ?? []).filter((tool) => tool.kind === kind);
   return Object.assign({}, ...tools.map((tool) => tool.packages));

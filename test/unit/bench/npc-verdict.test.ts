@@ -1,10 +1,10 @@
-/** The verdict of policy churn over a run that is well, and ill in one way each. */
+/** Tests the evaluation of network policy churn results. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { ChurnResult } from '../../../bench/npc/churn.js';
 import { judgeChurn } from '../../../bench/soak/npc-verdict.js';
 
-const WELL: ChurnResult = {
+const HEALTHY: ChurnResult = {
   changes: 1000,
   tries: 1000,
   succeeded: 400,
@@ -20,21 +20,21 @@ const WELL: ChurnResult = {
 };
 
 const failed = (change: Partial<ChurnResult>): string[] =>
-  judgeChurn({ ...WELL, ...change })
+  judgeChurn({ ...HEALTHY, ...change })
     .filter(({ ok }) => !ok)
     .map(({ what }) => what);
 
-test('a run without faults is healthy, each fault alone makes it ill', () => {
+test("the policy churn test passes a clean run and reports each kind of failure separately", () => {
   assert.deepEqual(failed({}), []);
-  assert.deepEqual(failed({ late: ['a > b'] }), ['nothing forbidden succeeds late']);
-  assert.deepEqual(failed({ refused: 4 }), ['what is allowed succeeds']);
-  assert.deepEqual(failed({ differences: ['x'] }), ['the kernel has what a fresh compile says']);
-  assert.deepEqual(failed({ holdsOpen: 59 }), ['established connections last']);
-  assert.deepEqual(failed({ failures: 1 }), ['every transaction was accepted']);
-  assert.deepEqual(failed({ comparisons: 0 }), ['enough was tried']);
-  assert.deepEqual(failed({ succeeded: 990 }), ['enough was tried']);
+  assert.deepEqual(failed({ late: ['a > b'] }), ['denied connections are blocked in time']);
+  assert.deepEqual(failed({ refused: 4 }), ['allowed connections succeed']);
+  assert.deepEqual(failed({ differences: ['x'] }), ['kernel rules match the policies']);
+  assert.deepEqual(failed({ holdsOpen: 59 }), ['established connections stay open']);
+  assert.deepEqual(failed({ failures: 1 }), ['all nftables transactions succeeded']);
+  assert.deepEqual(failed({ comparisons: 0 }), ['enough probes ran']);
+  assert.deepEqual(failed({ succeeded: 990 }), ['enough probes ran']);
 });
 
-test('a run without any connection held does not pass as one', () => {
-  assert.deepEqual(failed({ holdsOpened: 0, holdsOpen: 0 }), ['established connections last']);
+test("the policy churn test fails if no long-lived connections were opened", () => {
+  assert.deepEqual(failed({ holdsOpened: 0, holdsOpen: 0 }), ['established connections stay open']);
 });

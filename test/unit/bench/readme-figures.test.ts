@@ -20,7 +20,7 @@ const gbits = (system: string): string =>
 const ratio = (system: string, competitor: string): string | undefined =>
   ratioTo(samples, system, 'tcp1Mbps', competitor)?.toFixed(1);
 
-test('the README gives the recorded speeds, with their ciphers, competitor and machine', () => {
+test("the speeds, ciphers, competitor version and CPU in the README match the recorded benchmark run", () => {
   const version = /^wireguard-go, user space, (\S+)/m.exec(read('bench/results/latest.txt'))?.[1];
   const phrases = [
     `${machine.processors}-core ${machine.cpu}`,
@@ -34,7 +34,7 @@ test('the README gives the recorded speeds, with their ciphers, competitor and m
   );
 });
 
-test('the README compares with Nebula only if the recorded run used its offloads', () => {
+test("the README compares speeds with Nebula only if the recorded run had Nebula's offloads enabled", () => {
   const runs = samples.filter(({ system }) => system === 'nebula');
   const hadOffloads =
     runs.length > 0 &&

@@ -1,4 +1,4 @@
-/** From samples to medians, ratios and verdicts. */
+/** Tests how benchmark samples are reduced to medians, ratios and target verdicts. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { ratioToField, ratioToVxlan, targetsOf } from '../../../bench/report/targets.js';
@@ -14,7 +14,7 @@ const sample = (system: string, round: number, values: Partial<Values>): Sample 
 
 const NO_MICRO = { heapMbPerMillionFrames: null, residentMbHundredPeers: null };
 
-test('medians leave out what failed', () => {
+test("benchmark medians exclude failed measurements", () => {
   const samples = [
     sample('tinc', 1, { tcp1Mbps: 900 }),
     sample('tinc', 2, { tcp1Mbps: null }),
@@ -26,7 +26,7 @@ test('medians leave out what failed', () => {
   assert.equal(mediansOf(samples, 'openvpn').tcp1Mbps, null);
 });
 
-/** The machine is twice as fast in round 2: ratios must not notice. */
+/** Samples in which the machine is twice as fast in round 2. This must not affect the ratios. */
 const drifting: Sample[] = [1, 2].flatMap((round) => [
   sample('vxlan', round, { tcp1Mbps: 15_000 * round, floodMeanMs: 0.02 }),
   sample('ours-kernel', round, { tcp1Mbps: 14_000 * round, floodMeanMs: 0.04 }),
@@ -50,17 +50,17 @@ const drifting: Sample[] = [1, 2].flatMap((round) => [
   sample('ours-nacl', round, { tcp1Mbps: 2600 * round }),
 ]);
 
-test('ratios are taken within a round', () => {
+test("benchmark ratios compare results from the same round", () => {
   assert.equal(ratioToVxlan(drifting, 'ours-plain', 'tcp1Mbps'), 0.6);
   assert.equal(ratioToField(drifting, 'ours-aes', 'tcp1Mbps', 'more'), 5);
   assert.equal(ratioToField(drifting, 'tinc', 'floodMeanMs', 'less'), 0.1 / 0.09);
-  // One round lacks the other system: the remaining round counts.
+  // If one round has no baseline result, only the other round is used.
   const cut = drifting.filter(({ system, round }) => system !== 'vxlan' || round === 2);
   assert.equal(ratioToVxlan(cut, 'ours-plain', 'tcp1Mbps'), 0.6);
   assert.equal(ratioToVxlan([], 'ours-plain', 'tcp1Mbps'), null);
 });
 
-test('targets: reached, missed, not measured', () => {
+test("each performance target is reported as reached, missed or not measured", () => {
   const verdicts = targetsOf(drifting, NO_MICRO).map(({ reached }) => reached);
   // 6500/15000, 6500/1300, 3000/2000, 9000/15000, kernel 14/15 and 0.04/0.02, 2600/1000,
   // over IPv6 - and 13.5/14, 150/80, 0.0899/0.09, 25 ms, -, 95 MB, -

@@ -1,10 +1,10 @@
-/** The verdict of a soak over samples that are well, and ill in one way each. */
+/** Tests the evaluation of soak test samples. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fitLine, judge, type SoakSample } from '../../../bench/soak/verdict.js';
 import { SeededNumbers } from '../../support/traffic/garbage.js';
 
-/** Forty samples over an hour; `change` makes them ill. */
+/** Returns 40 healthy samples that span one hour. `change` overrides fields to inject a failure. */
 function samples(change: (at: number) => Partial<SoakSample> = () => ({})): SoakSample[] {
   const noise = new SeededNumbers(4);
   return Array.from({ length: 40 }, (_, at) => ({
@@ -26,31 +26,31 @@ const failed = (list: readonly SoakSample[]): string[] =>
     .filter(({ ok }) => !ok)
     .map(({ what }) => what);
 
-test('a healthy hour passes, noise, warm-up and passing descriptors included', () => {
+test("the soak test tolerates memory noise, warm-up growth and short-lived file descriptors", () => {
   assert.deepEqual(failed(samples()), []);
   assert.deepEqual(failed(samples((at) => (at < 10 ? { residentMb: 60 + at * 3 } : {}))), []);
   assert.deepEqual(failed(samples((at) => (at % 5 === 0 ? { descriptors: 39 } : {}))), []);
 });
 
-test('each illness is found', () => {
-  assert.deepEqual(failed(samples((at) => ({ residentMb: 90 + at * 0.5 }))), ['memory is flat']);
+test("the soak test detects leaks, stalls, errors, lost connections and too few samples", () => {
+  assert.deepEqual(failed(samples((at) => ({ residentMb: 90 + at * 0.5 }))), ['memory usage is stable']);
   assert.deepEqual(failed(samples((at) => ({ descriptors: 30 + (at >> 3) }))), [
-    'no descriptor leaks',
+    'no file descriptor leaks',
   ]);
   assert.deepEqual(failed(samples((at) => ({ tapWrites: Math.min(at, 38) }))), [
-    'nothing is stuck',
+    'no data plane stalls',
   ]);
-  assert.deepEqual(failed(samples(() => ({ faults: { forged: 1 } }))), ['no faults']);
+  assert.deepEqual(failed(samples(() => ({ faults: { forged: 1 } }))), ['no data plane errors']);
   assert.deepEqual(failed(samples((at) => (at === 7 ? { established: 0 } : {}))), [
-    'the connection lasts',
+    'the connection stays up',
   ]);
   assert.deepEqual(failed(samples().slice(0, 5)), ['samples']);
 });
 
-test('a line is found in noise, with the error of its slope', () => {
+test("fitLine returns the least-squares slope and its standard error", () => {
   const exact = fitLine([0, 1, 2, 5].map((x) => [x, 3 * x + 7] as const));
   assert.ok(Math.abs(exact.slope - 3) < 1e-12 && exact.slopeError < 1e-6);
-  // By hand: residuals −0.1, 0.2, −0.1 around slope 1.
+  // Calculated by hand: the slope is 1 and the residuals are -0.1, 0.2 and -0.1.
   const rough = fitLine([
     [0, 0],
     [1, 1.3],
