@@ -169,7 +169,8 @@ function overLimits(rounds: readonly Round[]): string[] {
   const over = (Object.keys(LIMITS) as (keyof typeof LIMITS)[])
     .filter((key) => medianOf('ours', key) >= LIMITS[key])
     .map((key) => `${key} is ${medianOf('ours', key).toFixed(0)}, but the limit is ${LIMITS[key]}`);
-  if (medianOf('ours', 'megabits') < medianOf('original', 'megabits')) over.push('TCP throughput is lower than with Weave Net 2');
+  if (medianOf('ours', 'megabits') < medianOf('original', 'megabits'))
+    over.push('TCP throughput is lower than with Weave Net 2');
   return over;
 }
 

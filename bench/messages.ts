@@ -89,7 +89,11 @@ const KINDS: readonly Kind[] = [
     'book',
     () => pagesOf(pages.SUBJECT.names, (number) => encodeNames(names(700, 700 * number))),
   ],
-  ['maximum-size records', 'book', () => pagesOf(99, () => new Uint8Array(pages.MAX_CONTENT_BYTES))],
+  [
+    'maximum-size records',
+    'book',
+    () => pagesOf(99, () => new Uint8Array(pages.MAX_CONTENT_BYTES)),
+  ],
   [
     'member identities',
     'cards',
@@ -118,7 +122,11 @@ const KINDS: readonly Kind[] = [
   ],
   ['IPAM ring with 3,000 ranges', 'IPallocation', (sender) => ring(sender, 3_000)],
   ['maximum-size IPAM ring', 'IPallocation', (sender) => ring(sender, MAX_RING_ENTRIES)],
-  ['maximum-size message on an unknown channel', 'other', () => new Uint8Array(MAX_CONTROL_FRAME_BYTES - 2_000)],
+  [
+    'maximum-size message on an unknown channel',
+    'other',
+    () => new Uint8Array(MAX_CONTROL_FRAME_BYTES - 2_000),
+  ],
 ];
 
 const cpuMs = (): number => {

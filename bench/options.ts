@@ -94,7 +94,10 @@ export function parseBenchOptions(argv: readonly string[]): BenchRequest {
   const rounds = Number(values.rounds ?? (values.quick ? '1' : '3'));
   const maxMinutes = Number(values.minutes);
   if (!(Number.isInteger(rounds) && rounds >= 1) || !(maxMinutes > 0)) {
-    return { kind: 'usage', error: '--rounds must be a positive integer and --minutes a positive number' };
+    return {
+      kind: 'usage',
+      error: '--rounds must be a positive integer and --minutes a positive number',
+    };
   }
   const only = (values.only ?? '').split(',').map((item) => item.trim());
   const options: BenchOptions = {

@@ -72,7 +72,8 @@ async function usable(
 
 function summary({ values, notes, otherShare }: Sample): string {
   const other = Math.round(otherShare * 100);
-  const disturbed = otherShare > QUIET_SHARE ? ` (UNRELIABLE: background load used ${other}% of the CPU)` : '';
+  const disturbed =
+    otherShare > QUIET_SHARE ? ` (UNRELIABLE: background load used ${other}% of the CPU)` : '';
   const failed = notes.filter((note) => note.includes(' failed: '));
   return (
     `${formatValue(values.tcp1Mbps, 0)} / ${formatValue(values.tcp4Mbps, 0)} Mbit/s, ` +
@@ -151,12 +152,16 @@ async function main(options: BenchOptions): Promise<void> {
   const date = new Date().toISOString().slice(0, 10);
   console.log(machineLine(machine, date));
   if (machine.loadBefore > BUSY_LOAD) {
-    say(`the load average is already ${machine.loadBefore.toFixed(1)}, so the results may be unreliable`);
+    say(
+      `the load average is already ${machine.loadBefore.toFixed(1)}, so the results may be unreliable`,
+    );
   }
   const skipped: Skipped[] = [];
   const chosen = chosenSystems(options);
   if (chosen.length === 0 && !options.microOnly) {
-    console.error(`--only ${options.only.join(',')} does not match any system; use --list to see the available systems`);
+    console.error(
+      `--only ${options.only.join(',')} does not match any system; use --list to see the available systems`,
+    );
     process.exitCode = 2;
     return;
   }

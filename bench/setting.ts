@@ -110,7 +110,8 @@ export class Setting {
     await waitFor(`device ${device}`, TUNNEL_DEADLINE_MS, there);
     // Wait briefly, because the program may still exit with a configuration error.
     await delay(50);
-    if (!program.running()) throw new Error(`the overlay process exited unexpectedly: ${this.logTails()}`);
+    if (!program.running())
+      throw new Error(`the overlay process exited unexpectedly: ${this.logTails()}`);
   }
 
   /** Returns the tail of every log as a single line, for use in error messages. */

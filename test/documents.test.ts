@@ -17,7 +17,8 @@ const IGNORED_DIRECTORIES = new Set(['node_modules', 'dist', 'dist-packages', '.
 function filesIn(folder: string, ending: string): string[] {
   return readdirSync(folder, { withFileTypes: true }).flatMap((entry) => {
     const path = join(folder, entry.name);
-    if (entry.isDirectory()) return IGNORED_DIRECTORIES.has(entry.name) ? [] : filesIn(path, ending);
+    if (entry.isDirectory())
+      return IGNORED_DIRECTORIES.has(entry.name) ? [] : filesIn(path, ending);
     return entry.name.endsWith(ending) ? [path] : [];
   });
 }
@@ -48,7 +49,7 @@ function anchorsOf(path: string): ReadonlySet<string> {
   return new Set(anchors);
 }
 
-test("every link in the documentation points to an existing file and heading", () => {
+test('every link in the documentation points to an existing file and heading', () => {
   const wrong: string[] = [];
   for (const path of documentsIn(projectRoot)) {
     const links = withoutCode(readFileSync(path, 'utf8')).matchAll(/\]\(([^)\s]+)\)/g);
@@ -63,7 +64,7 @@ test("every link in the documentation points to an existing file and heading", (
   assert.deepEqual(wrong, []);
 });
 
-test("every source file mentioned in a document or comment exists", () => {
+test('every source file mentioned in a document or comment exists', () => {
   const sources = filesIn(projectRoot, '.ts');
   const wrong = [...documentsIn(projectRoot), ...sources].flatMap((path) => {
     const text = readFileSync(path, 'utf8');
@@ -75,7 +76,7 @@ test("every source file mentioned in a document or comment exists", () => {
   assert.deepEqual(wrong, []);
 });
 
-test("ARCHITECTURE.md mentions every gossip channel, worker thread and state file", () => {
+test('ARCHITECTURE.md mentions every gossip channel, worker thread and state file', () => {
   const text = readFileSync(join(projectRoot, 'ARCHITECTURE.md'), 'utf8');
   const sources = filesIn(projectRoot, '.ts')
     .map((path) => relative(projectRoot, path))
@@ -98,14 +99,14 @@ test("ARCHITECTURE.md mentions every gossip channel, worker thread and state fil
   );
 });
 
-test("the command and option tables in the documentation match --help (run npm run docs to update them)", () => {
+test('the command and option tables in the documentation match --help (run npm run docs to update them)', () => {
   for (const path of documentPaths(projectRoot)) {
     const text = readFileSync(path, 'utf8');
     assert.equal(text, withTables(text), path);
   }
 });
 
-test("the documentation has a table for every group of commands and options", () => {
+test('the documentation has a table for every group of commands and options', () => {
   const text = documentPaths(projectRoot)
     .map((path) => readFileSync(path, 'utf8'))
     .join('');

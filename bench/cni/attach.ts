@@ -105,7 +105,8 @@ function printTable(samples: readonly Sample[], labels: readonly string[]): void
 
 async function main(): Promise<void> {
   console.log(machineLine(describeMachine(), new Date().toISOString().slice(0, 10)));
-  if (!existsSync(PACKAGED)) console.log(`${PACKAGED} is missing; run "npm run package" to build it`);
+  if (!existsSync(PACKAGED))
+    console.log(`${PACKAGED} is missing; run "npm run package" to build it`);
   const lab = new Lab();
   try {
     const [host] = switchedHosts(lab, 1).hosts as [Host];

@@ -75,7 +75,12 @@ function allocate(host: Host, ident: string, agent: Agent): Promise<string> {
 }
 
 /** Allocates `count` addresses over keep-alive connections and returns them. */
-async function load(host: Host, prefix: string, count: number, concurrency: number): Promise<string[]> {
+async function load(
+  host: Host,
+  prefix: string,
+  count: number,
+  concurrency: number,
+): Promise<string[]> {
   const agent = new Agent({ keepAlive: true, maxSockets: concurrency });
   const addresses: string[] = [];
   let next = 0;
@@ -136,7 +141,8 @@ async function measure({ label, kind }: Contender, count: number): Promise<Round
       const given = await Promise.all(hosts.map((host) => load(host, 'c', count, CONCURRENCY)));
       return given.flat();
     }, all);
-    if (new Set(all).size !== all.length) throw new Error(`the ${label} router allocated the same address twice`);
+    if (new Set(all).size !== all.length)
+      throw new Error(`the ${label} router allocated the same address twice`);
     return { contender: label, firstAddressMs, oneByOne, oneHost, threeHosts };
   } finally {
     lab.close();
@@ -165,7 +171,9 @@ function printTable(rounds: readonly Round[], labels: readonly string[]): void {
 }
 
 function printTables(tables: readonly TableCost[]): void {
-  console.log('\naddresses in use      allocate, ms   release, ms   (sequential, with disk writes)');
+  console.log(
+    '\naddresses in use      allocate, ms   release, ms   (sequential, with disk writes)',
+  );
   for (const { addresses, allocateMs, releaseMs } of tables) {
     const cells = [allocateMs, releaseMs].map((ms) => ms.toFixed(2).padStart(14)).join('');
     console.log(`${`${addresses}`.padStart(16)}    ${cells}`);

@@ -61,7 +61,9 @@ export async function measureUdp(
     label: `udp-${port}`,
   });
   const printed = (): string => readFileSync(counter.logPath, 'utf8');
-  await waitFor('the UDP receiver to start', READY_DEADLINE_MS, () => printed().startsWith('ready'));
+  await waitFor('the UDP receiver to start', READY_DEADLINE_MS, () =>
+    printed().startsWith('ready'),
+  );
   const load = [payloadBytes, seconds, Math.floor(rate), group].map(String);
   const argv = [process.execPath, AGENT, 'send', to.address, `${port}`, ...load];
   const before = readProcessorTime(pids);

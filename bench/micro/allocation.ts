@@ -81,7 +81,8 @@ class Pair {
     b.handleFrame(reply, 0, reply.length, this.#nowMs);
     b.flush(this.#nowMs);
     this.step();
-    if (this.#taps[0].frames !== 1) throw new Error(`the reply frame was not delivered to ${LOCAL_MAC}`);
+    if (this.#taps[0].frames !== 1)
+      throw new Error(`the reply frame was not delivered to ${LOCAL_MAC}`);
   }
 
   get delivered(): number {
@@ -136,7 +137,8 @@ async function measure(cipher: DataCipher): Promise<number> {
   await nextTurn();
   observer.disconnect();
   if (pair.delivered - before < FRAMES) throw new Error(`frames were lost with cipher ${cipher}`);
-  if (collections > 0) throw new Error(`garbage collection ran while measuring ${cipher}, so the result is invalid`);
+  if (collections > 0)
+    throw new Error(`garbage collection ran while measuring ${cipher}, so the result is invalid`);
   return grown / MEGABYTE;
 }
 

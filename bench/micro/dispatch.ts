@@ -61,7 +61,8 @@ export function dispatchStages(): Stage[] {
       ending.handleRecord(inwards, RECORD_HEADER_BYTES, frame.length);
   };
   deliver();
-  if (arriving.tap.frames !== PACKETS) throw new Error('benchmark frames were not delivered to the bridge');
+  if (arriving.tap.frames !== PACKETS)
+    throw new Error('benchmark frames were not delivered to the bridge');
   relay();
   if (onward.datagrams.committed !== PACKETS) throw new Error('benchmark frames were not relayed');
   return [

@@ -17,7 +17,8 @@ export function forwardStages(): Stage[] {
   target.source = LOCAL;
   const run = (): void => {
     for (let i = 0; i < PACKETS; i++) {
-      if (forwarding.forward(target, frame, 0) !== 0) throw new Error('the benchmark frame was dropped');
+      if (forwarding.forward(target, frame, 0) !== 0)
+        throw new Error('the benchmark frame was dropped');
     }
     sealer.sealAll();
     datagrams.flush();

@@ -26,7 +26,8 @@ const cost: HandshakeCost = {
   handshakeMs: millisecondsOf(() => {
     const [initiator, responder] = [start(true), start(false)];
     exchange(initiator, responder);
-    if (responder.introduction?.version !== 3) throw new Error('the handshake did not negotiate protocol 3');
+    if (responder.introduction?.version !== 3)
+      throw new Error('the handshake did not negotiate protocol 3');
   }),
   kemMs: millisecondsOf(() => {
     const { publicKey, secretKey } = kemKeyPair(systemRandom);
@@ -38,7 +39,8 @@ const cost: HandshakeCost = {
     // Any 32 bytes are accepted as a key share, so send back a modified copy of the responder's.
     responder.feed(share.map((byte, at) => (at === 0 ? byte : byte ^ 1)));
     responder.feed(new Uint8Array(TAG_BYTES));
-    if (responder.reason?.code !== 'wrong-password') throw new Error('the responder did not reject the wrong password');
+    if (responder.reason?.code !== 'wrong-password')
+      throw new Error('the responder did not reject the wrong password');
   }),
 };
 console.log(JSON.stringify(cost));

@@ -76,7 +76,8 @@ export function offloadStages(): Stage[] {
     joiner.flush();
   };
   join();
-  if (joined !== SEGMENTS) throw new Error(`only ${joined} of ${SEGMENTS} TCP segments were coalesced`);
+  if (joined !== SEGMENTS)
+    throw new Error(`only ${joined} of ${SEGMENTS} TCP segments were coalesced`);
   return [
     { name: 'TCP segmentation, per segment', packets: SEGMENTS, prepare, run: split },
     { name: 'TCP coalescing, per segment', packets: SEGMENTS, run: join },

@@ -42,7 +42,8 @@ try {
   });
   await holdFor(SETTLE_MS);
   const count = await established();
-  if (count !== PEERS) throw new Error(`only ${count} of ${PEERS} peer connections were established`);
+  if (count !== PEERS)
+    throw new Error(`only ${count} of ${PEERS} peer connections were established`);
   const residentMb = host.residentBytes() / 1024 / 1024;
   console.log(JSON.stringify({ residentMb, established: count }));
 } finally {

@@ -213,7 +213,9 @@ const cell = (value: number | null, digits = 0): string =>
 
 const rows: Row[] = [];
 console.log(machineLine(describeMachine(), new Date().toISOString().slice(0, 10)));
-console.log(`${PODS} pods; change latency in ms, round trip and connect time in µs, router RSS in MB`);
+console.log(
+  `${PODS} pods; change latency in ms, round trip and connect time in µs, router RSS in MB`,
+);
 console.log(' policies  change p50  change p99  round trip     connect      memory');
 for (const policies of COUNTS) {
   const row = await measure(policies, Number(values.changes));

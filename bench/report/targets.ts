@@ -112,7 +112,8 @@ function worstWeaveResult(samples: readonly Sample[], key: MeasureKey): number |
 
 export function targetsOf(samples: readonly Sample[], micro: MicroFigures): Target[] {
   const flood = ratioToField(samples, 'ours-aes', 'floodMeanMs', 'less');
-  const toBestCompetitor = (system: string, key: MeasureKey) => ratioToField(samples, system, key, 'more');
+  const toBestCompetitor = (system: string, key: MeasureKey) =>
+    ratioToField(samples, system, key, 'more');
   return [
     atLeast('AES, TCP 1 stream / VXLAN', 0.42, ratioToVxlan(samples, 'ours-aes', 'tcp1Mbps')),
     atLeast('AES, TCP 1 stream / best competitor', 2, toBestCompetitor('ours-aes', 'tcp1Mbps')),
@@ -145,7 +146,12 @@ export function targetsOf(samples: readonly Sample[], micro: MicroFigures): Targ
       // Round to two decimal places, so that the verdict matches the printed value.
       reached: flood === null ? null : Math.round(flood * 100) <= 100,
     },
-    below('p99 event loop delay at full load, ms', 20, worstWeaveResult(samples, 'loopDelayP99Ms'), 1),
+    below(
+      'p99 event loop delay at full load, ms',
+      20,
+      worstWeaveResult(samples, 'loopDelayP99Ms'),
+      1,
+    ),
     below('heap growth per million frames, MB', 1, micro.heapMbPerMillionFrames, 2),
     below('resident memory, 1 peer, MB', 110, worstWeaveResult(samples, 'residentIdleMb'), 1),
     below('resident memory, 100 peers, MB', 140, micro.residentMbHundredPeers, 1),

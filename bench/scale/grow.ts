@@ -190,8 +190,12 @@ export function grow(options: GrowthOptions, modules: GrowthModules): Growth {
   const idleCpuMs = (cpuMs() - idleCpuBefore) / count;
   simulation.idleBytesPerMs = (idleBytes * count) / MINUTE_MS;
   const heapBytes = (heapUsed() - heapBefore) / count;
-  onProgress(`idle traffic ${kilobytes(idleBytes)}/min per host, heap ${kilobytes(heapBytes)} per host`);
-  const links = Math.max(...simulation.living.map(({ mesh }) => mesh.topology.self.connections.size));
+  onProgress(
+    `idle traffic ${kilobytes(idleBytes)}/min per host, heap ${kilobytes(heapBytes)} per host`,
+  );
+  const links = Math.max(
+    ...simulation.living.map(({ mesh }) => mesh.topology.self.connections.size),
+  );
 
   const costs: number[] = [];
   for (let round = 0; round < NAME_ROUNDS; round++) {
@@ -220,8 +224,12 @@ export function grow(options: GrowthOptions, modules: GrowthModules): Growth {
     () => hosts[count >> 1]?.node.kill(),
     () => simulation.isConverged(),
   );
-  onProgress(`host join converged after ${seconds(joined.ms)}, ${kilobytes(joined.bytes)} sent per host`);
-  onProgress(`host failure detected after ${seconds(died.ms)}, ${kilobytes(died.bytes)} sent per host`);
+  onProgress(
+    `host join converged after ${seconds(joined.ms)}, ${kilobytes(joined.bytes)} sent per host`,
+  );
+  onProgress(
+    `host failure detected after ${seconds(died.ms)}, ${kilobytes(died.bytes)} sent per host`,
+  );
   network.loss = LOSS;
   const lossy = simulation.change(
     () => simulation.start(count + 2),

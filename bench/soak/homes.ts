@@ -96,7 +96,9 @@ try {
     await host.startRouter({ password: PASSWORD, peers: [relay.address] });
   }
   await waitOneMesh([relay, ...hosts]);
-  console.log(`mesh converged with one public host and ${hosts.length} hosts behind ${homeCount} NATs`);
+  console.log(
+    `mesh converged with one public host and ${hosts.length} hosts behind ${homeCount} NATs`,
+  );
   const workloads = hosts.map((host, i) =>
     Workload.plug(host, `w${i + 1}`, `10.40.0.${i + 1}/16`, WORKLOAD_MTU),
   );
@@ -106,13 +108,17 @@ try {
   let before = await relayedFrames(relay);
   const firstLost = await pingPairs(workloads);
   const first = (await relayedFrames(relay)) - before;
-  console.log(`first ping between ${pairs} workload pairs: ${firstLost} lost, ${first} frames relayed`);
+  console.log(
+    `first ping between ${pairs} workload pairs: ${firstLost} lost, ${first} frames relayed`,
+  );
   await delay(DIRECT_MS);
   before = await relayedFrames(relay);
   const lost = await pingPairs(workloads);
   const relayed = (await relayedFrames(relay)) - before;
   console.log(`second ping after 10 s: ${lost} lost, ${relayed} frames relayed`);
-  console.log(`idle traffic with direct connections: ${(await rateOf(hosts, seconds)).toFixed(0)} bytes/s per host`);
+  console.log(
+    `idle traffic with direct connections: ${(await rateOf(hosts, seconds)).toFixed(0)} bytes/s per host`,
+  );
   const passed = lost === 0 && relayed === 0;
   console.log(`VERDICT: ${passed ? 'passed' : 'failed'}`);
   process.exitCode = passed ? 0 : 1;

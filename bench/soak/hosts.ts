@@ -117,7 +117,9 @@ try {
   );
   const idle = await idleTime(hosts);
   const ratio = idle / pair;
-  console.log(`idle CPU time: ${idle.toFixed(1)} ms/s per host, ${ratio.toFixed(2)} times that of a 2-host mesh`);
+  console.log(
+    `idle CPU time: ${idle.toFixed(1)} ms/s per host, ${ratio.toFixed(2)} times that of a 2-host mesh`,
+  );
   const workloads = hosts.map((host, i) =>
     Workload.plug(host, `w${i + 1}`, `10.40.0.${i + 1}/16`, WORKLOAD_MTU),
   );

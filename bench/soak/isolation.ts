@@ -29,7 +29,11 @@ try {
   for (const fault of result.faults) console.log(`FAILED ${fault}`);
   console.log(`${result.sent} frames sent, ${result.arrived} legitimate packets delivered`);
   const passed = result.faults.length === 0 && result.arrived > 0;
-  console.log(passed ? 'VERDICT: passed, no network policy bypass was found' : 'VERDICT: failed, a network policy was bypassed or allowed packets were lost');
+  console.log(
+    passed
+      ? 'VERDICT: passed, no network policy bypass was found'
+      : 'VERDICT: failed, a network policy was bypassed or allowed packets were lost',
+  );
   process.exitCode = passed ? 0 : 1;
 } finally {
   lab.close();

@@ -188,14 +188,17 @@ export class LivingCluster {
     const own = pods.filter(({ spec }) => spec.hostNetwork !== true);
     const addresses = own.map(({ status }) => status.podIP ?? '').sort();
     const duplicates = addresses.filter((address, i) => address === addresses[i - 1]);
-    if (duplicates.length > 0) faults.push(`multiple pods have the same IP address: ${duplicates.join(' ')}`);
+    if (duplicates.length > 0)
+      faults.push(`multiple pods have the same IP address: ${duplicates.join(' ')}`);
     try {
       await waitFor('unused IP addresses to be released', RELEASE_MS, async () => {
         const held = await this.#allocatedAddresses();
         if (held.join() === addresses.join()) return true;
         const leaked = held.filter((address) => !addresses.includes(address));
         const missing = addresses.filter((address) => !held.includes(address));
-        throw new Error(`allocated addresses without a pod: ${leaked}; pod addresses that are not allocated: ${missing}`);
+        throw new Error(
+          `allocated addresses without a pod: ${leaked}; pod addresses that are not allocated: ${missing}`,
+        );
       });
     } catch (error) {
       faults.push((error as Error).message);

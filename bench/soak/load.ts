@@ -105,8 +105,10 @@ export class MixedLoad {
         'sizes',
         ...[this.#w2.address, ECHO_PORT, ...SIZES],
       );
-      if (result.changed.length > 0) this.faults.push(`UDP payloads of these sizes were corrupted: ${result.changed}`);
-      if (result.missing.length > 0) this.faults.push(`UDP payloads of these sizes were lost: ${result.missing}`);
+      if (result.changed.length > 0)
+        this.faults.push(`UDP payloads of these sizes were corrupted: ${result.changed}`);
+      if (result.missing.length > 0)
+        this.faults.push(`UDP payloads of these sizes were lost: ${result.missing}`);
     }
   }
 }

@@ -54,7 +54,8 @@ if (!(bytes >= 1) || !isKnown || !/^\d{1,9}$/.test(values.seed)) {
  * Returns an error message if the data was truncated or corrupted, or null if it arrived intact.
  */
 function transferError({ sent, received }: Transfer): string | null {
-  if (received.bytes !== sent.bytes) return `only ${received.bytes} of ${sent.bytes} bytes were received`;
+  if (received.bytes !== sent.bytes)
+    return `only ${received.bytes} of ${sent.bytes} bytes were received`;
   return received.sha256 === sent.sha256 ? null : 'SHA-256 differs';
 }
 

@@ -109,7 +109,11 @@ function checkErrorCounters(last: SoakSample): Finding {
 
 function checkConnections(samples: readonly SoakSample[]): Finding {
   const lost = samples.filter(({ established }) => established === 0).length;
-  return { what: 'the connection stays up', ok: lost === 0, detail: `${lost} samples had no established connection` };
+  return {
+    what: 'the connection stays up',
+    ok: lost === 0,
+    detail: `${lost} samples had no established connection`,
+  };
 }
 
 /** Fits a least-squares line to [x, y] points. Requires at least three distinct x values. */

@@ -92,13 +92,17 @@ try {
   );
   await delay(SETTLE_MS);
   const idle = await costOf(() => delay(minutes * 60_000));
-  console.log(`idle traffic with ${count} hosts: ${kilobytes(totalOf(idle) / minutes)} per host per minute`);
+  console.log(
+    `idle traffic with ${count} hosts: ${kilobytes(totalOf(idle) / minutes)} per host per minute`,
+  );
   list(idle, minutes);
   const join = await costOf(() => Promise.all([startOneByOne(hosts, options), delay(JOIN_MS)]));
   const share = JOIN_MS / 60_000 / minutes;
   const cpuMs = (join.cpuMs - share * idle.cpuMs).toFixed(0);
   const bytes = kilobytes(totalOf(join) - share * totalOf(idle));
-  console.log(`adding a host costs each existing host ${bytes} of traffic and ${cpuMs} ms of CPU time`);
+  console.log(
+    `adding a host costs each existing host ${bytes} of traffic and ${cpuMs} ms of CPU time`,
+  );
   list(join, 1);
 } finally {
   lab.close();

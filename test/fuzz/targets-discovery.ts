@@ -59,7 +59,8 @@ function fuzzPeerList(input: Uint8Array): void {
     const action = membership.pollAction();
     if (action === null) return;
     if (action.kind === 'write') {
-      if (action.annotations['other'] !== 'kept') throw new Error("an unrelated annotation was removed");
+      if (action.annotations['other'] !== 'kept')
+        throw new Error('an unrelated annotation was removed');
       stored = action.annotations;
     }
     if (action.kind === 'look-up') membership.handleNode(false, 60_000);

@@ -59,9 +59,11 @@ function queryTarget(): FuzzTarget {
         const answer = encodeAnswer(verdict.query, content, limit, random);
         if (answer.length > limit) throw new Error(`${answer.length} bytes for ${limit}`);
         // An error response may exceed the query's size only by an 11-byte OPT record.
-        if (isError && answer.length > query.length + 11) throw new Error('the error response is larger than the query');
+        if (isError && answer.length > query.length + 11)
+          throw new Error('the error response is larger than the query');
         const { id, flag_qr: isResponse } = decode(answer);
-        if (id !== query.readUInt16BE(0) || !isResponse) throw new Error('the response does not match the query');
+        if (id !== query.readUInt16BE(0) || !isResponse)
+          throw new Error('the response does not match the query');
       }
     },
   };
@@ -119,7 +121,8 @@ function gossipTarget(seeds: Uint8Array[]): FuzzTarget {
       names.handlePeerGone(11 as PeerName, 1000);
       names.handleTimeout(20_000);
       if (names.own().length !== 1) throw new Error('a remote peer changed the local names');
-      if (names.table.hasEntriesOf(11 as PeerName)) throw new Error('a departed peer still has names');
+      if (names.table.hasEntriesOf(11 as PeerName))
+        throw new Error('a departed peer still has names');
     },
   };
 }

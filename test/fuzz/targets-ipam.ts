@@ -64,14 +64,17 @@ function check(allocator: Allocator, nowMs: number): void {
   const own = status.entries.filter(({ peer }) => peer === SELF);
   const size = own.reduce((sum, entry) => sum + entry.size, 0);
   const free = status.owners.find(({ peer }) => peer === SELF)?.free ?? 0;
-  if (free + status.activeAddresses !== size) throw new Error('free and used addresses do not add up to the owned total');
+  if (free + status.activeAddresses !== size)
+    throw new Error('free and used addresses do not add up to the owned total');
   const total = status.entries.reduce((sum, entry) => sum + entry.size, 0);
-  if (total !== 0 && total !== status.universeAddresses) throw new Error('the ring does not cover the whole range');
+  if (total !== 0 && total !== status.universeAddresses)
+    throw new Error('the ring does not cover the whole range');
   const stranded = new Set(status.stranded.map(({ cidr }) => cidr.address));
   for (const { cidrs } of allocator.list()) {
     for (const { address } of cidrs) {
       const isOwn = own.some((e) => address >= e.token && address < e.token + e.size);
-      if (isOwn === stranded.has(address)) throw new Error('an allocated address must be either owned or stranded');
+      if (isOwn === stranded.has(address))
+        throw new Error('an allocated address must be either owned or stranded');
     }
   }
 }

@@ -100,7 +100,8 @@ function runSession(end: HandshakeEnd, outbound: boolean, input: Uint8Array): vo
     rig.feed(input.subarray(at, at + chunkBytes));
   }
   rig.advanceTo(rig.nowMs + 3_600_000);
-  if (rig.connection.state !== 'closed') throw new Error('an idle session did not time out within an hour');
+  if (rig.connection.state !== 'closed')
+    throw new Error('an idle session did not time out within an hour');
 }
 
 const sessionTargets = (['outbound', 'inbound'] as const).map((side): FuzzTarget => {
@@ -158,7 +159,8 @@ const passwordTargets = (['outbound', 'inbound'] as const).map((side): FuzzTarge
         rig.feed(input.subarray(at, at + chunkBytes));
       }
       rig.advanceTo(3_600_000);
-      if (rig.connection.state !== 'closed') throw new Error('an idle session did not time out within an hour');
+      if (rig.connection.state !== 'closed')
+        throw new Error('an idle session did not time out within an hour');
     },
   };
 });

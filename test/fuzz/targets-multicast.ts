@@ -63,9 +63,14 @@ const pages: FuzzTarget = {
       wallMs: () => 0,
       count: () => {},
     });
-    const table = new MulticastTable(SELF, { book, hosts: () => [SELF, OTHER], uidOf: () => 5n }, 0);
+    const table = new MulticastTable(
+      SELF,
+      { book, hosts: () => [SELF, OTHER], uidOf: () => 5n },
+      0,
+    );
     table.onAction = (action) => {
-      if (action.type === 'needs' && action.host === SELF) throw new Error('a remote record changed the local groups');
+      if (action.type === 'needs' && action.host === SELF)
+        throw new Error('a remote record changed the local groups');
     };
     try {
       const news = book.onGossip(input, OTHER, 0);

@@ -36,7 +36,8 @@ function check(topology: PeerTable): void {
   if (topology.self.uid !== 100n) throw new Error('an update changed our UID');
   if (topology.self.connections.size !== 1) throw new Error('an update changed our connections');
   const { shortId } = topology.self;
-  if (!topology.shortIds.owns(SELF, shortId)) throw new Error('the local short ID belongs to another peer');
+  if (!topology.shortIds.owns(SELF, shortId))
+    throw new Error('the local short ID belongs to another peer');
   const owner = topology.peers.get(OWNER);
   if ((owner?.version ?? 0n) > 2n ** 32n) throw new Error('a forged entry was accepted');
   topology.collectGarbage();
@@ -127,7 +128,11 @@ function joined(parts: readonly Uint8Array[]): Uint8Array {
 
 export const targets: FuzzTarget[] = [
   { name: 'topology-update', seeds: updates, run: (input) => applyAndUse([input]) },
-  { name: 'topology-updates', seeds: [joined(updates)], run: (input) => applyAndUse(splitUpdates(input)) },
+  {
+    name: 'topology-updates',
+    seeds: [joined(updates)],
+    run: (input) => applyAndUse(splitUpdates(input)),
+  },
   {
     name: 'topology-changes',
     seeds: [joined(changes)],

@@ -24,7 +24,7 @@ const failed = (change: Partial<ChurnResult>): string[] =>
     .filter(({ ok }) => !ok)
     .map(({ what }) => what);
 
-test("the policy churn test passes a clean run and reports each kind of failure separately", () => {
+test('the policy churn test passes a clean run and reports each kind of failure separately', () => {
   assert.deepEqual(failed({}), []);
   assert.deepEqual(failed({ late: ['a > b'] }), ['denied connections are blocked in time']);
   assert.deepEqual(failed({ refused: 4 }), ['allowed connections succeed']);
@@ -35,6 +35,6 @@ test("the policy churn test passes a clean run and reports each kind of failure 
   assert.deepEqual(failed({ succeeded: 990 }), ['enough probes ran']);
 });
 
-test("the policy churn test fails if no long-lived connections were opened", () => {
+test('the policy churn test fails if no long-lived connections were opened', () => {
   assert.deepEqual(failed({ holdsOpened: 0, holdsOpen: 0 }), ['established connections stay open']);
 });

@@ -14,7 +14,7 @@ const sample = (system: string, round: number, values: Partial<Values>): Sample 
 
 const NO_MICRO = { heapMbPerMillionFrames: null, residentMbHundredPeers: null };
 
-test("benchmark medians exclude failed measurements", () => {
+test('benchmark medians exclude failed measurements', () => {
   const samples = [
     sample('tinc', 1, { tcp1Mbps: 900 }),
     sample('tinc', 2, { tcp1Mbps: null }),
@@ -50,7 +50,7 @@ const drifting: Sample[] = [1, 2].flatMap((round) => [
   sample('ours-nacl', round, { tcp1Mbps: 2600 * round }),
 ]);
 
-test("benchmark ratios compare results from the same round", () => {
+test('benchmark ratios compare results from the same round', () => {
   assert.equal(ratioToVxlan(drifting, 'ours-plain', 'tcp1Mbps'), 0.6);
   assert.equal(ratioToField(drifting, 'ours-aes', 'tcp1Mbps', 'more'), 5);
   assert.equal(ratioToField(drifting, 'tinc', 'floodMeanMs', 'less'), 0.1 / 0.09);
@@ -60,7 +60,7 @@ test("benchmark ratios compare results from the same round", () => {
   assert.equal(ratioToVxlan([], 'ours-plain', 'tcp1Mbps'), null);
 });
 
-test("each performance target is reported as reached, missed or not measured", () => {
+test('each performance target is reported as reached, missed or not measured', () => {
   const verdicts = targetsOf(drifting, NO_MICRO).map(({ reached }) => reached);
   // 6500/15000, 6500/1300, 3000/2000, 9000/15000, kernel 14/15 and 0.04/0.02, 2600/1000,
   // over IPv6 - and 13.5/14, 150/80, 0.0899/0.09, 25 ms, -, 95 MB, -

@@ -26,14 +26,16 @@ const failed = (list: readonly SoakSample[]): string[] =>
     .filter(({ ok }) => !ok)
     .map(({ what }) => what);
 
-test("the soak test tolerates memory noise, warm-up growth and short-lived file descriptors", () => {
+test('the soak test tolerates memory noise, warm-up growth and short-lived file descriptors', () => {
   assert.deepEqual(failed(samples()), []);
   assert.deepEqual(failed(samples((at) => (at < 10 ? { residentMb: 60 + at * 3 } : {}))), []);
   assert.deepEqual(failed(samples((at) => (at % 5 === 0 ? { descriptors: 39 } : {}))), []);
 });
 
-test("the soak test detects leaks, stalls, errors, lost connections and too few samples", () => {
-  assert.deepEqual(failed(samples((at) => ({ residentMb: 90 + at * 0.5 }))), ['memory usage is stable']);
+test('the soak test detects leaks, stalls, errors, lost connections and too few samples', () => {
+  assert.deepEqual(failed(samples((at) => ({ residentMb: 90 + at * 0.5 }))), [
+    'memory usage is stable',
+  ]);
   assert.deepEqual(failed(samples((at) => ({ descriptors: 30 + (at >> 3) }))), [
     'no file descriptor leaks',
   ]);
@@ -47,7 +49,7 @@ test("the soak test detects leaks, stalls, errors, lost connections and too few 
   assert.deepEqual(failed(samples().slice(0, 5)), ['samples']);
 });
 
-test("fitLine returns the least-squares slope and its standard error", () => {
+test('fitLine returns the least-squares slope and its standard error', () => {
   const exact = fitLine([0, 1, 2, 5].map((x) => [x, 3 * x + 7] as const));
   assert.ok(Math.abs(exact.slope - 3) < 1e-12 && exact.slopeError < 1e-6);
   // Calculated by hand: the slope is 1 and the residuals are -0.1, 0.2 and -0.1.
