@@ -3,12 +3,12 @@
  * Runs a long soak test with mixed traffic between two routers. It fails on memory growth, file
  * descriptor leaks, stalls or errors. Requires root.
  *
- *                           [--real BINARY] [-- OPTION_OF_WEAVER…]
+ *   node dist/bench/soak.js [--minutes 60] [--every SECONDS] [--tcp] [--megabits N] [--plain]
+ *                           [--real BINARY] [-- WEAVER_OPTION…]
  *
+ * With --real, the second host runs Weave Net 2, and the test only checks that it keeps running.
  *
- * With --real, the second host runs Weave Net 2, which is only checked for staying up.
- *
- * /
+ *   w1 10.40.0.1 ── [h1] ── switch ── [h2] ── 10.40.0.2 w2
  */
 import { readdirSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
@@ -60,7 +60,7 @@ const isRateWrong = values.megabits !== '' && !(Number(values.megabits) > 0);
 if (!(seconds >= 10) || !(everySeconds >= 1) || isRateWrong) {
   console.error(
     'usage: soak [--minutes N] [--every SECONDS] [--tcp] [--megabits N] [--plain] [--real BINARY] ' +
-      '[-- OPTION_OF_WEAVER…]',
+      '[-- WEAVER_OPTION…]',
   );
   process.exit(2);
 }

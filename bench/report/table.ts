@@ -67,8 +67,14 @@ function ratios(samples: readonly Sample[], systems: readonly Labelled[]): strin
     formatValue(ratioToField(samples, id, 'smallFps', 'more'), 2),
     formatValue(ratioToField(samples, id, 'floodMeanMs', 'less'), 2),
   ]);
-  const heads = ['ratio', 'TCP / VXLAN', 'TCP / best rival', '64 B / VXLAN', '64 B / best rival'];
-  return alignColumns([[...heads, 'ping / best rival'], ...rows]);
+  const heads = [
+    'ratio',
+    'TCP / VXLAN',
+    'TCP / best competitor',
+    '64 B / VXLAN',
+    '64 B / best competitor',
+  ];
+  return alignColumns([[...heads, 'ping / best competitor'], ...rows]);
 }
 
 export function formatTargets(targets: readonly Target[]): string {
