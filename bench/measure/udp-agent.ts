@@ -3,7 +3,7 @@
  * Sends or counts UDP datagrams using batched system calls. iperf3 makes several system calls per
  * datagram and would be the bottleneck.
  *
- *    udp-agent send ADDRESS PORTS PAYLOAD_BYTES SECONDS RATE GROUP  RATE is per second, 0 = unlimited
+ *    udp-agent send ADDRESS PORTS PAYLOAD_BYTES SECONDS RATE GROUP  datagrams/s, 0 = unlimited
  *    udp-agent count PORT GROUP                                     exits when traffic stops
  *
  * If GROUP is 1, UDP GSO and GRO are disabled, so each datagram is one frame. Otherwise the sender
