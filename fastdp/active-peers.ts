@@ -1,20 +1,20 @@
 /**
- * Notices with which peers workloads here exchange frames, so that the mesh can give them a
- * connection of their own (mesh/topology/chosen-links.ts). Of what goes to several, only steady
- * streams to multicast groups count (outbound/multicast-links.ts).
+ * Tracks the peers that local workloads exchange frames with, so that the mesh can connect to those
+ * peers directly. Multicast counts only if it is a steady stream (outbound/multicast-links.ts), and
+ * broadcasts never count.
  */
 import type { PeerName } from '../core/peer-name.js';
 import { ACTIVE_INTERVAL_MS } from '../mesh/overlay.js';
 
 export class ActivePeers {
   readonly #onActive: (peer: PeerName) => void;
-  /** When each was reported. BOUNDED by the known peers. */
+  /** When each peer was last reported as active. BOUNDED by the number of known peers. */
   readonly #reportedMs = new Map<PeerName, number>();
-  /** The last one, as consecutive frames mostly belong to one flow. */
+  /** Cache of the most recent peer, because consecutive frames usually belong to the same flow. */
   #lastPeer = -1;
   #lastUntilMs = 0;
 
-  /** @param onActive called for each peer at most once in ACTIVE_INTERVAL_MS */
+  /** Creates a tracker that calls `onActive` at most once per ACTIVE_INTERVAL_MS for each peer. */
   constructor(onActive: (peer: PeerName) => void) {
     this.#onActive = onActive;
   }

@@ -1,4 +1,4 @@
-/** Counters of the data plane, written by the stages. They are doubles, so they do not wrap. */
+/** Data plane counters, updated by the pipeline stages. They are doubles, so they do not wrap. */
 import type { PeerName } from '../core/peer-name.js';
 import { DROP_REASON_NAMES, type DropReason } from './drop-reason.js';
 import type { PeerTraffic } from './status.js';
@@ -14,30 +14,30 @@ export class Traffic {
 }
 
 export class Counters {
-  /** Indexed by DropReason. */
+  /** Drop counts, indexed by DropReason. */
   readonly drops = new Float64Array(DROP_REASON_NAMES.length);
   framesCaptured = 0;
   framesInjected = 0;
-  /** Received for others, and passed on or dropped. */
+  /** Number of frames received for other peers, whether they were then forwarded or dropped. */
   framesRelayed = 0;
   datagramsSealed = 0;
   datagramsOpened = 0;
-  /** Copies of captured and received broadcasts, one for each neighbour that got one. */
+  /** Number of broadcast copies made, counting one per neighbour. */
   broadcastCopies = 0;
-  /** How often this end began to seal with a new key, on all connections. */
+  /** Number of times this host switched to a new send key, across all connections. */
   keyChanges = 0;
-  /** TCP connections whose maximum segment size was lowered. */
+  /** Number of TCP SYN and SYN-ACK packets whose MSS was clamped. */
   mssClamped = 0;
-  /** BOUNDED by the neighbours seen since the topology last forgot them. */
+  /** Per-neighbour counters. BOUNDED by the number of peers in the topology. */
   readonly #traffic = new Map<PeerName, Traffic>();
 
-  /** Counts and passes the reason on; `none` is not counted. */
+  /** Counts a drop and returns its reason. `DropReason.none` is not counted. */
   drop(reason: DropReason): DropReason {
     if (reason !== 0) this.drops[reason] = (this.drops[reason] as number) + 1;
     return reason;
   }
 
-  /** The neighbour's counts, which outlive its connections. */
+  /** Returns a neighbour's traffic counters, which persist across reconnections. */
   trafficOf(peer: PeerName): Traffic {
     let traffic = this.#traffic.get(peer);
     if (traffic === undefined) {
@@ -55,7 +55,7 @@ export class Counters {
     return [...this.#traffic].map(([peer, traffic]) => ({ peer, ...traffic }));
   }
 
-  /** All reasons, also those that never occurred, so that metrics have every series. */
+  /** Returns the drop count for every reason, including zeros, so that all metric series exist. */
   dropStatus(): Record<string, number> {
     const out: Record<string, number> = {};
     for (let i = 1; i < DROP_REASON_NAMES.length; i++) {

@@ -1,8 +1,10 @@
 /**
- * The data plane of one router without its file descriptors: takes and emits frames and datagrams.
- * It owns the links, the tables and all buffers except those of the ports. The caller owns devices,
- * sockets and the clock, makes all calls from one thread, and ends every batch with `flush`.
- * Nothing that peers or workloads send makes it throw. See README.md for the stages.
+ * The sans-IO core of the data plane, which turns Ethernet frames into UDP datagrams and back.
+ *
+ * The data plane owns the links, the tables and all buffers except those of the ports. The caller
+ * owns the devices, sockets and clock, makes all calls from one thread, and ends every batch with
+ * `flush`. No input from peers or workloads causes an exception. See README.md for the pipeline
+ * stages.
  */
 import { earliest, type Timeout } from '../core/clock.js';
 import { type AeadCiphers, MAX_GROUP, type Secretbox } from '../core/crypto/datagram-ciphers.js';
@@ -56,18 +58,21 @@ import type { DataPlaneStatus, LinkStatus } from './status.js';
 
 export interface DataPlaneOptions {
   readonly localPeer: PeerName;
-  /** MAC addresses remembered in all, 65 536 unless given. */
+  /** Maximum size of the MAC table. Defaults to 65,536. */
   readonly maxMacs?: number;
-  /** MAC addresses remembered per peer, 16 384 unless given. */
+  /** Maximum number of MAC table entries per peer. Defaults to 16,384. */
   readonly maxMacsPerPeer?: number;
   /**
-   * Accept unencrypted frames only from the address of the neighbour's heartbeats; true unless
-   * given. Encrypted ones are accepted from any address.
+   * Whether to accept unencrypted frames only from the address that the neighbour's heartbeats come
+   * from. Defaults to true. Encrypted frames are accepted from any address.
    */
   readonly strictSource?: boolean;
-  /** Who has an IP address is asked of everybody, also if it is known; false unless given. */
+  /**
+   * Whether to flood every ARP and NDP request, even if the address owner is known. Defaults to
+   * false.
+   */
   readonly asksEverybody?: boolean;
-  /** From 1 on, this is a lane beside the first data plane; 0 unless given. */
+  /** Lane number. The default, 0, is the primary data plane. */
   readonly lane?: number;
 }
 
@@ -75,26 +80,29 @@ export interface DataPlaneModules extends AeadCiphers {
   readonly datagrams: DatagramPort;
   readonly tap: TapPort;
   readonly secretbox: Secretbox;
-  /** Of a lane, in place of a table of its own. */
+  /** MAC lookup that a lane uses instead of its own MAC table. */
   readonly laneMacs?: MacLookup;
   readonly log?: Logger;
-  /** Milliseconds with fractions, for round trips; by default the time of the call. */
+  /** High-resolution clock for RTT measurements. Defaults to the timestamp of the current call. */
   readonly preciseMs?: () => number;
 }
 
 /**
- * How often sending may cause further sending in one flush: a refused probe causes a test, for
- * example.
+ * Maximum number of send rounds per flush. Sending can trigger more sending: for example, a probe
+ * that fails with EMSGSIZE triggers a smaller probe.
  */
 const MAX_FLUSH_ROUNDS = 8;
 const EMSGSIZE = 90;
-/** The highest bit of an address. */
-const ASKER_OFFSET = 2 ** 47;
-/** How often sources of sealed frames are told that those are too large for a link. */
+/** Added to the peer name to flip its top bit, which gives the IGMP querier's MAC address. */
+const QUERIER_MAC_OFFSET = 2 ** 47;
+/**
+ * Rate limit for notifying source peers that their end-to-end encrypted frames exceed a link's MTU.
+ */
 const TOO_BIG_REPORTS = { capacity: 16, refillMs: 100 };
-const WORN_OUT = 'a key has sealed all that it may, and the peer has not agreed on another one';
-/** Shorter datagrams of a group are opened one by one: header and tag alone take as much. */
-const MIN_GROUPED_BYTES = 64;
+const KEY_EXHAUSTED_REASON =
+  'the encryption key reached its usage limit and the peer did not complete a rekey';
+/** Minimum datagram size for batch decryption. Shorter datagrams are decrypted individually. */
+const MIN_BATCH_DATAGRAM_BYTES = 64;
 
 export class DataPlane {
   readonly #localPeer: PeerName;
@@ -117,31 +125,33 @@ export class DataPlane {
   readonly #outbound: Outbound;
   readonly #inbound: Inbound;
   readonly #dispatcher: RecordDispatcher;
-  /** The received datagram in hand. */
+  /** The datagram being processed. The object is reused to avoid allocation. */
   readonly #datagram = new Datagram();
   readonly #opened = new Uint8Array(MAX_GROUP);
-  /** By connection. BOUNDED by the connection limit, which the mesh keeps. */
+  /** Links by connection ID. BOUNDED by the mesh's connection limit. */
   readonly #links = new Map<number, Link>();
-  /** Links that may have actions to perform. BOUNDED by the links. */
+  /** Links that may have pending actions. BOUNDED by the number of links. */
   readonly #dirty = new Set<Link>();
-  /** Taken by `pollEvent`. BOUNDED, as answers to tests are rationed per link. */
+  /** Event queue for `pollEvent`. BOUNDED by the per-link rate limit on probe replies. */
   readonly #events: OverlayEvent[] = [];
-  /** Taken by `pollPong`. BOUNDED by the calls of `ping`. */
+  /** Ping replies queued for `pollPong`. BOUNDED by the number of `ping` calls. */
   readonly #pongs: Pong[] = [];
-  /** Links on which groups were found to get lost. BOUNDED by the links. */
-  readonly #losingLinks = new Set<Link>();
-  /** Taken by `pollGroupLoser`. BOUNDED likewise. */
-  readonly #groupLosers: PeerName[] = [];
-  /** When it is looked again for links that have gone silent; null: no frames flow. */
+  /** Links on which UDP GSO batches are being lost. BOUNDED by the number of links. */
+  readonly #gsoLossLinks = new Set<Link>();
+  /**
+   * Peers whose links lose UDP GSO batches, queued for reporting. BOUNDED by the number of links.
+   */
+  readonly #gsoLossPeers: PeerName[] = [];
+  /** Timer for the next check for silent links, or null while no frames are flowing. */
   #watch: Timeout | null = null;
-  /** `framesMoved` at the last look. */
+  /** Value of `framesMoved` at the last check for silent links. */
   #watchedFrames = 0;
-  /** The next wake-up; undefined if it has to be computed again. */
+  /** Cached next timeout, or undefined if it must be recomputed. */
   #timeout: Timeout | null | undefined;
-  /** null: the kernel forwards nothing by itself. */
+  /** MAC address sync for the kernel fast path, or null if the fast path is not in use. */
   #kernelAddresses: KernelAddresses | null = null;
   #shortIds: ReadonlyMap<PeerName, number> = new Map();
-  /** Time of the call in progress, for callbacks of the ports. */
+  /** Timestamp of the current call, for use in port callbacks. */
   #nowMs = 0;
 
   constructor(options: DataPlaneOptions, modules: DataPlaneModules) {
@@ -204,9 +214,9 @@ export class DataPlane {
     this.#kernelAddresses?.setShortIds(this.#shortIds);
   }
 
-  /** See `Overlay.setPairKey`. */
+  /** Installs an end-to-end key for a relayed peer. See `Overlay.setPairKey`. */
   setPairKey(peer: PeerName, key: PairKey, nowMs: number): void {
-    // Such a key is the same for all data planes, so only one may seal with it.
+    // All lanes would share this key, so only the primary data plane uses it to avoid nonce reuse.
     if (this.#lane > 0) return;
     this.#nowMs = nowMs;
     this.#pairs.install(peer, key, nowMs);
@@ -217,12 +227,15 @@ export class DataPlane {
     this.#pairs.setMtu(peer, mtu);
   }
 
-  /** See `Overlay.setBranches`. */
+  /** Sets the branches of a source's multicast tree. See `Overlay.setBranches`. */
   setBranches(source: PeerName, branches: ReadonlyMap<PeerName, PeerName>): void {
     this.#groups.setBranches(source, branches);
   }
 
-  /** Prepares a connection. If its addresses or cipher cannot be used, a `failed` event follows. */
+  /**
+   * Creates the link for a connection. Emits a `failed` event if its addresses or cipher are
+   * unusable.
+   */
   prepare(peering: OverlayPeering): void {
     if (this.#links.has(peering.connId)) return;
     const { connId } = peering;
@@ -242,7 +255,7 @@ export class DataPlane {
     }
   }
 
-  /** Heartbeats may start, and datagrams from the peer are accepted from now on. */
+  /** Activates a prepared link: starts heartbeats and begins accepting the peer's datagrams. */
   confirm(connId: number, nowMs: number): void {
     const link = this.#links.get(connId);
     if (link === undefined || link.active || link.path.state !== 'prepared') return;
@@ -253,7 +266,10 @@ export class DataPlane {
     this.flush(nowMs);
   }
 
-  /** The neighbour will seal with this key soon. @param key of the session; not kept */
+  /**
+   * Installs the next session key, which the neighbour will start using soon. `key` is not
+   * retained.
+   */
   renewKey(connId: number, epoch: number, key: Uint8Array): void {
     const link = this.#links.get(connId);
     if (link === undefined) return;
@@ -261,7 +277,7 @@ export class DataPlane {
     this.#events.push({ type: 'key-ready', connId, epoch });
   }
 
-  /** The neighbour can open what is sealed with the key that was given last. */
+  /** Switches to the newest send key. Call this once the neighbour has installed the key. */
   useNewKey(connId: number): void {
     const link = this.#links.get(connId);
     if (link === undefined) return;
@@ -281,7 +297,7 @@ export class DataPlane {
     this.flush(nowMs);
   }
 
-  /** Finds out at once whether large packets still reach the neighbour. */
+  /** Checks immediately whether large packets still reach the neighbour. */
   testPath(connId: number, nowMs: number): void {
     const link = this.#links.get(connId);
     if (link === undefined) return;
@@ -290,13 +306,13 @@ export class DataPlane {
     this.flush(nowMs);
   }
 
-  /** The connection ended; its keys are wiped. Unknown ids are ignored. */
+  /** Removes a connection's link and wipes its keys. Unknown connection IDs are ignored. */
   stop(connId: number): void {
     const link = this.#links.get(connId);
     if (link === undefined) return;
     this.#links.delete(connId);
     this.#dirty.delete(link);
-    this.#losingLinks.delete(link);
+    this.#gsoLossLinks.delete(link);
     this.#datagrams.setSingle?.(connId, false);
     this.#detach(link);
     link.close();
@@ -304,8 +320,8 @@ export class DataPlane {
   }
 
   /**
-   * The peer left the topology. Its traffic counters are deleted too, unless it is still a
-   * neighbour.
+   * Removes the state for a peer that left the topology. The peer's traffic counters are kept if it
+   * is still a neighbour.
    */
   forgetPeer(peer: PeerName): void {
     this.#endRuns();
@@ -318,15 +334,15 @@ export class DataPlane {
   }
 
   /**
-   * Takes a frame captured on the bridge. @returns 0 if it goes to at least one neighbour. Drops
-   * have been counted.
+   * Forwards a frame captured on the bridge. Returns `DropReason.none` on success, or the drop
+   * reason, which has already been counted.
    */
   handleFrame(buffer: Uint8Array, offset: number, frameBytes: number, nowMs: number): DropReason {
     this.#nowMs = nowMs;
     return this.#outbound.handleFrame(buffer, offset, frameBytes, nowMs);
   }
 
-  /** The kernel forwards some frames by itself, and is told the addresses learnt here. */
+  /** Starts mirroring learnt MAC addresses to the kernel fast path. */
   useKernel(addresses: KernelAddresses): void {
     this.#kernelAddresses = addresses;
     addresses.setShortIds(this.#shortIds);
@@ -334,19 +350,22 @@ export class DataPlane {
     this.#timeout = undefined;
   }
 
-  /** Lanes work with a copy of the addresses that are learnt here. */
+  /** Starts mirroring learnt MAC addresses to the shared table that lanes read. */
   shareMacs(copy: MacObserver): void {
     this.#macs.addObserver(copy);
   }
 
-  /** A lane has heard an address. */
+  /** Updates the MAC table with a source address that a lane has seen. */
   hear({ mac, peer, isNews }: HeardMac, nowMs: number): void {
     if (!isNews && this.#macs.lookup(mac) !== peer) return;
     if (peer === this.#localPeer) this.#macs.learnLocal(mac, nowMs);
     else if (this.#routes.isKnown(peer)) this.#macs.learnRemote(mac, peer, nowMs);
   }
 
-  /** A frame that came out of VXLAN and was left to us. @param vni names source and destination. */
+  /**
+   * Handles a VXLAN frame that the kernel fast path punted to user space. The VNI encodes the
+   * source and destination peers.
+   */
   handleFromKernel(
     vni: number,
     buffer: Uint8Array,
@@ -369,8 +388,8 @@ export class DataPlane {
   }
 
   /**
-   * @returns how many frames' worth of work it was; 0 if its segments are to be handed in as
-   *   frames, and nothing has been done.
+   * Forwards a GSO frame and returns its cost in frames. Returns 0 if the frame was not handled, in
+   * which case the caller must segment it and pass each segment to `handleFrame`.
    */
   handleLargeFrame(frame: LargeFrame, nowMs: number): number {
     this.#nowMs = nowMs;
@@ -378,20 +397,21 @@ export class DataPlane {
   }
 
   /**
-   * Several datagrams that arrived together, of one length but the last: opens at once those that
-   * it can. Each has to be handed in afterwards. @returns `opened` of each, valid until the next
-   * call.
+   * Decrypts a UDP GRO batch in place where possible. All datagrams but the last are `segmentBytes`
+   * long. Returns one `Opened` result per datagram, valid until the next call. The caller must
+   * still pass each datagram and its result to `handleDatagram`.
    */
   openGroup(buffer: Uint8Array, offset: number, bytes: number, segmentBytes: number): Uint8Array {
     const results = this.#opened.fill(Opened.notTried);
-    if (segmentBytes < MIN_GROUPED_BYTES) return results;
+    if (segmentBytes < MIN_BATCH_DATAGRAM_BYTES) return results;
     const link = this.#routes.senderLink(buffer, offset);
     link?.receiveKeys?.openGroup(buffer, offset, bytes, segmentBytes, results);
     return results;
   }
 
   /**
-   * @param buffer changed in place. @param opened as `openGroup` said.
+   * Processes a received datagram, decrypting it in place. `opened` is the result of batch
+   * decryption, if any.
    */
   handleDatagram(
     buffer: Uint8Array,
@@ -413,10 +433,10 @@ export class DataPlane {
     if (link !== null) this.#touch(link);
   }
 
-  /** The end of a batch: hands everything to the kernel. */
+  /** Ends a batch by encrypting and sending everything that is queued. */
   flush(nowMs: number): void {
     this.#nowMs = nowMs;
-    this.#planWatch(nowMs);
+    this.#scheduleSilenceCheck(nowMs);
     this.#sealer.sealAll();
     this.#datagrams.flush();
     for (let round = 0; round < MAX_FLUSH_ROUNDS && this.#dirty.size > 0; round++) {
@@ -431,11 +451,11 @@ export class DataPlane {
     this.#macs.handleTimeout(nowMs);
     this.#pairs.handleTimeout(nowMs);
     this.#kernelAddresses?.handleTimeout(nowMs);
-    this.#askEverybody(nowMs);
+    this.#floodUnansweredArp(nowMs);
     if (this.#watch !== null && nowMs >= this.#watch.atMs) this.#watchLinks(nowMs);
     const intervalMs = this.#probeIntervalMs;
     const links = [...this.#links.values()];
-    // Each probe wakes this thread twice, so those of all links go together.
+    // Each probe wakes this thread twice, so send the probes for all links together.
     const isProbing = links.some(({ meter }) => meter.isDue(nowMs));
     const probesUntilMs = isProbing ? nowMs + intervalMs / 2 : nowMs;
     for (const link of links) {
@@ -443,9 +463,10 @@ export class DataPlane {
       const isDue = (link.nextTimeout()?.atMs ?? Number.POSITIVE_INFINITY) <= nowMs;
       if (!isDue && !meter.isDue(probesUntilMs)) continue;
       if (link.active && link.sendKeys?.isWornOut === true)
-        this.#fail(link, 'key-worn-out', WORN_OUT);
+        this.#fail(link, 'key-worn-out', KEY_EXHAUSTED_REASON);
       link.path.handleTimeout(nowMs);
-      // Only what has happened since the last probe counts. Frames in the kernel aren't seen here.
+      // A link is idle if it carried no frames since the last probe. Fast path traffic is invisible
+      // here, so links never count as idle while the fast path is in use.
       const isSeen = this.#kernelAddresses === null;
       const isIdle = isSeen && meter.isDue(probesUntilMs) && !link.takeActivity();
       const waitMs = isIdle ? IDLE_PROBE_INTERVAL_MS : intervalMs;
@@ -459,7 +480,7 @@ export class DataPlane {
     if (this.#dirty.size > 0) return { atMs: this.#nowMs, reason: 'flush' };
     const arpAtMs = this.#arp?.nextTimeoutMs() ?? Number.POSITIVE_INFINITY;
     const arp =
-      arpAtMs === Number.POSITIVE_INFINITY ? null : { atMs: arpAtMs, reason: 'no answer' };
+      arpAtMs === Number.POSITIVE_INFINITY ? null : { atMs: arpAtMs, reason: 'arp-reply' };
     const tables = earliest(this.#macs.nextTimeout(), this.#pairs.nextTimeout());
     const others = earliest(this.#watch, earliest(arp, tables));
     if (this.#timeout !== undefined) return earliest(this.#timeout, others);
@@ -469,21 +490,20 @@ export class DataPlane {
     return earliest(next, others);
   }
 
-  /** Frames of workloads that have come this way so far. */
+  /** Total number of workload frames captured, injected or relayed. */
   get framesMoved(): number {
     const { framesCaptured, framesInjected, framesRelayed } = this.#counters;
     return framesCaptured + framesInjected + framesRelayed;
   }
 
-  /** Copies of broadcasts made so far: the caller ends a batch that has caused too many. */
+  /** Total number of broadcast copies made. The caller uses this to limit the work per batch. */
   get broadcastCopies(): number {
     return this.#counters.broadcastCopies;
   }
 
   /**
-   * Sends a probe to a neighbour; `pollPong` has the answer, should one come.
-   * @param frameBytes of the probe and its answer, which are not fragmented.
-   * @returns false if the peer is no neighbour.
+   * Sends an unfragmented probe of `frameBytes` to a neighbour. The reply, if any, is available
+   * from `pollPong`. Returns false if the peer is not a neighbour.
    */
   ping(peer: PeerName, frameBytes: number, token: number, nowMs: number): boolean {
     this.#nowMs = nowMs;
@@ -502,35 +522,41 @@ export class DataPlane {
   }
 
   /**
-   * A neighbour that gets none, or not all, of the datagrams that the kernel gets as one message.
-   * Each of its connections is told of once.
+   * Returns the next neighbour whose link loses UDP GSO batches, or null if there is none. Each
+   * connection is reported once.
    */
   pollGroupLoser(): PeerName | null {
-    return this.#groupLosers.shift() ?? null;
+    return this.#gsoLossPeers.shift() ?? null;
   }
 
-  /** What workloads here say about groups to which they listen. */
+  /** Returns the next snooped IGMP or MLD event, or null if there is none. */
   pollGroupMessage(): GroupMessage | null {
     return this.#groups.heard.poll();
   }
 
-  /** Asks workloads here to which groups they listen. */
+  /** Sends an IGMP or MLD query to local workloads. */
   askGroups(question: GroupQuestion): void {
-    const query = buildQuery(question, this.#askerMac);
+    const query = buildQuery(question, this.#querierMac);
     if (!this.#tap.write(query, 0, query.length, false)) this.#counters.drop(DropReason.tapRefused);
   }
 
-  /** @param macs addresses of the groups that another host needs; null: it needs everything */
+  /**
+   * Sets the MAC addresses of the multicast groups that a remote host needs. Pass null for all
+   * groups.
+   */
   setGroups(host: PeerName, macs: readonly Mac[] | null): void {
     this.#groups.setNeeds(host, macs);
   }
 
-  /** @param isWanted whether workloads here get the reports of all others; yes unless said */
+  /**
+   * Sets whether IGMP and MLD reports from other hosts are delivered to local workloads. They are
+   * by default.
+   */
   hearReports(isWanted: boolean): void {
     this.#groups.hearsReports = isWanted;
   }
 
-  /** Each datagram to a neighbour is a message of its own until its connection ends. */
+  /** Disables UDP GSO on the current connections to a neighbour. */
   sendSingly(peer: PeerName): void {
     for (const { connId, remotePeer } of this.#links.values()) {
       if (remotePeer === peer) this.#datagrams.setSingle?.(connId, true);
@@ -562,7 +588,10 @@ export class DataPlane {
     };
   }
 
-  /** A relay may have gone since, so that they need not be sealed. */
+  /**
+   * Sends the frames that were queued for a peer's end-to-end key. The frames are routed again,
+   * because the peer may have become a direct neighbour in the meantime.
+   */
   #sendWaiting(peer: PeerName): void {
     const nowMs = this.#nowMs;
     this.#forwarding.greet(peer, nowMs);
@@ -575,8 +604,8 @@ export class DataPlane {
     }
   }
 
-  /** Questions for addresses that their owners have not answered. */
-  #askEverybody(nowMs: number): void {
+  /** Floods the unicast ARP and NDP requests that have timed out. */
+  #floodUnansweredArp(nowMs: number): void {
     const wasHeard = (mac: number): boolean => this.#macs.takeSeen(mac, nowMs);
     for (;;) {
       const bytes = this.#arp?.takeUnanswered(wasHeard, nowMs) ?? null;
@@ -586,15 +615,18 @@ export class DataPlane {
     }
   }
 
-  /** Twice without frames, and nothing wakes us up until the next one. */
-  #planWatch(nowMs: number): void {
+  /**
+   * Schedules a check for silent links if frames have flowed since the last check. An idle data
+   * plane sets no timer.
+   */
+  #scheduleSilenceCheck(nowMs: number): void {
     if (this.#watch !== null || this.framesMoved === this.#watchedFrames) return;
-    this.#watch = { atMs: nowMs + WATCH_MS, reason: 'watch for silence' };
+    this.#watch = { atMs: nowMs + WATCH_MS, reason: 'silence-check' };
   }
 
   #watchLinks(nowMs: number): void {
     this.#watch = null;
-    this.#planWatch(nowMs);
+    this.#scheduleSilenceCheck(nowMs);
     this.#watchedFrames = this.framesMoved;
     for (const link of this.#links.values()) {
       link.path.watch(nowMs);
@@ -615,7 +647,7 @@ export class DataPlane {
     return Math.max(PROBE_INTERVAL_MS, sharedMs);
   }
 
-  /** Runs of frames rely on what is known about peers and links. */
+  /** Invalidates the flow caches, which depend on peer and link state. */
   #endRuns(): void {
     this.#dispatcher.endRun();
     this.#outbound.endRun();
@@ -626,12 +658,18 @@ export class DataPlane {
     this.#timeout = undefined;
   }
 
-  /** From which workloads are asked. The bridge itself has our peer name as its address. */
-  get #askerMac(): Mac {
-    return ((this.#localPeer + ASKER_OFFSET) % 2 ** 48) as Mac;
+  /**
+   * Source MAC address for IGMP and MLD queries. It must differ from the local peer name, which is
+   * the bridge's MAC address.
+   */
+  get #querierMac(): Mac {
+    return ((this.#localPeer + QUERIER_MAC_OFFSET) % 2 ** 48) as Mac;
   }
 
-  /** The port calls this while it sends, so nothing may be sent from here. */
+  /**
+   * Handles a send error. The port calls this method while sending, so it must not send anything
+   * itself.
+   */
   #handleSendFailure(failure: SendFailure): void {
     this.#counters.drop(sendFailureReason(failure.errno));
     const link = this.#links.get(failure.connId);
@@ -661,9 +699,9 @@ export class DataPlane {
         this.#sealer.sendSpecial(link, true, frameBytes, mark, number, count);
       }
     }
-    if (meter.losesGroups && !this.#losingLinks.has(link)) {
-      this.#losingLinks.add(link);
-      this.#groupLosers.push(link.remotePeer);
+    if (meter.losesGroups && !this.#gsoLossLinks.has(link)) {
+      this.#gsoLossLinks.add(link);
+      this.#gsoLossPeers.push(link.remotePeer);
     }
     for (let pong = meter.pollPong(); pong !== null; pong = meter.pollPong()) {
       this.#pongs.push(pong);
@@ -701,7 +739,7 @@ export class DataPlane {
         this.#events.push({ type: 'held', connId, reason: action.reason });
         return;
       case 'attributes':
-        this.#log.debug('path MTU', {
+        this.#log.debug('path MTU updated', {
           peer: formatPeerName(link.remotePeer),
           connId,
           mtu: action.attributes['mtu'],

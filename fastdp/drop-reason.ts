@@ -1,98 +1,102 @@
 /**
- * Why a frame or a datagram was dropped. Stages return one of these numbers instead of throwing,
- * and each has its own counter. Metrics and reports use the names in kebab-case, which are never
- * changed.
+ * Reasons for dropping a frame or datagram. Pipeline stages return a reason instead of throwing,
+ * and each reason has its own counter. Metrics and reports use the kebab-case names, which must not
+ * change.
  */
 export const DropReason = {
-  /** Not dropped. */
+  /** The frame or datagram was not dropped. */
   none: 0,
-  /** Fewer than 14 bytes: no Ethernet header. */
+  /** The frame is shorter than an Ethernet header (14 bytes). */
   frameTooShort: 1,
-  /** More than 65 535 bytes, which no record can hold. */
+  /** The frame exceeds the maximum record size of 65,535 bytes. */
   frameTooLong: 2,
-  /** Sent to the spanning-tree address, which must not leave the host. */
+  /** The frame is a spanning tree BPDU, which must not leave the host. */
   spanningTree: 3,
-  /** Captured although both ends are on this host; the bridge has already delivered it. */
+  /** The destination is on this host, so the bridge has already delivered the frame. */
   localDestination: 4,
-  /** Captured with the source address of a remote workload: a frame that we wrote to the bridge. */
+  /**
+   * The captured frame has a remote source MAC address, so the bridge reflected an injected frame.
+   */
   macReflected: 5,
-  /** No route to the destination, or no neighbour for a broadcast. */
+  /** There is no route to the destination, or no neighbour to broadcast to. */
   noRoute: 6,
-  /** The next hop is known, but no confirmed connection leads to it. */
+  /** The next hop is known, but there is no confirmed connection to it. */
   noConnection: 7,
-  /** The inbound end has not heard a heartbeat yet, so the neighbour's address is unknown. */
+  /** The neighbour's UDP address is unknown because no heartbeat has arrived yet. */
   noAddress: 8,
-  /** A don't-fragment frame on a broadcast route exceeds the path MTU, and fragments get lost. */
+  /** A broadcast with the DF bit exceeds the path MTU, and the path drops IP fragments. */
   tooBigBroadcast: 9,
-  /** Exceeds the path MTU; the sender was told by ICMP. */
+  /** The packet exceeds the path MTU, and an ICMP error was returned to the sender. */
   tooBigAnswered: 10,
-  /** Exceeds the path MTU, and the rules of ICMP forbid to answer. */
+  /** The packet exceeds the path MTU, but ICMP rules forbid sending an error for it. */
   tooBigSilent: 11,
-  /** Does not fit into a datagram of its class. */
+  /** The frame exceeds the maximum datagram size for its DF class. */
   exceedsDatagram: 12,
-  /** An IPv4 frame to be fragmented is shorter than its header says, or its MTU leaves no room. */
+  /** The IPv4 packet cannot be fragmented because it is truncated or the MTU is too small. */
   notFragmentable: 13,
-  /** The next hop is the neighbour the frame came from. */
+  /** The next hop is the neighbour that sent the frame. */
   returnsToSender: 14,
-  /** Received, but sent by this very router. */
+  /** The received frame lists this host as its source peer. */
   sourceIsSelf: 15,
-  /** Names a source or destination that is not in the topology. */
+  /** The source or destination peer is not in the topology. */
   unknownPeer: 16,
-  /** A datagram of a router we have no confirmed connection to. */
+  /** There is no confirmed connection to the datagram's sender. */
   unknownSender: 17,
   datagramTooShort: 18,
-  /** Cannot be decrypted with the key: not genuine. */
+  /** The datagram failed authentication. */
   forged: 19,
   replayed: 20,
-  /** A record is longer than what is left of its datagram. */
+  /** A record extends past the end of its datagram. */
   recordTruncated: 21,
-  /** 1 to 13 bytes after the last record. */
+  /** The datagram has 1 to 13 extra bytes after its last record. */
   trailingBytes: 22,
-  /** A special frame that is not from the neighbour to us. */
+  /** A control frame was not sent directly from the neighbour to this host. */
   specialMisdirected: 23,
-  /** A heartbeat with another connection's identity. */
+  /** A heartbeat has the wrong connection UID or came from a disallowed address. */
   heartbeatMismatch: 24,
-  /** Unencrypted and not from the neighbour's address. */
+  /** An unencrypted frame did not come from the neighbour's IP address. */
   foreignSource: 25,
-  /** The TAP device did not take the frame. */
+  /** Writing the frame to the TAP device failed. */
   tapRefused: 26,
-  /** More path tests than a peer has reason to send. */
+  /** The peer exceeded the rate limit for probes. */
   testFlood: 27,
-  /** EMSGSIZE. */
+  /** Sending failed with EMSGSIZE. */
   sendTooBig: 28,
-  /** ECONNREFUSED. */
+  /** Sending failed with ECONNREFUSED. */
   sendRefused: 29,
-  /** ENETUNREACH or EHOSTUNREACH. */
+  /** Sending failed with ENETUNREACH or EHOSTUNREACH. */
   sendUnreachable: 30,
-  /** ENOBUFS, ENOMEM or EAGAIN. */
+  /** Sending failed with ENOBUFS, ENOMEM or EAGAIN. */
   sendNoBuffers: 31,
-  /** EPERM or EACCES: the firewall of this host. */
+  /** Sending failed with EPERM or EACCES, usually because of the local firewall. */
   sendForbidden: 32,
   sendFailed: 33,
-  /** Sealed with a key that the receiver does not have yet, or no longer has. */
+  /** The datagram was encrypted with a key that this host does not have yet, or has discarded. */
   epochUnknown: 34,
-  /** A captured large frame described as segments smaller than any TCP stack makes. */
+  /** A captured GSO frame has a segment size below the minimum TCP MSS. */
   segmentsTooSmall: 35,
-  /** A captured large frame in small segments, above their rate: outbound/segment-limit.ts. */
+  /** A GSO frame exceeded the rate limit for small segments (outbound/segment-limit.ts). */
   segmentFlood: 36,
-  /** To an unknown address, above the rate of its source: outbound/flood-limit.ts. */
+  /** The sender exceeded the rate limit for unknown unicast (outbound/flood-limit.ts). */
   unknownFlood: 37,
-  /** A broadcast or relayed frame that has just come over another link: inbound/loop-guard.ts. */
+  /**
+   * The same broadcast or relayed frame recently arrived on another link (inbound/loop-guard.ts).
+   */
   looping: 38,
-  /** For a peer behind relays, with which no key was agreed on in time: relayed-pairs.ts. */
+  /** The end-to-end key for a relayed peer was not negotiated in time (relayed-pairs.ts). */
   noPairKey: 39,
-  /** Received in a lane, but no unicast from the neighbour to this host. */
+  /** A lane received a frame that is not unicast from the neighbour to this host. */
   notForLane: 40,
 } as const;
 
 export type DropReason = (typeof DropReason)[keyof typeof DropReason];
 
-/** Names by number, in kebab-case: `frame-too-short`. */
+/** Kebab-case names such as `frame-too-short`, indexed by DropReason. */
 export const DROP_REASON_NAMES: readonly string[] = Object.keys(DropReason).map((key) =>
   key.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`),
 );
 
-/** The counter for a failed send. @param errno positive Linux error number. */
+/** Returns the drop reason for a failed send, given a positive Linux errno. */
 export function sendFailureReason(errno: number): DropReason {
   switch (errno) {
     case 90:

@@ -1,6 +1,6 @@
 /**
- * The inbound path of a datagram: ingest → open → dispatch → write. Runs the stages for each
- * received datagram. Source: docs/reference/wire-protocol.md 10.3.
+ * Runs the inbound pipeline for each received datagram: ingest → open → dispatch → write.
+ * Source: docs/reference/wire-protocol.md 10.3.
  */
 
 import type { Secretbox } from '../core/crypto/datagram-ciphers.js';
@@ -28,7 +28,10 @@ export class Inbound {
     this.#modules = modules;
   }
 
-  /** @returns the link if it may have actions to perform now, else null. */
+  /**
+   * Processes one datagram. Returns its link if the link may now have pending actions, or null
+   * otherwise.
+   */
   handleDatagram(datagram: Datagram): Link | null {
     const { routes, dispatcher, secretbox, counters } = this.#modules;
     const link = linkOfDatagram(routes, datagram);

@@ -1,34 +1,40 @@
 /**
- * Stands in for the table of MAC addresses in a lane. The first data plane's table is the only one:
- * a lane reads a copy of it, and reports the addresses that it hears.
+ * A lane's view of the MAC table. The primary data plane owns the table. A lane reads a shared copy
+ * and reports the source addresses that it sees.
  */
 import type { PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/rate-limit.js';
 import type { MacLookup } from './mac-table.js';
 
-/** What a lane can read of the first data plane's table. */
+/** Read-only access to the primary data plane's MAC table. */
 export type MacCopy = Pick<MacLookup, 'changes' | 'lookup'>;
 
-/** A lane has carried a frame with this source address, of a workload at this peer. */
+/** A source MAC address that a lane has seen, and the peer that it came from. */
 export interface HeardMac {
   readonly mac: number;
   readonly peer: PeerName;
-  /** The table says otherwise. Without this flag, a late report never moves an address back. */
+  /**
+   * Whether this contradicts the MAC table. Other reports only refresh an entry, so a late report
+   * cannot undo a move.
+   */
   readonly isNews: boolean;
 }
 
-interface Known {
+interface CacheEntry {
   peer: number;
-  /** Of the table, when `peer` was read. */
+  /** The table's change counter at the time `peer` was read. */
   changes: number;
   reportedMs: number;
 }
 
 const MAX_KNOWN = 16_384;
-/** The table forgets an address after ten minutes. */
+/** Interval for refreshing an address, well within the MAC table's ten-minute expiry. */
 const REFRESH_MS = 60_000;
-const NEWS_MS = 100;
-/** Reports pass the main thread, which a neighbour that invents addresses must not keep busy. */
+const MOVE_REPORT_MS = 100;
+/**
+ * Rate limit for reports. They pass through the main thread, which a MAC flooding attack could
+ * otherwise overload.
+ */
 const REPORTS = { capacity: 1024, refillMs: 5 };
 
 export class LaneMacs implements MacLookup {
@@ -36,8 +42,8 @@ export class LaneMacs implements MacLookup {
   readonly #table: MacCopy;
   readonly #onHeard: (heard: HeardMac) => void;
   readonly #reports = new TokenBucket(REPORTS, 0);
-  /** BOUNDED by MAX_KNOWN. */
-  readonly #known = new Map<number, Known>();
+  /** Lookup cache. BOUNDED by MAX_KNOWN. */
+  readonly #known = new Map<number, CacheEntry>();
 
   constructor(localPeer: PeerName, table: MacCopy, onHeard: (heard: HeardMac) => void) {
     this.#localPeer = localPeer;
@@ -53,7 +59,10 @@ export class LaneMacs implements MacLookup {
     return this.#find(mac).peer;
   }
 
-  /** The kernel gives a lane only frames whose source is known to be here. */
+  /**
+   * Refreshes a local address. Always returns true, because only frames from known local addresses
+   * are steered to a lane.
+   */
   learnLocal(mac: number, nowMs: number): boolean {
     this.#report(this.#find(mac), mac, this.#localPeer, false, nowMs);
     return true;
@@ -64,7 +73,7 @@ export class LaneMacs implements MacLookup {
     this.#report(known, mac, peer, known.peer !== peer, nowMs);
   }
 
-  #find(mac: number): Known {
+  #find(mac: number): CacheEntry {
     let known = this.#known.get(mac);
     if (known === undefined) {
       if (this.#known.size >= MAX_KNOWN) this.#known.clear();
@@ -79,8 +88,8 @@ export class LaneMacs implements MacLookup {
     return known;
   }
 
-  #report(known: Known, mac: number, peer: PeerName, isNews: boolean, nowMs: number): void {
-    if (nowMs - known.reportedMs < (isNews ? NEWS_MS : REFRESH_MS)) return;
+  #report(known: CacheEntry, mac: number, peer: PeerName, isNews: boolean, nowMs: number): void {
+    if (nowMs - known.reportedMs < (isNews ? MOVE_REPORT_MS : REFRESH_MS)) return;
     if (!this.#reports.tryTake(nowMs)) return;
     known.reportedMs = nowMs;
     this.#onHeard({ mac, peer, isNews });

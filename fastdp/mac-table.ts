@@ -1,14 +1,14 @@
 /**
- * The peer at which each MAC address is, learnt from the source addresses of frames.
+ * The MAC learning table, which maps each MAC address to the peer that hosts it.
  * Source: docs/reference/wire-protocol.md 12.1, 12.2, 12.5, notes C7 and C8.
  *
- * BOUNDED twice: `maxMacs` in all and `maxMacsPerPeer` for each peer, so that a peer that invents
- * addresses only loses its own. At a limit, the entry seen least recently is removed: of that peer,
- * or of the peer with most entries. Frames for a removed address are broadcast until it is learnt
- * again.
+ * The table is BOUNDED by `maxMacs` in total and `maxMacsPerPeer` per peer, so a peer that floods
+ * it with addresses evicts only its own entries. At a limit, the least recently seen entry is
+ * evicted from that peer, or from the peer with the most entries. Frames for an evicted address are
+ * flooded until it is learnt again.
  *
- * New addresses are learnt at a limited rate per peer. Frames from others still pass, so a workload
- * that invents addresses costs neither the others' entries nor the time to replace its own.
+ * Learning is also rate-limited per peer, which limits the cost of a MAC flooding attack. Frames
+ * from addresses that were not learnt are still forwarded.
  */
 import type { Timeout } from '../core/clock.js';
 import type { Mac } from '../core/mac.js';
@@ -22,57 +22,64 @@ export interface MacTableOptions {
   readonly maxMacsPerPeer?: number;
 }
 
-/** New addresses of one peer: this many at once, then one every ten milliseconds. */
+/** Per-peer rate limit for learning new addresses: a burst of 2,048, then 100 per second. */
 const NEW_MAC_BURST = 2048;
 const NEW_MAC_REFILL_MS = 10;
 const MAX_AGE_MS = 10 * 60_000;
 const REFRESH_MS = 60_000;
 const SCAN_MS = 60_000;
 /**
- * A frame captured with a remote workload's source address is either a reflection of what we wrote
- * to the bridge, or the workload has moved here. Reflections come back within milliseconds, so it
- * has moved if the old peer was silent for this long. Outbound notices earlier, by what the frame
- * says.
+ * How long a remote address must be silent before a captured frame can move it to this host. Such a
+ * frame is either a reflection of an injected frame, which returns within milliseconds, or comes
+ * from a workload that has moved here. outbound.ts detects most moves sooner by checking the
+ * frame's contents.
  */
 export const TAKEOVER_GUARD_MS = 2_000;
 /**
- * How long a run of frames from one flow may reuse a lookup. The table does not see that the
- * address is in use during that time, so this must be a small fraction of TAKEOVER_GUARD_MS.
+ * How long the flow caches may reuse a MAC lookup. Cached frames do not refresh the table, so this
+ * must be a small fraction of TAKEOVER_GUARD_MS.
  */
 export const RUN_MS = 250;
-/** An address that moves so often within this time is at two places. */
+/** Number of moves within CONTEST_MS after which an address is reported as a duplicate. */
 const CONTESTED_MOVES = 6;
 const CONTEST_MS = 5 * 60_000;
 /**
- * Those of virtual routers are for several hosts: 00:00:5e:00:01:xx and, with IPv6, 02:xx. Source:
- * RFC 5798 section 7.3.
+ * VRRP virtual MAC prefixes (00:00:5e:00:01:xx and 00:00:5e:00:02:xx), which are expected to move
+ * between hosts. Source: RFC 5798 section 7.3.
  */
 const VIRTUAL_ROUTERS = [0x5e_0001, 0x5e_0002];
-/** More are not told of. */
+/** Maximum number of duplicate addresses to report. */
 const MAX_CONTESTED = 8;
-/** The group bit of the first octet, as a divisor: bit 40 of the number. */
+/** Divisor that isolates the multicast (I/G) bit of a MAC address stored as a number. */
 const GROUP_BIT = 2 ** 40;
 
-/** Told of every change of the table. */
+/** Receives every change to the MAC table. */
 export interface MacObserver {
   placed(mac: number, peer: PeerName): void;
   removed(mac: number): void;
-  /** Whether the address has been heard where the table does not see it. */
+  /**
+   * Returns true if the observer has seen traffic from the address that bypassed the data plane.
+   */
   takeSeen?(mac: number): boolean;
 }
 
-/** What the stages need of the table. A lane has a stand-in: lane-macs.ts. */
+/** The MAC table methods that the pipeline uses. Lanes use the implementation in lane-macs.ts. */
 export type MacLookup = Pick<MacTable, 'changes' | 'lookup' | 'learnLocal' | 'learnRemote'> &
   Partial<Pick<MacTable, 'moveHere' | 'takeSeen'>>;
 
 interface MacEntry {
   readonly mac: number;
   peer: PeerName;
-  /** Refreshed once a minute; used for ageing and eviction. */
+  /**
+   * When the address was last seen, updated at most once a minute. Used for ageing and eviction.
+   */
   seenMs: number;
-  /** When the remote peer sent the last frame, without those of a run. See TAKEOVER_GUARD_MS. */
+  /**
+   * When the last frame arrived from the remote peer, excluding flow cache hits. See
+   * TAKEOVER_GUARD_MS.
+   */
   remoteFrameMs: number;
-  /** Moves since `movesSinceMs`, which is at most CONTEST_MS ago. */
+  /** Number of moves since `movesSinceMs`. The count restarts after CONTEST_MS. */
   moves: number;
   movesSinceMs: number;
 }
@@ -82,24 +89,27 @@ export class MacTable {
   readonly #maxMacs: number;
   readonly #maxMacsPerPeer: number;
   readonly #macs = new Map<number, MacEntry>();
-  /** Each peer's entries, least recently seen first: a refresh moves an entry to the end. */
+  /** Each peer's entries in LRU order. Refreshing an entry moves it to the end. */
   readonly #byPeer = new Map<PeerName, Map<number, MacEntry>>();
-  /** The entries of the last look-ups, as consecutive frames mostly belong to one flow. */
+  /**
+   * Cache of the most recently used entries, because consecutive frames usually belong to the same
+   * flow.
+   */
   #lastLearnt: MacEntry | undefined;
   #lastLookup: MacEntry | undefined;
-  /** BOUNDED by the peers of the topology. */
+  /** Per-peer rate limits for learning. BOUNDED by the number of peers in the topology. */
   readonly #newMacs = new Map<PeerName, TokenBucket>();
   #scanAtMs: number | null = null;
-  /** The last answer: it is needed in every round, and changes once a minute. */
+  /** Cached result of `nextTimeout`, which is called every round but changes only once a minute. */
   #scan: Timeout | null = null;
   #moves = 0;
-  /** BOUNDED by MAX_CONTESTED. */
+  /** Addresses that keep moving between two peers. BOUNDED by MAX_CONTESTED. */
   readonly #contested = new Map<number, ContestedMac & { readonly atMs: number }>();
   #changes = 0;
   #notLearnt = 0;
-  /** The kernel's forwarding, and the lanes. */
+  /** Observers that mirror the table to the kernel fast path and to lanes. */
   readonly #observers: MacObserver[] = [];
-  /** Told of each address that is new on our bridge. */
+  /** Called when an address first appears on the local bridge or moves to it. */
   onArrival: (mac: number, nowMs: number) => void = () => {};
 
   constructor(options: MacTableOptions) {
@@ -108,7 +118,7 @@ export class MacTable {
     this.#maxMacsPerPeer = options.maxMacsPerPeer ?? 16_384;
   }
 
-  /** It is told of what is in the table first. */
+  /** Adds an observer and replays the current entries to it. */
   addObserver(observer: MacObserver): void {
     this.#observers.push(observer);
     for (const { mac, peer } of this.#macs.values()) observer.placed(mac, peer);
@@ -118,17 +128,17 @@ export class MacTable {
     return this.#macs.size;
   }
 
-  /** Frames whose source address was not learnt because there were too many new ones. */
+  /** Number of frames whose source address was not learnt because of the rate limit. */
   get notLearnt(): number {
     return this.#notLearnt;
   }
 
-  /** How often an address moved to another peer or to our bridge. */
+  /** Number of times that an address has moved between peers, including the local peer. */
   get moves(): number {
     return this.#moves;
   }
 
-  /** Addresses that were at two places at a time, within the last minutes. */
+  /** Returns the addresses that have recently been flapping between two peers. */
   contested(nowMs: number): readonly ContestedMac[] {
     for (const [mac, { atMs }] of this.#contested) {
       if (nowMs - atMs > CONTEST_MS) this.#contested.delete(mac);
@@ -137,15 +147,16 @@ export class MacTable {
   }
 
   /**
-   * Increases whenever an address appears, moves or expires: earlier look-ups may be wrong then.
+   * A counter that increases whenever an address is added, moved or removed. Callers use it to
+   * invalidate cached lookups.
    */
   get changes(): number {
     return this.#changes;
   }
 
   /**
-   * A frame was captured on our bridge.
-   * @returns false if the address is a remote peer's and the frame must be taken for a reflection.
+   * Learns the source address of a captured frame. Returns false if the address belongs to a remote
+   * peer and the frame should be dropped as a reflection.
    */
   learnLocal(mac: number, nowMs: number): boolean {
     const entry = this.#entryFor(mac, this.#localPeer, nowMs);
@@ -156,7 +167,7 @@ export class MacTable {
     return true;
   }
 
-  /** The address is on our bridge now, whatever came from elsewhere a moment ago. */
+  /** Moves an address to the local peer, even if a remote peer has just used it. */
   moveHere(mac: number, nowMs: number): void {
     const entry = this.#entryFor(mac, this.#localPeer, nowMs);
     if (entry === undefined) return;
@@ -164,7 +175,7 @@ export class MacTable {
     this.#refresh(entry, nowMs);
   }
 
-  /** A frame was received from a remote peer: its source address is there now. */
+  /** Learns the source address of a frame received from a remote peer. */
   learnRemote(mac: number, peer: PeerName, nowMs: number): void {
     const entry = this.#entryFor(mac, peer, nowMs);
     if (entry === undefined) return;
@@ -173,7 +184,7 @@ export class MacTable {
     this.#refresh(entry, nowMs);
   }
 
-  /** @returns the peer, or -1 if unknown. */
+  /** Returns the peer that hosts a MAC address, or -1 if the address is unknown. */
   lookup(mac: number): number {
     let entry = this.#lastLookup;
     if (entry === undefined || entry.mac !== mac) {
@@ -184,7 +195,10 @@ export class MacTable {
     return entry.peer;
   }
 
-  /** Whether frames of the address have passed in the kernel since this was asked last. */
+  /**
+   * Returns true and refreshes the entry if the kernel fast path has seen the address since the
+   * last call.
+   */
   takeSeen(mac: number, nowMs: number): boolean {
     const entry = this.#macs.get(mac);
     if (entry === undefined || !this.#takeSeen(mac)) return false;
@@ -192,7 +206,7 @@ export class MacTable {
     return true;
   }
 
-  /** The peer left the topology. */
+  /** Removes all entries for a peer that left the topology. */
   forgetPeer(peer: PeerName): void {
     this.#newMacs.delete(peer);
     const entries = this.#byPeer.get(peer);
@@ -228,8 +242,8 @@ export class MacTable {
   }
 
   /**
-   * The entry, created if necessary; undefined for a group or zero address, which are not learnt,
-   * and for a new one above the rate.
+   * Returns the entry for an address, creating it if necessary. Returns undefined for a multicast
+   * or all-zero address, or if the learning rate limit is exceeded.
    */
   #entryFor(mac: number, peer: PeerName, nowMs: number): MacEntry | undefined {
     if (this.#lastLearnt?.mac === mac) return this.#lastLearnt;

@@ -1,7 +1,7 @@
 /**
- * The outbound path of a frame: capture → forward → fragment → seal → transmit. Runs the stages for
- * each captured frame; relayed frames enter at the forwarding stage. Source:
- * docs/reference/wire-protocol.md 12.1.
+ * Runs the outbound pipeline for each captured frame: capture → forward → fragment → seal →
+ * transmit. Relayed frames enter at the forwarding stage.
+ * Source: docs/reference/wire-protocol.md 12.1.
  */
 import type { PeerName } from '../core/peer-name.js';
 import type { Counters } from './counters.js';
@@ -20,7 +20,7 @@ export interface OutboundModules {
   readonly macs: MacLookup;
   readonly forwarding: FrameForwarding;
   readonly counters: Counters;
-  /** Knows what this router has written to the bridge. */
+  /** Records the frames that were recently flooded to the bridge, for detecting reflections. */
   readonly loops: LoopGuard;
 }
 
@@ -33,7 +33,7 @@ export class Outbound {
   readonly #frame = new Frame();
   readonly #run = new CapturedFlowRun();
   readonly #segments = new SegmentLimit();
-  /** Of the run. */
+  /** Destination of the cached flow. */
   readonly #target = new SendTarget();
 
   constructor(options: { readonly localPeer: PeerName }, modules: OutboundModules) {
@@ -45,12 +45,12 @@ export class Outbound {
     this.#loops = modules.loops;
   }
 
-  /** Ends the run of frames, because peers or addresses may change now. */
+  /** Invalidates the flow cache. Call this before peers or addresses change. */
   endRun(): void {
     this.#run.end();
   }
 
-  /** @returns `none` if the frame went on its way to at least one neighbour. */
+  /** Forwards a captured frame. Returns `none` on success, or the drop reason. */
   handleFrame(buffer: Uint8Array, offset: number, frameBytes: number, nowMs: number): DropReason {
     const frame = this.#frame;
     const target = this.#target;
@@ -73,9 +73,9 @@ export class Outbound {
   }
 
   /**
-   * Two hosts can have one address at a time: each backup of a virtual router (VRRP) gets to know
-   * that it is to take over, or to stop, by frames from the address that both use. So what did not
-   * come from elsewhere is no reflection, however lately the other one was heard.
+   * Returns true if a captured frame with a remote source address is not a reflection, meaning that
+   * the address has moved here. This cannot wait for the remote host to go silent, because VRRP
+   * routers briefly share an address and need each other's frames to elect a master.
    */
   #hasMoved(frame: Frame, nowMs: number): boolean {
     const isForOthers = this.#macs.lookup(frame.destinationMac) !== this.#localPeer;
@@ -83,9 +83,8 @@ export class Outbound {
   }
 
   /**
-   * Takes a large frame: one look serves all its segments.
-   * @returns how many frames' worth of work it was; 0 if the segments are to be handed in one by
-   *   one, since something is unusual about them.
+   * Forwards a GSO frame with a single lookup for all of its segments, and returns its cost in
+   * frames. Returns 0 if the caller must segment the frame and forward the segments individually.
    */
   handleLarge(large: LargeFrame, nowMs: number): number {
     const limit = this.#segments.check(large, nowMs);

@@ -1,56 +1,56 @@
 /**
- * What the stages of the data plane need from outside: memory to build and send datagrams from, and
- * the TAP device. io/ implements them with sys/, tests with plain arrays. All are called on the
- * thread that owns the data plane, and never block. Ciphers are in core/crypto/datagram-ciphers.ts.
+ * The I/O interfaces of the data plane: a UDP port with its send buffers, and the TAP device. io/
+ * implements them with system calls, and tests implement them with arrays. All methods are called
+ * on the data plane thread and never block.
  */
 
 import type { Family } from '../core/ip.js';
 import type { Way } from '../core/socket-address.js';
 
-/** Why a datagram was not sent; the numbers are Linux errnos, positive. */
+/** Describes a failed send. `errno` is a positive Linux error number. */
 export interface SendFailure {
-  /** Connection whose datagram it was. */
+  /** The connection that the datagram belonged to. */
   readonly connId: number;
   readonly errno: number;
-  /** For EMSGSIZE (90): the system's path MTU to the destination in bytes of IP packet, else 0. */
+  /** The kernel's path MTU for the destination if the error is EMSGSIZE, or 0 otherwise. */
   readonly pathMtuBytes: number;
 }
 
 export interface DatagramPort {
-  /** Of addresses to which it can send. */
+  /** The address families that the port can send to. */
   readonly families: readonly Family[];
-  /** Datagrams are built here; the same buffer for the port's whole life. */
+  /**
+   * The buffer in which outgoing datagrams are built. It does not change during the port's
+   * lifetime.
+   */
   readonly arena: Uint8Array;
   /**
-   * Memory for datagrams that are being built, 16 times 65,507 bytes. It is part of the same memory
-   * as the arena, which makes copies cheapest. Without it the sealer allocates its own.
+   * Memory for the 16 datagram builders, 65,507 bytes each. It shares an allocation with the arena,
+   * which makes copies cheaper. If omitted, the sealer allocates its own.
    */
   readonly scratch?: Uint8Array;
   /**
-   * A free region of the arena, flushing first if there is none. It stays the caller's until
-   * `commit` or the next `reserve`; several regions may not be open at once.
-   * @param bytes at most 65 507. @returns offset of the region in the arena.
+   * Reserves up to 65,507 bytes of the arena and returns their offset, flushing first if the arena
+   * is full. The reservation lasts until `commit` or the next `reserve`.
    */
   reserve(bytes: number): number;
   /**
-   * Queues the first `bytes` bytes of the region reserved last: one datagram, or several of
-   * `segmentBytes` each, of which the last may be smaller (at most MAX_GROUP of
-   * core/crypto/datagram-ciphers.ts).
-   * @param df it must not be fragmented: with IPv4, it carries the don't-fragment bit.
+   * Queues the first `bytes` of the last reservation as up to MAX_GROUP datagrams of `segmentBytes`
+   * each. The last datagram may be shorter.
+   * @param df Whether the datagrams must not be fragmented. Over IPv4, this sets the DF bit.
    */
   commit(bytes: number, segmentBytes: number, way: Way, df: boolean, connId: number): void;
-  /** Whether each datagram of the connection has to be a message of its own. */
+  /** Disables UDP GSO for a connection if `isSingle` is true, or enables it again. */
   setSingle?(connId: number, isSingle: boolean): void;
-  /** Hands everything queued to the kernel. Failures arrive at `onSendFailure`, during the call. */
+  /** Sends all queued datagrams. Failures are reported synchronously through `onSendFailure`. */
   flush(): void;
   onSendFailure: (failure: SendFailure) => void;
 }
 
 export interface TapPort {
   /**
-   * Writes one Ethernet frame (without FCS) to the bridge.
-   * @param mayBeOpen the checksum may be open (packet/open-checksum.ts); the device completes it.
-   * @returns false if the kernel did not take it.
+   * Writes one Ethernet frame, without FCS, to the bridge. Returns false if the kernel rejected it.
+   * The last argument indicates whether the frame may have a partial checksum.
    */
   write(buffer: Uint8Array, offset: number, frameBytes: number, mayBeOpen: boolean): boolean;
 }

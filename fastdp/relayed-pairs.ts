@@ -1,7 +1,7 @@
 /**
- * The hosts whose frames reach us over relays, and ours them: their keys, and the frames that wait
- * for one. A key is wanted with the first frame, and every three minutes while frames flow; after
- * five silent minutes it is wiped.
+ * Holds the end-to-end keys for peers that are reached through relays, and the frames that are
+ * waiting for a key. A key is requested on the first frame and every three minutes while frames
+ * flow. It is wiped after five idle minutes.
  */
 import type { Timeout } from '../core/clock.js';
 import type { AeadCiphers } from '../core/crypto/datagram-ciphers.js';
@@ -13,26 +13,31 @@ import { DropReason } from './drop-reason.js';
 import { PairKeys } from './keys/pair-keys.js';
 import type { FrameBytes } from './packet/frame.js';
 
-/** The one unused for longest makes room. */
+/** Maximum number of peers with end-to-end keys. The least recently used peer is evicted. */
 const MAX_PAIRS = 1024;
 const SILENCE_MS = 5 * 60_000;
 const REVIEW_MS = 30_000;
-/** Frames that wait: for one peer, and for all. */
+/** Maximum number of frames waiting for a key, per peer and in total. */
 const MAX_WAITING_EACH = 64;
 const MAX_WAITING = 1024;
-/** As long as Linux keeps packets that wait for ARP. */
+/**
+ * How long a frame waits for a key. Linux queues packets for the same time during ARP resolution.
+ */
 const WAIT_MS = 3_000;
 const WANTED_INTERVAL_MS = 1_000;
-/** Hosts whose frames we have no key for, as after our restart. Their names may be made up. */
-const STRANGERS = { capacity: 16, refillMs: 100 };
+/**
+ * Rate limit for key requests triggered by frames from peers that have no key, as after a restart.
+ * The source names may be spoofed.
+ */
+const UNKNOWN_PEER_LIMIT = { capacity: 16, refillMs: 100 };
 
 export interface Pair {
   readonly keys: PairKeys;
-  /** Largest packet that relays bring there, as one of them said; it counts until the next key. */
+  /** The MTU of the relayed path, as reported by a relay. It is reset at the next rekey. */
   mtu: number;
   usedAtMs: number;
   wantedAtMs: number;
-  /** Oldest first. BOUNDED by MAX_WAITING_EACH. */
+  /** Frames waiting for a key, oldest first. BOUNDED by MAX_WAITING_EACH. */
   waiting: WaitingFrame[];
 }
 
@@ -43,22 +48,22 @@ interface WaitingFrame {
 
 export interface PairsModules extends AeadCiphers {
   readonly counters: Counters;
-  /** Called every second at most for each peer while a key is needed. */
+  /** Called to request a key for a peer, normally at most once per second. */
   readonly onWanted: (peer: PeerName) => void;
 }
 
 export class Pairs {
-  /** Frames may be sealed for the peer from now on, and those that wait be taken. */
+  /** Called when a peer's key becomes usable, so that the waiting frames can be sent. */
   onReady: (peer: PeerName) => void = () => {};
   readonly #localPeer: PeerName;
   readonly #modules: PairsModules;
-  /** BOUNDED by MAX_PAIRS. */
+  /** Key state by peer. BOUNDED by MAX_PAIRS. */
   readonly #pairs = new Map<PeerName, Pair>();
-  /** All frames that wait. */
+  /** Total number of frames waiting for a key. */
   #waitingCount = 0;
-  /** When the first of them is dropped. */
+  /** When the oldest waiting frame expires. */
   #dropAtMs = Number.POSITIVE_INFINITY;
-  readonly #strangers = new TokenBucket(STRANGERS, 0);
+  readonly #unknownPeerLimit = new TokenBucket(UNKNOWN_PEER_LIMIT, 0);
   #reviewAtMs: number | null = null;
 
   constructor(options: { readonly localPeer: PeerName }, modules: PairsModules) {
@@ -73,20 +78,26 @@ export class Pairs {
     if (key.isReady) this.onReady(peer);
   }
 
-  /** Without a pair there is nothing that could be too large. */
+  /** Sets the MTU of the relayed path to a peer. Does nothing if the peer has no key state. */
   setMtu(peer: PeerName, mtu: number): void {
     const pair = this.#pairs.get(peer);
     if (pair !== undefined) pair.mtu = mtu;
   }
 
-  /** To seal a frame for the peer; null: it has to wait. */
+  /**
+   * Returns the key state for encrypting a frame to a peer, or null if there is no usable key.
+   * Requests a new key if one is due.
+   */
   toSeal(peer: PeerName, nowMs: number): Pair | null {
     const pair = this.#pairWith(peer, nowMs);
-    if (pair.keys.isDue(nowMs)) this.#want(peer, pair, nowMs);
+    if (pair.keys.isDue(nowMs)) this.#requestKey(peer, pair, nowMs);
     return pair.keys.canSeal ? pair : null;
   }
 
-  /** Keeps a copy until there is a key. Only after `toSeal` has said that there is none. */
+  /**
+   * Queues a copy of a frame until a key is available. Call this only if the peer has no usable
+   * key.
+   */
   hold(peer: PeerName, { buffer, offset, bytes }: FrameBytes, nowMs: number): DropReason {
     const { waiting } = this.#pairWith(peer, nowMs);
     if (waiting.length >= MAX_WAITING_EACH || this.#waitingCount >= MAX_WAITING) {
@@ -99,7 +110,7 @@ export class Pairs {
     return DropReason.none;
   }
 
-  /** Oldest first. */
+  /** Removes and returns the frames waiting for a peer's key, oldest first. */
   takeWaiting(peer: PeerName): readonly Uint8Array[] {
     const pair = this.#pairs.get(peer);
     if (pair === undefined || pair.waiting.length === 0) return [];
@@ -110,8 +121,8 @@ export class Pairs {
   }
 
   /**
-   * Opens a sealed frame in place.
-   * @returns `none`, `epochUnknown`, `replayed` or `forged`.
+   * Decrypts an end-to-end encrypted frame in place. Returns `none`, `epochUnknown`, `replayed` or
+   * `forged`.
    */
   open(
     peer: PeerName,
@@ -122,7 +133,7 @@ export class Pairs {
   ): DropReason {
     const pair = this.#pairs.get(peer);
     if (pair === undefined) {
-      if (this.#strangers.tryTake(nowMs)) this.#modules.onWanted(peer);
+      if (this.#unknownPeerLimit.tryTake(nowMs)) this.#modules.onWanted(peer);
       return DropReason.epochUnknown;
     }
     const couldSeal = pair.keys.canSeal;
@@ -132,7 +143,7 @@ export class Pairs {
       if (!couldSeal && pair.keys.canSeal) this.onReady(peer);
     }
     if (reason === DropReason.epochUnknown || pair.keys.isDue(nowMs)) {
-      this.#want(peer, pair, nowMs);
+      this.#requestKey(peer, pair, nowMs);
     }
     return reason;
   }
@@ -144,8 +155,8 @@ export class Pairs {
   }
 
   nextTimeout(): Timeout | null {
-    if (this.#waitingCount > 0) return { atMs: this.#dropAtMs, reason: 'frames without a key' };
-    return this.#reviewAtMs === null ? null : { atMs: this.#reviewAtMs, reason: 'pair keys' };
+    if (this.#waitingCount > 0) return { atMs: this.#dropAtMs, reason: 'pair-key-wait' };
+    return this.#reviewAtMs === null ? null : { atMs: this.#reviewAtMs, reason: 'pair-key-expiry' };
   }
 
   handleTimeout(nowMs: number): void {
@@ -184,7 +195,7 @@ export class Pairs {
     if (oldest !== null) this.forget(oldest);
   }
 
-  #want(peer: PeerName, pair: Pair, nowMs: number): void {
+  #requestKey(peer: PeerName, pair: Pair, nowMs: number): void {
     if (nowMs - pair.wantedAtMs < WANTED_INTERVAL_MS) return;
     pair.wantedAtMs = nowMs;
     this.#modules.onWanted(peer);

@@ -1,6 +1,7 @@
 /**
- * Combines the forwarding tables, which name peers, with the links that lead to them, so that the
- * stages need one look-up per frame. Source: docs/reference/wire-protocol.md 12.3, 12.4.
+ * Resolves the peers in the forwarding tables to links, so that the pipeline needs only one lookup
+ * per frame.
+ * Source: docs/reference/wire-protocol.md 12.3, 12.4.
  */
 import type { PeerName } from '../core/peer-name.js';
 import type { ForwardingTables } from '../mesh/overlay.js';
@@ -12,20 +13,25 @@ const NO_LINKS: readonly Link[] = [];
 export class Routes {
   readonly #localPeer: PeerName;
   #tables: ForwardingTables = { peers: new Set(), unicast: new Map(), broadcast: new Map() };
-  /** BOUNDED by the connection limit: one link per confirmed connection. */
+  /** The active link to each neighbour. BOUNDED by the connection limit. */
   readonly #links = new Map<PeerName, Link>();
-  /** BOUNDED by the sources in the broadcast table; emptied whenever links or tables change. */
+  /**
+   * Cached broadcast links by source, cleared when links or tables change. BOUNDED by the size of
+   * the broadcast table.
+   */
   readonly #broadcastLinks = new Map<PeerName, readonly Link[]>();
-  /** Changes with links and tables. */
   #version = 0;
-  /** Made when it is asked for. */
+  /** Index from short ID to peer, built on first use. */
   #byShortId: ReadonlyMap<number, PeerName> | null = null;
-  /** The last answers, as consecutive frames mostly belong to one flow. -1: none. */
+  /**
+   * Cache of the last lookups, because consecutive frames usually belong to the same flow. A peer
+   * name of -1 means empty.
+   */
   #lastDestination = -1;
   #lastLink: Link | null = null;
   #lastPlainLink: Link | null = null;
   #lastKnown = -1;
-  /** The sender of the last look-up, as it is written in datagrams. */
+  /** Cache of the last sender lookup, keyed by the high and low parts of the peer name. */
   #senderHigh = -1;
   #senderLow = 0;
   #senderLink: Link | undefined;
@@ -37,21 +43,21 @@ export class Routes {
   setTables(tables: ForwardingTables): void {
     this.#tables = tables;
     this.#byShortId = null;
-    this.#forget();
+    this.#invalidateCaches();
   }
 
-  /** The newest link to a peer replaces the one before. */
+  /** Adds a link, replacing any older link to the same peer. */
   addLink(link: Link): void {
     this.#links.set(link.remotePeer, link);
-    this.#forget();
+    this.#invalidateCaches();
   }
 
   removeLink(link: Link): void {
     if (this.#links.get(link.remotePeer) === link) this.#links.delete(link.remotePeer);
-    this.#forget();
+    this.#invalidateCaches();
   }
 
-  /** The link to the neighbour whose name the buffer has at `offset`. */
+  /** Returns the link to the neighbour whose peer name is stored at `offset`. */
   senderLink(buffer: Uint8Array, offset: number): Link | undefined {
     const high = readU16(buffer, offset);
     const low = readU32(buffer, offset + 2) | 0;
@@ -70,7 +76,7 @@ export class Routes {
     return true;
   }
 
-  /** The peer with a short id, as VXLAN headers name it; −1 if there is none. */
+  /** Returns the peer with the given short ID, or −1 if there is none. */
   peerOf(shortId: number): PeerName | -1 {
     this.#byShortId ??= new Map([...(this.#tables.shortIds ?? [])].map(([peer, id]) => [id, peer]));
     return this.#byShortId.get(shortId) ?? -1;
@@ -80,33 +86,35 @@ export class Routes {
     return this.#hopTo(destination) !== undefined;
   }
 
-  /** Increases whenever links or tables change. */
+  /** A counter that increases whenever the links or forwarding tables change. */
   get version(): number {
     return this.#version;
   }
 
   /**
-   * Each host of the topology that can be reached, and the neighbour that leads there. In the
-   * tree of our own broadcasts a host is behind the same neighbour
+   * The next hop for each reachable host. These are also the branches of the local broadcast tree
    * (docs/reference/wire-protocol.md 7.3).
    */
   get nextHops(): ReadonlyMap<PeerName, PeerName> {
     return this.#tables.unicast;
   }
 
-  /** The link to hand frames for the destination to, or null. */
+  /** Returns the link to the next hop for a destination, or null if there is none. */
   nextLink(destination: PeerName): Link | null {
     if (destination !== this.#lastDestination) this.#findLink(destination);
     return this.#lastLink;
   }
 
-  /** The same for frames of this host as they are: null also if they have to be sealed. */
+  /**
+   * Returns the link to the next hop, or null if there is none or the destination needs end-to-end
+   * encryption.
+   */
   plainLink(destination: PeerName): Link | null {
     if (destination !== this.#lastDestination) this.#findLink(destination);
     return this.#lastPlainLink;
   }
 
-  /** The links that get a broadcast of the source from us. */
+  /** Returns the links on which this host forwards broadcasts from `source`. */
   broadcastLinks(source: PeerName): readonly Link[] {
     const cached = this.#broadcastLinks.get(source);
     if (cached !== undefined) return cached;
@@ -134,7 +142,7 @@ export class Routes {
     this.#lastDestination = destination;
   }
 
-  #forget(): void {
+  #invalidateCaches(): void {
     this.#version += 1;
     this.#broadcastLinks.clear();
     this.#lastDestination = -1;

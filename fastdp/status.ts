@@ -1,21 +1,24 @@
-/** A snapshot of the data plane's state. Plain data, as it is sent between threads. */
+/**
+ * Types for a snapshot of the data plane's state. They are plain data so that they can be sent
+ * between threads.
+ */
 import type { Mac } from '../core/mac.js';
 import type { PeerName } from '../core/peer-name.js';
 
 export interface MacStatus {
   readonly mac: Mac;
   readonly peer: PeerName;
-  /** How long ago a frame from it was seen last. */
+  /** Time since the last frame from this address. */
   readonly ageMs: number;
 }
 
-/** Frames with this source address come from two hosts in turn. */
+/** A MAC address that is flapping between two hosts, which indicates a duplicate. */
 export interface ContestedMac {
   readonly mac: Mac;
   readonly peers: readonly [PeerName, PeerName];
 }
 
-/** Frames and bytes of frames exchanged with one neighbour, since its first connection. */
+/** Traffic exchanged with one neighbour since its first connection. */
 export interface PeerTraffic {
   readonly peer: PeerName;
   readonly framesSent: number;
@@ -28,38 +31,40 @@ export interface PeerTraffic {
 
 /** RTT and loss on a link, as measured by link/round-trip-meter.ts. */
 export interface RoundTrip {
-  /** null: no answer among the last probes. */
+  /** The median RTT, or null if all recent probes were lost. */
   readonly roundTripMs: number | null;
-  /** Of the last probes, at most some minutes old. */
+  /** Numbers of probes sent and lost during the last few minutes. */
   readonly probes: number;
   readonly lost: number;
-  /** Since the link began. */
+  /** Numbers of probes sent and lost since the link was created. */
   readonly totalProbes: number;
   readonly totalLost: number;
-  /** The other end answers by datagram, and not over the control connection. */
+  /** Whether the peer replies to probes over UDP instead of the control connection. */
   readonly answersByDatagram: boolean;
 }
 
-/** The way to a neighbour, as measured. */
+/** RTT and loss measurements for one neighbour. */
 export interface LinkStatus extends RoundTrip {
   readonly peer: PeerName;
 }
 
-/** What one workload here sends to one multicast group. */
+/** Statistics for the traffic from one local workload to one multicast group. */
 export interface GroupStream {
-  /** The sender. */
+  /** MAC address of the sending workload. */
   readonly mac: Mac;
-  /** IP address. */
+  /** IP address of the group. */
   readonly group: string;
-  /** Over the last second. */
+  /** Frame rate over the last second. */
   readonly framesPerSecond: number;
   readonly frames: number;
   readonly bytes: number;
-  /** To neighbours. */
+  /** Number of copies sent to neighbours. */
   readonly copies: number;
-  /** Of these, to neighbours that get every group, and have not asked for this one. */
+  /**
+   * Number of copies sent only because a host receives every group. These are included in `copies`.
+   */
   readonly unaskedCopies: number;
-  /** Further ones of that kind, above the limit of the sender. */
+  /** Number of copies for unsubscribed hosts that were dropped by the sender's rate limit. */
   readonly droppedCopies: number;
 }
 
@@ -67,7 +72,7 @@ export interface DataPlaneStatus {
   readonly macs: readonly MacStatus[];
   readonly traffic: readonly PeerTraffic[];
   readonly links: readonly LinkStatus[];
-  /** Frames and datagrams dropped, by the stable name of the reason. */
+  /** Numbers of dropped frames and datagrams, by reason. */
   readonly drops: Readonly<Record<string, number>>;
   readonly framesCaptured: number;
   readonly framesInjected: number;
@@ -76,9 +81,9 @@ export interface DataPlaneStatus {
   readonly keyChanges: number;
   readonly macMoves: number;
   readonly contestedMacs: readonly ContestedMac[];
-  /** Frames whose source address was not learnt because their peer had too many new ones. */
+  /** Number of frames whose source address was not learnt because of the per-peer rate limit. */
   readonly macsNotLearnt: number;
-  /** Questions for addresses that went to their owner alone. */
+  /** Number of ARP and NDP requests that were sent as unicast instead of being flooded. */
   readonly ownersAsked: number;
   readonly mssClamped: number;
   readonly streams: readonly GroupStream[];

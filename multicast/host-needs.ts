@@ -1,10 +1,10 @@
 /**
- * The groups that each host needs, as it says itself on a page of the network's book. Without a page
- * of its present run a host gets every group. So a page may get lost or come late, which costs
- * others some frames at most.
+ * Tracks the multicast groups that each host needs, which the host publishes in the record store. A
+ * host receives every group until it has published a record since its last start, so a missing
+ * record only causes extra traffic.
  *
- *   uid u64 of the run ‖ 0 ‖ count u16 ‖ IPv4 groups, 4 each ‖ IPv6 groups, 16 each
- *   uid u64 of the run ‖ 1 ‖ why the host needs every group, UTF-8
+ *   peer UID u64 ‖ 0 ‖ IPv4 count u16 ‖ IPv4 groups, 4 bytes each ‖ IPv6 groups, 16 bytes each
+ *   peer UID u64 ‖ 1 ‖ reason for needing every group, UTF-8
  */
 import { ByteReader, ByteWriter, fromUtf8, utf8 } from '../core/bytes.js';
 import { DecodeError } from '../core/errors.js';
@@ -20,31 +20,36 @@ import { clip, printable } from '../core/text.js';
 import { type PageBook, SUBJECT } from '../mesh/book/page.js';
 import { MAX_GROUPS } from './local-listeners.js';
 
-/** The groups, or why it is all of them. */
+/** The set of groups that a host needs, or a string that explains why it needs every group. */
 export type Needs = ReadonlySet<Group> | string;
 
-/** Pairs of host and group. A host with which there are more gets every group. */
+/**
+ * Maximum number of (host, group) pairs. A host that would exceed the limit receives every group.
+ */
 const MAX_PAIRS = 65_536;
 const MAX_REASON_CHARS = 100;
 
 export interface HostNeedsDeps {
   readonly book: Pick<PageBook, 'follow' | 'write'>;
-  /** Names the present run of a host; null: the topology doesn't know the host. */
+  /** Returns the UID of a host's current process, or null if the host is not in the topology. */
   readonly uidOf: (host: PeerName) => bigint | null;
 }
 
-interface Said {
+interface GroupRecord {
   readonly uid: bigint;
   readonly needs: Needs;
 }
 
 export class HostNeeds {
-  /** What another host needs has changed; null: everything, as nothing counts that it has said. */
+  /**
+   * Called when a remote host's groups change. `needs` is null if the host has no current record,
+   * and so receives every group.
+   */
   onNeeds: (host: PeerName, needs: Needs | null) => void = () => {};
   readonly #deps: HostNeedsDeps;
-  /** BOUNDED by the authors of the book. */
-  readonly #said = new Map<PeerName, Said>();
-  /** Of these, what counts. */
+  /** The latest record from each host. BOUNDED by the number of origins in the record store. */
+  readonly #records = new Map<PeerName, GroupRecord>();
+  /** The groups in effect for each host, excluding records from before the host's last restart. */
   readonly #known = new Map<PeerName, Needs>();
   #pairs = 0;
 
@@ -52,41 +57,44 @@ export class HostNeeds {
     this.#deps = deps;
     deps.book.follow(SUBJECT.groups, {
       decode: decodeNeeds,
-      onPages: (host, [said]) => {
-        if (said === undefined) this.#said.delete(host);
-        else this.#said.set(host, said);
+      onPages: (host, [record]) => {
+        if (record === undefined) this.#records.delete(host);
+        else this.#records.set(host, record);
         this.#review(host);
       },
     });
   }
 
-  /** null: nothing counts that it has said, so it gets everything. */
+  /**
+   * Returns the groups that a host needs, or null if it has no current record and receives every
+   * group.
+   */
   of(host: PeerName): Needs | null {
     return this.#known.get(host) ?? null;
   }
 
-  /** This host needs something else from now on. */
+  /** Publishes the groups that this host needs. */
   write(self: PeerName, needs: Needs): void {
     this.#known.set(self, needs);
     const uid = this.#deps.uidOf(self) ?? 0n;
     this.#deps.book.write(SUBJECT.groups, 0, encodeNeeds({ uid, needs }));
   }
 
-  /** Hosts have left or begun another run. */
+  /** Revalidates all records after hosts have left or restarted. */
   handlePeersChanged(): void {
-    for (const host of this.#said.keys()) this.#review(host);
+    for (const host of this.#records.keys()) this.#review(host);
   }
 
   #review(host: PeerName): void {
-    const said = this.#said.get(host);
-    const counts = said !== undefined && this.#deps.uidOf(host) === said.uid;
+    const record = this.#records.get(host);
+    const isCurrent = record !== undefined && this.#deps.uidOf(host) === record.uid;
     const before = this.of(host);
-    if (before === (counts ? said.needs : null)) return;
+    if (before === (isCurrent ? record.needs : null)) return;
     this.#pairs -= countOf(before);
     this.#known.delete(host);
-    if (counts) {
-      const isTooMuch = this.#pairs + countOf(said.needs) > MAX_PAIRS;
-      const needs = isTooMuch ? 'this network has too many groups' : said.needs;
+    if (isCurrent) {
+      const isTooMuch = this.#pairs + countOf(record.needs) > MAX_PAIRS;
+      const needs = isTooMuch ? 'the network has too many multicast groups' : record.needs;
       this.#pairs += countOf(needs);
       this.#known.set(host, needs);
     }
@@ -97,7 +105,7 @@ export class HostNeeds {
 const countOf = (needs: Needs | null): number =>
   needs === null || typeof needs === 'string' ? 0 : needs.size;
 
-export function encodeNeeds({ uid, needs }: Said): Uint8Array {
+export function encodeNeeds({ uid, needs }: GroupRecord): Uint8Array {
   const writer = new ByteWriter().u64be(uid);
   if (typeof needs === 'string') return writer.u8(1).bytes(utf8(needs)).finish();
   const groups = [...needs].sort();
@@ -107,8 +115,11 @@ export function encodeNeeds({ uid, needs }: Said): Uint8Array {
   return writer.finish();
 }
 
-/** @throws {DecodeError} `truncated`, `multicast-invalid` */
-export function decodeNeeds(content: Uint8Array): Said {
+/**
+ * Decodes a host's group record.
+ * @throws {DecodeError} `truncated` or `multicast-invalid`.
+ */
+export function decodeNeeds(content: Uint8Array): GroupRecord {
   const reader = new ByteReader(content);
   const uid = reader.u64be();
   if (reader.u8() !== 0) {
@@ -118,7 +129,10 @@ export function decodeNeeds(content: Uint8Array): Said {
   const read = (family: IpFamily): void => {
     groups.add(readGroup(reader.bytes(family === 4 ? 4 : 16), 0, family));
     if (groups.size > MAX_GROUPS) {
-      throw new DecodeError('multicast-invalid', `a host needs more than ${MAX_GROUPS} groups`);
+      throw new DecodeError(
+        'multicast-invalid',
+        `the record lists more than ${MAX_GROUPS} multicast groups`,
+      );
     }
   };
   for (let left = reader.u16be(); left > 0; left--) read(4);

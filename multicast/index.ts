@@ -1,4 +1,7 @@
-/** The entry point of multicast: sends each group only to the hosts that have listeners for it. */
+/**
+ * Entry point of the multicast feature, which sends each group only to the hosts that have
+ * listeners for it.
+ */
 import type { Feature } from '../api/feature.js';
 import type { ReportPorts } from '../api/report.js';
 import type { PeerName } from '../core/peer-name.js';
@@ -21,7 +24,10 @@ export interface LocalWorkload {
   readonly portName: string;
 }
 
-/** The functions are called only for a report, so they may refer to features that start later. */
+/**
+ * Dependencies of the feature. The functions are called only when building a report, so they may
+ * use features that start later.
+ */
 export interface MulticastDeps extends MulticastServiceDeps {
   /** Returns the status of the data plane, or null if it does not respond. */
   readonly dataPlaneStatus: () => Promise<Pick<DataPlaneStatus, 'streams'> | null>;

@@ -1,15 +1,13 @@
 /**
- * Who listens to which multicast group on this host's bridge, as IGMP and MLD reports say.
+ * Tracks multicast group membership on the local bridge, based on IGMP and MLD reports.
  *
- *   a report joins ───────────────────────────────> the group is listed
- *   its last listener leaves, or is silent for
- *   LIFETIME_MS ──> all are asked twice who is left
- *        │ a report within two seconds ───────────> it stays listed
- *        └──> it is not listed any more
+ * A report adds a group. When its last listener leaves or is silent for LIFETIME_MS, two
+ * group-specific queries are sent, and the group is removed unless a report arrives within two
+ * seconds.
  *
- * Everybody is asked once a minute, and each new address on the bridge at once. `gap` says why the
- * table may not be complete, so that this host has to get every group: after the start, after more
- * messages or groups than are taken, and while a workload is a multicast router.
+ * A general query is sent once a minute, and each new address on the bridge is queried immediately.
+ * The host must receive every group while the table may be incomplete: after startup, after an
+ * overflow, or while a workload is a multicast router.
  */
 import { earliest, type Timeout } from '../core/clock.js';
 import type { Mac } from '../core/mac.js';
@@ -24,68 +22,74 @@ import {
 import { TokenBucket } from '../core/rate-limit.js';
 
 export const MAX_GROUPS = 1_024;
-/** Pairs of group and listener. */
+/** Maximum number of (group, listener) pairs. */
 const MAX_LISTENERS = 16_384;
 const MAX_ROUTERS = 64;
 
 const FAMILIES: readonly IpFamily[] = [4, 6];
-/** Between questions to everybody. */
-const ASK_INTERVAL_MS = 60_000;
-/** For their answers. */
-const PATIENCE_MS = 10_000;
-/** Two answers may get lost. */
+/** Interval between general queries. */
+const QUERY_INTERVAL_MS = 60_000;
+/** Maximum response time advertised in general queries. */
+const MAX_RESPONSE_MS = 10_000;
+/** Membership timeout, which tolerates two lost reports. */
 const LIFETIME_MS = 200_000;
-/** Source: RFC 3376 8.5. */
+/** How long a multicast router is remembered after its last message. Source: RFC 3376 8.5. */
 const ROUTER_LIFETIME_MS = 255_000;
-/** Everybody is asked this often at the beginning, and then the table is complete. */
-const FIRST_QUESTIONS = 3;
-const FIRST_INTERVAL_MS = 5_000;
-const FIRST_PATIENCE_MS = 4_000;
-/** For answers to the question who is left, which is asked twice. */
-const LAST_PATIENCE_MS = 800;
-const LAST_INTERVAL_MS = 1_000;
-const LAST_QUESTIONS = 2;
-/** If it is so much later than planned, answers may still wait to be read. */
+/** Number of startup queries, after which the table is considered complete. */
+const STARTUP_QUERIES = 3;
+const STARTUP_INTERVAL_MS = 5_000;
+const STARTUP_RESPONSE_MS = 4_000;
+/** Maximum response time for last member queries, and for queries to a new workload. */
+const LAST_MEMBER_RESPONSE_MS = 800;
+const LAST_MEMBER_INTERVAL_MS = 1_000;
+const LAST_MEMBER_QUERIES = 2;
+/**
+ * If a timer fires this much too late, removing the group is deferred, because reports may still be
+ * queued.
+ */
 const LATE_MS = 200;
-/** For one group or one workload: so many at once, then one per 5 ms. */
-const QUESTION_STOCK = { capacity: 64, refillMs: 5 };
-/** How often silent listeners are looked for. */
+/** Rate limit for queries to a single group or workload: a burst of 64, then one every 5 ms. */
+const QUERY_LIMIT = { capacity: 64, refillMs: 5 };
+/** Interval between scans for expired listeners. */
 const SWEEP_MS = 5_000;
-/** Reports may have been lost while this host stood still for so long. */
-const STANDSTILL_MS = 10_000;
-/** How long nothing is asked after more messages or groups than are taken. */
+/** Length of a process stall after which reports may have been lost, so the table is rebuilt. */
+const STALL_MS = 10_000;
+/** How long to wait before rebuilding the table after too many messages or groups. */
 const OVERFLOW_MS = 60_000;
 
-interface Listened {
-  /** When each was heard last. */
+interface Membership {
+  /** Time of the last report from each listener. */
   readonly listeners: Map<Mac, number>;
-  /** No listener is known any more; null: there is one. */
+  /** State of the last member queries, or null while the group has listeners. */
   search: { asked: number; nextMs: number } | null;
 }
 
 export class LocalListeners {
-  /** BOUNDED by MAX_GROUPS and MAX_LISTENERS. */
-  readonly #groups = new Map<Group, Listened>();
+  /** Membership by group. BOUNDED by MAX_GROUPS and MAX_LISTENERS. */
+  readonly #groups = new Map<Group, Membership>();
   #listenerCount = 0;
-  /** Workloads that ask as multicast routers and some switches do. BOUNDED by MAX_ROUTERS. */
+  /** When each local multicast router or querier was last seen. BOUNDED by MAX_ROUTERS. */
   readonly #routers = new Map<Mac, number>();
-  /** BOUNDED by QUESTION_STOCK: the owner polls after each input. */
-  readonly #questions: GroupQuestion[] = [];
-  readonly #stock: TokenBucket;
-  #gap: string | null = null;
-  /** Since the table was begun; no more than FIRST_QUESTIONS. */
-  #asked = 0;
-  #askAtMs = 0;
+  /** Queries to send, which the caller drains after each input. BOUNDED by QUERY_LIMIT. */
+  readonly #queries: GroupQuestion[] = [];
+  readonly #queryLimit: TokenBucket;
+  #incompleteReason: string | null = null;
+  /** Number of startup queries sent since the table was reset. */
+  #startupQueriesSent = 0;
+  #queryAtMs = 0;
   #sweepAtMs = 0;
 
   constructor(nowMs: number) {
-    this.#stock = new TokenBucket(QUESTION_STOCK, nowMs);
-    this.#begin('it has just started', nowMs, nowMs);
+    this.#queryLimit = new TokenBucket(QUERY_LIMIT, nowMs);
+    this.#reset('it has just started', nowMs, nowMs);
   }
 
-  /** Why this host has to get every group, as the end of a sentence; null: `groups` is enough. */
+  /**
+   * The reason this host must receive every group, as a clause for status output, or null if
+   * `groups` is complete.
+   */
   get gap(): string | null {
-    return this.hasRouter ? 'it has a multicast router' : this.#gap;
+    return this.hasRouter ? 'it has a multicast router' : this.#incompleteReason;
   }
 
   get groups(): Iterable<Group> {
@@ -96,7 +100,7 @@ export class LocalListeners {
     return [...(this.#groups.get(group)?.listeners.keys() ?? [])];
   }
 
-  /** It has to hear who listens elsewhere. */
+  /** Whether a local workload is a multicast router, which needs the reports from other hosts. */
   get hasRouter(): boolean {
     return this.#routers.size > 0;
   }
@@ -113,53 +117,60 @@ export class LocalListeners {
         return;
       case 'arrived':
         for (const family of FAMILIES) {
-          const question = { family, group: null, to: message.mac, responseMs: LAST_PATIENCE_MS };
-          if (!this.#ask(question, nowMs)) this.askAll(nowMs);
+          const query = {
+            family,
+            group: null,
+            to: message.mac,
+            responseMs: LAST_MEMBER_RESPONSE_MS,
+          };
+          if (!this.#queueQuery(query, nowMs)) this.askAll(nowMs);
         }
         return;
       case 'missed':
-        this.#begin('its workloads join and leave too often', nowMs, nowMs + OVERFLOW_MS);
+        this.#reset('its workloads join and leave groups too often', nowMs, nowMs + OVERFLOW_MS);
     }
   }
 
-  /** Asks everybody soon, not only once a minute. */
+  /** Schedules a general query within one second, instead of at the next regular interval. */
   askAll(nowMs: number): void {
-    if (this.#gap === null) this.#askAtMs = Math.min(this.#askAtMs, nowMs + LAST_INTERVAL_MS);
+    if (this.#incompleteReason === null)
+      this.#queryAtMs = Math.min(this.#queryAtMs, nowMs + LAST_MEMBER_INTERVAL_MS);
   }
 
   pollQuestion(): GroupQuestion | null {
-    return this.#questions.shift() ?? null;
+    return this.#queries.shift() ?? null;
   }
 
   handleTimeout(nowMs: number): void {
-    if (nowMs - this.#sweepAtMs > STANDSTILL_MS) this.#begin('it stood still', nowMs, nowMs);
+    if (nowMs - this.#sweepAtMs > STALL_MS)
+      this.#reset('its router process was stalled', nowMs, nowMs);
     if (nowMs >= this.#sweepAtMs) this.#sweep(nowMs);
-    if (nowMs >= this.#askAtMs) this.#askEverybody(nowMs);
+    if (nowMs >= this.#queryAtMs) this.#sendGeneralQuery(nowMs);
     for (const [group, { search }] of this.#groups) {
-      if (search !== null && nowMs >= search.nextMs) this.#searchOn(group, search, nowMs);
+      if (search !== null && nowMs >= search.nextMs) this.#queryLastMember(group, search, nowMs);
     }
   }
 
   nextTimeout(): Timeout {
     let next = earliest(
-      { atMs: this.#askAtMs, reason: 'who listens' },
-      { atMs: this.#sweepAtMs, reason: 'silent listeners' },
+      { atMs: this.#queryAtMs, reason: 'general-query' },
+      { atMs: this.#sweepAtMs, reason: 'listener-expiry' },
     ) as Timeout;
     for (const { search } of this.#groups.values()) {
       if (search !== null && search.nextMs < next.atMs) {
-        next = { atMs: search.nextMs, reason: 'who is left' };
+        next = { atMs: search.nextMs, reason: 'last-member-query' };
       }
     }
     return next;
   }
 
-  /** The table is empty, and complete only after some questions. */
-  #begin(gap: string, nowMs: number, askAtMs: number): void {
-    this.#gap = gap;
+  /** Clears the table and marks it as incomplete until the startup queries have finished. */
+  #reset(gap: string, nowMs: number, queryAtMs: number): void {
+    this.#incompleteReason = gap;
     this.#groups.clear();
     this.#listenerCount = 0;
-    this.#asked = 0;
-    this.#askAtMs = askAtMs;
+    this.#startupQueriesSent = 0;
+    this.#queryAtMs = queryAtMs;
     this.#sweepAtMs = nowMs;
   }
 
@@ -172,52 +183,54 @@ export class LocalListeners {
     }
     const isFull = known === undefined && this.#groups.size >= MAX_GROUPS;
     if (isFull || (!hasListened && this.#listenerCount >= MAX_LISTENERS)) {
-      this.#begin('its workloads listen to too many groups', nowMs, nowMs + OVERFLOW_MS);
+      this.#reset('its workloads listen to too many groups', nowMs, nowMs + OVERFLOW_MS);
       return;
     }
-    const listened = known ?? { listeners: new Map(), search: null };
+    const membership = known ?? { listeners: new Map(), search: null };
     if (!hasListened) this.#listenerCount++;
-    listened.listeners.set(mac, nowMs);
-    listened.search = null;
-    this.#groups.set(group, listened);
+    membership.listeners.set(mac, nowMs);
+    membership.search = null;
+    this.#groups.set(group, membership);
   }
 
-  #remove(listened: Listened, mac: Mac, nowMs: number): void {
-    listened.listeners.delete(mac);
+  #remove(membership: Membership, mac: Mac, nowMs: number): void {
+    membership.listeners.delete(mac);
     this.#listenerCount--;
-    if (listened.listeners.size === 0) listened.search = { asked: 0, nextMs: nowMs };
+    if (membership.listeners.size === 0) membership.search = { asked: 0, nextMs: nowMs };
   }
 
-  #searchOn(group: Group, search: { asked: number; nextMs: number }, nowMs: number): void {
-    if (search.asked < LAST_QUESTIONS) {
-      const question = { group, to: null, responseMs: LAST_PATIENCE_MS };
-      const wasAsked = this.#ask({ ...question, family: familyOf(group) }, nowMs);
+  #queryLastMember(group: Group, search: { asked: number; nextMs: number }, nowMs: number): void {
+    if (search.asked < LAST_MEMBER_QUERIES) {
+      const query = { group, to: null, responseMs: LAST_MEMBER_RESPONSE_MS };
+      const wasAsked = this.#queueQuery({ ...query, family: familyOf(group) }, nowMs);
       if (wasAsked) search.asked++;
-      search.nextMs = wasAsked ? nowMs + LAST_INTERVAL_MS : this.#stock.nextTokenMs(nowMs);
+      search.nextMs = wasAsked
+        ? nowMs + LAST_MEMBER_INTERVAL_MS
+        : this.#queryLimit.nextTokenMs(nowMs);
     } else if (nowMs > search.nextMs + LATE_MS) search.nextMs = nowMs + LATE_MS;
     else this.#groups.delete(group);
   }
 
-  /** @returns false if too much has been asked lately. */
-  #ask(question: GroupQuestion, nowMs: number): boolean {
-    const isAllowed = this.#stock.tryTake(nowMs);
-    if (isAllowed) this.#questions.push(question);
+  /** Queues a query. Returns false if the rate limit is exceeded. */
+  #queueQuery(query: GroupQuestion, nowMs: number): boolean {
+    const isAllowed = this.#queryLimit.tryTake(nowMs);
+    if (isAllowed) this.#queries.push(query);
     return isAllowed;
   }
 
-  #askEverybody(nowMs: number): void {
-    if (this.#gap !== null && this.#asked === FIRST_QUESTIONS) {
-      this.#gap = null;
-      this.#askAtMs = nowMs + ASK_INTERVAL_MS;
+  #sendGeneralQuery(nowMs: number): void {
+    if (this.#incompleteReason !== null && this.#startupQueriesSent === STARTUP_QUERIES) {
+      this.#incompleteReason = null;
+      this.#queryAtMs = nowMs + QUERY_INTERVAL_MS;
       return;
     }
-    const isFirst = this.#gap !== null;
-    const responseMs = isFirst ? FIRST_PATIENCE_MS : PATIENCE_MS;
+    const isFirst = this.#incompleteReason !== null;
+    const responseMs = isFirst ? STARTUP_RESPONSE_MS : MAX_RESPONSE_MS;
     for (const family of FAMILIES) {
-      this.#questions.push({ family, group: null, to: null, responseMs });
+      this.#queries.push({ family, group: null, to: null, responseMs });
     }
-    if (isFirst) this.#asked++;
-    this.#askAtMs = nowMs + (isFirst ? FIRST_INTERVAL_MS : ASK_INTERVAL_MS);
+    if (isFirst) this.#startupQueriesSent++;
+    this.#queryAtMs = nowMs + (isFirst ? STARTUP_INTERVAL_MS : QUERY_INTERVAL_MS);
   }
 
   #sweep(nowMs: number): void {
@@ -225,9 +238,9 @@ export class LocalListeners {
     for (const [mac, heardMs] of this.#routers) {
       if (nowMs - heardMs > ROUTER_LIFETIME_MS) this.#routers.delete(mac);
     }
-    for (const listened of this.#groups.values()) {
-      for (const [mac, heardMs] of listened.listeners) {
-        if (nowMs - heardMs > LIFETIME_MS) this.#remove(listened, mac, nowMs);
+    for (const membership of this.#groups.values()) {
+      for (const [mac, heardMs] of membership.listeners) {
+        if (nowMs - heardMs > LIFETIME_MS) this.#remove(membership, mac, nowMs);
       }
     }
   }

@@ -1,31 +1,31 @@
-/** The Prometheus metrics of multicast groups. */
+/** Prometheus metrics for multicast. */
 import type { Report, ReportMulticast } from '../api/report.js';
 import { counter, gauge, type MetricFamily, type Sample } from '../core/metrics.js';
 
 export const multicastMetrics: readonly MetricFamily<Report>[] = [
   gauge(
     'weave_multicast_groups',
-    'Multicast groups with listeners.',
+    'Number of multicast groups that have listeners.',
     (report) => groupsOf(report).filter(({ Listeners }) => Listeners.length > 0).length,
   ),
   gauge(
     'weave_multicast_flooded_hosts',
-    'Hosts that get every group.',
+    'Number of hosts that receive all multicast groups.',
     (report) => report.WeaveNet?.Multicast?.Everything.length ?? 0,
   ),
   counter(
     'weave_multicast_frames_total',
-    'Frames of a workload here to a multicast group.',
+    'Multicast frames sent by local workloads, by workload and group.',
     perStream(({ Frames }) => Frames),
   ),
   counter(
     'weave_multicast_copies_total',
-    'Copies of these frames for other hosts.',
+    'Copies of multicast frames sent to other hosts, by workload and group.',
     perStream(({ Copies }) => Copies),
   ),
   counter(
     'weave_multicast_copies_dropped_total',
-    'Copies for hosts that get every group, dropped as there were too many.',
+    'Copies of multicast frames for unsubscribed hosts that were dropped by the rate limit.',
     perStream(({ DroppedCopies }) => DroppedCopies),
   ),
 ];

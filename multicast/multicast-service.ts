@@ -1,8 +1,8 @@
 /**
- * Connects the table of multicast groups (multicast/) with mesh, data plane and clock:
+ * Connects the multicast membership table to the mesh, the data plane and the clock:
  *
- *   data plane ── what workloads say ──> table <── book ──> mesh
- *        <─── questions, what hosts need ──┘
+ *   data plane ── IGMP and MLD reports ──> table <── record store ──> mesh
+ *        <─── queries, remote memberships ───┘
  */
 import type { Env } from '../core/env.js';
 import type { PeerName } from '../core/peer-name.js';
@@ -22,7 +22,7 @@ export class MulticastService {
   #timer: NodeJS.Timeout | null = null;
   #isStopped = false;
 
-  /** Before the mesh starts. */
+  /** Creates the service. Call this before the mesh starts, so that no record is missed. */
   constructor(localPeer: PeerName, deps: MulticastServiceDeps) {
     const { mesh, dataPlane } = deps;
     const { clock } = deps.env;
@@ -49,8 +49,9 @@ export class MulticastService {
   }
 
   /**
-   * This host gets every group as long as one part of the router has a reason.
-   * @param reason the end of a sentence: `it has workloads that Weave Net 2 attached`
+   * Makes this host receive every group on behalf of a component, or withdraws that request if
+   * `reason` is null.
+   * @param reason A clause for status output, such as `it has a multicast router`.
    */
   needEverything(part: string, reason: string | null): void {
     this.#run(() => this.#table.needEverything(part, reason, this.#deps.env.clock.nowMs()));
@@ -86,7 +87,8 @@ export class MulticastService {
     const { clock } = this.#deps.env;
     const sleepMs = Math.max(0, this.#table.nextTimeout().atMs - clock.nowMs());
     const handleTimeout = (): void => this.#run(() => this.#table.handleTimeout(clock.nowMs()));
-    // After a pause of this process, what workloads have said meanwhile is read first.
+    // Defer with setImmediate so that, after a process stall, queued reports are handled before the
+    // timeout.
     this.#timer = setTimeout(() => setImmediate(handleTimeout), Math.ceil(sleepMs));
   }
 }

@@ -1,11 +1,11 @@
 /**
- * Which hosts need which multicast groups: the listeners on this host's bridge, what this host
- * tells the others, and what they tell. The owner passes on messages, time and gossip, and carries
- * out the actions.
+ * Tracks which hosts need which multicast groups. It combines the listeners on the local bridge
+ * with the records that other hosts publish. The caller supplies messages and time, and performs
+ * the resulting actions.
  *
- *   workloads ── IGMP, MLD ──> local-listeners.ts ── their groups ──> host-needs.ts <──> book
- *       <────── questions ──────────┘                                     │
- *   data plane <─────── what other hosts need ────────────────────────────┘
+ *   workloads ── IGMP, MLD ──> local listeners ── groups ──> per-host groups <──> record store
+ *       <─────── queries ──────────┘                               │
+ *   data plane <─────── groups needed by other hosts ──────────────┘
  */
 import { earliest, type Timeout } from '../core/clock.js';
 import type { Mac } from '../core/mac.js';
@@ -21,63 +21,73 @@ import { TokenBucket } from '../core/rate-limit.js';
 import { HostNeeds, type HostNeedsDeps, type Needs } from './host-needs.js';
 import { LocalListeners } from './local-listeners.js';
 
-/** A program that starts joins several groups: they are told together. */
+/**
+ * Delay for batching changes before publishing, since an application often joins several groups at
+ * startup.
+ */
 const COLLECT_MS = 10;
-/** Pages written: so many at once, then one a second. */
-const TELL_STOCK = { capacity: 20, refillMs: 1_000 };
-/** A host that needs more says that it wants everything, for so long. */
-const REST_MS = 60_000;
+/** Rate limit for publishing the group record: a burst of 20, then one per second. */
+const PUBLISH_LIMIT = { capacity: 20, refillMs: 1_000 };
+/** How long a host requests every group after exceeding the publishing rate limit. */
+const BACKOFF_MS = 60_000;
 
 export type MulticastAction =
   | { readonly type: 'ask'; readonly question: GroupQuestion }
-  /** Addresses of the groups that another host needs; null: everything. */
+  /**
+   * Sets the MAC addresses of the groups that a remote host needs. `macs` is null for all groups.
+   */
   | { readonly type: 'needs'; readonly host: PeerName; readonly macs: readonly Mac[] | null }
-  /** Whether a workload here wants to hear the reports of all others. */
+  /** Sets whether IGMP and MLD reports from other hosts are delivered to local workloads. */
   | { readonly type: 'hear-reports'; readonly isWanted: boolean };
 
 export interface MulticastStatus {
-  /** Sorted by address. */
+  /** The groups that have listeners, sorted by address. */
   readonly groups: readonly GroupStatus[];
-  /** Hosts that get every group, and why, as the end of a sentence. */
+  /** The hosts that receive every group, each with a user-facing reason. */
   readonly everything: readonly { readonly host: PeerName; readonly reason: string }[];
 }
 
 export interface GroupStatus {
-  /** IP address. */
+  /** IP address of the group. */
   readonly group: string;
   readonly listeners: readonly {
     readonly host: PeerName;
-    /** Only of this host. */
+    /** MAC addresses of the listening workloads. This is empty for remote hosts. */
     readonly workloads: readonly Mac[];
   }[];
 }
 
 export interface MulticastTableDeps extends HostNeedsDeps {
-  /** All in the topology, this host included. */
+  /** Returns all hosts in the topology, including this host. */
   readonly hosts: () => Iterable<PeerName>;
 }
 
 export class MulticastTable {
-  /** Set by the owner before the first call. Actions come while a call is being processed. */
+  /** Receives actions synchronously. Must be set before any method is called. */
   onAction: (action: MulticastAction) => void = () => {};
   readonly #localPeer: PeerName;
   readonly #deps: MulticastTableDeps;
   readonly #local: LocalListeners;
   readonly #needs: HostNeeds;
-  /** Why this host needs everything. BOUNDED by the parts of the router that know reasons. */
+  /** Reasons for receiving every group, by component. BOUNDED by the number of components. */
   readonly #reasons = new Map<string, string>();
   readonly #budget: TokenBucket;
-  #restUntilMs = Number.NEGATIVE_INFINITY;
-  /** When to see whether this host needs something else than it has told. */
-  #tellAtMs: number | null = null;
-  /** As the data plane begins. */
+  #backoffUntilMs = Number.NEGATIVE_INFINITY;
+  /**
+   * When to check whether the published record needs updating, or null if no check is scheduled.
+   */
+  #publishAtMs: number | null = null;
+  /**
+   * Whether remote reports are delivered to local workloads. The initial value matches the data
+   * plane's default.
+   */
   #hearsReports = true;
 
   constructor(localPeer: PeerName, deps: MulticastTableDeps, nowMs: number) {
     this.#localPeer = localPeer;
     this.#deps = deps;
     this.#local = new LocalListeners(nowMs);
-    this.#budget = new TokenBucket(TELL_STOCK, nowMs);
+    this.#budget = new TokenBucket(PUBLISH_LIMIT, nowMs);
     this.#needs = new HostNeeds(deps);
     this.#needs.onNeeds = (host, needs) => {
       const macs = needs === null || typeof needs === 'string' ? null : [...needs].map(groupMac);
@@ -85,22 +95,25 @@ export class MulticastTable {
     };
   }
 
-  /** From a workload on this host's bridge. */
+  /** Handles an IGMP or MLD event from the local bridge. */
   handleMessage(message: GroupMessage, nowMs: number): void {
     this.#local.handle(message, nowMs);
     this.#handleLocal(nowMs);
   }
 
-  /** Hosts have come or left, or begun another run. */
+  /** Revalidates the remote records after hosts have joined, left or restarted. */
   handlePeersChanged(): void {
     this.#needs.handlePeersChanged();
   }
 
-  /** @param reason why this host needs every group; null: `part` knows of none any more */
+  /**
+   * Makes this host receive every group on behalf of a component, or withdraws that request if
+   * `reason` is null.
+   */
   needEverything(part: string, reason: string | null, nowMs: number): void {
     if (reason === null) this.#reasons.delete(part);
     else this.#reasons.set(part, reason);
-    this.#tellSoon(nowMs);
+    this.#schedulePublish(nowMs);
   }
 
   handleTimeout(nowMs: number): void {
@@ -108,26 +121,27 @@ export class MulticastTable {
       this.#local.handleTimeout(nowMs);
       this.#handleLocal(nowMs);
     }
-    if (this.#tellAtMs !== null && this.#tellAtMs <= nowMs) this.#tell(nowMs);
+    if (this.#publishAtMs !== null && this.#publishAtMs <= nowMs) this.#publish(nowMs);
   }
 
   nextTimeout(): Timeout {
-    const tell = this.#tellAtMs === null ? null : { atMs: this.#tellAtMs, reason: 'own groups' };
-    return earliest(this.#local.nextTimeout(), tell) as Timeout;
+    const publish =
+      this.#publishAtMs === null ? null : { atMs: this.#publishAtMs, reason: 'publish-groups' };
+    return earliest(this.#local.nextTimeout(), publish) as Timeout;
   }
 
   status(): MulticastStatus {
     const groups = new Map<Group, { host: PeerName; workloads: readonly Mac[] }[]>();
     const everything: { host: PeerName; reason: string }[] = [];
     for (const host of this.#deps.hosts()) {
-      const isHere = host === this.#localPeer;
-      const needs = isHere ? this.#ownNeeds : this.#needs.of(host);
-      if (needs === null) everything.push({ host, reason: SILENT });
+      const isLocal = host === this.#localPeer;
+      const needs = isLocal ? this.#ownNeeds : this.#needs.of(host);
+      if (needs === null) everything.push({ host, reason: NO_RECORD_REASON });
       else if (typeof needs === 'string') everything.push({ host, reason: needs });
-      const listed = isHere ? this.#local.groups : typeof needs === 'string' ? [] : (needs ?? []);
+      const listed = isLocal ? this.#local.groups : typeof needs === 'string' ? [] : (needs ?? []);
       for (const group of listed) {
         const listeners = groups.get(group) ?? [];
-        listeners.push({ host, workloads: isHere ? this.#local.listenersOf(group) : [] });
+        listeners.push({ host, workloads: isLocal ? this.#local.listenersOf(group) : [] });
         groups.set(group, listeners);
       }
     }
@@ -143,13 +157,13 @@ export class MulticastTable {
     return reason ?? new Set(this.#local.groups);
   }
 
-  #tellSoon(nowMs: number): void {
-    this.#tellAtMs = Math.min(this.#tellAtMs ?? Number.POSITIVE_INFINITY, nowMs + COLLECT_MS);
+  #schedulePublish(nowMs: number): void {
+    this.#publishAtMs = Math.min(this.#publishAtMs ?? Number.POSITIVE_INFINITY, nowMs + COLLECT_MS);
   }
 
-  /** Something may have changed among the listeners here. */
+  /** Emits pending queries and schedules publishing after local membership may have changed. */
   #handleLocal(nowMs: number): void {
-    this.#tellSoon(nowMs);
+    this.#schedulePublish(nowMs);
     let question = this.#local.pollQuestion();
     for (; question !== null; question = this.#local.pollQuestion()) {
       this.onAction({ type: 'ask', question });
@@ -160,33 +174,34 @@ export class MulticastTable {
     this.onAction({ type: 'hear-reports', isWanted });
   }
 
-  #tell(nowMs: number): void {
-    this.#tellAtMs = null;
-    const told = this.#needs.of(this.#localPeer);
+  #publish(nowMs: number): void {
+    this.#publishAtMs = null;
+    const published = this.#needs.of(this.#localPeer);
     let needs = this.#ownNeeds;
-    if (nowMs < this.#restUntilMs) {
-      this.#tellAtMs = this.#restUntilMs;
+    if (nowMs < this.#backoffUntilMs) {
+      this.#publishAtMs = this.#backoffUntilMs;
       return;
     }
-    // Without a page of ours, others send everything anyway.
-    if (covers(told ?? '', needs) && covers(needs, told ?? '')) return;
+    // Skip publishing if nothing has changed. Having no record is equivalent to requesting every
+    // group.
+    if (covers(published ?? '', needs) && covers(needs, published ?? '')) return;
     if (!this.#budget.tryTake(nowMs)) {
-      if (covers(told ?? '', needs)) {
-        this.#tellAtMs = this.#budget.nextTokenMs(nowMs);
+      if (covers(published ?? '', needs)) {
+        this.#publishAtMs = this.#budget.nextTokenMs(nowMs);
         return;
       }
       needs = 'its groups change too often';
-      this.#restUntilMs = nowMs + REST_MS;
-      this.#tellAtMs = this.#restUntilMs;
+      this.#backoffUntilMs = nowMs + BACKOFF_MS;
+      this.#publishAtMs = this.#backoffUntilMs;
     }
     this.#needs.write(this.#localPeer, needs);
   }
 }
 
-const SILENT = 'it has just started, or runs Weave Net 2';
+const NO_RECORD_REASON = 'it has just started or is running Weave Net 2';
 
-/** Whether a host that gets what `told` says gets all that it needs. */
-function covers(told: Needs, needs: Needs): boolean {
-  if (typeof told === 'string') return true;
-  return typeof needs !== 'string' && [...needs].every((group) => told.has(group));
+/** Returns true if the published groups include every group in `needs`. */
+function covers(published: Needs, needs: Needs): boolean {
+  if (typeof published === 'string') return true;
+  return typeof needs !== 'string' && [...needs].every((group) => published.has(group));
 }

@@ -1,4 +1,4 @@
-/** The part of the report about multicast groups. */
+/** Builds the multicast section of the status report. */
 import type { ReportMulticast, ReportPorts } from '../api/report.js';
 import { formatMac, type Mac } from '../core/mac.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
@@ -8,12 +8,12 @@ import type { MulticastStatus } from './multicast-table.js';
 
 export interface MulticastReportInput {
   readonly status: MulticastStatus;
-  /** Of this host. */
+  /** The workloads on this host. */
   readonly workloads: readonly {
-    /** `aa:bb:…` */
+    /** MAC address in colon-separated hexadecimal. */
     readonly mac: string;
     readonly name: string;
-    /** Its port on the bridge. */
+    /** Name of the workload's bridge port. */
     readonly portName: string;
   }[];
 }
@@ -74,7 +74,10 @@ export function reportMulticast(
   };
 }
 
-/** For people. @returns who sends from this host, and who gets it. */
+/**
+ * Returns the table rows for status output, with the local senders and the receiving hosts of each
+ * group.
+ */
 export function multicastRows(multicast: ReportMulticast | undefined): {
   readonly group: string;
   readonly from: readonly string[];

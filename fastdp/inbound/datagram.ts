@@ -1,4 +1,7 @@
-/** The received datagram in hand: one object for all of them, filled by the data plane. */
+/**
+ * Holds the received datagram being processed. The data plane reuses one instance to avoid
+ * allocation.
+ */
 import { SocketAddress } from '../../core/socket-address.js';
 import { Opened } from '../keys/aead-keys.js';
 import type { Link } from '../link/link.js';
@@ -7,14 +10,14 @@ const EMPTY = new Uint8Array(0);
 const NOWHERE = new SocketAddress(4, 0, 0);
 
 export class Datagram {
-  /** Opened in place. */
+  /** Receive buffer. The datagram is decrypted in place. */
   buffer: Uint8Array = EMPTY;
   offset = 0;
   bytes = 0;
   from = NOWHERE;
   nowMs = 0;
-  /** Whether it has been opened already, together with others. */
+  /** Result of batch decryption, or `notTried` if the datagram is still encrypted. */
   opened: Opened = Opened.notTried;
-  /** The link to the neighbour it claims to come from; null until the first stage has found it. */
+  /** Link to the datagram's sender. Set once the datagram has been accepted. */
   link: Link | null = null;
 }

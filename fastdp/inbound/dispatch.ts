@@ -1,6 +1,6 @@
 /**
- * Third inbound stage: dispatches each record of a decrypted datagram. Messages between the routers
- * go to the link's state machine, frames for other routers on towards them, the rest to the bridge.
+ * Third inbound stage: dispatches each record of a decrypted datagram. Control frames go to the
+ * link's state machine, frames for other peers are relayed, and the rest go to the bridge.
  * Source: docs/reference/wire-protocol.md 10.3 steps 3 to 6, 10.11, 12.2.
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
@@ -32,16 +32,16 @@ import { NO_LINK, type WriteModules, writeFrame, writeToBridge } from './write.j
 
 export interface DispatchOptions {
   readonly localPeer: PeerName;
-  /** Accept unencrypted frames only from the neighbour's address (note C13). */
+  /** Whether to accept unencrypted frames only from the neighbour's address (note C13). */
   readonly strictSource: boolean;
-  /** Accept only unicast from the neighbour to this host. */
+  /** Whether this is a lane, which accepts only unicast from the neighbour to this host. */
   readonly isLane?: boolean;
 }
 
 export interface DispatchModules extends WriteModules {
   readonly routes: Routes;
   readonly pairs: Pairs;
-  /** Milliseconds with fractions, for measurements. */
+  /** High-resolution clock for RTT measurements, in milliseconds. */
   readonly preciseMs: () => number;
 }
 
@@ -49,12 +49,15 @@ export class RecordDispatcher implements RecordSink {
   readonly #options: DispatchOptions;
   readonly #modules: DispatchModules;
   readonly #frame = new Frame();
-  /** The one in hand. */
+  /** The datagram being dispatched. */
   #datagram = new Datagram();
   readonly #run = new FlowRun();
-  /** Of relayed frames. Broadcasts have their own, as the same question may go to one or to all. */
+  /**
+   * Loop detection for relayed frames. Broadcasts use a separate guard, because the same ARP
+   * request may be sent first as unicast and then as a broadcast.
+   */
   readonly #relayed = new LoopGuard();
-  /** The link of the datagram in hand may have actions to perform. */
+  /** Whether the current datagram may have queued actions on its link. */
   #linkTouched = false;
 
   constructor(options: DispatchOptions, modules: DispatchModules) {
@@ -62,7 +65,7 @@ export class RecordDispatcher implements RecordSink {
     this.#modules = modules;
   }
 
-  /** To be called before the records of a datagram are handed over. Its link is known. */
+  /** Starts a new datagram, whose `link` must be set. Call this before `handleRecord`. */
   begin(datagram: Datagram): void {
     this.#datagram = datagram;
     this.#linkTouched = false;
@@ -72,7 +75,7 @@ export class RecordDispatcher implements RecordSink {
     return this.#linkTouched;
   }
 
-  /** Ends the run of frames, because peers or addresses may change now. */
+  /** Invalidates the flow cache. Call this before peers or addresses change. */
   endRun(): void {
     this.#run.end();
   }
@@ -91,7 +94,7 @@ export class RecordDispatcher implements RecordSink {
     counters.drop(this.#handle(buffer, offset, frameBytes));
   }
 
-  /** An ICMP answer that this router made. It is treated like a received frame. */
+  /** Delivers a locally generated ICMP error as if it had been received from `source`. */
   handleAnswer(
     buffer: Uint8Array,
     frameBytes: number,
@@ -104,12 +107,13 @@ export class RecordDispatcher implements RecordSink {
     if (destination === localPeer) {
       writeFrame(this.#modules, frame, source, null, nowMs);
     } else {
-      // Small and without DF or IPv6 within 1280 bytes: it is never answered itself.
+      // This cannot trigger another ICMP error: the packet is small IPv4 without DF, or IPv6 of at
+      // most 1,280 bytes.
       this.#modules.forwarding.unicast(frame, source, destination, null);
     }
   }
 
-  /** A frame from one peer to another that arrived by VXLAN and that the kernel cannot forward. */
+  /** Handles a VXLAN frame that the kernel fast path could not forward. */
   handleForwarded(
     buffer: Uint8Array,
     offset: number,
@@ -123,7 +127,7 @@ export class RecordDispatcher implements RecordSink {
     if (source === localPeer) return DropReason.sourceIsSelf;
     const frame = parseFrame(this.#frame, buffer, offset, frameBytes);
     if (frame.special) return DropReason.specialMisdirected;
-    // The kernel keeps checksums open inside a host.
+    // Frames from the kernel may have partial checksums.
     frame.mayBeOpen = true;
     if (destination !== localPeer) return this.#relay(frame, source, destination, null, nowMs);
     if (isSealedFrame(buffer, offset, frameBytes)) return this.#openFrame(source, null, nowMs);
@@ -177,13 +181,16 @@ export class RecordDispatcher implements RecordSink {
     return DropReason.none;
   }
 
-  /** The frame in hand was sealed by its source, and relayed. @param from null: by VXLAN. */
+  /**
+   * Decrypts and delivers the current frame, which is end-to-end encrypted. `from` is null if the
+   * frame arrived over VXLAN.
+   */
   #openFrame(source: PeerName, from: Link | null, nowMs: number): DropReason {
     const { pairs } = this.#modules;
     const { buffer, offset, bytes } = this.#frame;
     const reason = pairs.open(source, buffer, offset, bytes, nowMs);
     const frameBytes = bytes - SEALED_OVERHEAD_BYTES;
-    // An empty one only shows that its sender has the key.
+    // An empty frame only confirms that the sender has the key.
     if (reason !== DropReason.none || frameBytes === 0) return reason;
     if (frameBytes < ETHERNET_HEADER_BYTES) return DropReason.frameTooShort;
     const frame = parseFrame(this.#frame, buffer, offset + SEALED_HEADER_BYTES, frameBytes);
@@ -193,7 +200,9 @@ export class RecordDispatcher implements RecordSink {
     return DropReason.none;
   }
 
-  /** @param from null: it came by VXLAN. */
+  /**
+   * Relays a frame towards its destination peer. `from` is null if the frame arrived over VXLAN.
+   */
   #relay(
     frame: Frame,
     source: PeerName,
@@ -206,7 +215,7 @@ export class RecordDispatcher implements RecordSink {
       return DropReason.looping;
     }
     if (from !== null) counters.framesRelayed += 1;
-    // The forwarding stage counts what it drops.
+    // The forwarding stage counts its own drops.
     forwarding.unicast(frame, source, destination, from);
     return DropReason.none;
   }
@@ -233,7 +242,7 @@ export class RecordDispatcher implements RecordSink {
       const mtu = frameBytes - ETHERNET_HEADER_BYTES;
       return path.handleMtuTest(mtu, nowMs) ? DropReason.none : DropReason.testFlood;
     }
-    // A path that corrupts fragments fails the test, which is no error of the connection.
+    // A corrupted fragmentation probe gets no acknowledgement, but is not a connection error.
     for (let i = offset; i < offset + frameBytes; i++) {
       if (buffer[i] !== 0) return DropReason.none;
     }

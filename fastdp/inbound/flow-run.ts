@@ -1,8 +1,8 @@
 /**
- * Consecutive received frames mostly belong to one flow. What was found out about the first one
- * (its peers, its MAC addresses, and that it is for this router's bridge alone) is used for those
- * that follow with the same peers, addresses and type over the same link. This ends when a MAC
- * address moves, `end` is called, or RUN_MS have passed.
+ * A single-entry flow cache for received frames, since consecutive frames usually belong to the
+ * same flow. Once a frame is found to be for the local bridge only, subsequent frames with the same
+ * link, peers, MAC addresses and EtherType skip the lookups. The entry is invalidated when the MAC
+ * table changes, when `end` is called, or after RUN_MS.
  */
 
 import type { SocketAddress } from '../../core/socket-address.js';
@@ -12,14 +12,14 @@ import { ViewCache } from '../packet/checksum.js';
 import { RECORD_HEADER_BYTES } from '../packet/datagram-layout.js';
 import type { Datagram } from './datagram.js';
 
-/** Source and destination name; a length follows, which may differ. */
+/** Size of the source and destination peer names in a record header. */
 const NAMES_BYTES = 12;
-/** Both MAC addresses; the type follows. */
+/** Size of the two MAC addresses that precede the EtherType. */
 const MACS_BYTES = 12;
 
 export class FlowRun {
   readonly #views = new ViewCache();
-  /** Names and MAC addresses of the run. */
+  /** Peer names and MAC addresses of the cached flow. */
   readonly #words = new Int32Array((NAMES_BYTES + MACS_BYTES) / 4);
   #type = 0;
   #from: SocketAddress | null = null;
@@ -28,8 +28,8 @@ export class FlowRun {
   #changes = 0;
 
   /**
-   * @param offset of a frame that has its record's header before it.
-   * @param changes of the MAC table by now.
+   * Caches the flow of the frame at `offset`, which must be preceded by its record header.
+   * `changes` is the MAC table's current change counter.
    */
   begin(buffer: Uint8Array, offset: number, datagram: Datagram, changes: number): void {
     const view = this.#views.of(buffer);
@@ -44,7 +44,7 @@ export class FlowRun {
     this.#changes = changes;
   }
 
-  /** Ends the run: what was found out may no longer be true. */
+  /** Invalidates the cached flow. */
   end(): void {
     this.#link = null;
   }

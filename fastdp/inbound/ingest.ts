@@ -1,5 +1,5 @@
 /**
- * First inbound stage: finds the neighbour that a datagram claims to come from.
+ * First inbound stage: looks up the link for the sender named in a datagram.
  * Source: docs/reference/wire-protocol.md 10.3 step 1.
  */
 import type { Link } from '../link/link.js';
@@ -7,7 +7,10 @@ import { NAME_BYTES } from '../packet/datagram-layout.js';
 import type { Routes } from '../routes.js';
 import type { Datagram } from './datagram.js';
 
-/** @returns null if too short; undefined if there is no confirmed connection to the sender. */
+/**
+ * Returns the link to the datagram's sender. Returns null if the datagram is too short, or
+ * undefined if there is no confirmed connection to the sender.
+ */
 export function linkOfDatagram(
   routes: Routes,
   { buffer, offset, bytes }: Datagram,

@@ -1,11 +1,10 @@
 /**
- * Ends loops. Each router passes broadcasts and relayed frames on by its own view of the topology,
- * and nothing in a frame counts the hops. So while the views differ, a frame could go round in
- * circles, at the speed of the hosts, and a broadcast would reach all workloads on the way again
- * with each round.
+ * Detects forwarding loops. Each router forwards broadcasts and relayed frames according to its own
+ * view of the topology, and frames have no hop count. While the views disagree, a frame could loop
+ * at full speed, and a looping broadcast would be delivered to workloads on every pass.
  *
- * The first router on a circle gets the frame from outside of it, and then once more from within:
- * it comes over another link than before. What workloads repeat comes over the same link again.
+ * The first router in a loop receives the frame twice, on different links. A workload's
+ * retransmission arrives on the same link as the original, so the two cases can be told apart.
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -14,34 +13,37 @@ import { type Frame, FrameKind } from '../packet/frame.js';
 import { TCP, transportOf } from '../packet/transport.js';
 
 /**
- * Longer than a round on a busy machine takes, and shorter than the second after which workloads
- * repeat a question, which may take another way then.
+ * How long a frame is remembered. This is longer than one pass around a loop of busy hosts, and
+ * shorter than the one-second ARP retry interval, because a retry may take a different route.
  */
 export const LOOP_MS = 500;
-/** A power of two. Later frames take the places of earlier ones. */
-const PLACES = 8_192;
-/** So many bytes before and behind a checksum count fully; of others every eighth word does. */
+/** Hash table size, which must be a power of two. On a collision the newer frame wins. */
+const TABLE_SIZE = 8_192;
+/**
+ * Number of bytes hashed in full at the start of the frame and after the checksum. Beyond that,
+ * only every eighth word is hashed.
+ */
 const DENSE_BYTES = 128;
 const STRIDE_BYTES = 32;
-/** Ethernet's minimum without its checksum, and with a VLAN tag. The padding is zeros. */
+/** Largest frame that may have zero padding: the Ethernet minimum without FCS, plus a VLAN tag. */
 const MAX_PADDED_BYTES = 64;
 const TCP_SYN = 0x02;
 
 export class LoopGuard {
   readonly #views = new ViewCache();
-  readonly #hashes = new Int32Array(PLACES);
-  readonly #sources = new Float64Array(PLACES);
-  readonly #links = new Float64Array(PLACES);
-  readonly #times = new Float64Array(PLACES).fill(Number.NEGATIVE_INFINITY);
+  readonly #hashes = new Int32Array(TABLE_SIZE);
+  readonly #sources = new Float64Array(TABLE_SIZE);
+  readonly #links = new Float64Array(TABLE_SIZE);
+  readonly #times = new Float64Array(TABLE_SIZE).fill(Number.NEGATIVE_INFINITY);
 
   /**
-   * @param source where the frame was captured
-   * @param connId the link that it came over
-   * @returns whether it has just come over another one
+   * Records a frame and returns true if it recently arrived on a different link.
+   * @param source The peer that captured the frame.
+   * @param connId The connection on which the frame arrived.
    */
   isLooping(frame: Frame, source: PeerName, connId: number, nowMs: number): boolean {
     const hash = this.#hash(frame);
-    const at = hash & (PLACES - 1);
+    const at = hash & (TABLE_SIZE - 1);
     const isKnown = this.#hashes[at] === hash && this.#sources[at] === source;
     const isRecent = nowMs - (this.#times[at] as number) < LOOP_MS;
     if (isKnown && isRecent && this.#links[at] !== connId) return true;
@@ -52,17 +54,17 @@ export class LoopGuard {
     return false;
   }
 
-  /** Whether the frame has just come from another host, over any link. */
+  /** Returns true if the frame was recently received from another host, on any link. */
   hasCome(frame: Frame, nowMs: number): boolean {
     const hash = this.#hash(frame);
-    const at = hash & (PLACES - 1);
+    const at = hash & (TABLE_SIZE - 1);
     return this.#hashes[at] === hash && nowMs - (this.#times[at] as number) < LOOP_MS;
   }
 
   /**
-   * Of the payload, too: headers alone may be the same in two packets. But not of what changes on
-   * the way: routers complete open checksums and lower the segment size in a SYN, network cards
-   * make short frames longer.
+   * Hashes a frame, including its payload, because different packets may have identical headers.
+   * Fields that can change in transit are excluded: the transport checksum, the MSS option of a
+   * SYN, and Ethernet padding.
    */
   #hash(frame: Frame): number {
     const { buffer, offset, bytes } = frame;
@@ -79,7 +81,7 @@ export class LoopGuard {
   }
 }
 
-/** @returns offset of the transport checksum from the frame's first byte; 0: none. */
+/** Returns the offset of the transport checksum within the frame, or 0 if there is none. */
 function checksumField(frame: Frame): number {
   const { kind, ipOffset, ipHeaderBytes } = frame;
   if (kind !== FrameKind.ipv4 && kind !== FrameKind.ipv6) return 0;
@@ -90,7 +92,7 @@ function checksumField(frame: Frame): number {
 const protocolOf = ({ buffer, offset, kind, ipOffset }: Frame): number =>
   buffer[offset + ipOffset + (kind === FrameKind.ipv4 ? 9 : 6)] as number;
 
-/** @param frame has a transport header. */
+/** Returns true if the frame is a TCP SYN. The frame must have a transport header. */
 function isSyn(frame: Frame): boolean {
   const { buffer, offset, ipOffset, ipHeaderBytes } = frame;
   const flags = buffer[offset + ipOffset + ipHeaderBytes + 13] as number;

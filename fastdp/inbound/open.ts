@@ -1,7 +1,7 @@
 /**
- * Second inbound stage: decrypts the datagram and refuses replays. The plaintext stays in the
- * receive buffer, at `offset + link.headerBytes`. Source: docs/reference/wire-protocol.md 10.3 step
- * 2, 10.4, 10.5.
+ * Second inbound stage: decrypts the datagram and rejects replays. The plaintext stays in the
+ * receive buffer, at `offset + link.headerBytes`.
+ * Source: docs/reference/wire-protocol.md 10.3 step 2, 10.4, 10.5.
  */
 
 import type { Secretbox } from '../../core/crypto/datagram-ciphers.js';
@@ -12,9 +12,8 @@ import { BOX_OFFSET, readU32, SEQUENCE_OFFSET, writeU32 } from '../packet/datagr
 import type { Datagram } from './datagram.js';
 
 /**
- * @param datagram at least a sender name; changed in place if sealed.
- * @returns `none`, `datagramTooShort`, `epochUnknown`, `forged` or `replayed`. Nothing is noted for
- *   a forged one.
+ * Authenticates and decrypts a datagram in place. Returns `none`, `datagramTooShort`,
+ * `epochUnknown`, `forged` or `replayed`. A forged datagram never updates the replay window.
  */
 export function openDatagram(link: Link, datagram: Datagram, secretbox: Secretbox): DropReason {
   const { buffer, offset, bytes, opened } = datagram;
@@ -40,7 +39,8 @@ function openBox(
     secretbox.open(buffer, at, boxBytes, nonce, newest) ||
     (previous !== null && secretbox.open(buffer, at, boxBytes, nonce, previous));
   if (!isGenuine) return DropReason.forged;
-  // The field tells the class, not the IP header's flag, which a router on the way may clear.
+  // Take the DF class from the sequence field, because a router on the path may clear the IP
+  // header's DF bit.
   const window = high >>> 31 === 1 ? link.replayDf : link.replayNonDf;
   return window.accept(high & 0x7fff_ffff, low) ? DropReason.none : DropReason.replayed;
 }

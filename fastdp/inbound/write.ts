@@ -1,7 +1,7 @@
 /**
- * Last inbound stage: a frame for this router goes to the bridge, and is passed on to the
- * neighbours that get the source's broadcasts from us. Source: docs/reference/wire-protocol.md 12.2
- * steps 2 to 4.
+ * Last inbound stage: writes a frame addressed to this host to the bridge, and forwards broadcasts
+ * down the source's broadcast tree.
+ * Source: docs/reference/wire-protocol.md 12.2 steps 2 to 4.
  */
 import { BROADCAST_MAC, isGroupMac, type Mac } from '../../core/mac.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -30,13 +30,14 @@ export interface WriteModules {
   readonly loops: LoopGuard;
 }
 
-/** In place of a connection, for what came without one. */
+/** Placeholder connection ID for frames that did not arrive on a link. */
 export const NO_LINK = -1;
 
 /**
- * @param from link it came over; null for an answer this router made itself.
- * @param isPrivate it was sealed for this host, and goes to nobody else.
- * @returns true if the frame was for our bridge alone.
+ * Delivers a frame to the bridge, and floods it onwards unless its destination is local. Returns
+ * true if the frame was for the local bridge only.
+ * @param from The link that received the frame, or null for VXLAN frames and local ICMP errors.
+ * @param isPrivate Whether the frame was end-to-end encrypted, and so must not be forwarded.
  */
 export function writeFrame(
   modules: WriteModules,
@@ -47,14 +48,13 @@ export function writeFrame(
   isPrivate = false,
 ): boolean {
   const { macs, forwarding } = modules;
-  // Learnt before the bridge gets the frame, so that it is recognised as a reflection if it comes
-  // back.
+  // Learn the source first, so that the frame is recognised if the bridge reflects it.
   macs.learnRemote(frame.sourceMac, source, nowMs);
   if (frame.bytes <= MAX_QUESTION_BYTES) modules.arp?.noteRemote(frame);
   const endsHere = forwarding.endsHere(frame.destinationMac);
   if (frame.mayBeOpen && !endsHere) {
-    // The frame may wait in place to be written while it goes on to others, some of whom need a
-    // complete checksum: it is completed before it is described to the device.
+    // Complete the checksum before the write. The TAP device may queue the frame without copying
+    // it, and forwarding to a legacy peer would later modify it in place.
     forwarding.completeChecksum(frame);
   }
   const connId = from?.connId ?? NO_LINK;
@@ -73,7 +73,7 @@ export function writeFrame(
   return false;
 }
 
-/** Reports and queries of other hosts concern workloads here in their own way. */
+/** Writes a multicast frame to the bridge, with special handling for IGMP and MLD. */
 function writeToGroup(modules: WriteModules, frame: Frame): void {
   const { buffer, offset, bytes, mayBeOpen } = frame;
   const kind = groupFrameKind(frame);
@@ -82,14 +82,15 @@ function writeToGroup(modules: WriteModules, frame: Frame): void {
     writeToBridge(modules, buffer, offset, bytes, mayBeOpen);
     return;
   }
-  // The bridge sees queries to group addresses only. It would filter neighbour discovery after one
-  // for IPv6 groups, and cut off who doesn't answer one for an IPv4 group, which may be forged.
+  // Rewrite the destination to broadcast, because the bridge only snoops queries sent to multicast
+  // addresses. After an MLD query the bridge would filter neighbour discovery, and after a
+  // group-specific IGMP query, which may be forged, it would prune listeners that do not reply.
   const copy = buffer.slice(offset, offset + bytes);
   writeU48(copy, 0, BROADCAST_MAC);
   writeToBridge(modules, copy, 0, bytes, mayBeOpen);
 }
 
-/** For further frames of a run: their source address was learnt with the first one. */
+/** Writes a frame to the TAP device and counts it, without learning its source address. */
 export function writeToBridge(
   { tap, counters }: WriteModules,
   buffer: Uint8Array,

@@ -1,33 +1,39 @@
 /**
- * Busy waiting: polls repeatedly for a short while before the thread sleeps. Waking a sleeping
- * thread on an idle processor takes some 30 µs, more in virtual machines, and a round trip needs it
- * several times. The processor is yielded to other threads after each poll.
+ * Busy polling: polls for a short time before the thread sleeps, yielding the CPU after each poll.
+ * Waking a thread on an idle CPU takes about 30 µs (more in a VM), and each round trip needs
+ * several wake-ups.
  *
- *   sleeping ──what was waited for came within SPIN_MS──▶ looking
- *        ▲──────────MAX_MISSES looks in vain, in a row───────┘
+ *   sleeping ──────input arrives within SPIN_MS──────▶ spinning
+ *        ▲───────MAX_MISSES consecutive empty spins───────┘
  *
- * So a router sleeps if it has no traffic, or if its packets arrive at long intervals. Heartbeats
- * and probes do not count: their answers come at once, too, but nothing follows them.
+ * A router with little or no traffic therefore sleeps. Heartbeats and probes do not trigger busy
+ * polling: their replies arrive quickly, but no traffic follows.
  */
-/** Milliseconds. About the round trip through two routers, so that ping-pong finds us awake. */
+/**
+ * How long to spin. This is roughly the RTT through two routers, so a reply arrives before the
+ * thread sleeps.
+ */
 export const SPIN_MS = 0.2;
-/** In a row. */
+/** Number of consecutive empty spins after which busy polling stops. */
 const MAX_MISSES = 3;
 
 export interface BusyWaitModules {
-  /** @param timeoutMs whole; 0 looks only. @returns how much is ready. */
+  /**
+   * Waits up to `timeoutMs` (an integer, or 0 to not block) and returns the number of ready
+   * descriptors.
+   */
   readonly poll: (timeoutMs: number) => number;
-  /** Lets other threads have the processor. */
+  /** Yields the CPU to other threads. */
   readonly yield: () => void;
-  /** With fractions. */
+  /** High-resolution clock, in milliseconds. */
   readonly preciseMs: () => number;
 }
 
 export class BusyWait {
-  /** Waits that ended without sleeping. */
+  /** Number of waits that ended without sleeping. */
   hits = 0;
   readonly #modules: BusyWaitModules;
-  #looking = false;
+  #isSpinning = false;
   #misses = 0;
 
   constructor(modules: BusyWaitModules) {
@@ -35,24 +41,25 @@ export class BusyWait {
   }
 
   /**
-   * @param timeoutMs whole milliseconds, above 0.
-   * @param hasTraffic frames have moved since the last wait.
+   * Waits for input, spinning first if packets have been arriving quickly.
+   * @param timeoutMs A positive integer.
+   * @param hasTraffic Whether any frames were processed since the last wait.
    */
   wait(timeoutMs: number, hasTraffic: boolean): void {
     if (!hasTraffic) {
       this.#modules.poll(timeoutMs);
       return;
     }
-    if (this.#looking && this.#look()) return;
+    if (this.#isSpinning && this.#spin()) return;
     const { poll, preciseMs } = this.#modules;
     const beganMs = preciseMs();
     if (poll(timeoutMs) === 0 || preciseMs() - beganMs >= SPIN_MS) return;
-    this.#looking = true;
+    this.#isSpinning = true;
     this.#misses = 0;
   }
 
-  /** @returns false if nothing came. */
-  #look(): boolean {
+  /** Polls for up to SPIN_MS. Returns false if no input arrived. */
+  #spin(): boolean {
     const { poll, preciseMs, yield: letOthers } = this.#modules;
     const endMs = preciseMs() + SPIN_MS;
     do {
@@ -64,7 +71,7 @@ export class BusyWait {
       letOthers();
     } while (preciseMs() < endMs);
     this.#misses++;
-    if (this.#misses >= MAX_MISSES) this.#looking = false;
+    if (this.#misses >= MAX_MISSES) this.#isSpinning = false;
     return false;
   }
 }

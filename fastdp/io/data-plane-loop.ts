@@ -1,8 +1,8 @@
 /**
- * The loop of the data plane's thread. Each round waits for the device, sockets, commands or a
- * timer, then processes a burst of frames, a burst of datagrams, timers and events. Bursts are
- * bounded, so that neither direction starves the other, nor the timers. Errors inside a round are
- * counted and logged, and the next round begins.
+ * The main loop of the data plane thread. Each round waits for the TAP device, a socket, a command
+ * or a timer, and then processes a burst of frames, a burst of datagrams, timers and events. Bursts
+ * are limited so that neither direction starves the other or the timers. An exception is counted
+ * and logged, and the loop continues with the next round.
  */
 
 import { performance } from 'node:perf_hooks';
@@ -32,30 +32,32 @@ import { TapDevice } from './tap-device.js';
 import { RECEIVE_SLOTS, UdpPort } from './udp-port.js';
 
 /**
- * Frames per round; large ones count as their segments. Their datagrams fill some four messages of
- * the largest size: fewer cost a tenth more processor time, more gain nothing.
+ * Maximum number of frames captured per round, counting each GSO segment. This fills about four
+ * maximum-size UDP GSO batches. Smaller bursts cost 10% more CPU, and larger ones gain nothing.
  */
 const FRAME_BURST = 192;
 /**
- * Copies of broadcasts per round. With many neighbours a burst of them would otherwise keep the
- * loop from receiving for so long that the socket's buffer overflows.
+ * Maximum number of broadcast copies per round. Without a limit, flooding to many neighbours could
+ * delay receiving until the socket buffer overflows.
  */
 const COPY_BURST = 1024;
-/** Commands per round; a burst of topology changes does not stop the traffic. */
+/**
+ * Maximum number of commands per round, so that a burst of topology changes cannot stall traffic.
+ */
 const COMMAND_BURST = 64;
-/** The loop begins a round at least this often, which the watchdog checks. */
+/** Maximum time between rounds. The watchdog relies on this to detect a hung loop. */
 const MAX_WAIT_MS = 500;
-/** After this many failed rounds in a row the loop pauses, to save processor time. */
+/** Number of consecutive failed rounds after which the loop pauses to avoid spinning. */
 const FAILURES_BEFORE_PAUSE = 3;
 const FAILURE_PAUSE_MS = 50;
 
 const TAP_SLOT = 0;
 const WAKE_SLOT = 1;
-/** And those behind it: one for each family. */
+/** Poll slot of the first UDP socket. Each address family uses one slot. */
 const UDP_SLOT = 2;
 
 export interface LoopModules extends AeadCiphers {
-  /** One for each family that the host has. */
+  /** One UDP socket pair per address family that the host supports. */
   readonly udp: readonly UdpPair[];
   readonly offloads: Offloads;
   readonly wake: EventFd;
@@ -63,16 +65,16 @@ export interface LoopModules extends AeadCiphers {
   readonly nowMs: () => number;
   readonly nextCommand: () => Command | undefined;
   readonly report: (report: Report) => void;
-  /** Called in every round. */
+  /** Called once per round to show that the loop is alive. */
   readonly beat: (nowMs: number) => void;
   readonly log: Logger;
 }
 
-/** The socket that receives the datagrams of a family. */
+/** The receive socket for one address family. */
 interface Receiver {
   readonly pollSlot: number;
   readonly batch: ReceiveBatch;
-  /** More datagrams wait. */
+  /** Whether more datagrams may be waiting in the socket. */
   isBusy: boolean;
 }
 
@@ -84,18 +86,18 @@ export class DataPlaneLoop {
   readonly #receivers: readonly Receiver[];
   readonly #dataPlane: DataPlane;
   readonly #poll: PollSet;
-  /** null if every wait is a sleep. */
+  /** The busy poller, or null if busy polling is disabled. */
   readonly #busyWait: BusyWait | null;
   readonly #logTokens: TokenBucket;
   #nowMs: number;
   #closed = false;
-  /** There is more to do, so the next round must not sleep. */
+  /** Whether the TAP device may have more frames, in which case the next round must not sleep. */
   #tapBusy = false;
   #commandsWait = false;
-  /** The count of broadcast copies that ends the burst of frames. */
+  /** Value of the broadcast copy counter at which the current capture burst ends. */
   #copiesLimit = 0;
   #rounds = 0;
-  /** Before the last wait. */
+  /** The data plane's frame count at the start of the last wait. */
   #framesMoved = 0;
   #datagramsReceived = 0;
   #receiveFailures = 0;
@@ -104,7 +106,7 @@ export class DataPlaneLoop {
 
   readonly #onFrame = (buffer: Uint8Array, offset: number, frameBytes: number): boolean => {
     const reason = this.#dataPlane.handleFrame(buffer, offset, frameBytes, this.#nowMs);
-    // One answer is enough for all segments of a large frame.
+    // After one ICMP error, skip the remaining segments of the GSO frame.
     return reason !== DropReason.tooBigAnswered;
   };
 
@@ -131,7 +133,10 @@ export class DataPlaneLoop {
     segmentBytes: number,
   ): Uint8Array => this.#dataPlane.openGroup(buffer, offset, bytes, segmentBytes);
 
-  /** @throws {SysError} if the TAP device cannot be opened; the sockets stay the caller's then. */
+  /**
+   * Opens the TAP device and takes ownership of the sockets.
+   * @throws {SysError} If the device cannot be opened. The caller must then close the sockets.
+   */
   constructor(options: SleeveOptions, modules: LoopModules) {
     this.#modules = modules;
     this.#localPeer = options.localPeer;
@@ -151,7 +156,7 @@ export class DataPlaneLoop {
     this.#udp = new UdpPort(modules.udp, offloads.enabled('udp-segment'));
     const onEvent = (event: DeviceEvent): void => modules.report({ type: 'device', event });
     this.#tap = new TapDevice(tapOptions, onEvent, this.#udp.captureMemory);
-    // They receive in turns, into the same memory.
+    // The sockets are read one at a time, so they can share a receive buffer.
     const { receiveMemory } = this.#udp;
     this.#receivers = modules.udp.map(({ plainFd }, index) => ({
       pollSlot: UDP_SLOT + index,
@@ -193,12 +198,12 @@ export class DataPlaneLoop {
     return this.#closed;
   }
 
-  /** Returns when the `close` command came. */
+  /** Runs the loop until it receives the `close` command. */
   run(): void {
     while (!this.#closed) this.step(MAX_WAIT_MS);
   }
 
-  /** One round, waiting at most `maxWaitMs` for something to do. Never throws. */
+  /** Runs one round, waiting at most `maxWaitMs` for work. Never throws. */
   step(maxWaitMs: number): void {
     this.#rounds++;
     try {
@@ -210,7 +215,7 @@ export class DataPlaneLoop {
     }
   }
 
-  /** Closes the device and sockets; nothing may be called afterwards. */
+  /** Closes the TAP device and the sockets. The loop must not be used afterwards. */
   close(): void {
     this.#closed = true;
     this.#tap.close();
@@ -224,7 +229,7 @@ export class DataPlaneLoop {
     let waitMs = hasMore ? 0 : maxWaitMs;
     if (waitMs > 0) {
       const timeout = this.#dataPlane.nextTimeout();
-      // Rounded up: the loop must not spin during the last millisecond before a timer.
+      // Round up so that the loop does not spin during the last millisecond before a timer.
       if (timeout !== null) waitMs = Math.min(waitMs, Math.ceil(timeout.atMs - now));
       const reopenAtMs = this.#tap.reopenAtMs;
       if (reopenAtMs !== null) waitMs = Math.min(waitMs, Math.ceil(reopenAtMs - now));
@@ -271,19 +276,19 @@ export class DataPlaneLoop {
   }
 
   #receiveDatagrams(receiver: Receiver): void {
-    // If a datagram throws, others may still be waiting in the socket.
+    // If processing a datagram throws, more datagrams may still be waiting in the socket.
     receiver.isBusy = true;
     let received: number;
     try {
       received = receiver.batch.receive(this.#onDatagram, this.#onGroup);
     } finally {
-      // Frames that wait lie in the buffer that the next receive overwrites.
+      // Flush now, because queued frames point into the buffer that the next receive overwrites.
       this.#tap.flush();
     }
     receiver.isBusy = received === RECEIVE_SLOTS;
     if (received >= 0) return;
     this.#receiveFailures++;
-    this.#warn('receiving datagrams failed', errnoName(-received));
+    this.#warn('failed to receive UDP datagrams', errnoName(-received));
   }
 
   #reportEvents(): void {
@@ -322,7 +327,7 @@ export class DataPlaneLoop {
     switch (command.type) {
       case 'prepare':
         dataPlane.prepare(command.peering);
-        // The data plane keeps a copy of its own; this one came with the message.
+        // Wipe the message's copy of the key. The data plane has made its own.
         command.peering.sessionKey?.fill(0);
         return;
       case 'confirm':
@@ -401,7 +406,10 @@ export class DataPlaneLoop {
     }
   }
 
-  /** A lane without a queue would lose all that it receives. */
+  /**
+   * Reopens this lane's TAP queue. A failure ends the lane, which could not deliver frames without
+   * a queue.
+   */
   #reopenQueue(): void {
     try {
       this.#tap.openAgain();
@@ -420,7 +428,7 @@ export class DataPlaneLoop {
       this.#udp.sendAllSingly();
       return;
     }
-    offloads.confirm('udp-segment', `not used with ${formatPeerName(peer)}: ${reason}`);
+    offloads.confirm('udp-segment', `disabled for peer ${formatPeerName(peer)}: ${reason}`);
     this.#dataPlane.sendSingly(peer);
   }
 
@@ -459,9 +467,9 @@ export class DataPlaneLoop {
   #survive(error: unknown): void {
     this.#errors++;
     this.#failuresInARow++;
-    this.#warn('data plane round failed', errorCode(error), errorText(error));
+    this.#warn('data plane loop iteration failed', errorCode(error), errorText(error));
     if (this.#failuresInARow >= FAILURES_BEFORE_PAUSE) {
-      // Blocks this thread, which has no event loop to serve.
+      // Blocking is safe because this thread does not run an event loop.
       Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, FAILURE_PAUSE_MS);
     }
   }

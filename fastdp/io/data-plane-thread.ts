@@ -1,4 +1,7 @@
-/** The main thread's end of the data plane's thread: commands, reports, liveness. */
+/**
+ * The main thread's handle to the data plane thread. Sends commands, receives reports and checks
+ * liveness.
+ */
 import {
   MessageChannel,
   type MessagePort,
@@ -13,15 +16,17 @@ import type { Command, Report, SleeveOptions } from './messages.js';
 import { Gate } from './thread-gate.js';
 
 export interface ThreadModules {
-  /** Wakes this thread; stays the caller's. */
+  /** The eventfd that wakes the data plane thread. The caller retains ownership. */
   readonly wake: EventFd;
   readonly onReport: (report: Report) => void;
-  /** @param text why it ended, or null if nothing went wrong. All reports have come by then. */
+  /** Called after the thread's last report, with the error message, or null on a clean exit. */
   readonly onExit: (text: string | null) => void;
 }
 
 export class DataPlaneThread {
-  /** The thread starts at once, but opens its devices only when this is open. */
+  /**
+   * Startup gate. The thread starts immediately, but waits for the gate before opening its devices.
+   */
   readonly gate = new Gate();
   readonly exited: Promise<void>;
   readonly #modules: ThreadModules;
@@ -46,7 +51,7 @@ export class DataPlaneThread {
       name: 'data-plane',
       workerData: start,
       transferList: [port2],
-      // Ours may be secret.
+      // Do not pass on the environment, which may contain secrets.
       env: {},
     });
     port1.on('message', modules.onReport);
@@ -61,27 +66,29 @@ export class DataPlaneThread {
     });
   }
 
-  /** Since its loop began its last round: below a second unless it hangs. */
+  /**
+   * Returns the time since the loop started its last round. This is under a second unless the loop
+   * has hung.
+   */
   ageMs(): number {
     return this.#liveness.ageMs();
   }
 
-  /** Nothing happens if the thread has ended. */
+  /** Sends a command to the thread. Does nothing if the thread has exited. */
   send(command: Command): void {
     if (this.#hasEnded) return;
     this.#port.postMessage(command);
-    // In this order, so that the worker finds the command when it wakes up.
+    // Signal after posting, so that the worker finds the command when it wakes.
     this.#modules.wake.signal();
   }
 
-  /** Ends it by force. */
+  /** Forcibly terminates the thread. */
   async terminate(): Promise<void> {
     await this.#worker.terminate();
   }
 
   #handleExit(): void {
-    // Reports sent just before the end may still be in the port, such as the reason of a failed
-    // start.
+    // Drain any reports sent just before the exit, such as the reason for a failed start.
     let last = receiveMessageOnPort(this.#port);
     while (last !== undefined) {
       this.#modules.onReport(last.message as Report);

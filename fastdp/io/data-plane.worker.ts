@@ -1,9 +1,9 @@
 /**
- * Entry point of the data plane's thread: opens the device and the sockets, reports the result, and
- * runs the loop until the `close` command. It never returns to the event loop while it runs, so it
- * reads commands from the message port itself.
+ * Entry point of the data plane thread. Opens the TAP device and the sockets, reports the result,
+ * and runs the loop until the `close` command. The loop never returns to the Node.js event loop, so
+ * it polls the message port for commands.
  */
-// The global of this name is a getter, which each round would call.
+// Imported explicitly because the `performance` global is a getter, which would run every round.
 import { performance } from 'node:perf_hooks';
 import { type MessagePort, receiveMessageOnPort, workerData } from 'node:worker_threads';
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
@@ -21,23 +21,26 @@ import { selfTest } from './offload-self-test.js';
 import { Offloads, PASSED } from './offloads.js';
 import { Gate } from './thread-gate.js';
 
-/** What the main thread hands over at start. */
+/** Startup data passed from the main thread. */
 export interface WorkerStart {
   readonly options: SleeveOptions;
   readonly port: MessagePort;
   readonly wakeFd: number;
   readonly liveness: SharedArrayBuffer;
-  /** Opens when device and sockets may be opened. */
+  /** Shared memory of the gate that the thread waits on before opening the device and sockets. */
   readonly gate: SharedArrayBuffer;
 }
 
-/** The shortest time slice that the kernel grants. A round takes less, and packets are waiting. */
-const TURN_NANOSECONDS = 100_000;
+/**
+ * The shortest scheduler time slice that the kernel allows. A shorter slice reduces wake-up
+ * latency.
+ */
+const TIME_SLICE_NS = 100_000;
 
 /**
- * With ordinary priority next to many busy threads, the TAP device's queue of 1,000 frames is
- * always full and drops frames, as it has no back-pressure: TCP streams stall for seconds. The
- * kernel's own network processing has priority over all threads anyway.
+ * Nice value of the data plane thread. At normal priority on a busy host, the TAP device's
+ * 1,000-frame queue overflows because it has no backpressure, and TCP streams stall for seconds.
+ * The kernel's own packet processing also takes priority over user threads.
  */
 const DATA_NICE = -10;
 
@@ -58,7 +61,10 @@ function testOffloads(offloads: Offloads): () => void {
   return end;
 }
 
-/** @throws {WeaveError} with a text for the user. */
+/**
+ * Loads the ciphers, tests the offloads and opens the loop.
+ * @throws {WeaveError} With a user-facing message.
+ */
 async function open(): Promise<DataPlaneLoop> {
   const { options } = start;
   const ciphers = { secretbox: await loadSecretbox(), aead: loadAead(), aegis: loadAegis() };
@@ -67,7 +73,10 @@ async function open(): Promise<DataPlaneLoop> {
   const endTest = testOffloads(offloads);
   try {
     if (!new Gate(start.gate).pass()) {
-      throw new WeaveError('start-cancelled', 'cancelled: the host could not be set up');
+      throw new WeaveError(
+        'start-cancelled',
+        'data plane startup was cancelled because host setup failed',
+      );
     }
     return openLoop(ciphers, offloads);
   } finally {
@@ -75,7 +84,10 @@ async function open(): Promise<DataPlaneLoop> {
   }
 }
 
-/** @throws {WeaveError} `udp-port-in-use`, or SysError */
+/**
+ * Opens a UDP socket pair for each address family, all on the same port.
+ * @throws {WeaveError} `udp-port-in-use`, or a SysError.
+ */
 function openSockets(options: SleeveOptions, gro: boolean): UdpPair[] {
   const { addresses = Object.values(ANY_ADDRESS), socketBufferBytes: bufferBytes } = options;
   const buffers = bufferBytes === undefined ? {} : { bufferBytes };
@@ -86,9 +98,9 @@ function openSockets(options: SleeveOptions, gro: boolean): UdpPair[] {
       try {
         pairs.push(UdpPair.open({ port, address, gro, ...buffers }));
       } catch (error) {
-        // The kernel lacks the family, as with ipv6.disable=1.
+        // Tolerate a kernel without this address family, such as one booted with ipv6.disable=1.
         if (errorCode(error) !== 'EAFNOSUPPORT' || addresses.length === 1) throw error;
-        log.info('this host has no IPv6: it reaches others over IPv4 only');
+        log.info('IPv6 is not available on this host; connecting to peers over IPv4 only');
       }
     }
     return pairs;
@@ -110,7 +122,8 @@ function openLoop(
       udp,
       offloads,
       wake: new EventFd(start.wakeFd),
-      // Whole milliseconds: a fraction would make an object of every time that is handed on.
+      // Use whole milliseconds, because V8 heap-allocates fractional numbers that are passed
+      // around.
       nowMs: () => Math.floor(performance.now()),
       nextCommand: () => receiveMessageOnPort(start.port)?.message as Command | undefined,
       report,
@@ -139,13 +152,13 @@ async function run(): Promise<void> {
   try {
     const loop = await open();
     const code = preferThisThread(DATA_NICE);
-    if (code !== null) log.debug('could not raise the priority of the data plane', { code });
-    askShortTurns(TURN_NANOSECONDS);
+    if (code !== null) log.debug('failed to raise the priority of the data plane thread', { code });
+    askShortTurns(TIME_SLICE_NS);
     loop.run();
   } catch (error) {
     report({ type: 'start-failed', code: errorCode(error), text: errorText(error) });
   }
-  // The last open handle: the thread ends.
+  // Closing the last open handle ends the thread.
   start.port.close();
 }
 

@@ -1,25 +1,25 @@
 /**
- * Liveness of the loop, in shared memory: its thread writes when its last round began, and the main
- * thread reads how long ago that was. performance.now() counts from another start in each thread,
- * so both shift it to the machine's monotonic clock.
+ * A liveness timestamp in shared memory. The data plane thread writes the start time of each round,
+ * and the main thread reads its age. Each thread has a different performance.now() origin, so both
+ * convert to the system's monotonic clock.
  */
 export class LoopLiveness {
   readonly buffer: SharedArrayBuffer;
   readonly #lastMs: Float64Array;
   readonly #shiftMs = Number(process.hrtime.bigint()) / 1e6 - performance.now();
 
-  /** @param buffer of the other thread's LoopLiveness. */
+  /** Creates a timestamp, or attaches to another thread's timestamp if given its buffer. */
   constructor(buffer = new SharedArrayBuffer(8)) {
     this.buffer = buffer;
     this.#lastMs = new Float64Array(buffer);
   }
 
-  /** @param nowMs performance.now() of this thread. */
+  /** Records that the loop is alive. `nowMs` is the calling thread's performance.now(). */
   beat(nowMs: number): void {
     this.#lastMs[0] = nowMs + this.#shiftMs;
   }
 
-  /** Milliseconds since the last beat of either thread; Infinity before the first. */
+  /** Returns the milliseconds since the last `beat`, or Infinity if there has been none. */
   ageMs(): number {
     const last = this.#lastMs[0] as number;
     if (last === 0) return Number.POSITIVE_INFINITY;

@@ -1,7 +1,7 @@
 /**
- * Messages between the main thread and the data plane's thread. Commands are sent through a message
- * port, with an eventfd to wake the poll; reports come back through the same port. All of them can
- * be structured-cloned.
+ * Messages between the main thread and the data plane thread. Commands are sent through a message
+ * port, with an eventfd to interrupt poll(2), and reports return through the same port. All
+ * messages must support structured cloning.
  */
 import type { Ip } from '../../core/ip.js';
 import type { LogFields, LogLevel } from '../../core/log.js';
@@ -21,27 +21,33 @@ import type { SteeringHandles } from './steering.js';
 
 export interface SleeveOptions {
   readonly localPeer: PeerName;
-  /** UDP port, the same as the TCP port of the mesh. */
+  /** UDP port, which has the same number as the mesh's TCP port. */
   readonly port: number;
-  /** Addresses to bind, one of a family at most; all of both families unless given. */
+  /**
+   * Addresses to bind, at most one per family. Defaults to the IPv4 and IPv6 wildcard addresses.
+   */
   readonly addresses?: readonly Ip[];
   /** Name of the TAP device. */
   readonly tapName: string;
-  /** The device stays when the process ends. */
+  /** Whether the TAP device persists after the process exits. */
   readonly persistTap?: boolean;
-  /** Network namespace of device and sockets, as a path; our own unless given. */
+  /**
+   * Path of the network namespace for the device and sockets. Defaults to the current namespace.
+   */
   readonly netnsPath?: string;
-  /** See DataPlaneOptions. */
+  /** Whether to check the source address of unencrypted frames. See DataPlaneOptions. */
   readonly strictSource?: boolean;
-  /** Kernel buffer per socket and direction. */
+  /** Size of each socket's send and receive buffers. */
   readonly socketBufferBytes?: number;
-  /** Parts of the data path that are not used; none unless given. */
+  /** Data path features to disable. */
   readonly disabled?: readonly DataPathPart[];
-  /** The offloads have been tested on this running kernel before; false unless given. */
+  /** Whether the offloads already passed the self-test on the running kernel. Defaults to false. */
   readonly offloadsTested?: boolean;
-  /** Several data planes share the device, which has to be persistent. */
+  /**
+   * Queue steering handles, set if several data planes share the TAP device. Requires `persistTap`.
+   */
   readonly steering?: SteeringHandles;
-  /** See DataPlaneOptions; it needs `steering`. */
+  /** Lane number, or 0 for the primary data plane. Requires `steering`. */
   readonly lane?: number;
 }
 
@@ -72,17 +78,22 @@ export type Command =
       readonly branches: ReadonlyMap<PeerName, PeerName>;
     }
   | { readonly type: 'forget-peer'; readonly peer: PeerName }
-  /** The kernel forwards frames by itself; `addressesFd` is its map of MAC addresses. */
+  /** Enables the kernel fast path. `addressesFd` is its eBPF map of MAC addresses. */
   | { readonly type: 'use-kernel'; readonly addressesFd: number }
-  /** It does not any more: all frames that the device delivers are the bridge's. */
+  /**
+   * Disables the kernel fast path, so every frame from the TAP device is treated as a bridge frame.
+   */
   | { readonly type: 'leave-kernel' }
-  /** For the first data plane, from a lane. */
+  /** Passes a MAC address that a lane has seen to the primary data plane. */
   | { readonly type: 'heard'; readonly heard: HeardMac }
-  /** For a lane: the device is a new one, and all queues before that of this lane are open. */
+  /**
+   * Makes a lane reopen its queue on a recreated TAP device. All lower-numbered queues are already
+   * open.
+   */
   | { readonly type: 'reopen-tap' }
-  /** No more several datagrams as one message, to one peer or (null) to all, and why. */
+  /** Disables UDP GSO for one peer, or for all peers if `peer` is null. */
   | { readonly type: 'send-singly'; readonly peer: PeerName | null; readonly reason: string }
-  /** See `DataPlane.askGroups`, `setGroups` and `hearReports`. */
+  /** Multicast commands. See the corresponding methods of `DataPlane`. */
   | { readonly type: 'ask-groups'; readonly question: GroupQuestion }
   | { readonly type: 'groups'; readonly host: PeerName; readonly macs: readonly Mac[] | null }
   | { readonly type: 'hear-reports'; readonly isWanted: boolean }
@@ -95,28 +106,32 @@ export type Command =
     }
   | { readonly type: 'close' };
 
-/** Counters of the loop, besides those of the data plane. They never decrease. */
+/** Monotonic I/O counters of the data plane loop. */
 export interface IoCounters {
-  /** Rounds of the loop. */
+  /** Number of loop iterations. */
   readonly rounds: number;
-  /** Waits that ended without sleeping. */
+  /** Number of waits that busy polling ended without sleeping. */
   readonly busyWaits: number;
   readonly tapReads: number;
   readonly tapWrites: number;
-  /** Frames lost because the device was down, gone or out of memory. */
+  /** Number of frames lost because the TAP device was down, deleted or out of memory. */
   readonly tapWriteFailures: number;
-  /** Captured frames that contradict their vnet header. */
+  /** Number of captured frames with an inconsistent vnet header. */
   readonly tapMalformed: number;
   readonly tapReopens: number;
-  /** Datagrams queued for sending, and messages of one or more of them given to the kernel. */
+  /**
+   * Number of datagrams queued for sending. With UDP GSO, one message carries several datagrams.
+   */
   readonly datagramsSent: number;
   readonly messagesSent: number;
   readonly sendFailures: number;
-  /** Messages of several datagrams that the kernel refused though each of them went out singly. */
+  /**
+   * Number of UDP GSO batches that the kernel rejected and that were resent as single datagrams.
+   */
   readonly groupRefusals: number;
   readonly datagramsReceived: number;
   readonly receiveFailures: number;
-  /** Exceptions that the loop survived. */
+  /** Number of exceptions caught by the loop. */
   readonly loopErrors: number;
 }
 
@@ -126,16 +141,16 @@ export interface SleeveStatus extends DataPlaneStatus {
   readonly offloads: readonly OffloadState[];
 }
 
-/** A change in the state of the device or the loop that the owner has to react to. Rare. */
+/** A change in the state of the TAP device or the loop that the caller must handle. */
 export type DeviceEvent =
-  /** The TAP device was deleted. Creating a new one is tried every second. */
+  /** The TAP device was deleted. The loop tries to recreate it every second. */
   | { readonly type: 'tap-lost'; readonly code: string }
-  /** A new TAP device replaces a lost one, and has to be added to the bridge. */
+  /** The TAP device was recreated and must be added to the bridge. */
   | { readonly type: 'tap-opened'; readonly name: string }
-  /** The device does not take frames because it is set down; `tap-up` when it does again. */
+  /** The TAP device is down and rejects frames. A `tap-up` event follows when it recovers. */
   | { readonly type: 'tap-down' }
   | { readonly type: 'tap-up' }
-  /** The thread ended without being told to. Nothing is forwarded any more. */
+  /** The data plane thread exited unexpectedly, so forwarding has stopped. */
   | { readonly type: 'loop-ended'; readonly text: string };
 
 export type Report =
@@ -150,12 +165,15 @@ export type Report =
   | { readonly type: 'event'; readonly event: OverlayEvent }
   | { readonly type: 'device'; readonly event: DeviceEvent }
   | { readonly type: 'heard'; readonly heard: HeardMac }
-  /** See `DataPlane.pollGroupLoser`. */
+  /** UDP GSO batches sent to this peer are being lost. */
   | { readonly type: 'groups-lost'; readonly peer: PeerName }
-  /** See `DataPlane.pollGroupMessage`. */
+  /** An IGMP or MLD event snooped from a local workload. */
   | { readonly type: 'group-message'; readonly message: GroupMessage }
   | { readonly type: 'status'; readonly requestId: number; readonly status: SleeveStatus }
-  /** null: the peer is no neighbour. Without an answer there is no report. */
+  /**
+   * A ping result. `roundTripMs` is null if the peer is not a neighbour. Lost pings are not
+   * reported.
+   */
   | { readonly type: 'pong'; readonly requestId: number; readonly roundTripMs: number | null }
   | {
       readonly type: 'log';

@@ -1,13 +1,13 @@
 /**
- * Tests the kernel's offloads at start: sends frames with partial checksums, large frames and
- * grouped datagrams through sockets and devices like the data plane's own, in a temporary network
- * namespace, and compares what arrives.
- *
+ * Tests the kernel's offloads at startup. In a temporary network namespace, the test sends partial
+ * checksums, GSO frames and UDP GSO batches through the same kinds of sockets and devices as the
+ * data plane, and verifies what arrives.
  *   sender pair ── loopback ── receiver pair        writer ─ bridge ┬ plain device
  *                                                                   └ device with offloads
  *
  * Network cards are not tested: one that refuses grouped datagrams is noticed when sending (see
- * sys/udp/send-batch.ts), and one that corrupts them by link/udp-segment-test.ts.
+ * NICs are not tested here. sys/udp/send-batch.ts detects a NIC that rejects UDP GSO, and
+ * link/udp-segment-test.ts detects one that corrupts the datagrams.
  */
 import { errorCode } from '../../core/errors.js';
 import { familyOf, type Ip, parseIp } from '../../core/ip.js';
@@ -30,12 +30,13 @@ const MAX_FRAMES = 200;
 const BRIDGE = 'wtest-br';
 
 /**
- * Confirms or fails every offload that is enabled. Never throws.
- * @returns what removes the test's devices. Each takes the kernel some 20 ms, so this is better
- *   done after the start.
+ * Tests every enabled offload and records the results in `offloads`. Never throws.
+ *
+ * Returns a function that deletes the test devices. Each deletion takes about 20 ms, so call it
+ * after startup.
  */
 export function selfTest(offloads: Offloads): () => void {
-  /** BOUNDED by the three of `testTap`. */
+  /** Test devices to close. BOUNDED by the three devices that `testTap` opens. */
   const devices: TapDevice[] = [];
   try {
     withNewNetns(() => {
@@ -44,7 +45,7 @@ export function selfTest(offloads: Offloads): () => void {
       guard(() => testTap(offloads, devices), ofTap, offloads);
     });
   } catch (error) {
-    // Without permission to create a namespace, the offloads are used untested.
+    // Without permission to create a network namespace, use the offloads untested.
     for (const { name } of offloads.status()) offloads.confirm(name, untested(error));
   }
   return () => {
@@ -52,7 +53,9 @@ export function selfTest(offloads: Offloads): () => void {
   };
 }
 
-/** If a test cannot be set up, the offload is used. */
+/**
+ * Runs a test. If the test cannot be set up, its offloads stay enabled and are marked as untested.
+ */
 function guard(
   test: () => void,
   names: readonly Parameters<Offloads['confirm']>[0][],
@@ -79,7 +82,7 @@ function testUdp(offloads: Offloads): void {
   }
 }
 
-/** Hosts may lack IPv6. */
+/** Returns true if a socket can be bound to the address. This fails on hosts without IPv6. */
 function isUsable(address: Ip): boolean {
   if (familyOf(address) === 4) return true;
   try {
@@ -109,7 +112,8 @@ function exchangeDatagrams(
       at += bytes.length;
     }
     batch.flush(() => {});
-    // A group that was refused went out singly, so nothing would be missing.
+    // Fail the test if the kernel rejected the batch, because the fallback to single sends would
+    // hide that.
     if (grouped && batch.counters.messages !== 1) return [];
     const arrived: Bytes[] = [];
     const receive = new ReceiveBatch(to.plainFd, sent.length);
@@ -140,7 +144,8 @@ function testTap(offloads: Offloads, devices: TapDevice[]): void {
   const plain = open('wtest-plain', new Offloads(['tap-checksum']));
   const cutting = open('wtest-cutting', new Offloads());
   setLinkUp(BRIDGE);
-  // The bridge floods: both readers get everything, also what the other exchange was about.
+  // The bridge floods to both readers, so first discard the frames left over from the previous
+  // exchange.
   const exchange = (sent: readonly Bytes[], reader: TapDevice): Bytes[] => {
     for (const device of [plain, cutting]) readFrames(device);
     writeFrames(writer, sent);
@@ -152,7 +157,9 @@ function testTap(offloads: Offloads, devices: TapDevice[]): void {
   });
 }
 
-/** Frames that may be joined are; checksums that are open stay so. */
+/**
+ * Writes frames to the device, coalescing them where possible and leaving partial checksums intact.
+ */
 function writeFrames(device: TapDevice, sent: readonly Bytes[]): void {
   const buffer = new Uint8Array(sent.reduce((sum, { length }) => sum + length, 0));
   device.setStableBuffer(buffer);
@@ -165,7 +172,10 @@ function writeFrames(device: TapDevice, sent: readonly Bytes[]): void {
   device.flush();
 }
 
-/** The kernel forwards a frame before the write returns, so everything has already arrived. */
+/**
+ * Reads the test frames from the device. No wait is needed, because the bridge forwards a frame
+ * before the write returns.
+ */
 function readFrames(device: TapDevice): Bytes[] {
   const frames: Bytes[] = [];
   const open = new OpenChecksum();

@@ -1,6 +1,6 @@
 /**
- * The data that the self-test sends, and the comparison of what arrives: every frame and datagram
- * must be the same as without any offload, byte for byte.
+ * Generates and verifies the traffic for the offload self-test. Every frame and datagram must
+ * arrive byte for byte as it would without offloads.
  */
 import { checksumAdd, checksumFinish, foldSum } from '../packet/checksum.js';
 import { writeU16, writeU32 } from '../packet/datagram-layout.js';
@@ -9,35 +9,44 @@ import { type Offloads, PASSED } from './offloads.js';
 
 const TCP_ACK = 0x10;
 const TCP_PSH = 0x08;
-/** No multiple of anything, so that shifted or repeated bytes differ. */
+/** Step of the payload pattern. A prime makes shifted or repeated bytes detectable. */
 const PATTERN_STEP = 7;
-/** Passes zero on the way. */
+/** Initial TCP sequence number, chosen so that it wraps during the test. */
 const FIRST_SEQUENCE = 0xffff_f000;
 const SEGMENTS = 20;
 const SEGMENT_BYTES = 1201;
 const LAST_SEGMENT_BYTES = 333;
 
-/** Source of all frames of the test; others, such as the kernel's own reports, do not count. */
+/**
+ * Source MAC address of the test frames. Other frames, such as the kernel's MLD reports, are
+ * ignored.
+ */
 export const TEST_MAC: readonly number[] = [0x02, 0x77, 0x65, 0x61, 0x76, 0x65];
 
-/** One thing to be sent, complete as it must arrive. */
+/** A complete test frame or datagram. */
 export type Bytes = Uint8Array;
 
-/** @returns what arrived for what was sent. */
+/** Sends packets and returns the packets that arrived. */
 export type Exchange = (sent: readonly Bytes[]) => readonly Bytes[];
 
 export interface UdpExchanges {
-  /** Sent in groups, to a socket that wants each datagram by itself: the kernel cuts. */
+  /** Sends with UDP GSO to a socket without GRO, so the kernel segments the batch. */
   readonly cut: Exchange;
-  /** To a socket that wants them joined. @param grouped sent in groups. */
+  /** Sends to a socket with UDP GRO. `grouped` selects whether the sender uses UDP GSO. */
   readonly joined: (sent: readonly Bytes[], grouped: boolean) => readonly Bytes[];
 }
 
-/** Segments are joined by us before they are written. */
+/** TAP test exchanges. In both, the writer coalesces the segments into a GSO frame. */
 export interface TapExchanges {
-  /** To a device without offloads: the kernel cuts and completes. */
+  /**
+   * Sends to a device without offloads, so the kernel segments the frame and completes the
+   * checksums.
+   */
   readonly toPlain: Exchange;
-  /** To a device with offloads, where we do. */
+  /**
+   * Sends to a device with offloads, so the data plane segments the frame and completes the
+   * checksums.
+   */
   readonly toCutting: Exchange;
 }
 
@@ -46,12 +55,12 @@ export function judgeUdp(offloads: Offloads, exchanges: UdpExchanges): void {
   if (offloads.enabled('udp-segment')) {
     const fault = compare(sent, exchanges.cut(sent));
     if (fault === null) offloads.confirm('udp-segment', PASSED);
-    else offloads.fail('udp-segment', `at start, ${fault}`);
+    else offloads.fail('udp-segment', `self-test failed: ${fault}`);
   }
   if (offloads.enabled('udp-gro')) {
     const fault = compare(sent, exchanges.joined(sent, offloads.enabled('udp-segment')));
     if (fault === null) offloads.confirm('udp-gro', PASSED);
-    else offloads.fail('udp-gro', `at start, ${fault}`);
+    else offloads.fail('udp-gro', `self-test failed: ${fault}`);
   }
 }
 
@@ -61,40 +70,44 @@ export function judgeTap(offloads: Offloads, exchanges: TapExchanges): void {
     const family = isIpv6 ? 'IPv6' : 'IPv4';
     const open = [makeFrame(isIpv6, UDP, 1, true)];
     const fault = compare([makeFrame(isIpv6, UDP, 1)], exchanges.toPlain(open));
-    if (fault !== null) offloads.fail('tap-checksum', `at start over ${family}, ${fault}`);
+    if (fault !== null) offloads.fail('tap-checksum', `self-test failed over ${family}: ${fault}`);
     if (!offloads.enabled('tap-checksum')) return;
     const datagrams = makeSegments(isIpv6, UDP);
     const udpFault =
       compare(datagrams, exchanges.toPlain(datagrams)) ??
       compare(datagrams, exchanges.toCutting(datagrams));
-    if (udpFault !== null) offloads.fail('tap-udp', `at start over ${family}, ${udpFault}`);
+    if (udpFault !== null) offloads.fail('tap-udp', `self-test failed over ${family}: ${udpFault}`);
     const segments = makeSegments(isIpv6, TCP);
     const joinFault = compare(segments, exchanges.toPlain(segments));
     if (joinFault !== null) {
-      offloads.fail('tap-join', `at start over ${family}, ${joinFault}`);
-      // Without large frames to read there is nothing to be said about cutting them.
+      offloads.fail('tap-join', `self-test failed over ${family}: ${joinFault}`);
+      // Segmentation cannot be tested if coalescing is broken, because there are no valid GSO
+      // frames to read.
       continue;
     }
     if (!offloads.enabled('tap-segmentation')) continue;
     const cutFault = compare(segments, exchanges.toCutting(segments));
     if (cutFault !== null)
-      offloads.fail('tap-segmentation', `at start over ${family}, ${cutFault}`);
+      offloads.fail('tap-segmentation', `self-test failed over ${family}: ${cutFault}`);
   }
   for (const name of ['tap-checksum', 'tap-join', 'tap-segmentation', 'tap-udp'] as const) {
     offloads.confirm(name, PASSED);
   }
 }
 
-/** @returns the first difference in words, or null. */
+/**
+ * Returns a description of the first difference between sent and received packets, or null if they
+ * match.
+ */
 export function compare(sent: readonly Bytes[], arrived: readonly Bytes[]): string | null {
   if (arrived.length !== sent.length) return `${arrived.length} of ${sent.length} arrived`;
   for (const [i, expected] of sent.entries()) {
     const got = arrived[i] as Bytes;
     if (got.length !== expected.length) {
-      return `number ${i} arrived with ${got.length} of ${expected.length} bytes`;
+      return `packet ${i} arrived with ${got.length} of ${expected.length} bytes`;
     }
     const at = expected.findIndex((byte, offset) => byte !== got[offset]);
-    if (at >= 0) return `number ${i} arrived changed at byte ${at}`;
+    if (at >= 0) return `packet ${i} was corrupted at byte ${at}`;
   }
   return null;
 }
@@ -105,7 +118,10 @@ function makeDatagrams(): Bytes[] {
   );
 }
 
-/** One flow of full segments and a short last one, that of TCP with PSH; checksums complete. */
+/**
+ * Builds a flow of full-size segments with complete checksums. The last segment is shorter and, for
+ * TCP, has PSH set.
+ */
 export function makeSegments(isIpv6: boolean, transport: Transport): Bytes[] {
   return Array.from({ length: SEGMENTS }, (_, i) => makeFrame(isIpv6, transport, i));
 }
@@ -136,14 +152,14 @@ function makeSegment(transport: Transport, index: number): Bytes {
 }
 
 /**
- * One segment of a flow, with the don't-fragment bit and a complete checksum.
- * @param isOpen the checksum covers the pseudo header alone.
+ * Builds one segment of the test flow, with the DF bit set. The checksum is partial if `isPartial`
+ * is true, and complete otherwise.
  */
 export function makeFrame(
   isIpv6: boolean,
   transport: Transport,
   index: number,
-  isOpen = false,
+  isPartial = false,
 ): Bytes {
   const segment = makeSegment(transport, index);
   const ip = 14;
@@ -157,7 +173,7 @@ export function makeFrame(
     writeU16(frame, ip + 4, segment.length);
     frame[ip + 6] = transport.protocol;
     frame[ip + 7] = 64;
-    // fd00::1 and fd00::2, which nobody has.
+    // Use the test addresses fd00::1 and fd00::2.
     frame[ip + 8] = frame[ip + 24] = 0xfd;
     frame[ip + 23] = 1;
     frame[ip + 39] = 2;
@@ -174,7 +190,7 @@ export function makeFrame(
   }
   const addresses = isIpv6 ? checksumAdd(0, frame, ip + 8, 32) : checksumAdd(0, frame, ip + 12, 8);
   const pseudo = addresses + transport.protocol + segment.length;
-  const sum = isOpen ? foldSum(pseudo) : checksumAdd(pseudo, frame, at, segment.length);
-  writeU16(frame, at + transport.checksumField, isOpen ? sum : checksumFinish(sum));
+  const sum = isPartial ? foldSum(pseudo) : checksumAdd(pseudo, frame, at, segment.length);
+  writeU16(frame, at + transport.checksumField, isPartial ? sum : checksumFinish(sum));
   return frame;
 }

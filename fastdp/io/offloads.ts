@@ -1,53 +1,64 @@
 /**
- * Kernel offloads, which process many frames or datagrams at once. Each is on or off while the
- * thread runs: switched off by an option, not supported by the kernel, or failed in the self-test.
- * The status and metrics report the reason.
+ * Tracks which kernel offloads are enabled. An offload is disabled if the user turns it off, the
+ * kernel does not support it, or it fails the self-test. The status report includes the reason.
  */
 
 export const OFFLOAD_NAMES = [
-  /** Send: equal datagrams to one address leave as one message that the kernel cuts. */
+  /**
+   * UDP GSO: sends equal-sized datagrams for one address as a single batch that the kernel
+   * segments.
+   */
   'udp-segment',
-  /** Receive: the kernel joins datagrams of one sender. */
+  /** UDP GRO: the kernel coalesces datagrams received from the same sender. */
   'udp-gro',
-  /** The TAP device has a vnet header; transport checksums may be left open both ways. */
+  /**
+   * Checksum offload: the TAP device uses a vnet header and allows partial checksums in both
+   * directions.
+   */
   'tap-checksum',
-  /** Captured frames may be larger than the MTU; they are cut here. */
+  /** Segmentation offload: the TAP device delivers GSO frames, which the data plane segments. */
   'tap-segmentation',
-  /** Segments to the bridge are joined here to frames larger than the MTU. */
+  /**
+   * Receive coalescing: the data plane merges segments into GSO frames before writing them to the
+   * bridge.
+   */
   'tap-join',
-  /** Both of these for UDP, too, and not for TCP alone. */
+  /** Extends `tap-segmentation` and `tap-join` from TCP to UDP. */
   'tap-udp',
 ] as const;
 export type OffloadName = (typeof OFFLOAD_NAMES)[number];
 
-/** What `--disable` takes: offloads, and two habits of the data plane. */
+/** Values accepted by `--disable`: the offloads and two other data plane optimisations. */
 export const DATA_PATH_PARTS = [
   ...OFFLOAD_NAMES,
-  /** Polling for packets before the thread sleeps, see busy-wait.ts. */
+  /** Busy polling before the thread sleeps. See busy-wait.ts. */
   'busy-poll',
-  /** ARP requests to the owner of the address alone, see ../README.md, "Who has an address?". */
+  /** Sending ARP requests as unicast to the known address owner. See outbound/directed-arp.ts. */
   'directed-arp',
 ] as const;
 export type DataPathPart = (typeof DATA_PATH_PARTS)[number];
 
-/** The reason of an offload that the self-test has confirmed. */
+/** Status text for an offload that passed the self-test. */
 export const PASSED = 'passed the self-test';
 
-/** Plain data: it crosses threads. */
+/** The state of one offload. This is plain data so that it can be sent between threads. */
 export interface OffloadState {
   readonly name: OffloadName;
   readonly enabled: boolean;
-  /** Why it is off, or what is known about it being on; one short phrase. */
+  /** A short phrase that explains why the offload is disabled, or whether it was tested. */
   readonly reason: string;
-  /** It failed, as opposed to being switched off by the user. */
+  /** Whether the offload failed, as opposed to being turned off or unsupported. */
   readonly failed: boolean;
 }
 
-/** They describe their frames in the vnet header, with the checksum open. */
+/**
+ * Offloads that depend on `tap-checksum`, because GSO frames need a vnet header and a partial
+ * checksum.
+ */
 const NEED_CHECKSUM: readonly OffloadName[] = ['tap-segmentation', 'tap-join', 'tap-udp'];
 
 export class Offloads {
-  /** BOUNDED by OFFLOAD_NAMES. */
+  /** State of each offload. BOUNDED by OFFLOAD_NAMES. */
   readonly #states = new Map<OffloadName, OffloadState>();
 
   constructor(disabled: readonly DataPathPart[] = []) {
@@ -61,23 +72,23 @@ export class Offloads {
     return this.#states.get(name)?.enabled === true;
   }
 
-  /** Sets the reason of an offload that works. One that is off does not change. */
+  /** Updates the status text of an enabled offload. Does nothing if the offload is disabled. */
   confirm(name: OffloadName, reason: string): void {
     if (!this.enabled(name)) return;
     this.#states.set(name, { name, enabled: true, reason, failed: false });
   }
 
-  /** The offload failed. The first reason is kept. */
+  /** Disables an offload because it failed. Only the first reason is kept. */
   fail(name: OffloadName, reason: string): void {
     this.#turnOff(name, reason, true);
   }
 
-  /** The user does not want it, or the kernel does not support it. */
+  /** Disables an offload that the user turned off or that the kernel does not support. */
   withdraw(name: OffloadName, reason: string): void {
     this.#turnOff(name, reason, false);
   }
 
-  /** In the order of OFFLOAD_NAMES. */
+  /** Returns the state of each offload, in the order of OFFLOAD_NAMES. */
   status(): OffloadState[] {
     return [...this.#states.values()];
   }

@@ -1,6 +1,6 @@
 /**
- * The main thread's end of the data plane: an Overlay whose calls become commands to its thread,
- * and whose events come from there. It also detects a thread that hangs or ends.
+ * The main thread's interface to the data plane. Implements Overlay by sending commands to the data
+ * plane thread and relaying its events, and detects when that thread hangs or exits.
  */
 import { WeaveError } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
@@ -21,13 +21,13 @@ import { DataPlaneThread } from './data-plane-thread.js';
 import type { Command, DeviceEvent, Report, SleeveOptions, SleeveStatus } from './messages.js';
 import { type OffloadName, PASSED } from './offloads.js';
 
-/** A healthy loop answers within milliseconds; beyond this it hangs. */
+/** Timeout for a status request. A healthy loop responds within milliseconds. */
 const STATUS_TIMEOUT_MS = 3000;
-/** The loop notices `close` at its next round; beyond this it is ended by force. */
+/** How long to wait for the thread to handle `close` before terminating it. */
 const CLOSE_TIMEOUT_MS = 2000;
-/** A thread takes some hundred milliseconds to load. */
+/** Interval for polling whether the thread has loaded, which takes a few hundred milliseconds. */
 const LOADED_POLL_MS = 5;
-/** Requests of status that wait at the same time. */
+/** Maximum number of outstanding status requests. */
 const MAX_STATUS_REQUESTS = 64;
 
 interface StatusRequest {
@@ -41,31 +41,36 @@ type ReadyReport = Extract<Report, { type: 'ready' }>;
 export class SleeveOverlay implements Overlay {
   readonly name = 'sleeve';
   onEvent: (event: OverlayEvent) => void = () => {};
-  /** State of device and thread; see DeviceEvent for how the owner has to react. */
+  /** Called when the state of the TAP device or the thread changes. See DeviceEvent. */
   onDeviceEvent: (event: DeviceEvent) => void = () => {};
-  /** What workloads here say about multicast groups to which they listen. */
+  /** Called for each IGMP or MLD event snooped from local workloads. */
   onGroupMessage: (message: GroupMessage) => void = () => {};
-  /** Of a lane: for `hear` of the first data plane. */
+  /** Called when a lane sees a source MAC address that the primary data plane should learn. */
   onHeard: (heard: HeardMac) => void = () => {};
-  /** Of the first data plane: those beside it, which it counts, watches and closes with itself. */
+  /**
+   * The lanes of the primary data plane, which includes them in its status, liveness check and
+   * shutdown.
+   */
   lanes: readonly SleeveOverlay[] = [];
-  /** Stays when the thread has ended, so that sums never decrease. */
+  /** A lane's last status, kept after its thread exits so that summed counters never decrease. */
   #lastStatus: SleeveStatus | null = null;
   readonly #log: Logger;
   readonly #thread: DataPlaneThread;
   readonly #wake = EventFd.create();
-  /** BOUNDED by MAX_STATUS_REQUESTS; each is answered or times out. */
+  /** Outstanding status requests. BOUNDED by MAX_STATUS_REQUESTS. */
   readonly #statusRequests = new Map<number, StatusRequest>();
-  /** BOUNDED by the requests of the API; each is answered or times out. */
+  /**
+   * Outstanding pings. BOUNDED by the number of concurrent API requests, since each ping times out.
+   */
   readonly #pings = new Map<number, (result: number | 'lost' | 'no-neighbour') => void>();
   #nextRequestId = 1;
   #ready: ReadyReport | null = null;
   #state: 'starting' | 'running' | 'closing' | 'ended' = 'starting';
-  /** Neighbour that last lost datagrams that went as one message; null: none so far. */
-  #groupLoser: PeerName | null = null;
-  #sendsSingly = false;
-  /** Why the thread ended, for the error of later calls. */
-  #endText = 'it was closed';
+  /** The last neighbour whose link lost UDP GSO batches, or null if there has been none. */
+  #lastGsoLossPeer: PeerName | null = null;
+  #isGsoDisabled = false;
+  /** The reason the thread exited, used in errors from later calls. */
+  #exitReason = 'it was shut down';
   #settleStart: { resolve: () => void; reject: (error: Error) => void } | null = null;
 
   private constructor(options: SleeveOptions, log: Logger) {
@@ -78,11 +83,12 @@ export class SleeveOverlay implements Overlay {
   }
 
   /**
-   * Opens device and sockets in a new thread.
-   * @param modules.openAfter the thread starts at once, but opens them only when this resolves. A
-   *   function is called when the thread has loaded everything and would open them.
-   * @throws {WeaveError} `udp-port-in-use`, or an errno name with a sentence for the user, e.g.
-   *   that /dev/net/tun is missing. Nothing stays open then.
+   * Starts the data plane thread, which opens the TAP device and the sockets.
+   *
+   * If `openAfter` is a promise, the thread loads immediately but waits for it before opening
+   * anything. If it is a function, it is called and awaited once the thread has loaded.
+   * @throws {WeaveError} `udp-port-in-use`, or an errno name with a user-facing message, for
+   *   example if /dev/net/tun is missing. Nothing is left open on failure.
    */
   static async start(
     options: SleeveOptions,
@@ -110,7 +116,10 @@ export class SleeveOverlay implements Overlay {
     }
   }
 
-  /** A thread that fails while it loads ends the start by itself; `next` is not called then. */
+  /**
+   * Waits for the thread to load and then calls `next`. Throws without calling `next` if the thread
+   * exits first.
+   */
   async #whenLoaded(next: () => Promise<void>): Promise<void> {
     while (!this.#thread.gate.arrived) {
       if (this.#state !== 'starting') throw this.#endedError();
@@ -124,12 +133,12 @@ export class SleeveOverlay implements Overlay {
     return this.#ready?.tapName ?? '';
   }
 
-  /** UDP port bound. */
+  /** The bound UDP port. */
   get port(): number {
     return this.#ready?.port ?? 0;
   }
 
-  /** Whether all offloads have been tested and work; one that is switched off was not tested. */
+  /** Whether every offload is enabled and passed the self-test. */
   get hasPassedTest(): boolean {
     const tested = this.#ready?.offloads ?? [];
     return tested.length > 0 && tested.every(({ enabled, reason }) => enabled && reason === PASSED);
@@ -139,7 +148,7 @@ export class SleeveOverlay implements Overlay {
     return (this.#ready?.offloads ?? []).flatMap(({ name, failed }) => (failed ? name : []));
   }
 
-  /** Which library seals, e.g. `libsodium.so.23`. */
+  /** Names of the crypto libraries in use, such as `libsodium.so.23`. */
   get cryptoLibrary(): string {
     return this.#ready?.cryptoLibrary ?? '';
   }
@@ -194,27 +203,33 @@ export class SleeveOverlay implements Overlay {
     this.#send({ type: 'forget-peer', peer });
   }
 
-  /** Asks workloads here to which multicast groups they listen. */
+  /** Sends an IGMP or MLD query to local workloads. */
   askGroups(question: GroupQuestion): void {
     this.#send({ type: 'ask-groups', question });
   }
 
-  /** @param macs addresses of the groups that another host needs; null: it needs everything */
+  /**
+   * Sets the MAC addresses of the multicast groups that a remote host needs. Pass null for all
+   * groups.
+   */
   setGroups(host: PeerName, macs: readonly Mac[] | null): void {
     this.#send({ type: 'groups', host, macs });
   }
 
-  /** @param isWanted whether workloads here get the IGMP and MLD reports of all others */
+  /** Sets whether IGMP and MLD reports from other hosts are delivered to local workloads. */
   hearReports(isWanted: boolean): void {
     this.#send({ type: 'hear-reports', isWanted });
   }
 
-  /** From now on the kernel forwards frames by itself, and leaves some to us. */
+  /** Enables the kernel fast path, which punts the frames it cannot forward to the data plane. */
   useKernel(addressesFd: number): void {
     this.#send({ type: 'use-kernel', addressesFd });
   }
 
-  /** To be called before workloads reach the TAP device again, which could speak for the kernel. */
+  /**
+   * Disables the kernel fast path. Call this before adding the TAP device to the bridge, or
+   * workloads could forge punted frames.
+   */
   leaveKernel(): void {
     this.#send({ type: 'leave-kernel' });
   }
@@ -223,18 +238,21 @@ export class SleeveOverlay implements Overlay {
     this.#send({ type: 'heard', heard });
   }
 
-  /** Of a lane: it is its turn to open a queue of the new TAP device. */
+  /** Makes a lane open its queue on the recreated TAP device. */
   reopenTap(): void {
     this.#send({ type: 'reopen-tap' });
   }
 
-  /** @throws {WeaveError} `data-plane-stuck` or `data-plane-ended`. */
+  /**
+   * Returns the data plane status, with counters summed over all lanes.
+   * @throws {WeaveError} `data-plane-stuck` or `data-plane-ended`.
+   */
   async status(): Promise<SleeveStatus> {
-    const ofLanes = this.lanes.map(async (lane) => {
+    const laneStatuses = this.lanes.map(async (lane) => {
       lane.#lastStatus = await lane.#ownStatus().catch(() => lane.#lastStatus);
       return lane.#lastStatus ?? [];
     });
-    const [own, others] = await Promise.all([this.#ownStatus(), Promise.all(ofLanes)]);
+    const [own, others] = await Promise.all([this.#ownStatus(), Promise.all(laneStatuses)]);
     return others.flat().reduce(sumStatus, own);
   }
 
@@ -254,9 +272,9 @@ export class SleeveOverlay implements Overlay {
   }
 
   /**
-   * Measures the way to a neighbour once.
-   * @param frameBytes Ethernet header included; the frame is not fragmented.
-   * @returns milliseconds, or why there are none.
+   * Sends one unfragmented probe to a neighbour. Resolves to the RTT in milliseconds, `lost` or
+   * `no-neighbour`.
+   * @param frameBytes Probe size, including the Ethernet header.
    * @throws {WeaveError} `data-plane-ended`
    */
   ping(peer: PeerName, frameBytes: number): Promise<number | 'lost' | 'no-neighbour'> {
@@ -278,14 +296,17 @@ export class SleeveOverlay implements Overlay {
     resolve?.(result);
   }
 
-  /** Since the loop began its last round: below a second unless it hangs. */
+  /**
+   * Returns the time since the slowest running loop started its last round. This is under a second
+   * unless a loop has hung.
+   */
   loopAgeMs(): number {
     if (this.#state !== 'running') return Number.POSITIVE_INFINITY;
     const running = [this, ...this.lanes].filter((plane) => plane.#state === 'running');
     return Math.max(...running.map((plane) => plane.#thread.ageMs()));
   }
 
-  /** Ends the thread and closes device and sockets. Resolves when that is done. */
+  /** Stops the thread and its lanes, and resolves once the device and sockets are closed. */
   async close(): Promise<void> {
     if (this.#state === 'running') this.#closeThread();
     await Promise.all([this.#thread.exited, ...this.lanes.map((lane) => lane.close())]);
@@ -316,7 +337,7 @@ export class SleeveOverlay implements Overlay {
         this.#settleStart?.reject(new WeaveError(report.code, report.text));
         return;
       case 'event':
-        // After `close` the owner gets no events.
+        // Do not deliver events after `close`.
         if (this.#state === 'running') this.onEvent(report.event);
         return;
       case 'device':
@@ -331,7 +352,7 @@ export class SleeveOverlay implements Overlay {
         if (this.#state === 'running') this.onGroupMessage(report.message);
         return;
       case 'groups-lost':
-        this.#handleLostGroups(report.peer);
+        this.#handleGsoLoss(report.peer);
         return;
       case 'status':
         this.#takeRequest(report.requestId)?.resolve(report.status);
@@ -345,16 +366,17 @@ export class SleeveOverlay implements Overlay {
   }
 
   /**
-   * With one neighbour it may be the way to it, or its network card. With a second one it is the
-   * way out of this host.
+   * Disables UDP GSO for a neighbour that loses batches. The fault may be in that neighbour's path
+   * or NIC. If a second neighbour is affected, the fault is probably local, so UDP GSO is disabled
+   * for all peers.
    */
-  #handleLostGroups(peer: PeerName): void {
-    if (this.#sendsSingly) return;
-    const reason = 'datagrams that the kernel or the network card has to cut get lost';
-    this.#log.warn(`${reason}; sending them one by one`, { peer: formatPeerName(peer) });
-    this.#sendsSingly = this.#groupLoser !== null && this.#groupLoser !== peer;
-    this.#groupLoser = peer;
-    this.#send({ type: 'send-singly', peer: this.#sendsSingly ? null : peer, reason });
+  #handleGsoLoss(peer: PeerName): void {
+    if (this.#isGsoDisabled) return;
+    const reason = 'datagrams sent with UDP segmentation offload are being lost';
+    this.#log.warn(`${reason}; sending them individually`, { peer: formatPeerName(peer) });
+    this.#isGsoDisabled = this.#lastGsoLossPeer !== null && this.#lastGsoLossPeer !== peer;
+    this.#lastGsoLossPeer = peer;
+    this.#send({ type: 'send-singly', peer: this.#isGsoDisabled ? null : peer, reason });
   }
 
   #takeRequest(requestId: number): StatusRequest | undefined {
@@ -364,32 +386,32 @@ export class SleeveOverlay implements Overlay {
     return request;
   }
 
-  /** @param text why the thread ended, or null if nothing went wrong. */
+  /** Handles the thread's exit. `text` is the error message, or null on a clean exit. */
   #handleExit(text: string | null): void {
     this.#wake.close();
     const before = this.#state;
     if (before === 'ended') return;
     this.#state = 'ended';
-    this.#endText = text ?? this.#endText;
-    this.#settleStart?.reject(new WeaveError('data-plane-ended', this.#endText));
+    this.#exitReason = text ?? this.#exitReason;
+    this.#settleStart?.reject(new WeaveError('data-plane-ended', this.#exitReason));
     for (const requestId of [...this.#statusRequests.keys()]) {
       this.#takeRequest(requestId)?.reject(this.#endedError());
     }
     if (before !== 'running') return;
-    this.#endText = text ?? 'its thread ended unexpectedly';
-    this.onDeviceEvent({ type: 'loop-ended', text: this.#endText });
+    this.#exitReason = text ?? 'the data plane thread exited unexpectedly';
+    this.onDeviceEvent({ type: 'loop-ended', text: this.#exitReason });
   }
 
   #endedError(): WeaveError {
-    return new WeaveError('data-plane-ended', `the data plane is not running: ${this.#endText}`);
+    return new WeaveError('data-plane-ended', `the data plane is not running: ${this.#exitReason}`);
   }
 }
 
 function stuckError(): WeaveError {
-  return new WeaveError('data-plane-stuck', 'the data plane does not respond');
+  return new WeaveError('data-plane-stuck', 'the data plane is not responding');
 }
 
-/** Adds the counters of a lane to the status of the first data plane. */
+/** Adds a lane's counters to the status of the primary data plane. */
 function sumStatus(sum: SleeveStatus, lane: SleeveStatus): SleeveStatus {
   const traffic = new Map(sum.traffic.map((each) => [each.peer, each]));
   for (const each of lane.traffic) {
@@ -404,7 +426,7 @@ function sumStatus(sum: SleeveStatus, lane: SleeveStatus): SleeveStatus {
   };
 }
 
-/** Fields that aren't numbers are those of `a`. */
+/** Sums the numeric fields of two objects. Other fields are taken from `a`. */
 function add<T extends object>(a: T, b: T): T {
   const sums = Object.entries(a).map(([name, value]) => [
     name,

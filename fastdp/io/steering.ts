@@ -1,8 +1,9 @@
 /**
- * The program that chooses a queue of the TAP device for each frame, and its two maps:
+ * The eBPF program that steers each frame to a TAP queue, and its two maps:
  *
- *   where   MAC (6) ‖ 0 0     →  peer (6) ‖ 1 if it is this host ‖ 0     by the first data plane
- *   queues  peer (6) ‖ 0 0    →  count u32 ‖ queues u32, 4 bits each     by the main thread
+ *   map     key                  value                                written by
+ *   where   MAC (6) ‖ 0 0     →  peer (6) ‖ 1 if local ‖ 0            the primary data plane
+ *   queues  peer (6) ‖ 0 0    →  count u32 ‖ queues u32, 4 bits each  the main thread
  *
  * Source: TUNSETSTEERINGEBPF in linux/if_tun.h, Linux 4.16.
  */
@@ -14,34 +15,40 @@ import type { MacObserver } from '../mac-table.js';
 import { readU48, writeU48 } from '../packet/datagram-layout.js';
 import { TCP, UDP } from '../packet/transport.js';
 
-/** As many as the data plane remembers addresses. */
+/** Definition of both maps. Their capacity matches that of the data plane's MAC table. */
 const SHAPE = { type: 'hash', keyBytes: 8, valueBytes: 8, maxEntries: 65_536 } as const;
 const IS_HERE_AT = 6;
-/** Numbers of helpers in linux/bpf.h. */
+/** eBPF helper IDs from linux/bpf.h. */
 const LOOK_UP = 1;
 const LOAD_BYTES = 26;
-/** Places on the stack: a key, and the IP header with the ports behind it. */
+/** Stack offsets of the map key, and of the IP header followed by the ports. */
 const KEY = -8;
 const IP = -56;
 
-/** Crosses threads: descriptors belong to the process. */
+/**
+ * Handles that can be passed to other threads, since file descriptors are shared across the
+ * process.
+ */
 export interface SteeringHandles {
   readonly whereFd: number;
   readonly programFd: number;
-  /** One Int32 that counts the changes of `where`. */
+  /** A shared Int32 that is incremented on every change to the `where` map. */
   readonly changes: SharedArrayBuffer;
 }
 
-/** The main thread's part. */
+/** Owns the steering program and its maps. Used on the main thread. */
 export class Steering {
   readonly handles: SteeringHandles;
   readonly program: BpfProgram;
   readonly #where = BpfMap.create('weave_where', SHAPE);
   readonly #queues = BpfMap.create('weave_queues', SHAPE);
-  /** Lanes that lead to each peer. BOUNDED by the connections. */
+  /** The lanes that can reach each peer. BOUNDED by the number of connections. */
   readonly #lanes = new Map<PeerName, readonly number[]>();
 
-  /** @throws {WeaveError} where eBPF can't be used. */
+  /**
+   * Creates the maps and loads the program.
+   * @throws {WeaveError} If eBPF is unavailable.
+   */
   constructor() {
     const code = steeringProgram(this.#where.fd, this.#queues.fd);
     this.program = BpfProgram.load('weave_steer', code, 'socket-filter');
@@ -49,11 +56,14 @@ export class Steering {
     this.handles = { whereFd: this.#where.fd, programFd: this.program.fd, changes };
   }
 
-  /** The flows to a peer are spread over the first data plane and the lanes that lead there. */
-  setLane(peer: PeerName, lane: number, leadsThere: boolean): void {
+  /**
+   * Adds or removes a lane for a peer. Flows to the peer are hashed across its lanes and the
+   * primary data plane.
+   */
+  setLane(peer: PeerName, lane: number, isUsable: boolean): void {
     const others = (this.#lanes.get(peer) ?? []).filter((other) => other !== lane);
-    // Sorted, so that both ends put a flow into the same lane.
-    const lanes = leadsThere ? [...others, lane].sort() : others;
+    // Sort the lanes so that both ends map a flow to the same lane.
+    const lanes = isUsable ? [...others, lane].sort() : others;
     if (lanes.length === 0) {
       this.#lanes.delete(peer);
       this.#queues.delete(entryOf(peer));
@@ -67,13 +77,16 @@ export class Steering {
     );
   }
 
-  /** After the threads have ended. */
+  /** Closes the program and its maps. Call this after the data plane threads have exited. */
   close(): void {
     for (const part of [this.program, this.#where, this.#queues]) part.close();
   }
 }
 
-/** The map `where`, for the first data plane to write and for lanes to read. */
+/**
+ * A shared copy of the MAC table in the `where` map. The primary data plane writes it, and lanes
+ * read it.
+ */
 export class SharedMacs implements MacObserver, MacCopy {
   readonly #localPeer: PeerName;
   readonly #map: BpfMap;
@@ -100,7 +113,8 @@ export class SharedMacs implements MacObserver, MacCopy {
     try {
       this.#map.set(entryOf(mac), value);
     } catch {
-      // The kernel is out of memory. Frames of an address without an entry take queue 0.
+      // The kernel is out of memory. Without an entry, frames for this address fall back to queue
+      // 0.
       this.#map.delete(entryOf(mac));
     }
     Atomics.add(this.#changes, 0, 1);
@@ -119,8 +133,10 @@ function entryOf(macOrPeer: number): Uint8Array {
 }
 
 /**
- * Returns 0 except for unfragmented TCP and UDP from an address here to one at a peer with lanes.
- * R6: the frame, R7: count, R8: queues, R9: the flow's addresses and ports, folded.
+ * Assembles the steering program. It selects queue 0 unless the frame is unfragmented TCP or UDP
+ * from a local address to a peer that has lanes.
+ *
+ * R6 holds the packet, R7 the queue count, R8 the queue list and R9 the flow hash.
  */
 function steeringProgram(where: number, queues: number): Uint8Array {
   const code = new BpfAssembler().copy(6, 1).set(1, 0).store(8, 10, KEY, 1);
@@ -130,7 +146,7 @@ function steeringProgram(where: number, queues: number): Uint8Array {
   };
   const lookUp = (map: number): BpfAssembler =>
     code.loadMap(1, map).stackAddress(2, KEY).call(LOOK_UP).jumpIf(0, '==', 0, 'first');
-  // By XOR, which is the same for both directions.
+  // Combine addresses and ports with XOR, so that both directions of a flow get the same hash.
   const fold = (protocolAt: number, addressesAt: number, portsAt: number): void => {
     code.load(1, 1, 10, IP + protocolAt).jumpIf(1, '==', TCP.protocol, `flow ${portsAt}`);
     code.jumpIf(1, '!=', UDP.protocol, 'first').label(`flow ${portsAt}`);
@@ -145,7 +161,7 @@ function steeringProgram(where: number, queues: number): Uint8Array {
   lookUp(queues).load(4, 7, 0, 0).load(4, 8, 0, 4);
   load(12, 2, KEY).load(2, 1, 10, KEY).networkOrder(1, 16);
   code.jumpIf(1, '==', 0x86dd, 'ipv6').jumpIf(1, '!=', 0x0800, 'first');
-  // Neither options nor a fragment.
+  // Send fragments and packets with IPv4 options to queue 0.
   load(14, 24, IP).load(1, 1, 10, IP).jumpIf(1, '!=', 0x45, 'first');
   code.load(2, 1, 10, IP + 6).networkOrder(1, 16);
   code.jumpIf(1, 'bits', 0x3fff, 'first');

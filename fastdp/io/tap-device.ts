@@ -1,7 +1,7 @@
 /**
- * The TAP device as the loop uses it: reads captured frames, writes frames to the bridge, and
- * reports once if it is set down or deleted. A deleted device is created again. With offloads,
- * large frames are split after reading, and segments joined before writing.
+ * The data plane's TAP device. Reads frames from the bridge, writes frames to it, reports when the
+ * device goes down or is deleted, and recreates a deleted device. With offloads enabled, GSO frames
+ * are segmented after reading, and segments are coalesced before writing.
  */
 import { errorCode } from '../../core/errors.js';
 import { Tap, type TapOptions } from '../../sys/ethernet/tap.js';
@@ -22,54 +22,58 @@ import { type FrameSink, FrameSplitter, type LargeFrameSink } from './offload/sp
 import { NEEDS_CHECKSUM, VNET_HEADER_BYTES, VnetField } from './offload/vnet-header.js';
 import type { Offloads } from './offloads.js';
 
-/** Vnet header and the largest frame: an IP packet of 65 535 bytes, Ethernet header, VLAN tags. */
+/**
+ * Capture buffer size: the vnet header, a 65,535-byte IP packet, an Ethernet header and two VLAN
+ * tags.
+ */
 export const CAPTURE_BYTES = VNET_HEADER_BYTES + 65535 + 14 + 8;
 const REOPEN_MS = 1000;
 const IOVEC_BYTES = 16;
-/** A header, and the payloads of a joined frame. */
+/** Maximum iovecs per write: one for the headers and one per coalesced segment. */
 const MAX_PIECES = 1 + MAX_JOINED;
 
 export interface TapDeviceOptions extends Pick<TapOptions, 'isMultiQueue' | 'steeringFd'> {
   readonly name: string;
   readonly persist: boolean;
-  /** What the device may do; it withdraws `tap-udp` if the kernel can't. */
+  /** The offloads to use. The device disables `tap-udp` if the kernel does not support it. */
   readonly offloads: Offloads;
 }
 
 export class TapDevice implements TapPort {
-  /** Frames read and written; joined ones are counted once. */
+  /** Numbers of frames read and written. A GSO frame counts as one. */
   reads = 0;
   writes = 0;
   writeFailures = 0;
   reopens = 0;
-  /** Frames whose vnet header contradicts them; dropped. */
+  /** Number of frames dropped because of an inconsistent vnet header. */
   malformed = 0;
   readonly #options: TapDeviceOptions;
   readonly #onEvent: (event: DeviceEvent) => void;
   readonly #memory: Memory;
-  /** Takes what the kernel's own forwarding hands up; null while there is no such thing. */
+  /** Receives frames punted by the kernel fast path. Null while the fast path is not in use. */
   onHandedUp: HandedUpSink | null = null;
   readonly #splitter = new FrameSplitter();
   readonly #joiner: FrameJoiner;
   readonly #addresses = new AddressCache();
   readonly #noHeader = new Memory(VNET_HEADER_BYTES);
-  /** For a frame of its own with an open checksum. */
-  readonly #openHeader = new Memory(VNET_HEADER_BYTES);
-  /** Iovecs of the frame to be written. */
+  /** The vnet header for a single frame with a partial checksum. */
+  readonly #partialChecksumHeader = new Memory(VNET_HEADER_BYTES);
+  /** The iovec array for the next write. */
   readonly #pieces = new Memory(MAX_PIECES * IOVEC_BYTES);
-  readonly #open = new OpenChecksum();
-  /** 0 if frames are plain. */
+  readonly #partialChecksum = new OpenChecksum();
+  /** Size of the vnet header, or 0 if checksum offload is disabled. */
   readonly #vnetBytes: number;
   readonly #joins: boolean;
   #tap: Tap | null;
   #isDown = false;
-  /** Only while there is no device. */
+  /** When to try recreating the device. Valid only while the device is missing. */
   #reopenAtMs = 0;
   #lostCode = '';
 
   /**
-   * @param memory frames are read into, CAPTURE_BYTES long; the device's own from now on.
-   * @throws {SysError} see Tap.open.
+   * Opens the TAP device.
+   * @param memory The capture buffer, CAPTURE_BYTES long. The device takes ownership of it.
+   * @throws {SysError} See Tap.open.
    */
   constructor(
     options: TapDeviceOptions,
@@ -81,9 +85,10 @@ export class TapDevice implements TapPort {
     this.#onEvent = onEvent;
     this.#vnetBytes = options.offloads.enabled('tap-checksum') ? VNET_HEADER_BYTES : 0;
     this.#joins = options.offloads.enabled('tap-join');
-    this.#openHeader.bytes[VnetField.flags] = NEEDS_CHECKSUM;
+    this.#partialChecksumHeader.bytes[VnetField.flags] = NEEDS_CHECKSUM;
     this.#tap = openTap(options);
-    if (!this.#tap.knowsLargeUdp) options.offloads.withdraw('tap-udp', 'needs Linux 6.2');
+    if (!this.#tap.knowsLargeUdp)
+      options.offloads.withdraw('tap-udp', 'requires Linux 6.2 or later');
     const sink: JoinSink = {
       writeSingle: (buffer, offset, frameBytes, mayBeOpen) =>
         this.#writeSingle(buffer, offset, frameBytes, mayBeOpen),
@@ -92,30 +97,33 @@ export class TapDevice implements TapPort {
     this.#joiner = new FrameJoiner(sink, options.offloads.enabled('tap-udp'));
   }
 
-  /** As the kernel has it. */
+  /** The interface name assigned by the kernel. */
   get name(): string {
     return this.#tap?.name ?? this.#options.name;
   }
 
-  /** −1 while there is no device. */
+  /** The file descriptor, or −1 while the device is missing. */
   get fd(): number {
     return this.#tap?.fd ?? -1;
   }
 
-  /** When to call `reopen`; null while there is a device. */
+  /** When to call `reopen`, or null while the device exists. */
   get reopenAtMs(): number | null {
     return this.#tap === null ? this.#reopenAtMs : null;
   }
 
-  /** Frames written from this buffer stay in place until `flush`, and may wait to be joined. */
+  /**
+   * Registers a buffer whose contents stay valid until `flush`, so that its frames can be
+   * coalesced.
+   */
   setStableBuffer(buffer: Uint8Array): void {
     this.#joiner.setStableBuffer(buffer);
   }
 
   /**
-   * Reads waiting frames, about `limit`, as a large one is not interrupted.
-   * @param isEnough asked after each; true ends the batch early.
-   * @returns true if more may wait.
+   * Reads about `limit` frames, and returns true if more may be waiting. A GSO frame is always
+   * processed completely, which may exceed the limit.
+   * @param isEnough Checked before each read. Returning true ends the batch early.
    */
   drain(
     limit: number,
@@ -126,7 +134,7 @@ export class TapDevice implements TapPort {
   ): boolean {
     for (let count = 0; count < limit && !isEnough(); ) {
       if (this.#tap === null) return false;
-      // Without a vnet header its place before the frame stays zero, which is a header too.
+      // Without a vnet header, leave its space zeroed, which is a valid header for a plain frame.
       const skipped = VNET_HEADER_BYTES - this.#vnetBytes;
       const read = this.#tap.read(this.#memory.address + skipped, CAPTURE_BYTES - skipped);
       const bytes = read > 0 ? read + skipped : read;
@@ -137,26 +145,29 @@ export class TapDevice implements TapPort {
       this.reads++;
       const { bytes: buffer, view } = this.#memory;
       const frames =
-        this.#splitHandedUp(bytes) ?? this.#splitter.split(buffer, view, bytes, onFrame, onLarge);
+        this.#splitPunted(bytes) ?? this.#splitter.split(buffer, view, bytes, onFrame, onLarge);
       if (frames < 0) this.malformed++;
       count += Math.max(1, frames);
     }
     return true;
   }
 
-  /** @returns true also for a frame that waits; `flush` writes it. */
+  /**
+   * Writes a frame, or queues it for coalescing until `flush`. Returns false if the frame was
+   * rejected.
+   */
   write(buffer: Uint8Array, offset: number, frameBytes: number, mayBeOpen: boolean): boolean {
     if (this.#tap === null || offset < 0 || offset + frameBytes > buffer.length) return false;
     if (!this.#joins) return this.#writeSingle(buffer, offset, frameBytes, mayBeOpen);
     return this.#joiner.write(buffer, offset, frameBytes, mayBeOpen);
   }
 
-  /** Writes what waits. */
+  /** Writes any frames that are queued for coalescing. */
   flush(): void {
     this.#joiner.flush();
   }
 
-  /** Tries to create a lost device again. */
+  /** Tries to recreate a deleted device if the retry time has passed. */
   reopen(nowMs: number): void {
     if (this.#tap !== null || nowMs < this.#reopenAtMs) return;
     try {
@@ -166,7 +177,10 @@ export class TapDevice implements TapPort {
     }
   }
 
-  /** The device has been replaced, also if no read has shown it yet. @throws {WeaveError} */
+  /**
+   * Closes and reopens the device, even if no read has failed yet.
+   * @throws {WeaveError} If the device cannot be opened.
+   */
   openAgain(): void {
     this.close();
     this.#tap = openTap(this.#options);
@@ -182,8 +196,11 @@ export class TapDevice implements TapPort {
     this.#reopenAtMs = Number.POSITIVE_INFINITY;
   }
 
-  /** @returns null if it is a frame of the bridge, else as `FrameSplitter.split`. */
-  #splitHandedUp(bytes: number): number | null {
+  /**
+   * Delivers a frame punted by the kernel fast path, and returns the result of
+   * `FrameSplitter.split`. Returns null for an ordinary bridge frame.
+   */
+  #splitPunted(bytes: number): number | null {
     const sink = this.onHandedUp;
     if (sink === null) return null;
     const { bytes: buffer, view } = this.#memory;
@@ -195,16 +212,16 @@ export class TapDevice implements TapPort {
     });
   }
 
-  /** Reading fails permanently only if the interface has been deleted. */
+  /** Handles a permanent read error, which means that the interface was deleted. */
   #fail(errorNumber: number, nowMs: number): void {
     this.#tap?.close();
     this.#tap = null;
     this.#lose(errnoName(errorNumber), nowMs);
   }
 
-  /** Reported again only if the reason changes. */
+  /** Schedules a reopen and reports the lost device, unless the same error was already reported. */
   #lose(code: string, nowMs: number): void {
-    // A lane waits for its turn, as the order of opening decides which queue it gets.
+    // A lane reopens only on command, because the order of opening determines its queue index.
     const isLane = this.#options.steeringFd !== undefined;
     this.#reopenAtMs = isLane ? Number.POSITIVE_INFINITY : nowMs + REOPEN_MS;
     if (code === this.#lostCode) return;
@@ -220,19 +237,20 @@ export class TapDevice implements TapPort {
   ): boolean {
     let header = this.#noHeader;
     if (mayBeOpen) {
-      if (this.#vnetBytes === 0) this.#open.complete(buffer, offset, frameBytes);
-      else if (this.#open.find(buffer, offset, frameBytes)) header = this.#describeOpen();
+      if (this.#vnetBytes === 0) this.#partialChecksum.complete(buffer, offset, frameBytes);
+      else if (this.#partialChecksum.find(buffer, offset, frameBytes))
+        header = this.#describePartialChecksum();
     }
     this.#setPiece(0, header.address, this.#vnetBytes);
     this.#setPiece(1, this.#addresses.of(buffer) + offset, frameBytes);
     return this.#writePieces(2);
   }
 
-  /** The header of a frame whose open checksum has just been found. */
-  #describeOpen(): Memory {
-    const header = this.#openHeader;
-    header.setShort(VnetField.checksumStart, this.#open.transport);
-    header.setShort(VnetField.checksumOffset, this.#open.field);
+  /** Returns the vnet header for the partial checksum that was just detected. */
+  #describePartialChecksum(): Memory {
+    const header = this.#partialChecksumHeader;
+    header.setShort(VnetField.checksumStart, this.#partialChecksum.transport);
+    header.setShort(VnetField.checksumOffset, this.#partialChecksum.field);
     return header;
   }
 
@@ -251,7 +269,7 @@ export class TapDevice implements TapPort {
     this.#pieces.setWord(index * IOVEC_BYTES + 8, bytes);
   }
 
-  /** @returns false if the kernel refused the frame. */
+  /** Writes the first `count` iovecs as one frame. Returns false if the kernel rejected it. */
   #writePieces(count: number): boolean {
     const written = this.#tap?.writev(this.#pieces.address, count) ?? -Errno.EBADFD;
     if (written >= 0) {
@@ -260,7 +278,7 @@ export class TapDevice implements TapPort {
       return true;
     }
     this.writeFailures++;
-    // A deleted device is noticed by the next read, which poll asks for.
+    // A deleted device is not handled here. It wakes poll(2), and the next read detects it.
     if (written === -Errno.EIO || written === -Errno.ENETDOWN) this.#setDown(true);
     return false;
   }

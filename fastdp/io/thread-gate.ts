@@ -1,6 +1,6 @@
 /**
- * Blocks a thread until another one lets it continue: the data plane's thread loads while the
- * bridge is still being set up, and opens its devices afterwards.
+ * A gate that blocks one thread until another opens it. This lets the data plane thread load while
+ * the bridge is being set up, and open its devices afterwards.
  */
 const SHUT = 0;
 const OPEN = 1;
@@ -12,7 +12,7 @@ export class Gate {
   readonly buffer: SharedArrayBuffer;
   readonly #state: Int32Array;
 
-  /** @param buffer of the other thread's gate. */
+  /** Creates a gate, or attaches to another thread's gate if given its buffer. */
   constructor(buffer = new SharedArrayBuffer(8)) {
     this.buffer = buffer;
     this.#state = new Int32Array(buffer);
@@ -22,7 +22,7 @@ export class Gate {
     this.#set(OPEN);
   }
 
-  /** Makes a waiting thread give up. */
+  /** Cancels the gate, so that `pass` returns false. */
   cancel(): void {
     this.#set(CANCELLED);
   }
@@ -32,7 +32,10 @@ export class Gate {
     return Atomics.load(this.#state, ARRIVED) !== 0;
   }
 
-  /** Blocks the calling thread, which must not be the main one. @returns false if cancelled. */
+  /**
+   * Blocks until the gate is opened or cancelled, and returns false if cancelled. Must not be
+   * called on the main thread.
+   */
   pass(): boolean {
     Atomics.store(this.#state, ARRIVED, 1);
     Atomics.wait(this.#state, STATE, SHUT);

@@ -1,4 +1,4 @@
-/** The data plane's DatagramPort over a pair of UDP sockets for each family. */
+/** Implements DatagramPort with one pair of UDP sockets per address family. */
 import type { Family } from '../../core/ip.js';
 import type { Way } from '../../core/socket-address.js';
 import { Errno } from '../../sys/libc.js';
@@ -10,15 +10,18 @@ import { BUILDER_BYTES } from '../outbound/seal.js';
 import type { DatagramPort, SendFailure } from '../port-interfaces.js';
 import { CAPTURE_BYTES } from './tap-device.js';
 
-/** Several datagrams of the largest size; a usual round uses the first 100 KiB of it. */
+/**
+ * Size of the send arena. It holds several maximum-size datagrams; a typical round uses about 100
+ * KiB.
+ */
 const ARENA_BYTES = 512 * 1024;
-/** Messages per receive call; each holds up to 64 KiB of joined datagrams. */
+/** Number of messages per receive call. With UDP GRO, each holds up to 64 KiB of datagrams. */
 export const RECEIVE_SLOTS = 16;
 const RECEIVE_BYTES = RECEIVE_SLOTS * SLOT_BYTES;
-/** Messages per class and flush. */
+/** Maximum number of messages per socket in one flush. */
 const BATCH_MESSAGES = 64;
 
-/** What waits to be sent from a pair of sockets. */
+/** The send queues for a socket pair, with and without the DF bit. */
 interface Batches {
   readonly df: SendBatch;
   readonly plain: SendBatch;
@@ -30,11 +33,14 @@ export class UdpPort implements DatagramPort {
   readonly scratch: Uint8Array;
   onSendFailure: (failure: SendFailure) => void = () => {};
   /**
-   * For captured frames, used by the owner of the device. It is part of the same memory as the
-   * arena, which makes copies cheapest.
+   * Buffer for frames read from the TAP device. It shares an allocation with the arena, which makes
+   * copies cheaper.
    */
   readonly captureMemory: Memory;
-  /** For datagrams received, likewise: what is relayed is copied from there. */
+  /**
+   * Buffer for received datagrams. It shares an allocation with the arena, which makes relaying
+   * cheaper.
+   */
   readonly receiveMemory: Memory;
   readonly #memory = Memory.low(ARENA_BYTES + CAPTURE_BYTES + BUILDER_BYTES + RECEIVE_BYTES);
   readonly #ipv4: Batches | null;
@@ -44,15 +50,18 @@ export class UdpPort implements DatagramPort {
     const pathMtuBytes = errno === Errno.EMSGSIZE ? this.#pathMtu(way) : 0;
     this.onSendFailure({ connId, errno, pathMtuBytes });
   };
-  /** Start of the region reserved or to be reserved next. Everything before it is queued. */
+  /** Arena offset of the current or next reservation. All data before it is queued for sending. */
   #next = 0;
-  /** One of the batches takes no more. */
+  /** Whether any send batch is full. */
   #isFull = false;
-  /** The path MTU asked for last in this flush: failures of one destination come in rows. */
-  #askedWay: Way | null = null;
-  #askedMtu = 0;
+  /**
+   * Cache of the last path MTU lookup in this flush, since failures for one destination come in
+   * bursts.
+   */
+  #cachedMtuPath: Way | null = null;
+  #cachedMtu = 0;
 
-  /** @param pairs one for a family. @param grouping equal datagrams may share a message. */
+  /** Creates the port from one socket pair per address family. `grouping` enables UDP GSO. */
   constructor(pairs: readonly UdpPair[], grouping = true) {
     this.arena = new Memory(ARENA_BYTES, this.#memory).bytes;
     let at = ARENA_BYTES;
@@ -80,12 +89,12 @@ export class UdpPort implements DatagramPort {
     );
   }
 
-  /** The sum over all sockets. */
+  /** Returns a send counter, summed over all sockets. */
   count(counter: keyof SendCounters): number {
     return this.#all.reduce((sum, { counters }) => sum + counters[counter], 0);
   }
 
-  /** From now on each datagram of any connection is a message of its own. */
+  /** Disables UDP GSO for all connections. */
   sendAllSingly(): void {
     for (const batch of this.#all) batch.sendAllSingly();
   }
@@ -104,28 +113,28 @@ export class UdpPort implements DatagramPort {
     const batch = df ? batches.df : batches.plain;
     batch.add(this.#memory.address + this.#next, bytes, segmentBytes, way, connId);
     this.#isFull ||= batch.full;
-    // Without a gap, so that equal datagrams can travel as one message.
+    // Leave no gap, so that consecutive datagrams of equal size can form one UDP GSO batch.
     this.#next += bytes;
   }
 
   flush(): void {
     if (this.#next === 0) return;
-    this.#askedWay = null;
+    this.#cachedMtuPath = null;
     for (const batch of this.#all) if (batch.count > 0) batch.flush(this.#handleFailure);
     this.#isFull = false;
     this.#next = 0;
   }
 
-  /** 0 if the system does not say. */
+  /** Returns the kernel's path MTU for a destination, or 0 if it is unavailable. */
   #pathMtu(way: Way): number {
-    if (way === this.#askedWay) return this.#askedMtu;
-    this.#askedWay = way;
+    if (way === this.#cachedMtuPath) return this.#cachedMtu;
+    this.#cachedMtuPath = way;
     try {
-      this.#askedMtu = pathMtu(way);
+      this.#cachedMtu = pathMtu(way);
     } catch {
-      // The route may just have gone; the link treats its path MTU as unknown.
-      this.#askedMtu = 0;
+      // The route may have just been removed. The link treats 0 as an unknown path MTU.
+      this.#cachedMtu = 0;
     }
-    return this.#askedMtu;
+    return this.#cachedMtu;
   }
 }

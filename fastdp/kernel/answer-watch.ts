@@ -1,71 +1,80 @@
 /**
- * Notices that frames leave over a path and nothing comes back.
+ * Detects a fast path on which frames are sent but nothing is received.
  *
- *   answered ──frames leave, or a stream ends──▶ asking ──▶ doubted ──▶ dead
- *       ▲──────────────── a frame or an answer comes ─────────┘
+ *   answered ──frames sent, or a stream ends──▶ asking ──▶ doubted ──▶ dead
+ *       ▲────────────── a frame or a probe reply arrives ─────────┘
  *
- * A router that stands still gives no answer, but its kernel goes on. So the path counts as dead
- * only if frames have left in vain, too.
+ * A stalled router does not reply to probes, but its kernel keeps forwarding. The path is therefore
+ * declared dead only if data frames have also gone unanswered.
  */
 
-/** How often both ends look at the kernel's counters. */
+/** Interval at which both ends poll the kernel's traffic counters. */
 export const LOOK_MS = 200;
 export const MAX_ROUND_TRIP_MS = 3_000;
-/** Beyond a round trip, until the path is doubted; from then on until it is dead. */
+/**
+ * Time in addition to the RTT before an unanswered path becomes suspect. It is declared dead
+ * DEAD_MS later.
+ */
 const DOUBT_MS = 300;
 const DEAD_MS = 600;
-/** Frames in both directions for so long are a stream, whose end may be the fault itself. */
+/**
+ * Minimum duration of traffic that counts as a stream. The end of a stream may indicate a path
+ * failure.
+ */
 const STREAM_MS = 2 * LOOK_MS;
 
 export class AnswerWatch {
   roundTripMs = MAX_ROUND_TRIP_MS;
   #state: 'answered' | 'asking' | 'doubted' | 'dead' = 'answered';
   #untilMs = 0;
-  /** Frames have left since the last answer. */
-  #isInVain = false;
-  /** First and last look of the latest series at which frames had left. */
+  /** Whether frames have been sent since the last reply. */
+  #awaitingReply = false;
+  /** Times of the first and last polls in the latest period during which frames were sent. */
   #streamMs = { from: 0, to: Number.NEGATIVE_INFINITY };
 
-  /** The other end is to be asked. */
+  /** Whether the peer should be probed. */
   get isAsking(): boolean {
     return this.#state === 'asking' || this.#state === 'doubted';
   }
 
   get isDead(): boolean {
-    return this.#state === 'dead' && this.#isInVain;
+    return this.#state === 'dead' && this.#awaitingReply;
   }
 
-  /** null: nothing is awaited. */
+  /** The deadline for a reply, or null if no reply is expected. */
   get deadlineMs(): number | null {
     return this.isAsking ? this.#untilMs : null;
   }
 
-  /** At each look at the kernel's counters. */
-  handleFrames(haveLeft: boolean, haveCome: boolean, nowMs: number): void {
+  /** Updates the state. Call this after each poll of the kernel's traffic counters. */
+  handleFrames(hasSent: boolean, hasReceived: boolean, nowMs: number): void {
     const { from, to } = this.#streamMs;
-    const hasEnded = !haveLeft && to - from >= STREAM_MS && nowMs - to >= LOOK_MS / 2;
-    if (haveLeft) this.#streamMs = { from: nowMs - to > STREAM_MS ? nowMs : from, to: nowMs };
+    const hasEnded = !hasSent && to - from >= STREAM_MS && nowMs - to >= LOOK_MS / 2;
+    if (hasSent) this.#streamMs = { from: nowMs - to > STREAM_MS ? nowMs : from, to: nowMs };
     else if (hasEnded) this.#streamMs = { from: to, to };
-    if (haveCome) {
+    if (hasReceived) {
       this.handleAnswer();
       return;
     }
-    this.#isInVain ||= haveLeft;
-    if (this.#state !== 'answered' || !(haveLeft || hasEnded)) return;
+    this.#awaitingReply ||= hasSent;
+    if (this.#state !== 'answered' || !(hasSent || hasEnded)) return;
     this.#state = 'asking';
     this.#untilMs = nowMs + DOUBT_MS + this.roundTripMs;
   }
 
   handleAnswer(): void {
     this.#state = 'answered';
-    this.#isInVain = false;
+    this.#awaitingReply = false;
   }
 
-  /** @returns whether the path is doubted from now on. */
+  /**
+   * Advances the state if the deadline has passed. Returns true if the path has just become
+   * suspect.
+   */
   handleTimeout(nowMs: number): boolean {
     if (!this.isAsking || nowMs < this.#untilMs) return false;
     this.#state = this.#state === 'asking' ? 'doubted' : 'dead';
-    // Time in which this thread was busy doesn't count.
+    // Measure from now, so that a stall of this thread does not count against the peer.
     this.#untilMs = nowMs + DEAD_MS;
     return this.#state === 'doubted';
   }

@@ -1,48 +1,60 @@
 /**
- * Heartbeats between routers over VXLAN, and what they tell each other about them.
+ * Encodes the heartbeats that routers exchange over VXLAN, and defines the related control
+ * messages.
  * Source: docs/reference/wire-protocol.md 11.2.
  *
  *   VXLAN header: 0 08 00 00 00 · 4 VNI (3) · 7 zero
  *   frame: 0 zero (14) · 14 connection UID (8) · 22 length of the frame (2) · 24 MARK (4) · zeros
  *
- * The original sends zeros for the mark, and ignores it.
+ * Weave Net 2 sends zeros in place of MARK and ignores the field.
  */
 import { type Ip, isIpv6 } from '../../core/ip.js';
 import { writeU16, writeU32 } from '../packet/datagram-layout.js';
 
 const VXLAN_HEADER_BYTES = 8;
-/** Outer IP, UDP and VXLAN headers around a frame. */
+/** Returns the combined size of the outer IP, UDP and VXLAN headers. */
 export const vxlanOverheadBytes = (remote: Ip): number =>
   (isIpv6(remote) ? 40 : 20) + UDP_HEADER_BYTES + VXLAN_HEADER_BYTES;
 const UDP_HEADER_BYTES = 8;
-/** The kernel's program reads so many. */
+/** Minimum heartbeat length, which is the number of bytes that the eBPF program reads. */
 const MIN_FRAME_BYTES = 30;
-/** Lengths of frames by which routers of ours find out whether a path still works both ways. */
+/** Frame lengths that identify the liveness probes and replies exchanged by v3 peers. */
 export const SHORT_HEARTBEAT = { answer: MIN_FRAME_BYTES, question: MIN_FRAME_BYTES + 1 } as const;
-/** `WNK` and a version: a router of ours, whose heartbeats follow the frames. It knows all tags. */
+/**
+ * The bytes `WNK` and a version. Identifies a v3 peer, which supports all control tags and sends
+ * heartbeats only while frames flow.
+ */
 const MARK = 0x574e_4b01;
-/** Where the rest of the frame begins that the kernel notes (HEARTBEATS in map-layout.ts). */
+/**
+ * Offset of the heartbeat bytes that the eBPF program records (see HEARTBEATS in map-layout.ts).
+ */
 const REST_AT = 22;
 
-/** Sub-tags of the overlay's control messages. */
+/** Sub-tags of the fastdp overlay's control messages. */
 export const HeartbeatTag = {
-  /** "I hear you"; ours add the length of the frame (u16be), the original sends nothing. */
+  /**
+   * Acknowledges a heartbeat. A v3 peer includes the frame length (u16be); a legacy peer sends no
+   * payload.
+   */
   heard: 0,
-  // 1 has the original's keys for IPsec, also on unencrypted connections.
-  /** "I don't hear you any more". Only ours know it, and answer `alive`. */
+  // Tag 1 carries Weave Net 2's IPsec keys, and is sent even on unencrypted connections.
+  /** Reports that heartbeats have stopped arriving. The peer replies with `alive`. v3 only. */
   silent: 2,
-  /** "But I am here, and have sent another heartbeat". */
+  /** Replies to `silent`: the router is running and has sent another heartbeat. */
   alive: 3,
-  /** "One is overdue: send another, and find out whether long ones still pass". Only ours know it. */
+  /**
+   * Reports an overdue heartbeat, and asks the peer to send another and recheck the path MTU. v3
+   * only.
+   */
   overdue: 4,
-  /** Question and answer that measure a round trip. Only ours know them. */
+  /** Request and reply for measuring the RTT. v3 only. */
   echo: 5,
   echoed: 6,
-  /** "Nothing comes back from you: find out whether long frames still pass". */
+  /** Reports that sent frames get no response, and asks the peer to recheck the path MTU. */
   unanswered: 7,
 } as const;
 
-/** The datagram for one heartbeat. */
+/** Builds the VXLAN datagram for one heartbeat. */
 export function encodeHeartbeat(uid: bigint, vni: number, frameBytes: number): Uint8Array {
   const bytes = Math.max(frameBytes, MIN_FRAME_BYTES);
   const datagram = new Uint8Array(VXLAN_HEADER_BYTES + bytes);
@@ -56,7 +68,7 @@ export function encodeHeartbeat(uid: bigint, vni: number, frameBytes: number): U
   return datagram;
 }
 
-/** @param rest bytes 22 to 29 of a heartbeat. */
+/** Parses bytes 22 to 29 of a heartbeat, which hold the frame length and the v3 marker. */
 export function readHeartbeat(rest: Uint8Array): { frameBytes: number; isOurs: boolean } {
   const view = new DataView(rest.buffer, rest.byteOffset, rest.byteLength);
   return { frameBytes: view.getUint16(0), isOurs: view.getUint32(24 - REST_AT) === MARK };

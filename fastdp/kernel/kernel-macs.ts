@@ -1,21 +1,21 @@
 /**
- * Tells the kernel where MAC addresses live, as the data plane's table learns, moves and forgets
- * them. The kernel wants short ids, which may change or be missing; frames for an address that is
- * not entered go through the router.
+ * Mirrors the data plane's MAC table to the kernel fast path. The kernel identifies peers by short
+ * ID, which may change or be unknown. Frames for an address that is not in the kernel's map go
+ * through the router.
  *
- * Addresses stay in the kernel when their peer leaves the topology, which it also does when its
- * router restarts, and those of an earlier router stay, too. They go when no frame has come from
- * them for ten minutes.
+ * An address stays in the map when its peer leaves the topology, which also happens when the peer's
+ * router restarts. Addresses added by the previous local router stay too. Both kinds expire after
+ * ten minutes without traffic.
  */
 import type { Timeout } from '../../core/clock.js';
 import type { PeerName } from '../../core/peer-name.js';
 
-/** The kernel's table of addresses; io/kernel-tables.ts has it. */
+/** The kernel's MAC address map, implemented in io/mac-map.ts. */
 export interface AddressTable {
-  /** @returns false if it is full. */
+  /** Maps a MAC address to a peer's short ID. Returns false if the map is full. */
   setAddress(mac: number, shortId: number): boolean;
   deleteAddress(mac: number): void;
-  /** Whether frames came from the address since this was asked last. */
+  /** Returns true if the kernel has received frames from the address since the last call. */
   takeSeen(mac: number): boolean;
   addresses(): number[];
 }
@@ -27,17 +27,20 @@ export class KernelAddresses {
   readonly #localPeer: PeerName;
   readonly #table: AddressTable;
   #shortIds: ReadonlyMap<PeerName, number> = new Map();
-  /** Remote ones that the data plane knows. BOUNDED by its table. */
+  /** Remote addresses in the data plane's MAC table. BOUNDED by the size of that table. */
   readonly #known = new Map<number, PeerName>();
-  /** Entered ones that it does not know, and since when they are silent. BOUNDED by the table. */
-  readonly #unknown = new Map<number, number>();
+  /**
+   * Last activity time of addresses that are only in the kernel's map. BOUNDED by the size of that
+   * map.
+   */
+  readonly #orphaned = new Map<number, number>();
   #scanAtMs: number | null = null;
 
   constructor(localPeer: PeerName, table: AddressTable, nowMs: number) {
     this.#localPeer = localPeer;
     this.#table = table;
-    for (const mac of table.addresses()) this.#unknown.set(mac, nowMs);
-    if (this.#unknown.size > 0) this.#scanAtMs = nowMs + SCAN_MS;
+    for (const mac of table.addresses()) this.#orphaned.set(mac, nowMs);
+    if (this.#orphaned.size > 0) this.#scanAtMs = nowMs + SCAN_MS;
   }
 
   setShortIds(shortIds: ReadonlyMap<PeerName, number>): void {
@@ -50,9 +53,9 @@ export class KernelAddresses {
     for (const [mac, peer] of this.#known) if (changed.has(peer)) this.#enter(mac, peer);
   }
 
-  /** The address lives at this peer from now on. */
+  /** Records that a MAC address was learnt at, or moved to, a peer. */
   placed(mac: number, peer: PeerName): void {
-    this.#unknown.delete(mac);
+    this.#orphaned.delete(mac);
     if (peer === this.#localPeer) {
       this.#known.delete(mac);
       this.#table.deleteAddress(mac);
@@ -62,22 +65,22 @@ export class KernelAddresses {
     this.#enter(mac, peer);
   }
 
-  /** Nobody knows any more where it lives. */
+  /** Removes an address that has left the data plane's MAC table. */
   removed(mac: number): void {
     if (this.#known.delete(mac)) this.#table.deleteAddress(mac);
   }
 
-  /** The peer left the topology. */
+  /** Starts ageing out the addresses of a peer that left the topology. */
   peerForgotten(peer: PeerName, nowMs: number): void {
     for (const [mac, owner] of this.#known) {
       if (owner !== peer) continue;
       this.#known.delete(mac);
-      this.#unknown.set(mac, nowMs);
+      this.#orphaned.set(mac, nowMs);
     }
-    if (this.#unknown.size > 0) this.#scanAtMs ??= nowMs + SCAN_MS;
+    if (this.#orphaned.size > 0) this.#scanAtMs ??= nowMs + SCAN_MS;
   }
 
-  /** Whether frames from the address passed in the kernel since this was asked last. */
+  /** Returns true if the kernel has received frames from the address since the last call. */
   takeSeen(mac: number): boolean {
     return this.#known.has(mac) && this.#table.takeSeen(mac);
   }
@@ -88,19 +91,19 @@ export class KernelAddresses {
 
   handleTimeout(nowMs: number): void {
     if (this.#scanAtMs === null || nowMs < this.#scanAtMs) return;
-    for (const [mac, silentSinceMs] of this.#unknown) {
-      if (this.#table.takeSeen(mac)) this.#unknown.set(mac, nowMs);
+    for (const [mac, silentSinceMs] of this.#orphaned) {
+      if (this.#table.takeSeen(mac)) this.#orphaned.set(mac, nowMs);
       else if (nowMs - silentSinceMs >= MAX_SILENCE_MS) {
-        this.#unknown.delete(mac);
+        this.#orphaned.delete(mac);
         this.#table.deleteAddress(mac);
       }
     }
-    this.#scanAtMs = this.#unknown.size > 0 ? nowMs + SCAN_MS : null;
+    this.#scanAtMs = this.#orphaned.size > 0 ? nowMs + SCAN_MS : null;
   }
 
   #enter(mac: number, peer: PeerName): void {
     const shortId = this.#shortIds.get(peer);
-    // While the peer is away its address stays where it was, see above.
+    // If the peer has no short ID, keep the old entry, because its router may only be restarting.
     if (shortId !== undefined) this.#table.setAddress(mac, shortId);
   }
 }

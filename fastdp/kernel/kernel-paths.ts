@@ -1,16 +1,16 @@
 /**
- * Which neighbours the kernel reaches by itself: one path for each connection, entered into the
- * kernel's tables while it works. Encrypted connections have none.
+ * Manages the kernel fast paths to all neighbours. Each unencrypted connection has one path, which
+ * is installed in the eBPF maps while it works. Encrypted connections have no path.
  *
- * An unencrypted path stays for a while when its connection ends, since the kernel at the other end
- * goes on without its router: traffic passes while one of the two routers is restarted. The same
- * holds for paths that an earlier router of this host has left. Such a path ends when
- * - a new connection to the neighbour has one of its own, or is encrypted,
- * - a new connection, or a way over other peers, has been there for a few seconds,
- * - or five minutes have passed, which is enough for the upgrade of a slow host.
+ * A path lingers after its connection closes, because the remote kernel keeps forwarding without
+ * its router. This keeps traffic flowing while either router restarts. Paths inherited from the
+ * previous local router linger in the same way. A lingering path is removed when:
+ * - a new connection to the neighbour has its own path, or is encrypted;
+ * - a new connection or a relayed route has existed for a few seconds; or
+ * - five minutes have passed, which is long enough to upgrade a slow host.
  *
- * In a network with a password, also between trusted subnets, a path ends with its connection: the
- * neighbour may have been removed.
+ * In a network with a password, a path is removed as soon as its connection closes, even between
+ * trusted subnets, because the neighbour may have been removed from the network.
  */
 import { earliest, type Timeout } from '../../core/clock.js';
 import { type Ip, isIpv6, isLinkLocal, parseIp, toIp } from '../../core/ip.js';
@@ -23,52 +23,58 @@ import { ANY_VNI, makeVni, vniDestination, vniSource } from './map-layout.js';
 import { type PathAction, PathLifecycle } from './path-lifecycle.js';
 
 export const LINGER_MS = 5 * 60_000;
-/** What a new way has to prove itself before an old path ends. */
+/** How long a new connection or route must exist before it replaces a lingering path. */
 export const REPLACE_MS = 5_000;
 /**
- * Frames are taken for as long after a path has ended or short ids have changed: the other end may
- * hear of it later.
+ * How long to keep accepting frames after a path is removed or a short ID changes, since the peer
+ * may learn of the change later.
  */
 const RETIRE_MS = 10_000;
-/** How often the kernel is asked for heartbeats while a new path is awaited. */
+/** Interval for polling the heartbeat map while a new path is being probed. */
 const FAST_POLL_MS = 50;
 const LINGER_CHECK_MS = 1_000;
-/** Longest frame of the kernel's device with its Ethernet header; see VXLAN_MTU. */
+/** Maximum frame size of the VXLAN device, including the Ethernet header. See VXLAN_MTU. */
 const MAX_FRAME_BYTES = 65_450 + 14;
 
-/** How frames reach a peer. */
+/** The VXLAN route to a peer. */
 export interface KernelRoute {
   readonly remoteIp: Ip;
-  /** Address that frames leave from; before Linux 6.0 the kernel chooses. */
+  /** Tunnel source address. Kernels older than Linux 6.0 ignore it and choose their own. */
   readonly localIp: Ip;
   readonly vni: number;
-  /** Ethernet header included. */
+  /** Maximum frame size, including the Ethernet header. */
   readonly maxFrameBytes: number;
-  /** Workloads may send longer frames: their TCP connections begin at the router. */
+  /**
+   * Whether TCP SYNs are punted to the router for MSS clamping, because the workload MTU exceeds
+   * the path MTU.
+   */
   readonly clamps?: boolean;
 }
 
-/** Who may send: an address with a VNI, or ANY_VNI if it relays for others. */
+/**
+ * An allowed VXLAN sender: an IP address and a VNI. The VNI is ANY_VNI for a peer that relays
+ * frames.
+ */
 export interface KernelPair {
   readonly remoteIp: Ip;
   readonly vni: number;
 }
 
-/** What the kernel noted about the heartbeats of one connection. */
+/** The heartbeat state that the eBPF program recorded for one connection. */
 export interface NotedHeartbeats {
   readonly count: number;
   readonly remoteIp: Ip;
-  /** Bytes 22 to 29 of the last one. */
+  /** Bytes 22 to 29 of the most recent heartbeat. */
   readonly rest: Uint8Array;
 }
 
-/** That the kernel has exchanged with a peer so far. */
+/** Cumulative number of frames that the kernel has exchanged with a peer. */
 export interface Frames {
   readonly framesSent: number;
   readonly framesReceived: number;
 }
 
-/** The kernel's tables as io/kernel-tables.ts has them. */
+/** The eBPF map operations that paths need, implemented in io/kernel-tables.ts. */
 export interface PathTables {
   setRoute(shortId: number, route: KernelRoute): void;
   deleteRoute(shortId: number): void;
@@ -82,9 +88,9 @@ export interface PathTables {
 
 export interface KernelPathsOptions {
   readonly localPeer: PeerName;
-  /** Of the mesh; VXLAN has the next one. */
+  /** The mesh port. VXLAN uses the next higher port. */
   readonly port: number;
-  /** Largest packet of workloads. */
+  /** MTU of workload interfaces. */
   readonly workloadMtu: number;
 }
 
@@ -95,7 +101,7 @@ export interface KernelPathsModules {
     uid: bigint,
     frameBytes: number,
   ) => void;
-  /** Largest packet that the way to an address takes, as the system knows it. */
+  /** Returns the kernel's path MTU for an underlay address. */
   readonly underlayMtu: (remoteIp: Ip, localIp: Ip) => number;
 }
 
@@ -105,35 +111,39 @@ interface Path {
   readonly uid: bigint;
   readonly lifecycle: PathLifecycle;
   /**
-   * Of the connection. The kernel might choose another address, for each flow a different one where
-   * several routes lead to the neighbour, which would take those frames for a stranger's.
+   * Local address of the TCP connection, used as the tunnel source. With multipath routing the
+   * kernel could otherwise choose a different source per flow, and the neighbour would drop those
+   * frames.
    */
   readonly localIp: Ip;
-  /** What VXLAN adds to a frame. */
+  /** Size of the VXLAN encapsulation headers. */
   readonly overheadBytes: number;
-  /** Frames must go to no other address than that of the connection. */
+  /** Whether frames may be sent only to the remote address of the TCP connection. */
   readonly isPinned: boolean;
-  /** As of the last look, as `frames`. */
+  /** Heartbeat and frame counts at the last poll. */
   heartbeats: number;
   frames: Frames | null;
   confirmedMs: number | null;
-  /** Where frames may come from, and whether they may be those of others; null: nowhere. */
+  /**
+   * The address from which frames are accepted and whether it may relay, or null if none is
+   * accepted yet.
+   */
   admitted: { readonly remoteIp: Ip; readonly relays: boolean } | null;
-  /** Where frames go; null: nowhere. */
+  /** The route for outgoing frames, or null if the path is not in use. */
   used: Omit<KernelRoute, 'vni'> | null;
-  /** As told to the owner. */
-  shownInUse: boolean;
+  /** Whether the path was last reported to the mesh as established. */
+  reportedInUse: boolean;
 }
 
-/** A path without a connection. */
+/** A path that remains in use after its connection has closed. */
 interface Lingering extends Omit<KernelRoute, 'vni'> {
-  /** null: an earlier router knew. */
+  /** The remote peer, or null if the path was inherited from the previous router. */
   readonly peer: PeerName | null;
   readonly ownShortId: number;
   readonly sinceMs: number;
 }
 
-/** What stands in the tables for one short id. */
+/** The eBPF map contents for one short ID. */
 interface Entry {
   readonly route: KernelRoute | null;
   readonly pairs: readonly KernelPair[];
@@ -144,19 +154,22 @@ const NO_ENTRY: Entry = { route: null, pairs: [] };
 export class KernelPaths {
   readonly #options: KernelPathsOptions;
   readonly #modules: KernelPathsModules;
-  /** By connection. BOUNDED by the connection limit, which the mesh keeps. */
+  /** Paths by connection ID. BOUNDED by the mesh's connection limit. */
   readonly #paths = new Map<number, Path>();
-  /** By short id, as are the entries. BOUNDED by their number. */
+  /** Lingering paths by short ID. BOUNDED by the number of short IDs, as is `#entries`. */
   readonly #lingering = new Map<number, Lingering>();
   readonly #entries = new Map<number, Entry>();
-  /** Pairs of before, and until when they count. BOUNDED by the changes of entries meanwhile. */
+  /**
+   * Former senders that are still accepted until a deadline. BOUNDED by the number of map changes
+   * within RETIRE_MS.
+   */
   #retired: { readonly pair: KernelPair; readonly untilMs: number }[] = [];
   #shortIds: ReadonlyMap<PeerName, number> = new Map();
   #unicast: ReadonlyMap<PeerName, PeerName> = new Map();
-  /** Taken by `pollEvent` after every input. BOUNDED by what one input yields. */
+  /** Event queue for `pollEvent`. BOUNDED, because the caller drains it after every input. */
   readonly #events: OverlayEvent[] = [];
   #pollAtMs: number | null = null;
-  /** Why there will be no more paths; null: there may be. */
+  /** The reason the fast path was permanently disabled, or null while it is available. */
   #abandoned: string | null = null;
 
   constructor(options: KernelPathsOptions, modules: KernelPathsModules) {
@@ -165,8 +178,8 @@ export class KernelPaths {
   }
 
   /**
-   * Routes and pairs that an earlier router left in the tables; pairs without a route end. To be
-   * called before anything else.
+   * Adopts the routes and allowed senders that the previous router left in the maps, and removes
+   * senders that have no route. Call this before any other method.
    */
   inherit(
     routes: ReadonlyMap<number, KernelRoute>,
@@ -175,7 +188,7 @@ export class KernelPaths {
   ): void {
     for (const pair of pairs) {
       const route = routes.get(vniSource(pair.vni));
-      const isWanted = route !== undefined && isSamePair(pair, answerTo(route));
+      const isWanted = route !== undefined && isSamePair(pair, returnSender(route));
       if (!isWanted) this.#modules.tables.refuse(pair);
     }
     for (const [shortId, { remoteIp, localIp, vni, maxFrameBytes }] of routes) {
@@ -183,16 +196,19 @@ export class KernelPaths {
       const path = { peer: null, ownShortId, remoteIp, localIp, maxFrameBytes, sinceMs: nowMs };
       this.#lingering.set(shortId, path);
     }
-    this.#enterAll(nowMs);
+    this.#syncMaps(nowMs);
   }
 
-  /** Makes state for a connection. One that the kernel must not or can't carry fails by event. */
+  /**
+   * Creates the path for a connection. Emits a `failed` event if the connection cannot use the fast
+   * path.
+   */
   prepare(peering: OverlayPeering, nowMs: number): void {
     const { connId, remotePeer, connectionUid } = peering;
     if (this.#paths.has(connId)) return;
     const refusal = this.#refusalOf(peering);
     if (refusal !== null) {
-      // Whatever went in the clear so far must not go on doing so beside an encrypted connection.
+      // Remove lingering plaintext paths to this peer, since the new connection may be encrypted.
       this.#endLingering((path, shortId) => {
         const samePeer = this.#isPeer(remotePeer, path, shortId);
         return samePeer || path.remoteIp === peering.remoteIp;
@@ -218,11 +234,11 @@ export class KernelPaths {
       confirmedMs: null,
       admitted: null,
       used: null,
-      shownInUse: false,
+      reportedInUse: false,
     });
   }
 
-  /** The connection is part of the topology: heartbeats may start. */
+  /** Starts heartbeats on a path once its connection has joined the topology. */
   confirm(connId: number, nowMs: number): void {
     const path = this.#paths.get(connId);
     if (path === undefined || path.confirmedMs !== null) return;
@@ -231,22 +247,26 @@ export class KernelPaths {
     this.#begin(path, nowMs);
   }
 
-  /** A control message of the neighbour's overlay. Any content. */
+  /** Handles a control message from the neighbour's fastdp overlay. The payload is untrusted. */
   handleControl(connId: number, subTag: number, data: Uint8Array, nowMs: number): void {
     const path = this.#paths.get(connId);
     if (path === undefined) return;
-    // Its first heartbeat may be here already, and then both directions work now.
-    this.#look(path, nowMs);
+    // Poll first: if the peer's heartbeat has already arrived, this message may complete the
+    // handshake.
+    this.#pollPath(path, nowMs);
     path.lifecycle.handleControl(subTag, data, nowMs);
     this.#drain(path, nowMs);
   }
 
-  /** Nothing is encrypted here, and the session waits for the answer of all its overlays. */
+  /**
+   * Acknowledges a rekey immediately. The fast path has no keys, but the session waits for every
+   * overlay.
+   */
   renewKey(connId: number, epoch: number): void {
     this.#events.push({ type: 'key-ready', connId, epoch });
   }
 
-  /** What was found out about the way to the neighbour beside us, in bytes of IP packet. */
+  /** Applies the underlay path MTU that sleeve discovered for the connection. */
   setPathMtu(connId: number, pathMtu: number, nowMs: number): void {
     const path = this.#paths.get(connId);
     if (path === undefined) return;
@@ -254,7 +274,7 @@ export class KernelPaths {
     this.#drain(path, nowMs);
   }
 
-  /** The connection ended. Unknown ids are ignored. */
+  /** Handles a closed connection, whose path may linger. Unknown connection IDs are ignored. */
   stop(connId: number, nowMs: number): void {
     const path = this.#paths.get(connId);
     if (path === undefined) return;
@@ -268,7 +288,7 @@ export class KernelPaths {
     if (used !== null && isLast && isKnown && !path.isPinned) {
       this.#lingering.set(shortId, { peer, ownShortId, ...used, sinceMs: nowMs });
     }
-    this.#enterAll(nowMs);
+    this.#syncMaps(nowMs);
     if (path.isPinned) this.#refuseRetired(({ remoteIp }) => remoteIp === path.admitted?.remoteIp);
   }
 
@@ -280,13 +300,13 @@ export class KernelPaths {
       const { peer, lifecycle } = path;
       this.#begin(path, nowMs);
       if (before.get(peer) !== peer || (unicast.get(peer) ?? peer) === peer) continue;
-      lifecycle.giveUp('sleeve has lost its link, too', nowMs);
+      lifecycle.giveUp('the sleeve link is also down', nowMs);
       this.#drain(path, nowMs);
     }
-    this.#enterAll(nowMs);
+    this.#syncMaps(nowMs);
   }
 
-  /** Nothing passes in the kernel any more. */
+  /** Fails all paths and permanently disables the fast path. */
   abandon(reason: string): void {
     this.#abandoned = reason;
     for (const connId of this.#paths.keys()) {
@@ -308,7 +328,7 @@ export class KernelPaths {
 
   handleTimeout(nowMs: number): void {
     for (const path of [...this.#paths.values()]) {
-      this.#look(path, nowMs);
+      this.#pollPath(path, nowMs);
       const timeout = path.lifecycle.nextTimeout();
       if (timeout !== null && timeout.atMs <= nowMs) path.lifecycle.handleTimeout(nowMs);
       this.#drain(path, nowMs);
@@ -321,7 +341,7 @@ export class KernelPaths {
     return this.#events.shift() ?? null;
   }
 
-  /** Neighbours whose frames the kernel may carry, with their short ids. */
+  /** Returns the short IDs of the neighbours that may use the fast path. */
   neighbours(): Map<PeerName, number> {
     const found = new Map<PeerName, number>();
     for (const { peer, confirmedMs } of this.#paths.values()) {
@@ -337,8 +357,8 @@ export class KernelPaths {
     if (cipher !== 'none') return { code: 'encrypted', reason: 'the connection is encrypted' };
     const ip = toIp(remoteIp);
     if (ip === null || (isIpv6(ip) && isLinkLocal({ address: ip }))) {
-      // A tunnel names no interface.
-      return { code: 'address-link-local', reason: `${remoteIp} is valid on one link only` };
+      // A tunnel key cannot specify the interface that a link-local address needs.
+      return { code: 'address-link-local', reason: `${remoteIp} is a link-local address` };
     }
     if (remotePort !== null && remotePort !== this.#options.port) {
       return { code: 'port-differs', reason: `the neighbour listens on port ${remotePort}` };
@@ -346,22 +366,25 @@ export class KernelPaths {
     return null;
   }
 
-  /** Heartbeats carry short ids, which may become known after the connection is confirmed. */
+  /**
+   * Starts probing once the connection is confirmed and both short IDs, which form the VNI, are
+   * known.
+   */
   #begin(path: Path, nowMs: number): void {
     if (path.confirmedMs === null || this.#pairTo(path) === null) return;
     path.lifecycle.confirm(nowMs);
     this.#pollAtMs ??= nowMs + FAST_POLL_MS;
   }
 
-  #look(path: Path, nowMs: number): void {
+  #pollPath(path: Path, nowMs: number): void {
     if (path.lifecycle.state === 'prepared') return;
     const { tables } = this.#modules;
     const shortId = this.#shortIds.get(path.peer);
     const [before, now] = [path.frames, shortId === undefined ? null : tables.traffic(shortId)];
     path.frames = now;
     if (before !== null && now !== null) {
-      const haveLeft = now.framesSent !== before.framesSent;
-      path.lifecycle.handleFrames(haveLeft, now.framesReceived !== before.framesReceived, nowMs);
+      const hasSent = now.framesSent !== before.framesSent;
+      path.lifecycle.handleFrames(hasSent, now.framesReceived !== before.framesReceived, nowMs);
     }
     const noted = tables.heartbeats(path.uid);
     if (noted === null || noted.count === path.heartbeats) return;
@@ -377,10 +400,10 @@ export class KernelPaths {
     for (let action = lifecycle.pollAction(); action !== null; action = lifecycle.pollAction()) {
       hasChanged = this.#perform(path, action) || hasChanged;
     }
-    if (hasChanged) this.#enterAll(nowMs);
+    if (hasChanged) this.#syncMaps(nowMs);
   }
 
-  /** @returns whether the tables may have to change. */
+  /** Performs a path action. Returns true if the eBPF maps may need updating. */
   #perform(path: Path, action: PathAction): boolean {
     const { connId } = path;
     switch (action.type) {
@@ -409,12 +432,12 @@ export class KernelPaths {
       case 'leave':
         path.used = null;
         this.#events.push({ type: 'held', connId, reason: action.reason });
-        path.shownInUse = false;
+        path.reportedInUse = false;
         return true;
     }
   }
 
-  /** Address and VNI for frames to the neighbour; null while a short id is missing. */
+  /** Returns the address and VNI for sending to the neighbour, or null if a short ID is unknown. */
   #pairTo({ peer, lifecycle }: Path): KernelPair | null {
     const shortId = this.#shortIds.get(peer);
     const ownShortId = this.#shortIds.get(this.#options.localPeer);
@@ -422,8 +445,8 @@ export class KernelPaths {
     return { remoteIp: lifecycle.remoteIp, vni: makeVni(ownShortId, shortId) };
   }
 
-  /** Brings the tables in line with paths, short ids and what lingers. */
-  #enterAll(nowMs: number): void {
+  /** Synchronises the eBPF maps with the current paths, lingering paths and short IDs. */
+  #syncMaps(nowMs: number): void {
     const wanted = new Map<number, Entry>();
     for (const [shortId, path] of this.#lingering) {
       const { ownShortId, remoteIp, localIp, maxFrameBytes } = path;
@@ -437,14 +460,17 @@ export class KernelPaths {
       const shortId = this.#shortIds.get(path.peer);
       const isKnown = shortId !== undefined && ownShortId !== undefined;
       if (isKnown) this.#addWanted(wanted, path, shortId, ownShortId);
-      this.#show(path, isKnown && path.used !== null);
+      this.#reportState(path, isKnown && path.used !== null);
     }
     for (const shortId of new Set([...this.#entries.keys(), ...wanted.keys()])) {
-      this.#enter(shortId, wanted.get(shortId) ?? NO_ENTRY, nowMs);
+      this.#syncEntry(shortId, wanted.get(shortId) ?? NO_ENTRY, nowMs);
     }
   }
 
-  /** A path that is not used yet leaves to the old one what it can't do. */
+  /**
+   * Adds a path to the desired map contents. A lingering route is kept until the new path is in
+   * use.
+   */
   #addWanted(wanted: Map<number, Entry>, path: Path, shortId: number, ownShortId: number): void {
     const { admitted, used } = path;
     const before = wanted.get(shortId) ?? NO_ENTRY;
@@ -459,18 +485,23 @@ export class KernelPaths {
     if (used !== null) this.#lingering.delete(shortId);
   }
 
-  #show(path: Path, isInUse: boolean): void {
-    if (path.shownInUse === isInUse) return;
-    path.shownInUse = isInUse;
+  #reportState(path: Path, isInUse: boolean): void {
+    if (path.reportedInUse === isInUse) return;
+    path.reportedInUse = isInUse;
     const { connId } = path;
     if (isInUse) this.#events.push({ type: 'established', connId });
-    else this.#events.push({ type: 'held', connId, reason: 'a short id is missing' });
+    else
+      this.#events.push({
+        type: 'held',
+        connId,
+        reason: 'the short ID of a peer is not known yet',
+      });
   }
 
-  #enter(shortId: number, entry: Entry, nowMs: number): void {
+  #syncEntry(shortId: number, entry: Entry, nowMs: number): void {
     const { tables } = this.#modules;
     const before = this.#entries.get(shortId) ?? NO_ENTRY;
-    // Who is to answer must be let in first.
+    // Allow the sender before adding the route, so that its replies are accepted.
     for (const pair of entry.pairs) {
       if (before.pairs.some((other) => isSamePair(pair, other))) continue;
       tables.allow(pair, shortId);
@@ -492,7 +523,7 @@ export class KernelPaths {
   #endLingering(isOver: (path: Lingering, shortId: number) => boolean, nowMs: number): void {
     const ended = [...this.#lingering].filter(([shortId, path]) => isOver(path, shortId));
     for (const [shortId] of ended) this.#lingering.delete(shortId);
-    if (ended.length > 0) this.#enterAll(nowMs);
+    if (ended.length > 0) this.#syncMaps(nowMs);
     this.#refuseRetired((_, untilMs) => untilMs <= nowMs);
   }
 
@@ -532,8 +563,8 @@ export class KernelPaths {
 const longestFrame = (pathMtu: number, overheadBytes: number): number =>
   Math.min(pathMtu - overheadBytes, MAX_FRAME_BYTES);
 
-/** Who sends back what was sent over the route. */
-const answerTo = ({ remoteIp, vni }: KernelRoute): KernelPair => ({
+/** Returns the sender address and VNI of return traffic for a route. */
+const returnSender = ({ remoteIp, vni }: KernelRoute): KernelPair => ({
   remoteIp,
   vni: makeVni(vniDestination(vni), vniSource(vni)),
 });

@@ -1,32 +1,34 @@
 /**
- * What the kernel's programs and the router share: the keys and values of their maps, and the
- * header before frames that the programs hand to the router. Numbers are little endian unless
- * stated. IP addresses have 16 bytes in network order, IPv4 ones as `::ffff:a.b.c.d`. Whoever
- * changes a layout changes LAYOUT, so that a later router leaves the maps of an earlier one alone.
+ * Data layouts shared by the eBPF programs and the router: map keys and values, and the header of
+ * frames punted to user space. Numbers are little-endian unless stated otherwise. IP addresses are
+ * 16 bytes in network order, with IPv4 stored as `::ffff:a.b.c.d`.
+ *
+ * Increment LAYOUT after any layout change, so that a new router does not adopt incompatible maps.
  */
 
-/** Goes into the names of the maps. */
+/** Layout version, which is included in the map names. */
 export const LAYOUT = 4;
 
 /**
- * Of the packets in which the kernel sends frames: "WN", as a class of traffic that no host has. By
- * it the packet filter tells them from datagrams of users, who can't set one above 6.
+ * The skb priority of outgoing VXLAN packets ("WN"). The firewall uses it to distinguish them from
+ * datagrams sent by unprivileged processes, which cannot set a priority above 6.
  */
 export const VXLAN_PRIORITY = 0x574e_0000;
 
-/** Short ids have 12 bits; docs/reference/wire-protocol.md 4.3. */
+/** Number of possible 12-bit short IDs. Source: docs/reference/wire-protocol.md 4.3. */
 export const SHORT_IDS = 4096;
 
 /**
- * `addresses`: where a MAC address lives.
- * key: 0 MAC (6) · 6 zero (2); value: 0 short id of the peer · 4 set to 1 by each frame from it
+ * Layout of the `addresses` map, which maps a MAC address to its peer.
+ * key: 0 MAC (6) · 6 zero (2)
+ * value: 0 short ID of the peer · 4 seen flag, set by each frame from the address
  */
 export const ADDRESSES = { keyBytes: 8, valueBytes: 8, seen: 4 } as const;
 
 /**
- * `struct bpf_tunnel_key` of the kernel, where an IPv4 address is one number and zeros (12), and an
- * IPv6 address stands in network order. 0 VNI · 4 other end · 21 TTL · 28 address that frames leave
- * from. Before Linux 6.0 it ends there, and the kernel chooses that address.
+ * Layout of the kernel's `struct bpf_tunnel_key`: 0 VNI · 4 remote address · 21 TTL · 28 local
+ * address. An IPv4 address is a host-order u32 followed by 12 zero bytes, and an IPv6 address is in
+ * network order. Before Linux 6.0, the struct has no local address and the kernel chooses one.
  */
 export const TUNNEL_KEY = {
   bytes: 44,
@@ -37,52 +39,61 @@ export const TUNNEL_KEY = {
   local: 28,
 } as const;
 
-/** Of the helpers for tunnel keys. Without a UDP checksum packets over IPv6 would be refused. */
+/**
+ * Flags for the tunnel key helpers. `noChecksum` is for IPv4 only, because IPv6 requires a UDP
+ * checksum.
+ */
 export const TunnelFlag = { ipv6: 1, noChecksum: 2, dontFragment: 4 } as const;
 
 /**
- * `routes`: how to reach a peer, by its short id. A peer without a path has zeros.
- * value: 0 tunnel key (44) · 44 its flags · 48 longest frame, Ethernet header included ·
- * 52 set to 1 if workloads may send longer ones, so that the router wants to see TCP's SYN
+ * Layout of the `routes` map, which is indexed by short ID. The value is all zeros if the peer has
+ * no path.
+ * value: 0 tunnel key (44) · 44 tunnel flags · 48 maximum frame size, including the Ethernet header ·
+ * 52 MSS clamping flag, which punts TCP SYNs to the router
  */
 export const ROUTES = { valueBytes: 56, key: 0, flags: 44, maxFrame: 48, clamps: 52 } as const;
 
 /**
- * `pairs`: who may send. key: 0 IP address (16) · 16 VNI, or ANY_VNI: it relays for others ·
- * 20 always 1, so that no pair is all zeros; value: 0 short id of the sender
+ * Layout of the `pairs` map, which lists the allowed senders.
+ * key: 0 IP address (16) · 16 VNI, or ANY_VNI for a relay · 20 always 1, so that no key is zero
+ * value: 0 short ID of the sender
  */
 export const PAIRS = { keyBytes: 24, valueBytes: 4, vni: 16, mark: 20 } as const;
 export const ANY_VNI = 0xffff_ffff;
 
 /**
- * `senders`: the last key of `pairs` for each peer, by its short id, where it is found faster.
- * Zeros: none, or it is no longer in `pairs`.
+ * Layout of the `senders` map, which caches each peer's latest `pairs` key by short ID. The value
+ * is all zeros if there is no such key.
  */
 export const SENDERS = { valueBytes: PAIRS.keyBytes } as const;
 
 /**
- * `heartbeats`: those received, by the connection's UID as it stands in the frame (8).
- * value: 0 how many · 8 IP address (16) · 24 the frame's bytes 22 to 29
+ * Layout of the `heartbeats` map, which records received heartbeats by connection UID (8,
+ * big-endian).
+ * value: 0 count · 8 sender's IP address (16) · 24 bytes 22 to 29 of the frame
  */
 export const HEARTBEATS = { keyBytes: 8, valueBytes: 32, remote: 8, rest: 24 } as const;
 
 /**
- * `traffic`: what passed, by the short id of the peer at the other end.
+ * Layout of the `traffic` map, which holds the counters for each peer by short ID.
  * value, 8 bytes each: 0 frames sent · 8 bytes sent · 16 frames received · 24 bytes received
  */
 export const TRAFFIC = { valueBytes: 32, sent: 0, received: 16 } as const;
 
-/** `refused`: frames dropped, by reason; 8 bytes each. */
+/** Drop reasons, in the order of their 8-byte counters in the `refused` map. */
 export const REFUSALS = ['unknown-sender', 'malformed', 'bad-heartbeat', 'not-handed-on'] as const;
 export type Refusal = (typeof REFUSALS)[number];
 
 /**
- * Before a frame that the router must deal with itself stands an Ethernet header that no other
- * frame has: 0 zero (10) · 10 VNI, which says from whom it came
+ * Size of the header prepended to frames that are punted to the router: 0 zero (10) · 10 VNI. No
+ * real Ethernet frame starts with these bytes.
  */
 export const HANDED_UP_BYTES = 14;
 
-/** From the sender to the receiver; docs/reference/wire-protocol.md 11.1. */
+/**
+ * Encodes the source and destination short IDs as a VNI. Source: docs/reference/wire-protocol.md
+ * 11.1.
+ */
 export function makeVni(sourceShortId: number, destinationShortId: number): number {
   return sourceShortId | (destinationShortId << 12);
 }

@@ -1,20 +1,20 @@
 /**
- * One connection's path through the kernel: it is used while each end hears the other.
+ * State machine for one connection's kernel fast path. The path is used while heartbeats arrive in
+ * both directions.
  *
- *   prepared ──confirm──▶ probing ◀───"silent", no heartbeats───┐
- *                            └──"heard", and we hear them──▶ in use
+ *   prepared ──confirm──▶ probing ◀────"silent", or no heartbeats────┐
+ *                            └──"heard" and a heartbeat received──▶ in use
  *
- * Heartbeats are as long as the longest frame that is to pass, with the don't-fragment bit. While
- * nobody answers, shorter ones are tried, too. Source: docs/reference/wire-protocol.md 11.2.
+ * Heartbeats are padded to the maximum frame size and sent with the DF bit. If they go
+ * unacknowledged, smaller sizes are tried too. Source: docs/reference/wire-protocol.md 11.2.
  *
- * Between routers of ours, heartbeats follow the frames: an idle path costs nothing. While frames
- * flow, two things are watched:
- *
- *   frames leave, nothing comes   Short heartbeats ask the other end. If it doesn't answer, sleeve
- *                                 tests its link at both ends, and the path is left.
- *   frames come, no heartbeat     The path may have become narrower: sleeve finds out what passes
- *                                 (`setLongest`). Or the other router stands still while its kernel
- *                                 goes on. So the path is left only if it answers over TCP.
+ * v3 peers send heartbeats only while frames flow, so an idle path costs nothing. Two failures are
+ * detected:
+ * - Frames are sent but nothing is received. Short heartbeats probe the peer. If there is no reply,
+ *   both ends probe their sleeve links and the path is taken out of use.
+ * - Frames arrive but heartbeats do not. The path MTU may have dropped, so sleeve measures it
+ *   again. Alternatively, the remote router may be stalled while its kernel keeps forwarding, so
+ *   the path is taken out of use only if that router responds over TCP.
  */
 import { earliest, type Timeout } from '../../core/clock.js';
 import type { Ip } from '../../core/ip.js';
@@ -23,29 +23,41 @@ import { HeartbeatTag, SHORT_HEARTBEAT } from './heartbeat-frame.js';
 
 const FIRST_WAITS_MS = [50, 100, 200];
 const PROBE_MS = 500;
-/** A port that has been closed for so many tries will mostly stay so. */
-const TRIES_BEFORE_REST = 60;
-const REST_MS = 30_000;
-/** While frames flow. */
+/**
+ * Number of unacknowledged heartbeats before backing off. By then the port is probably blocked
+ * permanently.
+ */
+const TRIES_BEFORE_BACKOFF = 60;
+const BACKOFF_MS = 30_000;
+/** Heartbeat interval while frames are flowing. */
 const HEARTBEAT_MS = 500;
-/** A heartbeat is due with the next frame then, whenever the two ends look. */
+/**
+ * Age after which a heartbeat is overdue if frames are still arriving. Allows for one poll interval
+ * at each end.
+ */
 const DUE_MS = HEARTBEAT_MS + 2 * LOOK_MS;
-/** From then on until the other end is asked, again and again, and until it counts as silent. */
-const ASK_MS = 300;
-const OURS_SILENT_MS = 5_000;
-/** Of questions and answers, so that a path that loses a third of them stays. */
+/** Interval between requests for an overdue heartbeat. */
+const OVERDUE_RETRY_MS = 300;
+const V3_SILENT_MS = 5_000;
+/** Number of copies of each probe and reply, so that a path with one-third packet loss stays up. */
 const COPIES = 3;
-/** The original sends a heartbeat every ten seconds, and gives up after 60. */
-const ORIGINAL_SILENT_MS = 60_000;
-/** So often an original gets one, and the way there is tested: it doesn't tell what it misses. */
-const ORIGINAL_HEARTBEAT_MS = 10_000;
-/** For the heartbeat that the other end sends together with `alive`. */
+/** Heartbeat timeout for legacy peers, matching the timeout in Weave Net 2. */
+const LEGACY_SILENT_MS = 60_000;
+/**
+ * Interval between heartbeats and path MTU checks for a legacy peer, which does not report missed
+ * heartbeats.
+ */
+const LEGACY_HEARTBEAT_MS = 10_000;
+/** How long to wait for the heartbeat that the peer sends along with `alive`. */
 const LAST_CHANCE_MS = 500;
-/** Heartbeats without an answer before shorter ones are tried. */
+/** Number of unacknowledged heartbeats before a smaller size is tried. */
 const TRIES_PER_SIZE = 3;
-/** Ethernet header and the MTU of most overlays; and the least that IPv6 asks for. */
+/**
+ * Fallback frame sizes: the default overlay MTU and the IPv6 minimum MTU, each plus an Ethernet
+ * header.
+ */
 const SHORTER_FRAMES = [1376 + 14, 1280 + 14];
-/** How often a path that takes only shorter frames is tried with full ones. */
+/** Interval for retrying full-size heartbeats on a path that only carries smaller frames. */
 const RETRY_FULL_MS = 5 * 60_000;
 
 export type PathState = 'prepared' | 'probing' | 'in-use';
@@ -53,19 +65,19 @@ export type PathState = 'prepared' | 'probing' | 'in-use';
 export type PathAction =
   | { readonly type: 'send-heartbeat'; readonly frameBytes: number }
   | { readonly type: 'control'; readonly subTag: number; readonly data: Uint8Array }
-  /** It is to be found out what passes. */
+  /** Requests a check of the sleeve link and its path MTU. */
   | { readonly type: 'doubt' }
-  /** The other end is heard from this address: its frames may come in, and those it relays. */
+  /** Accepts frames from this address, including relayed frames if `relays` is true. */
   | { readonly type: 'admit'; readonly remoteIp: Ip; readonly relays: boolean }
-  /** Frames of up to this length go there from now on. */
+  /** Starts sending frames of up to `maxFrameBytes` to this address. */
   | { readonly type: 'use'; readonly remoteIp: Ip; readonly maxFrameBytes: number }
-  /** No frame goes there from now on. */
+  /** Stops sending frames over the path. */
   | { readonly type: 'leave'; readonly reason: string };
 
 export interface PathOptions {
-  /** The other end of the TCP connection. */
+  /** Remote address of the TCP connection. */
   readonly remoteIp: Ip;
-  /** What fits the underlay, Ethernet header included. */
+  /** Largest frame that fits the underlay MTU, including the Ethernet header. */
   readonly maxFrameBytes: number;
 }
 
@@ -76,29 +88,31 @@ export class PathLifecycle {
   #heartbeatAtMs: number | null = null;
   #retryFullAtMs: number | null = null;
   #askAtMs: number | null = null;
-  /** When the other end counts as silent, unless a heartbeat arrives before. */
+  /** Deadline for the next heartbeat, after which the peer is considered silent. */
   #silentAtMs: number | null = null;
   readonly #answers = new AnswerWatch();
   #echoSentMs = 0;
-  /** Frames have left since the look before. */
+  /** Whether frames were sent since the previous poll. */
   #isSending = false;
-  /** Of the last long heartbeat in each direction, and the last question. */
+  /**
+   * Times at which the last full-size heartbeat was sent and received, and the last probe was sent.
+   */
   #sentMs = Number.NEGATIVE_INFINITY;
   #heardMs = Number.NEGATIVE_INFINITY;
   #askedMs = Number.NEGATIVE_INFINITY;
   #sent = 0;
-  /** 0: none yet. */
+  /** Size of the smallest heartbeat sent, or 0 if none has been sent. */
   #shortestSent = 0;
-  /** The longest frame that the other end has told of; 0 while it does not hear us. */
-  #heardBytes = 0;
-  /** Heartbeats of the other end arrive. */
+  /** Largest frame size that the peer has acknowledged, or 0 if it has acknowledged none. */
+  #ackedBytes = 0;
+  /** Whether the peer's heartbeats are arriving. */
   #isHeard = false;
-  /** When the path is left unless a heartbeat arrives before. */
+  /** Deadline for a heartbeat, after which the path is taken out of use. */
   #leaveAtMs: number | null = null;
-  /** The longest heartbeat received, as told to the other end. */
-  #toldBytes = 0;
-  #isOurs = false;
-  /** Drained after every input, so BOUNDED by what one input yields. */
+  /** Size of the last heartbeat received. Only a larger heartbeat is acknowledged again. */
+  #lastReceivedBytes = 0;
+  #isV3Peer = false;
+  /** Pending actions. BOUNDED, because the caller drains them after every input. */
   readonly #actions: PathAction[] = [];
 
   constructor({ remoteIp, maxFrameBytes }: PathOptions) {
@@ -120,114 +134,120 @@ export class PathLifecycle {
     this.#heartbeatAtMs = nowMs;
   }
 
-  /** The longest frame that passes is another one than was thought. */
+  /** Updates the maximum frame size after a path MTU change. */
   setLongest(frameBytes: number, nowMs: number): void {
     if (frameBytes === this.#fullBytes) return;
     this.#fullBytes = frameBytes;
     if (this.#state === 'prepared') return;
-    // The original acknowledges one heartbeat only, so it would never say that longer ones arrive.
-    const isBelieved = !this.#isOurs && this.#state === 'in-use';
-    if (this.#heardBytes > frameBytes || isBelieved) {
-      this.#heardBytes = frameBytes;
+    // A legacy peer acknowledges only the first heartbeat, so accept the new size without
+    // confirmation.
+    const acceptUnconfirmed = !this.#isV3Peer && this.#state === 'in-use';
+    if (this.#ackedBytes > frameBytes || acceptUnconfirmed) {
+      this.#ackedBytes = frameBytes;
       if (this.#state === 'in-use') this.#state = 'probing';
-      // The other end has missed one already.
+      // Send a heartbeat now, because the peer has probably missed one.
       this.#heartbeatAtMs = nowMs;
       this.#tryUse(nowMs);
     } else if (this.#state === 'in-use') {
-      this.#retryFullAtMs = this.#heardBytes < frameBytes ? nowMs : null;
+      this.#retryFullAtMs = this.#ackedBytes < frameBytes ? nowMs : null;
     }
   }
 
-  /** To be called at each look at the kernel's counters, before `handleHeartbeat`. */
-  handleFrames(haveLeft: boolean, haveCome: boolean, nowMs: number): void {
-    this.#isSending = haveLeft;
-    if (this.#state !== 'in-use' || !this.#isOurs) return;
+  /**
+   * Updates the liveness state. Call this after each poll of the kernel's counters, before
+   * `handleHeartbeat`.
+   */
+  handleFrames(hasSent: boolean, hasReceived: boolean, nowMs: number): void {
+    this.#isSending = hasSent;
+    if (this.#state !== 'in-use' || !this.#isV3Peer) return;
     const isFirst = !this.#answers.isAsking;
-    this.#answers.handleFrames(haveLeft, haveCome, nowMs);
+    this.#answers.handleFrames(hasSent, hasReceived, nowMs);
     if (this.#leaveIfDead(nowMs)) return;
-    // The kernel notes only the last heartbeat, so one kind goes at a time. Long ones ask, too.
-    if (haveLeft && nowMs >= this.#sentMs + HEARTBEAT_MS) {
+    // The remote kernel records only the latest heartbeat, so send one kind at a time. A full-size
+    // heartbeat also acts as a probe.
+    if (hasSent && nowMs >= this.#sentMs + HEARTBEAT_MS) {
       this.#heartbeatAtMs = nowMs;
       this.#askedMs = nowMs;
     } else if (this.#answers.isAsking && nowMs >= this.#askedMs + LOOK_MS / 2) {
       this.#askedMs = nowMs;
       this.#sendShort(SHORT_HEARTBEAT.question, isFirst ? 1 : COPIES);
     }
-    if (haveCome) this.#expectHeartbeat(nowMs);
+    if (hasReceived) this.#expectHeartbeat(nowMs);
   }
 
-  /** The other end is sending frames. */
+  /** Starts the overdue timers if the peer is sending traffic but its last heartbeat is too old. */
   #expectHeartbeat(nowMs: number): void {
     if (!this.#isHeard || nowMs < this.#heardMs + DUE_MS) return;
-    this.#askAtMs ??= nowMs + ASK_MS;
-    this.#silentAtMs ??= nowMs + OURS_SILENT_MS - DUE_MS;
+    this.#askAtMs ??= nowMs + OVERDUE_RETRY_MS;
+    this.#silentAtMs ??= nowMs + V3_SILENT_MS - DUE_MS;
   }
 
-  /** A valid heartbeat arrived since the last call. @param frameBytes its length. */
+  /** Handles a valid heartbeat of `frameBytes` bytes from the peer. */
   handleHeartbeat(remoteIp: Ip, frameBytes: number, isOurs: boolean, nowMs: number): void {
     if (this.#state === 'prepared') return;
-    this.#isOurs = isOurs;
+    this.#isV3Peer = isOurs;
     if (isOurs && this.#handleShort(frameBytes, nowMs)) return;
     if (!this.#isHeard || remoteIp !== this.#remoteIp) {
-      // Routers of ours relay by sleeve.
+      // Only legacy peers relay over VXLAN. v3 peers relay over sleeve.
       this.#actions.push({ type: 'admit', remoteIp, relays: !isOurs });
     }
     const hasMoved = remoteIp !== this.#remoteIp;
     this.#remoteIp = remoteIp;
-    if (!this.#isHeard && this.#sent > TRIES_BEFORE_REST) this.#startOver(nowMs);
-    // The other end may wait for one.
+    if (!this.#isHeard && this.#sent > TRIES_BEFORE_BACKOFF) this.#startOver(nowMs);
+    // Send a heartbeat too, since the peer may be waiting for one.
     if (!this.#isHeard) this.#heartbeatAtMs ??= nowMs;
-    if (frameBytes > this.#toldBytes) {
+    if (frameBytes > this.#lastReceivedBytes) {
       const data = Uint8Array.of(frameBytes >> 8, frameBytes & 0xff);
       this.#actions.push({ type: 'control', subTag: HeartbeatTag.heard, data });
     }
-    // Should they become longer again, the other end wants to hear of it.
-    this.#toldBytes = frameBytes;
+    // Track decreases too, so that a later increase is acknowledged.
+    this.#lastReceivedBytes = frameBytes;
     this.#isHeard = true;
     this.#heardMs = nowMs;
-    this.#silentAtMs = isOurs ? null : nowMs + ORIGINAL_SILENT_MS;
+    this.#silentAtMs = isOurs ? null : nowMs + LEGACY_SILENT_MS;
     this.#askAtMs = null;
     this.#leaveAtMs = null;
     if (hasMoved && this.#state === 'in-use') this.#state = 'probing';
     this.#tryUse(nowMs);
   }
 
-  /** Either direction may have failed: both ends have to hear each other again. */
+  /** Takes the path to a v3 peer out of use and restarts probing in both directions. */
   giveUp(reason: string, nowMs: number): void {
-    if (this.#state !== 'in-use' || !this.#isOurs) return;
-    this.#tellSilent();
+    if (this.#state !== 'in-use' || !this.#isV3Peer) return;
+    this.#reportSilence();
     this.#startOver(nowMs);
     this.#leave(reason);
   }
 
-  /** Any content. */
+  /** Handles a control message from the peer. The payload is untrusted. */
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void {
     if (this.#state === 'prepared') return;
     if (subTag === HeartbeatTag.silent) {
       this.#startOver(nowMs);
       this.#forgetHeard();
-      this.#tell(HeartbeatTag.alive);
-      this.#leave('the other end has no answer');
+      this.#sendControl(HeartbeatTag.alive);
+      this.#leave('the peer is not receiving heartbeats from this host');
     }
     if (subTag === HeartbeatTag.overdue) {
       this.#heartbeatAtMs = nowMs;
       this.#actions.push({ type: 'doubt' });
     }
-    // No heartbeat here: the kernel over there would note it in place of our answers.
+    // Do not send a heartbeat here, because it would overwrite our probe replies in the peer's map.
     if (subTag === HeartbeatTag.unanswered) this.#actions.push({ type: 'doubt' });
     if (subTag === HeartbeatTag.alive && !this.#isHeard) {
       this.#leaveAtMs = nowMs + LAST_CHANCE_MS;
     }
-    if (subTag === HeartbeatTag.echo) this.#tell(HeartbeatTag.echoed);
+    if (subTag === HeartbeatTag.echo) this.#sendControl(HeartbeatTag.echoed);
     if (subTag === HeartbeatTag.echoed) {
       this.#answers.roundTripMs = Math.min(nowMs - this.#echoSentMs, MAX_ROUND_TRIP_MS);
     }
     if (subTag !== HeartbeatTag.heard) return;
-    // The original does not say which: the shortest so far passes if any did.
-    const told = data.length >= 2 ? ((data[0] as number) << 8) | (data[1] as number) : null;
-    const bytes = Math.min(told ?? this.#shortestSent, this.#fullBytes);
-    if (bytes === 0 || bytes <= this.#heardBytes) return;
-    this.#heardBytes = bytes;
+    // A legacy peer does not say which heartbeat arrived, so assume the smallest one sent.
+    const reportedBytes =
+      data.length >= 2 ? ((data[0] as number) << 8) | (data[1] as number) : null;
+    const bytes = Math.min(reportedBytes ?? this.#shortestSent, this.#fullBytes);
+    if (bytes === 0 || bytes <= this.#ackedBytes) return;
+    this.#ackedBytes = bytes;
     if (this.#state === 'in-use') this.#state = 'probing';
     this.#tryUse(nowMs);
   }
@@ -242,22 +262,22 @@ export class PathLifecycle {
     return earliest(next, timeoutAt(this.#silentAtMs, 'kernel-path-silence'));
   }
 
-  /** Heartbeats received until now must have been handed in before. */
+  /** Runs the expired timers. Pass all received heartbeats to `handleHeartbeat` first. */
   handleTimeout(nowMs: number): void {
     if (this.#state === 'prepared') return;
     if (this.#answers.handleTimeout(nowMs)) {
       this.#actions.push({ type: 'doubt' });
-      // Its answers may have become too long for the way back, which only that end can test.
-      this.#tell(HeartbeatTag.unanswered);
+      // The MTU of the return path may have dropped, which only the peer can test.
+      this.#sendControl(HeartbeatTag.unanswered);
     }
     this.#leaveIfDead(nowMs);
     if (nowMs >= (this.#silentAtMs ?? Infinity)) {
-      this.#tellSilent();
-      if (!this.#isOurs) this.#leaveSilent(nowMs);
+      this.#reportSilence();
+      if (!this.#isV3Peer) this.#leaveSilent(nowMs);
     }
     if (nowMs >= (this.#askAtMs ?? Infinity)) {
-      this.#askAtMs = nowMs + ASK_MS;
-      this.#tell(HeartbeatTag.overdue);
+      this.#askAtMs = nowMs + OVERDUE_RETRY_MS;
+      this.#sendControl(HeartbeatTag.overdue);
     }
     if (this.#leaveAtMs !== null && nowMs >= this.#leaveAtMs) this.#leaveSilent(nowMs);
     if (this.#retryFullAtMs !== null && nowMs >= this.#retryFullAtMs) {
@@ -273,11 +293,14 @@ export class PathLifecycle {
 
   #leaveIfDead(nowMs: number): boolean {
     const { isDead } = this.#answers;
-    if (isDead) this.giveUp('no answer to our frames', nowMs);
+    if (isDead) this.giveUp('no reply from the peer', nowMs);
     return isDead;
   }
 
-  /** Frames are answer enough. @returns whether it says nothing else. */
+  /**
+   * Handles liveness probes and replies. No reply is sent while data frames are being sent, since
+   * those prove liveness. Returns true if the heartbeat was a short one.
+   */
   #handleShort(frameBytes: number, nowMs: number): boolean {
     if (frameBytes === SHORT_HEARTBEAT.question) this.#expectHeartbeat(nowMs);
     if (frameBytes === SHORT_HEARTBEAT.answer) this.#answers.handleAnswer();
@@ -291,25 +314,25 @@ export class PathLifecycle {
     for (let i = 0; i < copies; i++) this.#actions.push({ type: 'send-heartbeat', frameBytes });
   }
 
-  #tell(subTag: number): void {
+  #sendControl(subTag: number): void {
     this.#actions.push({ type: 'control', subTag, data: new Uint8Array(0) });
   }
 
-  #tellSilent(): void {
+  #reportSilence(): void {
     this.#forgetHeard();
-    this.#tell(HeartbeatTag.silent);
+    this.#sendControl(HeartbeatTag.silent);
   }
 
   #forgetHeard(): void {
     this.#isHeard = false;
-    this.#toldBytes = 0;
+    this.#lastReceivedBytes = 0;
     this.#askAtMs = null;
     this.#silentAtMs = null;
   }
 
-  /** From the longest heartbeats on, until the other end says that it hears one. */
+  /** Restarts probing with full-size heartbeats. */
   #startOver(nowMs: number): void {
-    this.#heardBytes = 0;
+    this.#ackedBytes = 0;
     this.#sent = 0;
     this.#shortestSent = 0;
     this.#retryFullAtMs = null;
@@ -319,38 +342,36 @@ export class PathLifecycle {
   #sendHeartbeat(nowMs: number): void {
     const sizes = [this.#fullBytes, ...SHORTER_FRAMES.filter((bytes) => bytes < this.#fullBytes)];
     const step = Math.floor(this.#sent / TRIES_PER_SIZE) % sizes.length;
-    // One that arrives says that the path still takes frames of this length.
-    const frameBytes = this.#heardBytes > 0 ? this.#heardBytes : (sizes[step] as number);
+    // Use the acknowledged size, so that each heartbeat confirms that the path still carries it.
+    const frameBytes = this.#ackedBytes > 0 ? this.#ackedBytes : (sizes[step] as number);
     this.#shortestSent = Math.min(this.#shortestSent || frameBytes, frameBytes);
     this.#actions.push({ type: 'send-heartbeat', frameBytes });
     this.#sentMs = nowMs;
     if (this.#state !== 'in-use') {
-      const probeMs = this.#sent < TRIES_BEFORE_REST ? PROBE_MS : REST_MS;
+      const probeMs = this.#sent < TRIES_BEFORE_BACKOFF ? PROBE_MS : BACKOFF_MS;
       this.#heartbeatAtMs = nowMs + (FIRST_WAITS_MS[this.#sent] ?? probeMs);
       this.#sent += 1;
-    } else if (this.#isOurs) this.#heartbeatAtMs = null;
+    } else if (this.#isV3Peer) this.#heartbeatAtMs = null;
     else {
-      this.#heartbeatAtMs = nowMs + ORIGINAL_HEARTBEAT_MS;
+      this.#heartbeatAtMs = nowMs + LEGACY_HEARTBEAT_MS;
       this.#actions.push({ type: 'doubt' });
     }
   }
 
   #tryUse(nowMs: number): void {
-    if (this.#state !== 'probing' || this.#heardBytes === 0 || !this.#isHeard) return;
+    if (this.#state !== 'probing' || this.#ackedBytes === 0 || !this.#isHeard) return;
     this.#state = 'in-use';
-    this.#retryFullAtMs = this.#heardBytes < this.#fullBytes ? nowMs + RETRY_FULL_MS : null;
+    this.#retryFullAtMs = this.#ackedBytes < this.#fullBytes ? nowMs + RETRY_FULL_MS : null;
     this.#echoSentMs = nowMs;
-    if (this.#isOurs) this.#tell(HeartbeatTag.echo);
+    if (this.#isV3Peer) this.#sendControl(HeartbeatTag.echo);
     const { remoteIp } = this;
-    this.#actions.push({ type: 'use', remoteIp, maxFrameBytes: this.#heardBytes });
+    this.#actions.push({ type: 'use', remoteIp, maxFrameBytes: this.#ackedBytes });
   }
 
   #leaveSilent(nowMs: number): void {
     this.#leaveAtMs = null;
     this.#heartbeatAtMs ??= nowMs;
-    this.#leave(
-      `no heartbeat for ${(this.#isOurs ? OURS_SILENT_MS : ORIGINAL_SILENT_MS) / 1000} s`,
-    );
+    this.#leave(`no heartbeat for ${(this.#isV3Peer ? V3_SILENT_MS : LEGACY_SILENT_MS) / 1000} s`);
   }
 
   #leave(reason: string): void {

@@ -1,7 +1,7 @@
 /**
- * AES-256-GCM or AEGIS-256 for each direction of a link: which key seals, which ones open, and
- * whether a datagram has come before. New keys come from the session, which also says when both
- * ends have them (mesh/peer/rekeying.ts). packet/datagram-layout.ts shows the layout.
+ * Holds a link's AES-256-GCM or AEGIS-256 keys for each direction, along with the replay windows.
+ * The session supplies new keys and signals when both ends have them (mesh/peer/rekeying.ts). See
+ * packet/datagram-layout.ts for the datagram format.
  *
  *   sender     add(n + 1) ──▶ use() ──▶ seals with n + 1
  *   receiver   add(n + 1) ──▶ opens with n and n + 1
@@ -25,10 +25,10 @@ import type { EpochKeys } from './epoch-keys.js';
 import { ReplayWindow } from './replay-window.js';
 
 /**
- * What one key may seal. 2^40 bytes are 2^36 cipher blocks, which keeps an attacker's advantage
- * over an ideal cipher about 2^-57, the margin that TLS 1.3 and QUIC ask for (RFC 8446 5.5, RFC
- * 9001 B.1). 2^30 datagrams keep counters far inside 32 bits. Within the three minutes of a key,
- * that is 48 Gbit/s and six million datagrams a second.
+ * Usage limits for one key. 2^40 bytes is 2^36 cipher blocks, which limits an attacker's advantage
+ * to about 2^-57, the margin used by TLS 1.3 and QUIC (RFC 8446 5.5, RFC 9001 B.1). 2^30 datagrams
+ * keeps the counter well within 32 bits. Over a key's three-minute lifetime, these limits allow 48
+ * Gbit/s and six million datagrams per second.
  */
 const MAX_BYTES = 2 ** 40;
 const MAX_DATAGRAMS = 2 ** 30;
@@ -41,29 +41,29 @@ interface SendEpoch {
 export class SendKeys {
   readonly #aead: AeadFactory;
   #current: SendEpoch;
-  /** The other end may not have it yet. */
+  /** The next send key, which the peer may not have installed yet. */
   #next: SendEpoch | null = null;
   #datagrams = 0;
   #bytes = 0;
 
-  /** @param first wiped */
+  /** Installs the first send key and wipes the key material in `first`. */
   constructor(first: EpochKeys, aead: AeadFactory) {
     this.#aead = aead;
     this.#current = this.#make(first);
   }
 
-  /** The key has sealed all that it may: the other end takes part in no exchange. */
+  /** Whether the key has reached its usage limit, which happens only if the peer does not rekey. */
   get isWornOut(): boolean {
     return this.#datagrams >= MAX_DATAGRAMS || this.#bytes >= MAX_BYTES;
   }
 
-  /** @param keys wiped */
+  /** Installs the next send key without using it yet, and wipes the key material in `keys`. */
   add(keys: EpochKeys): void {
     this.#next?.sealer.destroy();
     this.#next = this.#make(keys);
   }
 
-  /** Seals with what was added last from now on. */
+  /** Switches to the most recently added key. */
   use(): void {
     if (this.#next === null) return;
     this.#current.sealer.destroy();
@@ -74,9 +74,9 @@ export class SendKeys {
   }
 
   /**
-   * Seals a datagram in place, with epoch, counter and tag.
-   * @param offset of the datagram, whose sender name and plaintext are in place.
-   * @param plaintextBytes at most 65 475.
+   * Encrypts a datagram in place and writes its epoch, counter and tag.
+   * @param offset Start of the datagram, which must already contain the sender name and plaintext.
+   * @param plaintextBytes At most 65,475.
    */
   seal(buffer: Uint8Array, offset: number, plaintextBytes: number): void {
     this.#datagrams += 1;
@@ -87,8 +87,8 @@ export class SendKeys {
   }
 
   /**
-   * The same for several of one length, `stride` bytes apart, of which the last may be shorter.
-   * @param count at most MAX_GROUP.
+   * Encrypts a batch of up to MAX_GROUP datagrams in place. They are `stride` bytes apart and have
+   * the same length, except that the last may be shorter.
    */
   sealGroup(
     buffer: Uint8Array,
@@ -106,7 +106,7 @@ export class SendKeys {
     sealer.sealGroup(buffer, at, count, stride, plaintextBytes, lastPlaintextBytes);
   }
 
-  /** Nothing may be sealed afterwards. */
+  /** Destroys the keys. The object must not be used afterwards. */
   destroy(): void {
     this.#current.sealer.destroy();
     this.#next?.sealer.destroy();
@@ -121,15 +121,15 @@ export class SendKeys {
   }
 }
 
-/** What is known of a datagram that arrived in a group. */
+/** The result of batch decryption for one datagram. */
 export const Opened = { notTried: 0, genuine: 1, forged: 2 } as const;
 export type Opened = (typeof Opened)[keyof typeof Opened];
 
-/** Header, counter and tag. */
+/** Minimum datagram size: the header, counter and tag. */
 const MIN_BYTES = COUNTER_OFFSET + 8 + 16;
 
-/** The same sender and epoch: what lies before the counter's lower half. */
-function beginsAlike(buffer: Uint8Array, first: number, other: number): boolean {
+/** Returns true if two datagrams have the same sender, epoch and upper half of the counter. */
+function hasSamePrefix(buffer: Uint8Array, first: number, other: number): boolean {
   for (let i = 0; i < COUNTER_OFFSET + 4; i++) {
     if (buffer[first + i] !== buffer[other + i]) return false;
   }
@@ -137,7 +137,7 @@ function beginsAlike(buffer: Uint8Array, first: number, other: number): boolean 
 }
 
 interface ReceiveEpoch {
-  /** As in the datagram. */
+  /** The low 16 bits of the epoch, as they appear in a datagram. */
   readonly epoch: number;
   readonly opener: AeadOpener;
   readonly window: ReplayWindow;
@@ -146,16 +146,19 @@ interface ReceiveEpoch {
 export class ReceiveKeys {
   readonly #aead: AeadFactory;
   #newest: ReceiveEpoch;
-  /** For what was sealed before the other end changed keys. Stays until the next key comes. */
+  /**
+   * The previous key, for datagrams sent before the peer switched keys. It is kept until the next
+   * rekey.
+   */
   #previous: ReceiveEpoch | null = null;
 
-  /** @param first wiped */
+  /** Installs the first receive key and wipes the key material in `first`. */
   constructor(first: EpochKeys, aead: AeadFactory) {
     this.#aead = aead;
     this.#newest = this.#make(first);
   }
 
-  /** Opens what is sealed with these keys, too. @param keys wiped */
+  /** Adds a receive key and wipes the key material in `keys`. The previous key remains valid. */
   add(keys: EpochKeys): void {
     const newest = this.#make(keys);
     this.#previous?.opener.destroy();
@@ -164,10 +167,10 @@ export class ReceiveKeys {
   }
 
   /**
-   * Opens a datagram in place.
-   * @param bytes of the whole datagram, at least header and trailer.
-   * @param opened what `openGroup` has found out about it.
-   * @returns `none`, `epochUnknown`, `replayed` or `forged`; nothing changes unless `none`.
+   * Authenticates and decrypts a datagram in place. Returns `none`, `epochUnknown`, `replayed` or
+   * `forged`. The replay window is updated only on success.
+   * @param bytes Length of the datagram, which must include at least the header and tag.
+   * @param opened The result of batch decryption, if any.
    */
   open(
     buffer: Uint8Array,
@@ -177,7 +180,7 @@ export class ReceiveKeys {
   ): DropReason {
     const epoch = this.#find(buffer, offset);
     if (epoch === null) return DropReason.epochUnknown;
-    // No sender counts so far with one key, see MAX_DATAGRAMS.
+    // A valid counter never exceeds 32 bits. See MAX_DATAGRAMS.
     if (readU32(buffer, offset + COUNTER_OFFSET) !== 0) return DropReason.forged;
     const counter = readU32(buffer, offset + COUNTER_OFFSET + 4);
     if (!epoch.window.isFresh(counter)) return DropReason.replayed;
@@ -191,9 +194,10 @@ export class ReceiveKeys {
   }
 
   /**
-   * Opens in place the datagrams of a group that begin as the first one does. Each has to be handed
-   * to `open` all the same, with its result.
-   * @param stride length of all but the last. @param results by datagram, at least MAX_GROUP.
+   * Decrypts in place the leading datagrams of a batch that have the same sender and epoch. The
+   * caller must still pass each datagram and its result to `open` for the replay check.
+   * @param stride Length of every datagram except the last.
+   * @param results Receives one result per datagram. Must hold at least MAX_GROUP entries.
    */
   openGroup(
     buffer: Uint8Array,
@@ -209,7 +213,7 @@ export class ReceiveKeys {
     let lastBytes = stride;
     for (let at = offset; at < end && count < MAX_GROUP; at += stride) {
       const own = Math.min(stride, end - at);
-      if (own < MIN_BYTES || !beginsAlike(buffer, offset, at)) break;
+      if (own < MIN_BYTES || !hasSamePrefix(buffer, offset, at)) break;
       lastBytes = own;
       count += 1;
     }
@@ -222,7 +226,7 @@ export class ReceiveKeys {
     }
   }
 
-  /** Nothing may be opened afterwards. */
+  /** Destroys the keys. The object must not be used afterwards. */
   destroy(): void {
     this.#newest.opener.destroy();
     this.#previous?.opener.destroy();

@@ -1,30 +1,30 @@
 /**
- * The keys of a connection whose datagrams NaCl seals. Their layout is the original's and names no
- * key, so the receiver tries the newest one and then the one before. Originals never change keys.
+ * Holds the keys of a connection that uses NaCl secretbox. The Weave Net 2 datagram format has no
+ * key ID, so the receiver tries the newest key and then the previous one. Legacy peers never rekey.
  */
 import { wipe } from '../../core/bytes.js';
 
 export class BoxKeys {
-  /** The one to seal with. */
+  /** The current send key. */
   sealing: Uint8Array;
-  /** Those that the other end may seal with. */
+  /** The receive keys. The peer may be using either the newest or the previous key. */
   newest: Uint8Array;
   previous: Uint8Array | null = null;
 
-  /** @param first copied */
+  /** Installs a copy of the first key. */
   constructor(first: Uint8Array) {
     this.newest = first.slice();
     this.sealing = this.newest;
   }
 
-  /** The other end may seal with this key from now on. @param key copied */
+  /** Installs a copy of a new key for receiving. Sending switches to it when `use` is called. */
   add(key: Uint8Array): void {
     if (this.previous !== null) wipe(this.previous);
     this.previous = this.newest;
     this.newest = key.slice();
   }
 
-  /** Seals with what was added last from now on. */
+  /** Switches sending to the most recently added key. */
   use(): void {
     this.sealing = this.newest;
   }

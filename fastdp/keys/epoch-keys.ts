@@ -1,11 +1,11 @@
 /**
- * The keys of one direction and epoch of a connection that is sealed with an AEAD cipher. Pure
- * computation over HKDF-SHA256 (RFC 5869).
+ * Derives the AEAD key for one direction and epoch of a connection, using HKDF-SHA256 (RFC 5869).
  *
  *   key ‖ salt = HKDF(session key of the epoch, salt = connection UID u64be,
  *                     info = "weave-net data CIPHER 1 key" ‖ sender (6) ‖ receiver (6), 32 + 4)
  *
- * In a lane the text ends with "key of lane N", as each lane counts its nonces from zero.
+ * For a lane, the label ends with "key of lane N". Each lane needs its own key because its nonces
+ * start at zero.
  */
 import { hkdfSync } from 'node:crypto';
 import { ByteWriter, utf8 } from '../../core/bytes.js';
@@ -16,39 +16,45 @@ import { writeU16, writeU48 } from '../packet/datagram-layout.js';
 
 const KEY_BYTES = 32;
 const SALT_BYTES = 4;
-/** Additional data that the AEAD authenticates, without the length at its end. */
+/** Size of the AEAD's additional authenticated data, excluding the trailing length field. */
 export const GCM_CONTEXT_BYTES = 11;
-/** "WN" and the version of the layout. */
+/** The bytes "WN" followed by the layout version. */
 const CONTEXT_END = [0x57, 0x4e, 1];
 
-/** @throws if this machine has no library for it. */
+/**
+ * Returns the implementation of an AEAD cipher. Throws if the cipher's library is not available.
+ */
 export function factoryOf(ciphers: AeadCiphers, cipher: DataCipher): AeadFactory {
   const factory = cipher === 'aegis-256' ? ciphers.aegis : ciphers.aead;
-  if (factory == null) throw new Error(`this host has no library for ${cipher}`);
+  if (factory == null)
+    throw new Error(`no library for the ${cipher} cipher is available on this host`);
   return factory;
 }
 
 /** One direction of a connection. */
 export interface Direction {
   readonly cipher: DataCipher;
-  /** 0: the first data plane. */
+  /** Lane number, or 0 for the primary data plane. */
   readonly lane: number;
   readonly connectionUid: bigint;
   readonly sender: PeerName;
   readonly receiver: PeerName;
 }
 
-/** The owner wipes key and salt. */
+/** Key material for one epoch. The caller must wipe `key` and `salt` after use. */
 export interface EpochKeys {
   readonly epoch: number;
   readonly key: Uint8Array;
-  /** First four bytes of every nonce. */
+  /** The first four bytes of every nonce. */
   readonly salt: Uint8Array;
-  /** sender (6) ‖ epoch u16be ‖ "WN" ‖ 1 */
+  /** Additional authenticated data: sender (6) ‖ epoch u16be ‖ "WN" ‖ 1. */
   readonly context: Uint8Array;
 }
 
-/** @param sessionKey of the epoch, see mesh/peer/rekeying.ts. Secret, not kept. */
+/**
+ * Derives the keys for one direction from the epoch's session key (mesh/peer/rekeying.ts). The
+ * session key is not retained.
+ */
 export function deriveEpochKeys(
   { cipher, lane, connectionUid, sender, receiver }: Direction,
   epoch: number,
@@ -63,7 +69,10 @@ export function deriveEpochKeys(
   return { epoch, context, ...expandKey(sessionKey, uid, label, sender, receiver) };
 }
 
-/** Key and salt for what one peer seals for another one: HKDF with `label` and both names. */
+/**
+ * Derives a key and nonce salt for traffic from `sender` to `receiver`. The HKDF info is `label`
+ * followed by both peer names.
+ */
 export function expandKey(
   secret: Uint8Array,
   hkdfSalt: Uint8Array,

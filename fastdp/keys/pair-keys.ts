@@ -1,13 +1,14 @@
 /**
- * The keys that this host shares with another one behind relays: a state machine for both
- * directions. Each key comes from an exchange of its own (mesh/pair/pair-key-exchange.ts).
+ * Manages the end-to-end keys that this host shares with a peer reached through relays. Each key
+ * comes from a separate key exchange (mesh/pair/pair-key-exchange.ts).
  *
  *   previous · current · next
- *      ▲──────────┴──◀──┘ a frame opened under next
- *      └─ gone after a minute
+ *      ▲──────────┴──◀──┘ keys rotate when a frame is decrypted with next
+ *      └─ discarded after one minute
  *
- * The host that asked for a key seals with it at once, as the other end has it. The other end does
- * so after the first frame that it has opened with it. So an unused key replaces none.
+ * The initiator sends with a new key immediately, because the responder already has it. The
+ * responder switches after it decrypts the first frame with that key, so an unused key never
+ * replaces a working one.
  *
  *   key ‖ salt = HKDF(pair's key, info = "weave-net pair CIPHER 1 " ‖ sender (6) ‖ receiver (6), 32 + 4)
  */
@@ -25,16 +26,19 @@ import {
 import { expandKey, factoryOf, GCM_CONTEXT_BYTES } from './epoch-keys.js';
 import { ReplayWindow } from './replay-window.js';
 
-/** While frames flow, the host with the lower name asks for a new key this often. */
+/** Rekey interval while frames are flowing. The peer with the lower name initiates the rekey. */
 export const PAIR_KEY_MS = 3 * 60_000;
-/** The other one leaves it so much time. */
-const SECOND_MS = 10_000;
+/** Extra time that the peer with the higher name waits before initiating a rekey itself. */
+const REKEY_GRACE_MS = 10_000;
 const PREVIOUS_KEY_MS = 60_000;
-/** Sealed with one key: then a new one is wanted, and after twice as many none is sealed. */
-const WANTED_FRAMES = 2 ** 30;
+/** Number of frames after which a rekey is requested. Sending stops at twice this number. */
+const REKEY_AFTER_FRAMES = 2 ** 30;
 const MAX_FRAMES = 2 ** 31;
 const NO_SALT = new Uint8Array(0);
-/** "WNP" and the version of the layout; the key tells the rest. */
+/**
+ * Additional authenticated data: "WNP" and the layout version. The peer names are already bound to
+ * the key.
+ */
 const CONTEXT = Uint8Array.of(0x57, 0x4e, 0x50, 1, ...new Uint8Array(GCM_CONTEXT_BYTES - 4));
 
 interface PairEpoch {
@@ -69,21 +73,23 @@ export class PairKeys {
     return this.#sealing !== null && this.#sealing.framesSealed < MAX_FRAMES;
   }
 
-  /** A new exchange is due, or there has been none. */
+  /** Returns true if there is no send key or a rekey is due. */
   isDue(nowMs: number): boolean {
     const sealing = this.#sealing;
-    return sealing === null || nowMs >= this.#renewAtMs || sealing.framesSealed >= WANTED_FRAMES;
+    return (
+      sealing === null || nowMs >= this.#renewAtMs || sealing.framesSealed >= REKEY_AFTER_FRAMES
+    );
   }
 
   install({ cipher, key, epoch, isReady }: PairKey, nowMs: number): void {
     const { localPeer, remotePeer } = this.#options;
     const last = this.#next;
     if (last !== null) {
-      // A key that neither end seals with may come from a replayed ask.
+      // Discard a pending key that neither end uses, because it may come from a replayed request.
       if (isReady || last === this.#sealing) this.#advance(last, nowMs);
       else this.#drop(last);
     }
-    // One of that name is from before a restart of the other end.
+    // An existing key with the same epoch must predate a restart of the peer, so discard it.
     for (const old of [this.#current, this.#previous]) if (old?.epoch === epoch) this.#drop(old);
     const label = `weave-net pair ${cipher} 1 `;
     const aead = factoryOf(this.#ciphers, cipher);
@@ -98,12 +104,12 @@ export class PairKeys {
     };
     for (const bytes of [sealer.key, sealer.salt, opener.key, opener.salt]) wipe(bytes);
     if (isReady) this.#sealing = this.#next;
-    this.#renewAtMs = nowMs + PAIR_KEY_MS + (localPeer < remotePeer ? 0 : SECOND_MS);
+    this.#renewAtMs = nowMs + PAIR_KEY_MS + (localPeer < remotePeer ? 0 : REKEY_GRACE_MS);
   }
 
   /**
-   * Seals a frame in place. Only if `canSeal`.
-   * @param offset of the header; the frame lies SEALED_HEADER_BYTES behind it.
+   * Encrypts a frame in place. Call this only if `canSeal` is true.
+   * @param offset Start of the header. The plaintext frame begins SEALED_HEADER_BYTES later.
    */
   seal(buffer: Uint8Array, offset: number, frameBytes: number): void {
     const sealing = this.#sealing as PairEpoch;
@@ -113,8 +119,8 @@ export class PairKeys {
   }
 
   /**
-   * Opens a sealed frame in place.
-   * @returns `none`, `epochUnknown`, `replayed` or `forged`; nothing changes unless `none`.
+   * Authenticates and decrypts a frame in place. Returns `none`, `epochUnknown`, `replayed` or
+   * `forged`. The key state is updated only on success.
    */
   open(buffer: Uint8Array, offset: number, bytes: number, nowMs: number): DropReason {
     const epoch = this.#find(buffer[offset + SEALED_EPOCH_OFFSET] as number, nowMs);
@@ -131,7 +137,7 @@ export class PairKeys {
     return DropReason.none;
   }
 
-  /** Forgets a key that is no longer needed. */
+  /** Discards the previous key once it has expired. */
   handleTimeout(nowMs: number): void {
     if (this.#previous !== null && nowMs >= this.#previousUntilMs) this.#drop(this.#previous);
   }

@@ -1,31 +1,32 @@
 /**
- * Replay protection for NaCl datagrams of one direction and DF class. Sequence numbers are divided
- * into windows of 2^20. The numbers seen in the current and the previous window are remembered
- * exactly; everything older is refused. Source: docs/reference/wire-protocol.md 10.5.
+ * Replay protection for NaCl datagrams in one direction and DF class. Sequence numbers are divided
+ * into windows of 2^20. The current and previous windows are tracked exactly, and anything older is
+ * rejected. Source: docs/reference/wire-protocol.md 10.5.
  *
- * Bitmaps have pages of 2 KiB, which are allocated when a number falls into them and reused when a
- * window is left. So an idle connection uses one page, a busy one at most 256 KiB for each class.
+ * The bitmaps consist of 2 KiB pages, which are allocated on demand and reused when the window
+ * advances. An idle connection uses one page, and a busy one at most 256 KiB per class.
  */
 const WINDOW_BITS = 20;
 const PAGE_BITS = 14;
 const PAGES_PER_WINDOW = 1 << (WINDOW_BITS - PAGE_BITS);
 const WORDS_PER_PAGE = (1 << PAGE_BITS) / 32;
 
-/** BOUNDED by the 64 pages of a window. */
+/** The bitmap pages of one window. BOUNDED by PAGES_PER_WINDOW. */
 type Pages = (Uint32Array | undefined)[];
 
 export class NaclReplayWindow {
   #current = 0;
   #used: Pages = new Array(PAGES_PER_WINDOW).fill(undefined);
-  /** Null until the window has moved once. */
+  /** Bitmap of the previous window, or null until the window first advances. */
   #previous: Pages | null = null;
-  /** Cleared pages. BOUNDED by the pages of two windows, as only those are ever made. */
+  /** Zeroed pages available for reuse. BOUNDED by the number of pages in two windows. */
   readonly #spare: Uint32Array[] = [];
 
   /**
-   * Records a number after its datagram has proven genuine.
-   * @param high31 bits 32 to 62 of the sequence, @param low32 the rest.
-   * @returns false for a duplicate or for one too old to tell.
+   * Records the sequence number of an authenticated datagram. Returns false if it is a duplicate or
+   * too old.
+   * @param high31 Bits 32 to 62 of the sequence number.
+   * @param low32 Bits 0 to 31 of the sequence number.
    */
   accept(high31: number, low32: number): boolean {
     const window = high31 * 4096 + (low32 >>> WINDOW_BITS);
@@ -51,7 +52,9 @@ export class NaclReplayWindow {
     return true;
   }
 
-  /** Moves on; the window before the new one is ours only if it is the one just left. */
+  /**
+   * Advances to a new window. The old bitmap is kept only if the new window directly follows it.
+   */
   #advance(window: number, adjacent: boolean): Pages {
     const fresh = this.#previous ?? new Array(PAGES_PER_WINDOW).fill(undefined);
     this.#recycle(fresh);

@@ -1,22 +1,24 @@
 /**
- * Replay protection for datagrams numbered from 0 under one key: a ring of bits that follows the
- * highest number seen. Checking and recording are separate, because a replay should be refused
- * before it is decrypted, and a forgery must not be recorded. Source: RFC 6479.
+ * A sliding-window replay filter for the datagrams of one key, implemented as a ring of bits.
+ * Checking and recording are separate steps, so that a replay is rejected before decryption and a
+ * forgery is never recorded. Source: RFC 6479.
  */
 const BITS = 1 << 17;
 const WORDS = BITS / 32;
 const WORD_MASK = WORDS - 1;
-/** Numbers remembered up to the highest; a word less than the ring, as words are cleared whole. */
+/**
+ * Window size. It is one word smaller than the ring, because the ring is cleared a word at a time.
+ */
 export const WINDOW_SPAN = BITS - 32;
 
-/** Numbers are unsigned 32-bit. */
+/** A replay filter for unsigned 32-bit counters. */
 export class ReplayWindow {
-  /** 16 KiB, allocated for the first number, so that an unused key costs nothing. */
+  /** The 16 KiB bitmap, allocated on first use so that an unused key costs no memory. */
   #words: Uint32Array | null = null;
-  /** One above the highest number noted. */
+  /** The highest recorded counter plus one. */
   #next = 0;
 
-  /** @returns false for a number that was noted, or is too old to tell. */
+  /** Returns false if the counter has already been seen or is older than the window. */
   isFresh(number: number): boolean {
     if (number >= this.#next) return true;
     if (this.#next - number > WINDOW_SPAN) return false;
@@ -25,12 +27,13 @@ export class ReplayWindow {
     return (word & (1 << (number & 31))) === 0;
   }
 
-  /** Records a number after its datagram has proven genuine. The number must be fresh. */
+  /** Records the counter of an authenticated datagram. `isFresh` must have returned true for it. */
   note(number: number): void {
     this.#words ??= new Uint32Array(WORDS);
     const words = this.#words;
     if (number >= this.#next) {
-      // The word of the highest number is in use; those behind it hold what is a whole ring older.
+      // Clear the words that the window advances over. They still hold bits from the previous lap
+      // of the ring.
       const top = this.#next === 0 ? -1 : (this.#next - 1) >>> 5;
       const last = number >>> 5;
       for (let i = Math.max(top + 1, last - WORD_MASK); i <= last; i++) words[i & WORD_MASK] = 0;

@@ -1,6 +1,6 @@
 /**
- * How a link knows whether its neighbour can be reached: `path-failover.ts` for routers of this
- * project, `legacy/heartbeats.ts` for others.
+ * The interface for monitoring whether a neighbour is reachable over UDP. `path-failover.ts`
+ * implements it for v3 peers, and `legacy/heartbeats.ts` for Weave Net 2 peers.
  */
 import type { Timeout } from '../../core/clock.js';
 import { type Endpoint, formatEndpoint } from '../../core/ip.js';
@@ -8,13 +8,13 @@ import type { SocketAddress, Way } from '../../core/socket-address.js';
 import type { Traffic } from '../counters.js';
 
 /**
- * Special frames with the connection's identity, told apart by their lengths. Originals know only
- * heartbeats.
+ * Control frames that carry the connection UID, distinguished by their length. Legacy peers support
+ * only heartbeats.
  */
 export const ContactFrame = {
-  /** "I use this way." */
+  /** Announces that the sender is using this path. */
   heartbeat: 22,
-  /** "Answer to where this comes from." */
+  /** A path probe, which requests a reply to its source address. */
   question: 23,
   answer: 24,
 } as const;
@@ -26,58 +26,75 @@ export type ContactFrame = (typeof ContactFrame)[keyof typeof ContactFrame];
 
 export type ContactAction =
   | { readonly type: 'send-contact'; readonly frameBytes: ContactFrame; readonly way: Way }
-  /** A path test is to be sent, which the original answers over its control connection. */
+  /** Sends an MTU probe, which a legacy peer acknowledges over the control connection. */
   | { readonly type: 'test-way' }
   | { readonly type: 'control'; readonly subTag: number; readonly data: Uint8Array }
-  /** Where the neighbour gets our datagrams from, as it says. */
+  /** Reports this host's reflexive address, as observed by the neighbour. */
   | { readonly type: 'seen'; readonly endpoint: Endpoint };
 
 export interface ContactOptions {
-  /** The other end of the TCP connection. Its UDP port; 0 for the inbound end, which learns it. */
+  /**
+   * The peer's IP address from the TCP connection, and its UDP port. On an inbound connection the
+   * port is 0 until it is learnt.
+   */
   readonly remote: SocketAddress;
-  /** Our end, without a port: datagrams leave from there, as a multihomed peer expects it. */
+  /**
+   * The local IP address of the TCP connection. Datagrams are sent from this address, which matters
+   * on multihomed hosts.
+   */
   readonly source: SocketAddress | null;
-  /** Where else the peer may be, in both families. */
+  /** Additional candidate addresses for the peer, in either address family. */
   readonly others?: readonly SocketAddress[];
-  /** There is no TCP connection that tells which address is the best. */
+  /** Whether the link has no direct TCP connection, so that no candidate address is preferred. */
   readonly isDirect?: boolean;
-  /** The connection works without this link, which never gives up but asks less often. */
+  /**
+   * Whether the connection can work without this link. An optional link backs off instead of
+   * failing.
+   */
   readonly isOptional?: boolean;
-  /** Of two ways that the ends have chosen at the same moment, that of this end is kept. */
+  /** Whether this end's choice wins if both ends select a path at the same time. */
   readonly isLeader?: boolean;
-  /** As it was measured last; null: not yet. */
+  /** Returns the latest RTT measurement, or null if there is none yet. */
   readonly roundTripMs?: () => number | null;
   /** Datagrams and frames exchanged with the neighbour. */
   readonly traffic: Traffic;
 }
 
 export interface Contact {
-  /** null while the neighbour's port is unknown; nothing can be sent then. */
+  /**
+   * The current UDP path, or null while the neighbour's port is unknown and nothing can be sent.
+   */
   readonly way: Way | null;
-  /** Each end hears the other. */
+  /** Whether datagrams are getting through in both directions. */
   readonly works: boolean;
-  /** Why it doesn't, for people. */
+  /** A user-facing explanation of why the link is down. */
   readonly fault: string;
   start(nowMs: number): void;
-  /** The frame has the connection's identity. */
+  /** Handles a heartbeat, probe or reply whose connection UID has been verified. */
   handleFrame(frameBytes: number, from: SocketAddress, nowMs: number): void;
-  /** Other datagrams come from there. */
+  /** Handles a datagram that came from a different port than the current path uses. */
   handleOtherPort(from: SocketAddress, nowMs: number): void;
-  /** Any content; the unknown is ignored. */
+  /** Handles a control message with an untrusted payload. Unknown tags are ignored. */
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void;
-  /** To be called every WATCH_MS while frames flow on any link. */
+  /**
+   * Checks whether the neighbour has gone silent. Call this every WATCH_MS while any link carries
+   * frames.
+   */
   watch(nowMs: number): void;
-  /** Frames that pass beside this link, in the kernel, get no answer. */
+  /**
+   * Probes the link because traffic on a parallel path, such as the kernel fast path, is going
+   * unanswered.
+   */
   doubt?(nowMs: number): void;
   nextTimeout(): Timeout | null;
   handleTimeout(nowMs: number): void;
   pollAction(): ContactAction | null;
 }
 
-/** How often silence is looked for while frames flow. */
+/** Interval between checks for silent neighbours while frames are flowing. */
 export const WATCH_MS = 250;
 
-/** The end that does not hear the other knows best where datagrams are lost. */
+/** Returns a user-facing message that says in which direction UDP datagrams are being lost. */
 export function explainSilence(
   { ip }: SocketAddress,
   way: Way | null,
@@ -86,23 +103,25 @@ export function explainSilence(
 ): string {
   const remote = way?.remote;
   if (hearsPeer) {
-    return `no UDP datagram of ours arrives at ${ip}; is UDP port ${remote?.port} open there?`;
+    return `UDP datagrams from this host are not reaching ${ip}; check that UDP port ${remote?.port} is open on that host`;
   }
   if (peerHears || remote === undefined) {
-    return `no UDP datagram from ${ip} arrives here; is the router's UDP port open on this host?`;
+    return `no UDP datagrams received from ${ip}; check that the router's UDP port is open on this host`;
   }
-  return `no UDP datagram from ${formatEndpoint(remote)} arrives; is that port open there, and the router's UDP port here?`;
+  return `no UDP datagrams received from ${formatEndpoint(remote)}; check that the router's UDP port is open on both hosts`;
 }
 
 export const ControlTag = {
-  /** Original: the first heartbeat has arrived. */
+  /** Acknowledges the first heartbeat. Used with legacy peers. */
   established: 1,
   fragmentationReceived: 2,
   mtuVerified: 3,
-  /** Between our own routers: where your datagrams come from. Address 4 or 16 ‖ port u16be. */
+  /**
+   * Reports the source address of the peer's datagrams: address (4 or 16) ‖ port u16be. v3 only.
+   */
   seen: 4,
-  /** The same: nothing comes from you; show me where you are. */
+  /** Reports that no datagrams are arriving, and asks the peer to send probes. v3 only. */
   wanted: 5,
-  /** In lanes: 1 if the link works at this end, else 0. */
+  /** Reports the state of a lane's link at the sender: 1 if it is up, or 0 if it is down. */
   laneState: 6,
 } as const;

@@ -1,16 +1,15 @@
 /**
- * The state machine of the link to one neighbour, without sockets: whether it can be reached, what
- * size of datagrams passes, and control messages about both. The data plane passes to it what
- * arrives, and performs the actions of `pollAction`.
+ * The sans-IO state machine for the link to one neighbour. It tracks reachability and path MTU, and
+ * handles the related control messages. The data plane feeds it input and performs the actions
+ * returned by `pollAction`.
  * Source: docs/reference/wire-protocol.md 10.1, 10.6, 10.7, 9.4.
  *
- *   prepared ──confirm──▶ probing ──each end hears the other──▶ established
- *                         │   ▲──────── one no longer does ────────┘
- *                         └──────── 60 s in vain ──────▶ failed
+ *   prepared ──confirm──▶ probing ──both directions work──▶ established
+ *                         │   ▲────── either direction fails ──────┘
+ *                         └──────── 60 s timeout ──────▶ failed
  *
- * Send errors other than "message too long" do not end the connection as they do in the original: a
- * neighbour that restarts answers with ECONNREFUSED for a moment, and a route may be missing for a
- * second. Only silence ends it.
+ * Unlike in Weave Net 2, send errors do not close the connection: a restarting neighbour briefly
+ * causes ECONNREFUSED, and a route may briefly be missing. Only a heartbeat timeout closes it.
  */
 import { earliest, type Timeout } from '../../core/clock.js';
 import type { Family } from '../../core/ip.js';
@@ -29,42 +28,51 @@ import { PathFailover } from './path-failover.js';
 import { PathMtu } from './pmtu.js';
 
 const HEARTBEAT_TIMEOUT_MS = 60_000;
-/** A path that works is established long before, also while a router is busy starting. */
+/**
+ * Delay before reporting that a link is not coming up. A working path is established well within
+ * this time, even during startup.
+ */
 export const DOUBT_MS = 10_000;
-/** While frames flow. */
+/** Interval between fragmentation probes while frames are flowing. */
 const FRAGMENTATION_TEST_INTERVAL_MS = 5 * 60_000;
-/** Answers to path tests: a sweep needs 24 at once, the original's search 8. */
-const TEST_ANSWER_BURST = 64;
-const TEST_ANSWER_REFILL_MS = 10;
-/** More than the largest packet that passes whole: two fragments. */
+/**
+ * Burst limit for acknowledging MTU probes. A v3 sweep sends 24 probes at a time, and Weave Net 2
+ * sends 8.
+ */
+const PROBE_ACK_BURST = 64;
+const PROBE_ACK_REFILL_MS = 10;
+/**
+ * Number of bytes by which a fragmentation probe exceeds the MTU, which splits it into two
+ * fragments.
+ */
 const FRAGMENTED_BYTES = 100;
 
 export type LinkState = 'prepared' | 'probing' | 'established' | 'failed';
 
 export type LinkAction =
   | ContactAction
-  /** A special frame of zeros. */
+  /** Sends a probe frame filled with zeros. */
   | { readonly type: 'send-test'; readonly frameBytes: number; readonly df: boolean }
-  /** The same without the don't-fragment bit, marked for a router of ours. */
+  /** Sends a fragmentation probe to a v3 peer, with a marker and without the DF bit. */
   | { readonly type: 'test-fragments'; readonly frameBytes: number }
   | { readonly type: 'established' }
-  /** The path does not work in both directions, or no longer; it goes on trying. */
+  /** Reports that the path is down in at least one direction. The link keeps probing. */
   | { readonly type: 'held'; readonly reason: string }
   | {
       readonly type: 'attributes';
       readonly attributes: OverlayAttributes;
-      /** Of the underlay, in bytes of IP packet. */
+      /** Path MTU of the underlay, in bytes. */
       readonly pathMtu: number;
     }
   | { readonly type: 'failed'; readonly code: string; readonly reason: string };
 
 export interface LinkLifecycleOptions extends ContactOptions {
-  /** The connection's identity that heartbeats must show. */
+  /** The connection UID that heartbeats must contain. */
   readonly connectionUid: bigint;
   readonly cipher: DataCipher;
-  /** The other end is a router of this project. */
+  /** Whether the neighbour is a v3 peer. */
   readonly isOurs: boolean;
-  /** See `OverlayPeering`. */
+  /** Whether the link may use only the TCP connection's remote address. See `OverlayPeering`. */
   readonly isPinned?: boolean;
 }
 
@@ -77,17 +85,17 @@ export class LinkLifecycle {
   #family: Family;
   #state: LinkState = 'prepared';
   #doubtAtMs: number | null = null;
-  /** The reason given last. */
-  #doubt = '';
+  /** The last reported reason for the link being down. */
+  #downReason = '';
   #stackFragmentationTrusted = false;
   #failAtMs: number | null = null;
   #fragmentationTestAtMs: number | null = null;
-  /** At the last test of fragmentation. */
+  /** Number of frames sent at the time of the last fragmentation probe. */
   #framesSent = 0;
-  /** Overlay MTU reported last; 0 before the first report. */
-  #shownMtu = 0;
-  #testAnswers: TokenBucket | null = null;
-  /** Drained after every input, so BOUNDED by what one input yields. */
+  /** The last reported overlay MTU, or 0 before the first report. */
+  #reportedMtu = 0;
+  #probeAckLimit: TokenBucket | null = null;
+  /** Pending actions. BOUNDED, because the caller drains them after every input. */
   readonly #actions: LinkAction[] = [];
 
   constructor(options: LinkLifecycleOptions) {
@@ -105,7 +113,9 @@ export class LinkLifecycle {
     return this.#state;
   }
 
-  /** null while the neighbour's port is unknown; nothing can be sent then. */
+  /**
+   * The current UDP path, or null while the neighbour's port is unknown and nothing can be sent.
+   */
   get way(): Way | null {
     return this.#contact.way;
   }
@@ -122,14 +132,17 @@ export class LinkLifecycle {
     return this.#pmtu.maxPayloadBytes;
   }
 
-  /** Large datagrams may be left to the IP stack to fragment; both ends have seen it work. */
+  /**
+   * Whether the peer has confirmed that IP fragments arrive, so that the kernel may fragment large
+   * datagrams.
+   */
   get stackFragmentationTrusted(): boolean {
     return this.#stackFragmentationTrusted;
   }
 
   /**
-   * Datagrams that may be fragmented are even if they would fit: with IPv6 it happens here, and the
-   * fragments have to pass any link.
+   * Whether datagrams without DF would be fragmented even if they fit the path MTU. Over IPv6, the
+   * kernel fragments them to the minimum MTU.
    */
   get fragmentsEarly(): boolean {
     return this.#family === 6 && this.#pmtu.known;
@@ -143,14 +156,14 @@ export class LinkLifecycle {
     return this.#uidLow;
   }
 
-  /** The connection is part of the topology: heartbeats may start. */
+  /** Starts heartbeats once the connection has joined the topology. */
   confirm(nowMs: number): void {
     if (this.#state !== 'prepared') return;
     this.#state = 'probing';
     this.#doubtAtMs = nowMs + DOUBT_MS;
     this.#startDeadline(nowMs);
-    this.#testAnswers = new TokenBucket(
-      { capacity: TEST_ANSWER_BURST, refillMs: TEST_ANSWER_REFILL_MS },
+    this.#probeAckLimit = new TokenBucket(
+      { capacity: PROBE_ACK_BURST, refillMs: PROBE_ACK_REFILL_MS },
       nowMs,
     );
     this.#contact.start(nowMs);
@@ -158,9 +171,8 @@ export class LinkLifecycle {
   }
 
   /**
-   * A heartbeat, or a question or answer of our own routers.
-   * @param from address of the datagram
-   * @returns false if it belongs to another connection, or comes from where frames must not go
+   * Handles a heartbeat, path probe or probe reply. Returns false if it has the wrong connection
+   * UID or comes from a disallowed address.
    */
   handleContact(
     frameBytes: number,
@@ -180,31 +192,37 @@ export class LinkLifecycle {
     return true;
   }
 
-  /** A datagram came from another port than heartbeats do. */
+  /** Handles a datagram that came from a different port than the current path uses. */
   handleOtherPort(from: SocketAddress, nowMs: number): void {
     if (this.#state !== 'established') return;
     this.#contact.handleOtherPort(from, nowMs);
     this.#collect(nowMs);
   }
 
-  /** @returns false if the peer sends more tests than are worth answering. */
+  /** Acknowledges a fragmentation probe. Returns false if the peer has exceeded the rate limit. */
   handleFragmentationTest(nowMs: number): boolean {
     if (!this.#isLive()) return true;
-    if (this.#testAnswers?.tryTake(nowMs) !== true) return false;
+    if (this.#probeAckLimit?.tryTake(nowMs) !== true) return false;
     this.#control(ControlTag.fragmentationReceived, new Uint8Array(0));
     return true;
   }
 
-  /** @param mtu length of the test frame without its Ethernet header, 1 to 65 521. */
+  /**
+   * Acknowledges an MTU probe. Returns false if the peer has exceeded the rate limit.
+   * @param mtu Length of the probe without its Ethernet header, from 1 to 65,521.
+   */
   handleMtuTest(mtu: number, nowMs: number): boolean {
-    // 0 would crash the search of an original router, so it is never sent.
+    // Never acknowledge an MTU of 0, which would crash path MTU discovery in Weave Net 2.
     if (!this.#isLive() || mtu === 0) return true;
-    if (this.#testAnswers?.tryTake(nowMs) !== true) return false;
+    if (this.#probeAckLimit?.tryTake(nowMs) !== true) return false;
     this.#control(ControlTag.mtuVerified, new Uint8Array([mtu >>> 8, mtu & 0xff]));
     return true;
   }
 
-  /** A control message of the neighbour's overlay. Any content; the unknown is ignored. */
+  /**
+   * Handles a control message from the neighbour. The payload is untrusted, and unknown tags are
+   * ignored.
+   */
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void {
     if (!this.#isLive()) return;
     if (subTag === ControlTag.fragmentationReceived) {
@@ -217,14 +235,14 @@ export class LinkLifecycle {
     this.#collect(nowMs);
   }
 
-  /** The system refused a DF datagram because of its size. */
+  /** Handles EMSGSIZE from sending a datagram with the DF bit. */
   handleTooBig(pathMtuBytes: number, nowMs: number): void {
     if (!this.#isLive()) return;
     this.#pmtu.handleTooBig(pathMtuBytes, nowMs);
     this.#collect(nowMs);
   }
 
-  /** Packets, or large ones, may no longer arrive. */
+  /** Rechecks reachability and the path MTU after a suspected path failure. */
   handleDoubt(nowMs: number): void {
     if (this.#state !== 'established') return;
     this.#contact.doubt?.(nowMs);
@@ -232,12 +250,15 @@ export class LinkLifecycle {
     this.#collect(nowMs);
   }
 
-  /** Called for each large DF datagram; costs nothing. */
+  /** Records that a large datagram was sent. This is cheap enough for the hot path. */
   noteLargeTraffic(): void {
     this.#pmtu.noteLargeTraffic();
   }
 
-  /** To be called every WATCH_MS while frames flow on any link. */
+  /**
+   * Checks whether the neighbour has gone silent. Call this every WATCH_MS while any link carries
+   * frames.
+   */
   watch(nowMs: number): void {
     if (this.#state !== 'established') return;
     this.#contact.watch(nowMs);
@@ -261,7 +282,7 @@ export class LinkLifecycle {
       return;
     }
     this.#contact.handleTimeout(nowMs);
-    if (this.#doubtAtMs !== null && nowMs >= this.#doubtAtMs) this.#tellDoubt(nowMs);
+    if (this.#doubtAtMs !== null && nowMs >= this.#doubtAtMs) this.#reportDown(nowMs);
     if (this.#fragmentationTestAtMs !== null && nowMs >= this.#fragmentationTestAtMs) {
       this.#testFragmentation(nowMs);
     }
@@ -280,36 +301,40 @@ export class LinkLifecycle {
   #establish(nowMs: number): void {
     this.#state = 'established';
     this.#doubtAtMs = null;
-    // The original gives up 60 s after the last heartbeat.
+    // v3 peers send no periodic heartbeats, so the heartbeat timeout stays armed only for legacy
+    // peers.
     if (this.#options.isOurs) this.#failAtMs = null;
-    this.#doubt = '';
+    this.#downReason = '';
     if (this.#options.isDirect !== true) this.#actions.push({ type: 'established' });
     if (!this.#options.isOurs) this.#sendFragmentationTest(nowMs);
     this.#pmtu.start(nowMs);
-    // After an interruption the path may be another one.
+    // The path may have changed during an outage, so verify its MTU.
     this.#pmtu.handlePathChange(nowMs);
   }
 
-  /** The path has stopped working in one direction at least. */
+  /** Returns to probing after the path has failed in at least one direction. */
   #hold(nowMs: number): void {
     this.#state = 'probing';
     this.#startDeadline(nowMs);
-    this.#tellDoubt(nowMs);
+    this.#reportDown(nowMs);
   }
 
   #startDeadline(nowMs: number): void {
     if (this.#options.isOptional !== true) this.#failAtMs ??= nowMs + HEARTBEAT_TIMEOUT_MS;
   }
 
-  #tellDoubt(nowMs: number): void {
+  #reportDown(nowMs: number): void {
     this.#doubtAtMs = nowMs + DOUBT_MS;
     const reason = this.#contact.fault;
-    if (reason === this.#doubt) return;
-    this.#doubt = reason;
+    if (reason === this.#downReason) return;
+    this.#downReason = reason;
     this.#actions.push({ type: 'held', reason });
   }
 
-  /** Without frames, nobody would notice a difference. */
+  /**
+   * Repeats the fragmentation probe, unless the last one succeeded and the link has been idle
+   * since.
+   */
   #testFragmentation(nowMs: number): void {
     const { framesSent } = this.#options.traffic;
     if (framesSent === this.#framesSent && this.#stackFragmentationTrusted) {
@@ -318,8 +343,8 @@ export class LinkLifecycle {
   }
 
   /**
-   * Fragmentation is not used until the answer arrives, so that a path that drops fragments is
-   * noticed.
+   * Sends a fragmentation probe. Kernel fragmentation is not used until the probe is acknowledged,
+   * in case the path drops fragments.
    */
   #sendFragmentationTest(nowMs: number): void {
     this.#framesSent = this.#options.traffic.framesSent;
@@ -338,7 +363,10 @@ export class LinkLifecycle {
     this.#actions.push({ type: 'control', subTag, data });
   }
 
-  /** Takes results from the contact, and tests and results from the path MTU search. */
+  /**
+   * Collects the pending output of the reachability monitor and path MTU discovery, and updates the
+   * link state.
+   */
   #collect(nowMs: number): void {
     const contact = this.#contact;
     for (let next = contact.pollAction(); next !== null; next = contact.pollAction()) {
@@ -359,11 +387,13 @@ export class LinkLifecycle {
     }
     const mtu = this.#pmtu.pollChange();
     if (mtu === 0) return;
-    // The IP stack may still fragment to the old size, which the path now drops.
-    const isNew = this.#options.isOurs || mtu < this.#shownMtu;
+    // Retest fragmentation, because the kernel may still be fragmenting to the old MTU, which the
+    // path now drops.
+    const isNew = this.#options.isOurs || mtu < this.#reportedMtu;
     if (isNew) this.#sendFragmentationTest(nowMs);
-    this.#shownMtu = mtu;
-    // Frames come from a way that works already, and wait until this one takes them whole.
+    this.#reportedMtu = mtu;
+    // Report a direct link as established only once its MTU is known. Until then, frames keep using
+    // the existing route.
     if (this.#options.isDirect === true) this.#actions.push({ type: 'established' });
     this.#actions.push({
       type: 'attributes',
@@ -373,7 +403,7 @@ export class LinkLifecycle {
   }
 }
 
-/** Attributes that the original reports have the same names and values. */
+/** Returns the link's status attributes, using the same names and values as Weave Net 2. */
 function attributesOf(cipher: DataCipher, mtu: number): OverlayAttributes {
   if (cipher === 'none') return { mtu };
   return cipher === 'nacl' ? { encrypted: true, mtu } : { cipher, encrypted: true, mtu };

@@ -1,6 +1,7 @@
 /**
- * What the stages need for every datagram of one neighbour: keys, counters, replay windows. The
- * state machine of the link is link-lifecycle.ts. Source: docs/reference/wire-protocol.md 10.4.
+ * Per-neighbour state that the pipeline needs for every datagram: keys, counters and replay
+ * windows. The link's state machine is in link-lifecycle.ts.
+ * Source: docs/reference/wire-protocol.md 10.4.
  */
 import { strict as assert } from 'node:assert';
 import { earliest, type Timeout } from '../../core/clock.js';
@@ -20,14 +21,17 @@ import { DATAGRAM_LAYOUTS } from '../packet/datagram-layout.js';
 import { LinkLifecycle } from './link-lifecycle.js';
 import { RoundTripMeter } from './round-trip-meter.js';
 
-/** Where the sequence field lies in a nonce, as it lies in the datagram. */
+/** Offset of the datagram's sequence field within a NaCl nonce. */
 export const NONCE_SEQUENCE_OFFSET = 16;
 
 export interface LinkModules extends AeadCiphers {
   readonly traffic: Traffic;
-  /** Of the data plane; 0, the first one, unless given. */
+  /** Lane number. The default, 0, is the primary data plane. */
   readonly lane?: number;
-  /** Where else the peer may be, as far as this host has such addresses. */
+  /**
+   * Additional candidate addresses for the peer, limited to the address families that this host
+   * supports.
+   */
   readonly others?: readonly SocketAddress[];
 }
 
@@ -35,38 +39,44 @@ export class Link {
   readonly connId: number;
   readonly remotePeer: PeerName;
   readonly encrypted: boolean;
-  /** Frames may have open checksums, in both directions. */
+  /** Whether frames on this link may have partial checksums, in either direction. */
   readonly openChecksums: boolean;
-  /** NaCl; else null. */
+  /** The NaCl keys, or null if the link does not use NaCl. */
   readonly boxKeys: BoxKeys | null;
-  /** AES-256-GCM and AEGIS-256; else null. */
+  /** The AES-256-GCM or AEGIS-256 keys, or null if the link uses neither cipher. */
   readonly sendKeys: SendKeys | null = null;
   readonly receiveKeys: ReceiveKeys | null = null;
-  /** What we seal, and what we receive. */
+  /** Key derivation parameters for the send and receive directions. */
   readonly #outward: Direction;
   readonly #inward: Direction;
-  /** Bytes before the records of a datagram, and all bytes besides the records. */
+  /** Size of the datagram header. `overheadBytes` also includes the trailer. */
   readonly headerBytes: number;
   readonly overheadBytes: number;
   readonly path: LinkLifecycle;
   readonly meter: RoundTripMeter;
   readonly traffic: Traffic;
-  /** NaCl: byte 0 says whose end seals; bytes 16 to 23 are the sequence field of the datagram. */
+  /**
+   * NaCl nonces. Byte 0 identifies the direction, and bytes 16 to 23 hold the datagram's sequence
+   * field.
+   */
   readonly sendNonce = new Uint8Array(NONCE_BYTES);
   readonly receiveNonce = new Uint8Array(NONCE_BYTES);
   readonly replayDf = new NaclReplayWindow();
   readonly replayNonDf = new NaclReplayWindow();
   /**
-   * NaCl: numbers of the next datagrams with and without DF. The nonce contains the number, so none
-   * may be used twice. At ten million datagrams a second 2^53 lasts 28 years.
+   * Next NaCl sequence numbers for datagrams with and without DF. They form part of the nonce, so
+   * they must never repeat. At ten million datagrams per second, 2^53 lasts 28 years.
    */
   nextDf = 0;
   nextNonDf = 0;
   #framesBefore = 0;
-  /** The stages may use the link: it is confirmed, and neither failed nor stopped. */
+  /** Whether the link is confirmed and has not failed or been stopped. */
   active = false;
 
-  /** @throws {WeaveError} `ip-invalid`, `no-lane` */
+  /**
+   * Creates the link and derives its first keys.
+   * @throws {WeaveError} `ip-invalid` or `no-lane`.
+   */
   constructor(peering: OverlayPeering, modules: LinkModules) {
     const { cipher, sessionKey, outbound } = peering;
     this.connId = peering.connId;
@@ -74,17 +84,23 @@ export class Link {
     const { headerBytes, trailerBytes } = DATAGRAM_LAYOUTS[cipher];
     this.headerBytes = headerBytes;
     this.overheadBytes = headerBytes + trailerBytes;
-    assert((cipher === 'none') === (sessionKey === null), 'a key goes with every cipher but none');
+    assert(
+      (cipher === 'none') === (sessionKey === null),
+      'a session key must be present if and only if the link is encrypted',
+    );
     this.encrypted = cipher !== 'none';
     this.traffic = modules.traffic;
     this.sendNonce[0] = outbound ? 0x80 : 0;
     this.receiveNonce[0] = outbound ? 0 : 0x80;
-    const isOriginals = cipher === 'none' || cipher === 'nacl';
+    const isLegacyCipher = cipher === 'none' || cipher === 'nacl';
     const { lane = 0 } = modules;
-    // NaCl would seal with the session key itself in every lane, and no filter guards their ports.
-    if (lane > 0 && isOriginals) throw new WeaveError('no-lane', 'lanes need AEGIS or AES');
-    // Original routers announce no ciphers, and so neither.
-    this.openChecksums = !isOriginals || peering.openChecksums === true;
+    // With NaCl, all lanes would share the session key and reuse nonces. Without encryption, lane
+    // ports would be unprotected, because the firewall does not filter them.
+    if (lane > 0 && isLegacyCipher)
+      throw new WeaveError('no-lane', 'lanes require AEGIS-256 or AES-256-GCM encryption');
+    // Only v3 peers support partial checksums. Legacy peers advertise no ciphers, so an AEAD cipher
+    // implies support.
+    this.openChecksums = !isLegacyCipher || peering.openChecksums === true;
     this.path = new LinkLifecycle({
       connectionUid: peering.connectionUid,
       cipher,
@@ -105,26 +121,29 @@ export class Link {
     this.#inward = { cipher, lane, connectionUid, sender: remotePeer, receiver: localPeer };
     const key = sessionKey ?? new Uint8Array(0);
     this.boxKeys = cipher === 'nacl' ? new BoxKeys(key) : null;
-    if (isOriginals) return;
+    if (isLegacyCipher) return;
     const aead = factoryOf(modules, cipher);
     this.sendKeys = new SendKeys(deriveEpochKeys(this.#outward, 1, key), aead);
     this.receiveKeys = new ReceiveKeys(deriveEpochKeys(this.#inward, 1, key), aead);
   }
 
-  /** The neighbour will seal with this key soon. @param key of the session; not kept */
+  /**
+   * Installs the next session key, which the neighbour will start using soon. `key` is not
+   * retained.
+   */
   addKey(epoch: number, key: Uint8Array): void {
     this.boxKeys?.add(key);
     this.sendKeys?.add(deriveEpochKeys(this.#outward, epoch, key));
     this.receiveKeys?.add(deriveEpochKeys(this.#inward, epoch, key));
   }
 
-  /** The neighbour can open what is sealed with the key that was added last. */
+  /** Switches to the newest send key. Call this once the neighbour has installed the key. */
   useNewKey(): void {
     this.boxKeys?.use();
     this.sendKeys?.use();
   }
 
-  /** Frames have been exchanged since the last call of `takeActivity`. */
+  /** Whether frames have been exchanged since the last call to `takeActivity`. */
   get isActive(): boolean {
     return this.traffic.framesSent + this.traffic.framesReceived !== this.#framesBefore;
   }
@@ -135,7 +154,7 @@ export class Link {
     return isActive;
   }
 
-  /** Heartbeats may start. */
+  /** Activates the link and starts heartbeats. */
   confirm(nowMs: number): void {
     this.active = true;
     this.path.confirm(nowMs);

@@ -1,15 +1,16 @@
 /**
- * Finds a way to a neighbour that works in both directions, and notices when it no longer does. All
- * addresses of the neighbour are candidates, in both families.
+ * Finds a UDP path to a neighbour that works in both directions, and detects when it fails. All of
+ * the neighbour's IPv4 and IPv6 addresses are candidates.
  *
- *   question  ──▶  on each way, until one works
- *   answer    ◀──  to where the question came from: this way works in both directions
- *   heartbeat ──▶  it is in use, and the other end takes it, too
+ *   probe      ──▶  sent on each candidate path until one works
+ *   reply      ◀──  sent to the probe's source address, proving that both directions work
+ *   heartbeat  ──▶  announces the selected path, which the peer then uses too
  *
- * While frames flow, a neighbour that is silent for a moment is asked, and given up within a second
- * or so; then all ways are tried again, while frames take a relay. Without frames there is a
- * question from time to time, which also keeps the ports of translating routers open. Its answer
- * may take seconds: a link that is given up costs every host of the network new routes.
+ * While frames are flowing, a silent neighbour is probed and its link is declared down in about a
+ * second. All candidates are then retried while frames use a relay.
+ *
+ * An idle link is probed periodically, which also keeps NAT mappings alive. Its timeout is much
+ * longer, because a link failure makes every host recompute its routes.
  */
 import type { Timeout } from '../../core/clock.js';
 import { type Endpoint, ipBytes, ipFromBytes } from '../../core/ip.js';
@@ -25,90 +26,106 @@ import {
 } from './contact-interface.js';
 
 /**
- * Pauses between the first questions. The first one often arrives before the other end has accepted
- * the connection, and is dropped.
+ * Delays between the first few probes. The first probe is often dropped because the peer has not
+ * accepted the connection yet.
  */
 const FIRST_WAITS_MS = [40, 80, 160];
 const ROUND_MS = 500;
-/** To a neighbour that has not answered for long. */
+/** Probe interval after backing off from an unresponsive neighbour. */
 const MAX_ROUND_MS = 5_000;
 const MAX_OPTIONAL_ROUND_MS = 30_000;
-const ROUNDS_BEFORE_REST = 60;
-/** Rounds in which only the address of the TCP connection is tried. */
-const ROUNDS_ALONE = 3;
+const ROUNDS_BEFORE_BACKOFF = 60;
+/** Number of initial rounds that probe only the address of the TCP connection. */
+const PRIMARY_ONLY_ROUNDS = 3;
 /**
- * If the first question in silence has no answer, so many follow at a time: on a path that loses
- * half of them, one of thirty still gets through.
+ * Number of probes per retry once the first has gone unanswered. With about 30 in total, a path
+ * with 50% loss stays up.
  */
-const QUESTIONS = 3;
+const PROBES_PER_RETRY = 3;
 const REPEAT_MS = 50;
-/** So long the questions may remain without an answer, or twice as long as answers take. */
+/** Minimum probe timeout on an active link. The timeout is twice the RTT if that is longer. */
 const SILENT_MS = 750;
 /**
- * Frames at fewer looks in a row are no stream, and their end is not worth a question. Optional
- * links ask after any frame: their flows should take the other path before TCP backs off.
+ * Number of consecutive checks with outgoing frames that counts as a stream, whose end triggers a
+ * probe. Optional links probe after any frame, so that their flows fail over before TCP backs off.
  */
-const STREAM_LOOKS = 3;
-const MAX_PATIENCE_MS = 5_000;
-/** While no frames depend on the answer: a radio has to wake up, or a machine is being moved. */
-const IDLE_PATIENCE_MS = 10_000;
+const STREAM_CHECKS = 3;
+const MAX_TIMEOUT_MS = 5_000;
+/** Probe timeout on an idle link. It is long enough for a radio to wake up or a VM to migrate. */
+const IDLE_TIMEOUT_MS = 10_000;
 const IDLE_REPEAT_MS = 1_000;
 /**
- * Most translating routers forget a port from which nothing has left for 30 s. The leading end asks
- * if it has heard or sent nothing between two looks, and the other one answers.
+ * Keepalive interval, chosen because most NATs expire an idle UDP mapping after 30 seconds. The
+ * leader sends a probe if either direction was idle for a whole interval.
  */
-const QUIET_MS = 25_000;
-const FOLLOWER_QUIET_MS = 40_000;
-/** A way that fails again within this time has to prove itself for longer each time. */
-const UNSTEADY_MS = 60_000;
-const MAX_PROOFS = 32;
-/** For so long this end keeps its way, though the other one has chosen another. */
+const KEEPALIVE_MS = 25_000;
+const FOLLOWER_KEEPALIVE_MS = 40_000;
+/**
+ * A path that fails again within this time is flapping, and needs twice as many successful probes
+ * before it is reused.
+ */
+const FLAP_WINDOW_MS = 60_000;
+const MAX_SUCCESSES_NEEDED = 32;
+/** How long the leader keeps its newly selected path if the peer selects a different one. */
 const KEEP_MS = 3_000;
-/** Between two questions to a port from which only frames come. */
+/** Minimum interval between probes to a new source port of the peer. */
 const PORT_MS = 1_000;
 const SAME_PORT_MS = 10_000;
 
 export class PathFailover implements Contact {
   readonly #options: ContactOptions;
   readonly #candidates: readonly SocketAddress[];
-  #way: Way | null = null;
+  #path: Way | null = null;
   #works = false;
-  /** When the next question is due; null: not started. */
-  #askAtMs: number | null = null;
-  /** Since the search began. */
+  /** When the next probe is due, or null before `start`. */
+  #probeAtMs: number | null = null;
+  /** Number of probe rounds in the current path search. */
   #rounds = 0;
-  /** Rounds that were answered, one after the other, and how many it takes. */
-  #proofs = 0;
-  #proofsNeeded = 1;
-  #isProved = false;
-  /** The neighbour doesn't hear us: with the next answer, it is told where we are. */
+  /**
+   * Number of consecutive probe rounds that got a reply, and the number required to select a path.
+   */
+  #successes = 0;
+  #successesNeeded = 1;
+  #hasRoundReply = false;
+  /**
+   * Whether the neighbour has reported silence, so the next probe reply must trigger a heartbeat.
+   */
   #isWanted = false;
   #wantedMs = Number.NEGATIVE_INFINITY;
   #worksSinceMs = Number.NEGATIVE_INFINITY;
-  /** When the neighbour was first asked in vain; null: it is heard. */
+  /**
+   * When the first unanswered probe was sent on an active link, or null if the neighbour is
+   * responding.
+   */
   #silentSinceMs: number | null = null;
-  /** How often, since then. */
-  #asked = 0;
-  /** The first of these questions has neither been answered nor reported to the neighbour. */
-  #isOpen = false;
-  /** When an idle link was first asked in vain; null: it is heard. */
+  /** Number of probe rounds sent since `#silentSinceMs`. */
+  #retries = 0;
+  /**
+   * Whether the first probe is still unanswered and the silence has not yet been reported to the
+   * neighbour.
+   */
+  #isFirstProbePending = false;
+  /**
+   * When the first unanswered keepalive was sent on an idle link, or null if the neighbour is
+   * responding.
+   */
   #idleSinceMs: number | null = null;
   #framesSent = 0;
   #framesReceived = 0;
-  /** Looks in a row at which frames had left. */
-  #busyLooks = 0;
-  /** Silence at the next look is suspicious, even if no more frames leave. */
+  /** Number of consecutive checks at which frames had been sent. */
+  #busyChecks = 0;
+  /** Whether silence at the next check should trigger a probe, even if no more frames are sent. */
   #expectsMore = false;
   #received = 0;
   #sent = 0;
   #keepUntilMs = 0;
-  /** Where the neighbour's questions come from, as it was told. */
-  #told: SocketAddress | null = null;
-  /** The neighbour gets ours. */
+  /** The neighbour's reflexive address, as last reported to it. */
+  #reportedAddress: SocketAddress | null = null;
+  /** Whether the neighbour has confirmed that it receives our probes. */
   #isSeen = false;
   #otherPort = 0;
-  #askPortAtMs = 0;
-  /** Drained after every input, so BOUNDED by what one input yields. */
+  #portProbeAtMs = 0;
+  /** Pending actions. BOUNDED, because the caller drains them after every input. */
   readonly #actions: ContactAction[] = [];
 
   constructor(options: ContactOptions) {
@@ -116,11 +133,11 @@ export class PathFailover implements Contact {
     this.#options = options;
     const known = remote.port === 0 ? [] : [remote];
     this.#candidates = [...known, ...others.filter((other) => !other.equals(remote))];
-    if (remote.port !== 0) this.#way = this.#wayTo(remote);
+    if (remote.port !== 0) this.#path = this.#pathTo(remote);
   }
 
   get way(): Way | null {
-    return this.#way;
+    return this.#path;
   }
 
   get works(): boolean {
@@ -128,47 +145,59 @@ export class PathFailover implements Contact {
   }
 
   get fault(): string {
-    return explainSilence(this.#options.remote, this.#way, this.#told !== null, this.#isSeen);
+    return explainSilence(
+      this.#options.remote,
+      this.#path,
+      this.#reportedAddress !== null,
+      this.#isSeen,
+    );
   }
 
   start(nowMs: number): void {
-    this.#ask(nowMs);
+    this.#probeCandidates(nowMs);
   }
 
   handleFrame(frameBytes: number, from: SocketAddress, nowMs: number): void {
     if (frameBytes === ContactFrame.answer) {
-      this.#isOpen = false;
+      this.#isFirstProbePending = false;
       this.#handleAnswer(from, nowMs);
       return;
     }
-    this.#tellSeen(from);
+    this.#reportAddress(from);
     if (frameBytes === ContactFrame.question) {
       this.#send(ContactFrame.answer, from);
-      if (this.#way !== null) return;
-      this.#way = this.#wayTo(from);
-      this.#ask(nowMs);
+      if (this.#path !== null) return;
+      this.#path = this.#pathTo(from);
+      this.#probeCandidates(nowMs);
       return;
     }
-    // The neighbour has had an answer of ours.
+    // A heartbeat means that the neighbour received our reply, so this path works in both
+    // directions.
     const isKept = this.#options.isLeader === true && nowMs < this.#keepUntilMs;
     if (!this.#works || !isKept) this.#use(from, nowMs);
   }
 
-  /** The neighbour may have got another port where addresses are translated. */
+  /** Probes a new source port of the neighbour, in case its NAT mapping has changed. */
   handleOtherPort(from: SocketAddress, nowMs: number): void {
-    if (!this.#works || nowMs < this.#askPortAtMs) return;
-    // Translation may use several ports for good; then there is nothing to find out.
-    this.#askPortAtMs = nowMs + (from.port === this.#otherPort ? SAME_PORT_MS : PORT_MS);
+    if (!this.#works || nowMs < this.#portProbeAtMs) return;
+    // Some NATs permanently use several ports, so probe the same port less often.
+    this.#portProbeAtMs = nowMs + (from.port === this.#otherPort ? SAME_PORT_MS : PORT_MS);
     this.#otherPort = from.port;
     this.#send(ContactFrame.question, from);
   }
 
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void {
-    if (subTag === ControlTag.wanted && this.#way !== null && nowMs >= this.#wantedMs + REPEAT_MS) {
+    if (
+      subTag === ControlTag.wanted &&
+      this.#path !== null &&
+      nowMs >= this.#wantedMs + REPEAT_MS
+    ) {
       this.#wantedMs = nowMs;
       this.#isWanted = true;
-      for (let i = 0; i < QUESTIONS; i++) this.#send(ContactFrame.question, this.#way.remote);
-      // The neighbour hears these questions, so only this end can notice a one-way fault.
+      for (let i = 0; i < PROBES_PER_RETRY; i++)
+        this.#send(ContactFrame.question, this.#path.remote);
+      // The neighbour will receive these probes, so only this end can detect a failure in the
+      // return direction.
       this.doubt(nowMs);
     }
     if (subTag !== ControlTag.seen || (data.length !== 6 && data.length !== 18)) return;
@@ -184,35 +213,36 @@ export class PathFailover implements Contact {
     const isReceiving = framesReceived !== this.#framesReceived;
     this.#framesSent = framesSent;
     this.#framesReceived = framesReceived;
-    this.#busyLooks = isSending ? this.#busyLooks + 1 : 0;
-    const isStream = this.#busyLooks >= STREAM_LOOKS || this.#options.isOptional === true;
+    this.#busyChecks = isSending ? this.#busyChecks + 1 : 0;
+    const isStream = this.#busyChecks >= STREAM_CHECKS || this.#options.isOptional === true;
     const expectedMore = this.#expectsMore;
-    // A stream may consist of answers, so both ends notice its end at the same time. And a probe of
-    // the neighbour is no answer to our frames.
+    // Expect more traffic after a stream, since one end may only be replying and both should notice
+    // a stall. Also expect it after unanswered frames, since the neighbour's own probes do not
+    // prove that our frames arrive.
     this.#expectsMore = isSending && (isStream || !isReceiving);
     if (!this.#works || this.#hears(nowMs) || this.#silentSinceMs !== null) return;
-    if (isSending || expectedMore) this.#doubt(nowMs);
+    if (isSending || expectedMore) this.#probeSilentPeer(nowMs);
   }
 
   doubt(nowMs: number): void {
     this.#hears(nowMs);
-    if (this.#works && this.#silentSinceMs === null) this.#doubt(nowMs);
+    if (this.#works && this.#silentSinceMs === null) this.#probeSilentPeer(nowMs);
   }
 
   nextTimeout(): Timeout | null {
-    return this.#askAtMs === null ? null : { atMs: this.#askAtMs, reason: 'question' };
+    return this.#probeAtMs === null ? null : { atMs: this.#probeAtMs, reason: 'question' };
   }
 
   handleTimeout(nowMs: number): void {
-    if (this.#askAtMs === null || nowMs < this.#askAtMs) return;
+    if (this.#probeAtMs === null || nowMs < this.#probeAtMs) return;
     const { datagramsSent } = this.#options.traffic;
     const isMute = datagramsSent === this.#sent;
     this.#sent = datagramsSent;
-    if (!this.#works) this.#ask(nowMs);
-    else if (!this.#hears(nowMs)) this.#askAgain(nowMs);
+    if (!this.#works) this.#probeCandidates(nowMs);
+    else if (!this.#hears(nowMs)) this.#retryProbe(nowMs);
     else if (isMute) {
-      this.#send(ContactFrame.question, (this.#way as Way).remote);
-      this.#askAtMs = nowMs + this.#quietMs;
+      this.#send(ContactFrame.question, (this.#path as Way).remote);
+      this.#probeAtMs = nowMs + this.#keepaliveMs;
     }
   }
 
@@ -220,134 +250,139 @@ export class PathFailover implements Contact {
     return this.#actions.shift() ?? null;
   }
 
-  get #quietMs(): number {
-    return this.#options.isLeader === true ? QUIET_MS : FOLLOWER_QUIET_MS;
+  get #keepaliveMs(): number {
+    return this.#options.isLeader === true ? KEEPALIVE_MS : FOLLOWER_KEEPALIVE_MS;
   }
 
-  /** Whether any datagram has arrived since the last call. */
+  /** Returns true and resets the silence timers if any datagram has arrived since the last call. */
   #hears(nowMs: number): boolean {
     const { datagramsReceived } = this.#options.traffic;
     if (datagramsReceived === this.#received) return false;
     this.#received = datagramsReceived;
-    // Other datagrams don't show that ours arrive.
-    if (this.#isOpen) this.#reportSilence();
-    // A question has just left. Otherwise it may be a while since anything has.
+    // Incoming traffic does not prove that our datagrams arrive, so report the unanswered probe.
+    if (this.#isFirstProbePending) this.#reportSilence();
+    // Unless a probe was just sent, the NAT mapping may already be old, so the leader checks again
+    // sooner.
     const isAsked = this.#silentSinceMs !== null || this.#idleSinceMs !== null;
     const isSure = isAsked || this.#options.isLeader !== true;
     this.#silentSinceMs = null;
     this.#idleSinceMs = null;
-    this.#askAtMs = nowMs + (isSure ? this.#quietMs : this.#quietMs / 2);
+    this.#probeAtMs = nowMs + (isSure ? this.#keepaliveMs : this.#keepaliveMs / 2);
     return true;
   }
 
-  #askAgain(nowMs: number): void {
+  #retryProbe(nowMs: number): void {
     this.#idleSinceMs ??= nowMs;
-    const isPatient = nowMs < this.#idleSinceMs + IDLE_PATIENCE_MS;
-    if (this.#silentSinceMs !== null || !isPatient) {
-      this.#doubt(nowMs);
+    const isWithinTimeout = nowMs < this.#idleSinceMs + IDLE_TIMEOUT_MS;
+    if (this.#silentSinceMs !== null || !isWithinTimeout) {
+      this.#probeSilentPeer(nowMs);
       return;
     }
-    this.#send(ContactFrame.question, (this.#way as Way).remote);
-    this.#askAtMs = nowMs + IDLE_REPEAT_MS;
+    this.#send(ContactFrame.question, (this.#path as Way).remote);
+    this.#probeAtMs = nowMs + IDLE_REPEAT_MS;
   }
 
-  /** The neighbour is silent, though it should have said something. */
-  #doubt(nowMs: number): void {
-    const answerMs = this.#options.roundTripMs?.() ?? MAX_PATIENCE_MS;
-    const patienceMs = Math.min(Math.max(SILENT_MS, 2 * answerMs), MAX_PATIENCE_MS);
-    if (this.#silentSinceMs === null) this.#asked = 0;
+  /** Probes a neighbour that is unexpectedly silent, and declares the link down after a timeout. */
+  #probeSilentPeer(nowMs: number): void {
+    const answerMs = this.#options.roundTripMs?.() ?? MAX_TIMEOUT_MS;
+    const timeoutMs = Math.min(Math.max(SILENT_MS, 2 * answerMs), MAX_TIMEOUT_MS);
+    if (this.#silentSinceMs === null) this.#retries = 0;
     this.#silentSinceMs ??= nowMs;
-    if (nowMs >= this.#silentSinceMs + patienceMs) {
+    if (nowMs >= this.#silentSinceMs + timeoutMs) {
       this.#giveUp(nowMs);
       return;
     }
-    const isFirst = this.#asked === 0;
-    this.#askAtMs = nowMs + (isFirst ? Math.max(WATCH_MS, patienceMs / 2) : REPEAT_MS);
-    const { remote } = this.#way as Way;
-    for (let i = 0; i < (isFirst ? 1 : QUESTIONS); i++) this.#send(ContactFrame.question, remote);
-    this.#asked += 1;
-    if (isFirst) this.#isOpen = true;
-    else if (this.#asked === 2) this.#reportSilence();
+    const isFirst = this.#retries === 0;
+    this.#probeAtMs = nowMs + (isFirst ? Math.max(WATCH_MS, timeoutMs / 2) : REPEAT_MS);
+    const { remote } = this.#path as Way;
+    for (let i = 0; i < (isFirst ? 1 : PROBES_PER_RETRY); i++)
+      this.#send(ContactFrame.question, remote);
+    this.#retries += 1;
+    if (isFirst) this.#isFirstProbePending = true;
+    else if (this.#retries === 2) this.#reportSilence();
   }
 
   #reportSilence(): void {
-    this.#isOpen = false;
+    this.#isFirstProbePending = false;
     const data = new Uint8Array(0);
     this.#actions.push({ type: 'control', subTag: ControlTag.wanted, data });
   }
 
   #giveUp(nowMs: number): void {
-    const isUnsteady = nowMs < this.#worksSinceMs + UNSTEADY_MS;
-    this.#proofsNeeded = isUnsteady ? Math.min(2 * this.#proofsNeeded, MAX_PROOFS) : 1;
+    const isFlapping = nowMs < this.#worksSinceMs + FLAP_WINDOW_MS;
+    this.#successesNeeded = isFlapping
+      ? Math.min(2 * this.#successesNeeded, MAX_SUCCESSES_NEEDED)
+      : 1;
     this.#works = false;
     this.#silentSinceMs = null;
     this.#idleSinceMs = null;
-    this.#told = null;
+    this.#reportedAddress = null;
     this.#isSeen = false;
-    this.#rounds = ROUNDS_ALONE;
-    this.#proofs = 0;
-    this.#ask(nowMs);
+    this.#rounds = PRIMARY_ONLY_ROUNDS;
+    this.#successes = 0;
+    this.#probeCandidates(nowMs);
   }
 
-  #ask(nowMs: number): void {
-    if (!this.#isProved) this.#proofs = 0;
-    this.#isProved = false;
-    const isAlone = this.#options.isDirect !== true && this.#rounds < ROUNDS_ALONE;
-    const remotes = new Set(this.#way === null ? [] : [this.#way.remote]);
+  #probeCandidates(nowMs: number): void {
+    if (!this.#hasRoundReply) this.#successes = 0;
+    this.#hasRoundReply = false;
+    const isAlone = this.#options.isDirect !== true && this.#rounds < PRIMARY_ONLY_ROUNDS;
+    const remotes = new Set(this.#path === null ? [] : [this.#path.remote]);
     if (!isAlone) for (const candidate of this.#candidates) remotes.add(candidate);
     for (const remote of remotes) this.#send(ContactFrame.question, remote);
     const restMs = this.#options.isOptional === true ? MAX_OPTIONAL_ROUND_MS : MAX_ROUND_MS;
-    const roundMs = this.#rounds < ROUNDS_BEFORE_REST ? ROUND_MS : restMs;
-    this.#askAtMs = nowMs + (FIRST_WAITS_MS[this.#rounds] ?? roundMs);
+    const roundMs = this.#rounds < ROUNDS_BEFORE_BACKOFF ? ROUND_MS : restMs;
+    this.#probeAtMs = nowMs + (FIRST_WAITS_MS[this.#rounds] ?? roundMs);
     this.#rounds += 1;
   }
 
   #handleAnswer(from: SocketAddress, nowMs: number): void {
     if (this.#works) {
-      // Of the port from which frames come.
-      const isPort = from.port === this.#otherPort && this.#way?.remote.hasSameIp(from) === true;
-      const hasMoved = isPort && this.#way?.remote.port !== from.port;
-      if (hasMoved) this.#tellSeen(from);
+      // Switch paths if the reply comes from the new port that the neighbour's frames are using.
+      const isPort = from.port === this.#otherPort && this.#path?.remote.hasSameIp(from) === true;
+      const hasMoved = isPort && this.#path?.remote.port !== from.port;
+      if (hasMoved) this.#reportAddress(from);
       if (hasMoved || this.#isWanted) this.#choose(from, nowMs);
       return;
     }
-    if (this.#isProved) return;
-    this.#isProved = true;
-    this.#proofs += 1;
-    if (this.#proofs >= this.#proofsNeeded) this.#choose(from, nowMs);
+    if (this.#hasRoundReply) return;
+    this.#hasRoundReply = true;
+    this.#successes += 1;
+    if (this.#successes >= this.#successesNeeded) this.#choose(from, nowMs);
   }
 
   #choose(from: SocketAddress, nowMs: number): void {
     this.#isWanted = false;
     this.#use(from, nowMs);
     this.#keepUntilMs = nowMs + KEEP_MS;
-    // The question about this port has an answer, and the next port may come at any time.
-    this.#askPortAtMs = Math.min(this.#askPortAtMs, nowMs + PORT_MS);
+    // The probe for this port succeeded, so allow a new probe soon in case the port changes again.
+    this.#portProbeAtMs = Math.min(this.#portProbeAtMs, nowMs + PORT_MS);
     this.#send(ContactFrame.heartbeat, from);
   }
 
   #use(remote: SocketAddress, nowMs: number): void {
-    if (this.#way?.remote.equals(remote) !== true) this.#way = this.#wayTo(remote);
+    if (this.#path?.remote.equals(remote) !== true) this.#path = this.#pathTo(remote);
     if (this.#works) return;
     this.#works = true;
     this.#worksSinceMs = nowMs;
-    this.#askAtMs = nowMs + this.#quietMs;
+    this.#probeAtMs = nowMs + this.#keepaliveMs;
   }
 
-  #tellSeen(from: SocketAddress): void {
-    if (this.#told?.equals(from) === true) return;
-    // Both ends try all ways at first; later only that in use counts.
-    if (this.#told !== null && !this.#works) return;
-    this.#told = from;
+  #reportAddress(from: SocketAddress): void {
+    if (this.#reportedAddress?.equals(from) === true) return;
+    // Both ends probe every candidate during a search, so report only the first address until a
+    // path is selected.
+    if (this.#reportedAddress !== null && !this.#works) return;
+    this.#reportedAddress = from;
     this.#actions.push({ type: 'control', subTag: ControlTag.seen, data: seenData(from) });
   }
 
   #send(frameBytes: ContactFrame, remote: SocketAddress): void {
-    this.#actions.push({ type: 'send-contact', frameBytes, way: this.#wayTo(remote) });
+    this.#actions.push({ type: 'send-contact', frameBytes, way: this.#pathTo(remote) });
   }
 
-  #wayTo(remote: SocketAddress): Way {
-    if (this.#way?.remote.equals(remote) === true) return this.#way;
+  #pathTo(remote: SocketAddress): Way {
+    if (this.#path?.remote.equals(remote) === true) return this.#path;
     const { source } = this.#options;
     return { remote, source: source?.family === remote.family ? source : null };
   }

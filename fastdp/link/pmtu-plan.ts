@@ -1,59 +1,69 @@
-/** Sizes and timeouts of path MTU discovery. */
+/** Probe sizes and timeouts for path MTU discovery. */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { FIRST_PROBE_FRAME_BYTES } from '../packet/datagram-layout.js';
 
-/** Overlay MTU while nothing is known: frames of any size are tried. */
+/** The overlay MTU before discovery completes, which allows frames of any size. */
 export const UNKNOWN_MTU = 65535;
-/** The least packet that IPv4 must carry (RFC 791): the search ends here. */
+/** The minimum IPv4 MTU (RFC 791), which is the lower bound of the search. */
 export const LEAST_MTU = 68;
-/** The least MTU of an IPv6 underlay (RFC 8200): there, the search ends at what this leaves. */
+/**
+ * The minimum IPv6 MTU (RFC 8200). Over IPv6, the lower bound of the search is this minus the
+ * tunnel overhead.
+ */
 export const LEAST_IPV6_UNDERLAY = 1280;
 export const PROBE_MTU = FIRST_PROBE_FRAME_BYTES - ETHERNET_HEADER_BYTES;
-/** All waits grow with the time that answers take. */
+/** Base probe timeouts. Twice the measured acknowledgement delay is added to each timeout. */
 export const PROBE_WAIT_MS = 400;
 export const VERIFY_WAITS_MS = [200, 300];
-/** Of a sweep whose tests nobody answers. */
+/** Timeouts for successive rounds of a sweep in which no probe has been acknowledged. */
 export const SWEEP_WAITS_MS = [250, 400, 650];
-/** For answers that were overtaken, once the one to the best size is here. */
+/** How long to wait for reordered acknowledgements after the best size so far is acknowledged. */
 export const SETTLE_MS = 100;
 /**
- * So many tests of larger sizes must get lost before a smaller one is used, in two rounds at least.
- * On a path that loses every third datagram this happens by chance once in a day.
+ * Number of larger probes that must be lost, over at least two rounds, before a smaller MTU is
+ * accepted. With one-third packet loss, this happens by chance about once a day.
  */
 export const ENOUGH_LOST = 10;
 export const MAX_ROUNDS = 12;
 export const VERIFY_INTERVAL_MS = 1_000;
 export const RAISE_INTERVAL_MS = 5 * 60_000;
-/** From a smaller path MTU to the first attempt at a larger one. */
+/** Delay between an MTU decrease and the first attempt to raise the MTU again. */
 export const REPAIRED_MS = 10_000;
-/** After a sweep without any answer the path is dead or slow rather than narrow. */
+/**
+ * Retry delay after a sweep with no acknowledgements, which means that the path is down or slow.
+ */
 export const SILENT_RETRY_MS = 5_000;
-/** How long a late answer to a test of a sweep may still raise the MTU. */
+/** How long a late acknowledgement from a sweep can still raise the MTU. */
 export const LATE_ANSWER_MS = 10_000;
-/** Answers that take longer count as taking this long. */
+/** Upper limit on the measured acknowledgement delay. */
 export const MAX_ANSWER_MS = 2_000;
-/** Assumed if the system refuses a size without telling which one it wants. */
+/** The underlay MTU to assume after EMSGSIZE if the kernel does not report a path MTU. */
 export const COMMON_UNDERLAY_MTU = 1500;
 
 /**
- * Sizes worth testing all at once when the size in use stops working: what common links and
- * tunnels leave of Ethernet. Underlay MTUs, descending; each costs a datagram a round, so the list
- * stays short.
+ * MTUs of common links and tunnels, in descending order. They are all probed together when the
+ * current MTU stops working. Each entry costs one datagram per round, so keep the list short.
  */
 const UNDERLAY_MTUS = [
   8951, 4352, 2304, 1500, 1492, 1480, 1460, 1450, 1440, 1430, 1420, 1400, 1380, 1360, 1340, 1320,
   1300, 1280, 1200, 1100, 1000, 800, 576,
 ];
-/** How many sizes between two are tested at once. */
+/** Number of intermediate sizes probed at a time when narrowing down the MTU. */
 const BETWEEN = 8;
 
-/** @returns common overlay MTUs between the two, descending; at most 23. */
+/**
+ * Returns the common overlay MTUs strictly between `above` and `below`, in descending order (at
+ * most 23).
+ */
 export function commonSizes(above: number, below: number, overheadBytes: number): number[] {
   const mtus = UNDERLAY_MTUS.map((underlay) => underlay - overheadBytes);
   return mtus.filter((mtu) => mtu > above && mtu < below);
 }
 
-/** @returns sizes between the two at equal distances, descending; none if there are none. */
+/**
+ * Returns up to eight evenly spaced sizes strictly between `above` and `below`, in descending
+ * order.
+ */
 export function sizesBetween(above: number, below: number): number[] {
   const count = Math.min(BETWEEN, below - above - 1);
   const step = (below - above) / (count + 1);

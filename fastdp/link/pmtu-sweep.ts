@@ -1,46 +1,52 @@
 /**
- * A sweep tests several sizes at once, the largest first, in rounds. Answers come in the order of
- * the tests, however late they are. So the answer to one size tells that all larger ones of its
- * round got lost. By chance, or because they are too large: further rounds decide.
+ * Tracks an MTU sweep, which probes several sizes per round, largest first. Acknowledgements arrive
+ * in order, so an acknowledgement for one size means that the larger probes in that round were
+ * lost. Further rounds determine whether they were too large or lost by chance.
  */
 import { ENOUGH_LOST } from './pmtu-plan.js';
 
 export class PmtuSweep {
-  /** Overlay MTUs under test, descending. BOUNDED by the common sizes plus two. */
+  /**
+   * Overlay MTUs being probed, in descending order. BOUNDED by the number of common sizes plus two.
+   */
   #sizes: readonly number[] = [];
-  /** Those of the sweep before. */
+  /** The sizes probed by the previous sweep. */
   #earlier: readonly number[] = [];
   #limit = 0;
   #best = 0;
   #lostBefore = 0;
-  /** Answers to each size, at most one for a round. BOUNDED by the sizes. */
+  /**
+   * Number of acknowledgements for each size, at most one per round. BOUNDED by the number of
+   * sizes.
+   */
   readonly #answers = new Map<number, number>();
 
-  /** Largest size answered; 0 if none. */
+  /** The largest acknowledged size, or 0 if there is none. */
   get best(): number {
     return this.#best;
   }
 
-  /** The best that can be answered was. */
+  /** Whether the largest size in the sweep has been acknowledged. */
   get isComplete(): boolean {
     return this.#best !== 0 && this.#best === this.#sizes[0];
   }
 
-  /** The sizes above the best one do not pass. */
+  /** Whether enough probes were lost to conclude that sizes above `best` do not fit. */
   get isCertain(): boolean {
     const rounds = this.#answers.get(this.#best) ?? 0;
     const lost = this.#lostBefore + rounds * this.#sizes.indexOf(this.#best);
     return rounds >= 2 && lost >= ENOUGH_LOST;
   }
 
-  /** The least size that does not pass. */
+  /** The smallest size that is assumed not to fit. */
   get bad(): number {
     return this.#sizes[this.#sizes.indexOf(this.#best) - 1] ?? this.#limit;
   }
 
   /**
-   * @param limit a size that does not pass, above all others.
-   * @param lostBefore tests of the first size that were not answered.
+   * Starts a sweep of `sizes`, which must be in descending order.
+   * @param limit A size that is known not to fit, larger than all of `sizes`.
+   * @param lostBefore Number of probes of the first size that have already been lost.
    */
   begin(sizes: readonly number[], limit: number, lostBefore: number): void {
     this.#earlier = this.#sizes;
@@ -51,7 +57,10 @@ export class PmtuSweep {
     this.#answers.clear();
   }
 
-  /** @returns the sizes to test. The best one so far is the last, and tells that answers arrive. */
+  /**
+   * Returns the sizes to probe in the next round. The best size so far comes last, and confirms
+   * that the path is up.
+   */
   beginRound(): readonly number[] {
     return this.#sizes.filter((mtu) => mtu >= this.#best);
   }
@@ -60,12 +69,18 @@ export class PmtuSweep {
     return this.#sizes.includes(mtu);
   }
 
-  /** Whether the sweep before had the size, whose answer may be late. */
+  /**
+   * Returns true if the previous sweep probed this size, so that a late acknowledgement is
+   * possible.
+   */
   hadBefore(mtu: number): boolean {
     return this.#earlier.includes(mtu);
   }
 
-  /** @returns whether the best size was answered; values that were not tested are ignored. */
+  /**
+   * Records an acknowledgement. Returns true if it is for the best size so far. Sizes that were not
+   * probed are ignored.
+   */
   answer(mtu: number): boolean {
     if (mtu < this.#best || !this.has(mtu)) return false;
     this.#best = mtu;

@@ -1,7 +1,7 @@
 /**
- * Path MTU discovery: finds how large an overlay packet may be to reach a neighbour unfragmented,
- * and notices when that changes. A state machine without sockets: `pollTest` returns the tests to
- * send, and answers are "message too long" from the system or "PMTU verified" from the neighbour.
+ * Path MTU discovery: finds the largest overlay packet that reaches a neighbour unfragmented, and
+ * detects changes. This is a sans-IO state machine. `pollTest` returns the probes to send, and the
+ * inputs are EMSGSIZE errors from the kernel and "PMTU verified" messages from the neighbour.
  * Source: docs/reference/wire-protocol.md 10.7, notes C9, C10, C34.
  *
  *   idle ──start──▶ probe ──EMSGSIZE──▶ verify ──answered──▶ verified
@@ -10,16 +10,16 @@
  *                   sweep ◀──no answer──┘      traffic
  *                     └──▶ sweeps of the sizes between ──▶ verified
  *
- * - probe: one frame too large for almost any link, so that the system tells its path MTU. Every 5
- *   minutes it may have a larger one to tell.
- * - verify: a test of the size in use while large DF datagrams flow, which detects a path that
- *   drops them without an ICMP message.
- * - sweep: tests of many sizes at once. The best one answered is used as soon as it is clear that
- *   the larger ones did not get lost by chance. Then it stays in use, and is tested along, while
- *   sizes between it and the next larger one are.
+ * - probe: sends one frame that is too large for almost any link, so that the kernel reports its
+ *   path MTU. This repeats every five minutes in case the MTU has increased.
+ * - verify: probes the current MTU while large datagrams are flowing, which detects a black hole
+ *   that drops them without an ICMP error.
+ * - sweep: probes many sizes at a time. The largest acknowledged size is adopted once it is clear
+ *   that the larger probes were not lost by chance. Further sweeps then search between that size
+ *   and the next larger one.
  *
- * Without any answer the size stays: the path is dead, or slower than we thought. The waits follow
- * the time that answers take.
+ * If no probe is acknowledged, the MTU is left unchanged, because the path is down or slow.
+ * Timeouts scale with the measured acknowledgement delay.
  */
 import type { Timeout } from '../../core/clock.js';
 import type { Family } from '../../core/ip.js';
@@ -50,9 +50,9 @@ import { PmtuSweep } from './pmtu-sweep.js';
 export type PmtuState = 'idle' | 'probe' | 'verified' | 'verify' | 'sweep';
 
 export interface PathMtuOptions {
-  /** Of the underlay. */
+  /** Address family of the underlay. */
   readonly family: Family;
-  /** Underlay IP packet minus overlay IP packet: see tunnelOverheadBytes. */
+  /** Encapsulation overhead per packet. See `tunnelOverheadBytes`. */
   readonly overheadBytes: number;
 }
 
@@ -64,20 +64,20 @@ export class PathMtu {
   #mtu = UNKNOWN_MTU;
   #maxPayloadBytes = MAX_DATAGRAM_BYTES;
   #known = false;
-  /** MTU last reported by `pollChange`. */
+  /** The MTU last returned by `pollChange`. */
   #reportedMtu = 0;
-  /** Tests sent in this state, or rounds of a sweep. */
+  /** Number of probes or sweep rounds sent in the current state. */
   #sent = 0;
-  /** When the state began. */
+  /** When the current state was entered. */
   #sinceMs = 0;
-  /** How long an answer took lately; it comes over the control connection. */
-  #answerMs = 0;
+  /** Recent acknowledgement delay. Acknowledgements travel over the control connection. */
+  #ackDelayMs = 0;
   #deadlineMs: number | null = null;
   #raiseAtMs = 0;
   #largeTraffic = false;
   readonly #sweep = new PmtuSweep();
-  /** Frames to send, oldest first. BOUNDED by one round of a sweep, which replaces it. */
-  #tests: number[] = [];
+  /** Sizes of the probe frames to send, oldest first. BOUNDED by the size of one sweep round. */
+  #probes: number[] = [];
 
   constructor(options: PathMtuOptions) {
     this.#setSizes(options);
@@ -87,39 +87,37 @@ export class PathMtu {
     return this.#state;
   }
 
-  /** Largest overlay IP packet for the DF class. */
+  /** The largest overlay IP packet that can be sent with the DF bit. */
   get mtu(): number {
     return this.#mtu;
   }
 
-  /** Largest UDP payload for the DF class. */
+  /** The largest UDP payload that can be sent with the DF bit. */
   get maxPayloadBytes(): number {
     return this.#maxPayloadBytes;
   }
 
-  /** A value was found, as opposed to the assumption at the start. */
+  /** Whether the MTU has been discovered, as opposed to being the initial assumption. */
   get known(): boolean {
     return this.#known;
   }
 
-  /**
-   * The overlay works in both directions: starts the search, unless traffic has already done so.
-   */
+  /** Starts discovery once the link is up, unless a send error has already started it. */
   start(nowMs: number): void {
     if (this.#state === 'idle') this.#beginProbe(nowMs);
   }
 
-  /** A DF datagram of more than trivial size was sent: the size in use is worth verifying. */
+  /** Records that a large datagram was sent, which triggers periodic verification of the MTU. */
   noteLargeTraffic(): void {
     this.#largeTraffic = true;
   }
 
-  /** The path may be another one, since the neighbour's address changed. */
+  /** Verifies the MTU again because the path to the neighbour may have changed. */
   handlePathChange(nowMs: number): void {
     if (this.#known) this.#beginVerify(nowMs);
   }
 
-  /** The neighbour is reached over the other family now. */
+  /** Adjusts the MTU after the link has switched to another address family. */
   setFamily(family: Family, overheadBytes: number, nowMs: number): void {
     const mtu = this.#mtu + this.#overheadBytes - overheadBytes;
     this.#setSizes({ family, overheadBytes });
@@ -134,22 +132,23 @@ export class PathMtu {
     this.#leastMtu = family === 4 ? LEAST_MTU : LEAST_IPV6_UNDERLAY - overheadBytes;
   }
 
-  /** Large packets may no longer arrive, as somebody else has noticed. */
+  /** Verifies the MTU because another component suspects that large packets are being lost. */
   handleDoubt(nowMs: number): void {
     if (this.#state === 'verified') this.#beginVerify(nowMs);
   }
 
   /**
-   * The system refused a DF datagram.
-   * @param pathMtuBytes what it holds for the path MTU, 0 if it does not say.
+   * Handles EMSGSIZE from sending a datagram with the DF bit.
+   * @param pathMtuBytes The kernel's path MTU, or 0 if it is unavailable.
    */
   handleTooBig(pathMtuBytes: number, nowMs: number): void {
     const reported = pathMtuBytes > 0 ? pathMtuBytes : COMMON_UNDERLAY_MTU;
     const mtu = Math.max(this.#leastMtu, Math.min(UNKNOWN_MTU, reported - this.#overheadBytes));
-    // Refusals of datagrams under way come in bursts; only news counts.
+    // EMSGSIZE errors come in bursts, so ignore those that do not lower the MTU, except while
+    // probing.
     if (mtu < this.#mtu) {
-      // It most often is right, so it is used while it is tested. But a path that has just changed
-      // may be repaired soon.
+      // The kernel's value is usually right, so use it while verifying it. The decrease may be
+      // temporary, so try to raise the MTU again soon.
       this.#use(mtu);
       this.#raiseAtMs = Math.min(this.#raiseAtMs, nowMs + REPAIRED_MS);
       this.#beginVerify(nowMs);
@@ -160,7 +159,9 @@ export class PathMtu {
     }
   }
 
-  /** "PMTU verified" arrived. Answers to tests that were never sent are ignored. */
+  /**
+   * Handles a "PMTU verified" message. Acknowledgements for sizes that were not probed are ignored.
+   */
   handleVerified(mtu: number, nowMs: number): void {
     const isInUse = mtu === Math.min(this.#mtu, PROBE_MTU);
     switch (this.#state) {
@@ -169,11 +170,11 @@ export class PathMtu {
         return;
       case 'verify':
         if (!isInUse) return;
-        this.#noteAnswer(nowMs);
+        this.#recordAckDelay(nowMs);
         this.#settle(this.#mtu, nowMs);
         return;
       case 'sweep':
-        if (this.#sweep.best === 0 && this.#sweep.has(mtu)) this.#noteAnswer(nowMs);
+        if (this.#sweep.best === 0 && this.#sweep.has(mtu)) this.#recordAckDelay(nowMs);
         if (!this.#sweep.answer(mtu)) {
           if (!this.#sweep.has(mtu)) this.#handleLate(mtu, nowMs);
           return;
@@ -183,7 +184,7 @@ export class PathMtu {
         return;
       case 'verified':
         if (nowMs > this.#sinceMs + LATE_ANSWER_MS) return;
-        if (this.#sweep.has(mtu)) this.#noteAnswer(nowMs);
+        if (this.#sweep.has(mtu)) this.#recordAckDelay(nowMs);
         if (isInUse) this.#settle(this.#mtu, nowMs);
         else this.#handleLate(mtu, nowMs);
         return;
@@ -203,7 +204,7 @@ export class PathMtu {
       case 'idle':
         return;
       case 'probe':
-        // The system took the probe but the path did not. If a size is in use, it stays.
+        // The kernel sent the probe, but the path dropped it. Keep the current MTU if one is known.
         if (this.#known) this.#settle(this.#mtu, nowMs);
         else this.#beginSweep(0, nowMs);
         return;
@@ -223,19 +224,19 @@ export class PathMtu {
     }
   }
 
-  /** @returns length of a special DF frame to send now, or 0. */
+  /** Returns the length of the next probe frame to send with the DF bit, or 0 if there is none. */
   pollTest(): number {
-    return this.#tests.shift() ?? 0;
+    return this.#probes.shift() ?? 0;
   }
 
-  /** @returns the MTU if it became known or changed since the last call, else 0. */
+  /** Returns the MTU if it was discovered or changed since the last call, or 0 otherwise. */
   pollChange(): number {
     if (!this.#known || this.#mtu === this.#reportedMtu) return 0;
     this.#reportedMtu = this.#mtu;
     return this.#mtu;
   }
 
-  /** A larger size passes after all. */
+  /** Raises the MTU if a late acknowledgement shows that a larger size fits. */
   #handleLate(mtu: number, nowMs: number): void {
     const wasTested = this.#sweep.has(mtu) || this.#sweep.hadBefore(mtu);
     if (this.#known && mtu > this.#mtu && wasTested) this.#settle(mtu, nowMs);
@@ -249,7 +250,7 @@ export class PathMtu {
 
   #beginProbe(nowMs: number): void {
     this.#enter('probe', nowMs);
-    this.#test([PROBE_MTU], PROBE_WAIT_MS, nowMs);
+    this.#queueProbes([PROBE_MTU], PROBE_WAIT_MS, nowMs);
   }
 
   #beginVerify(nowMs: number): void {
@@ -259,10 +260,17 @@ export class PathMtu {
   }
 
   #sendVerifyTest(nowMs: number): void {
-    this.#test([Math.min(this.#mtu, PROBE_MTU)], VERIFY_WAITS_MS[this.#sent] as number, nowMs);
+    this.#queueProbes(
+      [Math.min(this.#mtu, PROBE_MTU)],
+      VERIFY_WAITS_MS[this.#sent] as number,
+      nowMs,
+    );
   }
 
-  /** From the size in use downwards. @param lost tests of it without an answer. */
+  /**
+   * Starts a sweep downwards from the current MTU. `lost` is the number of its probes that were
+   * already lost.
+   */
   #beginSweep(lost: number, nowMs: number): void {
     const top = Math.min(this.#mtu, PROBE_MTU);
     const smaller = commonSizes(this.#leastMtu, top, this.#overheadBytes);
@@ -272,7 +280,7 @@ export class PathMtu {
     this.#sendRound(nowMs);
   }
 
-  /** The system takes larger packets than before. */
+  /** Starts a sweep upwards after the kernel has reported a larger path MTU. */
   #beginRaise(mtu: number, nowMs: number): void {
     const between = commonSizes(this.#mtu, mtu, this.#overheadBytes);
     this.#sweep.begin([mtu, ...between, this.#mtu], mtu + 1, 0);
@@ -282,7 +290,7 @@ export class PathMtu {
 
   #sendRound(nowMs: number): void {
     const waitMs = this.#sweep.best === 0 ? (SWEEP_WAITS_MS[this.#sent] as number) : SETTLE_MS;
-    this.#test(this.#sweep.beginRound(), waitMs, nowMs);
+    this.#queueProbes(this.#sweep.beginRound(), waitMs, nowMs);
   }
 
   #endSweep(nowMs: number): void {
@@ -292,8 +300,8 @@ export class PathMtu {
       return;
     }
     if (best === 0) {
-      // Nothing passes, so the size is not the cause. The heartbeat timeout decides about the
-      // connection.
+      // No probe got through, so the MTU is not the problem. Leave the link to the heartbeat
+      // timeout.
       this.#state = 'verified';
       this.#largeTraffic = true;
       this.#deadlineMs = nowMs + SILENT_RETRY_MS;
@@ -316,7 +324,7 @@ export class PathMtu {
     this.#state = 'verified';
     this.#use(mtu);
     this.#known = true;
-    this.#tests = [];
+    this.#probes = [];
     if (!keepRaise) this.#raiseAtMs = nowMs + RAISE_INTERVAL_MS;
     this.#deadlineMs = nextRoundMs(nowMs);
   }
@@ -327,16 +335,19 @@ export class PathMtu {
     this.#sinceMs = nowMs;
   }
 
-  #test(mtus: readonly number[], waitMs: number, nowMs: number): void {
-    this.#tests = mtus.map((mtu) => mtu + ETHERNET_HEADER_BYTES);
-    this.#deadlineMs = nowMs + waitMs + 2 * this.#answerMs;
+  #queueProbes(mtus: readonly number[], waitMs: number, nowMs: number): void {
+    this.#probes = mtus.map((mtu) => mtu + ETHERNET_HEADER_BYTES);
+    this.#deadlineMs = nowMs + waitMs + 2 * this.#ackDelayMs;
     this.#sent += 1;
   }
 
-  /** If an earlier test got lost and a later one was answered, we wait longer for a while. */
-  #noteAnswer(nowMs: number): void {
+  /**
+   * Updates the acknowledgement delay. It is measured from the first probe, so a lost probe
+   * temporarily lengthens the timeouts.
+   */
+  #recordAckDelay(nowMs: number): void {
     const answerMs = Math.min(nowMs - this.#sinceMs, MAX_ANSWER_MS);
-    this.#answerMs = Math.max(answerMs, this.#answerMs / 2);
+    this.#ackDelayMs = Math.max(answerMs, this.#ackDelayMs / 2);
   }
 
   #use(mtu: number): void {
@@ -348,6 +359,9 @@ export class PathMtu {
   }
 }
 
-/** The same for all neighbours, so that an idle router wakes up once for all of them. */
+/**
+ * Returns the next timer tick. Ticks are aligned across neighbours so that an idle router wakes
+ * only once for all of them.
+ */
 const nextRoundMs = (nowMs: number): number =>
   (Math.floor(nowMs / VERIFY_INTERVAL_MS) + 1) * VERIFY_INTERVAL_MS;

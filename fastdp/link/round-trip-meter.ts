@@ -1,10 +1,10 @@
 /**
- * Measures the way to a neighbour and back, in time and loss, with small datagrams between the two
- * data planes. Routers of ours answer a probe with a datagram, from the thread that received it.
- * An original router gets a path MTU test of an unusual length, which it answers over its control
- * connection: the loss is that of one direction then, and the time includes the original's.
+ * Measures RTT and packet loss to a neighbour with small probe datagrams. A v3 peer replies with a
+ * datagram, directly from its data plane thread. A legacy peer is sent an MTU probe of a
+ * distinctive length, which it acknowledges over the control connection. In that case loss is
+ * measured in one direction only, and the RTT includes the control connection's delay.
  *
- *   probe and answer: special frame · 14 MARK (4) · 18 number (4) · zeros up to the same length
+ *   probe and reply: control frame · 14 MARK (4) · 18 number (4) · zero padding to equal length
  */
 
 import { earliest, type Timeout } from '../../core/clock.js';
@@ -18,54 +18,65 @@ import {
   UdpSegmentTest,
 } from './udp-segment-test.js';
 
-/** `WNR` and the kind. A path MTU test has zeros there. */
+/**
+ * Frame markers: the bytes `WNR` followed by the frame type. An MTU probe has zeros in this field.
+ */
 const PROBE_MARK = 0x574e_5201;
 const ANSWER_MARK = 0x574e_5202;
 const MARK_AT = 14;
 const NUMBER_AT = 18;
-/** The shortest Ethernet frame. A heartbeat, which is told by its length, is shorter. */
+/** The minimum Ethernet frame size. It cannot be confused with a heartbeat, which is shorter. */
 const MIN_PROBE_BYTES = 60;
-/** The first probes follow quickly, so that there is something to show. */
+/** Delays before the first probes, kept short so that an RTT is available soon after connecting. */
 const FIRST_WAITS_MS = [100, 400];
-/** A probe without an answer after this time counts as lost, unless one comes after all. */
+/** Time after which an unanswered probe counts as lost. A late reply reverses this. */
 const LOST_MS = 1_500;
-/** Queues of slow links hold packets for seconds. */
+/** How long a late reply is still accepted. Queues on slow links can delay packets by seconds. */
 export const LATE_MS = 5_000;
-/** What the figures are made of: five minutes with few neighbours. */
+/** Number of probes in the statistics window, which is five minutes at the fastest probe rate. */
 const WINDOW = 150;
-/** Without frames probes are rare. Three are left then, and a past fault is forgotten. */
+/**
+ * Maximum age of a result on an idle link. This keeps three probes, so that old losses are
+ * forgotten.
+ */
 const MAX_AGE_MS = 11 * 60_000;
-/** Probes are closer while frames flow. Then it takes all of WINDOW to see a small loss. */
+/**
+ * Gap between probes above which a link counts as idle. Active links keep the full window so that
+ * low loss rates are visible.
+ */
 const IDLE_GAP_MS = 60_000;
-/** The time shown is the median of this many, so that one busy moment does not matter. */
+/** Number of recent samples whose median is reported as the RTT, which filters out spikes. */
 const RECENT = 9;
-/** Answers to probes of one neighbour. */
+/** Rate limit for replying to one neighbour's probes. */
 const ANSWER_BURST = 256;
 const ANSWER_REFILL_MS = 5;
-/** Probes without an answer so far. */
+/** Maximum number of outstanding probes. */
 const MAX_PENDING = 256;
-/** Lengths of the tests for original routers, by which their answers are told apart. */
+/** Range of probe sizes for legacy peers. The size identifies which probe is being acknowledged. */
 const TEST_MTU = 100;
 const TEST_MTUS = 64;
 
-/** Between two measurements of a neighbour; longer with many, as each wakes both hosts up. */
+/**
+ * Minimum interval between probes to a neighbour. The interval grows with the number of neighbours,
+ * because each probe wakes both hosts.
+ */
 export const PROBE_INTERVAL_MS = 2_000;
 export const PROBE_SHARE_MS = 400;
 export const MAX_PROBE_INTERVAL_MS = 30_000;
-/** To a neighbour with which no frames are exchanged. */
+/** Probe interval for an idle link. */
 export const IDLE_PROBE_INTERVAL_MS = 5 * 60_000;
 
-/** A frame that the data plane is to send to the neighbour at once. */
+/** A probe or reply that the data plane should send to the neighbour immediately. */
 export interface MeterFrame {
   readonly frameBytes: number;
-  /** Bytes 14 to 21. */
+  /** The marker and probe number, which occupy bytes 14 to 21 of the frame. */
   readonly mark: number;
   readonly number: number;
-  /** As many of them as one message, with successive numbers. */
+  /** Number of frames to send as one UDP GSO batch, with consecutive probe numbers. */
   readonly count: number;
 }
 
-/** A probe that somebody asked for has been answered. */
+/** The reply to an on-demand ping. */
 export interface Pong {
   readonly token: number;
   readonly roundTripMs: number;
@@ -73,26 +84,31 @@ export interface Pong {
 
 interface Result {
   readonly sentMs: number;
-  /** null: lost. */
+  /** The measured RTT, or null if the probe was lost. */
   roundTripMs: number | null;
 }
 
 interface Pending {
   readonly sentMs: number;
-  /** null: one of the regular probes. */
+  /** The caller's token for an on-demand ping, or null for a periodic probe. */
   readonly token: number | null;
-  /** Of a regular probe that counts as lost. */
+  /**
+   * The result recorded when a periodic probe timed out, kept so that a late reply can correct it.
+   */
   result: Result | null;
 }
 
 export class RoundTripMeter {
-  readonly #isOurs: boolean;
-  readonly #groups = new UdpSegmentTest();
-  /** By number of the probe, or length of the test. BOUNDED by MAX_PENDING. */
+  readonly #isV3Peer: boolean;
+  readonly #gsoTest = new UdpSegmentTest();
+  /** Outstanding probes by number, or by size for a legacy peer. BOUNDED by MAX_PENDING. */
   readonly #pending = new Map<number, Pending>();
-  /** Oldest first. BOUNDED by WINDOW. */
+  /** Recent probe results, oldest first. BOUNDED by WINDOW. */
   readonly #window: Result[] = [];
-  /** Drained after every input. BOUNDED by ANSWER_BURST and the calls of `ping`. */
+  /**
+   * Frames to send, drained after every input. BOUNDED by ANSWER_BURST and the number of `ping`
+   * calls.
+   */
   readonly #frames: MeterFrame[] = [];
   readonly #pongs: Pong[] = [];
   readonly #answers = new TokenBucket({ capacity: ANSWER_BURST, refillMs: ANSWER_REFILL_MS }, 0);
@@ -102,39 +118,41 @@ export class RoundTripMeter {
   #totalProbes = 0;
   #totalLost = 0;
 
-  /** @param isOurs the other end is a router of this project. */
-  constructor(isOurs: boolean) {
-    this.#isOurs = isOurs;
+  constructor(isV3Peer: boolean) {
+    this.#isV3Peer = isV3Peer;
   }
 
-  /** Called for each large datagram; costs nothing. */
+  /** Records that a large datagram was sent. This is cheap enough for the hot path. */
   noteLargeTraffic(): void {
-    this.#groups.noteLargeTraffic();
+    this.#gsoTest.noteLargeTraffic();
   }
 
-  /** Datagrams get lost that the kernel gets as one message, and only those. */
+  /** Whether UDP GSO batches are being lost while individual datagrams arrive. */
   get losesGroups(): boolean {
-    return this.#groups.isBroken;
+    return this.#gsoTest.isBroken;
   }
 
-  /** The link is established, maybe again. */
+  /** Starts periodic probing, unless it is already running. */
   start(nowMs: number): void {
     this.#probeAtMs ??= nowMs + (FIRST_WAITS_MS[0] as number);
   }
 
-  /** Frames flow: the next regular probe is sent then at the latest. */
+  /** Brings the next periodic probe forward to `atMs` at the latest. */
   hasten(atMs: number): void {
     if (this.#probeAtMs !== null) this.#probeAtMs = Math.min(this.#probeAtMs, atMs);
   }
 
-  /** All times below are precise ones, of the same clock. */
+  /**
+   * Sends an on-demand ping. All `preciseMs` arguments must come from the same high-resolution
+   * clock.
+   */
   ping(token: number, frameBytes: number, preciseMs: number): void {
     this.#send(Math.max(frameBytes, MIN_PROBE_BYTES), token, preciseMs);
   }
 
   /**
-   * A special frame that is no heartbeat arrived.
-   * @returns `other` if it is a path MTU test, `flood` if there are too many to answer.
+   * Handles a control frame other than a heartbeat. Returns `taken` for a latency probe or reply,
+   * `flood` if the rate limit is exceeded, or `other` for any other frame.
    */
   handleFrame(
     buffer: Uint8Array,
@@ -142,7 +160,7 @@ export class RoundTripMeter {
     frameBytes: number,
     preciseMs: number,
   ): 'taken' | 'other' | 'flood' {
-    if (!this.#isOurs || frameBytes < MIN_PROBE_BYTES) return 'other';
+    if (!this.#isV3Peer || frameBytes < MIN_PROBE_BYTES) return 'other';
     const mark = readU32(buffer, offset + MARK_AT);
     const number = readU32(buffer, offset + NUMBER_AT);
     if (mark === ANSWER_MARK) this.#handleAnswer(number, preciseMs);
@@ -152,39 +170,40 @@ export class RoundTripMeter {
     return 'taken';
   }
 
-  /** An original router has received a test of this length. */
+  /** Handles a legacy peer's acknowledgement of a probe with this size. */
   handleVerified(mtu: number, preciseMs: number): void {
-    if (!this.#isOurs) this.#handleAnswer(mtu, preciseMs);
+    if (!this.#isV3Peer) this.#handleAnswer(mtu, preciseMs);
   }
 
   nextTimeout(): Timeout | null {
-    const [probeAtMs, groupAtMs] = [this.#probeAtMs, this.#groups.nextTimeoutMs()];
+    const [probeAtMs, groupAtMs] = [this.#probeAtMs, this.#gsoTest.nextTimeoutMs()];
     const probe = probeAtMs === null ? null : { atMs: probeAtMs, reason: 'round-trip' };
     return earliest(probe, groupAtMs === null ? null : { atMs: groupAtMs, reason: 'group-test' });
   }
 
-  /** Whether a regular probe is to be sent until then. */
+  /** Returns true if a periodic probe is due by `untilMs`. */
   isDue(untilMs: number): boolean {
     return this.#probeAtMs !== null && this.#probeAtMs <= untilMs;
   }
 
   /**
-   * @param intervalMs between probes. @param untilMs those that are due until then are sent now;
-   *   the first ones of a link have their own times.
+   * Sends the periodic probe if it is due, and schedules the next one `intervalMs` later.
+   * @param untilMs A probe due by this time is sent early, unless it is one of the link's first
+   *   probes.
    */
   handleTimeout(nowMs: number, intervalMs: number, preciseMs: number, untilMs = nowMs): void {
-    if (this.#isOurs && this.#probeAtMs !== null) this.#testGroups(nowMs);
+    if (this.#isV3Peer && this.#probeAtMs !== null) this.#runGsoTest(nowMs);
     if (!this.isDue(this.#started < FIRST_WAITS_MS.length ? nowMs : untilMs)) return;
     this.#probeAtMs = nowMs + (FIRST_WAITS_MS[this.#started + 1] ?? intervalMs);
     this.probe(preciseMs);
   }
 
-  /** One more regular probe, now. */
+  /** Sends a probe immediately and includes its result in the statistics. */
   probe(preciseMs: number): void {
-    this.#giveUp(preciseMs);
+    this.#expireProbes(preciseMs);
     const testBytes = TEST_MTU + (this.#started % TEST_MTUS) + MARK_AT;
     this.#started += 1;
-    this.#send(this.#isOurs ? MIN_PROBE_BYTES : testBytes, null, preciseMs);
+    this.#send(this.#isV3Peer ? MIN_PROBE_BYTES : testBytes, null, preciseMs);
   }
 
   pollFrame(): MeterFrame | null {
@@ -195,7 +214,7 @@ export class RoundTripMeter {
     return this.#pongs.shift() ?? null;
   }
 
-  /** null: nothing is known yet. */
+  /** Returns the RTT and loss statistics, or null if there are no results yet. */
   status(): RoundTrip | null {
     if (this.#window.length === 0) return null;
     const recent = this.#window
@@ -209,14 +228,14 @@ export class RoundTripMeter {
       lost: this.#window.filter(({ roundTripMs }) => roundTripMs === null).length,
       totalProbes: this.#totalProbes,
       totalLost: this.#totalLost,
-      answersByDatagram: this.#isOurs,
+      answersByDatagram: this.#isV3Peer,
     };
   }
 
   #send(frameBytes: number, token: number | null, sentMs: number): void {
-    if (this.#pending.size >= MAX_PENDING) this.#giveUp(sentMs);
+    if (this.#pending.size >= MAX_PENDING) this.#expireProbes(sentMs);
     if (this.#pending.size >= MAX_PENDING) return;
-    if (this.#isOurs) {
+    if (this.#isV3Peer) {
       const number = this.#nextNumber;
       this.#nextNumber = (number + 1) >>> 0;
       this.#pending.set(number, { sentMs, token, result: null });
@@ -227,8 +246,8 @@ export class RoundTripMeter {
     this.#frames.push({ frameBytes, mark: 0, number: 0, count: 1 });
   }
 
-  #testGroups(nowMs: number): void {
-    const probes = this.#groups.handleTimeout(nowMs);
+  #runGsoTest(nowMs: number): void {
+    const probes = this.#gsoTest.handleTimeout(nowMs);
     if (probes === null) return;
     const { firstNumber, isGrouped } = probes;
     const count = isGrouped ? GROUP_PROBES : 1;
@@ -239,7 +258,7 @@ export class RoundTripMeter {
   }
 
   #handleAnswer(key: number, preciseMs: number): void {
-    if (key >= FIRST_GROUP_NUMBER) this.#groups.handleAnswer(key);
+    if (key >= FIRST_GROUP_NUMBER) this.#gsoTest.handleAnswer(key);
     const probe = this.#pending.get(key);
     if (probe === undefined) return;
     this.#pending.delete(key);
@@ -249,14 +268,14 @@ export class RoundTripMeter {
       return;
     }
     this.#totalProbes += 1;
-    if (probe.result === null) this.#note(probe, roundTripMs);
+    if (probe.result === null) this.#recordResult(probe, roundTripMs);
     else probe.result.roundTripMs = roundTripMs;
   }
 
-  #giveUp(preciseMs: number): void {
+  #expireProbes(preciseMs: number): void {
     for (const [key, probe] of this.#pending) {
       const ageMs = preciseMs - probe.sentMs;
-      if (ageMs > LOST_MS && probe.token === null) probe.result ??= this.#note(probe, null);
+      if (ageMs > LOST_MS && probe.token === null) probe.result ??= this.#recordResult(probe, null);
       if (ageMs <= LATE_MS) continue;
       this.#pending.delete(key);
       if (probe.token !== null) continue;
@@ -265,7 +284,7 @@ export class RoundTripMeter {
     }
   }
 
-  #note({ sentMs }: Pending, roundTripMs: number | null): Result {
+  #recordResult({ sentMs }: Pending, roundTripMs: number | null): Result {
     const result = { sentMs, roundTripMs };
     const isIdle = sentMs - (this.#window.at(-1)?.sentMs ?? sentMs) > IDLE_GAP_MS;
     this.#window.push(result);

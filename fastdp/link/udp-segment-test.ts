@@ -1,27 +1,30 @@
 /**
- * Finds out whether datagrams that the kernel gets as one message (UDP_SEGMENT) reach the
- * neighbour. Some kernels, network cards and hypervisors send them with wrong lengths or checksums.
- * No error tells of it: heartbeats, which go alone, arrive, while TCP hardly moves.
+ * Tests whether datagrams sent with UDP GSO (UDP_SEGMENT) reach the neighbour. Some kernels, NICs
+ * and hypervisors silently send them with wrong lengths or checksums. Heartbeats are sent
+ * individually and still arrive, but TCP throughput collapses.
  *
  *   idle ──large datagrams are sent──▶ grouped ──all arrive──▶ idle, for TRUST_MS
- *                                       ▲   │ some do not: one that never has, or it is the path
+ *                                       ▲   │ the same position in the batch is always lost
  *                                       │   ▼
- *                                 again └─ singly ──some are lost, too──▶ idle: it is the path
- *                                           │ ROUNDS times in a row only groups lost something
+ *                                repeat └─ singly ──also lossy──▶ idle: ordinary packet loss
+ *                                           │ only batches lost probes, ROUNDS times in a row
  *                                           ▼
  *                                        broken
  */
 
-/** Datagrams of one size, as most groups of a TCP stream are. */
+/** Number of equal-sized probes in a test batch. */
 export const GROUP_PROBES = 8;
-/** Shorter than what any usual path takes. */
+/** Size of each probe, small enough to fit any common path MTU. */
 export const GROUP_FRAME_BYTES = 1000;
-/** Other probes count from 1. */
+/**
+ * First probe number of the UDP GSO test. Latency probes are numbered from 1, so the two do not
+ * collide.
+ */
 export const FIRST_GROUP_NUMBER = 0x8000_0000;
 const ALL = 2 ** GROUP_PROBES - 1;
 /**
- * With the same place of the group lost in each. On a path that loses every tenth datagram this
- * happens by chance once in a century.
+ * Number of rounds that must lose the same position in the batch before UDP GSO is considered
+ * broken. With 10% packet loss, this happens by chance about once a century.
  */
 const ROUNDS = 6;
 const ANSWER_MS = 500;
@@ -30,7 +33,7 @@ const RETRY_MS = 10_000;
 
 export interface GroupProbes {
   readonly firstNumber: number;
-  /** As one message. */
+  /** Whether to send the probes as one UDP GSO batch. */
   readonly isGrouped: boolean;
 }
 
@@ -38,15 +41,15 @@ export class UdpSegmentTest {
   #state: 'idle' | 'grouped' | 'singly' | 'broken' = 'idle';
   #isWanted = false;
   #firstNumber = FIRST_GROUP_NUMBER;
-  /** A bit for each probe of the round. */
+  /** Bitmask of the probes that were answered in the current round. */
   #answers = 0;
   #faults = 0;
-  /** A bit for each place of the group that was lost in all rounds so far. */
+  /** Bitmask of the batch positions that were lost in every round so far. */
   #lost = ALL;
-  /** Idle: no test before. Otherwise: what is not answered by then is lost. */
+  /** The earliest time for the next test while idle, or the reply deadline during a test. */
   #atMs = 0;
 
-  /** Called for each large datagram; costs nothing. */
+  /** Records that a large datagram was sent. This is cheap enough for the hot path. */
   noteLargeTraffic(): void {
     this.#isWanted = true;
   }
@@ -62,12 +65,15 @@ export class UdpSegmentTest {
     if (this.#answers === ALL && this.#isWaiting) this.#atMs = 0;
   }
 
-  /** null while idle: a test begins with any call of `handleTimeout`. */
+  /**
+   * Returns the reply deadline, or null if no test is running. Any call to `handleTimeout` can
+   * start a test.
+   */
   nextTimeoutMs(): number | null {
     return this.#isWaiting ? this.#atMs : null;
   }
 
-  /** @returns the probes to send now, or null. */
+  /** Advances the test. Returns the probes to send now, or null if there are none. */
   handleTimeout(nowMs: number): GroupProbes | null {
     if (nowMs < this.#atMs || this.#state === 'broken') return null;
     const isComplete = this.#answers === ALL;

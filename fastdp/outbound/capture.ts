@@ -8,15 +8,15 @@ import type { MacLookup } from '../mac-table.js';
 import { MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
 import { type Frame, parseFrame } from '../packet/frame.js';
 
-/** 01:80:c2:00:00:00 */
+/** The spanning tree multicast address, 01:80:c2:00:00:00. */
 const SPANNING_TREE_MAC = 0x0180_c200_0000;
 
 /**
- * Parses the frame into `info` and learns its source.
- * @returns `none` if it may be forwarded. A frame of invalid size is not parsed.
+ * Validates a captured frame, parses it into `frame` and learns its source address. Returns `none`
+ * if it may be forwarded, or the drop reason.
  */
 export function captureFrame(
-  info: Frame,
+  frame: Frame,
   buffer: Uint8Array,
   offset: number,
   frameBytes: number,
@@ -25,11 +25,11 @@ export function captureFrame(
 ): DropReason {
   if (frameBytes < ETHERNET_HEADER_BYTES) return DropReason.frameTooShort;
   if (frameBytes > MAX_FRAME_BYTES) return DropReason.frameTooLong;
-  parseFrame(info, buffer, offset, frameBytes);
-  info.mayBeOpen = true;
-  if (!macs.learnLocal(info.sourceMac, nowMs)) return DropReason.macReflected;
-  if (info.destinationMac === SPANNING_TREE_MAC) return DropReason.spanningTree;
-  // The other end would take a frame with zero addresses for a message between routers.
-  if (info.special) return DropReason.specialMisdirected;
+  parseFrame(frame, buffer, offset, frameBytes);
+  frame.mayBeOpen = true;
+  if (!macs.learnLocal(frame.sourceMac, nowMs)) return DropReason.macReflected;
+  if (frame.destinationMac === SPANNING_TREE_MAC) return DropReason.spanningTree;
+  // The peer would mistake a frame with all-zero addresses for a control frame.
+  if (frame.special) return DropReason.specialMisdirected;
   return DropReason.none;
 }

@@ -1,7 +1,7 @@
 /**
- * The same as flow-run.ts for captured frames: what was found out about the first frame (its source
- * is learnt and accepted, its link is known) is used for those that follow with the same MAC
- * addresses and type.
+ * A single-entry flow cache for captured frames, and the counterpart of inbound/flow-run.ts. Frames
+ * with the same MAC addresses and EtherType as the previous frame skip MAC learning and the route
+ * lookup.
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { RUN_MS } from '../mac-table.js';
@@ -11,7 +11,7 @@ import { MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
 export class CapturedFlowRun {
   readonly #views = new ViewCache();
   #active = false;
-  /** Both MAC addresses, then the type. */
+  /** The cached flow's MAC addresses as three 32-bit words, followed by its EtherType. */
   #word0 = 0;
   #word1 = 0;
   #word2 = 0;
@@ -19,7 +19,9 @@ export class CapturedFlowRun {
   #untilMs = 0;
   #changes = 0;
 
-  /** @param changes of the MAC table by now. */
+  /**
+   * Caches the flow of the frame at `offset`. `changes` is the MAC table's current change counter.
+   */
   begin(buffer: Uint8Array, offset: number, nowMs: number, changes: number): void {
     const view = this.#views.of(buffer);
     this.#word0 = view.getInt32(offset);

@@ -1,8 +1,8 @@
 /**
- * MSS clamping: lowers the maximum segment size in a TCP SYN or SYN-ACK if the workload's MTU is
- * too large for the path. Neither end then sends segments that would have to be dropped, so
- * connections work even where workloads filter ICMP. Source: RFC 9293 section 3.7.1, RFC 6691, RFC
- * 1624. A SYN without the option means 536 or 1220 bytes and is not changed.
+ * MSS clamping: lowers the maximum segment size in a TCP SYN or SYN-ACK if it is too large for the
+ * path. This keeps connections working even if workloads filter ICMP. A SYN without the MSS option
+ * implies 536 or 1,220 bytes and is left unchanged.
+ * Source: RFC 9293 section 3.7.1, RFC 6691, RFC 1624.
  */
 
 import { IPV6_MIN_MTU } from '../../core/limits.js';
@@ -12,22 +12,22 @@ import { TCP } from '../packet/transport.js';
 
 const TCP_SYN = 0x02;
 const OPTION_END = 0;
-const OPTION_NOTHING = 1;
+const OPTION_NOP = 1;
 const OPTION_MSS = 2;
 const MSS_OPTION_BYTES = 4;
-/** A path with less than this carries only the path MTU search itself. */
-const LEAST_MSS = 64;
+/** The lowest MSS to clamp to. A path with a smaller MTU is not usable for TCP anyway. */
+const MIN_MSS = 64;
 
-/** Knows whether the transport checksum of a frame is still to be completed. */
+/** Detects whether a frame has a partial transport checksum. */
 export interface ChecksumState {
   find(buffer: Uint8Array, offset: number, frameBytes: number): boolean;
 }
 
 /**
- * @param frame changed in place, its checksum included.
- * @param mtu largest IP packet of untagged frames that passes.
- * @param checksum null: it is complete.
- * @returns true if the option was lowered.
+ * Clamps the MSS option of a TCP SYN in place and updates the checksum. Returns true if the MSS was
+ * lowered.
+ * @param mtu The path's overlay MTU for untagged frames.
+ * @param checksum A partial checksum detector, or null if the checksum is known to be complete.
  */
 export function clampMss(frame: Frame, mtu: number, checksum: ChecksumState | null): boolean {
   const { buffer, offset, bytes: frameBytes } = frame;
@@ -35,10 +35,10 @@ export function clampMss(frame: Frame, mtu: number, checksum: ChecksumState | nu
   let packetMtu = mtu - frame.tagBytes;
   if (frame.kind === FrameKind.ipv4) {
     if (buffer[ip + 9] !== TCP.protocol) return false;
-    // Later fragments have no TCP header.
+    // Only the first fragment has a TCP header.
     if ((readU16(buffer, ip + 6) & 0x1fff) !== 0) return false;
   } else if (frame.kind === FrameKind.ipv6) {
-    // A SYN behind extension headers is so rare that ICMP may serve it.
+    // SYNs with extension headers are rare, so leave them to ICMP-based path MTU discovery.
     if (buffer[ip + 6] !== TCP.protocol) return false;
     packetMtu = Math.max(packetMtu, IPV6_MIN_MTU);
   } else {
@@ -50,18 +50,18 @@ export function clampMss(frame: Frame, mtu: number, checksum: ChecksumState | nu
   const limit = packetMtu - (frame.kind === FrameKind.ipv4 ? 20 : 40) - TCP.headerBytes;
   const optionsEnd = Math.min(end, tcp + ((buffer[tcp + 12] as number) >>> 4) * 4);
   const at = findMss(buffer, tcp + TCP.headerBytes, optionsEnd);
-  if (at === -1 || limit < LEAST_MSS || readU16(buffer, at) <= limit) return false;
+  if (at === -1 || limit < MIN_MSS || readU16(buffer, at) <= limit) return false;
   lower(buffer, tcp, at, limit, checksum?.find(buffer, offset, frameBytes) === true);
   return true;
 }
 
-/** @returns where the option's value lies, or −1. */
+/** Returns the offset of the MSS option's value, or −1 if the option is missing. */
 function findMss(buffer: Uint8Array, start: number, end: number): number {
   let at = start;
   while (at < end) {
     const kind = buffer[at] as number;
     if (kind === OPTION_END) return -1;
-    if (kind === OPTION_NOTHING) {
+    if (kind === OPTION_NOP) {
       at += 1;
       continue;
     }
@@ -73,12 +73,15 @@ function findMss(buffer: Uint8Array, start: number, end: number): number {
   return -1;
 }
 
-/** @param isOpen the checksum covers nothing of the TCP header yet. */
-function lower(buffer: Uint8Array, tcp: number, at: number, mss: number, isOpen: boolean): void {
+/**
+ * Writes the new MSS and updates the checksum. A partial checksum needs no update, because it does
+ * not cover the TCP header.
+ */
+function lower(buffer: Uint8Array, tcp: number, at: number, mss: number, isPartial: boolean): void {
   const before = readU16(buffer, at);
   writeU16(buffer, at, mss);
-  if (isOpen) return;
-  // At an odd offset the value's bytes belong to two words, so they are swapped in the sum.
+  if (isPartial) return;
+  // At an odd offset the value straddles two 16-bit words, so its bytes are swapped in the sum.
   const isOdd = ((at - tcp) & 1) === 1;
   const removed = isOdd ? swapBytes(before) : before;
   const added = isOdd ? swapBytes(mss) : mss;

@@ -1,34 +1,39 @@
 /**
- * Workloads ask who has an IP address by broadcast. Among many hosts most of these questions are
- * for one that is known, so it is asked alone:
+ * Converts broadcast ARP and NDP requests to unicast when the owner of the target address is known.
+ * This avoids flooding most requests in a large network.
  *
- *   question of a workload here ── it has a new address, or one not told for long ──> everybody
- *        │                         nobody knows who has the other address ──────────> everybody
+ *   local request ── the sender is new, or has not been flooded recently ──> flood
+ *        │           the owner of the target address is unknown ───────────> flood
  *        ▼
- *   the owner alone: the frame gets its MAC address as destination
- *        │ no answer within PATIENCE_MS, or asked again
+ *   unicast to the owner's MAC address
+ *        │ no reply within the timeout, or the request is repeated
  *        ▼
- *   everybody, as ever
+ *      flood
  *
- * The owner answers by itself, so nothing is ever answered from memory. Whoever has moved is found
- * after PATIENCE_MS at the latest. Announcements and the search for duplicate addresses always go
- * to everybody. Routers of any kind carry such frames, as they are ordinary ones.
+ * The owner always replies itself, so replies are never stale, and a workload that has moved is
+ * found after one timeout. Gratuitous ARP and duplicate address detection are always flooded.
+ * Unicast requests are ordinary frames, so legacy peers forward them too.
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { type IpKey, type Resolution, readResolution } from '../packet/arp-ndp.js';
 import { writeU48 } from '../packet/datagram-layout.js';
 import type { Frame } from '../packet/frame.js';
 
-/** More than a round trip between most hosts; workloads ask again after a second. */
+/**
+ * How long to wait for a reply before flooding. This exceeds most RTTs and is well below the
+ * one-second ARP retry interval.
+ */
 export const PATIENCE_MS = 100;
-/** A question that is repeated so soon was not answered. */
+/**
+ * A request that is repeated within this time is assumed to have gone unanswered, and is flooded.
+ */
 const REPEATED_MS = 5_000;
 /**
- * By a question others also hear of its sender. All are to hear of it now and then, since routers
- * forget silent addresses after ten minutes.
+ * Interval at which one request from each workload is flooded anyway. This refreshes the sender's
+ * entry in remote MAC tables, which expires after ten minutes.
  */
 export const TOLD_MS = 4 * 60_000;
-/** Further ones are not remembered, and their questions go to everybody. */
+/** Maximum number of cached addresses. Beyond this, the oldest entry is evicted. */
 const MAX_ADDRESSES = 16_384;
 const MAX_WAITING = 256;
 
@@ -45,39 +50,42 @@ interface Waiting {
 }
 
 export class DirectedArp {
-  /** Workloads of other hosts. BOUNDED by MAX_ADDRESSES, oldest first. */
+  /** MAC addresses of remote workloads by IP address, oldest first. BOUNDED by MAX_ADDRESSES. */
   readonly #owners = new Map<IpKey, Owner>();
-  /** Workloads here, and when everybody was told. BOUNDED as #owners. */
-  readonly #told = new Map<IpKey, { readonly mac: number; readonly atMs: number }>();
-  /** Questions without an answer, oldest first. BOUNDED by MAX_WAITING. */
+  /** When a request from each local workload was last flooded. BOUNDED by MAX_ADDRESSES. */
+  readonly #lastFlooded = new Map<IpKey, { readonly mac: number; readonly atMs: number }>();
+  /** Unicast requests that are awaiting a reply, oldest first. BOUNDED by MAX_WAITING. */
   readonly #waiting = new Map<IpKey, Waiting>();
-  #asked = 0;
+  #unicastCount = 0;
 
-  /** Questions that only the owner was asked. */
+  /** Number of requests that were converted to unicast. */
   get asked(): number {
-    return this.#asked;
+    return this.#unicastCount;
   }
 
-  /** A frame of another host's workload: it may tell who has an address. */
+  /**
+   * Learns the sender's IP and MAC address from a remote ARP or NDP message. Other frames are
+   * ignored.
+   */
   noteRemote(frame: Frame): void {
     const message = readResolution(frame);
     if (message === null || message.ip === null) return;
     const { ip, mac } = message;
     this.#waiting.delete(ip);
-    this.#told.delete(ip);
+    this.#lastFlooded.delete(ip);
     if (this.#owners.get(ip)?.mac === mac) return;
     remember(this.#owners, ip, { mac, askedBy: null, askedMs: Number.NEGATIVE_INFINITY });
   }
 
   /**
-   * For a frame to a group.
-   * @returns the MAC address of the only one to ask; null: the frame is for everybody.
+   * Returns the MAC address to which a broadcast or multicast request can be unicast, or null if
+   * the frame must be flooded.
    */
   ownerFor(frame: Frame, nowMs: number): number | null {
     const message = readResolution(frame);
     if (message === null || message.ip === null) return null;
     this.#owners.delete(message.ip);
-    if (!this.#isTold(message, nowMs) || message.target === null) return null;
+    if (!this.#wasFloodedRecently(message, nowMs) || message.target === null) return null;
     const { target } = message;
     const owner = this.#owners.get(target);
     if (owner === undefined) return null;
@@ -93,16 +101,17 @@ export class DirectedArp {
     return owner.mac;
   }
 
-  /** Makes the frame one for its owner. */
+  /** Rewrites the frame's destination to the owner's MAC address. */
   direct(frame: Frame, mac: number): void {
-    this.#asked += 1;
+    this.#unicastCount += 1;
     writeU48(frame.buffer, frame.offset, mac);
     frame.destinationMac = mac;
   }
 
   /**
-   * A question whose answer has not come, to be sent to everybody; null: there is none now.
-   * @param wasHeard whether frames of the owner may have passed unseen since it was asked
+   * Returns the next request that has timed out and must be flooded, or null if there is none.
+   * @param wasHeard Returns true if the kernel fast path has seen frames from the owner, which may
+   *   have included the reply.
    */
   takeUnanswered(wasHeard: (mac: number) => boolean, nowMs: number): Uint8Array | null {
     for (const [target, { mac, frame, untilMs }] of this.#waiting) {
@@ -115,17 +124,20 @@ export class DirectedArp {
     return null;
   }
 
-  /** Infinity: nothing is waited for. */
+  /** Returns the earliest reply deadline, or Infinity if no request is pending. */
   nextTimeoutMs(): number {
     for (const { untilMs } of this.#waiting.values()) return untilMs;
     return Number.POSITIVE_INFINITY;
   }
 
-  /** Whether everybody knows the sender; if not, they are about to be told. */
-  #isTold({ ip, mac, target }: Resolution, nowMs: number): boolean {
-    const told = this.#told.get(ip as IpKey);
-    if (target !== null && told?.mac === mac && nowMs - told.atMs < TOLD_MS) return true;
-    remember(this.#told, ip as IpKey, { mac, atMs: nowMs });
+  /**
+   * Returns true if the sender was flooded recently. Otherwise records that this message will be
+   * flooded.
+   */
+  #wasFloodedRecently({ ip, mac, target }: Resolution, nowMs: number): boolean {
+    const flooded = this.#lastFlooded.get(ip as IpKey);
+    if (target !== null && flooded?.mac === mac && nowMs - flooded.atMs < TOLD_MS) return true;
+    remember(this.#lastFlooded, ip as IpKey, { mac, atMs: nowMs });
     return false;
   }
 }
@@ -139,5 +151,5 @@ function remember<T>(map: Map<IpKey, T>, ip: IpKey, value: T): void {
   map.set(ip, value);
 }
 
-/** Neither ARP nor neighbour discovery is longer; most frames to groups are not looked at. */
+/** Maximum size of an ARP or NDP frame. Larger frames are not inspected. */
 export const MAX_QUESTION_BYTES = ETHERNET_HEADER_BYTES + 128;

@@ -1,27 +1,36 @@
 /**
- * Bounds what a workload can have this host send to others that have not asked for it: frames to
- * unknown addresses, which go to every neighbour, and multicast to hosts that get every group.
- * Broadcasts have a limit at the workload's port (host/firewall/anti-spoofing-rules.ts).
+ * Rate-limits the traffic that a workload can make this host flood: unknown unicast, and multicast
+ * to hosts that receive every group. Broadcasts are limited at the workload's bridge port
+ * (host/firewall/anti-spoofing-rules.ts).
  */
 import { TokenBucket } from '../../core/rate-limit.js';
 
-/** Addresses share them by chance. */
+/** Number of token buckets. Source addresses are hashed to buckets, so some addresses share one. */
 const BUCKETS = 61;
 
-/** To unknown addresses, per second and source. */
+/** Maximum number of unknown unicast frames per second from one source. */
 export const UNKNOWN_FRAMES = 10_000;
 
-/** To hosts that have not asked for the group, per second and source. */
+/**
+ * Maximum number of multicast copies per second from one source to hosts that have not joined the
+ * group.
+ */
 export const UNASKED_COPIES = 200_000;
-/** More copies of a frame don't count: in a large mesh, too, 10,000 frames a second pass. */
+/**
+ * Maximum number of copies charged per frame, so that 10,000 frames per second still pass in a
+ * large mesh.
+ */
 export const COUNTED_COPIES = 20;
 
 export class FloodLimit {
   readonly #perSecond: number;
-  /** Made with the first such frame. BOUNDED by their number. */
+  /** Token buckets, created on first use. BOUNDED by BUCKETS. */
   readonly #buckets: (TokenBucket | undefined)[] = [];
 
-  /** @param perSecond for each source address; as many may come at once */
+  /**
+   * Creates a limiter in which `perSecond` is both the rate and the burst size for each source
+   * address.
+   */
   constructor(perSecond: number) {
     this.#perSecond = perSecond;
   }

@@ -1,17 +1,17 @@
 /**
- * Second stage outwards, shared with relaying: decides which neighbours get a frame, and hands it
- * to the fitting and sealing stages.
+ * Second outbound stage, also used for relaying: selects the neighbours that receive a frame, and
+ * passes the frame to the fragmentation and encryption stages.
  *
- *   destination address        captured here            received for this router
- *   on our bridge              dropped: delivered       stays here
- *   at a known peer            to that peer             to those who get the source's broadcasts
- *   unknown, or everybody      broadcast                from us, besides our own bridge
- *   a multicast group          to hosts that need it    as above, if they need it
- *   who has an address?        to who has it, if that   as above
- *                              is known
+ *   destination          captured frame              frame received for this host
+ *   local address        dropped, already delivered  delivered to the bridge only
+ *   remote address       sent to its peer            delivered, and flooded down the source's tree
+ *   unknown, broadcast   flooded                     as above
+ *   multicast group      sent to hosts that need it  as above, pruned to hosts that need it
+ *   ARP or NDP request   unicast to a known owner    flooded like any broadcast
  *
- * A frame never goes back over the link it came from, which ends most loops while routers disagree
- * about the topology. Source: docs/reference/wire-protocol.md 12.1 to 12.4, note C15.
+ * A frame is never sent back on the link that received it (split horizon), which prevents most
+ * loops while routers disagree about the topology.
+ * Source: docs/reference/wire-protocol.md 12.1 to 12.4, note C15.
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { isGroupMac, type Mac } from '../../core/mac.js';
@@ -37,7 +37,7 @@ import type { Sealer } from './seal.js';
 import type { PeerSealer } from './seal-for-peer.js';
 import { SendTarget } from './send-target.js';
 
-/** What the MAC table says of an address it does not know. */
+/** The result of a MAC table lookup for an unknown address. */
 const UNKNOWN_PEER = -1;
 
 export interface ForwardModules {
@@ -47,7 +47,7 @@ export interface ForwardModules {
   readonly counters: Counters;
   readonly active: ActivePeers;
   readonly peerSealer: PeerSealer;
-  /** null: questions for addresses go to everybody. */
+  /** Converts ARP and NDP requests to unicast. If this is null, all requests are flooded. */
   readonly arp: DirectedArp | null;
   readonly groups: MulticastLinks;
 }
@@ -62,19 +62,24 @@ export class FrameForwarding implements FragmentSink {
   readonly #peerSealer: PeerSealer;
   readonly #arp: DirectedArp | null;
   readonly #groups: MulticastLinks;
-  readonly #open = new OpenChecksum();
+  readonly #partialChecksum = new OpenChecksum();
   readonly #floods = new FloodLimit(UNKNOWN_FRAMES);
-  readonly #answer = new Uint8Array(MAX_TOO_BIG_FRAME_BYTES);
-  /** Fragments are built here one after the other; each is copied before the next. */
+  readonly #icmpBuffer = new Uint8Array(MAX_TOO_BIG_FRAME_BYTES);
+  /**
+   * Scratch buffer for building IP fragments. Each fragment is copied out before the next is built.
+   */
   readonly #fragment = { buffer: new Uint8Array(MAX_FRAME_BYTES + 14), offset: 0, bytes: 0 };
-  /** Of a frame that is relayed, or a copy of a broadcast. */
+  /** Reusable destination for relayed frames and broadcast copies. */
   readonly #target = new SendTarget();
-  /** Where the fragments of the frame in hand go. */
+  /** Destination of the frame that is being fragmented. */
   #fragmentTarget = this.#target;
   #fragmentResult: DropReason = DropReason.none;
-  /** Set once by the owner before the first frame. */
+  /** Receives locally generated ICMP errors. Must be set before the first frame. */
   onAnswer: AnswerSink = () => {};
-  /** The same; for sealed frames of others that don't fit the next hop, whose MTU is given. */
+  /**
+   * Called when a relayed end-to-end encrypted frame exceeds the next hop's MTU. Must be set before
+   * the first frame.
+   */
   onSealedTooBig: (source: PeerName, destination: PeerName, mtu: number) => void = () => {};
 
   constructor(options: { readonly localPeer: PeerName }, modules: ForwardModules) {
@@ -90,25 +95,26 @@ export class FrameForwarding implements FragmentSink {
   }
 
   /**
-   * Sends a captured frame to where its destination address is.
-   * @param target from this router. Its link tells afterwards where frames with the same addresses
-   *   go; null if they have to be looked at again.
+   * Forwards a captured frame according to its destination MAC address.
+   * @param target On return, `target.link` is the link that later frames of the flow can reuse, or
+   *   null if the result cannot be cached.
    */
   forward(target: SendTarget, frame: Frame, nowMs: number): DropReason {
     const peer = this.#macs.lookup(frame.destinationMac);
     target.link = null;
     if (peer === this.#localPeer) return this.#counters.drop(DropReason.localDestination);
     if (peer === UNKNOWN_PEER) {
-      // Those to groups are limited at the ports of workloads.
+      // Only unknown unicast is rate-limited here. Broadcast and multicast are limited at the
+      // workload's bridge port.
       const isGroup = isGroupMac(frame.destinationMac as Mac);
-      if (isGroup && frame.bytes <= MAX_QUESTION_BYTES && this.#askOwner(target, frame, nowMs)) {
+      if (isGroup && frame.bytes <= MAX_QUESTION_BYTES && this.#unicastArp(target, frame, nowMs)) {
         return DropReason.none;
       }
       if (!isGroup && !this.#floods.allows(frame.sourceMac, nowMs)) {
         return this.#counters.drop(DropReason.unknownFlood);
       }
       const sent = this.broadcast(frame, this.#localPeer, null, nowMs);
-      // Drops are counted for each neighbour; having none at all is counted here.
+      // `broadcast` counts drops per neighbour, so count the case of having no neighbours here.
       return sent === DropReason.noRoute ? this.#counters.drop(sent) : sent;
     }
     target.destination = peer as PeerName;
@@ -118,7 +124,7 @@ export class FrameForwarding implements FragmentSink {
     return this.sendTo(target, frame);
   }
 
-  /** Shows a peer behind relays that we have the key that it knows. */
+  /** Sends an empty encrypted frame to a relayed peer to confirm the end-to-end key. */
   greet(peer: PeerName, nowMs: number): void {
     const link = this.#routes.nextLink(peer);
     if (link === null) return;
@@ -129,14 +135,14 @@ export class FrameForwarding implements FragmentSink {
     this.#peerSealer.greet(target, nowMs);
   }
 
-  /** @returns false if the frame is for everybody. */
-  #askOwner(target: SendTarget, frame: Frame, nowMs: number): boolean {
+  /** Tries to send an ARP or NDP request as unicast. Returns false if the frame must be flooded. */
+  #unicastArp(target: SendTarget, frame: Frame, nowMs: number): boolean {
     const mac = this.#arp?.ownerFor(frame, nowMs) ?? null;
     if (mac === null) return false;
     const peer = this.#macs.lookup(mac);
-    const isThere = peer !== this.#localPeer && peer !== UNKNOWN_PEER;
-    if (!isThere || this.#routes.nextLink(peer as PeerName) === null) return false;
-    // From now on it counts what is heard of the owner.
+    const isRemote = peer !== this.#localPeer && peer !== UNKNOWN_PEER;
+    if (!isRemote || this.#routes.nextLink(peer as PeerName) === null) return false;
+    // Clear the kernel's seen flag, so that only frames after this request count as a reply.
     this.#macs.takeSeen?.(mac, nowMs);
     this.#arp?.direct(frame, mac);
     this.forward(target, frame, nowMs);
@@ -145,8 +151,8 @@ export class FrameForwarding implements FragmentSink {
   }
 
   /**
-   * Finds the one neighbour that gets frames for an address as they are. @returns false if there is
-   * none.
+   * Fills in `target` for a destination MAC address. Returns false if the address is local, unknown
+   * or unreachable, or needs end-to-end encryption.
    */
   findLink(target: SendTarget, destinationMac: number, nowMs: number): boolean {
     const peer = this.#macs.lookup(destinationMac);
@@ -157,17 +163,20 @@ export class FrameForwarding implements FragmentSink {
     return target.link !== null;
   }
 
-  /** Whether a frame received for this router goes to its bridge alone. */
+  /** Returns true if the destination MAC address is on the local bridge. */
   endsHere(destinationMac: number): boolean {
     return this.#macs.lookup(destinationMac) === this.#localPeer;
   }
 
-  /** Sends a frame to a target whose link is known. */
+  /** Sends a frame to a target whose link has already been resolved. */
   sendTo(target: SendTarget, frame: Frame): DropReason {
     return this.#counters.drop(this.#send(target, frame, false));
   }
 
-  /** @param from link the frame was received over; null if it starts here. */
+  /**
+   * Sends a frame to the next hop for `destination`. `from` is the link that received the frame, or
+   * null if there is none.
+   */
   unicast(frame: Frame, source: PeerName, destination: PeerName, from: Link | null): DropReason {
     const link = this.#routes.nextLink(destination);
     if (link === null) return this.#dropUnroutable(destination);
@@ -180,7 +189,10 @@ export class FrameForwarding implements FragmentSink {
     return this.sendTo(target, frame);
   }
 
-  /** It goes on in fragments, where they arrive. Only its source can have smaller ones made. */
+  /**
+   * Reports an oversized end-to-end encrypted frame to its source peer. A relay cannot read the
+   * frame, so only the source can send an ICMP error.
+   */
   #reportSealed({ link, source, destination }: SendTarget, frame: Frame): void {
     if (!isSealedFrame(frame.buffer, frame.offset, frame.bytes)) return;
     const mtu = (link as Link).path.mtu - SEALED_OVERHEAD_BYTES;
@@ -188,9 +200,9 @@ export class FrameForwarding implements FragmentSink {
   }
 
   /**
-   * Sends a large frame to a target whose link is known.
-   * @param segment a full segment of it.
-   * @returns false if its segments are to go singly; nothing has been done then.
+   * Sends a GSO frame to a target whose link has already been resolved. Returns false without
+   * sending anything if the segments must be sent individually.
+   * @param segment The parsed headers of a full-size segment.
    */
   sendLargeTo(target: SendTarget, segment: Frame, frame: LargeFrame): boolean {
     const { path } = target.link as Link;
@@ -200,7 +212,10 @@ export class FrameForwarding implements FragmentSink {
     return this.#sealer.appendLarge(target, fit === Fit.df, frame);
   }
 
-  /** @returns `none` if at least one neighbour gets the frame, or none needs it. */
+  /**
+   * Floods a frame down the source's broadcast or multicast tree. Returns `none` if at least one
+   * neighbour gets the frame, or if no neighbour needs it.
+   */
   broadcast(frame: Frame, source: PeerName, from: Link | null, nowMs: number): DropReason {
     const isGroup = isGroupMac(frame.destinationMac as Mac);
     const way = isGroup ? this.#groups.wayOf(frame, source, nowMs) : null;
@@ -223,9 +238,9 @@ export class FrameForwarding implements FragmentSink {
     return result;
   }
 
-  /** Completes the frame's checksum in place if it is open. */
+  /** Completes the frame's checksum in place if it is partial. */
   completeChecksum(frame: Frame): void {
-    this.#open.complete(frame.buffer, frame.offset, frame.bytes);
+    this.#partialChecksum.complete(frame.buffer, frame.offset, frame.bytes);
   }
 
   handleFragment(fragment: FrameBytes): boolean {
@@ -233,13 +248,13 @@ export class FrameForwarding implements FragmentSink {
     return this.#fragmentResult === DropReason.none;
   }
 
-  /** No link takes the frame as it is. */
+  /** Sends a frame with end-to-end encryption, or drops it if there is no route. */
   #seal(target: SendTarget, frame: Frame, nowMs: number): DropReason {
     const destination = target.destination as PeerName;
     target.link = this.#routes.nextLink(destination);
     if (target.link === null) return this.#dropUnroutable(destination);
     const reason = this.#peerSealer.send(target, frame, nowMs);
-    // The next frame needs another look.
+    // Do not cache the link, because later frames must also be encrypted end to end.
     target.link = null;
     return this.#counters.drop(reason);
   }
@@ -249,13 +264,15 @@ export class FrameForwarding implements FragmentSink {
     return this.#counters.drop(isKnown ? DropReason.noConnection : DropReason.noRoute);
   }
 
-  /** Fits the frame to the link and passes it on; the caller counts the result. */
+  /**
+   * Sends a frame on a link, applying MSS clamping and MTU handling. The caller counts any drop.
+   */
   #send(target: SendTarget, frame: Frame, isBroadcast: boolean): DropReason {
     const link = target.link as Link;
     const { path } = link;
     if (path.way === null) return DropReason.noAddress;
     const mtu = path.mtu;
-    const checksum = frame.mayBeOpen ? this.#open : null;
+    const checksum = frame.mayBeOpen ? this.#partialChecksum : null;
     if (clampMss(frame, mtu, checksum)) this.#counters.mssClamped += 1;
     const fit = fitFrame(frame, mtu, path, isBroadcast);
     const goesWhole = fit === Fit.df || fit === Fit.nonDf;
@@ -270,10 +287,10 @@ export class FrameForwarding implements FragmentSink {
           ? this.#fragmentResult
           : DropReason.notFragmentable;
       case Fit.answer: {
-        const bytes = buildTooBig(this.#answer, frame, mtu);
+        const bytes = buildTooBig(this.#icmpBuffer, frame, mtu);
         if (bytes === 0) return DropReason.tooBigSilent;
         const { source, destination } = target;
-        this.onAnswer(this.#answer, bytes, destination as PeerName, source as PeerName);
+        this.onAnswer(this.#icmpBuffer, bytes, destination as PeerName, source as PeerName);
         return DropReason.tooBigAnswered;
       }
       case Fit.drop:

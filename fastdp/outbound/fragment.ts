@@ -1,15 +1,16 @@
 /**
- * Third outbound stage: decides how a frame fits the path to the next hop, and fragments IPv4
- * packets that are too large. Source: docs/reference/wire-protocol.md 10.8, 10.10, notes C22 to
- * C24.
+ * Third outbound stage: decides how to send a frame given the next hop's MTU, and fragments
+ * oversized IPv4 packets.
+ * Source: docs/reference/wire-protocol.md 10.8, 10.10, notes C22 to C24.
  *
- * Where the original leaves all frames that are not plain IPv4 to UDP fragmentation, this stage
- * answers oversized unicast IPv6 packets, and VLAN-tagged IPv4 packets with the don't-fragment
- * bit, like DF IPv4: their senders can adapt, and fragments are slow and often filtered. IPv6
- * packets up to 1280 bytes are always carried, as no sender goes below that.
+ * Weave Net 2 relies on underlay fragmentation for everything except untagged IPv4. This stage also
+ * returns ICMP errors for oversized unicast IPv6 packets and VLAN-tagged IPv4 packets with DF,
+ * because fragments are slow and often filtered. IPv6 packets of up to 1,280 bytes are always
+ * carried, since that is the minimum IPv6 MTU.
  *
- * Nobody can answer a broadcast, and Linux sends multicasts with the don't-fragment bit, too. So
- * where the original drops those that are too large, the datagram around them is fragmented.
+ * ICMP errors cannot be sent for broadcasts, and Linux sets DF on multicast packets. Weave Net 2
+ * drops such packets if they are too large, whereas this stage lets the underlay fragment the
+ * datagram.
  */
 import { ETHERNET_HEADER_BYTES, IPV6_MIN_MTU } from '../../core/limits.js';
 import type { LinkLifecycle } from '../link/link-lifecycle.js';
@@ -22,23 +23,20 @@ const MORE_FRAGMENTS = 0x2000;
 const OFFSET_MASK = 0x1fff;
 
 export const Fit = {
-  /** Whole, in a datagram with DF set. */
+  /** Send the frame in a datagram with the DF bit set. */
   df: 0,
-  /** Whole; the underlay's IP stack may fragment the datagram. */
+  /** Send the frame in a datagram that the underlay may fragment. */
   nonDf: 1,
-  /** As several IPv4 fragments, each in a datagram with DF set. */
+  /** Split the packet into IPv4 fragments, and send each in a datagram with the DF bit set. */
   fragment: 2,
-  /** Not at all; its sender gets an ICMP message. */
+  /** Drop the frame and return an ICMP error to its sender. */
   answer: 3,
-  /** Not at all: a broadcast that would need fragments where none arrive. */
+  /** Drop the frame, because it is an oversized broadcast and the path drops fragments. */
   drop: 4,
 } as const;
 export type Fit = (typeof Fit)[keyof typeof Fit];
 
-/**
- * @param mtu overlay MTU of the next hop.
- * @param path the way there.
- */
+/** Decides how to send a frame over `path`, whose overlay MTU is `mtu`. */
 export function fitFrame(
   frame: Frame,
   mtu: number,
@@ -67,18 +65,17 @@ export function fitFrame(
 
 export interface FragmentSink {
   /**
-   * @param fragment a whole frame, valid during the call.
-   * @returns false to stop: the rest is not made.
+   * Receives one fragment as a complete frame, valid only during the call. Returns false to stop
+   * fragmenting.
    */
   handleFragment(fragment: FrameBytes): boolean;
 }
 
 /**
- * Cuts an untagged IPv4 frame into fragments of at most `mtu` bytes of IP packet. All options are
- * copied to every fragment, as the original does.
- * @param fragment its buffer, of at least `mtu + 14` and 60 bytes, is where fragments are built.
- * @returns false, with nothing emitted, if the frame holds less than its header promises or the
- *   MTU leaves no room for payload.
+ * Splits an untagged IPv4 frame into fragments with an IP length of at most `mtu`. As in Weave Net
+ * 2, all IP options are copied to every fragment. Returns false without emitting anything if the
+ * packet is truncated or the MTU leaves no room for payload.
+ * @param fragment Scratch space for building fragments, of at least max(`mtu` + 14, 60) bytes.
  */
 export function fragmentFrame(
   frame: Frame,
@@ -95,7 +92,7 @@ export function fragmentFrame(
   const ip = frame.ipOffset;
   const fragmentField = readU16(buffer, offset + ip + 6);
   const firstOffset = fragmentField & OFFSET_MASK;
-  // The offset counts 8-byte units in 13 bits; a piece beyond it cannot be expressed.
+  // The 13-bit fragment offset counts 8-byte units, so reject a packet that would overflow it.
   if (firstOffset + ((payloadBytes - 1) >>> 3) > OFFSET_MASK) return false;
   copyBytes(buffer, offset, scratch, 0, ip + headerBytes);
   for (let done = 0; done < payloadBytes; done += pieceBytes) {

@@ -1,6 +1,6 @@
 /**
- * What workloads here say in IGMP and MLD about the groups to which they listen, for the main
- * thread, which keeps the table of them (multicast/).
+ * Snoops IGMP and MLD messages from local workloads, and queues them for the main thread, which
+ * maintains the group membership table (multicast/).
  */
 import type { Mac } from '../../core/mac.js';
 import type { GroupMessage } from '../../core/multicast-group.js';
@@ -9,19 +9,19 @@ import type { Frame } from '../packet/frame.js';
 import { GroupFrame, readReports } from '../packet/igmp-mld.js';
 
 /**
- * So many messages at once, then one a millisecond. Beyond that the main thread is told that it has
- * missed some.
+ * Rate limit for snooped messages: a burst of 2,000, then 1,000 per second. The main thread is
+ * notified if any are dropped.
  */
-const STOCK = { capacity: 2_000, refillMs: 1 };
+const RATE_LIMIT = { capacity: 2_000, refillMs: 1 };
 const MISSED_INTERVAL_MS = 1_000;
 
 export class IgmpSnooping {
-  /** BOUNDED by STOCK. */
+  /** Messages queued for the main thread. BOUNDED by RATE_LIMIT. */
   readonly #messages: GroupMessage[] = [];
-  #stock: TokenBucket | null = null;
+  #rateLimit: TokenBucket | null = null;
   #missedMs = Number.NEGATIVE_INFINITY;
 
-  /** @param kind of the frame: `report` or `router` */
+  /** Queues the event for an IGMP, MLD or PIM frame. `kind` must be `report` or `router`. */
   hear(frame: Frame, kind: GroupFrame, nowMs: number): void {
     const mac = frame.sourceMac as Mac;
     if (kind === GroupFrame.router) {
@@ -32,7 +32,7 @@ export class IgmpSnooping {
     if (reports.length > 0) this.#add({ type: 'report', mac, reports }, nowMs);
   }
 
-  /** There is a new address on the bridge. */
+  /** Reports a MAC address that has newly appeared on the bridge. */
   handleArrival(mac: number, nowMs: number): void {
     this.#add({ type: 'arrived', mac: mac as Mac }, nowMs);
   }
@@ -42,8 +42,8 @@ export class IgmpSnooping {
   }
 
   #add(message: GroupMessage, nowMs: number): void {
-    this.#stock ??= new TokenBucket(STOCK, nowMs);
-    if (this.#stock.tryTake(nowMs)) this.#messages.push(message);
+    this.#rateLimit ??= new TokenBucket(RATE_LIMIT, nowMs);
+    if (this.#rateLimit.tryTake(nowMs)) this.#messages.push(message);
     else if (nowMs - this.#missedMs >= MISSED_INTERVAL_MS) {
       this.#missedMs = nowMs;
       this.#messages.push({ type: 'missed' });

@@ -1,4 +1,6 @@
-/** What workloads here send to multicast groups, for status and limits. */
+/**
+ * Counts the multicast traffic sent by local workloads, for status reports and rate measurement.
+ */
 
 import type { Mac } from '../../core/mac.js';
 import { formatGroup, readGroup } from '../../core/multicast-group.js';
@@ -6,13 +8,15 @@ import type { Frame } from '../packet/frame.js';
 import { familyOfFrame, groupOffset } from '../packet/igmp-mld.js';
 import type { GroupStream } from '../status.js';
 
-/** Of one workload to one group. Others are not counted. */
+/** Maximum number of streams tracked. A stream is the traffic from one workload to one group. */
 const MAX_STREAMS = 1_024;
-/** A silent stream gives its place to another one. */
+/** Idle time after which a stream may be evicted to make room for another. */
 const IDLE_MS = 60_000;
-/** Rates are measured over this time at least, and idle streams looked for no more often. */
+/**
+ * Minimum window for measuring a rate. Also the minimum interval between scans for idle streams.
+ */
 const WINDOW_MS = 1_000;
-/** After it a rate is zero. */
+/** Idle time after which a stream's rate is reported as zero. */
 const SILENCE_MS = 5_000;
 
 class Stream {
@@ -39,17 +43,18 @@ class Stream {
 }
 
 export class MulticastCounters {
-  /** By source and group address. BOUNDED by MAX_STREAMS in all. */
+  /** Streams by source MAC address and group MAC address. BOUNDED by MAX_STREAMS in total. */
   readonly #streams = new Map<number, Map<number, Stream>>();
   #count = 0;
   #last: Stream | null = null;
-  /** When idle ones were looked for. */
+  /** Time of the last scan for idle streams. */
   #removedMs = Number.NEGATIVE_INFINITY;
 
   /**
-   * @param frame of the kind `stream`
-   * @param copies to hosts that have asked for the group, and to others, which may be dropped
-   * @returns the stream's rate each time when it has been measured, else 0
+   * Counts a multicast data frame. Returns the stream's frame rate at the end of a measurement
+   * window, or 0 otherwise.
+   * @param copies Numbers of copies for subscribed and unsubscribed hosts. The latter count as
+   *   dropped unless `floods` is true.
    */
   count(
     frame: Frame,
@@ -93,7 +98,7 @@ export class MulticastCounters {
     );
   }
 
-  /** @returns null if there are too many. */
+  /** Returns the frame's stream, creating it if necessary. Returns null if the table is full. */
   #find(frame: Frame, nowMs: number): Stream | null {
     const { sourceMac, destinationMac } = frame;
     const last = this.#last;

@@ -1,18 +1,17 @@
 /**
- * Which neighbours get a frame to a multicast group. What everybody hears goes along the source's
- * broadcast tree; a stream only into branches with a host that needs the group:
+ * Selects the neighbours that receive a multicast frame. Unfiltered groups follow the source's
+ * whole broadcast tree. Other groups are pruned to the branches that contain a host that needs
+ * them. A host needs a group unless it has published a group list that does not include it.
  *
- *   a host has told its groups, and this is none of them   it doesn't need the frame
- *   it needs all, or nothing is known of it                it does
+ * IGMP and MLD reports are treated as a group that no host lists, so they reach only hosts that
+ * receive every group. This is because listeners that use older protocol versions suppress their
+ * own report when they hear another one.
  *
- * IGMP and MLD reports are one more group, which nobody lists. Only hosts that need everything get
- * them: where others hear a report, listeners of older versions keep silent about themselves.
+ * For local sources, the unicast routes determine which hosts are behind each neighbour. For other
+ * sources the main thread computes the branches, and frames are flooded until it responds.
  *
- * Which hosts are behind a neighbour follows from our routes for what starts here. For other
- * sources the main thread is asked, and frames go everywhere until it has answered.
- *
- * Groups are known by their MAC addresses, one number for IPv4 and IPv6. Some groups share one, so
- * a host may get more than it needs.
+ * Groups are identified by MAC address, for both IPv4 and IPv6. Several groups can share a MAC
+ * address, so a host may receive more than it needs.
  */
 import type { Mac } from '../../core/mac.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -26,51 +25,62 @@ import { COUNTED_COPIES, FloodLimit, UNASKED_COPIES } from './flood-limit.js';
 import { IgmpSnooping } from './igmp-snooping.js';
 import { MulticastCounters } from './multicast-counters.js';
 
-/** Groups of one source that are remembered; with more, all are looked at again. */
-const MAX_WAYS = 8_192;
-/** Each takes the main thread a search through the topology: so many at once, then 20 a second. */
-const BRANCHES_STOCK = { capacity: 20, refillMs: 50 };
+/** Maximum number of cached group routes per source. The cache is cleared when it fills up. */
+const MAX_GROUP_ROUTES = 8_192;
+/**
+ * Rate limit for branch requests, each of which costs the main thread a topology search: a burst of
+ * 20, then 20 per second.
+ */
+const BRANCH_REQUEST_LIMIT = { capacity: 20, refillMs: 50 };
 const REPORTS = 0;
-/** A stream with so many frames a second gets connections of its own, */
+/** Minimum frames per second at which a stream triggers direct connections to its listeners. */
 const STEADY_FRAMES = 20;
-/** unless it has more listeners: relays then take work off this host. */
+/**
+ * Maximum number of listening hosts to connect to directly. With more, relays share the work of
+ * replication.
+ */
 const MAX_DIRECT = 8;
 
-/** For frames of one source to one group. */
-interface GroupWay {
+/** The forwarding state for one source and group. */
+interface GroupRoute {
   readonly links: readonly Link[];
-  /** Without links to hosts that get every group, and none that has asked for this one. */
+  /** The subset of `links` that lead to a host that has explicitly joined the group. */
   readonly asked: readonly Link[];
-  /** Hosts that have asked for it, if they are few. */
+  /** The hosts that have joined the group, or an empty list if there are more than MAX_DIRECT. */
   readonly listeners: readonly PeerName[];
 }
 
 interface Tree {
-  /** By which neighbour each host is reached; null: not known yet. */
+  /** The next hop towards each host, or null until the main thread has computed the branches. */
   branches: ReadonlyMap<PeerName, PeerName> | null;
-  /** By group. BOUNDED by MAX_WAYS. */
-  readonly ways: Map<number, GroupWay>;
+  /** Cached routes by group MAC address. BOUNDED by MAX_GROUP_ROUTES. */
+  readonly ways: Map<number, GroupRoute>;
 }
 
 export class MulticastLinks {
-  /** Asks for `setBranches`. */
+  /**
+   * Called to request a source's branches, which the main thread supplies through `setBranches`.
+   */
   onBranchesWanted: (source: PeerName) => void = () => {};
   readonly #localPeer: PeerName;
   readonly #routes: Routes;
   readonly #active: ActivePeers;
-  /** What each host that has said it needs. BOUNDED by the main thread (multicast/). */
+  /** The groups that each host has published. BOUNDED by the limits in multicast/. */
   readonly #needs = new Map<PeerName, ReadonlySet<number>>();
-  /** By source. BOUNDED by the peers in the topology; emptied whenever routes change. */
+  /**
+   * Multicast trees by source, cleared when routes change. BOUNDED by the number of peers in the
+   * topology.
+   */
   readonly #trees = new Map<PeerName, Tree>();
-  /** Of the routes, as the trees are. */
+  /** The version of the routes from which the cached trees were built. */
   #routesVersion = -1;
-  #branchesStock: TokenBucket | null = null;
-  /** Of workloads here. */
+  #branchRequestLimit: TokenBucket | null = null;
+  /** Counters for multicast sent by local workloads. */
   readonly traffic = new MulticastCounters();
   readonly #floods = new FloodLimit(UNASKED_COPIES);
-  /** From workloads here. */
+  /** IGMP and MLD messages snooped from local workloads. */
   readonly heard = new IgmpSnooping();
-  /** Workloads here get the reports of all others. */
+  /** Whether IGMP and MLD reports from other hosts are delivered to local workloads. */
   hearsReports = true;
 
   constructor(
@@ -82,7 +92,7 @@ export class MulticastLinks {
     this.#active = active;
   }
 
-  /** @param macs of groups; null: the host needs everything */
+  /** Sets the MAC addresses of the groups that a host needs. Pass null for all groups. */
   setNeeds(host: PeerName, macs: readonly Mac[] | null): void {
     const before = this.#needs.get(host);
     if (macs === null) this.#needs.delete(host);
@@ -94,32 +104,35 @@ export class MulticastLinks {
     }
   }
 
-  /** See `Overlay.setBranches`. */
+  /** Sets the branches of a source's multicast tree. See `Overlay.setBranches`. */
   setBranches(source: PeerName, branches: ReadonlyMap<PeerName, PeerName>): void {
     const tree = this.#trees.get(source);
     if (tree !== undefined) tree.branches = branches;
   }
 
   /**
-   * @param frame to a group address
-   * @returns null: the source's broadcast tree
+   * Returns the links on which to forward a multicast frame, or null to use the source's whole
+   * broadcast tree.
    */
   wayOf(frame: Frame, source: PeerName, nowMs: number): readonly Link[] | null {
-    const isOurs = source === this.#localPeer;
-    // Mostly nobody is behind us.
-    if (!isOurs && this.#routes.broadcastLinks(source).length === 0) return null;
+    const isLocal = source === this.#localPeer;
+    // In the common case this host is a leaf of the source's tree, so there is nothing to prune.
+    if (!isLocal && this.#routes.broadcastLinks(source).length === 0) return null;
     const kind = groupFrameKind(frame);
     if (kind === GroupFrame.everybody) return null;
-    if (isOurs && kind !== GroupFrame.stream) this.heard.hear(frame, kind, nowMs);
+    if (isLocal && kind !== GroupFrame.stream) this.heard.hear(frame, kind, nowMs);
     if (kind === GroupFrame.router) return null;
     const isReport = kind === GroupFrame.report;
-    const way = this.#find(isReport ? REPORTS : frame.destinationMac, source, nowMs);
-    if (way === null) return null;
-    return isOurs && !isReport ? this.#limit(frame, way, nowMs) : way.links;
+    const route = this.#find(isReport ? REPORTS : frame.destinationMac, source, nowMs);
+    if (route === null) return null;
+    return isLocal && !isReport ? this.#limit(frame, route, nowMs) : route.links;
   }
 
-  /** Counts a frame of a workload here. @returns without links that have had too many unasked */
-  #limit(frame: Frame, { links, asked, listeners }: GroupWay, nowMs: number): readonly Link[] {
+  /**
+   * Counts a frame from a local workload and returns its links. Above the flood limit, only links
+   * to subscribed hosts are returned.
+   */
+  #limit(frame: Frame, { links, asked, listeners }: GroupRoute, nowMs: number): readonly Link[] {
     const unasked = links.length - asked.length;
     const count = Math.min(unasked, COUNTED_COPIES);
     const floods = unasked > 0 && this.#floods.allows(frame.sourceMac, nowMs, count);
@@ -130,34 +143,38 @@ export class MulticastLinks {
     return floods ? links : asked;
   }
 
-  #find(group: number, source: PeerName, nowMs: number): GroupWay | null {
+  #find(group: number, source: PeerName, nowMs: number): GroupRoute | null {
     if (this.#routesVersion !== this.#routes.version) {
       this.#routesVersion = this.#routes.version;
       this.#trees.clear();
     }
     const tree = this.#trees.get(source) ?? this.#addTree(source, nowMs);
     if (tree === null || tree.branches === null) return null;
-    let way = tree.ways.get(group);
-    if (way === undefined) {
-      if (tree.ways.size >= MAX_WAYS) tree.ways.clear();
-      way = this.#makeWay(group, source, tree.branches);
-      tree.ways.set(group, way);
+    let route = tree.ways.get(group);
+    if (route === undefined) {
+      if (tree.ways.size >= MAX_GROUP_ROUTES) tree.ways.clear();
+      route = this.#buildRoute(group, source, tree.branches);
+      tree.ways.set(group, route);
     }
-    return way;
+    return route;
   }
 
-  /** @returns null if too many were asked for lately. */
+  /** Creates the tree for a source. Returns null if branch requests are being rate-limited. */
   #addTree(source: PeerName, nowMs: number): Tree | null {
-    const isOurs = source === this.#localPeer;
-    this.#branchesStock ??= new TokenBucket(BRANCHES_STOCK, nowMs);
-    if (!isOurs && !this.#branchesStock.tryTake(nowMs)) return null;
-    const tree = { branches: isOurs ? this.#routes.nextHops : null, ways: new Map() };
+    const isLocal = source === this.#localPeer;
+    this.#branchRequestLimit ??= new TokenBucket(BRANCH_REQUEST_LIMIT, nowMs);
+    if (!isLocal && !this.#branchRequestLimit.tryTake(nowMs)) return null;
+    const tree = { branches: isLocal ? this.#routes.nextHops : null, ways: new Map() };
     this.#trees.set(source, tree);
-    if (!isOurs) this.onBranchesWanted(source);
+    if (!isLocal) this.onBranchesWanted(source);
     return tree;
   }
 
-  #makeWay(group: number, source: PeerName, branches: NonNullable<Tree['branches']>): GroupWay {
+  #buildRoute(
+    group: number,
+    source: PeerName,
+    branches: NonNullable<Tree['branches']>,
+  ): GroupRoute {
     const asked = new Set<PeerName>();
     const listeners: PeerName[] = [];
     const needed = new Set<PeerName>();

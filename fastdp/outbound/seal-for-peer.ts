@@ -1,7 +1,7 @@
 /**
- * Frames of this host for a peer that only relays lead to: sealed, so that none of them can read
- * them, before they go on like any other frame. What doesn't fit is fragmented or answered here,
- * since relays can't.
+ * Applies end-to-end encryption to frames for a peer that is reachable only through relays, so that
+ * the relays cannot read them. Fragmentation and ICMP errors are handled here, because relays
+ * cannot see the inner packet.
  */
 
 import type { PeerName } from '../../core/peer-name.js';
@@ -28,14 +28,14 @@ export interface PeerSealerModules {
 }
 
 export class PeerSealer implements FragmentSink {
-  /** Set once by the owner before the first frame. */
+  /** Receives locally generated ICMP errors. Must be set before the first frame. */
   onAnswer: AnswerSink = () => {};
   readonly #modules: PeerSealerModules;
-  readonly #open = new OpenChecksum();
-  readonly #answer = new Uint8Array(MAX_TOO_BIG_FRAME_BYTES);
+  readonly #partialChecksum = new OpenChecksum();
+  readonly #icmpBuffer = new Uint8Array(MAX_TOO_BIG_FRAME_BYTES);
   readonly #fragment = { buffer: new Uint8Array(MAX_FRAME_BYTES), offset: 0, bytes: 0 };
   readonly #sealed = { buffer: new Uint8Array(MAX_FRAME_BYTES), offset: 0, bytes: 0 };
-  /** Of the frame that is being fragmented. */
+  /** Destination and keys of the frame that is being fragmented. */
   #target: SendTarget | null = null;
   #pair: Pair | null = null;
   #fragmentResult: DropReason = DropReason.none;
@@ -45,8 +45,9 @@ export class PeerSealer implements FragmentSink {
   }
 
   /**
-   * Takes a frame, or a copy of it if there is no key yet. The caller counts the result.
-   * @param target complete; its link is the next hop.
+   * Encrypts and sends a frame, or queues a copy if there is no key yet. The caller counts any
+   * drop.
+   * @param target The source, destination and next-hop link, all of which must be set.
    */
   send(target: SendTarget, frame: Frame, nowMs: number): DropReason {
     const { pairs, counters } = this.#modules;
@@ -55,24 +56,24 @@ export class PeerSealer implements FragmentSink {
     const pair = pairs.toSeal(target.destination as PeerName, nowMs);
     if (pair === null) return pairs.hold(target.destination as PeerName, frame, nowMs);
     const mtu = Math.min(path.mtu - SEALED_OVERHEAD_BYTES, pair.mtu);
-    if (clampMss(frame, mtu, this.#open)) counters.mssClamped += 1;
+    if (clampMss(frame, mtu, this.#partialChecksum)) counters.mssClamped += 1;
     const fit = fitFrame(frame, mtu, path, false);
     if (fit === Fit.df || fit === Fit.nonDf) return this.#seal(target, pair, fit === Fit.df, frame);
-    this.#open.complete(frame.buffer, frame.offset, frame.bytes);
+    this.#partialChecksum.complete(frame.buffer, frame.offset, frame.bytes);
     if (fit === Fit.fragment) {
       this.#target = target;
       this.#pair = pair;
-      const isCut = fragmentFrame(frame, mtu, this.#fragment, this);
-      return isCut ? this.#fragmentResult : DropReason.notFragmentable;
+      const isFragmented = fragmentFrame(frame, mtu, this.#fragment, this);
+      return isFragmented ? this.#fragmentResult : DropReason.notFragmentable;
     }
-    const bytes = buildTooBig(this.#answer, frame, mtu);
+    const bytes = buildTooBig(this.#icmpBuffer, frame, mtu);
     if (bytes === 0) return DropReason.tooBigSilent;
     const { source, destination } = target;
-    this.onAnswer(this.#answer, bytes, destination as PeerName, source as PeerName);
+    this.onAnswer(this.#icmpBuffer, bytes, destination as PeerName, source as PeerName);
     return DropReason.tooBigAnswered;
   }
 
-  /** Shows the peer that we have its key, so that it seals with it. */
+  /** Sends an empty encrypted frame to confirm the key, so that the peer starts using it. */
   greet(target: SendTarget, nowMs: number): void {
     const pair = this.#modules.pairs.toSeal(target.destination as PeerName, nowMs);
     const { path } = target.link as Link;

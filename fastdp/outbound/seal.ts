@@ -1,10 +1,11 @@
 /**
- * Fourth outbound stage: gathers frames for one hop and DF class into datagrams, and encrypts them.
+ * Fourth outbound stage: packs frames with the same next hop and DF class into datagrams, and
+ * encrypts them.
  * Source: docs/reference/wire-protocol.md 10.2, 10.4, 10.8.
  *
- * Frames wait at most until the end of the batch they came in. A frame that nearly fills a datagram
- * is written directly to the port's arena. Smaller ones are gathered in a builder for their hop and
- * class; there is a fixed number of builders.
+ * Frames are buffered at most until the end of the current batch. A frame that nearly fills a
+ * datagram is written directly to the port's arena. Smaller frames are collected in one of a fixed
+ * number of builders, each serving one next hop and class.
  */
 
 import { MAX_GROUP, type Secretbox } from '../../core/crypto/datagram-ciphers.js';
@@ -29,20 +30,23 @@ import type { SendTarget } from './send-target.js';
 import { transmit } from './transmit.js';
 
 const BUILDER_COUNT = 16;
-/** What all of them take together. */
+/** Total memory required by all datagram builders. */
 export const BUILDER_BYTES = BUILDER_COUNT * MAX_DATAGRAM_BYTES;
-/** If less than this is left, no further frame is expected to fit: record header and ARP. */
-const LEAST_RECORD_BYTES = RECORD_HEADER_BYTES + 42;
 /**
- * While the path MTU is unknown, gathering must not create a datagram that is too large for any
- * link.
+ * Size of the smallest likely record, an ARP frame plus its header. A datagram with less room left
+ * is considered full.
  */
+const LEAST_RECORD_BYTES = RECORD_HEADER_BYTES + 42;
+/** Packing limit while the path MTU is unknown, small enough to fit any common link. */
 const CAUTIOUS_PAYLOAD_BYTES = 1200;
-/** Every link carries smaller datagrams; a larger one may be lost because of its size. */
+/**
+ * Record size above which a datagram could be lost to an MTU problem, and so triggers MTU
+ * verification.
+ */
 const LARGE_RECORD_BYTES = 512;
 const DF_BIT = 0x8000_0000;
 
-/** Records that wait to become a datagram. */
+/** Accumulates the records of one outgoing datagram. */
 interface Builder {
   readonly records: Uint8Array;
   recordBytes: number;
@@ -62,14 +66,14 @@ export class Sealer {
   readonly #secretbox: Secretbox;
   readonly #counters: Counters;
   readonly #arenaView: DataView;
-  /** Our name as a datagram begins with it, in two parts. */
+  /** The local peer name that starts every datagram, split into its high 16 and low 32 bits. */
   readonly #localHigh: number;
   readonly #localLow: number;
-  /** Record header of the current large frame, and the same as words. */
+  /** The record header for the current GSO frame, with a 32-bit view for fast copying. */
   readonly #names = new Uint8Array(16);
   readonly #nameWords = new Int32Array(this.#names.buffer);
   readonly #copier: Copier;
-  /** Those with records come first, oldest first. BOUNDED by BUILDER_COUNT. */
+  /** Datagram builders. Those in use come first, oldest first. BOUNDED by BUILDER_COUNT. */
   readonly #builders: Builder[] = [];
   #openCount = 0;
 
@@ -92,9 +96,9 @@ export class Sealer {
   }
 
   /**
-   * Takes one frame. It leaves at the latest with `sealAll`, in order within its hop and class.
-   * @param target complete; the address of its link is known.
-   * @returns `none`, or `exceedsDatagram`.
+   * Adds a frame to a datagram, which is queued no later than the next `sealAll`. Frames with the
+   * same next hop and class stay in order. Returns `none` or `exceedsDatagram`.
+   * @param target The source, destination and link. The link's address must be known.
    */
   append(target: SendTarget, df: boolean, frame: FrameBytes): DropReason {
     const { buffer, offset, bytes: frameBytes } = frame;
@@ -139,8 +143,8 @@ export class Sealer {
   }
 
   /**
-   * Takes the segments of a large frame, each for a datagram of its own.
-   * @returns false if they do not fit, or several fit one datagram; nothing has been done then.
+   * Sends each segment of a GSO frame in its own datagram. Returns false without sending anything
+   * if a segment is too large, or if several would fit in one datagram.
    */
   appendLarge(target: SendTarget, df: boolean, frame: LargeFrame): boolean {
     const link = target.link as Link;
@@ -168,8 +172,8 @@ export class Sealer {
   }
 
   /**
-   * Makes sealed datagrams of the segments from `first` to before `last`, one behind the other.
-   * @param start where, in the arena. The records' names are in `#names`. @returns their end.
+   * Builds consecutive encrypted datagrams for segments [`first`, `last`) at arena offset `start`,
+   * and returns the end offset. `#names` must already hold the record header.
    */
   #buildSegments(
     link: Link,
@@ -213,9 +217,9 @@ export class Sealer {
   }
 
   /**
-   * Sends a frame of zeros to the neighbour itself, in a datagram of its own.
-   * @param uidHigh, uidLow bytes 14 to 21 of the frame, if it is long enough.
-   * @param count so many as one message; `uidLow` increases.
+   * Sends a zero-filled control frame to the neighbour in its own datagram.
+   * @param uidHigh, uidLow Bytes 14 to 21 of the frame, if it is long enough.
+   * @param count Number of frames to send as one UDP GSO batch. `uidLow` is incremented for each.
    */
   sendSpecial(
     link: Link,
@@ -228,8 +232,8 @@ export class Sealer {
   ): void {
     const recordBytes = RECORD_HEADER_BYTES + frameBytes;
     const arena = this.#datagrams.arena;
-    // Sent alone, because virtual links let a group of datagrams pass that are too large one by
-    // one.
+    // Keep the probe out of other batches, because virtual links pass a UDP GSO batch even if its
+    // datagrams exceed the MTU.
     this.#datagrams.flush();
     const bytes = link.overheadBytes + recordBytes;
     const start = this.#datagrams.reserve(count * bytes);
@@ -249,12 +253,12 @@ export class Sealer {
     this.#datagrams.flush();
   }
 
-  /** The end of a batch: everything that waits becomes datagrams. */
+  /** Encrypts and queues all pending datagrams. Call this at the end of a batch. */
   sealAll(): void {
     while (this.#openCount > 0) this.#seal(this.#builders[0] as Builder);
   }
 
-  /** Drops the waiting frames of a connection that has ended. */
+  /** Discards the buffered frames of a closed connection. */
   discard(link: Link): void {
     for (let i = this.#openCount - 1; i >= 0; i--) {
       const builder = this.#builders[i] as Builder;
@@ -282,7 +286,8 @@ export class Sealer {
   #seal(builder: Builder): void {
     const { df, recordBytes, records } = builder;
     const link = builder.link as Link;
-    // Released first: if the port throws, the records are lost instead of being retried for ever.
+    // Release the builder first, so that if the port throws, the records are dropped instead of
+    // retried forever.
     this.#release(this.#builders.indexOf(builder), builder);
     const at = this.#reserve(link, recordBytes);
     this.#copier.copy(records, 0, this.#datagrams.arena, at + link.headerBytes, recordBytes);
@@ -294,8 +299,8 @@ export class Sealer {
     builder.link = null;
     builder.recordBytes = 0;
     this.#openCount -= 1;
-    // By hand, since `splice` makes an array. It is the next one to be used, while its memory is
-    // still in the processor's cache.
+    // Shift manually, because `splice` allocates an array. The released builder is reused next,
+    // while its memory is still in the CPU cache.
     const builders = this.#builders;
     for (let i = index; i < this.#openCount; i++) builders[i] = builders[i + 1] as Builder;
     builders[this.#openCount] = builder;
@@ -305,7 +310,7 @@ export class Sealer {
     return this.#datagrams.reserve(link.overheadBytes + recordBytes);
   }
 
-  /** Completes and queues the datagram at `at`, whose records are in place. */
+  /** Encrypts and queues the datagram at `at`, whose records have already been written. */
   #finish(link: Link, df: boolean, at: number, recordBytes: number): void {
     this.#sealInPlace(link, df, at, recordBytes);
     const datagramBytes = link.overheadBytes + recordBytes;
@@ -329,7 +334,7 @@ export class Sealer {
 
   #sealBox(link: Link, key: Uint8Array, df: boolean, at: number, recordBytes: number): void {
     const arena = this.#datagrams.arena;
-    // The number is used up even if the system refuses the datagram, so no nonce is used twice.
+    // Consume the sequence number even if the send fails, so that a nonce is never reused.
     const sequence = df ? link.nextDf++ : link.nextNonDf++;
     const high = Math.floor(sequence / 0x1_0000_0000) | (df ? DF_BIT : 0);
     const nonce = link.sendNonce;
@@ -342,8 +347,9 @@ export class Sealer {
 }
 
 /**
- * Only frames of workloads: if path MTU tests counted, they would cause further tests. Frames
- * without DF count too, because a path whose MTU shrinks without ICMP drops them as well.
+ * Records large workload datagrams, which trigger path MTU verification. Probes are excluded
+ * because they would trigger further probes. Datagrams without DF count too, because an MTU black
+ * hole also drops them.
  */
 function noteSize(link: Link, recordBytes: number): void {
   if (recordBytes <= LARGE_RECORD_BYTES) return;

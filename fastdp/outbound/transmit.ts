@@ -1,14 +1,15 @@
 /**
- * Last outbound stage: hands a finished datagram to the port, addressed to where the neighbour's
- * heartbeats come from. Source: docs/reference/wire-protocol.md 10.1.
+ * Last outbound stage: queues a finished datagram on the UDP port, addressed to the neighbour's
+ * current endpoint.
+ * Source: docs/reference/wire-protocol.md 10.1.
  */
 import type { Way } from '../../core/socket-address.js';
 import type { Link } from '../link/link.js';
 import type { DatagramPort } from '../port-interfaces.js';
 
 /**
- * @param bytes of the region reserved last. It holds datagrams of `segmentBytes` each, of which the
- *   last may be smaller. The link's address must be known.
+ * Queues the first `bytes` of the last reserved region as datagrams of `segmentBytes` each. The
+ * last datagram may be shorter. The link's address must be known.
  */
 export function transmit(
   datagrams: DatagramPort,

@@ -1,25 +1,22 @@
-/**
- * Reads messages that ask which MAC address has an IP address, and answers to them: ARP (RFC 826)
- * and IPv6 neighbour discovery (RFC 4861 4.3, 4.4).
- */
+/** Parses ARP (RFC 826) and IPv6 neighbour discovery (RFC 4861 4.3, 4.4) requests and replies. */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { readU16, readU32, readU48 } from './datagram-layout.js';
 import { type Frame, FrameKind } from './frame.js';
 
-/** IPv4 as an unsigned number, IPv6 as 16 characters. */
+/** An IP address as a map key: an unsigned number for IPv4, or a 16-character string for IPv6. */
 export type IpKey = number | string;
 
 export interface Resolution {
-  /** null: an answer, or an announcement. */
+  /** The address being resolved, or null for a reply or an announcement. */
   readonly target: IpKey | null;
-  /** Who has `mac`, as the message says; null: the sender has no address yet, and is looking. */
+  /** The IP address that the message binds to `mac`, or null during duplicate address detection. */
   readonly ip: IpKey | null;
   readonly mac: number;
 }
 
 const ETHERTYPE_ARP = 0x0806;
 const ARP_BYTES = 28;
-/** Ethernet and IPv4. */
+/** The fixed start of an ARP packet for Ethernet and IPv4. */
 const ARP_HEAD = [0x0001_0800, 0x0604] as const;
 const ARP_REQUEST = 1;
 const ICMPV6 = 58;
@@ -27,11 +24,14 @@ const SOLICITATION = 135;
 const ADVERTISEMENT = 136;
 const IPV6_BYTES = 40;
 const NEIGHBOUR_BYTES = 24;
-/** One option of eight bytes: type, length and a MAC address. */
+/** Size of the NDP link-layer address option: type, length and MAC address. */
 const OPTION_BYTES = 8;
 const UNSPECIFIED = '\0'.repeat(16);
 
-/** @returns null for everything else, and for whatever is unusual about such a message. */
+/**
+ * Parses an ARP or NDP message. Returns null for any other frame, and for a tagged or malformed
+ * message.
+ */
 export function readResolution(frame: Frame): Resolution | null {
   if (frame.tagBytes !== 0) return null;
   if (frame.kind === FrameKind.ipv6) return readNeighbourMessage(frame);
@@ -46,12 +46,13 @@ function readArp({ buffer, offset, sourceMac }: Frame): Resolution | null {
   const at = offset + ETHERNET_HEADER_BYTES;
   if (readU32(buffer, at) !== ARP_HEAD[0] || readU16(buffer, at + 4) !== ARP_HEAD[1]) return null;
   const mac = readU48(buffer, at + 8);
-  // With another one in the frame, somebody speaks for others.
+  // Ignore messages sent on behalf of another device, whose sender MAC address differs from the
+  // Ethernet source.
   if (mac !== sourceMac) return null;
   const sender = readU32(buffer, at + 14);
   const target = readU32(buffer, at + 24);
-  const isQuestion = readU16(buffer, at + 6) === ARP_REQUEST && target !== sender;
-  return { target: isQuestion ? target : null, ip: sender === 0 ? null : sender, mac };
+  const isRequest = readU16(buffer, at + 6) === ARP_REQUEST && target !== sender;
+  return { target: isRequest ? target : null, ip: sender === 0 ? null : sender, mac };
 }
 
 function readNeighbourMessage({ buffer, offset, bytes, ipOffset }: Frame): Resolution | null {

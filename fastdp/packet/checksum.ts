@@ -1,7 +1,9 @@
-/** The Internet checksum. Source: RFC 1071. */
+/** Computes the Internet checksum. Source: RFC 1071. */
 import { readU16 } from './datagram-layout.js';
 
-/** Adds 16-bit words to a running sum; an odd last byte counts as the high half of a word. */
+/**
+ * Adds 16-bit words to a running sum. A trailing odd byte is treated as the high half of a word.
+ */
 export function checksumAdd(
   sum: number,
   buffer: Uint8Array,
@@ -15,12 +17,12 @@ export function checksumAdd(
   return total;
 }
 
-/** Folds the carries and complements: the value for the header field. */
+/** Folds and complements a running sum to produce the value of the checksum field. */
 export function checksumFinish(sum: number): number {
   return ~foldSum(sum) & 0xffff;
 }
 
-/** Carries of a running sum (below 2^48) folded into 16 bits; not complemented. */
+/** Folds a running sum below 2^48 into 16 bits, without complementing it. */
 export function foldSum(sum: number): number {
   let folded = sum;
   if (folded > 0xffff_ffff) folded = (folded % 0x1_0000) + Math.floor(folded / 0x1_0000);
@@ -29,16 +31,17 @@ export function foldSum(sum: number): number {
 }
 
 /**
- * Sum of 16-bit big-endian words, carries folded to 16 bits once. Reads eight bytes at a time in
- * little-endian order, since a ones' complement sum may be byte-swapped at the end (RFC 1071
- * section 2B). An odd last byte counts as the high half of a word.
+ * Returns the ones' complement sum of 16-bit big-endian words, folded to 16 bits. For speed, it
+ * reads eight bytes at a time in little-endian order and swaps the result (RFC 1071 section 2B). A
+ * trailing odd byte is treated as the high half of a word.
  */
 export function sumWords(view: DataView, offset: number, bytes: number): number {
   let low = 0;
   let high = 0;
   let at = offset;
   const end = offset + bytes;
-  // At most 2^14 steps of 2^17 each before 31 bits are full: 128 KiB, twice the largest frame.
+  // Each step adds at most 2^17, so the sums cannot overflow below 128 KiB, twice the largest
+  // frame.
   for (const last = end - 8; at <= last; at += 8) {
     const a = view.getInt32(at, true);
     const b = view.getInt32(at + 4, true);
@@ -53,8 +56,9 @@ export function sumWords(view: DataView, offset: number, bytes: number): number 
 }
 
 /**
- * Completes a transport checksum whose field holds the sum of the pseudo header.
- * @param offset of the transport header. @param bytes of header and payload.
+ * Completes a partial transport checksum, whose field holds the pseudo-header sum.
+ * @param offset Start of the transport header.
+ * @param bytes Length of the transport header and payload.
  */
 export function completeChecksum(
   view: DataView,
@@ -63,11 +67,11 @@ export function completeChecksum(
   fieldOffset: number,
 ): void {
   const sum = sumWords(view, offset, bytes);
-  // Zero means "none" in UDP; its equal in ones' complement is always right.
+  // Zero means "no checksum" in UDP, so write the equivalent value 0xffff instead.
   view.setUint16(offset + fieldOffset, ~sum & 0xffff || 0xffff);
 }
 
-/** The view of the buffer asked for last; the few in use come in runs. */
+/** Caches a DataView for each buffer, with a fast path for the most recently used buffer. */
 export class ViewCache {
   readonly #views = new WeakMap<Uint8Array, DataView>();
   #last: Uint8Array | null = null;

@@ -1,28 +1,31 @@
 /**
- * Copies between buffers without allocating. If both are parts of the same memory, the copy is made
- * within it; short copies are made byte by byte; only other copies need a view.
+ * Copies bytes between buffers while avoiding allocation. Short copies use a loop, and copies
+ * within one ArrayBuffer use `copyWithin`. Only the remaining cases allocate a view.
  */
 import { copyBytes } from './datagram-layout.js';
 
-/** Up to here a loop is faster than the call. */
+/** Size up to which a byte loop is faster than a native call. */
 const LOOP_BYTES = 64;
 
 export class Copier {
-  /** The whole memory that copies are cheapest in. */
+  /** A view of the entire shared ArrayBuffer. */
   readonly #memory: Uint8Array;
-  /** Offsets of arrays in that memory; −1: elsewhere. Reading an array's `buffer` is slow. */
+  /**
+   * Cached offset of each array in the shared buffer, or −1 if it is outside. Reading `.buffer` on
+   * every copy is slow.
+   */
   readonly #bases = new WeakMap<Uint8Array, number>();
   #from: Uint8Array | null = null;
   #fromBase = -1;
   #to: Uint8Array | null = null;
   #toBase = -1;
 
-  /** @param home any array in that memory. */
+  /** Creates a copier for the ArrayBuffer that backs `home`. */
   constructor(home: Uint8Array) {
     this.#memory = new Uint8Array(home.buffer);
   }
 
-  /** The ranges may not overlap. */
+  /** Copies `count` bytes. The source and destination ranges must not overlap. */
   copy(
     from: Uint8Array,
     fromOffset: number,

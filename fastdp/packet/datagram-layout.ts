@@ -1,6 +1,7 @@
 /**
- * Byte layout of datagrams. The first two are those of the original sleeve overlay, the third is
- * ours. Source: docs/reference/wire-protocol.md 10.2 to 10.4; docs/protocol.md 9.1.
+ * Byte layouts of datagrams. The unencrypted and NaCl layouts come from Weave Net 2's sleeve
+ * overlay, and the AEAD layout is new in v3.
+ * Source: docs/reference/wire-protocol.md 10.2 to 10.4; docs/protocol.md 9.1.
  *
  *   offset  unencrypted             offset  NaCl
  *   0       sender name (6)         0       sender name (6)
@@ -17,9 +18,9 @@
  *
  *   record: 0 source name (6) | 6 destination name (6) | 12 length u16be | 14 Ethernet frame
  *
- * The sender is the previous hop and selects the key; source and destination are the peers the
- * frame travels between. Names are 48-bit numbers, high 16 and low 32 bits read separately, which
- * keeps BigInt out of the hot path.
+ * The sender is the previous hop and determines the key. The source and destination are the frame's
+ * endpoints. Peer names are 48-bit numbers, read as 16 and 32 bits to keep BigInt out of the hot
+ * path.
  */
 import type { Family } from '../../core/ip.js';
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
@@ -35,28 +36,36 @@ export const EPOCH_OFFSET = 6;
 export const COUNTER_OFFSET = 8;
 export const AEAD_TAG_BYTES = 16;
 const AEAD_LAYOUT = { headerBytes: 16, trailerBytes: AEAD_TAG_BYTES };
-/** What a datagram holds before and behind its records. */
+/** Sizes of the datagram header and trailer for each cipher. */
 export const DATAGRAM_LAYOUTS = {
   none: { headerBytes: 6, trailerBytes: 0 },
   nacl: { headerBytes: 30, trailerBytes: 0 },
   'aes-256-gcm': AEAD_LAYOUT,
   'aegis-256': AEAD_LAYOUT,
 } as const satisfies Record<DataCipher, { headerBytes: number; trailerBytes: number }>;
-/** IP and UDP header of the underlay. */
+/** Combined size of the underlay IP and UDP headers, by address family. */
 export const OUTER_HEADER_BYTES = { 4: 28, 6: 48 } as const;
-/** A record's length field has 16 bits. */
+/** Maximum frame size, limited by the 16-bit length field of a record. */
 export const MAX_FRAME_BYTES = 65535;
 
-/** Special frames are told apart by their length alone. */
-/** Begins a fragmentation test between our own routers, whose length is free: `WNF` and a version. */
+/**
+ * Marks a fragmentation probe between v3 peers: the bytes `WNF` and a version. Legacy peers
+ * identify the probe by its length instead.
+ */
 export const FRAGMENTS_MARK = 0x574e_4601;
 export const FRAGMENTATION_TEST_FRAME_BYTES = 60001;
-/** The first DF probe; its only purpose is to make the system tell its path MTU. */
+/**
+ * Size of the first MTU probe, which is deliberately too large so that the kernel reports its path
+ * MTU.
+ */
 export const FIRST_PROBE_FRAME_BYTES = 60000;
 
 const TWO_32 = 0x1_0000_0000;
 
-/** Underlay IP packet minus overlay IP packet, if the datagram holds one frame. */
+/**
+ * Returns the encapsulation overhead: the underlay packet size minus the overlay packet size, for a
+ * datagram with one frame.
+ */
 export function tunnelOverheadBytes(cipher: DataCipher, family: Family): number {
   const { headerBytes, trailerBytes } = DATAGRAM_LAYOUTS[cipher];
   const inner = RECORD_HEADER_BYTES + ETHERNET_HEADER_BYTES;
@@ -77,7 +86,7 @@ export function readU32(buffer: Uint8Array, offset: number): number {
   );
 }
 
-/** A peer name or a MAC address. */
+/** Reads a 48-bit big-endian number, such as a peer name or a MAC address. */
 export function readU48(buffer: Uint8Array, offset: number): number {
   return readU16(buffer, offset) * TWO_32 + readU32(buffer, offset + 2);
 }
@@ -99,7 +108,7 @@ export function writeU48(buffer: Uint8Array, offset: number, value: number): voi
   writeU32(buffer, offset + 2, value >>> 0);
 }
 
-/** Copies between buffers. Short runs byte by byte, since a view costs more than it saves there. */
+/** Copies bytes between buffers. Short copies use a loop, which is cheaper than creating a view. */
 export function copyBytes(
   from: Uint8Array,
   fromOffset: number,
@@ -114,7 +123,7 @@ export function copyBytes(
   to.set(from.subarray(fromOffset, fromOffset + count), toOffset);
 }
 
-/** @returns offset behind the header, where the frame goes. */
+/** Writes a record header and returns the offset at which the frame starts. */
 export function writeRecordHeader(
   buffer: Uint8Array,
   offset: number,
@@ -128,7 +137,7 @@ export function writeRecordHeader(
   return offset + RECORD_HEADER_BYTES;
 }
 
-/** From the header before the frame at `frameOffset`. */
+/** Returns the source peer from the record header that precedes the frame at `frameOffset`. */
 export function recordSource(buffer: Uint8Array, frameOffset: number): PeerName {
   return readU48(buffer, frameOffset - RECORD_HEADER_BYTES) as PeerName;
 }
@@ -138,17 +147,17 @@ export function recordDestination(buffer: Uint8Array, frameOffset: number): Peer
 }
 
 /**
- * Receives the records of a datagram; the frame is valid only during the call. Its names stand
- * before it: most frames continue a run, whose names need not become numbers.
+ * Receives the records of a datagram. Each frame is valid only during the call. The peer names are
+ * left unparsed in the preceding header, because flow cache hits do not need them.
  */
 export interface RecordSink {
   handleRecord(buffer: Uint8Array, frameOffset: number, frameBytes: number): void;
 }
 
 /**
- * Cuts a datagram's plaintext into records. What precedes an error has been delivered by then,
- * as the original does; a frame may have any length, 0 included.
- * @returns `none`, `recordTruncated` or `trailingBytes`.
+ * Splits a datagram's plaintext into records, which may have any length, including 0. As in Weave
+ * Net 2, the records before an error are still delivered. Returns `none`, `recordTruncated` or
+ * `trailingBytes`.
  */
 export function splitRecords(
   buffer: Uint8Array,

@@ -1,7 +1,8 @@
 /**
- * Parses what the data plane needs of an Ethernet frame: addresses, VLAN tags and the position of
- * the IP header. The result is stored in an object that the caller reuses, so that a frame costs no
- * allocation. Source: docs/reference/wire-protocol.md 10.8; IEEE 802.1Q; RFC 791; RFC 8200.
+ * Parses the parts of an Ethernet frame that the data plane needs: the MAC addresses, the VLAN tags
+ * and the position of the IP header. The caller reuses the result object, so parsing does not
+ * allocate.
+ * Source: docs/reference/wire-protocol.md 10.8; IEEE 802.1Q; RFC 791; RFC 8200.
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { readU16, readU32, readU48 } from './datagram-layout.js';
@@ -11,7 +12,7 @@ export const ETHERTYPE_IPV6 = 0x86dd;
 const ETHERTYPE_VLAN = 0x8100;
 const ETHERTYPE_QINQ = 0x88a8;
 const VLAN_TAG_BYTES = 4;
-/** More tags than a provider network stacks; further ones are just payload. */
+/** Maximum number of VLAN tags to parse, which covers QinQ. Further tags are treated as payload. */
 const MAX_TAGS = 2;
 
 export const FrameKind = {
@@ -25,8 +26,8 @@ export type FrameKind = (typeof FrameKind)[keyof typeof FrameKind];
 const EMPTY = new Uint8Array(0);
 
 /**
- * The frame in hand: where it lies, and what `parseFrame` found. Offsets count from the frame's
- * first byte. Fields about IP are set only if `kind` says that there is an IP header.
+ * A frame's location in its buffer and the results of `parseFrame`. Header offsets are relative to
+ * the start of the frame. The IP fields are valid only if `kind` is `ipv4` or `ipv6`.
  */
 export class Frame {
   buffer: Uint8Array = EMPTY;
@@ -35,29 +36,35 @@ export class Frame {
   kind: FrameKind = FrameKind.tooShort;
   destinationMac = 0;
   sourceMac = 0;
-  /** Both addresses and the type are zero: a message between routers, not a workload's frame. */
+  /**
+   * Whether this is a control frame between routers, identified by all-zero MAC addresses and
+   * EtherType.
+   */
   special = false;
-  /** 0, 4 or 8: bytes between the addresses and the type that counts. */
+  /** Total size of the VLAN tags: 0, 4 or 8 bytes. */
   tagBytes = 0;
   ipOffset = 0;
   ipHeaderBytes = 0;
-  /** IPv4: the total length as the header has it, or all remaining bytes if that is 0. */
+  /**
+   * Total length of the IP packet according to its header, or the rest of the frame if the length
+   * field is 0.
+   */
   ipTotalBytes = 0;
-  /** IPv4 header's don't-fragment bit. */
+  /** Whether the IPv4 DF bit is set. */
   df = false;
   /**
-   * The checksum may be open (see open-checksum.ts). Set by the caller, who knows where the frame
-   * is from.
+   * Whether the transport checksum may be partial. The caller sets this according to where the
+   * frame came from.
    */
   mayBeOpen = false;
 }
 
-/** Where a frame lies. */
+/** The location of a frame in a buffer. */
 export type FrameBytes = Pick<Frame, 'buffer' | 'offset' | 'bytes'>;
 
 /**
- * @returns `into`. An IP header that is cut short or contradicts itself makes the frame `other`,
- *   which is carried like any unknown protocol.
+ * Parses a frame into `into` and returns it. A frame with a truncated or inconsistent IP header
+ * gets the kind `other`, and is forwarded like any unknown protocol.
  */
 export function parseFrame(
   into: Frame,
@@ -94,11 +101,11 @@ export function parseFrame(
   return into;
 }
 
-/** The version field is not checked, as the original does not. */
+/** Parses an IPv4 header. As in Weave Net 2, the version field is not checked. */
 function parseIpv4(into: Frame, buffer: Uint8Array, at: number, bytes: number): void {
   if (bytes < 20) return;
   const headerBytes = ((buffer[at] as number) & 0x0f) * 4;
-  // Segmentation offload leaves 0 in the length field.
+  // Segmentation offload may leave the length field set to 0.
   const totalBytes = readU16(buffer, at + 2) || bytes;
   if (totalBytes < 20 || headerBytes < 20 || headerBytes > totalBytes || headerBytes > bytes) {
     return;

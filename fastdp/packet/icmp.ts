@@ -1,11 +1,11 @@
 /**
- * ICMP messages to the sender of a packet that exceeds the path MTU: "fragmentation needed" for
- * IPv4, "packet too big" for IPv6. Each is a whole Ethernet frame whose source is the packet's
- * destination. VLAN tags are repeated, so that the message reaches the same VLAN. Source:
- * docs/reference/wire-protocol.md 10.9; RFC 792, 1122 section 3.2.2, 1191, 4443.
+ * Builds the ICMP errors for packets that exceed the path MTU: "fragmentation needed" for IPv4 and
+ * "packet too big" for IPv6. Each error is a complete Ethernet frame that appears to come from the
+ * packet's destination. VLAN tags are copied so that it reaches the same VLAN.
+ * Source: docs/reference/wire-protocol.md 10.9; RFC 792, 1122 section 3.2.2, 1191, 4443.
  *
- *   IPv4   Ethernet, tags | IP header (20) | 03 04 sum 0000 mtu16 | their IP header, 8 bytes
- *   IPv6   Ethernet, tags | IP header (40) | 02 00 sum mtu32      | their packet, up to 1280 in all
+ *   IPv4   Ethernet, tags | IP header (20) | 03 04 sum 0000 mtu16 | original IP header, 8 bytes
+ *   IPv6   Ethernet, tags | IP header (40) | 02 00 sum mtu32      | original packet, 1280 in total
  */
 import { ETHERNET_HEADER_BYTES, IPV6_MIN_MTU } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -13,7 +13,7 @@ import { checksumAdd, checksumFinish } from './checksum.js';
 import { copyBytes, readU16, readU32, writeU16, writeU32 } from './datagram-layout.js';
 import { type Frame, FrameKind } from './frame.js';
 
-/** Room an answer may need, two VLAN tags included. */
+/** Maximum size of an ICMP error frame, including two VLAN tags. */
 export const MAX_TOO_BIG_FRAME_BYTES = ETHERNET_HEADER_BYTES + 8 + IPV6_MIN_MTU;
 
 const PROTOCOL_ICMP = 1;
@@ -21,8 +21,8 @@ const NEXT_HEADER_ICMPV6 = 58;
 const TTL = 64;
 
 /**
- * Takes an answer that a stage made: a frame at `buffer[0]`, from the peer that the offending frame
- * was for, to the peer it came from. Valid during the call.
+ * Receives a locally generated ICMP error frame, which starts at `buffer[0]` and is valid only
+ * during the call. Its source and destination peers are the reverse of the original frame's.
  */
 export type AnswerSink = (
   buffer: Uint8Array,
@@ -32,16 +32,16 @@ export type AnswerSink = (
 ) => void;
 
 /**
- * Writes the answer to the offending frame at `out[0]`; `out` has MAX_TOO_BIG_FRAME_BYTES.
- * @param mtu largest IP packet of untagged frames that would pass.
- * @returns bytes written, or 0 if the frame must not be answered: it is no IP packet, is an
- *   error message or a later fragment itself, or names no single sender.
+ * Writes the ICMP error for an oversized frame to `out`, which must hold MAX_TOO_BIG_FRAME_BYTES,
+ * and returns its length. Returns 0 if no error may be sent: for non-IP frames, ICMP errors,
+ * non-initial fragments and packets without unicast addresses.
+ * @param mtu The path's overlay MTU for untagged frames.
  */
 export function buildTooBig(out: Uint8Array, frame: Frame, mtu: number): number {
   const { buffer, offset } = frame;
   const ip = offset + frame.ipOffset;
   const present = frame.bytes - frame.ipOffset;
-  // Tags take their room from the packet.
+  // VLAN tags reduce the space available for the IP packet.
   const packetMtu = mtu - frame.tagBytes;
   if (frame.kind === FrameKind.ipv4) {
     if (!mayAnswerIpv4(frame, buffer, ip, present)) return 0;
@@ -56,7 +56,7 @@ export function buildTooBig(out: Uint8Array, frame: Frame, mtu: number): number 
   return 0;
 }
 
-/** Addresses swapped, tags and type as they were. */
+/** Copies the Ethernet header and VLAN tags, swapping the source and destination addresses. */
 function writeEthernetHeader(
   out: Uint8Array,
   info: Frame,
@@ -121,7 +121,7 @@ function writePacketTooBig(
   writeU16(out, icmp + 2, 0);
   writeU32(out, icmp + 4, Math.max(IPV6_MIN_MTU, mtu));
   copyBytes(buffer, ip, out, icmp + 8, quoted);
-  // The pseudo-header is both addresses, the length and the protocol.
+  // The pseudo-header consists of both addresses, the length and the protocol.
   const pseudo = checksumAdd(0, out, at + 8, 32) + icmpBytes + NEXT_HEADER_ICMPV6;
   writeU16(out, icmp + 2, checksumFinish(checksumAdd(pseudo, out, icmp, icmpBytes)));
   return 40 + icmpBytes;
@@ -130,7 +130,7 @@ function writePacketTooBig(
 function mayAnswerIpv4(info: Frame, buffer: Uint8Array, ip: number, present: number): boolean {
   if ((readU16(buffer, ip + 6) & 0x1fff) !== 0) return false;
   if (readU32(buffer, ip + 12) === 0) return false;
-  // 224 and above: multicast, reserved, broadcast.
+  // Skip multicast, reserved and broadcast addresses, whose first octet is 224 or higher.
   if ((buffer[ip + 12] as number) >= 224 || (buffer[ip + 16] as number) >= 224) return false;
   if (buffer[ip + 9] !== PROTOCOL_ICMP) return true;
   if (present <= info.ipHeaderBytes) return false;
@@ -144,6 +144,6 @@ function mayAnswerIpv6(buffer: Uint8Array, ip: number, present: number): boolean
   for (let i = 8; i < 24; i++) any |= buffer[ip + i] as number;
   if (any === 0) return false;
   if (buffer[ip + 6] !== NEXT_HEADER_ICMPV6) return true;
-  // Types below 128 are errors.
+  // ICMPv6 types below 128 are errors, which must not trigger another error.
   return present > 40 && (buffer[ip + 40] as number) >= 128;
 }

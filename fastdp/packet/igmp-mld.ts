@@ -1,7 +1,6 @@
 /**
- * Frames to multicast groups: which kind one is, what IGMP and MLD reports say, and the queries
- * that ask for them. Source: RFC 1112, 2236, 3376 (IGMPv1 to 3), 2710, 3810 (MLDv1 and 2), 7761
- * (PIM).
+ * Classifies multicast frames, parses IGMP and MLD reports, and builds queries.
+ * Source: RFC 1112, 2236, 3376 (IGMPv1 to 3), 2710, 3810 (MLDv1 and 2), 7761 (PIM).
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { BROADCAST_MAC, type Mac } from '../../core/mac.js';
@@ -18,13 +17,16 @@ import { readU16, writeU16, writeU32, writeU48 } from './datagram-layout.js';
 import { ETHERTYPE_IPV4, ETHERTYPE_IPV6, type Frame, FrameKind } from './frame.js';
 
 export const GroupFrame = {
-  /** For all hosts: no multicast IP, or a group that is never filtered. */
+  /**
+   * A frame that is flooded to all hosts, because it is not IP multicast or its group is never
+   * filtered.
+   */
   everybody: 0,
-  /** For those who listen. */
+  /** Multicast data, which is sent only to hosts with listeners. */
   stream: 1,
-  /** IGMP or MLD: somebody listens, or has left. */
+  /** An IGMP or MLD membership report or leave message. */
   report: 2,
-  /** A query, or a multicast router that announces itself. */
+  /** An IGMP or MLD query or a PIM message, which indicates a multicast router. */
   router: 3,
 } as const;
 export type GroupFrame = (typeof GroupFrame)[keyof typeof GroupFrame];
@@ -34,13 +36,16 @@ const UDP = 17;
 const PIM = 103;
 const HOP_BY_HOP = 0;
 const FRAGMENT = 44;
-/** Those that say how long they are, with routing and options for the destination. */
+/**
+ * IPv6 extension headers that the parser skips: hop-by-hop, routing, fragment and destination
+ * options.
+ */
 const EXTENSION_HEADERS = [HOP_BY_HOP, 43, FRAGMENT, 60];
 const ICMPV6 = 58;
 const IPV6_BYTES = 40;
 const IGMP_BYTES = 8;
 const MLD_BYTES = 24;
-/** Without its records. */
+/** Size of an MLDv2 report header, excluding its records. */
 const MLD_REPORT_2_BYTES = 8;
 
 const IGMP_QUERY = 0x11;
@@ -52,19 +57,25 @@ const MLD_QUERY = 130;
 const MLD_DONE = 132;
 const MLD_REPORT_2 = 143;
 
-/** Records of IGMPv3 and MLDv2 reports that end listening, if they name no source. */
+/**
+ * The IGMPv3 and MLDv2 INCLUDE record types. With an empty source list, they mean leaving the
+ * group.
+ */
 const INCLUDE = [1, 3];
-/** Sources are given up; others may be left. */
+/** Record type for dropping some sources. The listener may still want other sources. */
 const BLOCK_OLD_SOURCES = 6;
 
-/** @param frame with an IP header */
+/** Returns the address family of a frame, which must have an IP header. */
 export const familyOfFrame = ({ kind }: Frame): IpFamily => (kind === FrameKind.ipv4 ? 4 : 6);
 
-/** Where the destination's IP address is in the buffer. */
+/** Returns the buffer offset of the frame's destination IP address. */
 export const groupOffset = ({ kind, offset, ipOffset }: Frame): number =>
   offset + ipOffset + (kind === FrameKind.ipv4 ? 16 : 24);
 
-/** @param frame to a group address. Its addresses are not looked up, and nothing is allocated. */
+/**
+ * Classifies a frame that has a multicast or broadcast destination. Does not perform lookups or
+ * allocate.
+ */
 export function groupFrameKind(frame: Frame): GroupFrame {
   if (frame.tagBytes !== 0) return GroupFrame.everybody;
   const { buffer } = frame;
@@ -109,8 +120,9 @@ function mldKind(frame: Frame): GroupFrame {
 }
 
 /**
- * Where the MLD message begins in the frame; 0: there is none. It belongs behind a hop-by-hop
- * header, but workloads also believe reports behind others, which could silence them.
+ * Returns the offset of the MLD message in the frame, or 0 if there is none. MLD normally follows a
+ * hop-by-hop header, but workloads also accept reports after other extension headers, and may then
+ * suppress their own.
  */
 function findMld({ buffer, offset, bytes, ipOffset }: Frame): number {
   let next = buffer[offset + ipOffset + 6] as number;
@@ -127,9 +139,8 @@ function findMld({ buffer, offset, bytes, ipOffset }: Frame): number {
 }
 
 /**
- * @param frame of the kind `report`
- * @returns its groups, without those that everybody gets. A report that is cut short, or says that
- *   it has more than fits, counts as far as it goes.
+ * Parses an IGMP or MLD report and returns its groups, omitting those that are always flooded. A
+ * truncated report is parsed as far as possible.
  */
 export function readReports(frame: Frame): GroupReport[] {
   const { buffer, offset, bytes } = frame;
@@ -159,7 +170,7 @@ export function readReports(frame: Frame): GroupReport[] {
   return reports;
 }
 
-/** So that a query counts: it must not leave the link, and every router has to look at it. */
+/** The Router Alert option, which IGMP and MLD queries must carry. */
 const IPV4_ROUTER_ALERT = 0x9404_0000;
 const IPV6_ROUTER_ALERT = [ICMPV6, 0, 5, 2, 0, 0, 1, 0];
 const IPV4_HEADER_BYTES = 24;
@@ -168,22 +179,27 @@ const MLD_QUERY_BYTES = 28;
 const ALL_IPV4 = [224, 0, 0, 1];
 const ALL_IPV6 = [0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1];
 const ALL_IPV4_MAC = 0x0100_5e00_0001 as Mac;
-/** Lost answers that a listener makes up for by repeating its reports. */
+/**
+ * The Robustness Variable advertised in queries, which controls how often listeners repeat their
+ * reports.
+ */
 const ROBUSTNESS = 2;
 
 /**
- * An IGMPv3 query from 0.0.0.0, which takes part in no election of a querier, or an MLDv2 query.
- * The kernel's bridge looks at those to group addresses. It is to know of the general IGMP query,
- * without which it doesn't filter. Others go to the broadcast address, or to one workload: after a
- * query for one group the bridge would cut off a listener whose answer got lost, and after one of
- * MLD it would filter neighbour discovery.
- * @param from its source address; nobody else may have it.
+ * Builds an MLDv2 query, or an IGMPv3 query from 0.0.0.0, which does not take part in querier
+ * election.
+ *
+ * The Linux bridge snoops only queries sent to a multicast MAC address. General IGMP queries use
+ * one, because the bridge does not filter without a querier. Other queries go to the broadcast
+ * address or to a single workload. Otherwise the bridge would prune a listener whose reply to a
+ * group-specific query was lost, and an MLD query would make it filter neighbour discovery.
+ * @param from The source MAC address, which no other device may use.
  */
-export function buildQuery(question: GroupQuestion, from: Mac): Uint8Array {
-  const { family, group, to } = question;
+export function buildQuery(query: GroupQuestion, from: Mac): Uint8Array {
+  const { family, group, to } = query;
   const isForBridge = family === 4 && group === null;
   const destination = to ?? (isForBridge ? ALL_IPV4_MAC : BROADCAST_MAC);
-  const packet = family === 4 ? igmpQuery(question) : mldQuery(question, from);
+  const packet = family === 4 ? igmpQuery(query) : mldQuery(query, from);
   const frame = new Uint8Array(ETHERNET_HEADER_BYTES + packet.length);
   writeU48(frame, 0, destination);
   writeU48(frame, 6, from);
@@ -194,7 +210,7 @@ export function buildQuery(question: GroupQuestion, from: Mac): Uint8Array {
 
 function igmpQuery({ group, responseMs }: GroupQuestion): Uint8Array {
   const packet = new Uint8Array(IPV4_HEADER_BYTES + IGMP_QUERY_BYTES);
-  // Precedence "internetwork control", as the RFC asks.
+  // Set the IP precedence to Internetwork Control, as RFC 3376 requires.
   packet.set([0x46, 0xc0, 0, packet.length, 0, 0, 0, 0, 1, IGMP]);
   packet.set(group === null ? ALL_IPV4 : groupBytes(group), 16);
   writeU32(packet, 20, IPV4_ROUTER_ALERT);
@@ -211,7 +227,7 @@ function mldQuery({ group, responseMs }: GroupQuestion, from: Mac): Uint8Array {
   const payloadBytes = IPV6_ROUTER_ALERT.length + MLD_QUERY_BYTES;
   const packet = new Uint8Array(IPV6_BYTES + payloadBytes);
   packet.set([0x60, 0, 0, 0, 0, payloadBytes, HOP_BY_HOP, 1, 0xfe, 0x80]);
-  // The last half of a link-local address is made of the MAC address (RFC 4291, appendix A).
+  // Derive the link-local interface ID from the MAC address (modified EUI-64, RFC 4291 appendix A).
   writeU48(packet, 18, from);
   packet.copyWithin(16, 18, 21);
   packet.set([(packet[16] as number) ^ 2], 16);

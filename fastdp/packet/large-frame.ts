@@ -1,9 +1,9 @@
 /**
- * A frame larger than its segments, as a device with segmentation offload delivers it: one header,
- * the payload of many TCP segments or UDP datagrams (both called segments here). Each segment gets
- * the header that the sender's interface would have given it, with an open checksum (see
- * open-checksum.ts). Source: RFC 9293 section 3.1, RFC 768, RFC 8200 section 8.1,
- * Documentation/networking/segmentation-offloads.rst of the kernel.
+ * A GSO frame, as delivered by a device with segmentation offload: one set of headers followed by
+ * the payload of many TCP segments or UDP datagrams. Each segment gets the headers that the
+ * sender's NIC would have generated, with a partial checksum.
+ * Source: RFC 9293 section 3.1, RFC 768, RFC 8200 section 8.1, and
+ * Documentation/networking/segmentation-offloads.rst in the Linux kernel.
  */
 import { completeChecksum, foldSum, sumWords } from './checksum.js';
 import { TCP, type Transport } from './transport.js';
@@ -11,25 +11,28 @@ import { TCP, type Transport } from './transport.js';
 const TCP_FIN = 0x01;
 const TCP_PSH = 0x08;
 const TCP_CWR = 0x80;
-/** Two VLAN tags, IPv6 and the longest TCP header take 122 bytes; extension headers some more. */
+/**
+ * Maximum header size. Ethernet with two VLAN tags, IPv6 and the longest TCP header need 122 bytes,
+ * which leaves room for extension headers.
+ */
 const MAX_HEADER_BYTES = 256;
 const EMPTY = new Uint8Array(0);
 
-/** Set by `describe`; the payload stays in the buffer. */
+/** A parsed GSO frame, filled in by `describe`. The payload is not copied. */
 export class LargeFrame {
   buffer: Uint8Array = EMPTY;
-  /** Of the frame in the buffer. */
+  /** Offset of the frame in the buffer. */
   offset = 0;
-  /** Of a segment's headers, Ethernet included. */
+  /** Size of each segment's headers, including the Ethernet header. */
   headerBytes = 0;
-  /** Payload of each segment but the last. */
+  /** Payload size of every segment except the last. */
   segmentBytes = 0;
   payloadBytes = 0;
   count = 0;
   transport: Transport = TCP;
   readonly #header = new Uint8Array(MAX_HEADER_BYTES);
   readonly #headerView = new DataView(this.#header.buffer);
-  /** The same in the machine's order, little-endian. */
+  /** A 32-bit view of the header in host byte order (little-endian), for fast copying. */
   readonly #headerWords = new Int32Array(this.#header.buffer);
   #ip = 0;
   #start = 0;
@@ -37,14 +40,14 @@ export class LargeFrame {
   #sequence = 0;
   #id = 0;
   #flags = 0;
-  /** Sums of what all segments share. */
+  /** Precomputed checksum terms that all segments share. */
   #ipSum = 0;
   #pseudoSum = 0;
 
   /**
-   * Takes the header of the frame; the buffer is not changed.
-   * @param ip, start offsets of the IP and transport headers from the frame's first byte.
-   * @returns false if the description does not fit the frame.
+   * Parses and copies the frame's headers without modifying the buffer. Returns false if the
+   * arguments are inconsistent with the frame.
+   * @param ip, start Offsets of the IP and transport headers within the frame.
    */
   describe(
     buffer: Uint8Array,
@@ -79,17 +82,17 @@ export class LargeFrame {
     return true;
   }
 
-  /** Payload of one segment, 0 to count − 1. */
+  /** Returns the payload size of the segment at `index`. */
   payloadBytesOf(index: number): number {
     return Math.min(this.segmentBytes, this.payloadBytes - index * this.segmentBytes);
   }
 
-  /** Where a segment's payload lies in the buffer. */
+  /** Returns the buffer offset of a segment's payload. */
   payloadOffsetOf(index: number): number {
     return this.offset + this.headerBytes + index * this.segmentBytes;
   }
 
-  /** Writes a segment's header, `headerBytes` long, its checksum open. */
+  /** Writes a segment's headers (`headerBytes` long) with a partial checksum. */
   writeHeader(view: DataView, at: number, index: number, payloadBytes: number): void {
     const { headerBytes } = this;
     const words = this.#headerWords;
@@ -123,13 +126,13 @@ export class LargeFrame {
     view.setUint16(start + this.transport.checksumField, open);
   }
 
-  /** Completes the checksum of a segment whose header and payload are in place. */
+  /** Completes the checksum of a segment whose headers and payload have been written. */
   complete(view: DataView, at: number, payloadBytes: number): void {
     const bytes = this.headerBytes - this.#start + payloadBytes;
     completeChecksum(view, at + this.#start, bytes, this.transport.checksumField);
   }
 
-  /** Reads and sums once what all segments have in common. */
+  /** Precomputes the header fields and checksum terms that all segments share. */
   #prepare(): void {
     const view = this.#headerView;
     const ip = this.#ip;

@@ -1,12 +1,12 @@
 /**
- * Open (partial) checksums: the TCP or UDP checksum field holds only the sum of the pseudo header,
- * as interfaces with checksum offload leave it. Routers of this project exchange such frames,
- * because the datagram is protected as a whole. So no router has to read the payload.
+ * Detects and completes partial checksums, in which the TCP or UDP checksum field holds only the
+ * pseudo-header sum, as with checksum offload. v3 peers exchange frames with partial checksums
+ * because the whole datagram is already protected, so neither router has to sum the payload.
  *
- * There is no flag: a field that equals the sum of the pseudo header is open. This is true of a
- * complete checksum once in 65,536 frames. Completing such a checksum does not change it if it was
- * right; if it was wrong, the error stays undetected as rarely as with any checksum. Source: RFC
- * 768, RFC 9293 3.1, RFC 8200 8.1; VIRTIO 1.2 section 5.1.6.2.
+ * There is no flag: a checksum is treated as partial if it equals the pseudo-header sum. One in
+ * 65,536 complete checksums also matches. Completing such a checksum leaves it unchanged if it was
+ * correct, and otherwise hides an error no more often than any 16-bit checksum does.
+ * Source: RFC 768, RFC 9293 3.1, RFC 8200 8.1; VIRTIO 1.2 section 5.1.6.2.
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { completeChecksum, ViewCache } from './checksum.js';
@@ -18,21 +18,20 @@ const ETHERTYPE_VLAN = 0x8100;
 const ETHERTYPE_QINQ = 0x88a8;
 const IPV4_BYTES = 20;
 const IPV6_BYTES = 40;
-/** More fragments, or not the first one. */
+/** Mask for the IPv4 More Fragments flag and the fragment offset. */
 const FRAGMENT_MASK = 0x3fff;
 
-/** Detects open checksums. The fields describe the last frame with one. */
+/** Detects partial checksums. The public fields describe the most recent match. */
 export class OpenChecksum {
-  /** Offset of the transport header from the frame's first byte. */
+  /** Offset of the transport header within the frame. */
   transport = 0;
-  /** Offset of the checksum field from the transport header. */
+  /** Offset of the checksum field within the transport header. */
   field = 0;
   readonly #views = new ViewCache();
 
   /**
-   * Only whole TCP and UDP packets that end with their frame count: IPv4 unfragmented, IPv6 without
-   * extension headers, up to two VLAN tags.
-   * @returns true if the checksum is open.
+   * Returns true if the frame has a partial checksum. Only unpadded, unfragmented TCP and UDP
+   * packets are considered, with at most two VLAN tags and no IPv6 extension headers.
    */
   find(buffer: Uint8Array, offset: number, frameBytes: number): boolean {
     let ip = ETHERNET_HEADER_BYTES;
@@ -48,7 +47,7 @@ export class OpenChecksum {
     return false;
   }
 
-  /** Completes the checksum if it is open. */
+  /** Completes the frame's checksum in place if it is partial. */
   complete(buffer: Uint8Array, offset: number, frameBytes: number): void {
     if (!this.find(buffer, offset, frameBytes)) return;
     const { transport, field } = this;
@@ -82,7 +81,7 @@ export class OpenChecksum {
     return this.#test(buffer, offset, transport, frameBytes, buffer[at + 6] as number, 8, ip);
   }
 
-  /** Compares the field with the sum of addresses, protocol and length. */
+  /** Returns true if the checksum field equals the pseudo-header sum. */
   #test(
     buffer: Uint8Array,
     offset: number,

@@ -1,6 +1,6 @@
 /**
- * A frame that relays can't read. To them it is an ordinary Ethernet frame of one flow, so routers
- * of Weave Net 2 pass it on as well:
+ * The format of an end-to-end encrypted frame. To a relay it looks like an ordinary Ethernet frame,
+ * so Weave Net 2 peers can forward it too:
  *
  *   0   02 57 4e 00 00 00 ‖ 02 57 4e 00 01 00 ‖ 88 b5     addresses and type
  *   14  epoch u8 ‖ counter u40
@@ -17,17 +17,23 @@ import {
 
 const DESTINATION = 0x0257_4e00_0000;
 const SOURCE = 0x0257_4e00_0100;
-/** For local experiments (IEEE 802). */
+/** The IEEE 802 local experimental EtherType. */
 const ETHERTYPE = 0x88b5;
 const TYPE_OFFSET = 12;
 export const SEALED_EPOCH_OFFSET = 14;
-/** Where the frame inside begins. */
+/** Offset of the encrypted inner frame. */
 export const SEALED_HEADER_BYTES = 20;
 export const SEALED_OVERHEAD_BYTES = SEALED_HEADER_BYTES + AEAD_TAG_BYTES;
-/** The cipher's counter of eight bytes lies here before it is opened, and after it was sealed. */
+/**
+ * Offset of the cipher's 8-byte counter during encryption and decryption. It overlaps the EtherType
+ * and epoch.
+ */
 export const CIPHER_OFFSET = 12;
 
-/** Type and epoch take the place of the counter's upper bytes, which are always 0. */
+/**
+ * Writes the outer header. The EtherType and epoch overwrite the counter's upper bytes, which are
+ * always 0.
+ */
 export function writeSealedHeader(buffer: Uint8Array, offset: number, epoch: number): void {
   writeU48(buffer, offset, DESTINATION);
   writeU48(buffer, offset + 6, SOURCE);
@@ -44,7 +50,7 @@ export function isSealedFrame(buffer: Uint8Array, offset: number, frameBytes: nu
   );
 }
 
-/** @returns −1: no sender counts that far with one key. */
+/** Returns the frame's counter, or −1 if it exceeds 32 bits, which a valid counter never does. */
 export function sealedCounter(buffer: Uint8Array, offset: number): number {
   return buffer[offset + 15] === 0 ? readU32(buffer, offset + 16) : -1;
 }

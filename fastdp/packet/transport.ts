@@ -1,20 +1,20 @@
 /**
- * What code that cuts, joins and completes packets has to know of their transport protocol. Source:
- * RFC 9293 section 3.1, RFC 768.
+ * The TCP and UDP header properties needed for segmentation, coalescing and checksums.
+ * Source: RFC 9293 section 3.1, RFC 768.
  */
 export interface Transport {
-  /** As the IP header has it. */
+  /** The IP protocol number. */
   readonly protocol: number;
-  /** The shortest header. */
+  /** Minimum header size. */
   readonly headerBytes: number;
-  /** Where the checksum lies in the header. */
+  /** Offset of the checksum field within the header. */
   readonly checksumField: number;
 }
 
 export const TCP: Transport = { protocol: 6, headerBytes: 20, checksumField: 16 };
 export const UDP: Transport = { protocol: 17, headerBytes: 8, checksumField: 6 };
 
-/** @returns null for all other protocols. */
+/** Returns the transport for an IP protocol number, or null if it is neither TCP nor UDP. */
 export function transportOf(protocol: number): Transport | null {
   if (protocol === TCP.protocol) return TCP;
   return protocol === UDP.protocol ? UDP : null;

@@ -1,4 +1,7 @@
-/** A lane as the mesh sees it: one more overlay of each encrypted connection. */
+/**
+ * Presents a lane (an additional data plane thread) to the mesh as an extra overlay on each
+ * encrypted connection.
+ */
 
 import type { PeerName } from '../../../core/peer-name.js';
 import { lanePort } from '../../../core/ports.js';
@@ -16,11 +19,17 @@ const MAX_PORT = 65_535;
 
 interface LaneLink {
   readonly peer: PeerName;
-  /** The link works, as far as this end can tell. */
+  /** Whether the local end considers the link up. */
   isUpHere: boolean;
-  /** The other end says so. If only its port is closed, this end still hears its questions. */
+  /**
+   * Whether the peer reports the link as up. If only the peer's port is blocked, its probes still
+   * arrive here.
+   */
   isUpThere: boolean;
-  /** Until then the link would tell workloads to send small packets. */
+  /**
+   * Whether the path MTU is known. Using the link earlier would make workloads lower their packet
+   * size.
+   */
   hasMtu: boolean;
 }
 
@@ -34,16 +43,16 @@ export class Lane implements Overlay {
   readonly #number: number;
   readonly #plane: SleeveOverlay;
   readonly #steering: Steering;
-  /** By connection, oldest first. BOUNDED by the connections. */
+  /** Links by connection ID, oldest first. BOUNDED by the number of connections. */
   readonly #links = new Map<number, LaneLink>();
-  /** Peers to which frames go without a relay. */
+  /** Peers that are reachable without a relay. */
   #direct: ReadonlyMap<PeerName, PeerName> = new Map();
-  /** Peers whose flows the kernel puts into this lane. */
+  /** Peers whose flows the eBPF program currently steers into this lane. */
   #steered: ReadonlySet<PeerName> = new Set();
-  /** Why it has ended; null: it runs. */
-  #fault: string | null = null;
+  /** The reason the lane stopped, or null while it is running. */
+  #stopReason: string | null = null;
 
-  /** @param number from 1 on; also that of its queue. */
+  /** Creates a lane. `number` starts at 1 and is also the index of the lane's TAP queue. */
   constructor(number: number, plane: SleeveOverlay, steering: Steering) {
     this.name = `lane${number}`;
     this.#number = number;
@@ -55,7 +64,10 @@ export class Lane implements Overlay {
   prepare(peering: OverlayPeering): void {
     const { connId, remotePeer: peer, remotePort, others = [] } = peering;
     const port = remotePort === null ? null : lanePort(remotePort, this.#number);
-    const fault = (port ?? 0) > MAX_PORT ? 'the port of the other end is too high' : this.#fault;
+    const fault =
+      (port ?? 0) > MAX_PORT
+        ? "the peer's UDP port for this lane would exceed 65535"
+        : this.#stopReason;
     if (fault !== null) {
       peering.sessionKey?.fill(0);
       this.#fail(connId, fault);
@@ -95,7 +107,9 @@ export class Lane implements Overlay {
     this.#plane.stop(connId);
   }
 
-  /** Relays and broadcasts are left to the first data plane. */
+  /**
+   * Installs direct unicast routes only. The primary data plane handles relaying and broadcasts.
+   */
   setForwarding({ peers, unicast, sealed }: ForwardingTables): void {
     const direct = [...unicast].filter(([peer, hop]) => hop === peer && sealed?.has(peer) !== true);
     this.#direct = new Map(direct);
@@ -107,54 +121,59 @@ export class Lane implements Overlay {
     this.#plane.forgetPeer(peer);
   }
 
-  /** For good. Connections go on without it, and don't wait for it when they renew their keys. */
+  /**
+   * Stops the lane permanently. Connections continue without it, and rekeying no longer waits for
+   * it.
+   */
   end(fault: string): void {
-    this.#fault = fault;
+    this.#stopReason = fault;
     for (const connId of [...this.#links.keys()]) this.#fail(connId, fault);
     void this.#plane.close();
   }
 
   #fail(connId: number, reason: string): void {
-    this.#tell(connId, false);
+    this.#sendLaneState(connId, false);
     this.onEvent({ type: 'failed', connId, code: 'no-lane', reason });
   }
 
-  #tell(connId: number, isUp: boolean): void {
+  #sendLaneState(connId: number, isUp: boolean): void {
     if ((this.#links.get(connId)?.isUpHere ?? isUp) === isUp) return;
     const data = Uint8Array.of(isUp ? 1 : 0);
     this.onEvent({ type: 'control', connId, subTag: ControlTag.laneState, data });
   }
 
   #handleEvent(event: OverlayEvent): void {
-    // Where the neighbour sees this port is of no use to anyone else.
+    // The observed address of a lane's port is not useful to other peers.
     if (event.type === 'seen') return;
-    if (event.type === 'failed') this.#tell(event.connId, false);
+    if (event.type === 'failed') this.#sendLaneState(event.connId, false);
     if (event.type === 'established' || event.type === 'held') {
       const isUpHere = event.type === 'established';
-      this.#tell(event.connId, isUpHere);
+      this.#sendLaneState(event.connId, isUpHere);
       this.#change(event.connId, { isUpHere });
     }
     if (event.type === 'attributes') this.#change(event.connId, { hasMtu: true });
     if (event.type !== 'established') this.onEvent(event);
   }
 
-  #change(connId: number, news: Partial<LaneLink>): void {
+  #change(connId: number, update: Partial<LaneLink>): void {
     const link = this.#links.get(connId);
     if (link === undefined) return;
     const worked = works(link);
-    if (works(Object.assign(link, news)) === worked) return;
+    if (works(Object.assign(link, update)) === worked) return;
     this.#steer();
     if (!worked) {
       this.onEvent({ type: 'established', connId });
       return;
     }
-    if (link.isUpHere) this.onEvent({ type: 'held', connId, reason: 'the other end has left it' });
-    // If the whole path has failed, the others find out together, and not one after the other.
+    if (link.isUpHere)
+      this.onEvent({ type: 'held', connId, reason: 'the peer stopped using this lane' });
+    // Probe the connection's other links now, so that a complete path failure is detected on all of
+    // them together.
     this.onEvent({ type: 'path-in-doubt', connId });
   }
 
   #steer(): void {
-    // As in the data plane, the newest link to a peer replaces the one before.
+    // As in the data plane, the newest link to a peer replaces any older link.
     const newest = new Map([...this.#links.values()].map((link) => [link.peer, link]));
     const usable = [...newest.values()].filter(
       (link) => works(link) && this.#direct.has(link.peer),

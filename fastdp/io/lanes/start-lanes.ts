@@ -1,7 +1,7 @@
 /**
- * Starts the lanes beside the first data plane. The kernel numbers the queues of a TAP device in
- * the order in which they are opened, and renumbers them when one closes. So lanes open theirs one
- * after the other, and they all end together.
+ * Starts the lanes, which run alongside the primary data plane. The kernel numbers TAP queues in
+ * the order they are opened, and renumbers them when one closes. Lanes therefore open their queues
+ * sequentially and all stop together.
  */
 import { availableParallelism } from 'node:os';
 import { errorText } from '../../../core/errors.js';
@@ -13,31 +13,45 @@ import { SleeveOverlay } from '../sleeve-overlay.js';
 import type { Steering } from '../steering.js';
 import { Lane } from './lane.js';
 
-/** Each costs some 18 MB and a few heartbeats, and workloads need cores, too. */
+/**
+ * Returns the default number of lanes for this host's CPU count. Each lane costs about 18 MB and
+ * competes with workloads for CPU.
+ */
 export function usualLanes(): number {
   const cores = availableParallelism();
   return cores >= 16 ? MAX_LANES : cores >= 8 ? 1 : 0;
 }
 
 export interface LanesModules {
-  /** Started with the same options, and the handles of `steering`. */
+  /**
+   * The primary data plane, which must have been started with the same options and steering
+   * handles.
+   */
   readonly starting: Promise<SleeveOverlay>;
   readonly steering: Steering;
   readonly log: Logger;
-  /** Only so many lanes run, for this reason. */
+  /**
+   * Called with the number of running lanes and the reason when fewer are running than requested.
+   */
   readonly onFault: (running: number, reason: string) => void;
 }
 
-/** @returns those that could be started. @throws what the first data plane's start throws. */
+/**
+ * Starts up to `count` lanes and returns the lanes that started. Rejects if the primary data plane
+ * fails to start.
+ */
 export async function startLanes(
   count: number,
   options: SleeveOptions,
   { starting, steering, log, onFault }: LanesModules,
 ): Promise<readonly Lane[]> {
-  // All threads load at once. Offloads are settings of the device, so lanes must have the same.
+  // All threads load concurrently. Offloads are per-device settings, so lanes must match the
+  // primary data plane.
   let previous: Promise<unknown> = starting.then(({ failedOffloads: [failed] }) => {
     if (failed !== undefined)
-      throw new Error(`${failed} failed its self-test and is not in --disable`);
+      throw new Error(
+        `the ${failed} offload failed its self-test; add it to --disable to use lanes`,
+      );
   });
   const starts = Array.from({ length: count }, (_, index) => {
     const lane = index + 1;

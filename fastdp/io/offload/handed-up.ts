@@ -1,13 +1,13 @@
 /**
- * Frames that the kernel's own forwarding leaves to the router (see ../../kernel/map-layout.ts):
- * they have a header before them that says from where they came.
+ * Parses frames that the kernel fast path punts to user space. Each is prefixed with a header that
+ * holds its VNI (see ../../kernel/map-layout.ts).
  */
 import { HANDED_UP_BYTES } from '../../kernel/map-layout.js';
 import { VNET_HEADER_BYTES, VnetField } from './vnet-header.js';
 
 const VNI_AT = 10;
 
-/** @param vni names the peers that it came from and is for. */
+/** Receives a punted frame. The VNI encodes the source and destination peers. */
 export type HandedUpSink = (
   vni: number,
   buffer: Uint8Array,
@@ -16,14 +16,15 @@ export type HandedUpSink = (
 ) => void;
 
 /**
- * Takes the header off, so that vnet header and frame lie as those of other frames do.
- * @param bytes vnet header and frame, at the start of the buffer.
- * @returns the VNI, or −1 if it is another frame: nothing was changed then.
+ * Strips the punt header in place and returns the VNI. Returns −1 and leaves the buffer unchanged
+ * if the frame has no punt header.
+ * @param bytes Length of the vnet header plus the frame, starting at offset 0.
  */
 export function takeOrigin(buffer: Uint8Array, view: DataView, bytes: number): number {
   const at = VNET_HEADER_BYTES;
   if (bytes < at + HANDED_UP_BYTES) return -1;
-  // No other frame has a zero destination: the kernel's program drops those of workloads.
+  // Only punted frames have an all-zero destination, because the eBPF program drops such frames
+  // from workloads.
   if (view.getUint32(at) !== 0 || view.getUint16(at + 4) !== 0) return -1;
   const vni = view.getUint32(at + VNI_AT, true);
   buffer.copyWithin(at, at + HANDED_UP_BYTES, bytes);

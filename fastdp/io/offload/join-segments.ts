@@ -1,12 +1,13 @@
 /**
- * The reverse of split-segments.ts: joins consecutive segments of a flow, TCP or UDP, to one large
- * frame for the TAP device, so that the bridge and the workload's stack process them at once.
- * Nothing is copied but the first header: the frame is given as a list of pieces. A frame that does
- * not continue the flow ends it, so the order of frames never changes.
+ * Coalesces consecutive TCP or UDP segments of a flow into one GSO frame for the TAP device, so
+ * that the bridge and the workload's network stack process them in one pass. This is the reverse of
+ * split-segments.ts. Only the first header is copied, and the payloads are written with
+ * scatter-gather I/O. A frame from another flow flushes the pending segments, so frames are never
+ * reordered.
  *
- * Only segments whose checksum is right, or open, are joined, because the kernel does not check a
- * joined frame. Source: segmentation-offloads.rst of the kernel; the conditions are those of its
- * own receive offload.
+ * Only segments with a valid or partial checksum are coalesced, because the kernel does not verify
+ * the checksum of the result. The conditions match those of the kernel's GRO.
+ * Source: Documentation/networking/segmentation-offloads.rst in the Linux kernel.
  */
 import { foldSum, sumWords } from '../../packet/checksum.js';
 import { TCP, type Transport, transportOf, UDP } from '../../packet/transport.js';
@@ -27,26 +28,26 @@ import {
 const ETHERNET_BYTES = 14;
 const IPV4_BYTES = 20;
 const DF = 0x4000;
-/** The IP packet's length field is the limit. */
+/** Largest value that the IP length field can hold. */
 const MAX_PACKET_BYTES = 65535;
-/** Frames that become one. */
+/** Maximum number of segments coalesced into one frame. */
 export const MAX_JOINED = 64;
-/** Ethernet, IPv6 and the longest TCP header. */
+/** Combined size of the Ethernet header, the IPv6 header and the longest TCP header. */
 const MAX_HEADER_BYTES = 14 + 40 + 60;
 
-/** What is to be written, valid during the call. */
+/** A coalesced frame, ready to be written. It is valid only during the call that receives it. */
 export interface JoinedFrame {
-  /** Vnet header, then the frame's headers. */
+  /** The vnet header, followed by the frame's Ethernet, IP and transport headers. */
   readonly header: Uint8Array;
   readonly headerBytes: number;
-  /** Payload pieces as offsets in the source buffer. */
+  /** Offset of each segment's payload in the source buffer. */
   readonly pieceOffsets: Int32Array;
   readonly pieceBytes: Int32Array;
   readonly pieceCount: number;
 }
 
 export interface JoinSink {
-  /** @returns false if the frame was not taken. */
+  /** Writes a single frame. Returns false if the device rejected it. */
   writeSingle(buffer: Uint8Array, offset: number, frameBytes: number, mayBeOpen: boolean): boolean;
   writeJoined(buffer: Uint8Array, frame: JoinedFrame): boolean;
 }
@@ -65,7 +66,8 @@ export class FrameJoiner {
     pieceBytes: this.#pieceBytes,
     pieceCount: 0,
   };
-  // The buffer that frames wait in, and the flow in hand; count 0 means none.
+  // The buffer that holds the pending segments, and the state of their flow. `#count` is 0 if none
+  // are pending.
   #buffer: Uint8Array | null = null;
   #view: DataView = new DataView(new ArrayBuffer(0));
   #count = 0;
@@ -73,36 +75,37 @@ export class FrameJoiner {
   #frameBytes = 0;
   #headerBytes = 0;
   #transport: Transport = TCP;
-  /** Of the transport header. */
+  /** Offset of the transport header within a frame. */
   #start = 0;
   #isIpv6 = false;
   #segmentBytes = 0;
-  /** Of TCP. */
+  /** Expected TCP sequence number of the next segment. */
   #nextSequence = 0;
   #flags = 0;
   #firstVerified = false;
-  /** The first frame may have an open checksum. */
+  /** Whether the first segment may have a partial checksum. */
   #mayBeOpen = false;
-  /** Of addresses and protocol. */
+  /** Pseudo-header sum of the flow's addresses and protocol. */
   #flowSum = 0;
-  /** IPv4: of the header but for length, identification and checksum. */
+  /** Sum of the IPv4 header, excluding the length, identification and checksum fields. */
   #ipSum = 0;
 
-  /** @param joinsUdp whether the device takes large frames of UDP. */
+  /** Creates a coalescer. `joinsUdp` must be true only if the device accepts UDP GSO frames. */
   constructor(sink: JoinSink, joinsUdp: boolean) {
     this.#sink = sink;
     this.#joinsUdp = joinsUdp;
   }
 
   /**
-   * Frames in this buffer stay in place until `flush`; those of other buffers are written at once.
+   * Registers a buffer whose contents stay valid until `flush`. Only frames in this buffer are
+   * coalesced; other frames are written immediately.
    */
   setStableBuffer(buffer: Uint8Array): void {
     this.#buffer = buffer;
     this.#view = new DataView(buffer.buffer, buffer.byteOffset, buffer.byteLength);
   }
 
-  /** @returns false if the frame was refused at once; true for one that waits. */
+  /** Writes a frame, or queues it for coalescing. Returns false if an immediate write failed. */
   write(buffer: Uint8Array, offset: number, frameBytes: number, mayBeOpen: boolean): boolean {
     if (buffer === this.#buffer) {
       if (this.#count > 0 && this.#append(offset, frameBytes, mayBeOpen)) return true;
@@ -117,7 +120,7 @@ export class FrameJoiner {
     return this.#sink.writeSingle(buffer, offset, frameBytes, mayBeOpen);
   }
 
-  /** Writes what waits. */
+  /** Writes the pending segments. */
   flush(): void {
     const count = this.#count;
     if (count === 0) return;
@@ -135,9 +138,9 @@ export class FrameJoiner {
   }
 
   /**
-   * Where the transport header starts in a frame that may be joined: untagged IPv4 without options,
-   * or IPv6 without extension headers, not a fragment, unpadded, with payload. TCP has no flags but
-   * ACK and PSH. 0 for all others.
+   * Returns the offset of the transport header, or 0 if the frame cannot be coalesced. The frame
+   * must be untagged, unpadded and unfragmented, have a payload, and have no IPv4 options or IPv6
+   * extension headers. The only TCP flags allowed are ACK and PSH.
    */
   #transportOffset(at: number, frameBytes: number): number {
     const view = this.#view;
@@ -190,8 +193,9 @@ export class FrameJoiner {
   }
 
   /**
-   * Whatever makes the first frame one that may be joined holds for all whose header is the same.
-   * @returns false if the frame does not continue the flow in hand.
+   * Appends a segment to the pending flow. Returns false if the segment does not continue the flow.
+   * The eligibility checks need not be repeated, because the headers must match those of the first
+   * segment.
    */
   #append(at: number, frameBytes: number, mayBeOpen: boolean): boolean {
     const payload = frameBytes - this.#headerBytes;
@@ -201,7 +205,7 @@ export class FrameJoiner {
       payload > this.#segmentBytes ||
       last !== this.#segmentBytes ||
       this.#count === MAX_JOINED ||
-      // A push ends the flow: the sender wants it delivered.
+      // Stop coalescing after PSH, because the sender wants the data delivered immediately.
       (this.#flags & TCP_PSH) !== 0 ||
       this.#frameBytes + payload - ETHERNET_BYTES > MAX_PACKET_BYTES ||
       !this.#sameHeader(at, frameBytes)
@@ -211,10 +215,10 @@ export class FrameJoiner {
     if (!this.#firstVerified) {
       this.#sumFlow();
       const firstBytes = this.#headerBytes + this.#segmentBytes;
-      if (!this.#checksumRight(this.#firstAt, firstBytes, this.#mayBeOpen)) return false;
+      if (!this.#isChecksumValid(this.#firstAt, firstBytes, this.#mayBeOpen)) return false;
       this.#firstVerified = true;
     }
-    if (!this.#checksumRight(at, frameBytes, mayBeOpen)) return false;
+    if (!this.#isChecksumValid(at, frameBytes, mayBeOpen)) return false;
     this.#pieceOffsets[this.#count] = at + this.#headerBytes;
     this.#pieceBytes[this.#count] = payload;
     this.#count++;
@@ -227,14 +231,15 @@ export class FrameJoiner {
   }
 
   /**
-   * Compares the headers but for PSH and checksums. Lengths must be those of the frame, and the
-   * sequence number the next one; so must the identification if the packet may be fragmented.
+   * Returns true if the frame's headers match those of the first segment, ignoring PSH and
+   * checksums. The length fields must match the frame, and the sequence number must be consecutive.
+   * Without the DF bit, the IPv4 ID must also be consecutive.
    */
   #sameHeader(at: number, frameBytes: number): boolean {
     const view = this.#view;
     const first = this.#firstAt;
     const start = this.#start;
-    // Addresses, type and the first two bytes of the IP header.
+    // Compare the MAC addresses, the EtherType and the first two bytes of the IP header.
     if (!this.#sameWords(at, first, 0, 16)) return false;
     if (this.#isIpv6) {
       if (view.getUint16(at + 16) !== view.getUint16(first + 16)) return false;
@@ -260,7 +265,9 @@ export class FrameJoiner {
     );
   }
 
-  /** Both start and end lie in the frame and are four bytes, or a multiple, apart. */
+  /**
+   * Compares the byte range [`from`, `to`) of two frames. Its length must be a multiple of four.
+   */
   #sameWords(at: number, first: number, from: number, to: number): boolean {
     const view = this.#view;
     for (let i = from; i < to; i += 4) {
@@ -269,11 +276,12 @@ export class FrameJoiner {
     return true;
   }
 
-  /** An open checksum is right, as it will be made by whoever completes it. */
-  #checksumRight(at: number, frameBytes: number, mayBeOpen: boolean): boolean {
+  /** Verifies a segment's IP and transport checksums. A partial checksum counts as valid. */
+  #isChecksumValid(at: number, frameBytes: number, mayBeOpen: boolean): boolean {
     const view = this.#view;
     if (!this.#isIpv6) {
-      // The kernel checks a joined frame's IPv4 header against the checksum we make anew.
+      // Verify the IPv4 header checksum here, because the coalesced frame gets a newly computed
+      // one.
       const own = view.getUint16(at + 16) + view.getUint16(at + 18) + view.getUint16(at + 24);
       if (foldSum(this.#ipSum + own) !== 0xffff) return false;
     }
@@ -282,12 +290,12 @@ export class FrameJoiner {
     const pseudo = this.#flowSum + bytes;
     const checksum = view.getUint16(start + this.#transport.checksumField);
     if (mayBeOpen && checksum === foldSum(pseudo)) return true;
-    // UDP without a checksum stays so.
+    // Do not coalesce UDP datagrams that have no checksum, since that would add one.
     if (checksum === 0 && this.#transport === UDP) return false;
     return foldSum(pseudo + sumWords(view, start, bytes)) === 0xffff;
   }
 
-  /** What the checksums of all frames of the flow have in common. */
+  /** Precomputes the checksum terms that all segments of the flow share. */
   #sumFlow(): void {
     const view = this.#view;
     const at = this.#firstAt;
@@ -296,7 +304,7 @@ export class FrameJoiner {
     this.#ipSum = view.getUint16(at + 14) + sumWords(view, at + 20, 4) + sumWords(view, at + 26, 8);
   }
 
-  /** Addresses and protocol, without the length. */
+  /** Returns the pseudo-header sum of the addresses and protocol, excluding the length. */
   #pseudoSum(view: DataView, at: number): number {
     const ip = at + ETHERNET_BYTES;
     const addresses = this.#isIpv6 ? sumWords(view, ip + 8, 32) : sumWords(view, ip + 12, 8);

@@ -1,9 +1,9 @@
 /**
- * Converts what a TAP device with offloads delivers to ordinary frames. A large frame is first
- * offered as a whole; if that is refused, it is cut into segments as the sender's interface would
- * have done. Segments are built in place: each header overwrites payload that has already been
- * handed on. Open checksums of TCP and UDP stay open (see fastdp/packet/open-checksum.ts); others
- * are completed. Source: Documentation/networking/segmentation-offloads.rst of the kernel.
+ * Converts the output of a TAP device with offloads into ordinary frames. A GSO frame is first
+ * offered to the data plane whole, and is segmented here if the data plane declines it. Segments
+ * are built in place: each header overwrites payload that has already been delivered. Partial TCP
+ * and UDP checksums are left as they are, and any other partial checksum is completed.
+ * Source: Documentation/networking/segmentation-offloads.rst in the Linux kernel.
  */
 import { completeChecksum } from '../../packet/checksum.js';
 import { LargeFrame } from '../../packet/large-frame.js';
@@ -21,22 +21,23 @@ import {
   VnetField,
 } from './vnet-header.js';
 
-/** @returns false if the rest of the same large frame is not wanted. */
+/** Receives one frame. Returns false to skip the remaining segments of the same GSO frame. */
 export type FrameSink = (buffer: Uint8Array, offset: number, frameBytes: number) => boolean;
 
 /**
- * The frame is valid during the call.
- * @returns how many frames' worth of work it was; 0 if it is to be cut.
+ * Receives a GSO frame, which is valid only during the call. Returns the cost in frames, or 0 to
+ * have the frame segmented.
  */
 export type LargeFrameSink = (frame: LargeFrame) => number;
 
 export class FrameSplitter {
   readonly #large = new LargeFrame();
-  readonly #open = new OpenChecksum();
+  readonly #partialChecksum = new OpenChecksum();
 
   /**
-   * @param bytes vnet header and frame together, at the start of the buffer; changed in place.
-   * @returns frames handed on, or −1 if the description does not fit the frame (nothing done).
+   * Delivers the frame in `buffer`, segmenting it in place if necessary. Returns the number of
+   * frames delivered, or −1 if the vnet header is inconsistent with the frame.
+   * @param bytes Length of the vnet header plus the frame, starting at offset 0.
    */
   split(
     buffer: Uint8Array,
@@ -50,10 +51,10 @@ export class FrameSplitter {
     const gsoType = view.getUint8(VnetField.gsoType) & ~GSO_ECN;
     if (gsoType !== GSO_NONE) {
       if (!this.#describe(buffer, view, gsoType, frameBytes)) return -1;
-      return onLarge?.(this.#large) || this.#cut(view, sink);
+      return onLarge?.(this.#large) || this.#segment(view, sink);
     }
     if ((view.getUint8(VnetField.flags) & NEEDS_CHECKSUM) !== 0) {
-      if (!this.#checkOpen(buffer, view, frameBytes)) return -1;
+      if (!this.#checkPartialChecksum(buffer, view, frameBytes)) return -1;
     }
     sink(buffer, VNET_HEADER_BYTES, frameBytes);
     return 1;
@@ -69,7 +70,7 @@ export class FrameSplitter {
     return this.#large.describe(buffer, view, at, frameBytes, transport, ip, start, segmentBytes);
   }
 
-  #cut(view: DataView, sink: FrameSink): number {
+  #segment(view: DataView, sink: FrameSink): number {
     const large = this.#large;
     const { buffer, headerBytes, count } = large;
     for (let index = 0; index < count; index++) {
@@ -81,16 +82,19 @@ export class FrameSplitter {
     return count;
   }
 
-  /** @returns false if the fields point outside the frame. */
-  #checkOpen(buffer: Uint8Array, view: DataView, frameBytes: number): boolean {
+  /**
+   * Validates a partial checksum and completes it if later stages would not detect it. Returns
+   * false if its offsets are out of bounds.
+   */
+  #checkPartialChecksum(buffer: Uint8Array, view: DataView, frameBytes: number): boolean {
     const start = view.getUint16(VnetField.checksumStart, true);
     const field = view.getUint16(VnetField.checksumOffset, true);
     if (start + field + 2 > frameBytes) return false;
-    const open = this.#open;
+    const open = this.#partialChecksum;
     if (open.find(buffer, VNET_HEADER_BYTES, frameBytes)) {
       if (open.transport === start && open.field === field) return true;
     }
-    // Later stages would not recognise this one, such as that of a packet inside a tunnel.
+    // Later stages would not recognise this partial checksum, for example in a tunnelled packet.
     completeChecksum(view, VNET_HEADER_BYTES + start, frameBytes - start, field);
     return true;
   }

@@ -1,11 +1,12 @@
 /**
- * The header before each frame of a TAP device with IFF_VNET_HDR, in the machine's byte order:
+ * The virtio-net header that precedes each frame on a TAP device with IFF_VNET_HDR, in host byte
+ * order:
  *
  *   +0 flags          +1 gso_type         +2 hdr_len (2)
  *   +4 gso_size (2)   +6 csum_start (2)   +8 csum_offset (2)
  *
- * It lets one read or write carry many segments as one large frame, and leaves transport
- * checksums open. Source: VIRTIO 1.2 section 5.1.6, linux/virtio_net.h.
+ * The header describes GSO frames and partial checksums.
+ * Source: VIRTIO 1.2 section 5.1.6, linux/virtio_net.h.
  */
 export const VNET_HEADER_BYTES = 10;
 export const VnetField = {
@@ -16,14 +17,14 @@ export const VnetField = {
   checksumStart: 6,
   checksumOffset: 8,
 } as const;
-/** The checksum field holds the sum of the pseudo header; the rest is left to the receiver. */
+/** VIRTIO_NET_HDR_F_NEEDS_CSUM: the checksum field holds only the pseudo-header sum. */
 export const NEEDS_CHECKSUM = 1;
 export const GSO_NONE = 0;
 export const GSO_TCPV4 = 1;
 export const GSO_TCPV6 = 4;
-/** Over either version of IP. */
+/** UDP segmentation, over either IPv4 or IPv6. */
 export const GSO_UDP = 5;
-/** Set in gso_type besides; the kernel repeats nothing of ECN that we would have to. */
+/** ECN flag that may be set in gso_type. It needs no special handling and is masked off. */
 export const GSO_ECN = 0x80;
 
 export const ETHERTYPE_IPV4 = 0x0800;
@@ -34,7 +35,10 @@ export const IPV6_HEADER_BYTES = 40;
 export const TCP_PSH = 0x08;
 export const TCP_ACK = 0x10;
 
-/** Where the network header starts behind MAC addresses and VLAN tags; its type is at −2. */
+/**
+ * Returns the offset of the network header, after any VLAN tags. The EtherType is in the two
+ * preceding bytes.
+ */
 export function networkOffset(view: DataView, frameAt: number, frameBytes: number): number {
   let at = 14;
   while (at + 4 <= frameBytes) {

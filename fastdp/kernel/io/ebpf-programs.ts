@@ -1,6 +1,6 @@
 /**
- * The programs that forward frames in the kernel. The VXLAN device is the port of the bridge, the
- * router's TAP device hangs beside it:
+ * The eBPF programs of the kernel fast path. The VXLAN device is the bridge port, and the programs
+ * redirect frames to and from the router's TAP device:
  *
  *   bridge ── VXLAN device ── `out`: known address ─────────────▶ UDP
  *                  ▲   ▲        └──── anything else ──▶ TAP ──▶ router
@@ -9,7 +9,9 @@
  *                  └─ `inject`: what the router writes to the TAP
  *
  * The maps are described in ../map-layout.ts. Only the addresses of a frame are read in place, and
- * all else by a helper, as the kernel may have no more than the first bytes at hand.
+ * The maps are described in ../map-layout.ts. Only the MAC addresses are read with direct packet
+ * access. Everything else is read with a helper, because it may not be in the linear part of the
+ * skb.
  * Source: linux/bpf.h, bpf-helpers(7).
  */
 import { BpfAssembler, type Register } from '../../../sys/bpf/bpf-assembler.js';
@@ -32,7 +34,7 @@ import {
   VXLAN_PRIORITY,
 } from '../map-layout.js';
 
-/** Descriptors of the maps that a program uses. */
+/** File descriptors of the maps that the programs use. */
 export type MapFds = Readonly<
   Record<
     'addresses' | 'routes' | 'senders' | 'pairs' | 'heartbeats' | 'traffic' | 'refused',
@@ -49,7 +51,7 @@ const Helper = {
   loadBytes: 26,
   changeHead: 43,
 } as const;
-/** Fields of `struct __sk_buff`. */
+/** Field offsets in `struct __sk_buff`. */
 const Packet = {
   length: 0,
   vlanPresent: 20,
@@ -59,10 +61,13 @@ const Packet = {
   segments: 164,
   segmentBytes: 176,
 } as const;
-/** Of bpf_redirect: the device receives the frame instead of sending it. */
-const RECEIVES = 1;
+/** BPF_F_INGRESS, which makes bpf_redirect deliver the frame to the device's ingress. */
+const BPF_F_INGRESS = 1;
 
-/** Offsets on the stack. The source address is a key by itself, with its two zeros. */
+/**
+ * Stack offsets. The source address is followed by two zero bytes so that it can be used as a map
+ * key.
+ */
 const Stack = {
   tunnelKey: -48,
   pair: -72,
@@ -83,16 +88,22 @@ const IP_AT = 14;
 const TCP = 6;
 const TCP_SYN = 2;
 const UDP = 17;
-/** Ethernet with a VLAN tag, IPv6 or IPv4 with some options, TCP with all options. */
+/**
+ * Worst-case header size assumed for a segment: tagged Ethernet, 40 bytes of IP header and the
+ * longest TCP header.
+ */
 const LONGEST_HEADERS = 18 + 40 + 60;
 
-/** Frames that leave the bridge. @param tap index of the router's device. */
+/**
+ * Assembles the egress program, which handles frames leaving the bridge. `tap` is the TAP device's
+ * interface index.
+ */
 export function outProgram(maps: MapFds, tap: number): Uint8Array {
   const code = new BpfAssembler().copy(CONTEXT, 1);
   loadAddresses(code, Stack.source, 6, 'drop');
   code.storeConstant(2, 10, Stack.source + 6, 0);
   lookUp(code, maps.addresses, Stack.source, 'router');
-  // The peer's short id, also for the traffic counted below.
+  // Save the peer's short ID, which indexes both the route and the traffic counters.
   code.load(4, 1, 0, 0).store(4, 10, Stack.index, 1);
   lookUp(code, maps.routes, Stack.index, 'router');
   code
@@ -100,7 +111,7 @@ export function outProgram(maps: MapFds, tap: number): Uint8Array {
     .load(4, 1, 9, ROUTES.flags)
     .jumpIf(1, '==', 0, 'router')
     .load(4, 8, 9, ROUTES.maxFrame);
-  leaveSyn(code);
+  puntSyn(code);
   checkSize(code);
   code.label('fits');
   setTunnelKey(code, TUNNEL_KEY.bytes);
@@ -110,7 +121,7 @@ export function outProgram(maps: MapFds, tap: number): Uint8Array {
   code.set(1, VXLAN_PRIORITY).store(4, CONTEXT, Packet.priority, 1);
   count(code, maps.traffic, TRAFFIC.sent);
   code.label('pass').set(0, Verdict.pass).exit();
-  // A zero address would make the router take the frame for one that came from a peer.
+  // Drop frames with an all-zero destination, which the router would mistake for a punt header.
   code
     .label('router')
     .load(8, 1, 10, Stack.source)
@@ -125,7 +136,7 @@ export function outProgram(maps: MapFds, tap: number): Uint8Array {
   return code.assemble();
 }
 
-/** That of the route in R9. */
+/** Emits code that sets the tunnel key from the route in R9. */
 function setTunnelKey(code: BpfAssembler, bytes: number): void {
   code
     .copy(1, CONTEXT)
@@ -145,14 +156,17 @@ function getTunnelKey(code: BpfAssembler, bytes: number, flags: number): void {
     .call(Helper.getTunnelKey);
 }
 
-/** Puts the sender's address and the VNI on the stack, as a key of `pairs`. */
+/**
+ * Emits code that stores the sender's IP address and VNI on the stack, as a key for the `pairs`
+ * map.
+ */
 function findSender(code: BpfAssembler): void {
   const remote = Stack.tunnelKey + TUNNEL_KEY.remote;
-  // The kernel takes longer over a structure that is not its own.
+  // Try the current struct size first, because the kernel is slower with the older layout.
   getTunnelKey(code, TUNNEL_KEY.bytes, 0);
   code.jumpIf(0, '==', 0, 'over IPv4').jumpIf(0, '==', -Errno.EPROTO, 'over IPv6');
   getTunnelKey(code, TUNNEL_KEY.oldBytes, 0);
-  // Without a tunnel the router has written the frame.
+  // A frame without tunnel metadata was injected by the router.
   code.jumpIf(0, '==', 0, 'over IPv4').jumpIf(0, '==', -Errno.EINVAL, 'pass').jump('stranger');
   code.label('over IPv6');
   getTunnelKey(code, TUNNEL_KEY.oldBytes, TunnelFlag.ipv6);
@@ -175,10 +189,10 @@ function findSender(code: BpfAssembler): void {
 }
 
 /**
- * Where workloads may send longer frames than the path takes, the router lowers the segment size
- * that both ends of a TCP connection announce, and spares them to find out.
+ * Emits code that punts TCP SYNs to the router for MSS clamping, on routes whose MTU is below the
+ * workload MTU.
  */
-function leaveSyn(code: BpfAssembler): void {
+function puntSyn(code: BpfAssembler): void {
   code.load(4, 1, 9, ROUTES.clamps).jumpIf(1, '==', 0, 'size');
   findTransport(code, 'syn', 'size');
   code
@@ -194,9 +208,9 @@ function leaveSyn(code: BpfAssembler): void {
     .label('size');
 }
 
-/** The offset of the transport header is in R2 then, its protocol in R3. */
+/** Emits code that leaves the transport header's offset in R2 and its protocol in R3. */
 function findTransport(code: BpfAssembler, name: string, other: string): void {
-  // Type of the frame, first bytes of the packet, its protocol.
+  // Load the EtherType and the first bytes of the IP header, which include the protocol.
   loadBytes(code, 12, Stack.header, 12, other);
   const ipHeader = Stack.header + 2;
   code
@@ -216,8 +230,9 @@ function findTransport(code: BpfAssembler, name: string, other: string): void {
 }
 
 /**
- * Falls through or jumps to `fits` if R8 bytes are enough for the frame, or for each segment it
- * will be cut into; else to `router`, which cuts packets or tells their sender.
+ * Emits the MTU check. If the frame, or each of its GSO segments, fits in R8 bytes, the code falls
+ * through or jumps to `fits`. Otherwise it jumps to `router`, and user space fragments the packet
+ * or sends an ICMP error.
  */
 function checkSize(code: BpfAssembler): void {
   code
@@ -226,12 +241,13 @@ function checkSize(code: BpfAssembler): void {
     .load(4, 7, CONTEXT, Packet.length)
     .jump('tag')
     .label('large')
-    // No TCP stack sends them, and a raw frame of 64 KiB would become tens of thousands.
+    // Punt tiny GSO segments. No TCP stack sends them, and a crafted 64 KiB frame could expand into
+    // tens of thousands of packets.
     .jumpIf(7, '<', MIN_SEGMENT_BYTES, 'router')
     .copy(1, 7)
     .addConstant(1, LONGEST_HEADERS)
     .jumpIfRegister(1, '<=', 8, 'fits');
-  // Close to the limit the headers count exactly.
+  // The segment is close to the limit, so compute the exact header length.
   findTransport(code, 'large', 'router');
   code
     .add(7, 2)
@@ -250,7 +266,7 @@ function checkSize(code: BpfAssembler): void {
     .jump('tag')
     .label('udp')
     .addConstant(7, 8)
-    // A tag that the device is to insert is not part of the frame yet.
+    // Add four bytes for an offloaded VLAN tag, which is not yet part of the frame.
     .label('tag')
     .load(4, 1, CONTEXT, Packet.vlanPresent)
     .shiftLeft(1, 2)
@@ -258,7 +274,10 @@ function checkSize(code: BpfAssembler): void {
     .jumpIfRegister(7, '>', 8, 'router');
 }
 
-/** Frames that come out of VXLAN, or from `inject`. */
+/**
+ * Assembles the ingress program, which handles frames received over VXLAN or injected by the
+ * router.
+ */
 export function inProgram(maps: MapFds, tap: number): Uint8Array {
   const code = new BpfAssembler().copy(CONTEXT, 1);
   findSender(code);
@@ -267,7 +286,7 @@ export function inProgram(maps: MapFds, tap: number): Uint8Array {
     .storeConstant(2, 10, Stack.source + 6, 0)
     .load(8, 1, 10, Stack.source)
     .jumpIf(1, '==', 0, 'heartbeat');
-  // Most frames come from where the last pair for their VNI says. Else all pairs are searched.
+  // Check the cached sender for this VNI first, and fall back to a hash lookup in `pairs`.
   code
     .load(4, 7, 10, Stack.pair + PAIRS.vni)
     .and(7, SHORT_IDS - 1)
@@ -287,7 +306,7 @@ export function inProgram(maps: MapFds, tap: number): Uint8Array {
   code
     .load(4, 1, 0, 0)
     .jumpIfRegister(1, '!=', 7, 'router')
-    // Frames to groups may have to go on to others.
+    // Punt broadcast and multicast frames, which may have to be forwarded to other peers.
     .load(1, 1, 10, Stack.destination)
     .jumpIf(1, 'bits', 1, 'router')
     .load(4, 1, 0, ADDRESSES.seen)
@@ -298,8 +317,8 @@ export function inProgram(maps: MapFds, tap: number): Uint8Array {
     .exit();
   code.label('relayed').storeConstant(4, 10, Stack.pair + PAIRS.vni, ANY_VNI | 0);
   lookUp(code, maps.pairs, Stack.pair, 'stranger');
-  handUp(code, tap);
-  takeHeartbeat(code, maps);
+  puntToRouter(code, tap);
+  recordHeartbeat(code, maps);
   refuse(code, maps, 'unknown-sender', 'stranger');
   refuse(code, maps, 'malformed', 'malformed');
   refuse(code, maps, 'bad-heartbeat', 'bad-heartbeat');
@@ -307,8 +326,8 @@ export function inProgram(maps: MapFds, tap: number): Uint8Array {
   return code.assemble();
 }
 
-/** Gives the frame to the router, with its origin before it. */
-function handUp(code: BpfAssembler, tap: number): void {
+/** Emits code that prepends the punt header and redirects the frame to the router. */
+function puntToRouter(code: BpfAssembler, tap: number): void {
   code
     .label('router')
     .copy(1, CONTEXT)
@@ -335,12 +354,15 @@ function handUp(code: BpfAssembler, tap: number): void {
     .exit();
 }
 
-/** Notes it for the router, which looks every now and then. Strangers' are counted and dropped. */
-function takeHeartbeat(code: BpfAssembler, maps: MapFds): void {
+/**
+ * Emits code that records a heartbeat in a map, which the router polls. Unknown heartbeats are
+ * counted and dropped.
+ */
+function recordHeartbeat(code: BpfAssembler, maps: MapFds): void {
   code.label('heartbeat');
   loadBytes(code, 14, Stack.uid, 8, 'bad-heartbeat');
   loadBytes(code, 22, Stack.rest, 8, 'bad-heartbeat');
-  // The frame says how long it is; a path that cuts frames short is none.
+  // Reject a heartbeat whose length field does not match its size, because the path truncated it.
   code
     .load(2, 1, 10, Stack.rest)
     .networkOrder(1, 16)
@@ -354,7 +376,7 @@ function takeHeartbeat(code: BpfAssembler, maps: MapFds): void {
     .store(8, 0, HEARTBEATS.remote + 8, 1)
     .load(8, 1, 10, Stack.rest)
     .store(8, 0, HEARTBEATS.rest, 1)
-    // Last, so that whoever sees the number sees what belongs to it.
+    // Increment the count last, so that a reader who sees the new count also sees the new data.
     .set(1, 1)
     .atomicAdd(8, 0, 0, 1)
     .set(0, Verdict.drop)
@@ -367,7 +389,10 @@ function refuse(code: BpfAssembler, maps: MapFds, reason: Refusal, label: string
   code.set(1, 1).atomicAdd(8, 0, 0, 1).label(`${label} uncounted`).set(0, Verdict.drop).exit();
 }
 
-/** Its result is 0 if the kernel takes the address that frames are to leave from (Linux 6.0). */
+/**
+ * Assembles a feature probe that returns 0 if the kernel supports setting the tunnel source address
+ * (Linux 6.0).
+ */
 export function sourceTestProgram(): Uint8Array {
   const code = new BpfAssembler();
   for (let at = 0; at < 48; at += 8) code.storeConstant(8, 10, Stack.tunnelKey + at, 0);
@@ -380,17 +405,27 @@ export function sourceTestProgram(): Uint8Array {
     .assemble();
 }
 
-/** Frames that the router writes to its TAP device: the bridge is to receive them. */
+/** Assembles the program that redirects frames written to the TAP device into the bridge. */
 export function injectProgram(vxlan: number): Uint8Array {
-  return new BpfAssembler().set(1, vxlan).set(2, RECEIVES).call(Helper.redirect).exit().assemble();
+  return new BpfAssembler()
+    .set(1, vxlan)
+    .set(2, BPF_F_INGRESS)
+    .call(Helper.redirect)
+    .exit()
+    .assemble();
 }
 
-/** The address of the value for the key on the stack is in R0 then. */
+/**
+ * Emits a map lookup for a key on the stack. Leaves the value pointer in R0, or jumps to `absent`.
+ */
 function lookUp(code: BpfAssembler, map: number, key: number, absent: string): void {
   code.loadMap(1, map).stackAddress(2, key).call(Helper.lookup).jumpIf(0, '==', 0, absent);
 }
 
-/** Copies them from the start of the frame, in halves: not every machine reads at odd places. */
+/**
+ * Emits code that copies MAC addresses to the stack. It uses 16-bit loads because some CPUs do not
+ * support unaligned access.
+ */
 function loadAddresses(code: BpfAssembler, to: number, bytes: number, tooShort: string): void {
   code
     .load(4, 2, CONTEXT, Packet.data)
@@ -420,7 +455,10 @@ function loadBytes(
     .jumpIf(0, '!=', 0, tooShort);
 }
 
-/** Adds the frame to the counters of the peer whose short id is on the stack. */
+/**
+ * Emits code that adds the frame to the traffic counters of the peer whose short ID is on the
+ * stack.
+ */
 function count(code: BpfAssembler, map: number, direction: number): void {
   const label = `count ${direction}`;
   lookUp(code, map, Stack.index, `${label} end`);

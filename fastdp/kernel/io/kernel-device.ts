@@ -1,7 +1,7 @@
 /**
- * The VXLAN device with its programs and maps. All of it outlives the router, which finds it again
- * and goes on with the same maps, so that frames pass while no router runs. Everything happens in
- * the network namespace that the calling thread is in.
+ * Manages the VXLAN device and its eBPF programs and maps. They outlive the router process, so
+ * frames keep flowing during a restart, and the next router adopts the existing maps. All
+ * operations use the calling thread's network namespace.
  */
 import { errorText, WeaveError } from '../../../core/errors.js';
 import type { Logger } from '../../../core/log.js';
@@ -39,8 +39,8 @@ import { avoidFaultyChecksums } from './nic-checksum-faults.js';
 
 const MAX_PAIRS = 16_384;
 /**
- * What the kernel allows such a device. It is larger than any path: the programs decide what fits,
- * while a bridge drops what is larger than its port without a word.
+ * The maximum MTU of a VXLAN device. It deliberately exceeds any path MTU, so that the eBPF
+ * programs decide what fits. The bridge would silently drop frames larger than the port's MTU.
  */
 export const VXLAN_MTU = 65_450;
 
@@ -68,31 +68,31 @@ function pick(shape: { readonly keyBytes: number; readonly valueBytes: number })
   return { keyBytes: shape.keyBytes, valueBytes: shape.valueBytes };
 }
 
-/** The program on the TAP device. */
+/** Name of the eBPF program attached to the TAP device. */
 const INJECT = 'weave_inject';
 
-type Place = readonly [name: string, device: number, direction: Direction];
+type AttachPoint = readonly [name: string, device: number, direction: Direction];
 
 export type KernelMaps = Readonly<Record<keyof MapFds, BpfMap>>;
 
 export interface KernelDeviceOptions {
   readonly name: string;
-  /** UDP port of VXLAN, here and at all peers. */
+  /** The VXLAN UDP port, which must be the same on all peers. */
   readonly port: number;
   readonly tapName: string;
-  /** Whether the maps of an earlier router may go on forwarding meanwhile. */
+  /** Whether to adopt the previous router's maps, so that forwarding continues during startup. */
   readonly mayAdopt: boolean;
 }
 
 export class KernelDevice {
   readonly index: number;
   readonly maps: KernelMaps;
-  /** An earlier router's maps, with what it left in them. */
+  /** Whether the maps and their contents were adopted from the previous router. */
   readonly adopted: boolean;
   readonly #options: KernelDeviceOptions;
   #tapIndex = 0;
-  /** Where each program has to be, by its name. */
-  #places: readonly Place[] = [];
+  /** The expected attachment point of each program. */
+  #attachPoints: readonly AttachPoint[] = [];
 
   private constructor(
     options: KernelDeviceOptions,
@@ -107,8 +107,9 @@ export class KernelDevice {
   }
 
   /**
-   * Makes what is missing. The device is up then, but on no bridge unless it was.
-   * @throws {WeaveError} whatever the kernel refuses; nothing new stays then.
+   * Creates or adopts the VXLAN device, attaches the programs and brings the device up. Does not
+   * add it to a bridge.
+   * @throws {WeaveError} If a kernel operation fails. A newly created device is then deleted.
    */
   static open(options: KernelDeviceOptions, log: Logger): KernelDevice {
     const netlink = new RouteNetlink();
@@ -118,10 +119,11 @@ export class KernelDevice {
       const isReusable = present?.kind === 'vxlan' && present.vxlanPort === options.port;
       const inherited = isReusable && options.mayAdopt ? inheritMaps(present.index, log) : null;
       let link = inherited === null ? null : present;
-      // Programs with other maps must not stay before ours, and not everybody may remove them.
+      // Delete a device whose maps cannot be adopted. Its old programs would run first, and
+      // detaching them needs extra privileges.
       if (present !== null && link === null) netlink.deleteLink(present.index);
       if (link === null) {
-        removeOriginal(netlink, options.port, log);
+        removeLegacyDevice(netlink, options.port, log);
         netlink.addVxlan({ name: options.name, port: options.port, mtu: VXLAN_MTU });
         link = netlink.link(options.name);
         made = link;
@@ -134,7 +136,7 @@ export class KernelDevice {
       netlink.setUp(link.index);
       return device;
     } catch (error) {
-      const explained = nameHolder(error, netlink, options);
+      const explained = explainPortConflict(error, netlink, options);
       if (made !== null) netlink.deleteLink(made.index);
       throw explained;
     } finally {
@@ -142,41 +144,47 @@ export class KernelDevice {
     }
   }
 
-  /** Leads the programs to the TAP device; to be called again when that has been made anew. */
+  /**
+   * Attaches the programs for the current TAP device. Call this again if the TAP device is
+   * recreated.
+   */
   bindTap(): void {
     const { tapName } = this.#options;
     const tap = libc.ifNameToIndex(tapName);
     if (tap === 0) throw sysError('if_nametoindex', tapName, Errno.ENODEV);
     if (tap === this.#tapIndex) return;
     const fds = Object.fromEntries(NAMES.map((name) => [name, this.maps[name].fd])) as MapFds;
-    const places: Place[] = [];
+    const attachPoints: AttachPoint[] = [];
     const attach = (device: number, direction: Direction, name: string, code: Uint8Array) => {
       const program = BpfProgram.load(name, code);
       try {
         if (device === tap) {
-          // It must go with the VXLAN device, whatever version removes that.
+          // Use a tc filter on the TAP device, so that older versions can also remove it along with
+          // the VXLAN device.
           attachFilter(device, direction, program);
         } else if (attachProgram(device, direction, program)) {
-          // Versions before this place was used would take over the device, and not see that other
-          // programs than theirs run. This way they remove it.
+          // Versions without TCX support would adopt the device without noticing the TCX programs.
+          // Blocking tc filters makes them delete the device instead.
           refuseFilters(device, direction, program.fd);
         }
       } finally {
         program.close();
       }
-      places.push([name, device, direction]);
+      attachPoints.push([name, device, direction]);
     };
     attach(this.index, 'out', 'weave_out', outProgram(fds, tap));
     attach(this.index, 'in', 'weave_in', inProgram(fds, tap));
     attach(tap, 'in', INJECT, injectProgram(this.index));
     this.#tapIndex = tap;
-    this.#places = places;
+    this.#attachPoints = attachPoints;
   }
 
   /**
-   * Puts back what other software has changed. Without its programs no frame of a workload leaves
-   * the host, while connections between routers go on.
-   * @returns what it was, for people; null: nothing, or a device is gone, which others notice.
+   * Restores the programs or the MTU if other software changed them. Without the programs, workload
+   * traffic stops even though peer connections stay up.
+   *
+   * Returns a description of the problem, or null if nothing was wrong. Also returns null if a
+   * device is missing, which is handled elsewhere.
    * @throws {SysError}
    */
   repair(): string | null {
@@ -189,33 +197,33 @@ export class KernelDevice {
   }
 
   #repair(): string | null {
-    const isThere = ([name, device, direction]: Place): boolean =>
+    const isAttached = ([name, device, direction]: AttachPoint): boolean =>
       attachedPrograms(device, direction).some((program) => program.name === name);
-    if (!this.#places.every(isThere)) {
+    if (!this.#attachPoints.every(isAttached)) {
       this.#tapIndex = 0;
       this.bindTap();
-      return 'its programs were gone';
+      return 'its eBPF programs were detached';
     }
     const netlink = new RouteNetlink();
     try {
       const { mtu } = netlink.link(this.#options.name);
       if (mtu === VXLAN_MTU) return null;
       netlink.setMtu(this.index, VXLAN_MTU);
-      return `its MTU was ${mtu}`;
+      return `its MTU was changed to ${mtu}`;
     } finally {
       netlink.close();
     }
   }
 
-  /** Lets go of it; frames pass as before. */
+  /** Closes the map descriptors. The kernel keeps forwarding frames. */
   close(): void {
     for (const name of NAMES) this.maps[name].close();
   }
 }
 
 /**
- * Removes the device, with it all forwarding in the kernel. The TAP device, which outlives routers,
- * is an ordinary port then: its program would lead all frames to a device that is gone.
+ * Deletes the VXLAN device, which disables the kernel fast path. Also detaches the program from the
+ * persistent TAP device, which would otherwise redirect every frame to the deleted device.
  */
 export function removeKernelDevice(name: string, tapName: string): void {
   const netlink = new RouteNetlink();
@@ -229,7 +237,10 @@ export function removeKernelDevice(name: string, tapName: string): void {
   }
 }
 
-/** @returns whether frames leave from the address that their route names. @throws {SysError} */
+/**
+ * Returns true if the kernel supports setting the tunnel source address per route.
+ * @throws {SysError}
+ */
 export function takesSource(): boolean {
   const program = BpfProgram.load('weave_test', sourceTestProgram());
   try {
@@ -249,31 +260,31 @@ function findLink(netlink: RouteNetlink, name: string): Link | null {
 }
 
 /**
- * The datapath of Weave Net 2 keeps its VXLAN device, and with it the port, when its router has
- * ended. Only one device of this kind can have a port.
+ * Deletes the VXLAN device that Weave Net 2 leaves behind, because only one such device can use the
+ * UDP port.
  */
-function removeOriginal(netlink: RouteNetlink, port: number, log: Logger): void {
+function removeLegacyDevice(netlink: RouteNetlink, port: number, log: Logger): void {
   const link = findLink(netlink, `vxlan-${port}`);
   if (link?.kind !== 'vxlan' || link.vxlanPort !== port) return;
   netlink.deleteLink(link.index);
-  log.info('removed the VXLAN device that Weave Net 2 has left', { device: link.name });
+  log.info('removed the VXLAN device left by Weave Net 2', { device: link.name });
 }
 
-/** The kernel only says that the port or the device is taken. */
-function nameHolder(
+/** Converts EEXIST or EADDRINUSE into an error that says what is using the VXLAN port. */
+function explainPortConflict(
   error: unknown,
   netlink: RouteNetlink,
   { name, port }: KernelDeviceOptions,
 ): unknown {
   if (!failedWith(error, Errno.EEXIST) && !failedWith(error, Errno.EADDRINUSE)) return error;
   const other = netlink.links().find((link) => link.vxlanPort === port && link.name !== name);
-  const holder = other === undefined ? 'another program' : `the VXLAN device "${other.name}"`;
-  const text = `UDP port ${port}, which VXLAN needs, is in use by ${holder}`;
+  const holder = other === undefined ? 'another process' : `the VXLAN device "${other.name}"`;
+  const text = `the VXLAN port (UDP ${port}) is already in use by ${holder}`;
   return new WeaveError('vxlan-port-in-use', text, { cause: error });
 }
 
-/** How the names of our programs begin. */
-const OURS = 'weave_';
+/** Name prefix of Weave Net's eBPF programs. */
+const PROGRAM_PREFIX = 'weave_';
 
 const kernelName = (name: keyof MapFds): string => `wn${LAYOUT}_${name}`;
 
@@ -288,16 +299,21 @@ function createMaps(): KernelMaps {
   }
 }
 
-/** Those of the programs on the device; null if there are none, or none that we understand. */
+/**
+ * Returns the maps of the programs attached to the device, or null if they are missing or
+ * incompatible.
+ */
 function inheritMaps(device: number, log: Logger): KernelMaps | null {
   const found: BpfMap[] = [];
   try {
     for (const direction of ['in', 'out'] as const) {
-      const program = attachedPrograms(device, direction).find(({ name }) => name.startsWith(OURS));
+      const program = attachedPrograms(device, direction).find(({ name }) =>
+        name.startsWith(PROGRAM_PREFIX),
+      );
       if (program !== undefined) found.push(...mapsOfProgram(program.id));
     }
   } catch (error) {
-    log.warn("recreating the paths in the kernel: the old ones can't be read", {
+    log.warn('failed to read the existing eBPF maps; recreating them', {
       error: errorText(error),
     });
   }

@@ -1,6 +1,7 @@
 /**
- * The overlay `fastdp`: unencrypted connections whose frames the kernel forwards. Runs on the main
- * thread, since it only makes and watches paths. What the kernel leaves over goes by sleeve.
+ * The `fastdp` overlay, in which the kernel forwards the frames of unencrypted connections. It runs
+ * on the main thread because it only sets up and monitors paths. Frames that the kernel cannot
+ * forward use sleeve.
  */
 import { errorCode, errorText } from '../../../core/errors.js';
 import type { Ip } from '../../../core/ip.js';
@@ -22,9 +23,9 @@ import { KernelDevice, removeKernelDevice, takesSource } from './kernel-device.j
 import { KernelTables, type KernelTraffic } from './kernel-tables.js';
 import { VxlanSocket } from './vxlan-socket.js';
 
-/** Of an ordinary Ethernet, where the system can't tell. */
+/** The standard Ethernet MTU, assumed if the kernel cannot report a path MTU. */
 const DEFAULT_MTU = 1500;
-/** To ask for a route, when nothing is sent. */
+/** Placeholder port for route lookups. Nothing is sent to it. */
 const ANY_PORT = 9;
 const NO_TRAFFIC: KernelTraffic = {
   framesSent: 0,
@@ -35,20 +36,20 @@ const NO_TRAFFIC: KernelTraffic = {
 
 export interface KernelOverlayOptions {
   readonly localPeer: PeerName;
-  /** Of the mesh; VXLAN has the next one. */
+  /** The mesh port. VXLAN uses the next higher port. */
   readonly port: number;
-  /** Largest packet of workloads. */
+  /** MTU of workload interfaces. */
   readonly workloadMtu: number;
   readonly deviceName: string;
   readonly tapName: string;
   /**
-   * Whether paths that an earlier router left may be used until ours are there. Never if some
-   * connections are to be encrypted: nobody knows any more whose paths those are.
+   * Whether to keep using the previous router's paths until new ones are established. Must be false
+   * if any connection needs encryption, because inherited paths do not identify their peer.
    */
   readonly mayInherit: boolean;
 }
 
-/** A picture at one moment. */
+/** A snapshot of the kernel fast path's counters. */
 export interface KernelStatus {
   readonly traffic: readonly Omit<PeerTraffic, 'datagramsSent' | 'datagramsReceived'>[];
   readonly refused: Readonly<Record<Refusal, number>>;
@@ -58,7 +59,10 @@ export class KernelOverlay implements Overlay {
   readonly name = 'fastdp';
   readonly isPartial = true;
   onEvent: (event: OverlayEvent) => void = () => {};
-  /** Our short id as an earlier router had it; frames that are on their way carry it. */
+  /**
+   * The previous router's short ID, which frames in flight still carry, or null if no paths were
+   * inherited.
+   */
   readonly inheritedShortId: number | null;
   readonly #options: KernelOverlayOptions;
   readonly #device: KernelDevice;
@@ -66,9 +70,11 @@ export class KernelOverlay implements Overlay {
   readonly #socket: VxlanSocket;
   readonly #paths: KernelPaths;
   readonly #log: Logger;
-  /** Counters as they were when a neighbour got its short id. BOUNDED by the peers of the mesh. */
+  /**
+   * Baseline counters from when each neighbour got its short ID. BOUNDED by the number of peers.
+   */
   readonly #traffic = new Map<PeerName, { shortId: number; before: KernelTraffic }>();
-  /** Frames exchanged with each neighbour when it was last looked at. BOUNDED as #traffic. */
+  /** Each neighbour's frame count at the last activity check. BOUNDED by the number of peers. */
   #framesSeen = new Map<PeerName, number>();
   readonly #activityTimer = setInterval(() => this.#reportActive(), ACTIVE_INTERVAL_MS).unref();
   #timer: NodeJS.Timeout | null = null;
@@ -89,7 +95,8 @@ export class KernelOverlay implements Overlay {
     const choosesSource = takesSource();
     this.#paths = new KernelPaths(options, {
       tables: this.#tables,
-      // From the same address as the frames, or the other end would not know these.
+      // Send heartbeats from the same address as data frames, because the peer only accepts frames
+      // from that address.
       sendHeartbeat: (way, uid, frameBytes) =>
         socket.sendHeartbeat(choosesSource ? way : { ...way, localIp: null }, uid, frameBytes),
       underlayMtu,
@@ -103,8 +110,9 @@ export class KernelOverlay implements Overlay {
   }
 
   /**
-   * Makes the VXLAN device, or takes over that of an earlier router. The TAP device must be there.
-   * @throws {WeaveError} whatever the kernel refuses.
+   * Creates the VXLAN device, or adopts the previous router's device. The TAP device must already
+   * exist.
+   * @throws {WeaveError} If a kernel operation fails.
    */
   static open(options: KernelOverlayOptions, log: Logger): KernelOverlay {
     const { port, deviceName: name, tapName, mayInherit: mayAdopt } = options;
@@ -118,23 +126,29 @@ export class KernelOverlay implements Overlay {
     }
   }
 
-  /** Where the router's data plane enters the addresses that it learns. */
+  /** File descriptor of the eBPF map in which the data plane stores learnt MAC addresses. */
   get addressesFd(): number {
     return this.#device.maps.addresses.fd;
   }
 
-  /** The TAP device has been made anew. @throws {SysError} */
+  /**
+   * Reattaches the programs after the TAP device has been recreated.
+   * @throws {SysError}
+   */
   bindTap(): void {
     if (!this.#isAbandoned) this.#device.bindTap();
   }
 
-  /** @returns whether other software had changed the device. @throws {SysError} */
+  /**
+   * Repairs the VXLAN device, and returns true if other software had changed it.
+   * @throws {SysError}
+   */
   repair(): boolean {
     if (this.#isClosed || this.#isAbandoned) return false;
     const fault = this.#device.repair();
     if (fault === null) return false;
     const text =
-      'the VXLAN device was changed by other software, so that frames got lost; repaired';
+      'repaired the VXLAN device after other software changed it; some frames may have been lost';
     this.#log.warn(text, { fault });
     return true;
   }
@@ -170,23 +184,33 @@ export class KernelOverlay implements Overlay {
     this.#run((nowMs) => this.#paths.setForwarding(tables, nowMs));
   }
 
-  /** Its path ends by itself, as the peer may only have restarted. */
+  /**
+   * Drops a peer's counter baseline. Its path is left to expire, because the peer may only be
+   * restarting.
+   */
   forgetPeer(peer: PeerName): void {
     this.#traffic.delete(peer);
   }
 
-  /** The device is gone: connections go on without it, and later ones don't try. */
+  /**
+   * Disables the fast path permanently after the device is lost. Connections continue without it.
+   */
   abandon(reason: string): void {
     this.#isAbandoned = true;
     try {
       removeKernelDevice(this.#options.deviceName, this.#options.tapName);
     } catch (error) {
-      this.#log.error('the TAP device could not be freed', { error: errorText(error) });
+      this.#log.error('failed to remove the kernel fast path from the TAP device', {
+        error: errorText(error),
+      });
     }
     this.#run(() => this.#paths.abandon(reason));
   }
 
-  /** @throws {SysError} */
+  /**
+   * Reads the traffic and drop counters from the eBPF maps.
+   * @throws {SysError}
+   */
   status(): KernelStatus {
     const traffic = [...this.#paths.neighbours()].map(([peer, shortId]) => {
       const now = this.#tables.traffic(shortId);
@@ -207,7 +231,7 @@ export class KernelOverlay implements Overlay {
     return { traffic, refused: this.#tables.refusals() };
   }
 
-  /** Frames pass as before; the next router finds everything. */
+  /** Stops the overlay. The kernel keeps forwarding, and the next router can adopt its state. */
   close(): void {
     if (this.#isClosed) return;
     this.#isClosed = true;
@@ -217,7 +241,10 @@ export class KernelOverlay implements Overlay {
     this.#device.close();
   }
 
-  /** The router sees none of these frames. */
+  /**
+   * Reports active peers from the kernel's counters, since the data plane never sees fast path
+   * frames.
+   */
   #reportActive(): void {
     const before = this.#framesSeen;
     this.#framesSeen = new Map();
@@ -231,14 +258,17 @@ export class KernelOverlay implements Overlay {
     });
   }
 
-  /** Errors of the kernel's tables end nothing: what is not entered goes by sleeve. */
+  /**
+   * Runs `work`, then delivers events and reschedules the timer. Map errors are only logged,
+   * because frames without a map entry fall back to sleeve.
+   */
   #run(work: (nowMs: number) => void): void {
     if (this.#isClosed) return;
     try {
       work(performance.now());
     } catch (error) {
       const fields = { code: errorCode(error), error: errorText(error) };
-      this.#log.error('could not update the forwarding table in the kernel', fields);
+      this.#log.error('failed to update the kernel forwarding table', fields);
     }
     for (let event = this.#paths.pollEvent(); event !== null; event = this.#paths.pollEvent()) {
       this.onEvent(event);
@@ -263,7 +293,7 @@ function underlayMtu(remoteIp: Ip, localIp: Ip): number {
   try {
     return pathMtu(wayTo({ ip: remoteIp, port: ANY_PORT }, localIp));
   } catch {
-    // There is no way to it now, or not for us to know; heartbeats find out what passes.
+    // The route lookup failed. Heartbeats will discover the usable frame size.
     return DEFAULT_MTU;
   }
 }

@@ -1,4 +1,6 @@
-/** The kernel's maps with their keys and values as numbers; see ../map-layout.ts. */
+/**
+ * Typed access to the eBPF maps of the kernel fast path. See ../map-layout.ts for their layouts.
+ */
 import { type Ip, ipBytes, ipFromBytes, isIpv6 } from '../../../core/ip.js';
 import type { KernelPair, KernelRoute, NotedHeartbeats, PathTables } from '../kernel-paths.js';
 import {
@@ -20,7 +22,7 @@ import type { KernelMaps } from './kernel-device.js';
 const TTL = 64;
 const IPV6_BYTES = 16;
 
-/** Since the maps were made. Frames joined by the kernel count as those they were made of. */
+/** Cumulative traffic counters for a peer. A GSO frame counts as the number of its segments. */
 export interface KernelTraffic {
   readonly framesSent: number;
   readonly bytesSent: number;
@@ -28,7 +30,10 @@ export interface KernelTraffic {
   readonly bytesReceived: number;
 }
 
-/** All methods throw `SysError` if the kernel refuses, e.g. because a map is full. */
+/**
+ * Reads and writes the eBPF maps. Methods throw `SysError` on failure, for example if a map is
+ * full.
+ */
 export class KernelTables implements PathTables {
   readonly #maps: KernelMaps;
 
@@ -51,7 +56,7 @@ export class KernelTables implements PathTables {
     this.#maps.routes.set(numbers(shortId), value);
   }
 
-  /** Frames for the peer go to the router from now on. */
+  /** Deletes a peer's route, so that its frames are punted to the router. */
   deleteRoute(shortId: number): void {
     this.#maps.routes.set(numbers(shortId), new Uint8Array(ROUTES.valueBytes));
   }
@@ -61,7 +66,7 @@ export class KernelTables implements PathTables {
     return value === null ? null : routeOf(value);
   }
 
-  /** All of them, by short id: what an earlier router left. */
+  /** Returns all routes by short ID. Used to adopt the previous router's routes. */
   routes(): Map<number, KernelRoute> {
     const found = new Map<number, KernelRoute>();
     const values = this.#maps.routes.values();
@@ -73,7 +78,10 @@ export class KernelTables implements PathTables {
     return found;
   }
 
-  /** @param shortId the source in the VNI, unless that is ANY_VNI. */
+  /**
+   * Accepts frames from an address and VNI. `shortId` must be the source encoded in the VNI, unless
+   * that is ANY_VNI.
+   */
   allow(pair: KernelPair, shortId: number): void {
     const key = pairKey(pair);
     this.#maps.pairs.set(key, numbers(shortId));
@@ -90,7 +98,7 @@ export class KernelTables implements PathTables {
     this.#maps.pairs.delete(key);
   }
 
-  /** All who are allowed. */
+  /** Returns all allowed senders. */
   pairs(): KernelPair[] {
     return this.#maps.pairs.keys().map((key) => {
       const vni = viewOf(key).getUint32(PAIRS.vni, true);
@@ -106,7 +114,7 @@ export class KernelTables implements PathTables {
     this.#maps.heartbeats.delete(uidKey(uid));
   }
 
-  /** Those of an earlier router's connections. */
+  /** Deletes all heartbeat entries, including those left by the previous router. */
   forgetHeartbeats(): void {
     for (const key of this.#maps.heartbeats.keys()) this.#maps.heartbeats.delete(key);
   }
@@ -162,7 +170,7 @@ function routeOf(value: Uint8Array): KernelRoute | null {
   };
 }
 
-/** As a tunnel key has it: an IPv4 address is a number in the machine's order. */
+/** Encodes an address for `bpf_tunnel_key`, which stores IPv4 addresses in host byte order. */
 const tunnelAddress = (ip: Ip): Uint8Array => (isIpv6(ip) ? ipBytes(ip) : ipBytes(ip).reverse());
 
 function pairKey({ remoteIp, vni }: KernelPair): Uint8Array {
@@ -188,7 +196,7 @@ function viewOf(bytes: Uint8Array | null): DataView | null {
   return bytes === null ? null : new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
 }
 
-/** As it stands in the frame: big endian. */
+/** Encodes a connection UID in big-endian order, as it appears in a heartbeat frame. */
 function uidKey(uid: bigint): Uint8Array {
   const key = new Uint8Array(HEARTBEATS.keyBytes);
   new DataView(key.buffer).setBigUint64(0, uid);

@@ -1,10 +1,13 @@
-/** The kernel's map of MAC addresses; ../map-layout.ts says what lies where. */
+/** Access to the eBPF map of MAC addresses. See ../map-layout.ts for its layout. */
 import { BpfMap } from '../../../sys/bpf/bpf.js';
 import { writeU48 } from '../../packet/datagram-layout.js';
 import type { AddressTable } from '../kernel-macs.js';
 import { ADDRESSES } from '../map-layout.js';
 
-/** As many as the data plane remembers; more are not entered and go through the router. */
+/**
+ * Map capacity, equal to that of the data plane's MAC table. Frames for addresses that do not fit
+ * go through the router.
+ */
 const MAX_ADDRESSES = 65_536;
 export const ADDRESSES_SHAPE = {
   type: 'hash',
@@ -13,7 +16,7 @@ export const ADDRESSES_SHAPE = {
   maxEntries: MAX_ADDRESSES,
 } as const;
 
-/** Other errors than a full map are thrown: they say that the kernel's interface has changed. */
+/** Wraps the MAC address map. Any error other than a full map is unexpected and is thrown. */
 export class KernelAddressTable implements AddressTable {
   readonly #map: BpfMap;
 
@@ -21,7 +24,7 @@ export class KernelAddressTable implements AddressTable {
     this.#map = map;
   }
 
-  /** For another thread than the one that opened the map, which has to stay open. */
+  /** Wraps a map that another thread opened. That thread must keep the descriptor open. */
   static fromFd(fd: number): KernelAddressTable {
     return new KernelAddressTable(BpfMap.adopt(fd, 'addresses', ADDRESSES_SHAPE));
   }
@@ -51,7 +54,7 @@ export class KernelAddressTable implements AddressTable {
     return true;
   }
 
-  /** Every address entered, also by an earlier router. */
+  /** Returns every address in the map, including those added by the previous router. */
   addresses(): number[] {
     return this.#map.keys().map((key) => {
       const view = new DataView(key.buffer);

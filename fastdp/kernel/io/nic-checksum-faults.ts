@@ -1,6 +1,6 @@
 /**
- * Network cards that promise to complete the checksums of packets inside VXLAN, and corrupt them.
- * Ping passes then and TCP does not, while every heartbeat arrives.
+ * Works around NICs that advertise checksum offload for VXLAN but corrupt the inner packets. With
+ * such a NIC, ping and heartbeats work but TCP does not.
  */
 import { errorCode } from '../../../core/errors.js';
 import type { Logger } from '../../../core/log.js';
@@ -11,14 +11,16 @@ import {
 } from '../../../sys/ethernet/ethtool.js';
 import type { RouteNetlink } from '../../../sys/netlink/rtnetlink.js';
 
-/** VMware's, on some versions of ESXi and of Linux, with any port but the standard one. */
+/**
+ * Affected drivers. VMware's vmxnet3 fails on some ESXi and Linux versions unless VXLAN uses the
+ * standard port.
+ */
 const FAULTY_DRIVERS = ['vmxnet3'];
 const STANDARD_PORT = 4789;
 
 /**
- * Makes the kernel complete checksums before packets enter the VXLAN device, if the host has such a
- * card. The kernel also cuts large packets by itself then.
- * @returns the driver of the card; null: nothing was to be done
+ * Disables checksum offload on the VXLAN device if the host has an affected NIC. This also disables
+ * segmentation offload. Returns the NIC's driver name, or null if nothing was changed.
  */
 export function avoidFaultyChecksums(
   netlink: RouteNetlink,
@@ -35,16 +37,16 @@ export function avoidFaultyChecksums(
     if (!completesChecksums(name)) return null;
     setCompletesChecksums(name, false);
   } catch (error) {
-    const hint = `run "ethtool -K ${name} tx off" if TCP does not pass between hosts`;
-    log.warn('cannot turn off checksum offload', { device: name, code: errorCode(error), hint });
+    const hint = `run "ethtool -K ${name} tx off" if TCP connections between hosts fail`;
+    log.warn('failed to disable checksum offload', { device: name, code: errorCode(error), hint });
     return null;
   }
-  const reason = `network cards with the driver ${driver} may corrupt packets inside VXLAN`;
-  log.info('turned off checksum offload', { device: name, reason });
+  const reason = `NICs that use the ${driver} driver may corrupt VXLAN-encapsulated packets`;
+  log.info('disabled checksum offload', { device: name, reason });
   return driver;
 }
 
-/** Most virtual interfaces have none, and others may be gone by now. */
+/** Returns an interface's driver name, or null if it has none or has been deleted. */
 function tryDriver({ name }: { readonly name: string }): string | null {
   try {
     return driverOf(name);

@@ -1,7 +1,7 @@
 /**
- * Looks at start whether this host can forward frames in the kernel: makes the device with its
- * programs in a network namespace of its own and sends a frame that leaves through VXLAN, comes
- * back over the loopback, and has to reach the router's side with its origin. Nothing stays.
+ * Tests at startup whether this host supports the kernel fast path. The test creates the VXLAN
+ * device and its programs in a temporary network namespace, sends a frame through VXLAN over
+ * loopback, and checks that the frame is punted to the TAP device.
  */
 import { errorText } from '../../../core/errors.js';
 import { parseIp } from '../../../core/ip.js';
@@ -27,7 +27,10 @@ const ARRIVE_MS = 200;
 const FRAME_BYTES = 64;
 const MAX_FRAMES = 16;
 
-/** @returns null if it works, else the reason why not, for people. Never throws. */
+/**
+ * Runs the self-test. Returns null on success, or a user-facing reason for the failure. Never
+ * throws.
+ */
 export function testKernelForwarding(): string | null {
   try {
     return withNewNetns(test);
@@ -66,10 +69,10 @@ function sendAround(tap: Tap, tables: KernelTables): string | null {
   const frame = new Uint8Array(FRAME_BYTES).fill(SHORT_ID);
   new DataView(frame.buffer).setUint16(0, Math.floor(MAC / 2 ** 32));
   new DataView(frame.buffer).setUint32(2, MAC % 2 ** 32);
-  // The source is nobody's and has no group bit.
+  // Use a unicast source address that is not in the map, so that the frame is punted.
   frame.set([2, 2, 2, 2, 2, 2, 0x08, 0x00], 6);
   sendFrame(VXLAN, frame);
-  return hasArrived(tap, frame) ? null : 'a frame sent through VXLAN at start did not arrive';
+  return hasArrived(tap, frame) ? null : 'the VXLAN self-test frame did not arrive';
 }
 
 function hasArrived(tap: Tap, frame: Uint8Array): boolean {
@@ -78,7 +81,7 @@ function hasArrived(tap: Tap, frame: Uint8Array): boolean {
   for (let i = 0; i < MAX_FRAMES && poll.wait(ARRIVE_MS) > 0; i++) {
     const bytes = tap.read(memory.address, memory.bytes.length);
     const received = memory.bytes.subarray(HANDED_UP_BYTES, Math.max(bytes, HANDED_UP_BYTES));
-    // The kernel's own reports about the new interfaces arrive here, too.
+    // Skip other frames, such as the kernel's MLD reports for the new interfaces.
     if (Buffer.compare(received, frame) === 0) return true;
   }
   return false;

@@ -1,6 +1,7 @@
 /**
- * Sends heartbeats to the VXLAN port of other hosts. The kernel's device has that port here and
- * receives theirs. Source: ip(7), ipv6(7), socket(7).
+ * Sends heartbeats to the VXLAN port of other hosts. Incoming heartbeats are received by the
+ * kernel's VXLAN device, which owns the local port.
+ * Source: ip(7), ipv6(7), socket(7).
  */
 import { type Family, familyOf, type Ip } from '../../../core/ip.js';
 import type { Logger } from '../../../core/log.js';
@@ -25,7 +26,7 @@ const IPPROTO_IP = 0;
 const IP_MTU_DISCOVER = 10;
 const IPPROTO_IPV6 = 41;
 const IPV6_MTU_DISCOVER = 23;
-/** Never fragmented, whatever was heard about the path before. */
+/** IP_PMTUDISC_PROBE: never fragment, and ignore the cached path MTU. */
 const PMTUDISC_PROBE = 3;
 
 export class VxlanSocket {
@@ -33,7 +34,10 @@ export class VxlanSocket {
   readonly #log: Logger;
   readonly #sockets = new Map<Family, { readonly fd: number; readonly batch: SendBatch }>();
 
-  /** @throws {SysError} */
+  /**
+   * Opens one send socket per address family.
+   * @throws {SysError}
+   */
   constructor(port: number, log: Logger) {
     this.#port = port;
     this.#log = log;
@@ -44,8 +48,8 @@ export class VxlanSocket {
   }
 
   /**
-   * A heartbeat that can't be sent is one that does not arrive.
-   * @param way with the address to send from; null: the kernel chooses.
+   * Sends one heartbeat. A send error is logged and otherwise treated as packet loss. If `localIp`
+   * is null, the kernel chooses the source address.
    */
   sendHeartbeat(
     { remoteIp, localIp, vni }: KernelPair & { readonly localIp: Ip | null },
@@ -62,7 +66,7 @@ export class VxlanSocket {
     batch?.add(memory.address, length, length, way, 0);
     batch?.flush((_, errorNumber) => {
       const fields = { frameBytes, code: errnoName(errorNumber) };
-      this.#log.debug('heartbeat over VXLAN not sent', fields);
+      this.#log.debug('failed to send VXLAN heartbeat', fields);
     });
   }
 
@@ -71,14 +75,14 @@ export class VxlanSocket {
   }
 }
 
-/** @returns null on a host without IPv6, which has no such neighbours. */
+/** Opens a UDP socket. Returns null for IPv6 if the host does not support it. */
 function openSocket(family: Family): number | null {
   const fd = libc.socket(family === 4 ? AF_INET : AF_INET6, SOCK_DGRAM | SOCK_CLOEXEC, 0);
   if (fd < 0 && family === 6 && errnoName(errno()) === 'EAFNOSUPPORT') return null;
   check(fd, 'socket', 'UDP');
   if (family === 6) setIntOption(fd, IPPROTO_IPV6, IPV6_MTU_DISCOVER, PMTUDISC_PROBE);
   else {
-    // As the kernel's VXLAN does it; over IPv6 checksums are a must.
+    // Like the kernel's VXLAN device, omit the UDP checksum over IPv4. IPv6 requires it.
     setIntOption(fd, SOL_SOCKET, SO_NO_CHECK, 1);
     setIntOption(fd, IPPROTO_IP, IP_MTU_DISCOVER, PMTUDISC_PROBE);
   }

@@ -1,10 +1,11 @@
 /**
- * Whether a router of Weave Net 2 can be reached.
+ * Monitors whether a Weave Net 2 peer is reachable over UDP.
  * Source: docs/reference/wire-protocol.md 10.1, 10.6.
  *
- * It answers the first heartbeat over the control connection, and believes in the path from then on
- * while heartbeats arrive. While frames flow and it is silent, path tests show whether ours still
- * arrive; whether its own do can be told only by its heartbeats, every ten seconds.
+ * A legacy peer acknowledges the first heartbeat over the control connection, and then considers
+ * the path up as long as heartbeats arrive. If the peer goes silent while frames are being sent,
+ * MTU probes check the outbound direction. The inbound direction can be checked only through the
+ * peer's heartbeats, which come every ten seconds.
  */
 import { earliest, type Timeout } from '../../../core/clock.js';
 import type { SocketAddress, Way } from '../../../core/socket-address.js';
@@ -19,33 +20,36 @@ import {
 } from '../contact-interface.js';
 
 const FAST_HEARTBEAT_MS = 500;
-/** Delays after the first heartbeats, see path-failover.ts. */
+/**
+ * Delays after the first few heartbeats. They are short because the peer may not have accepted the
+ * connection yet.
+ */
 const FIRST_WAITS_MS = [40, 80, 160];
 export const SLOW_HEARTBEAT_MS = 10_000;
-/** So many heartbeats in quick succession mean that it has not got our answer to them. */
-const UNANSWERED = 8;
-/** Two heartbeats are missing, and the third is late. */
+/** Number of rapid heartbeats that indicates that the peer missed our acknowledgement. */
+const HEARTBEATS_BEFORE_REACK = 8;
+/** Heartbeat timeout, which tolerates one lost heartbeat and a late second one. */
 const SILENT_MS = 2.5 * SLOW_HEARTBEAT_MS;
-/** Its control connection may be busy. */
-const TEST_ANSWER_MS = 1_000;
+/** Timeout for a probe acknowledgement, which allows for a busy control connection. */
+const PROBE_TIMEOUT_MS = 1_000;
 
 export class OriginalHeartbeats implements Contact {
   readonly #options: ContactOptions;
   #way: Way | null;
-  /** A heartbeat arrived, and not too many have been missing since. */
+  /** Whether the peer has been heard from within SILENT_MS. */
   #hearsPeer = false;
-  /** It has answered ours. */
+  /** Whether the peer has acknowledged our heartbeats or probes. */
   #peerHears = false;
   #quickHeartbeats = 0;
   #lastHeardMs = Number.NEGATIVE_INFINITY;
   #heartbeatsSent = 0;
   #heartbeatAtMs: number | null = null;
-  /** The first path test without an answer; null: none. */
-  #testedMs: number | null = null;
-  #testAtMs: number | null = null;
+  /** When the oldest unacknowledged probe was sent, or null if there is none. */
+  #firstProbeMs: number | null = null;
+  #probeAtMs: number | null = null;
   #framesSent = 0;
   #received = 0;
-  /** Drained after every input, so BOUNDED by what one input yields. */
+  /** Pending actions. BOUNDED, because the caller drains them after every input. */
   readonly #actions: ContactAction[] = [];
 
   constructor(options: ContactOptions) {
@@ -80,8 +84,9 @@ export class OriginalHeartbeats implements Contact {
     const isQuick = nowMs < this.#lastHeardMs + 4 * FAST_HEARTBEAT_MS;
     this.#quickHeartbeats = isQuick ? this.#quickHeartbeats + 1 : 0;
     this.#lastHeardMs = nowMs;
-    // It would wait for the answer forever, and send no frames.
-    if (this.#hearsPeer && this.#quickHeartbeats < UNANSWERED) return;
+    // Acknowledge again if the peer keeps retrying, because it sends no frames until it gets an
+    // acknowledgement.
+    if (this.#hearsPeer && this.#quickHeartbeats < HEARTBEATS_BEFORE_REACK) return;
     this.#hearsPeer = true;
     this.#quickHeartbeats = 0;
     const data = new Uint8Array(0);
@@ -91,8 +96,9 @@ export class OriginalHeartbeats implements Contact {
   handleOtherPort(): void {}
 
   handleControl(subTag: number, _data: Uint8Array, nowMs: number): void {
-    if (subTag === ControlTag.established) this.#note(nowMs);
-    else if (subTag === ControlTag.mtuVerified && this.#testedMs !== null) this.#note(nowMs);
+    if (subTag === ControlTag.established) this.#recordAck(nowMs);
+    else if (subTag === ControlTag.mtuVerified && this.#firstProbeMs !== null)
+      this.#recordAck(nowMs);
   }
 
   watch(nowMs: number): void {
@@ -102,19 +108,19 @@ export class OriginalHeartbeats implements Contact {
     this.#framesSent = framesSent;
     this.#received = datagramsReceived;
     if (hears) this.#lastHeardMs = nowMs;
-    else if (this.works && isSending && this.#testedMs === null) this.#test(nowMs);
+    else if (this.works && isSending && this.#firstProbeMs === null) this.#sendProbe(nowMs);
   }
 
   nextTimeout(): Timeout | null {
     const silentAtMs = this.#hearsPeer ? this.#lastHeardMs + SILENT_MS : null;
     let next = timeoutAt(this.#heartbeatAtMs, 'heartbeat');
-    next = earliest(next, timeoutAt(this.#testAtMs, 'test of a silent way'));
+    next = earliest(next, timeoutAt(this.#probeAtMs, 'path-probe'));
     return earliest(next, timeoutAt(silentAtMs, 'heartbeat-overdue'));
   }
 
   handleTimeout(nowMs: number): void {
     if (this.#heartbeatAtMs !== null && nowMs >= this.#heartbeatAtMs) this.#sendHeartbeat(nowMs);
-    if (this.#testAtMs !== null && nowMs >= this.#testAtMs) this.#test(nowMs);
+    if (this.#probeAtMs !== null && nowMs >= this.#probeAtMs) this.#sendProbe(nowMs);
     if (this.#hearsPeer && nowMs >= this.#lastHeardMs + SILENT_MS) this.#hearsPeer = false;
   }
 
@@ -122,18 +128,18 @@ export class OriginalHeartbeats implements Contact {
     return this.#actions.shift() ?? null;
   }
 
-  /** Our datagrams arrive. */
-  #note(nowMs: number): void {
+  /** Records that the peer is receiving our datagrams. */
+  #recordAck(nowMs: number): void {
     if (!this.#peerHears) this.#heartbeatAtMs = nowMs + SLOW_HEARTBEAT_MS;
     this.#peerHears = true;
-    this.#testedMs = null;
-    this.#testAtMs = null;
+    this.#firstProbeMs = null;
+    this.#probeAtMs = null;
   }
 
-  #test(nowMs: number): void {
-    this.#testedMs ??= nowMs;
-    if (nowMs >= this.#testedMs + TEST_ANSWER_MS) this.#peerHears = false;
-    this.#testAtMs = nowMs + (this.#peerHears ? WATCH_MS : FAST_HEARTBEAT_MS);
+  #sendProbe(nowMs: number): void {
+    this.#firstProbeMs ??= nowMs;
+    if (nowMs >= this.#firstProbeMs + PROBE_TIMEOUT_MS) this.#peerHears = false;
+    this.#probeAtMs = nowMs + (this.#peerHears ? WATCH_MS : FAST_HEARTBEAT_MS);
     this.#actions.push({ type: 'test-way' });
   }
 
