@@ -101,8 +101,11 @@ e2e('a path that goes silent is left for sleeve and taken again', [], async (lab
   lab.nft(h2.netns, `${fault}; add rule inet no_vxlan in udp dport 6784 drop`);
   await waitFor('answer by sleeve', ANSWER_LIMIT_MS, () => w1.reaches(w2.address));
   await waitOverlays(h1, h2, 'sleeve');
-  assert.match(await statusLine(h1, h2), /sleeve .*\(no fastdp: no answer to our frames\)$/);
-  assert.match(await statusLine(h2, h1), /sleeve .*\(no fastdp: the other end has no answer\)$/);
+  assert.match(await statusLine(h1, h2), /sleeve .*\(no fastdp: no reply from the peer\)$/);
+  assert.match(
+    await statusLine(h2, h1),
+    /sleeve .*\(no fastdp: the peer is not receiving heartbeats from this host\)$/,
+  );
   const lost = await lossDuring(w1, w2, async () => {
     lab.nft(h2.netns, 'delete table inet no_vxlan');
     await waitOverlays(h1, h2, 'fastdp');
@@ -113,7 +116,7 @@ e2e('a path that goes silent is left for sleeve and taken again', [], async (lab
   assert.match(body, /^weave_mesh_events_total\{event="overlay-switched"\} [2-9]$/m);
   assert.match(
     readFileSync(h1.router?.logPath ?? '', 'utf8'),
-    /connection switched overlay .*overlay=sleeve .*no answer to our frames/,
+    /connection switched overlay .*overlay=sleeve .*no reply from the peer/,
   );
 });
 

@@ -39,8 +39,16 @@ async function waitPending(host: Host, reason: RegExp): Promise<void> {
 
 /** Both know the cause, whoever called the other. */
 async function waitBothPending(h1: Host, h2: Host): Promise<void> {
-  await waitPending(h2, new RegExp(`no UDP datagram from ${h1.address} arrives here`));
-  await waitPending(h1, new RegExp(`no UDP datagram (of ours arrives at|from) ${h2.address}`));
+  await waitPending(
+    h2,
+    new RegExp(`no UDP datagrams received from ${h1.address}; .* on this host`),
+  );
+  await waitPending(
+    h1,
+    new RegExp(
+      `(UDP datagrams from this host are not reaching|no UDP datagrams received from) ${h2.address}`,
+    ),
+  );
 }
 
 e2e('a connection that carries data one way only is pending, with the reason', [], async (lab) => {

@@ -194,7 +194,7 @@ test('too many groups, or messages: the table is given up and begun again', () =
   assert.equal(bridge.table.gap, null);
   assert.equal(bridge.groups, '239.1.0.1');
   bridge.table.handle({ type: 'missed' }, bridge.nowMs);
-  assert.equal(bridge.table.gap, 'its workloads join and leave too often');
+  assert.equal(bridge.table.gap, 'its workloads join and leave groups too often');
 });
 
 test('after a standstill everybody is asked anew', () => {
@@ -202,7 +202,7 @@ test('after a standstill everybody is asked anew', () => {
   bridge.join(A, G);
   bridge.nowMs += 20_000;
   bridge.run(0);
-  assert.equal(bridge.table.gap, 'it stood still');
+  assert.equal(bridge.table.gap, 'its router process was stalled');
   bridge.run(START_MS);
   assert.equal(bridge.table.gap, null);
   assert.equal(bridge.groups, '239.1.0.1');

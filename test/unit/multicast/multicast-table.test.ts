@@ -87,7 +87,7 @@ test('a host that joins all the time asks for everything, as a join does not wai
   host.run(100);
   assert.match(host.told.at(-1) ?? '', /239\.1\.0\.59$/);
   assert.deepEqual(host.table.status().everything, [
-    { host: OTHER, reason: 'it has just started, or runs Weave Net 2' },
+    { host: OTHER, reason: 'it has just started or is running Weave Net 2' },
   ]);
 });
 

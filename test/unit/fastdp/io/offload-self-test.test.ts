@@ -110,12 +110,15 @@ test('the reason names what is wrong', () => {
   const sent = makeSegments(false, TCP);
   assert.equal(compare(sent, copies(sent)), null);
   assert.equal(compare(sent, sent.slice(1)), '19 of 20 arrived');
-  assert.match(String(compare(sent, flipped(sent))), /^number 19 arrived changed at byte \d+$/);
-  assert.match(String(compare(sent, swapped(sent))), /^number 0 arrived with 387 of 1255 bytes$/);
+  assert.match(String(compare(sent, flipped(sent))), /^packet 19 was corrupted at byte \d+$/);
+  assert.match(String(compare(sent, swapped(sent))), /^packet 0 arrived with 387 of 1255 bytes$/);
   const offloads = new Offloads();
   judgeTap(offloads, { toPlain: copies, toCutting: copies });
   const [checksum] = offloads.status().filter(({ name }) => name === 'tap-checksum');
-  assert.match(checksum?.reason ?? '', /^at start over IPv4, number 0 arrived changed at byte 4/);
+  assert.match(
+    checksum?.reason ?? '',
+    /^self-test failed over IPv4: packet 0 was corrupted at byte 4/,
+  );
   const open = new OpenChecksum();
   for (const isIpv6 of [false, true]) {
     const frame = makeFrame(isIpv6, UDP, 1, true);
@@ -166,5 +169,5 @@ test('Linux 6.1 goes on without large frames of UDP, and nothing has failed', as
   ];
   const said = (await uml.run(script.join('\n'), 120_000)).replaceAll('\r', '');
   assert.ok(said.includes('tap-join false passed the self-test\n'), said);
-  assert.ok(said.includes('tap-udp false needs Linux 6.2\n'), said);
+  assert.ok(said.includes('tap-udp false requires Linux 6.2 or later\n'), said);
 });

@@ -162,7 +162,7 @@ for (const { cipher, changesKeys = false, disabled = [], underlay = 4 } of VARIA
     assert.equal(right.io.tapWrites < segments / 2, isJoined, 'frames joined');
     const isGrouped = left.io.messagesSent < left.io.datagramsSent / 2;
     assert.equal(isGrouped, uses('udp-segment'), 'datagrams grouped');
-    const isOld = left.offloads.some(({ reason }) => reason === 'needs Linux 6.2');
+    const isOld = left.offloads.some(({ reason }) => reason === 'requires Linux 6.2 or later');
     const isLarge = uses('tap-udp') && !isOld;
     const udp = { isSplit: isSplit && isLarge, isJoined: isJoined && isLarge };
     await exchangeUdp(t, a, b, udp);
@@ -186,7 +186,7 @@ test('TCP passes although the network loses what the kernel cuts late', {
   t.after(() => pings.kill());
   const isFound = async (): Promise<boolean> => {
     const { offloads } = await a.overlay.status();
-    return offloads.some(({ reason }) => /^not used with .* get lost$/.test(reason));
+    return offloads.some(({ reason }) => /^disabled for peer .* are being lost$/.test(reason));
   };
   while (!(await isFound())) await delay(200);
   await transfer(t, a, b);

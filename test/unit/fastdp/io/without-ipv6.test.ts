@@ -41,7 +41,7 @@ test('a host without IPv6 says so once and goes on with IPv4', async (t) => {
   assert.deepEqual(
     lines,
     [
-      'log: this host has no IPv6: it reaches others over IPv4 only',
+      'log: IPv6 is not available on this host; connecting to peers over IPv4 only',
       'failed no-udp-socket',
       'faults: 0',
     ],

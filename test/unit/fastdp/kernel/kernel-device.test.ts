@@ -466,12 +466,12 @@ test('what other software does to the device is undone', (t) => {
     ['vethwe-tap', 'in', 'weave_inject'],
   ] as const) {
     withNetns(a.host.path, () => detachProgram(libc.ifNameToIndex(device), direction, name));
-    assert.equal(repair(), 'its programs were gone', device);
+    assert.equal(repair(), 'its eBPF programs were detached', device);
     assert.equal(pings(a, 2), 3, device);
   }
   a.host.ip('link', 'set', 'vethwe-vxlan', 'mtu', '600');
   assert.equal(pings(a, 2, '-s', '1348'), 0);
-  assert.equal(repair(), 'its MTU was 600');
+  assert.equal(repair(), 'its MTU was changed to 600');
   assert.equal(pings(a, 2, '-s', '1348'), 3);
   assert.equal(repair(), null);
 });

@@ -332,10 +332,13 @@ test('one direction is not enough, and the status says which one is missing', ()
   const silent = make(6783);
   silent.confirm(0);
   for (const [forwarder, reason] of [
-    [heardOnly, /^no UDP datagram of ours arrives at 198\.51\.100\.2; is UDP port 6783 open there/],
-    [hearsNothing, /^no UDP datagram from 198\.51\.100\.2 arrives here.*open on this host/],
-    [called, /^no UDP datagram from 198\.51\.100\.2 arrives here.*open on this host/],
-    [silent, /^no UDP datagram from 198\.51\.100\.2:6783 arrives; is that port open there/],
+    [
+      heardOnly,
+      /^UDP datagrams from this host are not reaching 198\.51\.100\.2; check that UDP port 6783 is open on that host/,
+    ],
+    [hearsNothing, /^no UDP datagrams received from 198\.51\.100\.2; .*open on this host/],
+    [called, /^no UDP datagrams received from 198\.51\.100\.2; .*open on this host/],
+    [silent, /^no UDP datagrams received from 198\.51\.100\.2:6783; .*open on both hosts/],
   ] as const) {
     forwarder.handleTimeout(DOUBT_MS);
     assert.match(reasons(forwarder).join('|'), reason);
