@@ -60,7 +60,7 @@ e2e('a connection that carries data one way only is pending, with the reason', [
   await waitBothPending(h1, h2);
   allowUdp(h2);
   await waitFullMesh(hosts);
-  assert.doesNotMatch(await h2.weaveOk('status', 'connections'), /no UDP/);
+  assert.doesNotMatch(await h2.weaveOk('status', 'connections'), /UDP datagram/);
 
   const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
   await waitFor('answer', 5_000, () => w1.reaches(w2.address));
