@@ -279,7 +279,7 @@ function explainPortConflict(
   if (!failedWith(error, Errno.EEXIST) && !failedWith(error, Errno.EADDRINUSE)) return error;
   const other = netlink.links().find((link) => link.vxlanPort === port && link.name !== name);
   const holder = other === undefined ? 'another process' : `the VXLAN device "${other.name}"`;
-  const text = `the VXLAN port (UDP ${port}) is already in use by ${holder}`;
+  const text = `UDP port ${port} is needed for VXLAN but is already in use by ${holder}`;
   return new WeaveError('vxlan-port-in-use', text, { cause: error });
 }
 

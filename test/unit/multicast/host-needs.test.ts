@@ -41,7 +41,10 @@ test('pages are short, and have limits', () => {
   const many = Array.from({ length: 1_025 }, (_, i) =>
     String.fromCharCode(239, i >> 8, i & 255, 1),
   );
-  assert.throws(() => decodeNeeds(encode(new Set(many as Group[]))), /more than 1024 groups/);
+  assert.throws(
+    () => decodeNeeds(encode(new Set(many as Group[]))),
+    /more than 1024 multicast groups/,
+  );
   for (const rest of [
     [9, 1],
     [0, 1],
