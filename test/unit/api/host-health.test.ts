@@ -1,4 +1,7 @@
-/** The one judgement behind doctor, top, the status page and metrics. */
+/**
+ * Tests the host health evaluation shared by `weave doctor`, `weave top`, the dashboard and the
+ * metrics.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { isPlain, type JudgedHost, judgeHosts } from '../../../api/host-health.js';
@@ -15,10 +18,10 @@ interface Neighbour {
   readonly lossPercent?: number;
   readonly probes?: number;
   readonly encrypted?: boolean;
-  /** Not in the topology; seconds since then. */
+  /** Seconds since the host disappeared from the topology. */
   readonly absent?: number;
   readonly isRelayed?: boolean;
-  /** Nobody has answered there. */
+  /** Whether the address has never replied, so that the peer behind it is unidentified. */
   readonly isUnknown?: boolean;
 }
 
@@ -81,20 +84,20 @@ function reportOf(neighbours: readonly Neighbour[]): Report {
 const established = { state: 'established' } as const;
 const refused = { state: 'failed', code: 'tcp-econnrefused' } as const;
 
-function judge(neighbour: Omit<Neighbour, 'nickname'>): JudgedHost {
+function evaluateNeighbour(neighbour: Omit<Neighbour, 'nickname'>): JudgedHost {
   const [self, other, ...more] = judgeHosts(reportOf([{ nickname: 'two', ...neighbour }]));
   assert.equal(self?.state, 'self');
   assert.deepEqual(more, []);
   return other as JudgedHost;
 }
 
-test('each state of a host, its weight and its reason', () => {
+test('maps each connection state to a host state, a severity and a reason', () => {
   const cases: readonly [Omit<Neighbour, 'nickname'>, state: string, level: string, RegExp][] = [
     [established, 'connected', 'ok', /^$/],
     [{ ...established, encrypted: false }, 'unencrypted', 'ok', /^$/],
     [{ ...established, lossPercent: 12 }, 'lossy', 'warning', /^12 % packet loss$/],
     [{ ...established, lossPercent: 4.9 }, 'connected', 'ok', /^$/],
-    // One lost probe of the first few.
+    // A single lost probe among the first few does not make the link lossy.
     [{ ...established, lossPercent: 33.3, probes: 3 }, 'connected', 'ok', /^$/],
     [{ ...established, milliseconds: 299 }, 'connected', 'ok', /^$/],
     [{ ...established, milliseconds: 300 }, 'slow', 'warning', /300 ms/],
@@ -112,13 +115,13 @@ test('each state of a host, its weight and its reason', () => {
     [{ isUnknown: true, ...refused }, 'stopped', 'fault', /no router/],
   ];
   for (const [neighbour, state, level, fault] of cases) {
-    const host = judge(neighbour);
+    const host = evaluateNeighbour(neighbour);
     assert.deepEqual([host.state, host.level], [state, level], JSON.stringify(neighbour));
     assert.match(host.fault, fault);
   }
 });
 
-test('before the overlay knows the path, encryption is as the network has it', () => {
+test("assumes the network's encryption setting until the overlay has established a path", () => {
   assert.deepEqual(
     [null, { name: 'sleeve' }, { mtu: 1412 }, { mtu: 1412, encrypted: true }].map((attributes) => [
       isPlain(attributes, true),
@@ -133,24 +136,24 @@ test('before the overlay knows the path, encryption is as the network has it', (
   );
 });
 
-test('a list of peers may name this host: that is neither a fault nor another host', () => {
+test('ignores a peer address that points to the local host', () => {
   const own = { state: 'failed', code: 'connected-to-self', nickname: '' };
   const hosts = judgeHosts(reportOf([{ ...own, isUnknown: true }]));
   assert.deepEqual(
     hosts.map(({ state }) => state),
     ['self'],
   );
-  assert.equal(judge(own).fault, 'the peer address points back to this host');
+  assert.equal(evaluateNeighbour(own).fault, 'the peer address points back to this host');
 });
 
-test('a member that is off has its nickname, even if this router has not seen it', () => {
+test('shows the nickname of an offline member that this router has never connected to', () => {
   const report = reportOf([{ nickname: '', absent: 5 }]);
   const Hosts = [{ Peer: '82:00:00:00:01:00', NickName: 'two' }];
   const WeaveNet = { ...report.WeaveNet, Members: { Hosts } };
   assert.equal(judgeHosts({ ...report, WeaveNet } as never)[1]?.nickname, 'two');
 });
 
-test('a host that was removed is no fault, however often it calls', () => {
+test('does not list a removed host that keeps trying to connect', () => {
   const calls = { state: 'failed', code: 'peer-removed', outbound: false };
   for (const nickname of ['thief', '']) {
     const hosts = judgeHosts(reportOf([{ nickname, ...calls, isUnknown: nickname === '' }]));
@@ -158,20 +161,20 @@ test('a host that was removed is no fault, however often it calls', () => {
   }
 });
 
-test('a stranger that calls in vain is no host of this network', () => {
+test('does not list a non-member whose inbound connection was rejected', () => {
   const calls = { nickname: '', state: 'failed', outbound: false, isUnknown: true };
   for (const code of ['wrong-password', 'new-password', 'version-mismatch']) {
     assert.equal(judgeHosts(reportOf([{ ...calls, code }])).length, 1, code);
   }
 });
 
-test('each host is listed once, however many connections lead to it', () => {
+test('lists each host once, even if it has several connections', () => {
   const hosts = judgeHosts(
     reportOf([
       { nickname: 'zoe', ...established },
       { nickname: 'ann', ...established },
       { nickname: '', isUnknown: true, ...refused, address: '192.0.2.9:6783' },
-      // The same host calls, too.
+      // An inbound connection from the same host.
       {
         nickname: '',
         isUnknown: true,
@@ -200,7 +203,7 @@ test('each host is listed once, however many connections lead to it', () => {
   );
 });
 
-test('a host that was installed again leaves its former self behind', () => {
+test('suggests weave rmpeer for an unreachable host whose nickname is used by another host', () => {
   const former = { nickname: 'two', absent: 60 };
   const [, first, second] = judgeHosts(reportOf([former, { nickname: 'two', ...established }]));
   assert.match(
@@ -211,7 +214,7 @@ test('a host that was installed again leaves its former self behind', () => {
   assert.equal(judgeHosts(reportOf([former, { nickname: 'x', ...established }]))[1]?.fix, null);
 });
 
-test('a peer of the configuration that never answers may be one that is gone', () => {
+test('suggests weave forget for a configured peer that has never responded', () => {
   const peer = { nickname: 'two', ...refused, address: '192.0.2.7:6783' };
   const [, unknown] = judgeHosts(reportOf([{ ...peer, isUnknown: true }]));
   assert.match(`${unknown?.fix}`, /weave launch.* 'weave forget 192\.0\.2\.7' here$/);
@@ -219,7 +222,7 @@ test('a peer of the configuration that never answers may be one that is gone', (
   assert.match(`${known?.fix}`, /weave launch.* 'weave join-token' prints here$/);
 });
 
-test('who is in a network stays there, and a host with another password comes to it', () => {
+test('on a password mismatch, advises the new host to join the existing network', () => {
   const stranger = { nickname: 'new', state: 'failed', isUnknown: true, address: '192.0.2.7:6783' };
   for (const code of ['wrong-password', 'password-only-theirs']) {
     const alone = judgeHosts(reportOf([{ ...stranger, code }]));
@@ -240,7 +243,7 @@ test('who is in a network stays there, and a host with another password comes to
   }
 });
 
-test('a host that was stopped and calls again with another password is a fault', () => {
+test('reports a fault when a stopped host reconnects with a different password', () => {
   const stopped = { state: 'stopped', code: 'peer-stopped', absent: 5, address: '192.0.2.7:6783' };
   const { Router, WeaveNet, ...report } = reportOf([{ nickname: 'two', ...stopped }]);
   const call = {

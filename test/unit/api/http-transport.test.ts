@@ -1,4 +1,4 @@
-/** Which endpoint gets a request, and what failures mean to the caller. */
+/** Tests how the API client selects an endpoint and reports failures. */
 
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
@@ -17,7 +17,7 @@ import { requireRealRoot, requireTool } from '../../support/requirements.js';
 
 const unix = (path: string) => ({ kind: 'unix', path }) as const;
 
-function folder(t: TestContext): string {
+function tempDirectory(t: TestContext): string {
   const path = mkdtempSync(join(tmpdir(), 'weave-api-'));
   t.after(() => rmSync(path, { recursive: true }));
   return path;
@@ -29,8 +29,8 @@ async function listen(t: TestContext, path: string, handle: RequestListener): Pr
   await new Promise<void>((resolve) => server.listen(path, resolve));
 }
 
-test('an endpoint without a listener is skipped, and named if all fail', async (t) => {
-  const [none, other] = [join(folder(t), 'none'), join(folder(t), 'socket')];
+test('skips an endpoint with no listener, and names it in the error if all endpoints fail', async (t) => {
+  const [none, other] = [join(tempDirectory(t), 'none'), join(tempDirectory(t), 'socket')];
   await assert.rejects(httpTransport([unix(none)]).send({ method: 'GET', path: '/' }), {
     code: 'router-unreachable',
     reason: 'refused',
@@ -48,7 +48,7 @@ test('an endpoint without a listener is skipped, and named if all fail', async (
   assert.deepEqual(seen, ['GET /x?a=1%262']);
 });
 
-test('whoever listens on the usual port while no router runs is not taken for one', async (t) => {
+test('does not trust an unprivileged process listening on the default API port', async (t) => {
   if (!requireRealRoot(t) || !requireTool(t, 'setpriv')) return;
   const source = `
     const server = require('node:http').createServer((_request, response) => response.end('hello'));
@@ -68,8 +68,8 @@ test('whoever listens on the usual port while no router runs is not taken for on
   await assert.rejects(ask(['setpriv', '--reuid=65534', '--clear-groups']), { reason: 'refused' });
 });
 
-test('a request that reached a router is not sent to another endpoint', async (t) => {
-  const [first, second] = [join(folder(t), 'first'), join(folder(t), 'second')];
+test('does not retry a request on another endpoint once it has reached a router', async (t) => {
+  const [first, second] = [join(tempDirectory(t), 'first'), join(tempDirectory(t), 'second')];
   let seconds = 0;
   await listen(t, first, (request) => request.socket.destroy());
   await listen(t, second, (_request, response) => {
@@ -81,8 +81,8 @@ test('a request that reached a router is not sent to another endpoint', async (t
   assert.equal(seconds, 0);
 });
 
-test('an answer that does not come in time is a failure of its own', async (t) => {
-  const path = join(folder(t), 'socket');
+test('reports a timeout when the router does not respond in time', async (t) => {
+  const path = join(tempDirectory(t), 'socket');
   await listen(t, path, () => {});
   const client = new RouterClient(httpTransport([unix(path)]));
   const request = client.call(
@@ -96,8 +96,8 @@ test('an answer that does not come in time is a failure of its own', async (t) =
   });
 });
 
-test('a client that got no processor time still sees the connection that it has', async (t) => {
-  const path = join(folder(t), 'socket');
+test('does not report a connect timeout when the connection succeeded while the client was stalled', async (t) => {
+  const path = join(tempDirectory(t), 'socket');
   await listen(t, path, (_request, response) => response.end('late'));
   t.mock.timers.enable({ apis: ['setTimeout'] });
   const request = httpTransport([unix(path)]).send({ method: 'GET', path: '/' });
@@ -105,8 +105,8 @@ test('a client that got no processor time still sees the connection that it has'
   assert.deepEqual(await request, { status: 200, body: 'late' });
 });
 
-test('refusals carry the status and the reason', async (t) => {
-  const path = join(folder(t), 'socket');
+test('includes the HTTP status and the reason in the error for a rejected request', async (t) => {
+  const path = join(tempDirectory(t), 'socket');
   await listen(t, path, (request, response) => {
     if (request.url === WorkloadEndpoints.hide.path)
       response.writeHead(400).end('no such address\n');
@@ -125,8 +125,8 @@ test('refusals carry the status and the reason', async (t) => {
   });
 });
 
-test('an answer of another program is named as such', async (t) => {
-  const path = join(folder(t), 'socket');
+test('reports an error when the response does not come from a Weave router', async (t) => {
+  const path = join(tempDirectory(t), 'socket');
   await listen(t, path, (_request, response) => response.end('<html>'));
   const client = new RouterClient(httpTransport([unix(path)]));
   await assert.rejects(client.call(WorkloadEndpoints.attachments, {}), {
@@ -135,7 +135,7 @@ test('an answer of another program is named as such', async (t) => {
   });
 });
 
-test('values in paths are encoded', () => {
+test('percent-encodes values in request paths', () => {
   assert.equal(fillPath(ApiPath.peer, 'a/b c'), '/peer/a%2Fb%20c');
   assert.equal(
     fillPath(ApiPath.nameOf, 'weave:extern', 'fd00::1'),

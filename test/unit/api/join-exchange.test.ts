@@ -1,4 +1,4 @@
-/** A new host and a router exchange a token for the secrets of the network. */
+/** Tests the join protocol, in which a new host exchanges a token for the network secrets. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -49,11 +49,13 @@ const newcomer = (token = TOKEN): JoinExchange<NetworkSecrets> =>
   new JoinExchange(askRouter(token, NEWCOMER, systemRandom));
 
 /**
- * Runs both ends. @param greeting what the router sends to every caller first.
- * @param size of the pieces in which bytes arrive
+ * Runs the exchange between a router and a joining host, and returns the secrets that the host
+ * receives.
+ * @param greeting The bytes that the router sends first on every connection.
+ * @param size The size in bytes of the chunks in which data is delivered.
  */
 function join(
-  called: JoinExchange<JoinOutcome>,
+  responder: JoinExchange<JoinOutcome>,
   host = newcomer(),
   greeting = utf8('weave\x01\x03'),
   size = Infinity,
@@ -68,7 +70,7 @@ function join(
   let toRouter = host.handleBytes();
   let toHost: Uint8Array = greeting;
   while (host.result === null) {
-    toHost = concatBytes(toHost, deliver(called, toRouter));
+    toHost = concatBytes(toHost, deliver(responder, toRouter));
     assert.ok(toHost.length > 0, 'both ends wait');
     toRouter = deliver(host, toHost);
     toHost = NOTHING;
@@ -76,18 +78,18 @@ function join(
   return host.result;
 }
 
-test('a host with the token gets the secrets, whether it was greeted as a peer or not', () => {
-  const called = router();
-  assert.deepEqual(join(called), SECRETS);
-  assert.equal(called.result, 'joined');
+test("a host with a valid token receives the secrets, with or without the router's peer greeting", () => {
+  const responder = router();
+  assert.deepEqual(join(responder), SECRETS);
+  assert.equal(responder.result, 'joined');
   assert.deepEqual(join(router(), newcomer(), NOTHING), SECRETS);
 });
 
-test('bytes that arrive one by one make no difference', () => {
+test('completes the join exchange when data arrives one byte at a time', () => {
   assert.deepEqual(join(router(), newcomer(), utf8('weave\x01\x03'), 1), SECRETS);
 });
 
-test('the router learns which host has joined, by a key that it has proved', () => {
+test('the router learns the name and authenticated public key of the joining host', () => {
   const seen: unknown[] = [];
   const letIn: JoinIssuer['letIn'] = (id, host) => {
     seen.push(id, host);
@@ -98,7 +100,7 @@ test('the router learns which host has joined, by a key that it has proved', () 
   assert.deepEqual(seen, [TOKEN.id, { name, publicKey: hostKey.publicKey }]);
 });
 
-test('a refused host learns why, and nothing else', () => {
+test('a rejected host receives the reason why its token was refused', () => {
   const refused = (text: RegExp) => (error: unknown) =>
     error instanceof ProtocolError && text.test(error.message);
   const because = (reason: JoinRefusal) => router({ find: () => reason });
@@ -106,44 +108,45 @@ test('a refused host learns why, and nothing else', () => {
   assert.throws(() => join(because(JoinRefusal.expired)), refused(/expired/));
   assert.throws(() => join(because(JoinRefusal.usedUp)), refused(/already been used/));
   assert.throws(() => join(because(JoinRefusal.replaced)), refused(/token is no longer valid/));
-  // Used up between its first and its last message.
+  // The token is used up between the host's first and last messages.
   const late = router({ letIn: () => JoinRefusal.usedUp });
   assert.throws(() => join(late), refused(/already been used/));
   assert.equal(late.result, 'refused');
 });
 
-test('an invalid key of a host that knows the secret ends only its own attempt', () => {
+test('rejects a host that has the token secret but sends an invalid ML-KEM key', () => {
   const head = concatBytes(JOIN_GREETING, Uint8Array.of(3), TOKEN.id);
-  // In the place of its ML-KEM key, which `s` seals as `e1` does.
+  // Send an invalid ML-KEM key using the Noise `s` token, which encrypts it the same way as
+  // `e1`.
   const own = { publicKey: new Uint8Array(KEM_PUBLIC_KEY_BYTES).fill(0xff) } as AgreementKey;
   const psks = [deriveKey(TOKEN.secret, KeyPurpose.join)];
   const hello = new NoiseHandshake(
     { ...MEET, messages: ['psk e s'] },
     { initiator: true, prologue: head, own, psks, random: systemRandom },
   ).write();
-  const called = router();
+  const responder = router();
   const length = Uint8Array.of(hello.length >> 8, hello.length & 0xff);
-  const answer = called.handleBytes(concatBytes(head, length, hello));
+  const answer = responder.handleBytes(concatBytes(head, length, hello));
   assert.deepEqual(answer, concatBytes(JOIN_GREETING, Uint8Array.of(JoinRefusal.unknownToken)));
-  assert.equal(called.result, 'refused');
+  assert.equal(responder.result, 'refused');
 });
 
-test('without the secret neither end gets anywhere', () => {
+test('both sides abort the join exchange when the token secret is wrong', () => {
   const other = { ...TOKEN, secret: systemRandom.bytes(16) };
   assert.throws(() => join(router(), newcomer(other)), { code: 'join-refused' });
-  // A host that goes on all the same gets no secrets.
+  // The router sends only a refusal to a host with the wrong secret.
   const letIn = () => assert.fail('let in');
-  const called = router({ letIn });
-  const answer = called.handleBytes(newcomer(other).handleBytes());
+  const responder = router({ letIn });
+  const answer = responder.handleBytes(newcomer(other).handleBytes());
   assert.deepEqual(answer, concatBytes(JOIN_GREETING, Uint8Array.of(JoinRefusal.unknownToken)));
-  assert.equal(called.result, 'refused');
+  assert.equal(responder.result, 'refused');
 });
 
-test('somebody who has read the token cannot pose as the network', () => {
+test('an attacker who has read the token cannot impersonate the issuing router', () => {
   const impostor = router({ identity: identityOf(1) });
   assert.throws(() => join(impostor), { code: 'join-impostor' });
   assert.equal(impostor.result, null, 'it has not learned who called');
-  // With the issuer's public key, but without the private one.
+  // This attacker has the issuer's public key but not its private key.
   const { publicKey, agreement } = ISSUER.hostKey;
   const agreeWith = (key: Uint8Array) => NEWCOMER.hostKey.agreement.agreeWith(key);
   const fake = { publicKey: agreement.publicKey, agreeWith };
@@ -152,20 +155,20 @@ test('somebody who has read the token cannot pose as the network', () => {
   assert.throws(() => join(copy), { code: 'join-tampered' });
 });
 
-test('a router with a worthless key is refused like one without the secret', () => {
+test('the joining host rejects a router reply that contains an all-zero key', () => {
   const answer = concatBytes(JOIN_GREETING, Uint8Array.of(0, 0, 100), new Uint8Array(100));
   const host = newcomer();
   host.handleBytes();
   assert.throws(() => host.handleBytes(answer), { code: 'join-tampered' });
 });
 
-test('no bytes break either end', () => {
+test('random input neither crashes nor completes the join exchange on either side', () => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 3000 }), fc.boolean(), (bytes, greeted) => {
       const input = greeted ? concatBytes(JOIN_GREETING, Uint8Array.of(3), bytes) : bytes;
-      const called = router();
-      called.handleBytes(input);
-      assert.notEqual(called.result, 'joined');
+      const responder = router();
+      responder.handleBytes(input);
+      assert.notEqual(responder.result, 'joined');
       const host = newcomer();
       host.handleBytes();
       try {
@@ -178,7 +181,7 @@ test('no bytes break either end', () => {
   );
 });
 
-test('a token is one word that survives copy and paste', () => {
+test('formats a join token as a single word and rejects truncated or extended tokens', () => {
   const text = formatJoinToken(TOKEN);
   assert.match(text, /^weave-[\w-]{54}$/);
   assert.deepEqual(parseJoinToken(text), TOKEN);

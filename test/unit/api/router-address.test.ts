@@ -1,9 +1,9 @@
-/** Which endpoints a client tries. */
+/** Tests which API endpoints a client tries. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { endpointsToTry, parseEndpoint } from '../../../api/router-address.js';
 
-test('where the router is looked for', () => {
+test('selects router endpoints from the socket option, the environment or the defaults', () => {
   const unix = (path: string) => ({ kind: 'unix', path });
   const tcp = (host: string, port: number) => ({ kind: 'tcp', host, port });
   const guess = { ...tcp('127.0.0.1', 6784), isGuess: true };

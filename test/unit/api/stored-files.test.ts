@@ -1,4 +1,4 @@
-/** What `weave reset` takes for remains of a router. */
+/** Tests how `weave reset` finds and removes a router's state files. */
 import assert from 'node:assert/strict';
 import { mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { removeStoredFiles, storedFiles } from '../../../api/io/stored-files.js';
 
-test('all that routers have stored is found, with copies, but not the lock', (t) => {
+test('finds all state files and their backups, but not the lock file', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'stored-files-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const stored = ['state.json', 'ipam.json.other-range-1', 'data.db', '-netdata.db', 'host-key'];
@@ -20,7 +20,7 @@ test('all that routers have stored is found, with copies, but not the lock', (t)
   assert.deepEqual(storedFiles(join(folder, 'absent/weave')), []);
 });
 
-test('keys that a killed router has copied for its rehearsal go with the others', (t) => {
+test('removes keys that a killed router copied for its dry run', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'stored-files-'));
   t.after(() => rmSync(folder, { recursive: true }));
   mkdirSync(join(folder, 'weaverehearsal'));

@@ -1,9 +1,9 @@
-/** Options with files of the folder in which somebody runs `weave launch`. */
+/** Tests resolving relative paths in `weave launch` options against the working directory. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { withAbsolutePaths } from '../../../cli/absolute-paths.js';
 
-test('the router finds the files that the user means', () => {
+test('converts relative paths in file options to absolute paths', () => {
   const given = [
     ...['--password-file', 'pw', '--config=a/b.yaml', '--db-prefix=state/', '--password-file='],
     ...['--nickname', 'pw', '--tlskey=/k.pem', 'host1'],

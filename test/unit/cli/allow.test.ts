@@ -1,11 +1,11 @@
-/** What `weave allow` lists. */
+/** Tests the rule listing of `weave allow`. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Report } from '../../../api/report.js';
 import { presentLists } from '../../../core/exact-json.js';
 import { fixture } from './fixture.js';
 
-test('a host that can read none of the rules does not say that there are none', async (t) => {
+test('weave allow does not print "no rules" when a host is too old to enforce them', async (t) => {
   const { control, weave } = await fixture(t);
   assert.match((await weave(['allow'])).stdout, /^There are no rules/);
   const Rules = { Rules: [], Unenforced: ['host1 (needs an update)'], Refused: [] };

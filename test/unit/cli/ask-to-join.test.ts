@@ -1,4 +1,7 @@
-/** `weave join` asks a router over TCP, and changes this host only once it is let in. */
+/**
+ * Tests that `weave join` contacts a router over TCP and changes local state only after it is
+ * admitted.
+ */
 import assert from 'node:assert/strict';
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { type AddressInfo, createServer } from 'node:net';
@@ -34,7 +37,7 @@ async function network(t: TestContext, refusal: JoinRefusal | null = null) {
   return { folder, ask };
 }
 
-test('a host that is let in has a new key, and forgets the members of its last network', async (t) => {
+test('an admitted host gets a new key and deletes the member list of its previous network', async (t) => {
   const { folder, ask } = await network(t);
   writeFileSync(join(folder, 'members.json'), '');
   assert.deepEqual(await ask(`${folder}/`), SECRETS);
@@ -42,7 +45,7 @@ test('a host that is let in has a new key, and forgets the members of its last n
   assert.equal(existsSync(join(folder, 'members.json')), false);
 });
 
-test('a host that is refused stays as it was', async (t) => {
+test('a rejected join leaves the local state unchanged', async (t) => {
   const { folder, ask } = await network(t, JoinRefusal.usedUp);
   writeFileSync(join(folder, 'members.json'), '');
   await assert.rejects(ask(`${folder}/`), /already been used/);
@@ -50,7 +53,7 @@ test('a host that is refused stays as it was', async (t) => {
   assert.equal(existsSync(join(folder, 'members.json')), true);
 });
 
-test('a host that cannot store its key says so, and that it needs another token', async (t) => {
+test('tells the user that a new token is needed if the host key cannot be stored', async (t) => {
   const { folder, ask } = await network(t);
   writeFileSync(join(folder, 'file'), '');
   await assert.rejects(ask(`${folder}/file/`), {

@@ -1,11 +1,11 @@
-/** `weave bugreport`: no secrets leave the host; `weave top`. */
+/** Tests that `weave bugreport` redacts secrets, and tests the output of `weave top`. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { collect, lastLines } from '../../../cli/io/collect-bugreport.js';
 import { HIDDEN } from '../../../cli/redact-bugreport.js';
 import { fixture } from './fixture.js';
 
-/** Each has one of `LEAKS`. */
+/** Sample secrets, each of which matches `LEAKS`. */
 const SECRETS = [
   'password: s3cret-horse',
   'psk = s3cret',
@@ -32,7 +32,7 @@ const GOOD_LOG = [
   '    at Mesh.start (file:///usr/lib/weave-net/router/main.js:10:20)',
 ];
 
-/** A host on which secrets stand wherever somebody can write something. */
+/** Returns a fake host with secrets planted in all user-controlled files and command output. */
 function hostFullOfSecrets() {
   const everything = SECRETS.join('\n');
   const inLog = SECRETS.flatMap((secret) => [
@@ -60,7 +60,7 @@ function hostFullOfSecrets() {
   return { read: (path: string) => files[path] ?? 'of the kernel\n', output };
 }
 
-test('a report of a host full of secrets has none of them, and all that helps', () => {
+test('the bug report redacts every secret and keeps the diagnostic data', () => {
   const sections = new Map(collect(hostFullOfSecrets()));
   for (const [title, content] of sections) assert.doesNotMatch(content, LEAKS, title);
   const settings = sections.get('/etc/weave/weave.yaml') ?? '';
@@ -75,7 +75,7 @@ test('a report of a host full of secrets has none of them, and all that helps', 
   assert.equal(sections.get('/etc/resolv.conf'), 'nameserver 192.0.2.53');
 });
 
-test('the report has what helps, whether or not a router runs', async (t) => {
+test('weave bugreport produces a report whether or not a router is running', async (t) => {
   const { host, weave, stopRouter } = await fixture(t);
   host.collected = [['/etc/weave/weave.yaml', 'port: 6783']];
   const { code, stdout } = await weave(['bugreport']);
@@ -97,7 +97,7 @@ test('the report has what helps, whether or not a router runs', async (t) => {
   assert.match(direct.stdout, /weave report\n\(none: Weave Net is not running/);
 });
 
-test('top shows rates, faults first, and fits the terminal', async (t) => {
+test('weave top shows traffic rates, lists faulty hosts first and fits the terminal', async (t) => {
   const { control, host, weave } = await fixture(t);
   const connection = (index: number, State: string) => ({
     Address: `192.0.2.${index}:6783`,
@@ -140,7 +140,7 @@ test('top shows rates, faults first, and fits the terminal', async (t) => {
   const lines = stdout.split('\n');
   assert.match(lines[0] ?? '', /host1: 1 of 21 hosts can't be reached$/);
   assert.match(lines[3] ?? '', /^192\.0\.2\.9:6783 +- +connection refused$/);
-  // 21 MB in two seconds.
+  // 21 MB in two seconds is 84 Mbit/s.
   assert.match(lines[4] ?? '', /^192\.0\.2\.21:6783 +- +connected +0\.50 ms +0 % +84\.0 Mbit\/s /);
   assert.match(stdout, /… and 15 more\n/);
   assert.match(stdout, /1000000 datagrams that failed authentication/);
@@ -149,7 +149,7 @@ test('top shows rates, faults first, and fits the terminal', async (t) => {
   assert.equal(json.hosts.length, 20);
 });
 
-test('a long log is cut between two lines, so that no half of one is left', () => {
+test('truncates a long log at a line boundary', () => {
   const log = 'password: correct-horse\nlast line\n';
   assert.equal(lastLines(log, 20), 'last line\n');
   assert.equal(lastLines(log, 10), 'last line\n');

@@ -1,4 +1,6 @@
-/** What `weave setup` writes for container runtimes, and that they can run it. */
+/**
+ * Tests the CNI files that `weave setup` installs, and that a container runtime can execute them.
+ */
 import assert from 'node:assert/strict';
 import {
   mkdirSync,
@@ -15,7 +17,7 @@ import { test } from 'node:test';
 import { installCniPlugin } from '../../../cli/io/cni-plugin.js';
 import { run } from '../../support/shell.js';
 
-test('the plugin answers under both names, in place of the original’s', async (t) => {
+test('installs the CNI plugin as weave-net and weave-ipam, replacing the Weave Net 2 plugin', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-cni-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const folders = { plugins: join(folder, 'bin'), configurations: join(folder, 'net.d') };
@@ -32,7 +34,7 @@ test('the plugin answers under both names, in place of the original’s', async 
   installCniPlugin(folders, { hairpin: false });
   assert.equal(readFileSync(path, 'utf8'), 'changed by somebody');
   assert.deepEqual(readdirSync(folders.configurations), ['10-weave.conflist']);
-  // A runtime may have no PATH in which Node is found.
+  // The plugin must work even if Node is not on the runtime's PATH.
   for (const name of ['weave-net', 'weave-ipam']) {
     const env = { PATH: '/nowhere', CNI_COMMAND: 'VERSION' };
     const { stdout, stderr } = await run([join(folders.plugins, name)], { env });

@@ -1,5 +1,5 @@
 /**
- * Completion scripts, as far as the shells are here.
+ * Tests the shell completion scripts. Shells that are not installed are skipped.
  *
  * @tools fish zsh
  */
@@ -12,7 +12,7 @@ import { requireTool } from '../../support/requirements.js';
 import { runOk } from '../../support/shell.js';
 import { fixture } from './fixture.js';
 
-test('bash completes commands, their options and their fixed words', async (t) => {
+test('bash completes commands, options and subcommands', async (t) => {
   if (!requireTool(t, 'bash')) return;
   const { weave } = await fixture(t, false);
   const script = (await weave(['completion', 'bash'])).stdout;
@@ -28,7 +28,7 @@ test('bash completes commands, their options and their fixed words', async (t) =
 });
 
 for (const shell of ['zsh', 'fish']) {
-  test(`${shell} reads its script`, async (t) => {
+  test(`the ${shell} completion script has valid syntax`, async (t) => {
     if (!requireTool(t, shell)) return;
     const { weave } = await fixture(t, false);
     const folder = mkdtempSync(join(tmpdir(), 'weave-completion-'));
@@ -39,7 +39,7 @@ for (const shell of ['zsh', 'fish']) {
   });
 }
 
-test('an unknown shell is named', async (t) => {
+test('weave completion lists the supported shells when given an unknown shell', async (t) => {
   const { weave } = await fixture(t, false);
   assert.match((await weave(['completion', 'csh'])).stderr, /expected bash, zsh, fish/);
 });

@@ -1,4 +1,7 @@
-/** The last line of `weave launch` and `weave join` says only what is true. */
+/**
+ * Tests the last line printed by `weave launch` and `weave join`, which shows this host's address
+ * and name.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Report } from '../../../api/report.js';
@@ -11,9 +14,11 @@ const named = (number: number) => ({
 });
 type Hosts = readonly ReturnType<typeof named>[];
 
-/** @param scenes what the router reports, one after the other; the last one stays. */
+/**
+ * Runs `describeThisHost` against a sequence of router states. The last state repeats indefinitely.
+ */
 async function describe(
-  scenes: readonly { own: string | null; isComing?: boolean; hosts?: Hosts; peers?: number }[],
+  states: readonly { own: string | null; isComing?: boolean; hosts?: Hosts; peers?: number }[],
   resolve: (name: string) => string | null = () => null,
 ): Promise<string | null> {
   let nowMs = 0;
@@ -24,7 +29,7 @@ async function describe(
       isComing = false,
       hosts = [],
       peers = 0,
-    } = scenes[calls] ?? scenes.at(-1) ?? { own: null };
+    } = states[calls] ?? states.at(-1) ?? { own: null };
     calls += 1;
     return {
       Router: { Name: 'host1', Connections: Array(peers).fill({ State: 'established' }) },
@@ -45,23 +50,24 @@ async function describe(
   return await describeThisHost(context as unknown as Parameters<typeof describeThisHost>[0]);
 }
 
-test('it waits for address, name and another host, and tries the name first', async () => {
+test('waits for an address, a DNS name and a peer, then suggests pinging the peer by name', async () => {
   const both = [named(1), named(2)];
-  const scenes = [
+  const states = [
     { own: null, isComing: true },
     { own: '10.32.0.1', peers: 1 },
     { own: '10.32.0.1', peers: 1, hosts: [named(1)] },
     { own: '10.32.0.1', peers: 1, hosts: both },
   ];
   assert.equal(
-    await describe(scenes, () => '10.32.0.2'),
+    await describe(states, () => '10.32.0.2'),
     'This host is 10.32.0.1, p1.weave.local. Try: ping p2.weave.local',
   );
-  // Programs of this host don't find the name, or find something else.
-  assert.match((await describe(scenes, () => '192.0.2.7')) ?? '', /Try: ping 10\.32\.0\.2$/);
+  // If the name resolves to a different address on this host, the peer's IP address is suggested
+  // instead.
+  assert.match((await describe(states, () => '192.0.2.7')) ?? '', /Try: ping 10\.32\.0\.2$/);
 });
 
-test('a host alone, one that gets no address, and one whose address does not come', async () => {
+test('describes a host that has no peers, no overlay address, or a pending address', async () => {
   const alone = { own: '10.32.0.1', hosts: [named(1)] };
   assert.equal(await describe([alone]), 'This host is 10.32.0.1, p1.weave.local.');
   assert.equal(await describe([{ own: null }]), null);

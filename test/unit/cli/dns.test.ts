@@ -1,4 +1,4 @@
-/** The verbs of the name service against an API with a table of names. */
+/** Tests the DNS commands against an API server with a fake name table. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { FakeNames } from '../../support/fakes/names.js';
@@ -20,7 +20,7 @@ async function withNames(t: TestContext) {
   return { ...made, names };
 }
 
-test('dns-add and dns-remove in all forms', async (t) => {
+test('dns-add and dns-remove handle workloads, external addresses, SRV records and CNAME records', async (t) => {
   const { weave, names } = await withNames(t);
   const live = async (words: string[], expected: string[]) => {
     assert.deepEqual(await weave(words), ok(), words.join(' '));
@@ -59,14 +59,14 @@ test('dns-add and dns-remove in all forms', async (t) => {
     ['dns-add', '--cname', 'db.weave.local', '-h', 'alias.weave.local'],
     ['alias.weave.local. db.weave.local. weave:extern'],
   );
-  // A name of another domain is accepted and ignored.
+  // A name outside the Weave domain is accepted but ignored.
   await live(
     ['dns-add', '192.0.2.7', '-h', 'www.example.com'],
     ['alias.weave.local. db.weave.local. weave:extern'],
   );
 });
 
-test('what is no name or no address ends with 2 and what was wrong', async (t) => {
+test('dns-add rejects invalid names and addresses with an explanation', async (t) => {
   const { weave, names } = await withNames(t);
   for (const [words, text] of [
     [['10.2.1.500', '-h', 'x.weave.local'], /^invalid IP Address: 10\.2\.1\.500$/m],
@@ -100,7 +100,7 @@ test('what is no name or no address ends with 2 and what was wrong', async (t) =
   );
 });
 
-test('dns-lookup asks the router’s server, dns-args tells of it', async (t) => {
+test("dns-lookup queries the router's DNS server, and dns-args prints its address", async (t) => {
   const { weave, host } = await withNames(t);
   assert.deepEqual(await weave(['dns-lookup', 'web']), ok('10.32.0.1\nfd00::1\n'));
   assert.deepEqual(host.lookedUp, ['web at 127.0.0.1:5353']);
@@ -108,7 +108,7 @@ test('dns-lookup asks the router’s server, dns-args tells of it', async (t) =>
   assert.deepEqual(await weave(['dns-args']), ok('--dns=127.0.0.1 --dns-search=weave.local.'));
 });
 
-test('attach and expose give names', async (t) => {
+test('weave attach and weave expose register DNS names', async (t) => {
   const { weave, control, names } = await withNames(t);
   await weave(['attach', '10.2.1.9/24', '--name', 'a.weave.local', '--name=b', 'red']);
   assert.deepEqual(control.calls, [
@@ -123,7 +123,7 @@ test('attach and expose give names', async (t) => {
   assert.deepEqual(names.live(), ['host.weave.local. 10.2.1.254 weave:expose']);
 });
 
-test('where the name service is off, verbs say so or do nothing', async (t) => {
+test('DNS commands report an error or do nothing when DNS is disabled', async (t) => {
   const { weave, control } = await fixture(t);
   control.attachments.attached = [
     { target: 'blue', container: null, mac: '', cidrs: ['10.2.1.1/24'] },

@@ -1,9 +1,9 @@
-/** Commands for shells and scripts that use Docker beside Weave Net. */
+/** Tests the commands that help shells and scripts use Docker with Weave Net. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fixture } from './fixture.js';
 
-test('env, restore and config point Docker clients to the proxy', async (t) => {
+test('weave env and weave config point Docker clients at the proxy, and env --restore undoes it', async (t) => {
   const { control, weave } = await fixture(t);
   const none = await weave(['env']);
   assert.deepEqual([none.code, none.stdout], [0, '']);
@@ -18,7 +18,7 @@ test('env, restore and config point Docker clients to the proxy', async (t) => {
   const before = { DOCKER_HOST: 'tcp://10.0.0.1:2375' };
   const expected = `export DOCKER_HOST=${proxy} ORIG_DOCKER_HOST=${before.DOCKER_HOST}\n`;
   assert.equal((await weave(['env'], before)).stdout, expected);
-  // A second time in the same shell.
+  // Run `weave env` again in the same shell.
   const now = { DOCKER_HOST: proxy, ORIG_DOCKER_HOST: before.DOCKER_HOST };
   assert.equal((await weave(['env'], now)).stdout, expected);
   assert.equal(
@@ -30,7 +30,7 @@ test('env, restore and config point Docker clients to the proxy', async (t) => {
   assert.equal(evil.stdout, "DOCKER_HOST='a;b'\\''c'\n");
 });
 
-test('the bridges are told as scripts expect it', async (t) => {
+test('docker-bridge-ip and bridge-type print the format that scripts expect', async (t) => {
   const { weave } = await fixture(t);
   assert.equal((await weave(['docker-bridge-ip'])).stdout, '172.17.0.1');
   const named = await weave(['docker-bridge-ip'], { DOCKER_BRIDGE: 'mybr0,br1' });

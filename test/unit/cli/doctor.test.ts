@@ -1,4 +1,4 @@
-/** `weave doctor`: each fault is named together with what repairs it. */
+/** Tests that `weave doctor` reports each fault together with its fix. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { FAULT_CODES, faultOf } from '../../../api/faults.js';
@@ -34,7 +34,7 @@ const HEALTHY: Sources = {
   leftovers: () => [],
 };
 
-/** A report with one connection that is not established. */
+/** Returns a report with a single connection in the given state. */
 function withConnection(code: string, State = 'failed', reason: string | null = null): Report {
   const base = emptyReport();
   const Address = '192.0.2.7:6783';
@@ -58,14 +58,14 @@ async function problemsIn(sources: Partial<Sources>, peer: string | null = null)
   return findings.filter(({ state }) => state !== 'ok');
 }
 
-/** The only fault or warning. */
+/** Returns the only finding that is not OK, and fails unless there is exactly one. */
 async function problemIn(sources: Partial<Sources>, peer: string | null = null): Promise<Finding> {
   const problems = await problemsIn(sources, peer);
   assert.equal(problems.length, 1, JSON.stringify(problems));
   return problems[0] as Finding;
 }
 
-test('an address in use twice is told once, with its remedy', async () => {
+test('weave doctor reports a duplicate address once, with a fix', async () => {
   const text = '10.32.0.1 is in use twice: here by c1, and at host2 by d1';
   const fix = 'detach one of the two';
   const conflict = 'addresses conflict with host2: 10.32.0.1 in use twice';
@@ -79,13 +79,13 @@ test('an address in use twice is told once, with its remedy', async () => {
   assert.deepEqual([problem.about, problem.fix], ['addresses', fix]);
 });
 
-test('a healthy host has no faults', async () => {
+test('weave doctor finds no faults on a healthy host', async () => {
   assert.deepEqual(await problemsIn({}, '192.0.2.9'), []);
 });
 
-test('no source fails without a word: what it was needed for is not called fine', async () => {
+test('weave doctor marks a check as unknown when its data source fails', async () => {
   const refusal = { isAnswer: false, chain: null, rule: null, isRouted: true };
-  const scenes: readonly Partial<Sources>[] = [
+  const scenarios: readonly Partial<Sources>[] = [
     {},
     { report: async () => null },
     {
@@ -93,7 +93,7 @@ test('no source fails without a word: what it was needed for is not called fine'
         { target: 'weave:expose', container: null, mac: '', cidrs: ['10.2.1.1/24'] },
       ],
     },
-    // Which program refuses a packet is only looked at where one does.
+    // The firewall type is only checked when a packet is rejected.
     {
       report: async () => withConnection('tcp-etimedout'),
       askPacketFilter: async (packets) => packets.map(() => ({ refusal, source: null })),
@@ -109,14 +109,16 @@ test('no source fails without a word: what it was needed for is not called fine'
       throw new Error(`${name} is not permitted`);
     };
     const found = await Promise.all(
-      scenes.map((scene) => diagnose({ ...HEALTHY, ...scene, [name]: fail }, 'host9', true)),
+      scenarios.map((scenario) =>
+        diagnose({ ...HEALTHY, ...scenario, [name]: fail }, 'host9', true),
+      ),
     );
-    const told = found.flat().filter(({ state }) => state === 'unknown');
-    assert.match(told[0]?.text ?? name, /^not checked: \w+ is not permitted$/);
+    const unknownFindings = found.flat().filter(({ state }) => state === 'unknown');
+    assert.match(unknownFindings[0]?.text ?? name, /^not checked: \w+ is not permitted$/);
   }
 });
 
-test('faults of the host', async () => {
+test('weave doctor reports local faults such as a missing TUN device or a stopped router', async () => {
   assert.equal((await problemIn({ hasTun: () => false })).fix, 'modprobe tun');
   const down = { exists: true, isUp: false, mtu: 1376 };
   assert.match((await problemIn({ bridge: () => down })).text, /down; the router will repair it/);
@@ -133,7 +135,7 @@ test('faults of the host', async () => {
   assert.match((await problemIn({ askName: () => Promise.reject(silent) })).text, /: no answer/);
 });
 
-test('a host that does not forward packets is healthy, and is told how to', async () => {
+test('weave doctor treats disabled IP forwarding as healthy and shows how to enable it', async () => {
   const findings = await diagnose(
     { ...HEALTHY, forwardingSwitch: () => 'net.ipv4.ip_forward' },
     ...([null, true] as const),
@@ -142,7 +144,7 @@ test('a host that does not forward packets is healthy, and is told how to', asyn
   assert.deepEqual([finding?.state, finding?.fix], ['ok', 'sysctl -w net.ipv4.ip_forward=1']);
 });
 
-test('connections that work badly', async () => {
+test('weave doctor reports packet loss and a path MTU below the bridge MTU', async () => {
   const base = withConnection('', 'established');
   const [connection] = base.Router.Connections ?? [];
   const withPath = (mtu: number, LossPercent: number): Partial<Sources> => ({
@@ -162,7 +164,7 @@ test('connections that work badly', async () => {
   assert.equal((await problemIn(withPath(1212, 0))).fix, 'ip link set weave mtu 1212');
 });
 
-test('a host that reaches no other one has one fault, whatever follows from it', async () => {
+test('weave doctor reports only the root cause when the host cannot reach any peer', async () => {
   for (const [code, text] of [
     ['wrong-password', 'the peer has a different password'],
     ['removed', 'this host was removed from the network'],
@@ -177,7 +179,7 @@ test('a host that reaches no other one has one fault, whatever follows from it',
   }
 });
 
-test('each fault of a connection has its sentence and its remedy, for doctor and for HOST', async () => {
+test('weave doctor explains connection errors for existing peers and for a HOST argument', async () => {
   assert.equal(
     (await problemIn({ report: async () => withConnection('something-new') })).text,
     'as in the status',
@@ -188,25 +190,25 @@ test('each fault of a connection has its sentence and its remedy, for doctor and
   assert.match(`${named.text} ${named.fix}`, /^connection timed out .*'ufw allow 7000\/tcp'/);
 });
 
-test('a HOST is called where routers answer, and its remedy takes an address', async () => {
+test('weave doctor HOST dials the router port and uses the resolved address in its advice', async () => {
   const base = emptyReport();
   const WeaveNet = { Warnings: [], Connections: [], Hosts: [{ Address: '10.32.0.2' }] };
   const report = { ...base, Router: { ...base.Router, Port: 7000 }, WeaveNet } as unknown as Report;
-  const called: string[] = [];
+  const dialled: string[] = [];
   const sources: Partial<Sources> = {
     report: async () => report,
     resolve: async (name) => (name === 'member' ? '10.32.0.2' : '192.0.2.9'),
     callPeer: async (peer) => {
-      called.push(peer);
+      dialled.push(peer);
       return 'tcp-ehostunreach';
     },
   };
   assert.deepEqual(await problemsIn(sources, 'member'), []);
   assert.match((await problemIn(sources, 'other')).fix ?? '', /'ip route get 192\.0\.2\.9'/);
-  assert.deepEqual(called, ['other:7000']);
+  assert.deepEqual(dialled, ['other:7000']);
 });
 
-test('no remedy for a stopped router takes workloads off the network', async () => {
+test('weave doctor suggests only weave launch for a stopped router, so workloads stay attached', async () => {
   const sources = { ...HEALTHY, report: async () => null, leftovers: () => ['interfaces: weave'] };
   const findings = await diagnose(sources, null, true);
   assert.deepEqual(
@@ -215,7 +217,7 @@ test('no remedy for a stopped router takes workloads off the network', async () 
   );
 });
 
-test('what is printed as a command is one, for each fault and each standing', async () => {
+test('every command that weave doctor suggests is valid shell syntax', async () => {
   const commands = FAULT_CODES.flatMap((code) =>
     (['new', 'cut off', 'connected'] as const).flatMap((standing) => {
       const fix = faultOf(code).fix('192.0.2.7', 7000, standing);
@@ -228,7 +230,7 @@ test('what is printed as a command is one, for each fault and each standing', as
   await runOk(['sh', '-n', '-c', commands.join('\n')]);
 });
 
-test('the command prints findings and ends with 1 if there is a fault', async (t) => {
+test('weave doctor prints its findings and exits with 1 if there is a fault', async (t) => {
   const { host, weave } = await fixture(t);
   const healthy = await weave(['doctor']);
   assert.equal(healthy.code, 0, healthy.stdout);

@@ -1,4 +1,6 @@
-/** Which packets a host has to let pass, and what lets them pass if it does not. */
+/**
+ * Tests which packets `weave doctor` checks against the firewall, and the fixes that it suggests.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PacketRefusal } from '../../../api/packet-filter.js';
@@ -45,7 +47,7 @@ const policyOf = (chain: string): PacketRefusal => ({
   isRouted: true,
 });
 
-/** What is said if only packets to this port and from there are refused. */
+/** Returns the suggested fix when only the probe packet at `index` is rejected. */
 function fixFor(index: number, refusal: PacketRefusal, hasUfw = false): string {
   const trials = trialsFor(FACTS);
   const verdicts = trials.map((_, at) => ({
@@ -58,7 +60,7 @@ function fixFor(index: number, refusal: PacketRefusal, hasUfw = false): string {
   return finding?.fix ?? '';
 }
 
-test('hosts that do not answer, services, other networks and workloads are tried', () => {
+test('checks the firewall for unresponsive peers, local services, external networks and workloads', () => {
   assert.deepEqual(
     trialsFor(FACTS).map(({ packet: { protocol, from, to, toPort } }) =>
       [protocol, from, to, toPort].join(' '),
@@ -68,7 +70,7 @@ test('hosts that do not answer, services, other networks and workloads are tried
       'tcp 192.0.2.3  6783',
       'udp  192.0.2.3 7000',
       'udp 192.0.2.3  6783',
-      // From an address that nobody here has.
+      // The source is an overlay address that is unused on this host.
       'tcp 10.2.1.252 10.2.1.254 22',
       'tcp 10.2.1.252 203.0.113.113 443',
       'tcp 10.2.1.252 10.2.1.253 443',
@@ -77,7 +79,7 @@ test('hosts that do not answer, services, other networks and workloads are tried
   assert.deepEqual(trialsFor({ ...FACTS, report: base, attachments: [] }), []);
 });
 
-test('a host whose kernel hears nothing of another is told to open the port of the kernel path', () => {
+test('checks the fastdp UDP port when no fastdp heartbeats arrive from a peer', () => {
   const inKernel = {
     ...report,
     WeaveNet: { Connections: [{ FastdpFault: 'no heartbeat for 5 s' }] },
@@ -93,7 +95,7 @@ test('a host whose kernel hears nothing of another is told to open the port of t
   assert.equal(trials.length, 5);
 });
 
-test('the remedy is one of the program whose rule refuses', () => {
+test('suggests a fix in the syntax of the firewall that rejects the packet', () => {
   const [input, output] = [policyOf('ip filter INPUT'), policyOf('ip filter OUTPUT')];
   assert.equal(fixFor(3, input), 'iptables -I INPUT -p udp --dport 6783 -j ACCEPT');
   assert.equal(fixFor(3, input, true), 'ufw allow 6783/udp');
@@ -117,6 +119,7 @@ test('the remedy is one of the program whose rule refuses', () => {
   const early = { ...policyOf('inet own pre'), isRouted: false };
   assert.equal(fixFor(6, early), `nft 'insert rule inet own pre iifname "weave" accept'`);
   assert.match(fixFor(5, { ...early, chain: null }), /^sysctl -w .*rp_filter=2$/);
-  // Network policies, and the ports of routers, which workloads may not reach.
+  // Weave Net's own rules, such as network policies, reject packets on purpose, so no fix is
+  // suggested.
   assert.equal(fixFor(4, policyOf('ip weave peers')), '');
 });

@@ -1,4 +1,4 @@
-/** The wait for the first connection after a start. */
+/** Tests waiting for the first peer connection after launch. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Report } from '../../../api/report.js';
@@ -22,7 +22,7 @@ function hostWhere(report: (nowMs: number) => Report) {
   return { notes, context };
 }
 
-test('a router that starts again under another name is awaited, but not for ever', async () => {
+test('waits for a restarting router to connect, and fails if the router does not come back', async () => {
   const Connections = [{ State: 'established', Info: 'sleeve ::1(host7)', Attrs: {} }];
   const report = { Router: { Connections, Encryption: true } } as unknown as Report;
   const away = new Unreachable('refused', ['/run/weave/weave.sock']);

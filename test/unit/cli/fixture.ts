@@ -1,4 +1,7 @@
-/** Runs the command line against a real API server over a fake router, or against no router. */
+/**
+ * Test fixture that runs the CLI against a real API server backed by a fake router, or with no
+ * router running.
+ */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -24,7 +27,7 @@ export interface Outcome {
   readonly stderr: string;
 }
 
-/** Time passes only when somebody sleeps; nothing is started. */
+/** A fake host that starts no processes. Its clock advances only when `sleep` is called. */
 export class FakeHost implements HostActions {
   isRoot = true;
   isTerminal = false;
@@ -33,7 +36,7 @@ export class FakeHost implements HostActions {
   launches: LaunchRequest[] = [];
   check = { exitCode: 0, stderr: '' };
   launched: Launched = { pid: 42, exited: () => null };
-  /** Called at each sleep, to let something happen meanwhile. */
+  /** Called on every sleep, so that a test can change state while the command waits. */
   onSleep: () => void | Promise<void> = () => {};
   alive = false;
   router = true;
@@ -49,7 +52,7 @@ export class FakeHost implements HostActions {
     return ['Installed.'];
   }
 
-  /** Of the Docker engine. */
+  /** Resources left behind by a previous router. */
 
   leftovers: readonly string[] = ['interfaces: weave', 'interfaces: vethwe-tap'];
 
@@ -74,7 +77,7 @@ export class FakeHost implements HostActions {
 
   forgotten = 0;
 
-  /** Path of the network password. */
+  /** Path of the network password file. */
   password: string | null = null;
 
   forgetLaunch() {
@@ -114,7 +117,7 @@ export class FakeHost implements HostActions {
     return '192.0.2.1';
   }
 
-  /** Names that programs of the host find. */
+  /** Hostnames that the system resolver can resolve, mapped to their addresses. */
   readonly resolved = new Map<string, string>();
 
   async resolve(name: string) {
@@ -125,13 +128,13 @@ export class FakeHost implements HostActions {
     return { docker0: '172.17.0.1', mybr0: '172.18.0.1' }[name] ?? null;
   }
 
-  /** What the other router hands over; an error: it refuses. */
+  /** The secrets that the remote router returns on join, or the error if it refuses. */
   secrets: NetworkSecrets | Error = {
     password: 'sesame',
     options: { 'ipalloc-range': '10.5.0.0/16' },
   };
   asked: string[] = [];
-  /** On standard input, or in the file of that name. */
+  /** Join tokens by file name. The key `stdin` stands for standard input. */
   tokens: Record<string, string> = {};
 
   async readToken(file: string | null) {
@@ -150,7 +153,7 @@ export class FakeHost implements HostActions {
     this.saved.push(`${password} in ${path}`);
   }
 
-  /** null: nobody is there. */
+  /** The user's reply to confirmation prompts, or null if there is no interactive terminal. */
   consent: boolean | null = null;
   questions: string[] = [];
 
@@ -177,7 +180,7 @@ export class FakeHost implements HostActions {
     return this.answer;
   }
 
-  /** What /etc/hosts of the container `c1` says. */
+  /** Contents of /etc/hosts in the container `c1`. */
   hosts = '127.0.0.1\tlocalhost\n172.17.0.2\tc1\n';
 
   async containerHosts(container: string) {
@@ -212,7 +215,7 @@ export class FakeHost implements HostActions {
     await this.onSleep();
   }
 
-  /** What waits to be done later, for a test to do. */
+  /** Callbacks scheduled with `after`. Tests run them manually. */
   later: (() => void)[] = [];
 
   after(_ms: number, work: () => void) {
@@ -235,7 +238,7 @@ export interface Fixture {
   weave(words: readonly string[], env?: Record<string, string>): Promise<Outcome>;
 }
 
-/** @param running start the router at once. */
+/** Creates a CLI fixture. The API server starts immediately unless `running` is false. */
 export async function fixture(t: TestContext, running = true): Promise<Fixture> {
   const folder = mkdtempSync(join(tmpdir(), 'weave-cli-'));
   const path = join(folder, 'weave.sock');
@@ -280,7 +283,7 @@ export async function fixture(t: TestContext, running = true): Promise<Fixture> 
   return made;
 }
 
-/** The fake router's report, with the process id that launch looks for. */
+/** Sets the process ID in the fake router's report, which `weave launch` checks. */
 export function withPid<T extends { reporter: { base: object } }>(control: T, pid: number): void {
   control.reporter.base = {
     ...control.reporter.base,

@@ -1,4 +1,4 @@
-/** The help screens of `weave`, and the ways to ask for them. */
+/** Tests the help screens of `weave` and the ways to request them. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { COMMAND_GROUPS } from '../../../cli/command-list.js';
@@ -9,13 +9,13 @@ const NAMES = COMMAND_GROUPS.flatMap(([, commands]) => commands.map(({ name }) =
 const listedCommands = (help: string): string[] =>
   help.match(/(?<=^ {2})[a-z][a-z-]+(?= {2})/gm) ?? [];
 
-test('weave, -h, --help and help print the same screen of 24 by 80 characters', async (t) => {
+test('weave, -h, --help and help print the same text, which fits an 80x24 terminal', async (t) => {
   const { weave } = await fixture(t, false);
   const { stdout } = await weave(['help']);
   for (const words of [[], ['-h'], ['--help'], ['--local'], ['help', '-h']]) {
     assert.deepEqual(await weave(words), { code: 0, stdout, stderr: '' }, words.join(' '));
   }
-  // The empty string after the last newline stands for the line of the shell prompt.
+  // The empty string after the last newline accounts for the shell prompt.
   const lines = stdout.split('\n');
   assert.ok(lines.length <= 24, stdout);
   for (const line of lines) assert.ok(line.length <= 80, line);
@@ -25,7 +25,7 @@ test('weave, -h, --help and help print the same screen of 24 by 80 characters', 
   assert.match(stdout, /'weave help --all'/);
 });
 
-test('help --all lists every command and the shared options', async (t) => {
+test('weave help --all lists every command and the global options', async (t) => {
   const { weave } = await fixture(t, false);
   const { stdout } = await weave(['help', '--all']);
   assert.deepEqual(listedCommands(stdout), NAMES);
@@ -46,7 +46,7 @@ test('-h and --help explain every command without running it', async (t) => {
   assert.deepEqual([control.calls, host.launches, host.installed, host.cleanUps], [[], [], [], 0]);
 });
 
-test('-h is not a request for help where it takes a DNS name or follows --', async (t) => {
+test('-h does not print help when it is the DNS name option or follows --', async (t) => {
   const { weave } = await fixture(t);
   for (const name of ['dns-add', 'dns-remove', 'expose']) {
     const { code, stderr } = await weave([name, '10.2.1.1/24', '-h']);

@@ -1,11 +1,11 @@
-/** What `weave attach` and `detach` do to the file /etc/hosts of a container. */
+/** Tests how `weave attach` and `weave detach` edit a container's /etc/hosts. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fixture } from './fixture.js';
 
 const ENGINE = '127.0.0.1\tlocalhost\n172.17.0.2\tc1\n';
 
-test("the container's name leads to its address in the overlay, until that is gone", async (t) => {
+test("--rewrite-hosts maps the container's name to its overlay address until it is detached", async (t) => {
   const { host, weave } = await fixture(t);
   const line = (address: string): string => `${address}\tc1.weave.local c1\n`;
   const file = (...lines: string[]): string =>
@@ -26,7 +26,7 @@ test("the container's name leads to its address in the overlay, until that is go
   assert.equal(host.hosts, `127.0.0.1\tlocalhost\n172.17.0.2\tc1\n${kept}`);
 });
 
-test('without the options the file stays as the engine wrote it', async (t) => {
+test("weave attach keeps the engine's /etc/hosts entries without --rewrite-hosts", async (t) => {
   const { host, weave } = await fixture(t);
   await weave(['attach', '10.2.1.5/24', 'c1']);
   await weave(['detach', '10.2.1.5/24', 'c1']);
@@ -35,7 +35,7 @@ test('without the options the file stays as the engine wrote it', async (t) => {
   assert.match(host.hosts, /^172\.17\.0\.2\tc1$/m, 'only the new name');
 });
 
-test('what cannot be written is refused before anything is attached', async (t) => {
+test('weave attach rejects invalid /etc/hosts options before attaching anything', async (t) => {
   const { control, weave } = await fixture(t);
   const unknown = await weave(['attach', '--rewrite-hosts', 'netns1']);
   assert.equal(unknown.code, 2);

@@ -1,7 +1,9 @@
 /**
- * Each argument of each command with values that are well-formed and can't work: all are refused,
- * with the value, before anything happens. What a command takes is read from its help: a new one
- * fails here until it has such values. Those of `weaver` are in router/options/.
+ * Tests every argument of every command with values that are well-formed but unusable. Each value
+ * must be rejected and quoted in the error before the command has any effect.
+ *
+ * The arguments are read from the help text, so a new argument fails this test until it has values
+ * here. The options of `weaver` are tested in router/options/.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -18,14 +20,15 @@ const ADDRESSES = [
   '127.0.0.1/8',
   'net:224.0.0.0/8',
 ];
-const NO_PEERS = ['2001:db8::1:6783', '224.0.0.1', '0.0.0.0', 'host1:70000', '192.0.2.300'];
-const NO_NAMES = ['two words', 'a..b', 'x'.repeat(64)];
-const NO_PORTS = ['0', '70000', '80/icmp'];
-const NOBODY = ['nobody'];
+const INVALID_PEERS = ['2001:db8::1:6783', '224.0.0.1', '0.0.0.0', 'host1:70000', '192.0.2.300'];
+const INVALID_NAMES = ['two words', 'a..b', 'x'.repeat(64)];
+const INVALID_PORTS = ['0', '70000', '80/icmp'];
+const UNKNOWN_NAMES = ['nobody'];
 
 /**
- * Words behind the command, where `?` is the value. null: only the router or the host can tell, and
- * other tests show how.
+ * The command line and unusable values for each argument, with `?` as the placeholder for the
+ * value. An entry is null if only the router or the host can validate the argument, which other
+ * tests cover.
  */
 const IMPOSSIBLE: Readonly<
   Record<string, readonly [words: string, values: readonly string[]] | null>
@@ -38,10 +41,10 @@ const IMPOSSIBLE: Readonly<
   status: ['?', ['nosuch']],
   'top --interval': ['--interval ?', ['0', 'fast']],
   'top --count': ['--count ?', ['0', '-1', 'x']],
-  'doctor HOST': ['?', [...NO_PEERS, 'host1:ssh']],
+  'doctor HOST': ['?', [...INVALID_PEERS, 'host1:ssh']],
   'report -f': null,
   'bugreport --file': null,
-  'join PEER': ['? token', [...NO_PEERS, 'host1:ssh']],
+  'join PEER': ['? token', [...INVALID_PEERS, 'host1:ssh']],
   'join TOKEN': null,
   'join --token-file': null,
   'join --password-file': null,
@@ -49,55 +52,58 @@ const IMPOSSIBLE: Readonly<
   'join-token --ttl': ['--ttl ?', ['0s', '5', '-1h', '4000d']],
   'join-token --uses': ['--uses ?', ['0', '-1', 'many']],
   'remove HOST': null,
-  'connect PEER': ['?', NO_PEERS],
+  'connect PEER': ['?', INVALID_PEERS],
   'forget PEER': null,
   'rmpeer PEER': null,
-  'ping HOST': ['?', NOBODY],
+  'ping HOST': ['?', UNKNOWN_NAMES],
   'ping ADDRESS': ['?', ['10.32.0.300']],
   'ping WORKLOAD': ['?', ['free/nobody']],
   'ping NAME': ['?', ['nobody.weave.local']],
   'ping --count': ['--count ? host1', ['0', '-1', 'x']],
   'ping --interval': ['--interval ? host1', ['0', '9999']],
   'ping --size': ['--size ? host1', ['1', '70000']],
-  'trace SOURCE': ['? host1', NOBODY],
-  'trace DESTINATION': ['host1 ?', NOBODY],
-  'trace PORT': ['host1 host1 ?', NO_PORTS],
+  'trace SOURCE': ['? host1', UNKNOWN_NAMES],
+  'trace DESTINATION': ['host1 ?', UNKNOWN_NAMES],
+  'trace PORT': ['host1 host1 ?', INVALID_PORTS],
   'attach ADDRESS': ['? c1', ADDRESSES],
   'attach WORKLOAD': null,
   'attach CONTAINER': null,
-  'attach --name': ['--name ? c1', NO_NAMES],
+  'attach --name': ['--name ? c1', INVALID_NAMES],
   'attach --add-host': ['--add-host ? c1', ['db', 'db:10.0.0.300', 'db:224.0.0.1']],
   'detach ADDRESS': ['? c1', ADDRESSES],
   'detach WORKLOAD': null,
   'ps WORKLOAD': null,
   'expose ADDRESS': ['?', ADDRESSES],
-  'expose -h': ['-h ?', NO_NAMES],
+  'expose -h': ['-h ?', INVALID_NAMES],
   'hide ADDRESS': ['?', ADDRESSES],
   'dns-add ADDRESS': ['? -h web.weave.local', ['224.0.0.1', '0.0.0.0', '10.0.0.300']],
-  'dns-add CONTAINER': ['?', NOBODY],
-  'dns-add -h': ['10.32.0.7 -h ?', NO_NAMES],
-  'dns-add --cname': ['-h a.weave.local --cname ?', NO_NAMES],
+  'dns-add CONTAINER': ['?', UNKNOWN_NAMES],
+  'dns-add -h': ['10.32.0.7 -h ?', INVALID_NAMES],
+  'dns-add --cname': ['-h a.weave.local --cname ?', INVALID_NAMES],
   'dns-add --srv': ['-h a.weave.local --srv ?', ['1 2 70000 a', '1 2 3']],
   'dns-remove ADDRESS': ['? -h web.weave.local', ['10.0.0.300']],
-  'dns-remove CONTAINER': ['?', NOBODY],
-  'dns-remove -h': ['10.32.0.7 -h ?', NO_NAMES],
-  'dns-remove --cname': ['-h a.weave.local --cname ?', NO_NAMES],
+  'dns-remove CONTAINER': ['?', UNKNOWN_NAMES],
+  'dns-remove -h': ['10.32.0.7 -h ?', INVALID_NAMES],
+  'dns-remove --cname': ['-h a.weave.local --cname ?', INVALID_NAMES],
   'dns-remove --srv': ['-h a.weave.local --srv ?', ['1 2 70000 a', '1 2 3']],
-  'dns-lookup NAME': ['?', NO_NAMES],
-  'allow FROM': ['? db', [...NO_NAMES, '224.0.0.1', '0.0.0.0/0']],
-  'allow TO': ['web ?', [...NO_NAMES, 'any', '10.0.0.300']],
+  'dns-lookup NAME': ['?', INVALID_NAMES],
+  'allow FROM': ['? db', [...INVALID_NAMES, '224.0.0.1', '0.0.0.0/0']],
+  'allow TO': ['web ?', [...INVALID_NAMES, 'any', '10.0.0.300']],
   'allow PORT': ['web ?', ['db:0', 'db:70000', 'db:80/icmp']],
-  'allow --remove': ['--remove ? db', NO_NAMES],
+  'allow --remove': ['--remove ? db', INVALID_NAMES],
   'route NETWORK': null,
-  'npc FROM': ['explain ? 10.32.0.1', NOBODY],
-  'npc TO': ['explain 10.32.0.1 ?', NOBODY],
-  'npc PORT': ['explain 10.32.0.1 10.32.0.2 ?', NO_PORTS],
+  'npc FROM': ['explain ? 10.32.0.1', UNKNOWN_NAMES],
+  'npc TO': ['explain 10.32.0.1 ?', UNKNOWN_NAMES],
+  'npc PORT': ['explain 10.32.0.1 10.32.0.2 ?', INVALID_PORTS],
 };
 
-/** `attach ADDRESS`, `attach --name`: what its help says that it takes, without switches. */
+/**
+ * Lists the arguments that take a value according to a command's help, such as `attach ADDRESS` and
+ * `attach --name`.
+ */
 function argumentsOf({ name, usage, options = [] }: Command): string[] {
   const typed = [...usage, ...options.map(([option]) => option)].join('\n');
-  // Those are listed below it.
+  // The help for ping lists its options individually, so drop the OPTION placeholder.
   const text = name === 'ping' ? typed.replaceAll('OPTION', '') : typed;
   const valued = [...text.matchAll(/(?<=\s|\[|^)(--?[a-z-]+) ['A-Z]/gm)].map(
     ([, option]) => option,
@@ -107,7 +113,7 @@ function argumentsOf({ name, usage, options = [] }: Command): string[] {
   return [...new Set([...valued, ...words])].map((argument) => `${name} ${argument}`);
 }
 
-test('no command takes an argument that can not work', async (t) => {
+test('every command rejects unusable argument values without side effects', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
   control.names = new FakeNames();
   control.policies = {
@@ -145,8 +151,8 @@ test('no command takes an argument that can not work', async (t) => {
         [...control.attachments.exposed],
         host.launches,
       ]);
-      const said = stderr.includes(value.replace('net:', '').slice(0, 30));
-      if (code === 0 || !said)
+      const quotesValue = stderr.includes(value.replace('net:', '').slice(0, 30));
+      if (code === 0 || !quotesValue)
         problems.push(`${name} ${value.slice(0, 30)}: ${code} ${stderr.slice(0, 150)}`);
       if (before !== after) problems.push(`${name} ${value.slice(0, 30)}: has done something`);
     }

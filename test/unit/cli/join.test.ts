@@ -1,4 +1,4 @@
-/** `weave join-token` and `weave join`. */
+/** Tests `weave join-token` and `weave join`. */
 import assert from 'node:assert/strict';
 import { mkdtempSync, readFileSync, rmSync, statSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -8,7 +8,7 @@ import { CommandFailure, EXIT } from '../../../cli/exit.js';
 import { savePassword } from '../../../cli/io/password-file.js';
 import { fixture, withPid } from './fixture.js';
 
-test('join-token prints one line to paste, and for how long it is valid', async (t) => {
+test('join-token prints a command to paste and how long the token is valid', async (t) => {
   const { control, weave } = await fixture(t);
   const plain = await weave(['join-token']);
   assert.equal(plain.stdout, 'echo weave-TOKEN | weave join 192.0.2.1\n');
@@ -20,13 +20,13 @@ test('join-token prints one line to paste, and for how long it is valid', async 
   assert.equal((JSON.parse(json.stdout) as { peer: string }).peer, '192.0.2.1');
 });
 
-test('a host that runs from source prints a line for others that do', async (t) => {
+test('join-token prints an npm start command when running from source', async (t) => {
   const { host, weave } = await fixture(t);
   host.isInstalled = false;
   assert.match((await weave(['join-token'])).stdout, /^echo \S+ \| npm start -- join \S+\n$/);
 });
 
-test('join-token names a wrong limit', async (t) => {
+test('join-token rejects invalid --ttl and --uses values', async (t) => {
   const { weave } = await fixture(t);
   assert.match(
     (await weave(['join-token', '--ttl=soon'])).stderr,
@@ -36,7 +36,7 @@ test('join-token names a wrong limit', async (t) => {
   assert.match((await weave(['join-token', '--ttl=5000d'])).stderr, /up to 365d, .*got 5000d/);
 });
 
-test('join stores the password and launches a router with the options of the network', async (t) => {
+test("weave join stores the password and launches a router with the network's options", async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
   withPid(control, 42);
   const Info = 'encrypted   sleeve 82:00:00:00:00:07(host7)';
@@ -56,7 +56,7 @@ test('join stores the password and launches a router with the options of the net
   assert.deepEqual(host.launches, [{ options, password: null, logFile: '/l', isPermanent: true }]);
 });
 
-test('the token comes by standard input, from a file, or as an argument', async (t) => {
+test('weave join reads the token from standard input, a file or an argument', async (t) => {
   const { host, weave } = await fixture(t, false);
   host.tokens = { stdin: 'weave-S', '/f': 'weave-F' };
   host.check = { exitCode: 1, stderr: '' };
@@ -67,7 +67,7 @@ test('the token comes by standard input, from a file, or as an argument', async 
   assert.deepEqual(host.asked, ['h weave-S', 'h weave-S', 'h weave-F', 'h weave-F', 'h weave-A']);
 });
 
-test('a host whose router does not start needs no second token', async (t) => {
+test('weave join prints a launch command that needs no new token if the router fails to start', async (t) => {
   const { host, weave } = await fixture(t, false);
   const line = / {4}weave launch --password-file=\S+ --ipalloc-range=10\.5\.0\.0\/16 h$/m;
   host.launched = { pid: 42, exited: () => ({ log: 'the port is in use' }) };
@@ -76,7 +76,7 @@ test('a host whose router does not start needs no second token', async (t) => {
   assert.match((await weave(['join', 'h', 'weave-T'])).stderr, line);
 });
 
-test('what the user gives is not overridden', async (t) => {
+test('weave join does not override options given by the user', async (t) => {
   const { host, weave } = await fixture(t, false);
   host.check = { exitCode: 1, stderr: 'checked' };
   await weave(['join', 'h', 'weave-T', '--password-file', '/p', '--ipalloc-range', '10.9.0.0/16']);
@@ -84,7 +84,7 @@ test('what the user gives is not overridden', async (t) => {
   assert.deepEqual(host.launches, []);
 });
 
-test('a host with a port of its own calls the others on theirs', async (t) => {
+test("weave join with a custom --port still dials the peer on the network's port", async (t) => {
   const { host, weave } = await fixture(t, false);
   host.launched = { pid: 42, exited: () => ({ log: '' }) };
   host.secrets = { password: null, options: { port: '6790' } };
@@ -99,7 +99,7 @@ test('a host with a port of its own calls the others on theirs', async (t) => {
   );
 });
 
-test('a password that this host had before does not keep it out of the network', async (t) => {
+test('weave join ignores an old password in WEAVE_PASSWORD', async (t) => {
   const { host, weave } = await fixture(t, false);
   const old = { WEAVE_PASSWORD: 'of another network' };
   host.launched = { pid: 42, exited: () => ({ log: '' }) };
@@ -115,7 +115,7 @@ test('a password that this host had before does not keep it out of the network',
   );
 });
 
-test('join changes nothing if the other router refuses, or one runs here', async (t) => {
+test('weave join changes nothing if the token is refused or a router is already running', async (t) => {
   const { host, weave, startRouter } = await fixture(t, false);
   host.secrets = new CommandFailure(EXIT.failed, 'h:6783 refused to let this host join: expired');
   const refused = await weave(['join', 'h', 'weave-T']);
@@ -126,7 +126,7 @@ test('join changes nothing if the other router refuses, or one runs here', async
   assert.deepEqual([host.saved, host.launches], [[], []]);
 });
 
-test('a router cannot set other options of a host that joins', async (t) => {
+test('weave join rejects unexpected options sent by the remote router', async (t) => {
   const { host, weave } = await fixture(t, false);
   const options = { 'ipalloc-range': '10.5.0.0/16', 'http-changes': 'any' };
   host.secrets = { password: 'sesame', options };
@@ -136,7 +136,7 @@ test('a router cannot set other options of a host that joins', async (t) => {
   assert.deepEqual([host.saved, host.launches], [[], []]);
 });
 
-test('a password that a file cannot hold is refused instead of changed', () => {
+test('refuses to save a password that contains a line break', () => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-join-'));
   try {
     const path = join(folder, 'password');
@@ -150,7 +150,7 @@ test('a password that a file cannot hold is refused instead of changed', () => {
   }
 });
 
-test('the password is stored for root only', () => {
+test('saves the password file with mode 0600', () => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-join-'));
   try {
     const path = join(folder, 'etc/password');
@@ -164,7 +164,7 @@ test('the password is stored for root only', () => {
   }
 });
 
-test('join fails if the new router does not get a connection', async (t) => {
+test('weave join fails if the new router cannot connect to the peer', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
   withPid(control, 42);
   const Info = 'connection refused, retry: now';

@@ -1,4 +1,4 @@
-/** What a failed launch leaves. */
+/** Tests restoring files after a failed launch. */
 import assert from 'node:assert/strict';
 import {
   existsSync,
@@ -14,14 +14,14 @@ import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { rememberFiles } from '../../../cli/io/launch.js';
 
-function folder(t: TestContext): string {
+function tempDirectory(t: TestContext): string {
   const path = mkdtempSync(join(tmpdir(), 'weave-launch-'));
   t.after(() => rmSync(path, { recursive: true }));
   return path;
 }
 
-test('a failed launch leaves settings and password as they were', (t) => {
-  const path = folder(t);
+test('a failed launch restores the settings and password files', (t) => {
+  const path = tempDirectory(t);
   const [settings, password, absent] = ['a', 'b', 'c'].map((name) => join(path, name)) as [
     string,
     string,

@@ -1,4 +1,4 @@
-/** What `weave launch` knows of the unit and of the settings file that it shares with it. */
+/** Tests how `weave launch` handles the systemd unit and the settings file that both use. */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -10,14 +10,14 @@ import { projectRoot } from '../../support/vectors.js';
 
 const setting = (option: string, value: string) => ({ option, value, field: `--${option}` });
 
-test('a reset removes what weave launch has set, and nothing else', () => {
+test('weave reset removes only the settings written by weave launch', () => {
   const own = '# of the administrator\nmtu: 1400\n';
   const given = { settings: [setting('dns-ttl', '7')], peers: ['192.0.2.1'] };
   assert.equal(withoutLaunched(withSettings(own, given)), own);
   assert.equal(withoutLaunched(withSettings('', given)), null);
 });
 
-test('settings that a launch does not name are shown', () => {
+test('lists saved settings that are not on the launch command line', () => {
   const text = withSettings('mtu: 1400 # jumbo\npassword-file: /p\n', {
     settings: [setting('dns-ttl', '7')],
     peers: ['192.0.2.1'],
@@ -33,14 +33,14 @@ test('settings that a launch does not name are shown', () => {
   assert.deepEqual(otherSettings(open, ['--password=']), []);
 });
 
-test('files that the service does not see are refused', () => {
+test('rejects files in home directories, which the systemd service cannot read', () => {
   for (const option of ['--password-file=/root/pw', '--tlscert=/home/me/cert.pem']) {
     assert.throws(() => expectVisible([option]), /: --.* cannot read \/home/);
   }
   expectVisible(['--password-file=/etc/weave/password', '--nickname=home']);
 });
 
-test('the unit of Weave Net 2 is told from that of this version', () => {
+test('distinguishes the Weave Net 2 systemd unit from the v3 unit', () => {
   assert.ok(isOwnUnit(readFileSync(join(projectRoot, 'deploy/weave.service'), 'utf8')));
   assert.ok(isOwnUnit('[Service]\nExecStart=/usr/lib/weave-net/weaver\n'));
   assert.ok(!isOwnUnit('ExecStart=/usr/bin/docker attach weave\n'));

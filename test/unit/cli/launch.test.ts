@@ -1,4 +1,4 @@
-/** Starting, stopping and resetting, with a host that only pretends. */
+/** Tests `weave launch`, `weave stop` and `weave reset` against a fake host. */
 import assert from 'node:assert/strict';
 import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { type AddressInfo, createServer, type Socket } from 'node:net';
@@ -13,7 +13,7 @@ import { launchDaemon } from '../../../cli/io/launch.js';
 import { RequestError } from '../../../core/errors.js';
 import { fixture, withPid } from './fixture.js';
 
-test('launch starts the router and waits for its answer', async (t) => {
+test('weave launch starts the router and waits for it to respond', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
   withPid(control, 42);
   let sleeps = 0;
@@ -33,7 +33,7 @@ test('launch starts the router and waits for its answer', async (t) => {
   ]);
 });
 
-test('launch shows at a terminal how another host joins, and starts also if it cannot', async (t) => {
+test('weave launch prints a join command on a terminal, and still succeeds if no token is available', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
   withPid(control, 42);
   host.isTerminal = true;
@@ -56,7 +56,7 @@ test('launch shows at a terminal how another host joins, and starts also if it c
   assert.match(outcome.stderr, /No join token available: the disk is full/);
 });
 
-test('launch with a peer that has another password says how to join it', async (t) => {
+test('weave launch suggests a join token when the peer has a different password', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
   withPid(control, 42);
   host.isTerminal = true;
@@ -83,7 +83,7 @@ test('launch with a peer that has another password says how to join it', async (
   assert.doesNotMatch(stderr, /weave join 192/);
 });
 
-test('launch passes the socket on and takes the password from the environment', async (t) => {
+test('weave launch forwards --socket and reads the password from the environment', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
   withPid(control, 42);
   host.onSleep = startRouter;
@@ -98,7 +98,7 @@ test('launch passes the socket on and takes the password from the environment', 
   ]);
 });
 
-test('launch refuses a second router', async (t) => {
+test('weave launch refuses to start a second router', async (t) => {
   const { host, weave } = await fixture(t);
   const outcome = await weave(['launch']);
   const stderr = 'Weave Net is already running\n';
@@ -106,14 +106,14 @@ test('launch refuses a second router', async (t) => {
   assert.deepEqual(host.launches, []);
 });
 
-test('launch --take-over replaces the running router', async (t) => {
+test('weave launch --take-over replaces the running router', async (t) => {
   const { control, host, weave } = await fixture(t);
   withPid(control, 42);
   assert.equal((await weave(['launch', '--take-over', 'p'])).code, 0);
   assert.deepEqual(host.launches[0]?.options, ['--take-over', 'p']);
 });
 
-test('launch tells another program at its address from a router', async (t) => {
+test('weave launch does not mistake another program on the API port for a router', async (t) => {
   const answers: readonly ((socket: Socket) => unknown)[] = [
     (socket) => socket.end('HTTP/1.1 200 OK\r\n\r\n<h1>It works!</h1>'),
     (socket) => socket.write('SSH-2.0-OpenSSH_9.2p1\r\n'),
@@ -129,7 +129,7 @@ test('launch tells another program at its address from a router', async (t) => {
   }
 });
 
-test('launch stops at wrong options, without root, and when the router ends', async (t) => {
+test('weave launch fails on invalid options, without root, or if the router exits during startup', async (t) => {
   const { host, weave } = await fixture(t, false);
   host.check = { exitCode: 2, stderr: '--port: expected a number\n' };
   assert.deepEqual(await weave(['launch', '--port=x']), {
@@ -152,7 +152,7 @@ test('launch stops at wrong options, without root, and when the router ends', as
   assert.equal((await weave(['launch', '--password'])).code, 2);
 });
 
-test('launch gives up when nobody answers, or only another router', async (t) => {
+test('weave launch times out if no router responds or the responding router has a different PID', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
   assert.equal((await weave(['launch'])).code, 28);
   assert.ok(host.nowMs() >= 30_000);
@@ -165,7 +165,7 @@ test('launch gives up when nobody answers, or only another router', async (t) =>
   assert.equal((await weave(['launch'])).code, 28);
 });
 
-test('stop asks the router and waits until it is gone', async (t) => {
+test('weave stop requests a shutdown and waits for the router to exit', async (t) => {
   const { control, host, weave } = await fixture(t);
   withPid(control, 42);
   host.alive = true;
@@ -178,7 +178,7 @@ test('stop asks the router and waits until it is gone', async (t) => {
   assert.deepEqual([control.calls, sleeps, host.killed], [['stop'], 4, []]);
 });
 
-test('a router that does not stop is killed', async (t) => {
+test('weave stop kills a router that does not exit in time', async (t) => {
   const { control, host, weave } = await fixture(t);
   withPid(control, 42);
   host.alive = true;
@@ -188,7 +188,7 @@ test('a router that does not stop is killed', async (t) => {
   assert.deepEqual(host.killed, [42]);
 });
 
-test('whoever answers may name any process: only a router is killed', async (t) => {
+test('weave stop does not kill the reported PID unless it is a Weave router', async (t) => {
   const { control, host, weave } = await fixture(t);
   withPid(control, 1);
   host.alive = true;
@@ -199,13 +199,13 @@ test('whoever answers may name any process: only a router is killed', async (t) 
   assert.deepEqual(host.killed, []);
 });
 
-test('stop without a router is no failure', async (t) => {
+test('weave stop succeeds when no router is running', async (t) => {
   const { weave } = await fixture(t, false);
   const stderr = 'Weave is not running (ignore on Kubernetes).\n';
   assert.deepEqual(await weave(['stop']), { code: 0, stdout: '', stderr });
 });
 
-test('the original’s router is not taken for none', async (t) => {
+test('weave stop and weave reset refuse to run while a Weave Net 2 router is running', async (t) => {
   const { control, host, weave } = await fixture(t);
   const { WeaveNet: _ours, ...report } = control.reporter.base;
   control.reporter.base = { ...report, Version: '2.8.1' } as typeof control.reporter.base;
@@ -220,7 +220,7 @@ test('the original’s router is not taken for none', async (t) => {
   assert.deepEqual([host.cleanUps, control.calls], [0, []]);
 });
 
-test('reset cleans up through the router, or by force without it', async (t) => {
+test('weave reset cleans up through the router, and requires --force if the router is stopped', async (t) => {
   const { control, host, weave, stopRouter } = await fixture(t);
   withPid(control, 42);
   assert.deepEqual(await weave(['reset']), { code: 0, stdout: '', stderr: '' });
@@ -242,7 +242,7 @@ test('reset cleans up through the router, or by force without it', async (t) => 
   assert.deepEqual([host.cleanUps, host.forgotten], [1, 3]);
 });
 
-test('reset on a host that is cut off says how the others get its addresses', async (t) => {
+test('weave reset on an isolated host explains how peers can reclaim its addresses', async (t) => {
   const { control, weave } = await fixture(t);
   withPid(control, 42);
   const { WeaveNet: own, ...report } = control.reporter.base;
@@ -259,7 +259,7 @@ test('reset on a host that is cut off says how the others get its addresses', as
   assert.equal(code, 0);
 });
 
-test('reset says what a read-only disk keeps, and what it is', async (t) => {
+test('weave reset names a file that it cannot remove and reports incomplete cleanup', async (t) => {
   const { host, weave } = await fixture(t, false);
   host.forgetLaunch = () => {
     rmSync('/proc/version');
@@ -270,7 +270,7 @@ test('reset says what a read-only disk keeps, and what it is', async (t) => {
   assert.equal(code, 1);
 });
 
-test('a file that cannot be written is named, without a stack', async (t) => {
+test('reports an unwritable file by name, without a stack trace', async (t) => {
   const { host, weave } = await fixture(t, false);
   host.savePassword = () => writeFileSync('/proc/nowhere/password', '');
   const { code, stderr } = await weave(['join', '192.0.2.1', 'weave-T']);
@@ -278,7 +278,7 @@ test('a file that cannot be written is named, without a stack', async (t) => {
   assert.equal(code, 1);
 });
 
-test('reset succeeds on a host that has nothing to lose', async (t) => {
+test('weave reset succeeds when there is nothing to clean up', async (t) => {
   const { host, weave } = await fixture(t, false);
   host.leftovers = [];
   assert.deepEqual(await weave(['reset']), { code: 0, stdout: '', stderr: '' });
@@ -288,7 +288,7 @@ test('reset succeeds on a host that has nothing to lose', async (t) => {
   assert.deepEqual(await weave(['reset']), { code: 0, stdout: '', stderr: text });
 });
 
-test('launch names variables of the original that do not do what they say', async (t) => {
+test('weave launch warns about Weave Net 2 environment variables that no longer apply', async (t) => {
   const { host, weave } = await fixture(t, false);
   host.launched = { pid: 42, exited: () => ({ log: '' }) };
   const env = { WEAVE_DOCKER_ARGS: '--memory=1g', DOCKER_HOST: 'tcp://198.51.100.9:2376' };
@@ -301,7 +301,7 @@ test('launch names variables of the original that do not do what they say', asyn
   assert.deepEqual(host.launches[0]?.options, ['--port', '7000']);
 });
 
-test('a real child gets its options, its log and the password, none of it in the open', async (t) => {
+test('the router process gets a private log file and receives the password through its environment', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-launch-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const logFile = join(folder, 'weave.log');

@@ -1,4 +1,7 @@
-/** `weave remove` and `weave password rotate`: who is meant, what is said first, what came of it. */
+/**
+ * Tests `weave remove` and `weave password rotate`: host selection, confirmation prompts and
+ * output.
+ */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import type { ChangeMembersReply } from '../../../api/members.js';
@@ -17,7 +20,10 @@ const member = (index: number, letInBy: number | null = null): ReportMembers['Ho
   HasLeft: false,
 });
 
-/** @param letInBy the third host came by a token of this one */
+/**
+ * Creates a fixture with three members.
+ * @param letInBy The index of the host that issued the third host's join token.
+ */
 async function network(t: TestContext, letInBy: number | null = null) {
   const made = await fixture(t);
   const { control } = made;
@@ -40,7 +46,7 @@ async function network(t: TestContext, letInBy: number | null = null) {
   };
 }
 
-test('a host is removed by name, peer name or fingerprint, once the user agrees', async (t) => {
+test('weave remove accepts a nickname, peer name or fingerprint and asks for confirmation', async (t) => {
   const { host, weave, asked, answer } = await network(t);
   const alone = await weave(['remove', 'host2']);
   assert.equal(alone.code, EXIT.failed);
@@ -62,7 +68,7 @@ test('a host is removed by name, peer name or fingerprint, once the user agrees'
   assert.deepEqual(asked, [[name(2)], [name(3), name(2)]]);
 });
 
-test('hosts that may have joined with what a stolen one had stay only if the user says so', async (t) => {
+test('weave remove requires confirmation to keep hosts that may have joined with stolen credentials', async (t) => {
   const { control, host, weave, asked } = await network(t, 2);
   const { Members } = control.reporter.base.WeaveNet as { Members: ReportMembers };
   const NewSince = new Date(2026, 1, 1, 21, 4).toISOString();
@@ -92,7 +98,7 @@ test('hosts that may have joined with what a stolen one had stay only if the use
   assert.deepEqual(host.questions, ['Do you trust these hosts?', 'Remove host2?']);
 });
 
-test('who will hear later is named, and what could not be released', async (t) => {
+test('weave remove lists the hosts still waiting for the new password and prints any warnings', async (t) => {
   const { weave, answer } = await network(t);
   answer({ members: 20, awaited: ['h4', 'h9'], faults: ['the ranges are not taken over'] });
   const { stdout } = await weave(['remove', '--yes', 'host2']);
@@ -106,7 +112,7 @@ test('who will hear later is named, and what could not be released', async (t) =
   assert.match(alone, /host3 will receive it when it reconnects\.\nKeep this router running/);
 });
 
-test('what a hostile member did is undone when it is removed', async (t) => {
+test('weave remove --undo readmits the hosts that the removed member had removed', async (t) => {
   const { control, weave, asked } = await network(t);
   const Members = control.reporter.base.WeaveNet?.Members as ReportMembers;
   const Removed = [4, 5, 6].map((index) => ({ ...member(index), RemovedBy: name(index - 2) }));
@@ -117,10 +123,10 @@ test('what a hostile member did is undone when it is removed', async (t) => {
   const { stderr } = await weave(['remove', '--yes', '--undo', 'host3']);
   assert.match(stderr, /^These hosts will be allowed to rejoin: host5\.$/m);
   assert.deepEqual([control.members.broughtBack, asked.at(-1)], [[name(5)], [name(3)]]);
-  // Another group has removed it already.
+  // --undo also works if host4 has already been removed.
   await weave(['remove', '--yes', '--undo', 'host4']);
   assert.deepEqual([control.members.broughtBack.at(-1), asked.at(-1)], [name(6), [name(4)]]);
-  // The user means the opposite.
+  // The user wrongly expects --undo to readmit host5.
   const { stderr: refusal } = await weave(['remove', '--yes', '--undo', 'host5']);
   assert.match(
     refusal,
@@ -129,7 +135,7 @@ test('what a hostile member did is undone when it is removed', async (t) => {
   assert.equal(asked.length, 3);
 });
 
-test('unknown and ambiguous names change nothing', async (t) => {
+test('weave remove changes nothing for an unknown or ambiguous name', async (t) => {
   const { control, weave, asked } = await network(t);
   assert.match((await weave(['remove', '--yes', 'host2', 'nobody'])).stderr, /no host "nobody"/);
   const Members = control.reporter.base.WeaveNet?.Members as ReportMembers;
@@ -151,7 +157,7 @@ test('unknown and ambiguous names change nothing', async (t) => {
   assert.deepEqual(asked, [[name(2)], [name(2)], [name(3)]]);
 });
 
-test('a host learns that it cannot remove itself before it is asked anything', async (t) => {
+test('weave remove rejects the local host before asking for confirmation', async (t) => {
   const { control, host, weave, asked } = await network(t);
   control.reporter.base = {
     ...control.reporter.base,
@@ -161,7 +167,7 @@ test('a host learns that it cannot remove itself before it is asked anything', a
   assert.deepEqual([host.questions, asked], [[], []]);
 });
 
-test('the password changes for all; only hosts without a key make it a question', async (t) => {
+test('weave password rotate asks for confirmation only if some peers have no host key', async (t) => {
   const { control, host, weave, asked } = await network(t);
   const { stdout } = await weave(['password', 'rotate']);
   assert.equal(stdout, 'Done; both hosts have the new password.\n');
@@ -180,7 +186,7 @@ test('the password changes for all; only hosts without a key make it a question'
   assert.match((await weave(['password', 'finish'])).stderr, /expected 'rotate'/);
 });
 
-test('a network without a password has no members', async (t) => {
+test('weave remove fails on a network without a password', async (t) => {
   const { weave } = await fixture(t);
   assert.match((await weave(['remove', 'host2'])).stderr, /has no password/);
 });

@@ -1,4 +1,4 @@
-/** Which address `weave join-token` prints for this host. */
+/** Tests which local address `weave join-token` prints. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { chooseAddress } from '../../../cli/io/own-address.js';
@@ -11,7 +11,7 @@ const ipv4 = (address: string) => ({
   internal: false,
   cidr: `${address}/24`,
 });
-/** A management controller, a network for storage, a LAN, Wi-Fi. */
+/** Interfaces for a management controller, a storage network, a LAN and Wi-Fi. */
 const INTERFACES = {
   idrac: [ipv4('169.254.0.2')],
   eth0: [ipv4('10.9.0.5')],
@@ -24,7 +24,7 @@ const route = (name: string, destination: string, metric: number, mask: string):
   `${name}\t${destination}\t010200C0\t0003\t0\t0\t${metric}\t${mask}\t0\t0\t0   \n`;
 const ipv4Only = (routes: string) => ({ route: routes, ipv6_route: '', if_inet6: '' });
 
-test('the address is that of the default route, and of the first one of several', () => {
+test('chooses the address of the interface with the lowest-metric default route', () => {
   const routes =
     HEAD +
     route('wlan0', '00000000', 600, '00000000') +
@@ -36,8 +36,8 @@ test('the address is that of the default route, and of the first one of several'
   assert.equal(chooseAddress({ weave: [ipv4('10.32.0.1')] }, ipv4Only(HEAD)), null);
 });
 
-test('a host without IPv4 address on its way out is known by an IPv6 address that stays', () => {
-  // From a host with a global, a temporary and a link-local address.
+test('chooses a stable IPv6 address when there is no IPv4 default route', () => {
+  // eth1 has a temporary, a stable global and a link-local address.
   const if_inet6 = `
 20010db8000000001c9a5ab7cd0e1f22 02 40 00 01     eth1
 20010db800000000021122fffe334455 02 40 00 00     eth1

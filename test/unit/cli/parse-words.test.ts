@@ -1,11 +1,11 @@
-/** Options of the commands: all forms that the original accepts, and what is refused. */
+/** Tests command-line parsing, including all the option forms that Weave Net 2 accepts. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseWords } from '../../../cli/parse-words.js';
 
 const KNOWN = { switches: ['force'], values: ['h', 'format'] };
 
-test('options are separated from the other words', async () => {
+test('separates options from positional arguments', async () => {
   const { positionals, switches, values } = await parseWords(
     [
       'a',
@@ -33,7 +33,7 @@ test('options are separated from the other words', async () => {
   );
 });
 
-test('numbers and dashes stay as they were written', async () => {
+test('keeps numeric-looking arguments exactly as typed', async () => {
   assert.deepEqual((await parseWords(['1e3', '007'], KNOWN)).positionals, ['1e3', '007']);
   assert.deepEqual((await parseWords(['--force', '1e3', '007'], KNOWN)).positionals, [
     '1e3',
@@ -41,7 +41,7 @@ test('numbers and dashes stay as they were written', async () => {
   ]);
 });
 
-test('wrong options are refused with the option and the reason', async () => {
+test('rejects an invalid option with its name and the reason', async () => {
   const cases: [string[], string][] = [
     [['--nope'], 'unknown option --nope'],
     [['-z', '3'], 'unknown option -z'],

@@ -1,4 +1,4 @@
-/** What other users of a host can read in the list of processes while a command runs. */
+/** Tests that other users cannot read join tokens from the process list. */
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { readdirSync, readFileSync } from 'node:fs';
@@ -28,7 +28,12 @@ function processesThatShow(text: string): string[] {
     });
 }
 
-/** @param start runs a line in a shell. @param words behind `weave join PEER` */
+/**
+ * Runs `weave join` and captures the command lines that contain the token at the moment it
+ * connects.
+ * @param start Runs a command line in a shell.
+ * @param words The arguments after `weave join PEER`.
+ */
 async function watchJoin(
   t: TestContext,
   start: (line: string) => Promise<RunResult>,
@@ -46,21 +51,21 @@ async function watchJoin(
   const { port } = server.address() as AddressInfo;
   const weave = `${process.execPath} ${join(projectRoot, 'dist/cli/weave.js')} --socket /none`;
   const ended = start(`${weave} join 127.0.0.1:${port} ${words}; exit $?`);
-  // Without a call, the messages say why.
+  // If the command exits without connecting, fail with its error output.
   const first = await Promise.race([seen, ended]);
   assert.ok(Array.isArray(first), (first as RunResult).stderr);
   return { shown: first, stderr: (await ended).stderr };
 }
 
-test('nobody can read a join token among arguments once it is in use', async (t) => {
+test('a join token passed as an argument is hidden from the process list before it is used', async (t) => {
   if (!requireRoot(t)) return;
-  // The shell has the whole line among its arguments, as sudo and npx have, and waits.
+  // Like sudo and npx, the parent shell keeps running with the token in its own arguments.
   const { shown, stderr } = await watchJoin(t, (line) => run(['bash', '-c', line]), TOKEN);
   assert.deepEqual(shown, []);
   assert.match(stderr, /closed the connection|ECONNRESET/, 'the token itself has arrived');
 });
 
-test('a join token from standard input is in no list of processes', async (t) => {
+test('a join token read from standard input does not appear in the process list', async (t) => {
   if (!requireRoot(t)) return;
   const typed = (input: string): Promise<RunResult> => run(['bash'], { input });
   const { shown, stderr } = await watchJoin(t, typed, `<<< ${TOKEN}`);
@@ -68,7 +73,7 @@ test('a join token from standard input is in no list of processes', async (t) =>
   assert.match(stderr, /closed the connection|ECONNRESET/);
 });
 
-test('the command of the packages passes a join token on by standard input', async () => {
+test('the packaged weave wrapper passes a join token through standard input', async () => {
   const script = weaveCommand(`sh -c 'echo "$*"; cat' program`);
   const { stdout } = await run(['bash', '-c', script, 'weave', 'join', 'h', TOKEN, '--mtu', '9']);
   assert.equal(stdout, `join h --mtu 9\n${TOKEN}\n`);

@@ -1,7 +1,7 @@
 /**
- * `weave ping` and `weave trace` in a mesh where host3 is reached over host2:
+ * Tests `weave ping` and `weave trace` in a mesh where host2 relays traffic to host3:
  *
- *   host1 (asked) ── host2 ── host3
+ *   host1 (local) ── host2 ── host3
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -86,7 +86,7 @@ async function mesh(t: Parameters<typeof fixture>[0], running = true): Promise<F
 
 const answer = (milliseconds: number, peer: string) => ({ milliseconds, mac: null, peer });
 
-test('ping shows the way, each answer and what got lost', async (t) => {
+test('weave ping shows the path, each reply and the packet loss', async (t) => {
   const { control, weave } = await mesh(t);
   control.peers.pings.set(`${H2} 64`, answer(0.31, H2));
   for (const name of ['host2', H2, '192.0.2.2']) {
@@ -108,7 +108,7 @@ test('ping shows the way, each answer and what got lost', async (t) => {
   assert.match(advice, /weave doctor/);
 });
 
-test('ping of a workload tells whether it or its host is at fault', async (t) => {
+test('weave ping distinguishes an unresponsive workload from an unresponsive host', async (t) => {
   const { control, weave } = await mesh(t);
   const gone = await weave(['ping', 'web', '--count', '1']);
   assert.equal(gone.code, 1);
@@ -127,7 +127,7 @@ test('ping of a workload tells whether it or its host is at fault', async (t) =>
   assert.match(stdout, /^web \(10\.32\.0\.9\) is on host3, through host2: .*\n0\.9 ms\n/);
 });
 
-test('the sweep finds the size above which packets get lost', async (t) => {
+test('weave ping --sweep finds the size above which packets are lost', async (t) => {
   const { control, weave } = await mesh(t);
   for (const bytes of [64, 512, 1024]) control.peers.pings.set(`${H2} ${bytes}`, answer(0.3, H2));
   const { code, stdout } = await weave(['ping', 'host2', '--sweep']);
@@ -142,7 +142,7 @@ test('the sweep finds the size above which packets get lost', async (t) => {
   );
 });
 
-test('what cannot be pinged is refused with the reason', async (t) => {
+test('weave ping rejects unknown, local and unroutable targets with a reason', async (t) => {
   const { control, weave } = await mesh(t);
   const none = await weave(['ping', 'nobody']);
   assert.equal(none.code, 2);
@@ -157,7 +157,7 @@ test('what cannot be pinged is refused with the reason', async (t) => {
   assert.match(cut.stderr, /no route to host2: .*weave doctor/);
 });
 
-test('trace says which end makes a relay able to read', async (t) => {
+test('weave trace explains why a relay can read the traffic', async (t) => {
   const { control, weave } = await mesh(t);
   const report = meshReport();
   const Members = { ...report.WeaveNet?.Members, Hosts: [{ Peer: H1 }] };
@@ -181,7 +181,7 @@ test('trace says which end makes a relay able to read', async (t) => {
   assert.doesNotMatch((await weave(['trace', 'host1', 'host2'])).stdout, /relayed/);
 });
 
-test('trace names hosts, connections and policies', async (t) => {
+test('weave trace shows each host and connection along the path', async (t) => {
   const { control, weave } = await mesh(t);
   control.peers.pings.set('10.32.0.9', answer(0.9, H3));
   const { code, stdout } = await weave(['trace', 'blue', 'web', '80/tcp']);
@@ -203,7 +203,7 @@ test('trace names hosts, connections and policies', async (t) => {
   assert.match(lost.stdout, /FAULT: no reply from 10\.32\.7\.7/);
 });
 
-test('all commands know a workload by all of its names', async (t) => {
+test("all commands accept a workload's name, ID, DNS name or address", async (t) => {
   const { control, weave, startRouter } = await mesh(t, false);
   const [pod, container] = ['ab'.repeat(32), 'cd'.repeat(32)];
   const mac = '02:00:00:00:00:01';
@@ -213,14 +213,14 @@ test('all commands know a workload by all of its names', async (t) => {
     { target: 'y', container: { id: container, name: 'shop' }, mac, cidrs: ['10.32.0.3/12'] },
   ];
   control.names = new FakeNames();
-  const told: string[] = [];
+  const explained: string[] = [];
   control.policies = {
     page: () => '',
     report: () => null,
     metrics: async () => '',
     podAddresses: (name) => (name === 'iso/i1' ? ['fd00::a20:9', '10.32.0.9'] : []),
     explain: (from, to) => {
-      told.push(from, to);
+      explained.push(from, to);
       return { allowed: true, lines: [] };
     },
   };
@@ -243,10 +243,10 @@ test('all commands know a workload by all of its names', async (t) => {
         assert.equal(code, 0, `trace ${ends.join(' ')}`);
         assert.ok(stdout.includes(address));
       }
-      told.length = 0;
+      explained.length = 0;
       assert.equal((await weave(['npc', 'explain', word, 'blue'])).code, 0);
-      // The policies know pods by themselves.
-      assert.deepEqual(told, [word.includes('/') ? word : address, '10.32.0.1']);
+      // Pod names are passed through unresolved, because the policy service resolves them.
+      assert.deepEqual(explained, [word.includes('/') ? word : address, '10.32.0.1']);
       if (address === '10.32.0.9' || word === address) continue;
       assert.ok((await weave(['ps', word])).stdout.includes(address), `ps ${word}`);
       assert.equal((await weave(['dns-add', word, '-h', 'a.weave.local'])).code, 0);

@@ -1,4 +1,4 @@
-/** What `weave status` prints on a terminal. */
+/** Tests the summary that `weave status` prints on a terminal. */
 
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
@@ -34,7 +34,10 @@ const answersFor = (report: Report): Answers => ({
   [WorkloadEndpoints.ipamCheck.path]: json({ findings: [] }),
 });
 
-/** Runs `weave` against fixed answers. Returns both output streams, as a terminal shows them. */
+/**
+ * Runs `weave` against canned API responses. Returns stdout and stderr interleaved, as on a
+ * terminal.
+ */
 async function screenOf(answers: Answers, words = ['status']): Promise<string> {
   const host = new FakeHost();
   host.rows = 24;
@@ -56,7 +59,7 @@ function withExtras(report: Report, extras: object): Report {
   return { ...report, WeaveNet: { ...report.WeaveNet, ...extras } } as Report;
 }
 
-test('starts with the verdict and a table of hosts by name', async () => {
+test('weave status starts with the overall health and a table of hosts', async () => {
   const lines = (await screenOf(answersFor(madeUpNetwork(2)))).split('\n');
   assert.deepEqual(lines.slice(0, 4), [
     'OK: Both hosts are connected',
@@ -67,7 +70,7 @@ test('starts with the verdict and a table of hosts by name', async () => {
   assert.match(lines[4] ?? '', /^fra-node-1 {2}10\.32\.0\.2 {2}connected {2}[\d.]+ ms$/);
 });
 
-test('uses the headline and the level of the dashboard as the verdict', async () => {
+test('weave status shows the same headline and severity as the dashboard', async () => {
   for (const [report, label] of [
     [madeUpNetwork(1), 'OK'],
     [madeUpNetwork(5, { relayed: 2 }), 'OK'],
@@ -85,7 +88,7 @@ test('uses the headline and the level of the dashboard as the verdict', async ()
   }
 });
 
-test('reports a fault if the router is not ready, and fails while it starts', async (t) => {
+test('weave status reports a fault if the router is unhealthy, and exits with 1 during startup', async (t) => {
   const { control, weave } = await onTerminal(t, emptyReport());
   control.reporter.healthy = { ok: false, text: 'the data plane does not respond' };
   assert.match((await weave(['status'])).stdout, /^FAULT: .*the data plane does not respond\n/);
@@ -94,7 +97,7 @@ test('reports a fault if the router is not ready, and fails while it starts', as
   assert.deepEqual([code, stdout], [1, '']);
 });
 
-test('is not OK if doctor finds a problem with addresses or rules', async () => {
+test('weave status reports address and rule problems in its headline', async () => {
   const finding = {
     about: 'addresses',
     state: 'fault',
@@ -113,7 +116,7 @@ test('is not OK if doctor finds a problem with addresses or rules', async () => 
   assert.match(unenforced, /^WARNING: .* problems with rules\n.*rules: not enforced on old-host/s);
 });
 
-test('stays short with 1,000 hosts, and lists those with problems first', async () => {
+test('weave status stays short with 1,000 hosts and lists unhealthy hosts first', async () => {
   const small = madeUpNetwork(2);
   const overview = buildOverview(small, [], null);
   const network = (broken: number): Answers => {
@@ -142,7 +145,7 @@ test('stays short with 1,000 hosts, and lists those with problems first', async 
   assert.match(partition, /^… and more problems; run 'weave doctor'$/m);
 });
 
-test('escapes control characters from peers, and shortens long nicknames', async () => {
+test('weave status escapes control characters from peers and truncates long nicknames', async () => {
   const hostile = '\u001b[2J\u009b\r\u202e\nOK: forged';
   const report = madeUpNetwork(3, { stopped: 2 });
   const { hosts, problems, ...rest } = buildOverview(report, [], hostile);
@@ -165,7 +168,7 @@ test('escapes control characters from peers, and shortens long nicknames', async
   assert.equal(await screenOf(legacy, ['status', 'peers']), 'a(\\u001b[2J)\nb\n');
 });
 
-test('prints UNKNOWN and the full status if any input of the verdict is unavailable', async () => {
+test('weave status prints UNKNOWN and the full status if any health data is unavailable', async () => {
   for (const path of [
     OverviewEndpoints.overview.path,
     ApiPath.report,
@@ -184,11 +187,11 @@ test('prints UNKNOWN and the full status if any input of the verdict is unavaila
   }
 });
 
-test('prints the same with --full as into a pipe, and keeps JSON output', async (t) => {
+test('weave status --full matches the piped output, and JSON output works on a terminal', async (t) => {
   const { host, weave } = await onTerminal(t, emptyReport());
   const full = await weave(['status', '--full']);
   assert.equal(JSON.parse((await weave(['status', '--output=json'])).stdout).Ready, true);
-  // Only standard output counts: in `weave status | grep`, standard error is still a terminal.
+  // Only stdout decides the format, because stderr is still a terminal in `weave status | grep`.
   host.rows = null;
   host.isTerminal = true;
   assert.deepEqual(await weave(['status']), full);

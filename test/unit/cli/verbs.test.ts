@@ -1,4 +1,7 @@
-/** What each verb prints, for success, for wrong use, and for a router that says no or nothing. */
+/**
+ * Tests the output of each command on success, on a usage error, and when the router rejects the
+ * request or is not running.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Report } from '../../../api/report.js';
@@ -15,7 +18,7 @@ const { cases } = loadVectors<{
 
 const ok = (stdout: string) => ({ code: 0, stdout, stderr: '' });
 
-test('status prints the page between blank lines, sub-pages bare', async (t) => {
+test('weave status surrounds the main view with blank lines and prints subcommand output unchanged', async (t) => {
   const { control, weave } = await fixture(t);
   const seen = cases.find(({ title }) => title.includes('host3'));
   assert.ok(seen !== undefined);
@@ -23,7 +26,7 @@ test('status prints the page between blank lines, sub-pages bare', async (t) => 
   control.peers.targets = ['198.51.100.11'];
   const page = (path: string) => seen.pages[path]?.body ?? '';
   assert.deepEqual(await weave(['status']), ok(`\n${page('/status')}\n`));
-  // The order of peers is free.
+  // Peers may be listed in any order.
   const lines = (text: string) => text.split('\n').sort();
   const peers = await weave(['--local', 'status', 'peers']);
   assert.deepEqual(lines(peers.stdout), lines(page('/status/peers')));
@@ -35,7 +38,7 @@ test('status prints the page between blank lines, sub-pages bare', async (t) => 
   assert.deepEqual(off, { code: 4, stdout: '', stderr: 'dns is disabled\n' });
 });
 
-test('status of an unknown page says so in one line', async (t) => {
+test('an unknown command or option produces a one-line error with a suggestion', async (t) => {
   const { weave } = await fixture(t);
   const { code, stdout, stderr } = await weave(['status', 'nosuch']);
   assert.deepEqual([code, stdout], [1, '']);
@@ -52,7 +55,7 @@ test('status of an unknown page says so in one line', async (t) => {
   assert.match((await weave(['--version'])).stdout, /^weave /);
 });
 
-test('a router that is starting fails the status command', async (t) => {
+test('weave status exits with 1 while the router is starting', async (t) => {
   const { control, weave } = await fixture(t);
   control.reporter.isReady = false;
   const { code, stderr } = await weave(['status']);
@@ -60,7 +63,7 @@ test('a router that is starting fails the status command', async (t) => {
   assert.match(stderr, /Version: unreleased/);
 });
 
-test('JSON output everywhere', async (t) => {
+test('commands print JSON with --output json', async (t) => {
   const { control, weave } = await fixture(t);
   const json = async (...words: string[]): Promise<unknown> => {
     const { code, stdout, stderr } = await weave([...words, '--output', 'json']);
@@ -131,7 +134,7 @@ test('JSON output everywhere', async (t) => {
   });
 });
 
-test('connect and forget change the targets', async (t) => {
+test('weave connect and weave forget update the connection targets', async (t) => {
   const { control, weave } = await fixture(t);
   assert.deepEqual(await weave(['connect', 'a', 'b:7000']), ok(''));
   assert.deepEqual(control.peers.targets, ['a', 'b:7000']);
@@ -152,7 +155,7 @@ test('connect and forget change the targets', async (t) => {
   assert.deepEqual(control.peers.targets, []);
 });
 
-test('attach, detach and ps', async (t) => {
+test('weave attach and weave detach print addresses, and weave ps lists the attachments', async (t) => {
   const { control, weave } = await fixture(t);
   const id = 'a'.repeat(64);
   assert.deepEqual(
@@ -170,7 +173,7 @@ test('attach, detach and ps', async (t) => {
   );
   const some = await weave(['ps', 'unknown', 'aaaaaaaaaaaa']);
   assert.deepEqual(some, ok('\naaaaaaaaaaaa 1e:d2:e0:e3:0c:b6 10.32.5.1/24 10.33.1.1/24\n'));
-  // By the name that the engine has for it, and by any start of the id.
+  // A container can be selected by its name or by any prefix of its ID.
   assert.deepEqual((await weave(['ps', 'shop', 'aaaa'])).stdout.match(/10\.32\.5\.1/g)?.length, 2);
   assert.deepEqual(await weave(['detach', '10.2.1.7/24', '1234']), ok('10.2.1.7\n'));
   const container = { id, name: 'shop' };
@@ -192,7 +195,7 @@ test('attach, detach and ps', async (t) => {
   assert.deepEqual(refused, { code: 2, stdout: '', stderr });
 });
 
-test('address arguments', async (t) => {
+test('attach, expose and hide validate their address arguments', async (t) => {
   const { control, weave } = await fixture(t);
   const cases: readonly (readonly [string, number, RegExp])[] = [
     ['attach 999.1.1.1/24 c1', 2, /^invalid CIDR address: 999\.1\.1\.1\/24\n$/],
@@ -237,7 +240,7 @@ test('address arguments', async (t) => {
   ]);
 });
 
-test('an address that does not come is explained after a while', async (t) => {
+test('weave attach asks for the reason when address allocation is slow', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
   const ipam = new FakeIpam();
   ipam.findings = [{ code: null, text: '2 of 3 peers have to agree first', subject: '' }];
@@ -257,7 +260,7 @@ test('an address that does not come is explained after a while', async (t) => {
   assert.deepEqual(host.later, [], 'nothing is left to do');
 });
 
-test('prime, rmpeer and ipam check', async (t) => {
+test('prime, rmpeer and ipam check call the allocator and print its results', async (t) => {
   const { control, weave, startRouter, stopRouter } = await fixture(t);
   for (const words of [['prime'], ['ipam', 'check'], ['status', 'ipam']]) {
     assert.notEqual((await weave(words)).code, 0, `${words} with the allocator off`);
@@ -293,7 +296,7 @@ test('prime, rmpeer and ipam check', async (t) => {
   assert.equal((await weave(['ipam'])).code, 1);
 });
 
-test('expose and hide', async (t) => {
+test('weave expose adds host addresses and weave hide removes them', async (t) => {
   const { control, weave } = await fixture(t);
   assert.deepEqual(
     await weave(['expose', '10.2.1.1/24', '10.3.1.1/24']),
@@ -316,7 +319,7 @@ test('expose and hide', async (t) => {
   assert.equal(control.attachments.exposed.size, 2);
 });
 
-test('report prints JSON or a template', async (t) => {
+test('weave report prints JSON or renders a template', async (t) => {
   const { weave } = await fixture(t);
   const { stdout } = await weave(['report']);
   assert.ok(stdout.startsWith('{\n    "Ready": true,') && stdout.endsWith('}'));
@@ -327,7 +330,7 @@ test('report prints JSON or a template', async (t) => {
   assert.match(broken.stderr, /^template: field \.Nope does not exist\. .* weave report \| jq/);
 });
 
-test('prime and rmpeer without an allocator', async (t) => {
+test('weave prime and weave rmpeer fail when IPAM is disabled', async (t) => {
   const { weave } = await fixture(t);
   const prime = await weave(['prime']);
   assert.equal(prime.code, 4);
@@ -335,7 +338,7 @@ test('prime and rmpeer without an allocator', async (t) => {
   assert.equal((await weave(['rmpeer', 'host9'])).code, 1);
 });
 
-test('wrong usage ends with 1 and the reason in one line', async (t) => {
+test('a usage error exits with 1 and prints a one-line reason', async (t) => {
   const { weave } = await fixture(t);
   for (const words of [
     ...[['bogus'], ['connect'], ['forget'], ['rmpeer'], ['prime', 'x'], ['stop', 'x']],
@@ -359,7 +362,7 @@ test('wrong usage ends with 1 and the reason in one line', async (t) => {
   );
 });
 
-test('help goes to standard output and ends with 0', async (t) => {
+test('help is printed to standard output with exit code 0', async (t) => {
   const { weave } = await fixture(t, false);
   for (const words of [['help'], ['--help'], ['--local', 'help'], ['nosuch', '--help']]) {
     const { code, stdout, stderr } = await weave(words);
@@ -378,7 +381,7 @@ test('help goes to standard output and ends with 0', async (t) => {
   }
 });
 
-test('help is there for programs, too', async (t) => {
+test('help is available as JSON', async (t) => {
   const { weave } = await fixture(t, false);
   const groups = JSON.parse((await weave(['help', '--output=json'])).stdout);
   assert.equal(groups[0].title, 'Router');
@@ -387,14 +390,14 @@ test('help is there for programs, too', async (t) => {
   assert.ok(one.options.length > 1 && one.options[0].meaning !== '');
 });
 
-test('every option that a command takes is in its help', async (t) => {
+test("every option in a command's usage line is described in its help", async (t) => {
   const { weave } = await fixture(t, false);
   for (const [, commands] of COMMAND_GROUPS) {
     for (const { name, usage, options = [] } of commands) {
       const { stdout } = await weave(['help', name]);
       const explained = options.map(([option]) => option.split(' ')[0]);
       const taken = usage.join(' ').match(/(?<![\w-])--?[a-z][a-z-]*/g) ?? [];
-      // `weaver --help` explains those of launch.
+      // The options of launch are documented by `weaver --help`.
       const missing = name === 'launch' ? [] : taken.filter((one) => !explained.includes(one));
       assert.deepEqual(missing, [], name);
       assert.ok(
@@ -405,7 +408,7 @@ test('every option that a command takes is in its help', async (t) => {
   }
 });
 
-test('verbs that went away and verbs that are not here say so', async (t) => {
+test('removed and unsupported commands fail with an explanation', async (t) => {
   const { weave } = await fixture(t);
   const removed = await weave(['run', 'x']);
   assert.equal(removed.code, 1);
@@ -415,7 +418,7 @@ test('verbs that went away and verbs that are not here say so', async (t) => {
   assert.match(absent.stderr, /^weave attach-bridge: .*ip link add/s);
 });
 
-test('setup installs the CNI plugin, under both of its names', async (t) => {
+test('weave setup and its alias setup-cni install the CNI plugin', async (t) => {
   const { host, weave } = await fixture(t, false);
   assert.deepEqual(await weave(['setup']), { code: 0, stdout: '', stderr: 'Installed.\n' });
   const env = { WEAVE_CNI_PLUGIN_DIR: '/srv/cni', HAIRPIN_MODE: 'false' };
@@ -425,7 +428,7 @@ test('setup installs the CNI plugin, under both of its names', async (t) => {
   assert.match((await weave(['setup'])).stderr, /must be run as 'root'/);
 });
 
-test('without a router each verb says so, with the original’s codes', async (t) => {
+test('commands report a stopped router with the same exit codes as Weave Net 2', async (t) => {
   const { weave } = await fixture(t, false);
   const codes: readonly (readonly [string, number])[] = [
     ['status', 1],
@@ -450,7 +453,7 @@ test('without a router each verb says so, with the original’s codes', async (t
   assert.deepEqual(await weave(['version']), ok('weave 3.0.0\n'));
 });
 
-test('attach gives namespaces a gateway and a name server, and says so when it cannot', async (t) => {
+test('weave attach configures a gateway for a namespace, and prints a note if that fails', async (t) => {
   const { control, weave } = await fixture(t);
   await weave(['attach', 'blue']);
   assert.deepEqual(control.attachments.gateways, ['blue']);

@@ -1,4 +1,7 @@
-/** What a router does about pods that a boot has ended, also if it is killed right after. */
+/**
+ * Tests releasing pod addresses after a reboot, including when the router is killed immediately
+ * afterwards.
+ */
 
 import assert from 'node:assert/strict';
 import { mkdtempSync, rmSync } from 'node:fs';
@@ -13,7 +16,7 @@ import type { PeerName } from '../../../core/peer-name.js';
 import { WorkloadStore } from '../../../workloads/registry/workload-store.js';
 import { newHealth, testEnv } from '../../support/env.js';
 
-test('addresses of pods are released once after a boot, whenever the router is killed', async (t) => {
+test('releases pod addresses only once after a reboot, even if the router is then killed', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-cni-'));
   t.after(() => rmSync(folder, { recursive: true, force: true }));
   const dbPrefix = join(folder, 'db-');
@@ -27,7 +30,7 @@ test('addresses of pods are released once after a boot, whenever the router is k
   earlier.section(cniSection).keep('boot', () => 'an earlier one');
   earlier.touch();
   await earlier.flush();
-  // Another plugin makes the interfaces of these pods.
+  // This pod's interface is created by another CNI plugin.
   const released: string[] = [];
   const pod = attachmentIdent('net', 'c1', 'eth0');
   const start = async (): Promise<void> => {
@@ -45,7 +48,7 @@ test('addresses of pods are released once after a boot, whenever the router is k
   };
   await start();
   assert.deepEqual(released, [pod]);
-  // Nothing is written any more by the one before.
+  // Start again without shutting down the previous service, as if it had been killed.
   await start();
   assert.deepEqual(released, [pod]);
 });

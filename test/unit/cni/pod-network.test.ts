@@ -1,15 +1,19 @@
-/** Network namespaces as runtimes name them, for routers on the host and in a container. */
+/**
+ * Tests resolving the network namespace paths that runtimes pass, for a router on the host or in a
+ * container.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { netnsPaths } from '../../../cni/pod-network.js';
 
-test('a process of the host is looked up in the /proc of the host', () => {
-  // As Docker names it. In the container's own /proc that number is nobody, or somebody else.
+test("resolves a /proc/PID namespace path in the host's /proc", () => {
+  // Docker passes this form. In the container's own /proc, the PID is missing or belongs to
+  // another process.
   assert.deepEqual(netnsPaths('/proc/4711/ns/net', '/host/proc'), ['/host/proc/4711/ns/net']);
   assert.deepEqual(netnsPaths('/proc/4711/ns/net', '/proc'), ['/proc/4711/ns/net']);
 });
 
-test('a named namespace is found here or below the root of the host', () => {
+test("looks for a named network namespace locally and under the host's root directory", () => {
   assert.deepEqual(netnsPaths('/var/run/netns/cni-1', '/host/proc'), [
     '/var/run/netns/cni-1',
     '/host/proc/1/root/run/netns/cni-1',

@@ -1,4 +1,4 @@
-/** Validation of requests from the CNI plugin. */
+/** Tests validation of requests from the CNI plugin. */
 import assert from 'node:assert/strict';
 import { describe, it } from 'node:test';
 import { cniRequest } from '../../../cni/request-schema.js';
@@ -13,12 +13,12 @@ const request = (containerId: string): boolean =>
     config: {},
   }).success;
 
-describe('requests of the CNI plugin', () => {
-  it('accepts container ids as the specification defines them', () => {
+describe('CNI request validation', () => {
+  it('accepts container IDs that are valid under the CNI specification', () => {
     for (const id of ['', 'a', '0b71fe', 'pod-1.example_x']) assert.equal(request(id), true, id);
   });
 
-  it('refuses identifiers of other holders of addresses', () => {
+  it('rejects malformed container IDs and reserved IDs such as weave:expose', () => {
     for (const id of ['weave:expose', 'cni:a:eth0', '-a', '../x', 'a b', 'x'.repeat(129)]) {
       assert.equal(request(id), false, id);
     }

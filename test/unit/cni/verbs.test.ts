@@ -1,4 +1,4 @@
-/** The CNI verbs with fake dependencies: results, gateways, rollback, serialisation. */
+/** Tests the CNI commands with fake dependencies: results, gateways, rollback and serialisation. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { CniReply, CniRequest } from '../../../api/cni.js';
@@ -13,13 +13,13 @@ class FakeHost implements VerbsNetwork {
   readonly pods = new Map<string, PodPlan>();
   readonly held = new Map<string, Cidr>();
   bridgeCidrs = ['10.32.0.1/12'];
-  /** Those of its pods. */
+  /** The address families that pods receive. */
   families = FAMILIES;
   exposed: (Cidr | null)[] = [];
   failure: Error | null = null;
   readonly ignored: string[] = [];
   routedElsewhere: Cidr[] = [];
-  /** How many attaches run at once for one attachment, at most. */
+  /** The highest number of concurrent `attach` calls seen. */
   overlap = 0;
   #running = 0;
 
@@ -51,7 +51,9 @@ class FakeHost implements VerbsNetwork {
   readonly twins: Ipv6Twins;
   readonly verbs: CniVerbs;
 
-  /** @param ipv6 range of the pods' addresses; null: they get none. */
+  /**
+   * Creates a fake host whose pods get IPv6 addresses from the range `ipv6`, or none if it is null.
+   */
   constructor(ipv6: string | null = null) {
     this.twins = new Ipv6Twins(ipv6 === null ? null : parseCidr(ipv6));
     this.verbs = new CniVerbs({
@@ -111,7 +113,7 @@ const errorOf = (reply: CniReply): string =>
   'error' in reply ? `${reply.error.code} ${reply.error.msg}` : 'no error';
 const codeOf = (reply: CniReply): number => ('error' in reply ? reply.error.code : 0);
 
-test('the result of ADD has the format of the requested version', async () => {
+test('CNI ADD returns its result in the format of the requested CNI version', async () => {
   const host = new FakeHost();
   const ip = { address: '10.32.0.9/12', gateway: '10.32.0.1' };
   const routes = [{ dst: '0.0.0.0/0', gw: '10.32.0.1' }];
@@ -131,16 +133,16 @@ test('the result of ADD has the format of the requested version', async () => {
   assert.equal(host.held.size, 1, 'the same address each time');
 });
 
-test('the first pod exposes the bridge in its subnet', async () => {
+test("the first pod causes the bridge to get an address in the pod's subnet", async () => {
   const host = new FakeHost();
-  // As dhcpcd gives to any interface.
+  // dhcpcd assigns a link-local address like this to any interface.
   host.bridgeCidrs = ['169.254.7.7/16'];
   await host.call('ADD', { ipam: { subnet: '10.40.0.0/24' } });
   assert.deepEqual(
     host.exposed.map((cidr) => cidr && formatCidr(cidr)),
     ['10.40.0.0/24'],
   );
-  // The gateway lies outside, so that a route leads to it first.
+  // The gateway is outside the pod's subnet, so a host route to it comes first.
   const routes = host.pods.get('cni:net:c1:eth0')?.routes ?? [];
   assert.deepEqual(
     routes.map(({ destination, gateway }) => [
@@ -154,17 +156,17 @@ test('the first pod exposes the bridge in its subnet', async () => {
   );
 });
 
-test('a pod without routes needs no gateway, and the host no address', async () => {
+test('does not assign a bridge address for a pod whose routes need no gateway', async () => {
   const host = new FakeHost();
   host.bridgeCidrs = [];
   const reply = await host.call('ADD', { ipam: { routes: [] } });
   assert.ok('result' in reply);
   assert.deepEqual(reply.result?.['ips'], [{ interface: 1, address: '10.32.0.9/12' }]);
   assert.deepEqual([host.exposed, host.pods.get('cni:net:c1:eth0')?.routes], [[], []]);
-  // A route with a gateway of its own needs none either.
+  // A route with an explicit gateway does not need a bridge address either.
   const routes = [{ dst: '10.99.0.0/16', gw: '10.32.0.4' }];
   await host.call('ADD', { ipam: { routes } }, { containerId: 'c2' });
-  // Multicast goes to the interface itself.
+  // Multicast routes are on-link and have no gateway.
   await host.call('ADD', { ipam: { routes: [{ dst: '224.0.0.0/4' }] } }, { containerId: 'm' });
   assert.equal(host.pods.get('cni:net:m:eth0')?.routes[0]?.gateway, null);
   assert.deepEqual(host.exposed, []);
@@ -172,7 +174,7 @@ test('a pod without routes needs no gateway, and the host no address', async () 
   assert.equal(host.exposed.length, 1);
 });
 
-test('concurrent pods expose the bridge once', async () => {
+test('concurrent CNI ADD calls assign the bridge address only once', async () => {
   const host = new FakeHost();
   host.bridgeCidrs = [];
   const ids = ['a', 'b', 'c'];
@@ -181,7 +183,7 @@ test('concurrent pods expose the bridge once', async () => {
   assert.equal(host.pods.size, ids.length);
 });
 
-test('a failed ADD releases only a new address', async () => {
+test('a failed CNI ADD releases the address only if it was newly allocated', async () => {
   const host = new FakeHost();
   host.failure = new Error('no');
   assert.equal(codeOf(await host.call('ADD')), 100);
@@ -193,7 +195,7 @@ test('a failed ADD releases only a new address', async () => {
   assert.equal(host.held.size, 1);
 });
 
-test('verbs of one attachment are serialised', async () => {
+test('serialises CNI commands for the same attachment', async () => {
   const host = new FakeHost();
   await Promise.all([host.call('ADD'), host.call('ADD'), host.call('DEL'), host.call('ADD')]);
   assert.equal(host.overlap, 1);
@@ -203,14 +205,14 @@ test('verbs of one attachment are serialised', async () => {
   assert.equal(codeOf(await host.call('DEL')), 0);
 });
 
-test('DEL also releases addresses that Weave Net 2 allocated for the container id', async () => {
+test('CNI DEL also releases addresses that Weave Net 2 allocated to the container ID', async () => {
   const host = new FakeHost();
   host.held.set('c1', parseCidr('10.32.0.4/12'));
   await host.call('DEL');
   assert.equal(host.held.size, 0);
 });
 
-test('GC removes invalid attachments of its own network only', async () => {
+test('CNI GC removes stale attachments only from its own network', async () => {
   const host = new FakeHost();
   for (const containerId of ['a', 'b']) await host.call('ADD', {}, { containerId });
   await host.call('ADD', { name: 'other' });
@@ -223,16 +225,16 @@ test('GC removes invalid attachments of its own network only', async () => {
   assert.deepEqual([...host.held.keys()], ['cni:other:c1:eth0']);
 });
 
-test('after a boot, a pod whose ADD is under way keeps its address', async () => {
+test('cleanup after a reboot keeps the address of a pod whose ADD is in progress', async () => {
   const host = new FakeHost();
-  // Has its address, and no interface yet.
+  // The pod has an address but no interface yet.
   const adding = host.call('ADD');
   await host.verbs.forgetLost();
   assert.equal(codeOf(await adding), 0);
   assert.deepEqual([...host.pods.keys()], ['cni:net:c1:eth0']);
 });
 
-test('after a boot, addresses of pods that have lost their interface are released', async () => {
+test('cleanup after a reboot releases the addresses of pods that have no interface', async () => {
   const host = new FakeHost();
   for (const containerId of ['a', 'b']) await host.call('ADD', {}, { containerId });
   await host.call('ADD', { name: 'other' });
@@ -243,7 +245,7 @@ test('after a boot, addresses of pods that have lost their interface are release
   assert.deepEqual([...host.held.keys()], ['cni:net:b:eth0', 'weave:expose']);
 });
 
-test('address, gateway and routes of another IPAM plugin are used', async () => {
+test('CNI ADD uses the address, gateway and routes from a third-party IPAM plugin', async () => {
   const host = new FakeHost();
   const ipamResult = {
     ips: [{ address: '10.77.0.2/24', gateway: '10.77.0.1' }],
@@ -257,7 +259,7 @@ test('address, gateway and routes of another IPAM plugin are used', async () => 
   assert.equal(codeOf(await host.call('ADD', { ipam: { type: 'x' } }, { ipamResult: {} })), 100);
 });
 
-test('an address and a MAC can be asked for in all usual ways', async () => {
+test('CNI ADD accepts a static IP and MAC from runtimeConfig, args or CNI_ARGS', async () => {
   const [ip, mac] = ['10.32.7.7', '02:00:00:00:07:07'];
   const ways: [object, Partial<CniRequest>][] = [
     [{ runtimeConfig: { ips: [ip], mac } }, {}],
@@ -279,13 +281,13 @@ test('an address and a MAC can be asked for in all usual ways', async () => {
   }
 });
 
-test('what cannot be done is refused by the name of the field, but never a DEL', async () => {
+test('CNI ADD rejects unsupported settings by field name, while DEL still succeeds', async () => {
   const refusals: [object, RegExp][] = [
     [{ vlan: 7 }, /^2 vlan is not supported/],
     [{ ipam: { ranges: [[{ subnet: '10.32.7.0/24' }]] } }, /^2 ipam\.ranges is not supported/],
     [{ runtimeConfig: { portMappings: [{ hostPort: 80 }] } }, /^2 runtimeConfig\.portMappings/],
     [{ runtimeConfig: { ips: ['fd00::5'] } }, /^100 fd00::5\/108 can't be used/],
-    // Of a service, of a name server, and in another subnet than that of the network.
+    // A Service address and a DNS server address, both outside the allocation range.
     ...['10.96.0.1', '8.8.8.8/12'].map((ip): [object, RegExp] => [
       { runtimeConfig: { ips: [ip] } },
       /^7 .* is not in 10\.32\.0\.0\/11, the range of this network/,
@@ -304,21 +306,21 @@ test('what cannot be done is refused by the name of the field, but never a DEL',
     assert.match(errorOf(await host.call('ADD', config)), expected);
     assert.deepEqual(await host.call('DEL', config), { result: null });
   }
-  // Off, empty, or for people and runtimes.
+  // Fields that are disabled, empty, comments or meant for the runtime are accepted silently.
   const harmless = { vlan: 0, promiscMode: false, _comment: 'x', 'cni.dev/attachments': [1] };
   assert.ok('result' in (await host.call('ADD', harmless)));
   assert.deepEqual(host.ignored, []);
-  // As in configurations for the original, which ignored everything.
+  // Unknown fields are ignored, because Weave Net 2 accepted them.
   const ipam = { log_level: 'debug' };
   const others = { isGateway: true, delegate: { type: 'x' }, log_level: 'info', ipam };
   assert.ok('result' in (await host.call('ADD', others)));
   assert.deepEqual(host.ignored, ['ipam.log_level', 'isGateway', 'delegate', 'log_level']);
-  // The configuration of another plugin, for which only an address is wanted.
+  // When used only for IPAM, the plugin accepts the main plugin's configuration.
   const bridge = { type: 'bridge', bridge: 'br0', isGateway: true, ipam: { type: 'weave-ipam' } };
   assert.ok('result' in (await host.call('ADD', bridge, { plugin: 'weave-ipam' })));
 });
 
-test('settings of another IPAM plugin are its own; pods get its addresses of both families', async () => {
+test("does not validate a third-party IPAM plugin's settings and uses its dual-stack addresses", async () => {
   const host = new FakeHost();
   const routes = [{ dst: '0.0.0.0/0' }, { dst: '::/0' }];
   const config = { ipam: { type: 'host-local', ranges: [[{ subnet: '10.5.0.0/24' }]], routes } };
@@ -337,7 +339,7 @@ test('settings of another IPAM plugin are its own; pods get its addresses of bot
   );
 });
 
-test('the result has no route that leads through another interface', async () => {
+test('the CNI result omits routes that already go through another interface', async () => {
   const host = new FakeHost();
   host.routedElsewhere = [parseCidr('0.0.0.0/0')];
   const reply = await host.call('ADD');
@@ -361,7 +363,7 @@ function dualHost(): FakeHost {
   return host;
 }
 
-test('a pod gets addresses of both families, or those of its cluster', async () => {
+test("assigns a pod IPv4, IPv6 or both, according to the cluster's address families", async () => {
   const host = dualHost();
   const add = async (cniVersion: string, config: object = {}) => {
     const reply = await host.call('ADD', { cniVersion, ...config });
@@ -392,7 +394,7 @@ test('a pod gets addresses of both families, or those of its cluster', async () 
   assert.deepEqual(await add('1.0.0'), ipv4Only);
 });
 
-test('a pod that would get no address of its cluster is refused, and says why', async () => {
+test("CNI ADD fails with a reason if no address in the cluster's family is available", async () => {
   const host = new FakeHost();
   host.families = [6];
   assert.match(
@@ -402,7 +404,7 @@ test('a pod that would get no address of its cluster is refused, and says why', 
   assert.equal(host.held.size, 0);
 });
 
-test('a given gateway is the only way out, but each route can name its own', async () => {
+test('a configured gateway provides the only default route, and each route may set its own gateway', async () => {
   const host = dualHost();
   const routesFor = async (ipam: object): Promise<string[]> => {
     assert.equal(codeOf(await host.call('ADD', { ipam })), 0);
@@ -417,13 +419,13 @@ test('a given gateway is the only way out, but each route can name its own', asy
     errorOf(await host.call('ADD', { ipam: mixed })),
     /^7 ipam\.routes\.0: .* same family/,
   );
-  // The first pod exposes the bridge where it has IPv4 addresses only.
+  // If the bridge has only an IPv4 address, the first pod causes an IPv6 address to be added.
   host.bridgeCidrs = ['10.32.0.1/12'];
   assert.deepEqual(await routesFor({}), ['0.0.0.0/0 10.32.0.1', '::/0 fd00::a20:4d']);
   assert.equal(host.exposed.length, 1);
 });
 
-test('an address can be asked for in either family', async () => {
+test('a pod can request a static IPv4 or IPv6 address', async () => {
   const both = ['10.32.7.7/12', 'fd00::a20:707/108'];
   const cases: [string[], string[]][] = [
     [['10.32.7.7'], both],

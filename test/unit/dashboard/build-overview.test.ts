@@ -1,4 +1,4 @@
-/** The overview: what the headline says, which problems are listed, and what is known of hosts. */
+/** Tests the dashboard overview: the headline, the problem list and the per-host details. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { JudgedHost } from '../../../api/host-health.js';
@@ -28,7 +28,7 @@ const hostsOf = (kinds: string): JudgedHost[] =>
     ...HOSTS[kind],
   }));
 
-test('the headline names the worst, and nothing else', () => {
+test('the dashboard headline shows only the most severe problem', () => {
   const cases: readonly (readonly [hosts: string, text: string, level: string])[] = [
     ['self', 'Ready for a second host', 'ok'],
     ['self good', 'Both hosts are connected', 'ok'],
@@ -58,7 +58,7 @@ test('the headline names the worst, and nothing else', () => {
   });
 });
 
-test('hosts with the same fault share a problem, and the worst comes first', () => {
+test('groups hosts with the same fault into one problem and sorts problems by severity', () => {
   const problems = findProblems(hostsOf('self poor dead good dead'), [], ['the disk is full']);
   assert.deepEqual(
     problems.map(({ hosts, text }) => [hosts, text]),
@@ -70,13 +70,13 @@ test('hosts with the same fault share a problem, and the worst comes first', () 
   );
 });
 
-test('a network in two halves does not make the overview grow without a limit', () => {
+test('limits the number of problems listed for a partitioned network', () => {
   const links = Array.from({ length: 3000 }, (_, at) => [(at % 50) + 1, 51 + (at % 49), 2]).flat();
   const hosts = hostsOf(['self', ...Array(100).fill('good')].join(' '));
   assert.equal(findProblems(hosts, links, []).length, 20);
 });
 
-test('addresses in use are known of all hosts, and links that work are left out if there are many', () => {
+test("the overview includes every host's address usage and omits healthy links in a large network", () => {
   const small = buildOverview(madeUpNetwork(20, { oneWay: [3, 5] }), [], null);
   assert.equal(small.links.length / 3, (20 * 19) / 2);
   const large = buildOverview(madeUpNetwork(60, { oneWay: [3, 5] }), [], null);

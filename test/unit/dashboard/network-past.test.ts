@@ -1,4 +1,7 @@
-/** What the router remembers of the network: events, and the last hour of each connection. */
+/**
+ * Tests the router's network history: the event log and the last hour of statistics for each
+ * connection.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { HOST_STATES, type HostState } from '../../../api/host-health.js';
@@ -9,23 +12,23 @@ import { type EventRecord, Events } from '../../../dashboard/events.js';
 import { LinkHistory } from '../../../dashboard/link-history.js';
 import { type Faults, madeUpNetwork, nicknameOf } from '../../support/browser/made-up-network.js';
 
-const LOOK_MS = 10_000;
-const NOTHING: EventRecord = { events: [], hosts: {}, version: '', passwordId: '' };
+const POLL_INTERVAL_MS = 10_000;
+const EMPTY_RECORD: EventRecord = { events: [], hosts: {}, version: '', passwordId: '' };
 const [, one, two, three] = [0, 1, 2, 3].map(nicknameOf);
 
-/** @returns a function that looks at a network some times. Its result is what is new. */
+/** Returns a function that polls a simulated network several times and returns the new events. */
 function watcher(events: Events) {
   let nowMs = 0;
   return (count: number, faults: Faults = {}, looks = 2, change = {}): string[] =>
     Array.from({ length: looks }, () => {
-      nowMs += LOOK_MS;
+      nowMs += POLL_INTERVAL_MS;
       const glimpse = { ...glimpseOf(madeUpNetwork(count, faults)), ...change };
       return events.look(glimpse, nowMs, 1000 + nowMs).map((one) => one.host + eventText(one));
     }).flat();
 }
 
-test('hosts join, fail, recover and leave; nothing is told twice', () => {
-  const events = new Events(NOTHING, 0);
+test('logs one event each when a host joins, fails, recovers or leaves', () => {
+  const events = new Events(EMPTY_RECORD, 0);
   const see = watcher(events);
   assert.deepEqual(see(3), [`${one} has joined`, `${two} has joined`]);
   assert.deepEqual(see(3, { lossy: 1 }, 1), [], 'one look may be an accident');
@@ -41,7 +44,7 @@ test('hosts join, fail, recover and leave; nothing is told twice', () => {
   assert.equal(events.list[0]?.text, `was removed by ${one}`, 'newest first');
 });
 
-test('a host has joined if data has passed, in whatever state the first look finds it', () => {
+test('logs a join event for any host that has exchanged data, whatever its state at the first poll', () => {
   const isPresent: Record<Exclude<HostState, 'self'>, boolean> = {
     connected: true,
     unencrypted: true,
@@ -56,7 +59,7 @@ test('a host has joined if data has passed, in whatever state the first look fin
   assert.ok(other?.name);
   for (const state of HOST_STATES.filter((name) => name !== 'self')) {
     for (const wasInTopology of [false, true]) {
-      const events = new Events(NOTHING, 0);
+      const events = new Events(EMPTY_RECORD, 0);
       if (wasInTopology) events.noteDeparture(other.name);
       const hosts = [self, { ...other, state, level: 'warning', fault: state }];
       const [first] = watcher(events)(2, {}, 2, { hosts });
@@ -66,8 +69,8 @@ test('a host has joined if data has passed, in whatever state the first look fin
   }
 });
 
-test('a host that joins and dies between two looks leaves both events', () => {
-  const events = new Events(NOTHING, 0);
+test('logs both a join and a failure for a host that joins and dies between two polls', () => {
+  const events = new Events(EMPTY_RECORD, 0);
   const see = watcher(events);
   see(2);
   events.noteDeparture('7a:00:00:00:00:03');
@@ -77,8 +80,8 @@ test('a host that joins and dies between two looks leaves both events', () => {
   );
 });
 
-test('invented peers cause no events, and only a limited number is remembered', () => {
-  const events = new Events(NOTHING, 0);
+test('forged peer names produce no events, and the number of tracked departures is limited', () => {
+  const events = new Events(EMPTY_RECORD, 0);
   const see = watcher(events);
   see(2);
   for (let count = 0; count < MAX_PEERS; count++) events.noteDeparture(`invented ${count}`);
@@ -88,8 +91,8 @@ test('invented peers cause no events, and only a limited number is remembered', 
   assert.equal(see(3, { stopped: 2 }).length, 2, 'a look makes room');
 });
 
-test('a restart loses no event and repeats none; an update is one', () => {
-  const events = new Events(NOTHING, 0);
+test('keeps events across a restart without duplicates, and logs a version upgrade', () => {
+  const events = new Events(EMPTY_RECORD, 0);
   watcher(events)(3);
   watcher(events)(3, { stopped: 2 });
   const stored = JSON.parse(JSON.stringify(events.record)) as EventRecord;
@@ -101,8 +104,8 @@ test('a restart loses no event and repeats none; an update is one', () => {
   assert.equal(later.list.length, 5);
 });
 
-test('a new password is an event, also if it came while the router was off', () => {
-  const events = new Events(NOTHING, 0);
+test('logs a password change, even if it happened while the router was stopped', () => {
+  const events = new Events(EMPTY_RECORD, 0);
   const news = [`${nicknameOf(0)} received the new network password`];
   assert.deepEqual(watcher(events)(1, {}, 2, { passwordId: 'a' }), []);
   assert.deepEqual(watcher(events)(1, {}, 2, { passwordId: 'b' }), news);
@@ -110,8 +113,8 @@ test('a new password is an event, also if it came while the router was off', () 
   assert.deepEqual(watcher(new Events(events.record, 0))(1, {}, 2, { passwordId: 'c' }), news);
 });
 
-test('a host is relayed if its connection fails, and not if it needs none', () => {
-  const see = watcher(new Events(NOTHING, 0));
+test('logs a host as relayed only if its direct connection has failed', () => {
+  const see = watcher(new Events(EMPTY_RECORD, 0));
   see(3);
   assert.deepEqual(see(3, { relayed: 1 }, 3, { detours: new Set() }), []);
   assert.deepEqual(see(3, { relayed: 1 }, 3), [`${one} is relayed through other hosts`]);
@@ -119,7 +122,7 @@ test('a host is relayed if its connection fails, and not if it needs none', () =
   assert.deepEqual(see(3), [`${one} is connected directly`]);
 });
 
-test('an hour of each connection, the worst of each minute', () => {
+test('keeps one hour of history per connection, with the worst sample of each minute', () => {
   const history = new LinkHistory();
   const look = (minute: number, faults: Faults = {}, seconds = 0): void =>
     history.look(glimpseOf(madeUpNetwork(3, faults, seconds)), minute * 60_000);

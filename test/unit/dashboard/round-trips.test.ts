@@ -1,4 +1,4 @@
-/** What hosts tell each other about round trips, and how rarely. */
+/** Tests how hosts share RTT measurements, and how the updates are rate-limited. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { readRoundTrips } from '../../../api/overview.js';
@@ -12,7 +12,7 @@ const [SELF, ONE, TWO] = [1, 2, 3].map((digit) => `7a:00:00:00:00:0${digit}`) as
   string,
 ];
 
-test('a page comes with the first measurements, and when one has changed by half', () => {
+test('publishes RTTs after the first measurements and again only after a large change', () => {
   const pages: Uint8Array[] = [];
   let reader: Reader<unknown> | null = null;
   const book: PageBook = {

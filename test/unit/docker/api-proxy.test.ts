@@ -1,4 +1,7 @@
-/** The Docker API proxy in front of an engine that only pretends: streams, upgrades, changes. */
+/**
+ * Tests the Docker API proxy against a fake engine: streaming, connection upgrades and request
+ * rewriting.
+ */
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { mkdtempSync, rmSync } from 'node:fs';
@@ -38,7 +41,7 @@ async function start(t: TestContext, beforeCreate = UNCHANGED) {
     const line = `${message.method} ${message.url}`;
     seen.push({ line, headers: message.headers, body: await textOf(message) });
     if (message.url === '/events') {
-      // The answer begins at once, and its first line comes when the test wants.
+      // Send the headers immediately, and the body when the test emits an event.
       response.flushHeaders();
       engine.once('event', () => response.end('{}\n'));
     } else if (message.url === '/images/json') response.end(Buffer.alloc(LARGE_BYTES, 'x'));
@@ -57,7 +60,8 @@ async function start(t: TestContext, beforeCreate = UNCHANGED) {
     socket.write('HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n');
     const input: Buffer[] = [head];
     socket.on('data', (chunk: Buffer) => input.push(chunk));
-    // Like `wc`: the output begins when the input has ended. It comes in lines.
+    // Like `wc`, write output only after the input has ended. The output is sent in small
+    // chunks.
     socket.on('end', () => {
       const lines = `got ${Buffer.concat(input)}`.match(/.{1,700}/gs) ?? [];
       Readable.from(lines).pipe(socket);
@@ -81,7 +85,7 @@ async function start(t: TestContext, beforeCreate = UNCHANGED) {
   return { engine, seen, send, socketPath };
 }
 
-test('requests and answers of any size and duration pass unchanged', async (t) => {
+test('the Docker proxy forwards large and long-running requests and responses unchanged', async (t) => {
   const { engine, seen, send } = await start(t);
   const images = await send('GET', '/images/json');
   assert.equal((await images.text()).length, LARGE_BYTES);
@@ -97,7 +101,7 @@ test('requests and answers of any size and duration pass unchanged', async (t) =
   assert.equal(started.status, 204);
 });
 
-test('an upgraded connection is a pipe, and its input may end first', async (t) => {
+test('the Docker proxy relays an upgraded connection and supports half-close', async (t) => {
   const { socketPath } = await start(t);
   const socket = connect({ path: socketPath, allowHalfOpen: true });
   const headers = 'Host: x\r\nConnection: Upgrade\r\nUpgrade: tcp\r\nContent-Length: 2';
@@ -109,10 +113,11 @@ test('an upgraded connection is a pipe, and its input may end first', async (t) 
   assert.equal(output, 'got {} input');
 });
 
-test('output that waits for a slow client is not lost when the engine closes', async (t) => {
+test('the Docker proxy delivers buffered output to a slow client after the engine closes the connection', async (t) => {
   const { socketPath } = await start(t);
   const headers = 'Host: x\r\nConnection: Upgrade\r\nUpgrade: tcp';
-  // Of some of these sizes the end waits in the proxy, since the kernel has no room for it.
+  // Some of these sizes just overflow the socket buffer, which leaves the last bytes queued in
+  // the proxy.
   const sizes = Array.from({ length: 9 }, (_, i) => 320_000 + i * 10_000);
   const received = sizes.map(async (size) => {
     const socket = connect({ path: socketPath, allowHalfOpen: true });
@@ -128,7 +133,7 @@ test('output that waits for a slow client is not lost when the engine closes', a
   assert.deepEqual(await Promise.all(received), sizes);
 });
 
-test('each connection carries one request, so that no later one passes unchanged', async (t) => {
+test('the Docker proxy closes the connection after one request, so later requests cannot bypass rewriting', async (t) => {
   const { seen, send, socketPath } = await start(t);
   const { response } = await send('GET', '/info');
   assert.equal(response.headers.connection, 'close');
@@ -142,7 +147,7 @@ test('each connection carries one request, so that no later one passes unchanged
   assert.equal(seen.at(-1)?.headers.connection, 'Upgrade, close', 'the engine ends it, too');
 });
 
-test('a container is created as the router wants, and removed if it can not be connected', async (t) => {
+test('the Docker proxy rewrites a create request and removes the container if connecting it fails', async (t) => {
   const steps: string[] = [];
   let failure: Error | null = null;
   const { seen, send } = await start(t, async (body, name) => {
@@ -170,7 +175,7 @@ test('a container is created as the router wants, and removed if it can not be c
   assert.match(await wrong.text(), /invalid CIDR address: x/);
 });
 
-test('an engine that is away is reported in its own form', async (t) => {
+test("the Docker proxy reports an unreachable engine in Docker's JSON error format", async (t) => {
   const { engine, send } = await start(t);
   engine.close();
   const answer = await send('GET', '/info');

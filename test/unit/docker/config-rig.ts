@@ -1,4 +1,4 @@
-/** Parses router command lines for the tests of Docker support. */
+/** Helpers that parse router command lines for the Docker tests. */
 import assert from 'node:assert/strict';
 import { interpretStart } from '../../../router/options/router-config.js';
 

@@ -1,4 +1,4 @@
-/** What the plugin asks of container engines, against sockets that answer as engines do. */
+/** Tests the plugin's queries to container engines, using fake engine sockets. */
 import assert from 'node:assert/strict';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { createServer, type RequestListener } from 'node:http';
@@ -19,7 +19,7 @@ async function listen(t: TestContext, path: string, answer: RequestListener): Pr
   return path;
 }
 
-test('beside Podman, a Docker that is starting is known by its silence', async (t) => {
+test('treats an unresponsive Docker engine as starting, even when Podman responds', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'engines-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const docker = await listen(t, join(folder, 'docker'), () => {});

@@ -1,4 +1,4 @@
-/** The Docker service while containers are stopped, and while it stops itself. */
+/** Tests how the Docker service handles stopped containers and its own shutdown. */
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { existsSync, mkdtempSync, rmSync } from 'node:fs';
@@ -56,7 +56,7 @@ function makeService({
   return { service, leases: () => kept.get('leases')?.() };
 }
 
-test('a stopped container does not start with an address that another host has', async () => {
+test("releases a stopped container's address when it conflicts with another host", async () => {
   const held = new Map([[parseIp(ADDRESS), ADDRESS]]);
   const lease: StoredLease = {
     cidr: `${ADDRESS}/16`,
@@ -71,7 +71,7 @@ test('a stopped container does not start with an address that another host has',
   assert.deepEqual([leases(), held.size], [[], 0]);
 });
 
-test('an engine that answers after the stop gets no plugin from this router', async (t) => {
+test('does not open the plugin socket if the engine responds after the service has stopped', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-docker-'));
   t.after(() => rmSync(folder, { recursive: true, force: true }));
   const asked: string[] = [];

@@ -1,4 +1,4 @@
-/** Containers that their engine has connected with a network of the plugin. */
+/** Tests tracking of containers that the engine has connected to one of the plugin's networks. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr } from '../../../core/ip.js';
@@ -10,7 +10,7 @@ import type { Attachment } from '../../../host/linux/link-state.js';
 const [WEB, NETWORK] = ['c'.repeat(64), 'n'.repeat(64)];
 const CIDR = parseCidr('10.36.0.1/21');
 
-test('after a restart the port of a container is the new one, and its names are given once', async () => {
+test("tracks a restarted container's new bridge port and registers its DNS names once per start", async () => {
   const leases = new Leases([], { nowMs: () => 0, wallMs: () => 0 }, () => {});
   const ports = new Map<string, string>();
   const named: string[] = [];

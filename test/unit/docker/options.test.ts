@@ -1,9 +1,9 @@
-/** The options of Docker support, parsed from the router's command line. */
+/** Tests parsing of the router's Docker options. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { configOf, errorOf } from './config-rig.js';
 
-test('enables both network drivers and the API proxy by default', () => {
+test('enables both Docker network drivers and the API proxy by default', () => {
   const { meshSocket, globalSocket, proxy, managed } = configOf().docker;
   assert.equal(meshSocket, '/run/docker/plugins/weavemesh.sock');
   assert.equal(globalSocket, '/run/docker/plugins/weave.sock');
@@ -11,7 +11,7 @@ test('enables both network drivers and the API proxy by default', () => {
   assert.equal(managed, null);
 });
 
-test('applies the options of the API proxy', () => {
+test('--proxy, -H and --no-default-ipalloc configure the Docker API proxy', () => {
   assert.equal(configOf('--proxy=false').docker.proxy, null);
   assert.equal(configOf('-H', 'unix:///x').docker.proxy?.socketPath, '/x');
   assert.equal(configOf('--no-default-ipalloc').docker.proxy?.isDefault, false);
@@ -22,7 +22,7 @@ test('parses --docker-api as a list of Unix sockets, which may be empty', () => 
   assert.deepEqual(configOf('--docker-api=unix:///a,/b').engineSockets, ['/a', '/b']);
 });
 
-test('rejects TCP addresses for the proxy and for engines', () => {
+test('rejects TCP addresses for the Docker proxy and for --docker-api', () => {
   assert.match(errorOf('-H', 'tcp://:12375'), /^-H: expected a Unix socket .*TCP/);
   const error = errorOf('--docker-api=tcp://127.0.0.1:2375');
   assert.match(error, /^--docker-api: expected Unix sockets like unix:/);

@@ -1,4 +1,7 @@
-/** The Docker plugin's drivers behind their protocol, with an allocator and interfaces in memory. */
+/**
+ * Tests the Docker network and IPAM drivers through the plugin protocol, with an in-memory
+ * allocator and fake interfaces.
+ */
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -19,7 +22,7 @@ const NETWORK = 'b'.repeat(64);
 const endpointId = (digit: number): string => `${digit}`.repeat(64);
 const container = (name: string) => ({ id: name.repeat(32).slice(0, 64), name, engine: 'x' });
 
-/** Gives the lowest free address. */
+/** A fake allocator that returns the lowest free address. */
 class FakeAddresses implements EngineAddresses {
   readonly defaultSubnet = parseCidr('10.36.0.0/16');
   readonly held = new Map<Ip, string>();
@@ -55,10 +58,10 @@ class PluginRig {
   readonly leases: Leases;
   readonly links = new Map<string, string>();
   readonly files = new Map<string, string>();
-  /** Of the last link. */
+  /** MTU of the most recently created interface. */
   mtu: number | null = null;
   readonly counters = { 'docker-requests': 0, 'docker-request-failures': 0 };
-  /** Containers that the engine starts now; null: the engine itself is starting. */
+  /** IDs of the containers being started, or null if the engine itself is starting. */
   starting: ReadonlySet<string> | null = new Set();
   nowMs = 0;
   isPresent = async (_: Ip): Promise<boolean> => false;
@@ -122,7 +125,10 @@ class PluginRig {
     return JSON.parse((await this.send(method, JSON.stringify(body))).text);
   }
 
-  /** As an engine starts a container. @returns its address, or the error. */
+  /**
+   * Makes the driver calls that an engine makes to start a container. Returns its address or the
+   * error message.
+   */
   async start(name: string, digit: number, pool = POOL, address = ''): Promise<unknown> {
     const request = { PoolID: pool, Address: address };
     const answer = await this.ask('IpamDriver.RequestAddress', request);
@@ -147,7 +153,7 @@ class PluginRig {
 
 const POOL = 'weave-10.36.0.0/16-10.36.0.0/16';
 
-test('answers have the form that engines expect', async () => {
+test('the Docker drivers respond in the format that engines expect', async () => {
   const rig = new PluginRig();
   const [NetworkID, EndpointID] = [NETWORK, endpointId(7)];
   assert.deepEqual(JSON.parse((await rig.send('Plugin.Activate', '')).text), {
@@ -164,7 +170,7 @@ test('answers have the form that engines expect', async () => {
   assert.equal(Address, '10.36.0.1/16');
   const endpoint = { NetworkID, EndpointID };
   const create = { ...endpoint, Interface: { Address, AddressIPv6: '', MacAddress: '' } };
-  // Also on networks that were created without IPv6.
+  // The endpoint gets an IPv6 address even if the network was created without IPv6.
   assert.deepEqual(await rig.ask('NetworkDriver.CreateEndpoint', create), {
     Err: '',
     Interface: { MacAddress: '0e:77:0a:24:00:01', AddressIPv6: 'fd00:1:2::a24:1/112' },
@@ -179,13 +185,13 @@ test('answers have the form that engines expect', async () => {
   });
 });
 
-test('engines release the IPv6 address as well, of no pool', async () => {
+test('the IPAM driver accepts the release of an IPv6 address with an empty pool ID', async () => {
   const rig = new PluginRig();
   const release = { PoolID: '', Address: 'fd00:1:2::a24:1' };
   assert.deepEqual(await rig.ask('IpamDriver.ReleaseAddress', release), {});
 });
 
-test("a container's own name leads to its addresses in the overlay alone", async () => {
+test("removes non-overlay addresses for a container's own hostname from its hosts file", async () => {
   const rig = new PluginRig();
   const path = `/var/lib/docker/containers/${'c'.repeat(64)}/hosts`;
   const others = '127.0.0.1\tlocalhost web.weave.local\n172.17.0.2\tdb web db\n';
@@ -199,7 +205,7 @@ test("a container's own name leads to its addresses in the overlay alone", async
   };
   assert.equal(await connect(1, `web.weave.local ${path}`), '');
   assert.equal(rig.files.get(path), others);
-  // As the engine does before it connects the next network.
+  // The engine adds this entry before it connects the next network.
   const first = `${others}10.36.0.1\tweb.weave.local web\n`;
   rig.files.set(path, first);
   assert.equal(await connect(2, `web.weave.local ${path}`), '');
@@ -209,7 +215,7 @@ test("a container's own name leads to its addresses in the overlay alone", async
   }
 });
 
-test('a container gets its address again, a new one does not get it', async () => {
+test("reserves a stopped container's address for its restart instead of giving it to a new container", async () => {
   const rig = new PluginRig();
   const [a, b, c] = [container('a').id, container('b').id, container('c').id];
   assert.equal(await rig.start('a', 1), '10.36.0.1/16');
@@ -222,14 +228,14 @@ test('a container gets its address again, a new one does not get it', async () =
   assert.equal(await rig.start('c', 4), '10.36.0.3/16');
   rig.starting = new Set([a]);
   assert.equal(await rig.start('a', 5), '10.36.0.1/16');
-  // The engine starts, and with it what ran before: it answers no questions.
+  // While the engine starts up, it restarts its containers but does not answer API requests.
   await rig.stop('10.36.0.3/16', 4);
   rig.starting = null;
   assert.equal(await rig.start('c', 6), '10.36.0.3/16');
   assert.equal(rig.leases.at(parseCidr('10.36.0.3/16').address)?.container?.id, c);
 });
 
-test('a container that never ran keeps no address', async () => {
+test('does not reserve an address for a container that never ran', async () => {
   const rig = new PluginRig();
   await rig.ask('IpamDriver.RequestAddress', { PoolID: POOL });
   await rig.ask('IpamDriver.ReleaseAddress', { PoolID: POOL, Address: '10.36.0.1' });
@@ -237,7 +243,7 @@ test('a container that never ran keeps no address', async () => {
   assert.deepEqual(rig.leases.list(), []);
 });
 
-test('a full network takes the address of the container that stopped first', async () => {
+test('reuses the address of the longest-stopped container when the subnet is full', async () => {
   const rig = new PluginRig();
   const pool = 'weave-10.36.0.0/30-10.36.0.0/30';
   assert.equal(await rig.start('a', 1, pool), '10.36.0.1/30');
@@ -249,21 +255,21 @@ test('a full network takes the address of the container that stopped first', asy
   assert.equal(await rig.start('c', 3, pool), '10.36.0.2/30');
 });
 
-test('exact addresses are refused while somebody on this host has them', async () => {
+test('rejects a static address that is already in use on this host', async () => {
   const rig = new PluginRig();
   assert.equal(await rig.start('a', 1, POOL, '10.36.4.4'), '10.36.4.4/16');
   assert.match(String(await rig.start('b', 2, POOL, '10.36.4.4')), /already in use .* by a$/);
   rig.addresses.held.set(parseCidr('10.36.5.5/16').address, 'weave:expose');
   assert.match(String(await rig.start('b', 2, POOL, '10.36.5.5')), /by weave:expose$/);
   assert.match(String(await rig.start('b', 2, POOL, '10.37.0.1')), /outside the network's subnet/);
-  // Its release was lost: the engine stopped it while no router ran.
+  // The address was never released, because the container stopped while the router was down.
   rig.nowMs += 120_000;
   assert.equal(await rig.start('a', 3, POOL, '10.36.4.4'), '10.36.4.4/16');
   await rig.stop('10.36.4.4/16', 3);
   assert.equal(await rig.start('b', 4, POOL, '10.36.4.4'), '10.36.4.4/16');
 });
 
-test('an address that changes hands while another call waits stays allocated', async () => {
+test('keeps an address allocated if it is reassigned while a release is in progress', async () => {
   const rig = new PluginRig();
   for (const [digit, address] of ['10.36.4.4', '10.36.4.5'].entries()) {
     await rig.start('a', digit, POOL, address);
@@ -283,7 +289,7 @@ test('an address that changes hands while another call waits stays allocated', a
   store();
   await forgotten;
   assert.deepEqual([...rig.addresses.held.values()], ['10.36.4.5']);
-  // The release of one that seemed to be lost comes while the host is searched for it.
+  // A late release arrives while the driver is checking whether the address is still in use.
   rig.nowMs += 120_000;
   rig.isPresent = async (address) => {
     await rig.ipam.drop(address);
@@ -293,7 +299,7 @@ test('an address that changes hands while another call waits stays allocated', a
   assert.deepEqual([...rig.addresses.held.values()], ['10.36.4.5']);
 });
 
-test('addresses that the engine chose itself are claimed, and free when their endpoint is', async () => {
+test('claims an address chosen by the engine and releases it when the endpoint is deleted', async () => {
   const rig = new PluginRig();
   const create = (digit: number) =>
     rig.ask('NetworkDriver.CreateEndpoint', {
@@ -311,7 +317,7 @@ test('addresses that the engine chose itself are claimed, and free when their en
   assert.deepEqual(await create(2), taken);
 });
 
-test('a container has one route for multicast, over the first network that has it', async () => {
+test('adds one multicast route per container, on the first network that enables multicast', async () => {
   const rig = new PluginRig();
   const join = async (network: string, digit: number, sandbox: string): Promise<boolean> => {
     const endpoint = { NetworkID: network, EndpointID: endpointId(digit) };
@@ -330,7 +336,7 @@ test('a container has one route for multicast, over the first network that has i
   assert.equal(await join(NETWORK, 4, '/run/b'), true);
 });
 
-test('a network has the MTU that its option says', async () => {
+test("applies the MTU from the Docker network's driver option", async () => {
   const rig = new PluginRig();
   const create = (mtu: string) => {
     const Options = { 'com.docker.network.generic': { 'com.docker.network.driver.mtu': mtu } };
@@ -345,7 +351,7 @@ test('a network has the MTU that its option says', async () => {
   assert.match(String((await create('big'))['Err']), /unrecognized value "big" .* 68 or more/);
 });
 
-test('every request gets an answer that says what was wrong', async () => {
+test('the Docker drivers reject malformed requests with a descriptive error', async () => {
   const rig = new PluginRig();
   const ids = { NetworkID: NETWORK, EndpointID: endpointId(1) };
   const refusals: [method: string, body: string, expected: RegExp][] = [

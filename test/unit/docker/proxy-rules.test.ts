@@ -1,4 +1,4 @@
-/** What the Docker API proxy changes of requests for containers. */
+/** Tests how the Docker API proxy rewrites container creation requests. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr } from '../../../core/ip.js';
@@ -20,7 +20,7 @@ const plan = (body: Json, name = '', rules = RULES) => planCreate(body, name, ru
 const withCidr = (value: string, mode = 'default') =>
   plan({ Env: ['A=1', `WEAVE_CIDR=${value}`], HostConfig: { NetworkMode: mode } });
 
-test('name, domain and name server are added, everything else stays', () => {
+test('adds the hostname, domain and DNS server to a create request and keeps all other fields', () => {
   const body = { Image: 'alpine', Env: ['X=1'], HostConfig: { Binds: ['/a:/b'] } };
   assert.deepEqual(plan(body, 'web'), {
     body: {
@@ -46,7 +46,7 @@ test('name, domain and name server are added, everything else stays', () => {
   assert.deepEqual(plan(body, 'web', { ...RULES, dns: null })?.body, body);
 });
 
-test('the host name follows a label, a pattern and its replacement', () => {
+test('derives the hostname from a label or the container name using the configured pattern', () => {
   const naming = { label: 'app', match: /^aws-(\d+)-(.*)$/g, replacement: `\${2}-$1` };
   const rules = { ...RULES, dns: { address: '1.2.3.4', domain: 'weave.local', naming } };
   const hostname = (body: Json, name: string) => plan(body, name, rules)?.body['Hostname'];
@@ -55,7 +55,7 @@ test('the host name follows a label, a pattern and its replacement', () => {
   assert.equal(hostname({ Labels: { app: '' } }, 'other'), 'other');
 });
 
-test('WEAVE_CIDR chooses networks and addresses', () => {
+test("WEAVE_CIDR selects a container's networks and addresses", () => {
   assert.deepEqual(withCidr('')?.connections, [DEFAULT]);
   assert.equal(withCidr('none'), null);
   assert.deepEqual(withCidr('net:default 10.2.1.5/24 net:10.2.2.0/24')?.connections, [
@@ -66,7 +66,8 @@ test('WEAVE_CIDR chooses networks and addresses', () => {
   assert.deepEqual(withCidr('ip:10.32.0.9/12')?.connections, [
     { ...DEFAULT, address: '10.32.0.9' },
   ]);
-  // A container is connected once with each network, and not at all if it has none.
+  // Docker connects a container to each network only once, and never in network mode "none", so
+  // these addresses are attached later.
   assert.deepEqual(withCidr('net:default net:10.32.4.0/24')?.later, ['net:10.32.4.0/24']);
   assert.deepEqual(withCidr('10.2.1.5/24 10.2.1.6/24')?.later, ['10.2.1.6/24']);
   assert.deepEqual(withCidr('10.2.1.5/32')?.later, ['10.2.1.5/32']);
@@ -75,14 +76,14 @@ test('WEAVE_CIDR chooses networks and addresses', () => {
   assert.throws(() => withCidr('10.2.1.5'), /invalid CIDR address: 10\.2\.1\.5/);
 });
 
-test('containers with another network, or without the variable if it is needed, are left alone', () => {
+test('does not rewrite containers that use another network mode or lack a required WEAVE_CIDR', () => {
   for (const mode of ['host', 'container:a', 'shop']) assert.equal(withCidr('', mode), null, mode);
   const rules = { ...RULES, isDefault: false };
   assert.equal(plan({ Env: null }, 'a', rules), null);
   assert.notEqual(plan({ Env: ['WEAVE_CIDR='] }, 'a', rules), null);
 });
 
-test('the own name of a container, unless the user gives it an address', () => {
+test("returns a container's own hostname unless ExtraHosts already maps it to an address", () => {
   const [Hostname, Domainname] = ['web', 'weave.local'];
   const withHosts = (...ExtraHosts: string[]) =>
     ownNameOf({ Hostname, Domainname, HostConfig: { ExtraHosts } }, 'f'.repeat(64));
@@ -92,7 +93,7 @@ test('the own name of a container, unless the user gives it an address', () => {
   assert.equal(ownNameOf({ Hostname: '' }, 'f'.repeat(64)), 'f'.repeat(12));
 });
 
-test('large numbers keep their digits', () => {
+test('preserves 64-bit integers when parsing and serialising JSON', () => {
   const text = '{"a":9223372036854771712,"b":"9223372036854771712","c":[-1234567890123456789,1.5]}';
   assert.equal(stringifyExactly(parseExactly(text)), text);
   const tricky = '{"a":"\\\\\\"9223372036854771712","b":"\\u0000"}';

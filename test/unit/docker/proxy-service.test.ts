@@ -1,4 +1,4 @@
-/** Who may use the socket of the Docker API proxy. */
+/** Tests the permissions of the Docker API proxy socket. */
 import assert from 'node:assert/strict';
 import { chmodSync, mkdtempSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -7,12 +7,12 @@ import { test } from 'node:test';
 import { ProxyService } from '../../../docker/proxy-service.js';
 import { testEnv } from '../../support/env.js';
 
-test('users of an engine that starts after the router may use the proxy, too', async (t) => {
+test("the proxy socket takes on the engine socket's permissions when the engine starts after the router", async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'proxy-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const [engine, path] = [join(folder, 'engine'), join(folder, 'proxy')];
   const config = { socketPath: path, isDefault: true };
-  // Only requests need the rest.
+  // The other dependencies are only needed to handle requests.
   const deps = { env: testEnv() } as ConstructorParameters<typeof ProxyService>[2];
   const service = new ProxyService(config, engine, deps);
   await service.start();

@@ -1,4 +1,6 @@
-/** Another address for a container on a Docker network, whose engine fails half-way. */
+/**
+ * Tests recovery when the engine fails while a container is being reconnected to get a new address.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Reconnection, Reconnections } from '../../../docker/reconnections.js';
@@ -48,11 +50,11 @@ function rig(stored: readonly Reconnection[] = []) {
   return { state, health: env.health, reconnections };
 }
 
-test('a container that could not be connected again is, and the status says so until then', async () => {
+test('retries a failed container reconnection and shows a warning until it succeeds', async () => {
   const { state, health, reconnections } = rig();
   state.fault = new Error('no address is free');
   const between = async (): Promise<void> => {
-    // It would get its former address again.
+    // A retry must do nothing here, or the container would get its old address back.
     await reconnections.retry();
     state.calls.push('released');
   };
@@ -69,7 +71,7 @@ test('a container that could not be connected again is, and the status says so u
   assert.equal(state.calls.length, 5);
 });
 
-test('the next router goes on, unless there is nothing left to connect', async () => {
+test('resumes a pending reconnection after a router restart, unless it is no longer needed', async () => {
   const next = rig([WEB]);
   next.state.isConnected = false;
   next.state.sockets = [];

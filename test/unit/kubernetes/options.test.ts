@@ -1,4 +1,4 @@
-/** The variables of a node's manifest. */
+/** Tests the environment variables of the Kubernetes manifest. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatCidr } from '../../../core/ip.js';
@@ -24,14 +24,14 @@ function load(env: Readonly<Record<string, string>>, ...argv: string[]): LoadedC
   return (request as { loaded: LoadedConfig }).loaded;
 }
 
-test('the manifest sets only options that the router has', () => {
+test('the manifest sets only options that the router supports', () => {
   const env = { SECOND_NETWORK: '1', WEAVE_PASSWORD: '' };
   const { settings } = withManifest(settingsFromArguments([]), env, settingsFromArguments);
   const unknown = settings.filter(({ option }) => !Object.hasOwn(optionSpecs, option));
   assert.deepEqual(unknown, []);
 });
 
-test('defaults are those of the original', () => {
+test('the Kubernetes defaults match those of Weave Net 2', () => {
   const { config } = load(NODE);
   const { kubernetes, ipam } = config;
   assert.deepEqual(kubernetes, {
@@ -54,11 +54,11 @@ test('defaults are those of the original', () => {
   assert.ok(!config.exposesItself);
   assert.equal(config.dns, null);
   assert.deepEqual(config.engineSockets, []);
-  // Until the API server has answered.
+  // The router uses its saved peers until the API server responds.
   assert.ok(config.resume);
 });
 
-test('a second network has a range of its own, and names that no rules lead to', () => {
+test('SECOND_NETWORK selects a separate address range and a loopback DNS listener', () => {
   const { config } = load({ ...NODE, SECOND_NETWORK: '1' });
   assert.equal(config.kubernetes?.isSecond, true);
   assert.equal(config.ipam && formatCidr(config.ipam.universe), '198.18.0.0/16');
@@ -69,7 +69,7 @@ test('a second network has a range of its own, and names that no rules lead to',
   assert.match(wrong.kind === 'exit' ? wrong.stderr : '', /SECOND_NETWORK: expected 0 or 1/);
 });
 
-test('variables count, and the arguments in EXTRA_ARGS more', () => {
+test('applies manifest variables and lets EXTRA_ARGS override them', () => {
   const { config, password, given } = load({
     ...NODE,
     IPALLOC_RANGE: '10.40.0.0/16',
@@ -111,11 +111,11 @@ test('variables count, and the arguments in EXTRA_ARGS more', () => {
   });
   assert.equal(Buffer.from(password ?? []).toString(), 'secret-4711');
   assert.ok(!given.includes('secret-4711'));
-  // The first node of a mesh.
+  // An empty KUBE_PEERS marks the first node of a mesh.
   assert.ok(!load({ ...NODE, KUBE_PEERS: '' }).config.resume);
 });
 
-test('a cluster without a password does not get that of the host', () => {
+test("an empty WEAVE_PASSWORD does not fall back to the host's password file", () => {
   const start = (env: Readonly<Record<string, string>>): LoadedConfig => {
     const request = interpretStart({
       argv: ['--kubernetes'],
@@ -135,7 +135,7 @@ test('a cluster without a password does not get that of the host', () => {
   assert.equal(Buffer.from(chosen.password ?? []).toString(), 'of /p');
 });
 
-test('a wrong variable is named', () => {
+test('names the manifest variable that has an invalid value', () => {
   const wrong = (env: Readonly<Record<string, string>>, text: RegExp): void => {
     const request = start({ ...NODE, ...env });
     assert.match(request.kind === 'exit' ? request.stderr : '', text);

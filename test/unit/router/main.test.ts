@@ -1,12 +1,13 @@
-/** The router's program before it has loaded everything. */
+/** Tests the router's entry point during early startup. */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { test } from 'node:test';
 import { WEAVER } from '../../support/lab/host.js';
 
-test('a request to reload that comes during the start does not end the router', async () => {
-  // With nowhere to keep its state it fails before it changes anything on this host.
+test('SIGHUP during startup does not kill the router', async () => {
+  // With an unwritable state directory, the router fails before it changes anything on this
+  // host.
   const options = ['--db-prefix', '/dev/null/weave'];
   const router = spawn(process.execPath, [WEAVER, ...options], {
     stdio: ['ignore', 'ignore', 'pipe'],

@@ -1,4 +1,7 @@
-/** The plugin's side: what it refuses itself, and what becomes of a router that is down. */
+/**
+ * Tests the CNI plugin binary: input validation, IPAM delegation, and behaviour when the router is
+ * down.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -16,7 +19,7 @@ interface Given {
   readonly env?: Readonly<Record<string, string>>;
   readonly config?: unknown;
   readonly stdin?: string;
-  /** null: nobody answers. */
+  /** The router's reply, or null if the router is down. */
   readonly reply?: CniReply | null;
 }
 
@@ -42,7 +45,7 @@ async function call({ env = {}, config = { name: 'net' }, stdin, reply = null }:
   return { asked, left, delegated, output, exitCode };
 }
 
-test('VERSION is answered without a router, also to an empty input', async () => {
+test('the CNI plugin answers VERSION without a router, even with empty input', async () => {
   for (const stdin of ['', '{"cniVersion":"0.4.0"}']) {
     const { output, asked, exitCode } = await call({ env: { CNI_COMMAND: 'VERSION' }, stdin });
     assert.equal(exitCode, 0);
@@ -52,7 +55,7 @@ test('VERSION is answered without a router, also to an empty input', async () =>
   }
 });
 
-test('without a router DEL is spooled, and other verbs fail with a hint', async () => {
+test('the CNI plugin spools DEL and fails other commands when the router is down', async () => {
   const deleted = await call({ env: { CNI_COMMAND: 'DEL' } });
   assert.deepEqual([deleted.exitCode, deleted.left], [0, ['cni:net:pod1:eth0']]);
   for (const [command, code] of [
@@ -67,7 +70,7 @@ test('without a router DEL is spooled, and other verbs fail with a hint', async 
   }
 });
 
-test('another address plugin is run before the router, and undone when that fails', async () => {
+test('runs a third-party IPAM plugin first, and rolls it back if the router request fails', async () => {
   const config = { name: 'net', ipam: { type: 'host-local' } };
   const good = await call({ config, reply: { result: { done: true } } });
   assert.deepEqual(good.delegated, ['ADD host-local']);
@@ -79,7 +82,7 @@ test('another address plugin is run before the router, and undone when that fail
   assert.deepEqual(own.delegated, []);
 });
 
-test('errors of the router are printed as the specification wants them', async () => {
+test('prints router errors in the format of the CNI specification', async () => {
   const error = { code: 101, msg: 'it is not there', details: 'delete the pod' };
   const { output, exitCode } = await call({
     config: { name: 'net', cniVersion: '1.0.0' },
@@ -88,7 +91,7 @@ test('errors of the router are printed as the specification wants them', async (
   assert.deepEqual([exitCode, output], [1, { cniVersion: '1.0.0', ...error }]);
 });
 
-test('any input and environment gives an answer, never an exception', async () => {
+test('the CNI plugin returns a result or a CNI error for any input and environment', async () => {
   const words = fc.oneof(fc.string(), fc.constantFrom('ADD', 'DEL', 'CHECK', 'GC', 'STATUS'));
   await fc.assert(
     fc.asyncProperty(

@@ -1,11 +1,11 @@
-/** Containers of Weave Net 2 are attached side by side. */
+/** Tests that containers created by Weave Net 2 are attached concurrently. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { OriginalContainers } from '../../../../docker/legacy/containers.js';
 import type { Wish } from '../../../../workloads/registry/workload-book.js';
 import { testEnv } from '../../../support/env.js';
 
-test('one that waits for an address holds up neither the others nor the engine', async () => {
+test('a legacy container waiting for an address does not block other containers from attaching', async () => {
   const wishes = new Map<string, Wish>();
   const attached: string[] = [];
   const made = { program: '/w/w', mode: 'default', restarts: false };

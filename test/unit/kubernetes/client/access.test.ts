@@ -1,9 +1,9 @@
-/** Where the API server is, as the environment of a pod says. */
+/** Tests finding the API server from a pod's environment variables. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { findApiAccess } from '../../../../kubernetes/client/access.js';
 
-test('the API server has a name or an address of either family', () => {
+test('builds the API server URL from a hostname, an IPv4 address or an IPv6 address', () => {
   const originOf = (host: string, port = '6443'): string =>
     findApiAccess({ KUBERNETES_SERVICE_HOST: host, KUBERNETES_SERVICE_PORT: port }).server.origin;
   assert.equal(originOf('10.96.0.1'), 'https://10.96.0.1:6443');

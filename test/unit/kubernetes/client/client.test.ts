@@ -1,5 +1,6 @@
 /**
- * The client against an API server in this process: TLS, credentials that rotate, refusals.
+ * Tests the Kubernetes client against an in-process API server: TLS, credential rotation and
+ * errors.
  *
  * @tools openssl
  */
@@ -43,7 +44,7 @@ async function patchAs(client: ApiClient, api: KubernetesApi): Promise<string | 
   return api.patches.at(-1)?.authorization;
 }
 
-test('the authority and the token of a pod may be replaced while it runs', async (t) => {
+test('the Kubernetes client picks up a rotated CA certificate and service account token', async (t) => {
   if (!requireTool(t, 'openssl')) return;
   const folder = tempFolder(t);
   const first = certificate(folder);
@@ -65,7 +66,7 @@ test('the authority and the token of a pod may be replaced while it runs', async
   assert.equal(await patchAs(client, next), 'Bearer two');
 });
 
-test('a refusal says which right is missing; silence ends in time', async (t) => {
+test('the Kubernetes client names the missing permission on a 403 and times out on an unresponsive server', async (t) => {
   const api = KubernetesApi.start();
   t.after(() => api.down());
   const client = new ApiClient({ KUBE_API: api.url });
@@ -81,7 +82,7 @@ test('a refusal says which right is missing; silence ends in time', async (t) =>
   await assert.rejects(client.json({ ...LIST_NODES, timeoutMs: 200 }), /API server timed out/);
 });
 
-test('a follower survives absence, cut watches and versions that are too old', async (t) => {
+test('a watcher recovers from API outages, closed watches and expired resource versions', async (t) => {
   const api = KubernetesApi.start();
   t.after(() => api.down());
   const client = new ApiClient({ KUBE_API: api.url });
@@ -98,15 +99,15 @@ test('a follower survives absence, cut watches and versions that are too old', a
     remove: (object: unknown) => seen.delete(nameOf(object)),
     failing: (reason: string | null) => failures.push(reason),
   };
-  // Another part of the program that needs the same.
-  const twin = new Set<string>();
+  // A second subscriber to the same resource.
+  const seenByOther = new Set<string>();
   const other = {
     replaceAll: (objects: readonly unknown[]) => {
-      twin.clear();
-      for (const object of objects) twin.add(nameOf(object));
+      seenByOther.clear();
+      for (const object of objects) seenByOther.add(nameOf(object));
     },
-    set: (object: unknown) => twin.add(nameOf(object)),
-    remove: (object: unknown) => twin.delete(nameOf(object)),
+    set: (object: unknown) => seenByOther.add(nameOf(object)),
+    remove: (object: unknown) => seenByOther.delete(nameOf(object)),
     failing: () => {},
   };
   const kinds = [sink, other].map((one) => ({ path: LIST_NODES.path, sink: one }));
@@ -134,6 +135,6 @@ test('a follower survives absence, cut watches and versions that are too old', a
   api.compact();
   api.up();
   await waitFor('the list anew', LIMIT_MS, () => seen.size === 498);
-  assert.deepEqual(twin, seen);
+  assert.deepEqual(seenByOther, seen);
   await waitFor('the end of the failure', LIMIT_MS, () => failures.at(-1) === null);
 });

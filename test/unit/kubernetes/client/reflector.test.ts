@@ -1,4 +1,7 @@
-/** Lists, watches, failures and old versions under a fake clock. */
+/**
+ * Tests the reflector's list and watch cycle with a fake clock, including failures and expired
+ * resource versions.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
@@ -10,23 +13,23 @@ import {
 
 interface Rig {
   readonly reflector: Reflector;
-  readonly told: string[];
+  readonly sinkCalls: string[];
   nowMs: number;
-  /** Moves the clock to the next request and returns it. */
+  /** Advances the clock to the next request and returns that request. */
   next(): ReflectorAction | null;
 }
 
 function rig(): Rig {
-  const told: string[] = [];
+  const sinkCalls: string[] = [];
   const sink: ReflectorSink = {
-    replaceAll: (objects) => told.push(`all ${objects.length}`),
-    set: (object) => told.push(`set ${JSON.stringify(object)}`),
-    remove: () => told.push('remove'),
-    failing: (reason) => told.push(`failing ${reason}`),
+    replaceAll: (objects) => sinkCalls.push(`all ${objects.length}`),
+    set: (object) => sinkCalls.push(`set ${JSON.stringify(object)}`),
+    remove: () => sinkCalls.push('remove'),
+    failing: (reason) => sinkCalls.push(`failing ${reason}`),
   };
   const self: Rig = {
     reflector: new Reflector({ sink, random: () => 0.5 }, 0),
-    told,
+    sinkCalls,
     nowMs: 0,
     next: () => {
       self.nowMs = Math.max(self.nowMs, self.reflector.nextTimeout()?.atMs ?? self.nowMs);
@@ -49,38 +52,38 @@ function watching(): Rig {
   r.reflector.handlePage(page(1), r.nowMs);
   assert.deepEqual(r.next(), { kind: 'watch', resourceVersion: '10' });
   r.reflector.handleWatchOpen(r.nowMs);
-  r.told.length = 0;
+  r.sinkCalls.length = 0;
   return r;
 }
 
-test('all pages are one state, and the watch begins at its version', () => {
+test('delivers a paginated list as one snapshot and starts the watch at its resource version', () => {
   const r = rig();
   assert.deepEqual(r.next(), { kind: 'list', continueToken: '' });
   assert.equal(r.reflector.nextTimeout(), null);
   r.reflector.handlePage(page(500, 'more'), r.nowMs);
-  assert.deepEqual(r.told, []);
+  assert.deepEqual(r.sinkCalls, []);
   assert.equal(r.reflector.synced, false);
   assert.deepEqual(r.next(), { kind: 'list', continueToken: 'more' });
   r.reflector.handlePage(page(2), r.nowMs);
-  assert.deepEqual(r.told, ['all 502']);
+  assert.deepEqual(r.sinkCalls, ['all 502']);
   assert.equal(r.reflector.synced, true);
   assert.deepEqual(r.next(), { kind: 'watch', resourceVersion: '10' });
 });
 
-test('a watch that ends as asked goes on from the last version seen, bookmarks included', () => {
+test('resumes a watch that timed out normally from the last resource version, including bookmarks', () => {
   const r = watching();
   r.reflector.handleEvent('MODIFIED', object('11'));
   r.reflector.handleEvent('DELETED', object('12'));
   r.reflector.handleEvent('BOOKMARK', object('20'));
-  assert.deepEqual(r.told, ['set {"metadata":{"resourceVersion":"11"}}', 'remove']);
+  assert.deepEqual(r.sinkCalls, ['set {"metadata":{"resourceVersion":"11"}}', 'remove']);
   r.nowMs += WATCH_SECONDS * 1000 - 50;
   r.reflector.handleWatchEnd(r.nowMs);
   assert.deepEqual(r.next(), { kind: 'watch', resourceVersion: '20' });
 });
 
-test('after any other end of a watch, what the API has counts, whatever its version', () => {
+test('relists when a watch ends early or fails', () => {
   const ends: ((r: Rig) => void)[] = [
-    // An API server that shuts down, e.g. since its store is restored from a backup.
+    // The API server shuts down, for example to restore etcd from a backup.
     (r) => r.reflector.handleWatchEnd(r.nowMs),
     (r) => r.reflector.handleFailure('too old resource version', r.nowMs),
     (r) => r.reflector.handleFailure('socket hang up', r.nowMs),
@@ -93,14 +96,14 @@ test('after any other end of a watch, what the API has counts, whatever its vers
       const endedMs = r.nowMs;
       assert.deepEqual(r.next(), { kind: 'list', continueToken: '' });
       assert.ok(r.nowMs - endedMs <= 200);
-      assert.deepEqual(r.told, [], 'no alarm');
+      assert.deepEqual(r.sinkCalls, [], 'no alarm');
       r.reflector.handlePage(page(3), r.nowMs);
-      assert.deepEqual(r.told, ['all 3']);
+      assert.deepEqual(r.sinkCalls, ['all 3']);
     }
   }
 });
 
-test('an absence of hours keeps the state; tries become rare and its end is told', () => {
+test('keeps its state during a long API outage, backs off, and reports recovery', () => {
   const r = watching();
   r.reflector.handleFailure('refused', r.nowMs);
   const waits: number[] = [];
@@ -113,16 +116,16 @@ test('an absence of hours keeps the state; tries become rare and its end is told
   assert.ok((waits[0] as number) <= 200);
   assert.ok(Math.max(...waits) <= 30_000);
   assert.ok((waits.at(-1) as number) >= 15_000);
-  assert.equal(r.told.length, 200);
-  assert.ok(r.told.every((line) => line === 'failing refused'));
+  assert.equal(r.sinkCalls.length, 200);
+  assert.ok(r.sinkCalls.every((line) => line === 'failing refused'));
   r.next();
   r.reflector.handlePage(page(1), r.nowMs);
   assert.deepEqual(r.next(), { kind: 'watch', resourceVersion: '10' });
   r.reflector.handleWatchOpen(r.nowMs);
-  assert.equal(r.told.at(-1), 'failing null');
+  assert.equal(r.sinkCalls.at(-1), 'failing null');
 });
 
-test('watches that the API accepts and breaks off become rare, and are told', () => {
+test('backs off and reports a failure when the API server keeps dropping watches', () => {
   const r = watching();
   let lists = 0;
   const startMs = r.nowMs;
@@ -136,10 +139,10 @@ test('watches that the API accepts and breaks off become rare, and are told', ()
     r.reflector.handleWatchOpen(r.nowMs);
   }
   assert.ok(lists >= 20 && lists < 50, `${lists} lists in ten minutes`);
-  assert.ok(r.told.includes('failing broken'));
+  assert.ok(r.sinkCalls.includes('failing broken'));
 });
 
-test('a list that fails half-way starts over with its first page', () => {
+test('restarts a paginated list from the first page if a later page fails', () => {
   const r = rig();
   r.next();
   r.reflector.handlePage(page(500, 'more'), r.nowMs);
@@ -147,17 +150,17 @@ test('a list that fails half-way starts over with its first page', () => {
   r.reflector.handleFailure('timeout', r.nowMs);
   assert.deepEqual(r.next(), { kind: 'list', continueToken: '' });
   r.reflector.handlePage(page(3), r.nowMs);
-  assert.equal(r.told.at(-1), 'all 3');
+  assert.equal(r.sinkCalls.at(-1), 'all 3');
 });
 
-test('a kind that the API does not know has no objects, until somebody adds it', () => {
+test('treats an unknown resource type as empty until the API server supports it', () => {
   const r = rig();
   r.next();
   r.reflector.handleAbsence(r.nowMs);
-  assert.deepEqual([r.told, r.reflector.synced], [['all 0'], true]);
+  assert.deepEqual([r.sinkCalls, r.reflector.synced], [['all 0'], true]);
   assert.deepEqual(r.next(), { kind: 'list', continueToken: '' });
   assert.equal(r.nowMs, 15_000);
   r.reflector.handlePage(page(2), r.nowMs);
   assert.deepEqual(r.next(), { kind: 'watch', resourceVersion: '10' });
-  assert.deepEqual(r.told, ['all 0', 'all 2']);
+  assert.deepEqual(r.sinkCalls, ['all 0', 'all 2']);
 });

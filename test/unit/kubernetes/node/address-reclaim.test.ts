@@ -1,4 +1,6 @@
-/** The record of a cluster's peers: written by one, and one at a time. */
+/**
+ * Tests the ConfigMap that lists a cluster's peers, and reclaiming addresses from deleted nodes.
+ */
 import assert from 'node:assert/strict';
 import { describe, it } from 'node:test';
 import {
@@ -20,10 +22,14 @@ const B = '7a:00:00:00:00:0b';
 const C = '7a:00:00:00:00:0c';
 const D = '7a:00:00:00:00:0d';
 const KEY = 'kube-peers.weave.works/';
-/** Beyond any rest. */
+/** A time later than any timeout under test. */
 const LATER_MS = 3_600_000;
 
-/** @param former removed peers with their nodes; without any, it is as the original writes it. */
+/**
+ * Builds the ConfigMap annotations. If `former` is empty, the result matches what Weave Net 2
+ * writes.
+ * @param former Maps removed peers to their node names.
+ */
 function annotations(
   peers: Record<string, string>,
   takers: Record<string, string> = {},
@@ -42,7 +48,7 @@ function annotations(
   };
 }
 
-/** Of the ConfigMap. */
+/** UID of the ConfigMap. */
 const UID = 'uid-1';
 
 class Rig {
@@ -55,14 +61,14 @@ class Rig {
     if (nodes !== null) this.membership.handleNodes(new Set(nodes), 0);
   }
 
-  /** The next action, after as much time as it takes. */
+  /** Advances the clock to the next timeout and returns the resulting action. */
   next(): AddressReclaimAction | null {
     this.nowMs = Math.max(this.nowMs, this.membership.nextTimeout()?.atMs ?? 0);
     this.membership.handleTimeout(this.nowMs);
     return this.membership.pollAction();
   }
 
-  /** Answers `read` with this. */
+  /** Expects a `read` action, replies with the given annotations, and returns the next action. */
   read(stored: Annotations | null, resourceVersion = '1'): AddressReclaimAction | null {
     assert.deepEqual(this.next(), { kind: 'read' });
     const record = stored === null ? null : { annotations: stored, resourceVersion, uid: UID };
@@ -70,13 +76,13 @@ class Rig {
     return this.membership.pollAction();
   }
 
-  get rests(): boolean {
+  get isIdle(): boolean {
     return (this.membership.nextTimeout()?.atMs ?? 0) > this.nowMs + 60_000;
   }
 }
 
-describe('the record of a cluster', () => {
-  it('is that of the original, and what others annotated stays', () => {
+describe('the peer list in the ConfigMap', () => {
+  it('uses the Weave Net 2 peer list format and preserves unrelated annotations', () => {
     const stored = { ...annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A }), other: 'x' };
     const record = readRecord(stored);
     assert.deepEqual(record.peers[1], { peer: B, node: 'node-b' });
@@ -91,7 +97,7 @@ describe('the record of a cluster', () => {
     assert.deepEqual(writeRecord(removed, withTaker(back, B, A)), stored);
   });
 
-  it('remembers that its nodes had a password', () => {
+  it('records in the ConfigMap that the cluster uses a password', () => {
     const listed = annotations({ [A]: 'node-a', [B]: 'node-b' });
     const plain = new Rig();
     assert.equal(plain.read(listed), null);
@@ -106,17 +112,17 @@ describe('the record of a cluster', () => {
       { annotations: written, resourceVersion: '2', uid: UID },
       rig.nowMs,
     );
-    assert.ok(rig.rests, 'once');
+    assert.ok(rig.isIdle, 'once');
     assert.ok(readRecord(writeRecord(written, withoutPeer(record, B))).isEncrypted);
   });
 
-  it('drops the marks of a peer that goes', () => {
+  it('removes the reclaim locks held by a peer when that peer is removed', () => {
     const record = readRecord(annotations({ [A]: 'node-a', [B]: 'b', [C]: 'c' }, { [B]: C }));
     assert.equal(withoutPeer(record, C).takers.size, 0);
     assert.equal(withTaker(record, B, A).takers.get(B), A);
   });
 
-  it('tells who is gone: no node, or our node under another name', () => {
+  it('treats a peer as gone if its node was deleted or it is a former identity of the local node', () => {
     const record = readRecord(annotations({ [A]: 'node-a', [B]: 'node-a', [C]: 'c', [D]: 'd' }));
     const gone = gonePeers(record, { peer: A, node: 'node-a' }, new Set(['node-a', 'd']));
     assert.deepEqual(
@@ -126,8 +132,8 @@ describe('the record of a cluster', () => {
   });
 });
 
-describe('membership', () => {
-  it('makes the record, and enters this node', () => {
+describe('address reclamation', () => {
+  it('creates the ConfigMap and adds the local node to the peer list', () => {
     const rig = new Rig();
     const action = rig.read(null);
     assert.deepEqual(action, {
@@ -138,10 +144,10 @@ describe('membership', () => {
     const stored = { annotations: annotations({ [A]: 'node-a' }), resourceVersion: '2', uid: UID };
     rig.membership.handleRecord(stored, rig.nowMs);
     assert.equal(rig.membership.listedIn, UID);
-    assert.ok(rig.rests);
+    assert.ok(rig.isIdle);
   });
 
-  it('takes over from a node that is gone, in four steps', () => {
+  it("reclaims a deleted node's addresses by locking, rechecking, removing the peer and updating the list", () => {
     const rig = new Rig(['node-a']);
     const before = annotations({ [A]: 'node-a', [B]: 'node-b' });
     assert.deepEqual(rig.read(before), { kind: 'look-up', node: 'node-b' });
@@ -149,7 +155,7 @@ describe('membership', () => {
     const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
     assert.deepEqual(rig.next(), { kind: 'write', annotations: marked, resourceVersion: '1' });
     rig.membership.handleRecord({ annotations: marked, resourceVersion: '2', uid: UID }, rig.nowMs);
-    // Between the two the node may have come back.
+    // Check again, because the node may have returned since the first lookup.
     assert.deepEqual(rig.next(), { kind: 'look-up', node: 'node-b' });
     rig.membership.handleNode(false, rig.nowMs);
     assert.deepEqual(rig.next(), { kind: 'remove', peer: B, node: 'node-b' });
@@ -157,20 +163,20 @@ describe('membership', () => {
     const after = annotations({ [A]: 'node-a' }, {}, { [B]: 'node-b' });
     assert.deepEqual(rig.next(), { kind: 'write', annotations: after, resourceVersion: '2' });
     rig.membership.handleRecord({ annotations: after, resourceVersion: '3', uid: UID }, rig.nowMs);
-    assert.ok(rig.rests);
+    assert.ok(rig.isIdle);
   });
 
-  it('leaves a peer whose addresses somebody else takes, unless that one is gone, too', () => {
+  it('skips a peer that another node is reclaiming, unless that node is gone too', () => {
     const peers = { [A]: 'node-a', [B]: 'node-b', [C]: 'node-c' };
     const rig = new Rig(['node-a', 'node-c']);
     assert.equal(rig.read(annotations(peers, { [B]: C })), null);
-    assert.ok(rig.rests);
+    assert.ok(rig.isIdle);
     const later = new Rig(['node-a']);
     const without = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: C });
     assert.deepEqual(later.read(without), { kind: 'look-up', node: 'node-b' });
   });
 
-  it('goes on where a conflict stopped it, without taking over twice', () => {
+  it('resumes after a write conflict without reclaiming the addresses twice', () => {
     const rig = new Rig(['node-a']);
     const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
     assert.deepEqual(rig.read(marked), { kind: 'look-up', node: 'node-b' });
@@ -184,7 +190,7 @@ describe('membership', () => {
     assert.deepEqual(action, { kind: 'write', annotations: after, resourceVersion: '7' });
   });
 
-  it('has its router look some minutes later what a removed peer got since', () => {
+  it('checks a removed peer again after five minutes for addresses that it has acquired since', () => {
     const rig = new Rig(['node-a']);
     const after = annotations({ [A]: 'node-a' }, {}, { [B]: 'node-b' });
     assert.equal(rig.read(after), null);
@@ -193,18 +199,19 @@ describe('membership', () => {
     assert.ok(rig.nowMs >= seenMs + 5 * 60_000);
     rig.membership.handleFailure('the peer is alive', rig.nowMs);
     assert.equal(rig.membership.problem, null);
-    assert.ok(rig.rests);
+    assert.ok(rig.isIdle);
     assert.deepEqual(rig.read(after), { kind: 'clear', peer: B });
     rig.membership.handleCleared();
     const cleared = annotations({ [A]: 'node-a' });
     assert.deepEqual(rig.next(), { kind: 'write', annotations: cleared, resourceVersion: '1' });
   });
 
-  it('leaves a removed peer alone while its node is there and not known to run another', () => {
+  it('does not clear a removed peer while its node exists and has no replacement peer', () => {
     const rig = new Rig();
     const after = annotations({ [A]: 'node-a' }, {}, { [B]: 'node-b' });
     for (let reviews = 0; reviews < 4; reviews++) assert.equal(rig.read(after), null);
-    // Weave Net 2 has entered it again, and does not know who is a former peer.
+    // Weave Net 2 has added the peer back, because it does not know about the list of removed
+    // peers.
     const returned = annotations({ [A]: 'node-a', [B]: 'node-b' }, {}, { [B]: 'node-b' });
     for (let reviews = 0; reviews < 4; reviews++) assert.equal(rig.read(returned), null);
     assert.equal(rig.read(after), null);
@@ -212,7 +219,7 @@ describe('membership', () => {
     assert.deepEqual(rig.read(replaced), { kind: 'clear', peer: B });
   });
 
-  it('leaves the addresses to another machine that has taken the place of the node', () => {
+  it("lets a replacement host with the same node name reclaim the old peer's addresses", () => {
     const rig = new Rig(['node-a']);
     const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
     assert.deepEqual(rig.read(marked), { kind: 'look-up', node: 'node-b' });
@@ -226,7 +233,7 @@ describe('membership', () => {
       annotations: withdrawn,
       resourceVersion: '1',
     });
-    // The new machine alone knows that it has another name than the old one.
+    // Only the replacement host knows that its peer name differs from the old one.
     const other = new AddressReclaim({ peer: C, node: 'node-b' }, { random: () => 0.5 }, 0);
     other.handleNodes(new Set(['node-a', 'node-b']), 0);
     other.handleTimeout(10_000);
@@ -245,7 +252,7 @@ describe('membership', () => {
     });
   });
 
-  it('finishes what it has taken when the node comes back before the last write', () => {
+  it('completes a reclaim if the node returns before the final ConfigMap write', () => {
     const rig = new Rig(['node-a']);
     const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
     rig.read(marked);
@@ -263,28 +270,28 @@ describe('membership', () => {
     });
   });
 
-  it('concludes nothing from a list that is behind', () => {
+  it('does not reclaim addresses when a direct lookup shows that the node list is stale', () => {
     const rig = new Rig(['node-a']);
     rig.read(annotations({ [A]: 'node-a', [B]: 'node-b' }));
     rig.membership.handleNode(true, rig.nowMs);
-    assert.ok(rig.rests);
+    assert.ok(rig.isIdle);
   });
 
-  it('concludes nothing without the nodes, and looks when one left', () => {
+  it('waits for the node list before reclaiming, and checks again when a node is deleted', () => {
     const rig = new Rig(null);
     rig.read(annotations({ [A]: 'node-a', [B]: 'node-b' }));
     assert.match(rig.membership.problem ?? '', /not been listed yet/);
-    assert.ok(rig.rests);
+    assert.ok(rig.isIdle);
     rig.membership.handleNodes(new Set(['node-a', 'node-b']), rig.nowMs);
     assert.ok((rig.membership.nextTimeout()?.atMs ?? LATER_MS) <= rig.nowMs + 5_000);
     assert.equal(rig.read(annotations({ [A]: 'node-a', [B]: 'node-b' })), null);
     rig.membership.handleNodes(new Set(['node-a', 'node-b', 'node-c']), rig.nowMs);
-    assert.ok(rig.rests, 'a new node is no reason to look');
+    assert.ok(rig.isIdle, 'a new node is no reason to look');
     rig.membership.handleNodes(new Set(['node-a', 'node-c']), rig.nowMs);
     assert.ok((rig.membership.nextTimeout()?.atMs ?? LATER_MS) <= rig.nowMs + 5_000);
   });
 
-  it('waits while the router refuses, longer each time', () => {
+  it('backs off while the router refuses to remove a peer', () => {
     const rig = new Rig(['node-a']);
     const marked = annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A });
     const waits: number[] = [];
@@ -300,7 +307,7 @@ describe('membership', () => {
     assert.ok(waits.every((wait, index) => wait >= (waits[index - 1] ?? 0) && wait <= 60_000));
   });
 
-  it('takes over from the others while one that was deleted goes on running', () => {
+  it('keeps reclaiming from other peers while a deleted node is still running', () => {
     const rig = new Rig(['node-a']);
     const peers = { [A]: 'node-a', [B]: 'node-b', [C]: 'node-c', [D]: 'node-d' };
     const marked = annotations(peers, { [B]: A, [C]: A, [D]: A });
@@ -315,7 +322,7 @@ describe('membership', () => {
     assert.deepEqual(tried, [B, C, D, B, C, D]);
   });
 
-  it('says that another node has its name, and that its own node is unknown', () => {
+  it('reports a duplicate peer name and a missing local Node object', () => {
     const clone = new Rig();
     assert.equal(clone.read(annotations({ [A]: 'node-b' })), null);
     assert.match(
@@ -342,7 +349,7 @@ describe('membership', () => {
     assert.match(unknown.membership.problem ?? '', /no node "node-a"/);
   });
 
-  it('touches nothing when the record is damaged', () => {
+  it('does not modify the ConfigMap if its peer list is corrupt', () => {
     const odd = '{"Peers":[{"PeerName":"peers","NodeName":"x"}]}';
     for (const text of ['{', '[]', '{"Peers":[{"PeerName":1}]}', odd]) {
       const rig = new Rig();

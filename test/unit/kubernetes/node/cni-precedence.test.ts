@@ -1,4 +1,4 @@
-/** Which of several CNI configurations a container runtime uses. */
+/** Tests detecting which of several CNI configurations a container runtime uses. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { conflist } from '../../../../api/cni-conflist.js';
@@ -8,36 +8,46 @@ const file = (name: string, value: object | string) => ({
   name,
   text: typeof value === 'string' ? value : JSON.stringify(value),
 });
-const OURS = file('10-weave.conflist', conflist({ hairpin: true }));
+const WEAVE_CONFIG = file('10-weave.conflist', conflist({ hairpin: true }));
 const FLANNEL = { name: 'cbr0', plugins: [{ type: 'flannel' }, { type: 'portmap' }] };
 
-test('the first file by name counts', () => {
-  assert.equal(overrulingConfig([OURS]), null);
+test('the CNI configuration whose file name sorts first takes precedence', () => {
+  assert.equal(overrulingConfig([WEAVE_CONFIG]), null);
   assert.equal(
-    overrulingConfig([OURS, file('10-flannel.conflist', FLANNEL)]),
+    overrulingConfig([WEAVE_CONFIG, file('10-flannel.conflist', FLANNEL)]),
     '10-flannel.conflist',
   );
-  assert.equal(overrulingConfig([OURS, file('1-k8s.conflist', FLANNEL)]), '1-k8s.conflist');
-  assert.equal(overrulingConfig([OURS, file('05-old.conf', { type: 'bridge' })]), '05-old.conf');
-  assert.equal(overrulingConfig([OURS, file('87-podman.conflist', FLANNEL)]), null);
-  const several = [file('10-kindnet.conflist', FLANNEL), file('00-calico.conflist', FLANNEL), OURS];
+  assert.equal(overrulingConfig([WEAVE_CONFIG, file('1-k8s.conflist', FLANNEL)]), '1-k8s.conflist');
+  assert.equal(
+    overrulingConfig([WEAVE_CONFIG, file('05-old.conf', { type: 'bridge' })]),
+    '05-old.conf',
+  );
+  assert.equal(overrulingConfig([WEAVE_CONFIG, file('87-podman.conflist', FLANNEL)]), null);
+  const several = [
+    file('10-kindnet.conflist', FLANNEL),
+    file('00-calico.conflist', FLANNEL),
+    WEAVE_CONFIG,
+  ];
   assert.equal(overrulingConfig(several), '00-calico.conflist');
 });
 
-test('files that no runtime uses do not count', () => {
+test('ignores invalid CNI configurations and files with other extensions when determining precedence', () => {
   const unused = ['05-old.conflist.bak', '05-old.yaml'].map((name) => file(name, FLANNEL));
   const broken = [
     file('01.conflist', '{'),
     file('02.conflist', { plugins: [] }),
     file('03.json', ''),
   ];
-  assert.equal(overrulingConfig([...unused, ...broken, OURS]), null);
-  assert.equal(invalidConfig([...unused, ...broken.toReversed(), OURS]), '01.conflist');
-  assert.equal(invalidConfig([...unused, OURS, file('99.conf', '')]), null);
+  assert.equal(overrulingConfig([...unused, ...broken, WEAVE_CONFIG]), null);
+  assert.equal(invalidConfig([...unused, ...broken.toReversed(), WEAVE_CONFIG]), '01.conflist');
+  assert.equal(invalidConfig([...unused, WEAVE_CONFIG, file('99.conf', '')]), null);
 });
 
-test('plugins that hand pods on to ours may come first', () => {
-  assert.equal(overrulingConfig([file('00-multus.conf', { type: 'multus-shim' }), OURS]), null);
+test('allows an earlier CNI configuration that delegates to Weave Net, such as Multus', () => {
+  assert.equal(
+    overrulingConfig([file('00-multus.conf', { type: 'multus-shim' }), WEAVE_CONFIG]),
+    null,
+  );
   const chain = { plugins: [{ type: 'weave-net' }, { type: 'cilium-cni' }] };
-  assert.equal(overrulingConfig([file('05-cilium.conflist', chain), OURS]), null);
+  assert.equal(overrulingConfig([file('05-cilium.conflist', chain), WEAVE_CONFIG]), null);
 });

@@ -1,4 +1,6 @@
-/** The plugin and its configuration on the host: what is written when, and what a boot changes. */
+/**
+ * Tests installing the CNI plugin and its configuration on the host, and how a reboot affects them.
+ */
 import assert from 'node:assert/strict';
 import {
   copyFileSync,
@@ -31,11 +33,11 @@ interface FakeHost {
   readonly conflist: string;
   readonly run: string;
   readonly plugin: string;
-  /** Where the processes of the host are mounted. */
+  /** Mount point of the host's /proc. */
   readonly proc: string;
 }
 
-/** @param plugins where its runtime looks for them. */
+/** Creates a fake host whose runtime looks for CNI plugins in the directory `plugins`. */
 function fakeHost(t: TestContext, plugins = 'opt/cni/bin'): FakeHost {
   const root = mkdtempSync(join(tmpdir(), 'host-'));
   t.after(() => rmSync(root, { recursive: true }));
@@ -62,10 +64,10 @@ function fakeHost(t: TestContext, plugins = 'opt/cni/bin'): FakeHost {
   };
 }
 
-test('the plugin is one file, written only when it has changed', async (t) => {
+test('installs the CNI plugin as a single binary and rewrites it only when it changes', async (t) => {
   const { files, bin, plugin } = fakeHost(t);
   mkdirSync(bin, { recursive: true });
-  // As an earlier version left them.
+  // Files left by an earlier version and by another program.
   writeFileSync(join(bin, 'weave-net'), 'old');
   writeFileSync(join(bin, 'bridge'), 'of another program');
   await files.installPlugin();
@@ -84,7 +86,7 @@ test('the plugin is one file, written only when it has changed', async (t) => {
   assert.deepEqual(readdirSync(bin), ['bridge']);
 });
 
-test('plugins that the host lacks come with ours, and go with it', async (t) => {
+test('installs missing reference CNI plugins and removes them on uninstall', async (t) => {
   const { files, bin, plugin } = fakeHost(t);
   const reference = join(plugin, '../reference');
   mkdirSync(reference);
@@ -101,9 +103,9 @@ test('plugins that the host lacks come with ours, and go with it', async (t) => 
   assert.deepEqual(readdirSync(bin), ['portmap']);
 });
 
-test('a plugin that does not run on the host is not installed', async (t) => {
+test('does not install a CNI plugin that cannot run on the host', async (t) => {
   const { files, bin, plugin, proc } = fakeHost(t);
-  // The host of this test has not a single file, so not the interpreter of the plugin either.
+  // The fake host's root is empty, so the plugin's interpreter is missing.
   if (!requireTool(t, 'chroot')) return;
   mkdirSync(join(proc, '1/root/bin'), { recursive: true });
   mkdirSync(join(proc, '1/root/proc'));
@@ -119,10 +121,10 @@ test('a plugin that does not run on the host is not installed', async (t) => {
   assert.ok(existsSync(plugin));
 });
 
-test('a host without the GNU C library gets a plugin that brings it', async (t) => {
+test('installs a CNI plugin with bundled glibc on a host without glibc', async (t) => {
   if (!requireRoot(t) || !requireTool(t, 'chroot')) return;
   const { files, bin, plugin, proc } = fakeHost(t);
-  // Any program that needs the library. The host has nothing but its /proc.
+  // Any dynamically linked binary will do. The fake host contains only /proc.
   copyFileSync('/bin/true', plugin);
   const host = join(proc, '1/root');
   mkdirSync(join(host, 'proc'), { recursive: true });
@@ -147,7 +149,7 @@ test('a host without the GNU C library gets a plugin that brings it', async (t) 
   }
 });
 
-test('so does one whose runtime looks for plugins elsewhere, such as Alpine', async (t) => {
+test('installs the bundled-glibc plugin in a non-default plugin directory, as on Alpine', async (t) => {
   if (!requireRoot(t) || !requireTool(t, 'chroot')) return;
   const { files, bin, plugin, proc } = fakeHost(t, 'proc/1/root/usr/libexec/cni');
   copyFileSync('/bin/true', plugin);
@@ -167,10 +169,10 @@ test('so does one whose runtime looks for plugins elsewhere, such as Alpine', as
   }
 });
 
-test('plugins of others that a host has had for years take the configuration', async (t) => {
+test('writes a CNI configuration whose version old reference plugins support', async (t) => {
   const { files, conflist } = fakeHost(t);
   await files.writeConflist();
-  // What version 0.9.1 of the reference plugins prints for VERSION.
+  // The CNI versions supported by release 0.9.1 of the reference plugins.
   const known = ['0.1.0', '0.2.0', '0.3.0', '0.3.1', '0.4.0'];
   const { cniVersion, plugins } = JSON.parse(readFileSync(conflist, 'utf8'));
   assert.ok(known.includes(cniVersion));
@@ -179,7 +181,7 @@ test('plugins of others that a host has had for years take the configuration', a
   assert.equal(plugins[1].type, 'portmap');
 });
 
-test('a configuration that another network left behind is named', async (t) => {
+test("reports another network's leftover CNI configuration that takes precedence", async (t) => {
   const { files, conflist } = fakeHost(t);
   await files.writeConflist();
   assert.equal(await files.overruled(), null);
@@ -187,7 +189,7 @@ test('a configuration that another network left behind is named', async (t) => {
   assert.match((await files.overruled()) ?? '', /uses 10-flannel\.conflist.*remove that file/);
 });
 
-test('beside another network only Multus needs a file of ours', async (t) => {
+test('as a secondary network, installs the CNI plugin only if Multus is present', async (t) => {
   const { files, bin, conflist } = fakeHost(t);
   const folder = dirname(conflist);
   mkdirSync(folder, { recursive: true });
@@ -205,23 +207,24 @@ test('beside another network only Multus needs a file of ours', async (t) => {
   assert.throws(() => files.expectOtherNetwork(), /is already this cluster's primary network/);
 });
 
-test('files that other software deletes are missed from the set-up of the node on', async (t) => {
+test('detects CNI files that other software deletes after node setup', async (t) => {
   const { files, conflist, bin, run } = fakeHost(t);
   assert.deepEqual(await files.missing(), []);
   await files.installPlugin();
   await files.writeConflist();
   assert.deepEqual(await files.missing(), []);
-  // What cleans /run deletes nothing that pods need.
+  // Clearing /run removes nothing that pods need.
   rmSync(run, { recursive: true });
   assert.deepEqual(await files.missing(), []);
-  // The links alone lead nowhere.
+  // Dangling symlinks count as missing.
   for (const name of readdirSync(bin)) {
     if (name.startsWith('weave-plugin-')) rmSync(join(bin, name));
   }
   rmSync(conflist);
   assert.deepEqual(await files.missing(), ['weave-net', 'weave-ipam', '10-weave.conflist']);
   assert.match((await files.overruled()) ?? '', /10-weave\.conflist was deleted/);
-  // Somebody who brings another network may have deleted ours on purpose.
+  // If another network is configured, the administrator may have deleted the Weave Net
+  // configuration on purpose.
   writeFileSync(join(conflist, '../20-other.conflist'), '{"plugins":[{"type":"bridge"}]}');
   assert.deepEqual(await files.missing(), ['weave-net', 'weave-ipam']);
   await files.remove();
@@ -229,7 +232,7 @@ test('files that other software deletes are missed from the set-up of the node o
   assert.equal(await files.overruled(), null);
 });
 
-test('after a boot the configuration does not count until the node is set up', async (t) => {
+test('suspends the CNI configuration after a reboot until the node is set up', async (t) => {
   const { files, conflist, run } = fakeHost(t);
   assert.equal(await files.suspendConflist(), false, 'there is none yet');
   assert.equal(await files.writeConflist(), true);
@@ -239,14 +242,14 @@ test('after a boot the configuration does not count until the node is set up', a
   rmSync(run, { recursive: true });
   assert.equal(await files.suspendConflist(), true);
   assert.equal(existsSync(conflist), false);
-  // The container may end here and start again.
+  // The container may restart at this point.
   assert.equal(await files.suspendConflist(), false);
   assert.equal(await files.writeConflist(), false);
   assert.equal(readFileSync(conflist, 'utf8'), 'edited');
   assert.deepEqual(readdirSync(join(conflist, '..')), ['10-weave.conflist']);
 });
 
-test('a host with interfaces of a router has not booted, whatever is missing', async (t) => {
+test("does not assume a reboot while the router's interfaces still exist", async (t) => {
   if (!requireNetns(t)) return;
   const { files, run } = fakeHost(t);
   await files.writeConflist();
@@ -262,7 +265,7 @@ test('a host with interfaces of a router has not booted, whatever is missing', a
   assert.equal(await files.suspendConflist(), true);
 });
 
-test('after a boot the configuration stays where another network would take its place', async (t) => {
+test('keeps the CNI configuration after a reboot if another network would otherwise take over', async (t) => {
   const { files, conflist, run } = fakeHost(t);
   await files.writeConflist();
   await files.noteListed({ peer: '7a:00:00:00:00:01', record: 'uid-1', cluster: null });
@@ -275,7 +278,7 @@ test('after a boot the configuration stays where another network would take its 
   assert.equal(await files.suspendConflist(), true);
 });
 
-test('the configuration of another version counts until this one has set the node up', async (t) => {
+test('does not suspend or overwrite a CNI configuration written by Weave Net 2', async (t) => {
   const { files, conflist } = fakeHost(t);
   mkdirSync(join(conflist, '..'), { recursive: true });
   writeFileSync(conflist, 'of Weave Net 2');
@@ -284,7 +287,7 @@ test('the configuration of another version counts until this one has set the nod
   assert.equal(readFileSync(conflist, 'utf8'), 'of Weave Net 2');
 });
 
-test('a node that moves to another cluster keeps only the lock', async (t) => {
+test('deletes all state except the lock file when a node moves to another cluster', async (t) => {
   const { files, bin } = fakeHost(t);
   const state = join(bin, '../../../state');
   await files.noteListed({ peer: '7a:00:00:00:00:01', record: 'uid-1', cluster: 'uid-0' });
@@ -297,12 +300,13 @@ test('a node that moves to another cluster keeps only the lock', async (t) => {
   t.after(() => watcher.close());
   await files.forgetState();
   assert.deepEqual(readdirSync(state).sort(), ['others', 'weave-netlock']);
-  // Whoever is interrupted has to see at the next start that the rest is invalid.
+  // cluster.json must be deleted last, so that an interrupted cleanup is detected at the next
+  // start.
   await waitFor('the events', 10_000, () => deleted.length >= 4);
   assert.equal(deleted.at(-1), 'weave-netcluster.json');
 });
 
-test('a database of Weave Net 2 counts until there is state of this version', async (t) => {
+test('reports a Weave Net 2 database as not yet imported until v3 state exists', async (t) => {
   const { files, bin } = fakeHost(t);
   const state = join(bin, '../../../state');
   assert.equal(files.hasUnusedOriginal(), false);

@@ -1,5 +1,6 @@
 /**
- * The password of a cluster: made once, taken by all, and never forced on a cluster without one.
+ * Tests the cluster password: it is generated once, shared through a Secret, and never imposed on
+ * an unencrypted cluster.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -14,7 +15,7 @@ import {
 class FakeSecret {
   version = 0;
   password: string | null = null;
-  /** Another node writes between our reading and writing. */
+  /** A password that another node writes between this node's read and write. */
   rival: string | null = null;
 
   deps(runsWithout = false): PasswordDeps {
@@ -43,7 +44,7 @@ class FakeSecret {
   }
 }
 
-test('the first node fills the secret, the next ones take what is there', async () => {
+test('the first node generates the password and later nodes read it from the Secret', async () => {
   const secret = new FakeSecret();
   const first = await findPassword(secret.deps());
   assert.deepEqual(first, { password: 'generated', source: 'generated' });
@@ -51,21 +52,21 @@ test('the first node fills the secret, the next ones take what is there', async 
   assert.deepEqual(second, { password: 'generated', source: 'stored' });
 });
 
-test('of two nodes that start together one decides', async () => {
+test('two nodes that start concurrently agree on one password', async () => {
   const secret = new FakeSecret();
   secret.rival = 'of the other node';
   const found = await findPassword(secret.deps());
   assert.deepEqual(found, { password: 'of the other node', source: 'stored' });
 });
 
-test('a cluster that runs without a password goes on without', async () => {
+test('does not generate a password for a cluster that already runs unencrypted', async () => {
   const secret = new FakeSecret();
   const found = await findPassword(secret.deps(true));
   assert.deepEqual(found, { password: '', source: 'none' });
   assert.equal(secret.password, null);
 });
 
-test('without the secret nothing starts unencrypted', async () => {
+test('fails instead of starting unencrypted when the password Secret is missing', async () => {
   const deps = { ...new FakeSecret().deps(), read: async () => null };
   await assert.rejects(
     findPassword(deps),
@@ -73,7 +74,7 @@ test('without the secret nothing starts unencrypted', async () => {
   );
 });
 
-test('random bytes are refused, as a part of them, or nothing, would be the password', async () => {
+test('rejects a password Secret that contains NUL bytes or invalid UTF-8', async () => {
   const secret = new FakeSecret();
   for (const bytes of [
     [0, 0x61],
@@ -85,13 +86,14 @@ test('random bytes are refused, as a part of them, or nothing, would be the pass
   }
 });
 
-test('an emptied secret gets the password back from a node that runs', async () => {
+test('a running node restores the password to an emptied Secret', async () => {
   const secret = new FakeSecret();
   const deps = { ...secret.deps(), runsWith: async () => true };
   await assert.rejects(findPassword(deps), { code: 'password-secret-emptied' });
   assert.equal(secret.password, null, 'a new one would cut this node off');
 
-  // Missing at first: this password came from elsewhere. Then set, removed with the secret, empty.
+  // The Secret is initially empty because the password came from elsewhere. It is then set,
+  // deleted and recreated empty.
   const looks = ['empty', 'current', null, 'empty', 'current'] as const;
   const over = new Error('over');
   const stored: number[] = [];
@@ -112,7 +114,7 @@ test('an emptied secret gets the password back from a node that runs', async () 
   assert.deepEqual(stored, [3]);
 });
 
-test('an old password in the secret gives way to the newest', async () => {
+test('replaces an outdated password in the Secret with the current one', async () => {
   let stored = 0;
   const over = new Error('over');
   const keeping = keepPassword({
@@ -129,7 +131,7 @@ test('an old password in the secret gives way to the newest', async () => {
   assert.equal(stored, 1);
 });
 
-test('a large cluster, too, soon fills a secret that is emptied after its start', async () => {
+test('a cluster of 1,000 nodes restores an emptied Secret within five minutes', async () => {
   const count = 1000;
   let [nowMs, isStored, restoredMs] = [0, true, Number.POSITIVE_INFINITY];
   const sleepers: { readonly atMs: number; readonly wake: () => void }[] = [];
@@ -147,7 +149,7 @@ test('a large cluster, too, soon fills a secret that is emptied after its start'
       sleep: (ms) => new Promise((wake) => sleepers.push({ atMs: nowMs + ms, wake })),
     });
   }
-  // After five minutes a new node makes another password.
+  // After five minutes, a new node would generate a different password.
   const [emptiedMs, limitMs] = [60_000, 300_000];
   while (restoredMs > nowMs && nowMs < limitMs) {
     const next = sleepers.reduce((first, one) => (one.atMs < first.atMs ? one : first));

@@ -1,4 +1,4 @@
-/** The list of nodes, and whom to call by it. */
+/** Tests the node list and the peer addresses derived from it. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -18,7 +18,7 @@ function nodeList(): { readonly list: NodeList; readonly seen: { changes: number
   return { list: new NodeList({ changed, failing: () => {} }), seen };
 }
 
-test('peers of nodes: internal before external, IPv4 before IPv6, not this one', () => {
+test('prefers internal over external and IPv4 over IPv6 node addresses, and excludes the local node', () => {
   const { list } = nodeList();
   assert.equal(list.isComplete, false);
   list.replaceAll([
@@ -37,7 +37,7 @@ test('peers of nodes: internal before external, IPv4 before IPv6, not this one',
   assert.deepEqual(families, ['4,6', '4', '4', '6', '']);
 });
 
-test('a node with the other family only cannot be called, but counts', () => {
+test('counts but does not dial a node that shares no address family with the local node', () => {
   const { list } = nodeList();
   list.replaceAll([
     node('a', address('InternalIP', '198.51.100.11')),
@@ -55,7 +55,7 @@ test('a node with the other family only cannot be called, but counts', () => {
   }
 });
 
-test('nodes that run no router are neither called nor counted', () => {
+test('neither dials nor counts Windows, virtual-kubelet and Fargate nodes', () => {
   const { list } = nodeList();
   const labelled = (name: string, labels: object): object => ({
     metadata: { name, labels },
@@ -69,11 +69,11 @@ test('nodes that run no router are neither called nor counted', () => {
   ]);
   assert.deepEqual(list.peers('a'), []);
   assert.equal(list.routerCount('a'), 1);
-  // Each exists, so nobody takes for deleted what runs there.
+  // These nodes are still listed, so they are not mistaken for deleted nodes.
   assert.equal(list.names.size, 4);
 });
 
-test('a node that has the address of this one cannot be called, but counts', () => {
+test('counts but does not dial a node that has the same address as the local node', () => {
   const { list } = nodeList();
   const nat = address('InternalIP', '10.0.2.15');
   list.replaceAll([node('a', nat), node('b', nat), node('c', address('InternalIP', '10.0.3.1'))]);
@@ -83,15 +83,15 @@ test('a node that has the address of this one cannot be called, but counts', () 
   assert.deepEqual(list.peers('c'), ['10.0.2.15', '10.0.2.15']);
 });
 
-test('of several addresses the first one counts', () => {
+test('uses the first address of a node that has several', () => {
   const { list } = nodeList();
-  // Such as the address of a load balancer, which another node may have next.
+  // Later addresses may move between nodes, as a load balancer's address does.
   const moving = address('InternalIP', '198.51.100.99');
   list.replaceAll([node('b', address('InternalIP', '198.51.100.12'), moving)]);
   assert.deepEqual(list.peers('a'), ['198.51.100.12']);
 });
 
-test('a node with another system runs no router', () => {
+test('does not report a non-Linux node as a peer or as unreachable', () => {
   const { list } = nodeList();
   const addresses = [address('InternalIP', '198.51.100.12')];
   const labels = { 'kubernetes.io/os': 'windows' };
@@ -102,11 +102,11 @@ test('a node with another system runs no router', () => {
   ]);
   assert.deepEqual(list.peers('a'), []);
   assert.deepEqual(list.unreachable('a'), []);
-  // Its object is there, so nobody takes it for a deleted node.
+  // The node is still listed, so it is not mistaken for a deleted node.
   assert.ok(list.names.has('w'));
 });
 
-test('only names and addresses are changes', () => {
+test('reports a change only when node names or addresses change', () => {
   const { list, seen } = nodeList();
   list.replaceAll([]);
   assert.equal(seen.changes, 1);
@@ -121,7 +121,7 @@ test('only names and addresses are changes', () => {
   assert.equal(seen.changes, 4);
 });
 
-test('whatever the API server sends is taken or counted', () => {
+test('accepts or skips arbitrary JSON from the API server without throwing', () => {
   fc.assert(
     fc.property(fc.array(fc.jsonValue()), (values) => {
       const { list } = nodeList();

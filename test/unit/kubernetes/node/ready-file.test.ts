@@ -1,4 +1,4 @@
-/** The file by which the kubelet learns whether a pod is ready, read as the manifest does. */
+/** Tests the readiness file, using the readiness probe command from the manifest. */
 import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
@@ -9,7 +9,7 @@ import { parseAllDocuments } from 'yaml';
 import { ReadyFile } from '../../../../kubernetes/node/ready-file.js';
 import { projectRoot } from '../../../support/vectors.js';
 
-test('the readiness probe tells what is missing', (t) => {
+test('the readiness probe prints the reason why the pod is not ready', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-ready-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const path = join(folder, 'weave');
@@ -31,14 +31,14 @@ test('the readiness probe tells what is missing', (t) => {
   file.write('no connection with\n192.0.2.1');
   assert.deepEqual(probe(), [1, 'no connection with 192.0.2.1']);
 
-  // The process hangs.
+  // Simulate a hung process by backdating the file's expiry time.
   file.write(null);
   const [until, ...rest] = readFileSync(path, 'utf8').split('\n');
   writeFileSync(path, [Number(until) - 60, ...rest].join('\n'));
   assert.deepEqual(probe(), [1, 'the router does not respond']);
 });
 
-test('the next process of the pod learns what the one before was doing', (t) => {
+test('a restarted process reads the previous ready and standby state from the readiness file', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-ready-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const next = (): ReadyFile => new ReadyFile(join(folder, 'sub/weave'));

@@ -1,4 +1,4 @@
-/** Nodes that leave the cluster leave the network, by the hand of one of the others. */
+/** Tests that one of the remaining nodes removes a deleted node from the network. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
@@ -28,7 +28,7 @@ const view = (
 const peersOf = (gone: ReturnType<DeletedNodes['due']>): string =>
   gone.map(({ peer }) => peer).join('');
 
-test('a deleted node is removed after a minute, by the first of the others', () => {
+test('the first ready node removes a deleted node after one minute', () => {
   const [a, b] = [new DeletedNodes('a'), new DeletedNodes('b')];
   const now = view(['a', 'b', 'd'], {});
   for (const one of [a, b]) assert.equal(peersOf(one.due(now, 0)), '');
@@ -38,21 +38,21 @@ test('a deleted node is removed after a minute, by the first of the others', () 
   assert.equal(peersOf(b.due(view(['a', 'b', 'd'], { ready: ['b', 'd'] }), MINUTE)), 'c');
 });
 
-test('nodes that are deleted one by one cost one change of the password in ten minutes', () => {
+test('rotates the password at most once every ten minutes when nodes are deleted one at a time', () => {
   const one = new DeletedNodes('a');
   one.due(view(['a', 'b', 'd'], {}), 0);
   assert.equal(peersOf(one.due(view(['a', 'b', 'd'], {}), MINUTE)), 'c');
   one.handleRemoved(MINUTE);
   const members = ['a', 'b', 'd'];
   assert.equal(peersOf(one.due(view(['a', 'd'], { members }), 2 * MINUTE)), '');
-  // The record has forgotten it meanwhile.
+  // In the meantime, peer b has been dropped from the ConfigMap.
   const later = { ...view(['a', 'd'], { members }), isReady: () => true };
   const record = { ...later.record, peers: later.record.peers.filter(({ peer }) => peer !== 'b') };
   assert.equal(peersOf(one.due({ ...later, record }, 10 * MINUTE)), '');
   assert.equal(peersOf(one.due({ ...later, record }, 11 * MINUTE)), 'b');
 });
 
-test('a node that is registered again stays, as do hosts outside of the cluster', () => {
+test('does not remove a re-registered node or a host outside the cluster', () => {
   const one = new DeletedNodes('a');
   one.due(view(['a', 'b', 'd'], { former: ['c'] }), 0);
   one.due(view(['a', 'b', 'c', 'd'], { former: ['c'] }), MINUTE / 2);

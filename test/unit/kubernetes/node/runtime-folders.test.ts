@@ -1,4 +1,4 @@
-/** Where containerd looks for CNI plugins, asked as the pod of a node asks it. */
+/** Tests how the node pod asks containerd for its CNI directories. */
 import assert from 'node:assert/strict';
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:http2';
@@ -14,9 +14,9 @@ import {
 const SETTINGS = { PluginDirs: ['/usr/lib/cni'], PluginConfDir: '/etc/cni/net.d', Prefix: 'eth' };
 
 /**
- * A node on which a shim has started the ancestor of process 100.
- * @param cut so many connections end without an answer.
- * @returns what was found.
+ * Simulates a node where a containerd shim is an ancestor of process 100, and returns the CNI
+ * directories found.
+ * @param cut The number of connections that the runtime closes without replying.
  */
 async function find(
   t: TestContext,
@@ -33,7 +33,8 @@ async function find(
   for (const path of ['usr/lib/cni', 'opt/cni/bin', 'etc/cni/net.d', 'run', 'var']) {
     mkdirSync(join(host, path), { recursive: true });
   }
-  // Of the host: from a container it leads elsewhere.
+  // An absolute symlink on the host, which would resolve to the wrong directory inside a
+  // container.
   symlinkSync('/run', join(host, 'var/run'));
   const shim = ['/usr/bin/containerd-shim-runc-v2', '-namespace', namespace, '-id', 'a'];
   for (const [pid, parent, words] of [
@@ -69,7 +70,7 @@ async function find(
 
 const MOUNTED = { plugins: '/bin', configurations: '/net.d' };
 
-test('plugins go where containerd looks for them, as Debian and MicroK8s install it', async (t) => {
+test('uses the CNI directories that containerd reports, as on Debian and MicroK8s', async (t) => {
   const plugins = '/proc/50/root/usr/lib/cni';
   assert.deepEqual(await find(t), { ...MOUNTED, plugins });
   assert.deepEqual(await find(t, { address: '/var/run/c.sock' }), { ...MOUNTED, plugins });
@@ -79,11 +80,11 @@ test('plugins go where containerd looks for them, as Debian and MicroK8s install
   assert.deepEqual(await find(t, { settings }), { plugins, configurations });
 });
 
-test('mounted folders are used if the runtime has them, or does not tell', async (t) => {
+test('uses the mounted CNI directories if the runtime lists them or reports no settings', async (t) => {
   const settings = { ...SETTINGS, PluginDirs: ['/usr/lib/cni', '/opt/cni/bin'] };
   assert.deepEqual(await find(t, { settings }), MOUNTED);
   assert.deepEqual(await find(t, { settings: null }), MOUNTED);
-  // With Docker the settings of containerd do not count.
+  // containerd's CNI settings do not apply when Docker is the runtime.
   assert.deepEqual(await find(t, { namespace: 'moby' }), MOUNTED);
   assert.deepEqual(await find(t, { address: '/run/nobody.sock' }), MOUNTED);
 });

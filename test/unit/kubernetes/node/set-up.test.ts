@@ -1,4 +1,4 @@
-/** Order of a node's set-up, and what happens when a step fails. */
+/** Tests the order of the node setup steps and the handling of failed steps. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { ReportIpam } from '../../../../api/report.js';
@@ -9,7 +9,7 @@ import { missingRouters, type SetUpDeps, setUpNode } from '../../../../kubernete
 
 const OPTIONS = { nodeName: 'node-a', exposeCidr: null };
 
-/** A node whose steps fail as often as told. */
+/** A fake node whose setup steps each fail a configurable number of times. */
 class FakeNode {
   readonly calls: string[] = [];
   readonly waits: number[] = [];
@@ -64,7 +64,7 @@ class FakeNode {
   }
 }
 
-test('each step comes after the one before, the condition last', async () => {
+test('runs the node setup steps in order and sets the node condition last', async () => {
   const node = new FakeNode();
   await setUpNode(OPTIONS, node.deps);
   const order = 'ready,listed,clash,expose,plugin,conflist,overruled,condition 10.32.0.1';
@@ -72,17 +72,17 @@ test('each step comes after the one before, the condition last', async () => {
   assert.deepEqual(node.waits, []);
 });
 
-test('nothing is installed before the router is ready', async () => {
+test('installs nothing before the router is ready', async () => {
   const node = new FakeNode({ ready: 3 });
   await setUpNode(OPTIONS, node.deps);
   const failed = ['ready failed', 'ready failed', 'ready failed'];
   const ready = [...failed, 'ready', 'listed', 'clash', 'expose'];
   assert.deepEqual(node.calls.slice(0, 8), [...ready, 'plugin']);
-  // A reason is told once, not every half second.
+  // Each reason is logged once, not on every poll.
   assert.equal(node.logged.filter((line) => line.includes('parts are starting')).length, 1);
 });
 
-test('a refusal of the API server is tried again, more and more slowly', async () => {
+test('retries a failed API server request with exponential backoff', async () => {
   const node = new FakeNode({ 'condition 10.32.0.1': 12 });
   await setUpNode(OPTIONS, node.deps);
   assert.equal(node.calls.at(-1), 'condition 10.32.0.1');
@@ -92,14 +92,14 @@ test('a refusal of the API server is tried again, more and more slowly', async (
   assert.equal(node.logged.filter((line) => line.includes('step-failed')).length, 1);
 });
 
-test('a copy of another node gives out no addresses', async () => {
+test('pauses node setup while another node has the same peer name', async () => {
   const node = new FakeNode({ clash: 1000 });
   await setUpNode(OPTIONS, node.deps);
   assert.equal(node.calls.slice(0, node.calls.indexOf('expose')).length, 1003);
   assert.match(node.logged.join('\n'), /another node has this peer name/);
 });
 
-test('a record that can not be written holds nothing up for long', async () => {
+test('continues node setup after about 30 seconds if the peer list cannot be written', async () => {
   const node = new FakeNode({ listed: 1000 });
   await setUpNode(OPTIONS, node.deps);
   assert.equal(node.calls.at(-1), 'condition 10.32.0.1');
@@ -107,13 +107,13 @@ test('a record that can not be written holds nothing up for long', async () => {
   assert.ok(waitedMs > 20_000 && waitedMs < 40_000, `${waitedMs}`);
 });
 
-test('services in the network of the pods are found out', () => {
+test('detects a Service address inside the pod address range', () => {
   const fault = (service: string | undefined, network: string, own = '192.0.2.1') => {
     const ipv6Range = parseCidr('fd00:10::/48');
     const ipam = { defaultSubnet: parseCidr(network), ipv6Range, allowOverlap: false };
     return serviceFault(service, ipam, [parseIp(own)]);
   };
-  // k3s without the range that the documentation gives.
+  // k3s with the default range instead of the documented one.
   assert.match(fault('10.43.0.1', '10.32.0.0/12') ?? '', /10\.43\.0\.1.* 10\.32\.0\.0\/12; set /);
   assert.equal(fault('10.43.0.1', '10.42.0.0/16'), null);
   const ipv6 = fault('fd00:10::a2b:1', '10.32.0.0/12') ?? '';
@@ -126,7 +126,7 @@ test('services in the network of the pods are found out', () => {
   assert.equal(serviceFault('10.43.0.1', null, []), null, 'the router gives no addresses');
 });
 
-test('nodes that never come are told of, as nothing else shows them', () => {
+test('reports when too few nodes are running a router to reach the IPAM quorum', () => {
   const report = (Paxos: ReportIpam['Paxos']): ReportIpam => ({ Paxos }) as ReportIpam;
   const two = report({ Elector: true, KnownNodes: 1, Quorum: 3 });
   assert.match(missingRouters(two) ?? '', /runs on 3 nodes, .* on 1\. .*kubectl delete node/);

@@ -1,9 +1,9 @@
-/** When the container that was replaced takes the node back. */
+/** Tests when a replaced router on standby takes the node back from its successor. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Standby, type SuccessorState } from '../../../../kubernetes/node/standby.js';
 
-/** @returns when and why the old router starts again; null: it does not. */
+/** Returns the time and reason at which the old router resumes, or null if it stays on standby. */
 function runFor(
   seconds: number,
   stateAt: (second: number) => SuccessorState,
@@ -17,18 +17,18 @@ function runFor(
   return null;
 }
 
-test('a router that became ready may go on, whatever disturbs it later', () => {
+test('does not roll back once the new router has been ready, even if it later becomes unready', () => {
   assert.equal(
     runFor(600, (second) => (second === 58 ? 'ready' : 'not-ready')),
     null,
   );
 });
 
-test('a router that never carries traffic is replaced after a minute', () => {
+test('rolls back after one minute if the new router never becomes ready', () => {
   assert.match(runFor(600, () => 'not-ready') ?? '', /^60: .*not become ready/);
 });
 
-test('a router that was no better lets the other one go on while it answers', () => {
+test('if the old router was not ready either, rolls back only when the new router stops responding', () => {
   assert.equal(
     runFor(600, () => 'not-ready', false),
     null,
@@ -36,7 +36,7 @@ test('a router that was no better lets the other one go on while it answers', ()
   assert.match(runFor(600, () => 'silent', false) ?? '', /^16: .*not responding/);
 });
 
-test('a router that is gone is replaced after 15 seconds, a restart is not', () => {
+test('rolls back when the new router is unresponsive for 15 seconds, but tolerates a restart', () => {
   assert.match(
     runFor(600, (second) => (second < 100 ? 'ready' : 'silent')) ?? '',
     /^116: .*not responding/,
@@ -47,7 +47,7 @@ test('a router that is gone is replaced after 15 seconds, a restart is not', () 
   );
 });
 
-test('a router whose process has ended is replaced at once, a restart is not', () => {
+test('rolls back promptly when the new router exits, but tolerates a restart', () => {
   assert.match(runFor(600, (second) => (second < 100 ? 'ready' : 'ended')) ?? '', /^102: .*exited/);
   assert.equal(
     runFor(600, (second) => (second % 20 === 0 ? 'ended' : 'ready')),
@@ -55,7 +55,7 @@ test('a router whose process has ended is replaced at once, a restart is not', (
   );
 });
 
-test('after a pause of the whole node, the other router may take a moment to answer', () => {
+test('gives the new router time to respond after the whole node was suspended', () => {
   const standby = new Standby(true, 0);
   assert.equal(standby.handleAnswer('ready', 2_000), null);
   assert.equal(standby.handleAnswer('silent', 3_600_000), null);

@@ -1,4 +1,4 @@
-/** A node that was set up, and what other software does to it. */
+/** Tests the periodic checks that repair a node after other software has changed it. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
@@ -8,7 +8,7 @@ import { newHealth } from '../../../support/env.js';
 
 const FORMER = '10.40.0.0/12';
 const NOW = '10.50.0.1/16';
-const WELL: NodeState = {
+const HEALTHY: NodeState = {
   families: [4],
   isReady: true,
   denial: null,
@@ -28,8 +28,8 @@ class FakeNode {
   isReady = true;
   workloads: readonly string[] = [];
   readonly hidden: string[] = [];
-  object: NodeState | undefined = WELL;
-  readonly told: string[] = [];
+  object: NodeState | undefined = HEALTHY;
+  readonly announced: string[] = [];
   readonly board = newHealth();
   readonly upkeep: Upkeep;
 
@@ -58,8 +58,8 @@ class FakeNode {
       cluster: {
         node: () => this.object,
         networkAvailable: async (address) => {
-          this.told.push(address);
-          this.object = WELL;
+          this.announced.push(address);
+          this.object = HEALTHY;
         },
       },
       exposed: [NOW],
@@ -68,14 +68,14 @@ class FakeNode {
     this.upkeep = new Upkeep(deps);
   }
 
-  /** As after another interval. @returns what the status says. */
+  /** Runs every periodic check once and returns the current warnings. */
   async look(): Promise<string> {
     for (const check of Object.values(this.upkeep.checks)) await check().catch(() => {});
     return this.board.all.join();
   }
 }
 
-test('deleted files come back, unless an administrator is removing all of them', async () => {
+test('restores deleted CNI files, but waits while more files are still being deleted', async () => {
   const node = new FakeNode();
   node.missing = ['weave-net'];
   await node.look();
@@ -90,7 +90,7 @@ test('deleted files come back, unless an administrator is removing all of them',
   assert.match(await node.look(), /will not use Weave Net: failed to restore .*: EROFS$/);
 });
 
-test('the status tells of another network that pods get, until that is over', async () => {
+test("shows a warning while another network's CNI configuration takes precedence", async () => {
   const node = new FakeNode();
   node.overruled = 'the container runtime uses 10-flannel.conflist';
   assert.equal(await node.look(), `new pods will not use Weave Net: ${node.overruled}`);
@@ -98,38 +98,38 @@ test('the status tells of another network that pods get, until that is over', as
   assert.equal(await node.look(), '');
 });
 
-test('the remedy for a runtime that ignores the network depends on the cause', async () => {
+test('suggests a fix that matches the cause when the runtime reports an uninitialised network', async () => {
   const node = new FakeNode();
-  node.object = { ...WELL, runtimeFault: 'cni plugin not initialized' };
+  node.object = { ...HEALTHY, runtimeFault: 'cni plugin not initialized' };
   assert.equal(await node.look(), '', 'it may just have started');
   assert.match(await node.look(), /pods cannot start.*restart the runtime/);
   node.invalid = '05-old.conf';
   assert.match(await node.look(), /remove the invalid file 05-old\.conf/);
-  node.object = WELL;
+  node.object = HEALTHY;
   assert.equal(await node.look(), '');
 });
 
-test('a node that is marked as without a network gets pods again once it is ready', async () => {
+test('clears the NetworkUnavailable condition once the router is ready', async () => {
   const node = new FakeNode();
   await node.look();
-  assert.deepEqual(node.told, []);
-  node.object = { ...WELL, denial: 'NoRouteCreated' };
+  assert.deepEqual(node.announced, []);
+  node.object = { ...HEALTHY, denial: 'NoRouteCreated' };
   node.isReady = false;
   await node.look();
-  assert.deepEqual(node.told, [], 'not while it is true');
+  assert.deepEqual(node.announced, [], 'not while it is true');
   node.isReady = true;
   await node.look();
-  assert.deepEqual(node.told, ['10.50.0.1']);
-  // Deleted and made again.
-  node.object = { ...WELL, bridgeAddress: null };
+  assert.deepEqual(node.announced, ['10.50.0.1']);
+  // The Node object was deleted and recreated.
+  node.object = { ...HEALTHY, bridgeAddress: null };
   await node.look();
-  assert.equal(node.told.length, 2);
+  assert.equal(node.announced.length, 2);
   node.object = undefined;
   await node.look();
-  assert.equal(node.told.length, 2);
+  assert.equal(node.announced.length, 2);
 });
 
-test('the former address goes after the last pod of its network, and no other one', async () => {
+test('removes the previous bridge address only after the last pod in its subnet is gone', async () => {
   const node = new FakeNode();
   node.noted = [FORMER];
   node.workloads = ['10.40.0.7/12', '10.50.0.2/16'];

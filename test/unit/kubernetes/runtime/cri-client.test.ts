@@ -1,4 +1,4 @@
-/** Questions to a container runtime, over a real socket. */
+/** Tests the CRI client against a fake container runtime on a real socket. */
 import assert from 'node:assert/strict';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { createServer } from 'node:http2';
@@ -8,7 +8,10 @@ import { type TestContext, test } from 'node:test';
 import { CriClient } from '../../../../kubernetes/runtime/cri-client.js';
 import { encodeMessage } from '../../../../kubernetes/runtime/protobuf.js';
 
-/** @param answers by method; a text is a refusal. */
+/**
+ * Starts a fake runtime with one handler per method. A handler that returns a string produces a
+ * gRPC error.
+ */
 async function runtime(
   t: TestContext,
   answers: Readonly<Record<string, (message: Buffer) => Uint8Array | string>>,
@@ -45,7 +48,7 @@ async function runtime(
   return new CriClient(path);
 }
 
-test('the runtime tells which pods run, and where their networks are', async (t) => {
+test('the CRI client lists running pods and finds their network namespaces', async (t) => {
   const metadata = encodeMessage([1, 'web'], [2, 'uid-1'], [3, 'shop'], [4, 2]);
   const annotation = encodeMessage([1, 'weave.works/network'], [2, 'true']);
   const sandbox = encodeMessage([1, 'abc'], [2, metadata], [4, 1_790_000_000_000], [6, annotation]);

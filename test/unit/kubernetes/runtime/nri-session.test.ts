@@ -1,6 +1,6 @@
 /**
- * The plugin's side of the Node Resource Interface against bytes of the reference implementation
- * (containerd/nri `pkg/adaptation` 0.12.5 and 0.8.0), recorded between the two.
+ * Tests the plugin side of the Node Resource Interface (NRI) against traffic recorded from the
+ * reference implementation (containerd/nri `pkg/adaptation` 0.12.5 and 0.8.0).
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -41,7 +41,7 @@ const RUNTIME = {
     '2f7661722f72756e2f6e65746e732f636e692d3020fea3d4b907',
 } as const;
 
-/** Runtimes before NRI 0.12 have one call for all events. */
+/** Before NRI 0.12, runtimes send all events through a single StateChange call. */
 const OLD_RUN =
   '00000001000000cd000000c30000000501000a1b6e72692e706b672e6170692e7631616c706861312e506c7567696e' +
   '120b53746174654368616e67651a90010801128b010a0873616e64626f78301205706f642d301a057569642d302207' +
@@ -53,7 +53,7 @@ const REGISTRATION =
   '00000002000000490000003f0000000101000a1c6e72692e706b672e6170692e7631616c706861312e52756e74696d' +
   '65120e5265676973746572506c7567696e1a0f0a0977656176652d6e657412023930';
 const CONFIGURED = '0000000100000012000000080000000102001206100f1a021001';
-/** An empty answer. @param call two hex digits. */
+/** Returns an empty response, in hex, for the call ID given as two hex digits. */
 const done = (call: string): string => `000000010000000c00000002000000${call}02001200`;
 
 const POD = {
@@ -68,7 +68,7 @@ const POD = {
   netns: '/var/run/netns/cni-0',
 };
 
-/** Written bytes as hex, everything else as it is. */
+/** Drains the session's actions, converting writes to hex strings. */
 function take(session: NriSession): (string | Exclude<NriAction, { type: 'write' }>)[] {
   const actions: (string | Exclude<NriAction, { type: 'write' }>)[] = [];
   for (let action = session.pollAction(); action !== null; action = session.pollAction()) {
@@ -86,7 +86,7 @@ function connected(): NriSession {
   return session;
 }
 
-test('a plugin registers, gets all pods, and hears of those that start and end', () => {
+test('the NRI plugin registers, receives the pod list and is notified when pods start and stop', () => {
   const session = new NriSession('weave-net', 0);
   assert.deepEqual(take(session), [REGISTRATION]);
   session.handleBytes(fromHex(RUNTIME.registered + RUNTIME.configure), 1);
@@ -120,11 +120,11 @@ test('a plugin registers, gets all pods, and hears of those that start and end',
       '39382e31382e302e372069732074616b656e',
   ]);
   session.handleBytes(fromHex(RUNTIME.stop), 5);
-  // The runtime need not wait.
+  // A stop event is acknowledged immediately.
   assert.deepEqual(take(session), [done('09'), { type: 'stop', pod: POD }]);
 });
 
-test('bytes may come in any pieces', () => {
+test('parses NRI messages that arrive one byte at a time', () => {
   const session = new NriSession('weave-net', 0);
   take(session);
   const all = Object.values(RUNTIME).join('');
@@ -133,7 +133,7 @@ test('bytes may come in any pieces', () => {
   assert.deepEqual(types, ['write', 'write', 'pods', 'run', 'create', 'write', 'stop']);
 });
 
-test('older runtimes tell events by another call', () => {
+test('handles the StateChange call used by runtimes before NRI 0.12', () => {
   const session = connected();
   session.handleBytes(fromHex(OLD_RUN), 1);
   const [action] = take(session);
@@ -144,11 +144,11 @@ test('older runtimes tell events by another call', () => {
   );
 });
 
-test('the runtime gets its answer in time, and a pod is never refused', () => {
+test('replies before the NRI deadline and never rejects a pod sandbox', () => {
   const session = connected();
   session.handleBytes(fromHex(RUNTIME.run), 100);
   take(session);
-  // It allows two seconds.
+  // The runtime's timeout is two seconds.
   assert.deepEqual(session.nextTimeout(), { atMs: 1500, reason: 'answer' });
   session.handleTimeout(1499);
   assert.deepEqual(take(session), []);
@@ -160,7 +160,7 @@ test('the runtime gets its answer in time, and a pod is never refused', () => {
   take(session);
   session.answer(5, 'no address');
   assert.deepEqual(take(session), [done('05')]);
-  // A container can be created later.
+  // Container creation may fail on timeout, because the kubelet retries it.
   session.handleBytes(fromHex(RUNTIME.create), 3000);
   take(session);
   session.handleTimeout(4400);
@@ -168,7 +168,7 @@ test('the runtime gets its answer in time, and a pod is never refused', () => {
   assert.equal(session.nextTimeout(), null);
 });
 
-test('what is no answer of a runtime closes the connection', () => {
+test('closes the NRI connection on a malformed message or a registration timeout', () => {
   const reasonOf = (hex: string): string => {
     const session = connected();
     session.handleBytes(fromHex(hex), 1);
@@ -183,7 +183,7 @@ test('what is no answer of a runtime closes the connection', () => {
   assert.deepEqual(take(late), [{ type: 'closed', reason: 'timed out waiting for the runtime' }]);
 });
 
-test('long messages are sent in frames that the reference reader takes', () => {
+test('splits long NRI messages into frames of at most 4,096 bytes', () => {
   const data = new Uint8Array(9000).fill(7);
   const bytes = encodeTtrpc({ stream: 1, call: 3, type: MessageType.response, data });
   const lengths: number[] = [];

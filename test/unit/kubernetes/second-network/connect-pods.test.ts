@@ -1,4 +1,7 @@
-/** What the second network asks of the CNI verbs, and when addresses of former pods go. */
+/**
+ * Tests the CNI requests made for the secondary network, and releasing the addresses of deleted
+ * pods.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { attachmentIdent, type CniReply, type CniRequest } from '../../../../api/cni.js';
@@ -48,11 +51,11 @@ class FakeCni implements PodConnections {
   };
 }
 
-test('a pod gets one interface, however many ask for it, and its routes stay', async () => {
+test('concurrent requests give a pod one secondary interface, with only a multicast route', async () => {
   const cni = new FakeCni();
   const connector = new PodConnector(cni);
-  const wish = parseWish('true') ?? assert.fail();
-  const calls = [1, 2, 3].map(() => connector.connect(SANDBOX, wish, signal));
+  const spec = parseWish('true') ?? assert.fail();
+  const calls = [1, 2, 3].map(() => connector.connect(SANDBOX, spec, signal));
   const results = await Promise.all(calls);
   assert.deepEqual(
     results.map((all) => all.map((one) => `${one.interface} ${one.ips}`).join()),
@@ -75,7 +78,7 @@ test('a pod gets one interface, however many ask for it, and its routes stay', a
   assert.deepEqual(cni.pods, []);
 });
 
-test('another network may have taken the name, and the pod may choose', async () => {
+test("picks the next free interface name unless the pod's annotation specifies one", async () => {
   const cni = new FakeCni();
   cni.names = ['lo', 'eth0', 'net1'];
   const connector = new PodConnector(cni);
@@ -96,7 +99,7 @@ test('another network may have taken the name, and the pod may choose', async ()
   );
 });
 
-test('the annotation says what the pod wants', () => {
+test('parses the IP address and interface name from the pod annotation', () => {
   const any = { ip: null, mac: null, interfaceName: null };
   assert.deepEqual(parseWish('true'), any);
   assert.deepEqual(parseWish('True, net5'), { ...any, interfaceName: 'net5' });
@@ -107,18 +110,18 @@ test('the annotation says what the pod wants', () => {
   }
 });
 
-test('an address without interface is released a minute after its pod', () => {
+test('releases an address that has no interface one minute after its pod is gone', () => {
   const lost = new LostAttachments();
   const [a, b] = ['a', 'b'].map((id) => attachmentIdent('weave', id, 'net1')) as [string, string];
   assert.deepEqual(lost.due([a, b], new Set(['b']), 0), []);
-  // Its pod was about to start.
+  // Address a is no longer orphaned: its pod was still starting.
   assert.deepEqual(lost.due([b], new Set(), 30_000), []);
   assert.deepEqual(lost.due([a, b], new Set(), 60_000), []);
   assert.deepEqual(lost.due([a, b], new Set(), 90_000), [b]);
   assert.deepEqual(lost.due([a], new Set(), 120_000), [a]);
 });
 
-test('the range must not meet those of the cluster', () => {
+test("rejects a range that overlaps the cluster's node, pod or Service addresses", () => {
   const range = parseCidr('198.18.0.0/16');
   const free = { nodes: ['192.0.2.1', 'fd00::1'], pods: ['10.42.0.0/24'], services: ['10.96.0.1'] };
   checkRange(range, free);

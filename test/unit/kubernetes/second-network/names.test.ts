@@ -1,4 +1,6 @@
-/** Names of pods on the second network: in the cluster's DNS, and for hosts outside. */
+/**
+ * Tests DNS names for pods on the secondary network, both in cluster DNS and for external hosts.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PodNames as Names } from '../../../../kubernetes/second-network/pod-names.js';
@@ -44,7 +46,7 @@ function services(...objects: readonly (readonly [string, string | undefined])[]
   return found;
 }
 
-test('a service with the annotation gives the addresses of its pods', () => {
+test("builds EndpointSlices with the secondary addresses of an annotated Service's pods", () => {
   const pods = [
     connected('a1', ['198.18.0.1', 'fd00::1']),
     connected('a2', ['198.18.0.2'], { isReady: false }),
@@ -70,13 +72,13 @@ test('a service with the annotation gives the addresses of its pods', () => {
   ]);
 });
 
-test('a service that loses the annotation loses its names', () => {
+test('stops tracking a Service when its annotation is removed', () => {
   const found = services(['all', 'true']);
   found.set({ metadata: { name: 'all', namespace: 'x', uid: 'all' } });
   assert.deepEqual(found.all, []);
 });
 
-test('hosts outside find pods by name and namespace, and no former ones', async () => {
+test('registers pods in DNS by name and namespace, and removes stale entries', async () => {
   const table = new Map([['pod:uid-old old.x.weave.local.', '198.18.0.9']]);
   const names: ConstructorParameters<typeof Names>[0] = {
     domain: 'weave.local.',

@@ -1,4 +1,7 @@
-/** Which pods get an interface on the second network, and what their status says. */
+/**
+ * Tests which pods get an interface on the secondary network, and which status conditions are
+ * written.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
@@ -23,14 +26,14 @@ const pod = (name: string, change: Partial<NodePod> = {}): NodePod => ({
   ...change,
 });
 
-const filed = (owner: string, ip = '198.18.0.1'): FiledInterface => ({
+const podInterface = (owner: string, ip = '198.18.0.1'): FiledInterface => ({
   pod: owner,
   interface: 'net1',
   mac: '02:00:00:00:00:01',
   ips: [ip],
 });
 
-/** `connect NAME`, `tell NAME STATUS MESSAGE` */
+/** Returns the pending tasks, formatted as `connect NAME` or `tell NAME STATUS MESSAGE`. */
 function due(
   review: PodReview,
   pods: readonly NodePod[],
@@ -47,31 +50,32 @@ function due(
   ];
 }
 
-test('pods that ask for an interface and have none get one', () => {
+test('connects annotated pods that do not have a secondary interface yet', () => {
   const pods = [
     ...[pod('asks'), pod('never', { annotation: undefined }), pod('no', { annotation: 'false' })],
     ...[pod('ended', { isEnding: true }), pod('has'), pod('named')],
   ];
-  assert.deepEqual(due(new PodReview(), pods, [filed('has'), filed('x/named', '198.18.0.2')]), [
-    ...['connect asks', 'tell has True 198.18.0.1', 'tell named True 198.18.0.2'],
-  ]);
+  assert.deepEqual(
+    due(new PodReview(), pods, [podInterface('has'), podInterface('x/named', '198.18.0.2')]),
+    [...['connect asks', 'tell has True 198.18.0.1', 'tell named True 198.18.0.2']],
+  );
 });
 
-test('the status of a pod is written once, also if Multus has connected it', () => {
+test("writes a pod's status once, including for pods connected by Multus", () => {
   const review = new PodReview();
   const one = pod('a', { annotation: undefined });
-  assert.deepEqual(due(review, [one], [filed('a')]), ['tell a True 198.18.0.1']);
-  const condition = connectedCondition([filed('a')]);
+  assert.deepEqual(due(review, [one], [podInterface('a')]), ['tell a True 198.18.0.1']);
+  const condition = connectedCondition([podInterface('a')]);
   review.handleTold('a', condition, 0);
-  assert.deepEqual(due(review, [one], [filed('a')], 1000), []);
-  // The API server should have told it long since.
-  assert.deepEqual(due(review, [one], [filed('a')], 10_000), ['tell a True 198.18.0.1']);
-  assert.deepEqual(due(review, [{ ...one, condition }], [filed('a')], 10_000), []);
-  const other = due(review, [{ ...one, condition }], [filed('a', '198.18.0.9')], 10_000);
+  assert.deepEqual(due(review, [one], [podInterface('a')], 1000), []);
+  // After 10 seconds without seeing the update in the watch, the status is written again.
+  assert.deepEqual(due(review, [one], [podInterface('a')], 10_000), ['tell a True 198.18.0.1']);
+  assert.deepEqual(due(review, [{ ...one, condition }], [podInterface('a')], 10_000), []);
+  const other = due(review, [{ ...one, condition }], [podInterface('a', '198.18.0.9')], 10_000);
   assert.deepEqual(other, ['tell a True 198.18.0.9']);
 });
 
-test('the owner of a pod learns why it has no interface, and it is tried again', () => {
+test("records a connection failure in the pod's status and retries with backoff", () => {
   const review = new PodReview();
   assert.deepEqual(due(review, [pod('a')]), ['connect a']);
   assert.ok(review.handleFailure('a', 'no free address', 0));
@@ -81,12 +85,12 @@ test('the owner of a pod learns why it has no interface, and it is tried again',
   assert.ok(!review.handleFailure('a', 'no free address', 1000), 'known already');
   assert.deepEqual(due(review, [pod('a', { condition })], [], 2999), []);
   assert.deepEqual(due(review, [pod('a', { condition })], [], 3000), ['connect a']);
-  assert.deepEqual(due(review, [pod('a', { condition })], [filed('a')], 3000), [
+  assert.deepEqual(due(review, [pod('a', { condition })], [podInterface('a')], 3000), [
     'tell a True 198.18.0.1',
   ]);
 });
 
-test('what no interface can be given for is said', () => {
+test("reports an invalid annotation or host networking in the pod's status", () => {
   const [first = ''] = due(new PodReview(), [pod('a', { annotation: '198.18.0.7, 198.18.0.8' })]);
   assert.match(
     first,
@@ -97,12 +101,13 @@ test('what no interface can be given for is said', () => {
   ]);
 });
 
-test('an address that a pod has lost is not claimed for it any longer', () => {
-  const condition = connectedCondition([filed('a')]);
+test("sets the pod's condition to False when its secondary interface is gone", () => {
+  const condition = connectedCondition([podInterface('a')]);
   const former = pod('a', { annotation: undefined, condition });
   assert.deepEqual(due(new PodReview(), [former]), [
     "tell a False the pod's interface on the second network is gone",
   ]);
-  // Where ports have no rules, it isn't known whose they are.
-  assert.deepEqual(due(new PodReview(), [former], [filed('')]), []);
+  // Without per-port rules, the owner of an interface is unknown, so the status is left
+  // unchanged.
+  assert.deepEqual(due(new PodReview(), [former], [podInterface('')]), []);
 });

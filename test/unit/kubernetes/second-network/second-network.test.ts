@@ -1,4 +1,7 @@
-/** Pods of one node, with a made-up runtime and API server: none keeps the others waiting. */
+/**
+ * Tests connecting the pods of one node to the secondary network, with a fake runtime and API
+ * server.
+ */
 import assert from 'node:assert/strict';
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -20,10 +23,13 @@ import { holdFor, waitFor } from '../../../support/wait.js';
 const LIMIT_MS = 20_000;
 const NODE = 'node-a';
 
-/** The address that `stuck` asks for belongs to a host that is off. */
+/**
+ * A fake CNI service. The request for the pod `stuck` never completes, as if its address belonged
+ * to an offline host.
+ */
 class Cni implements PodConnections {
   readonly pods: ConnectedPod[] = [];
-  /** As on a kernel without rules for ports. */
+  /** Whether interfaces have no recorded pod, as on a kernel without per-port rules. */
   isAnonymous = false;
   connectedPods = () => this.pods;
   interfaceNames = () => ['lo', 'eth0'];
@@ -80,19 +86,19 @@ async function start(t: TestContext, names: readonly string[]) {
   return { api, cni, network };
 }
 
-test('a pod whose address is waited for delays no other', async (t) => {
+test('a pod that is waiting for an address does not delay other pods', async (t) => {
   const { api, cni } = await start(t, ['stuck', 'a', 'b']);
-  const isTold = (name: string): boolean =>
+  const hasStatus = (name: string): boolean =>
     api.patches.some(({ path }) => path.includes(`/pods/${name}/status`));
-  await waitFor('the status of the others', LIMIT_MS, () => isTold('a') && isTold('b'));
+  await waitFor('the status of the others', LIMIT_MS, () => hasStatus('a') && hasStatus('b'));
   assert.equal(cni.pods.length, 2);
 });
 
-test('without rules for ports, the runtime tells whose an interface is', async (t) => {
+test("identifies an interface's pod through the runtime when per-port rules are unavailable", async (t) => {
   const { api, cni } = await start(t, ['a']);
   cni.isAnonymous = true;
-  const told = (): string => api.patches.map(({ body }) => body).join();
-  await waitFor('its status', LIMIT_MS, () => told().includes('198.18.0.1'));
+  const patchBodies = (): string => api.patches.map(({ body }) => body).join();
+  await waitFor('its status', LIMIT_MS, () => patchBodies().includes('198.18.0.1'));
   await holdFor(1_500);
   assert.equal(api.events.length, 1, 'the interface came once');
 });

@@ -1,17 +1,17 @@
-/** Which EndpointSlices a node writes, and what a namespace that refuses its own one means. */
+/** Tests writing a node's EndpointSlices when one namespace rejects the write. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type ApiCall, ApiFailure } from '../../../../kubernetes/client/client.js';
 import type { ServiceSlice } from '../../../../kubernetes/second-network/service-slices.js';
 import { SliceWriter } from '../../../../kubernetes/second-network/slice-writer.js';
 
-const FOLDER = '/apis/discovery.k8s.io/v1/namespaces';
+const NAMESPACES_PATH = '/apis/discovery.k8s.io/v1/namespaces';
 
-test('a namespace that refuses its slice keeps no other from its names', async () => {
+test('a rejected EndpointSlice in one namespace does not block other namespaces', async () => {
   const calls: string[] = [];
   const client = {
     json: async ({ method, path }: ApiCall): Promise<unknown> => {
-      calls.push(`${method} ${path.replace(FOLDER, '')}`);
+      calls.push(`${method} ${path.replace(NAMESPACES_PATH, '')}`);
       if (path.includes('/full/')) throw new ApiFailure(403, 'exceeded quota');
       return { items: [{ metadata: { namespace: 'old', name: 's' } }] };
     },

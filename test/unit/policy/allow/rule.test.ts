@@ -1,4 +1,4 @@
-/** Rules as users type them, and as hosts share them. */
+/** Tests parsing `weave allow` rules from user input and from the form that hosts exchange. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -6,7 +6,7 @@ import { parseRule, ruleOf, ruleText, showRule } from '../../../../policy/allow/
 
 const parse = (text: string) => parseRule(...(text.split(' ') as [string, string]), 'weave.local.');
 
-test('a rule has one form, however it is written', () => {
+test('normalises each allow rule to a canonical form', () => {
   for (const [typed, shown] of [
     ['Web DB.weave.local.:5432', 'web -> db tcp/5432'],
     ['any db.shop:53/UDP', 'any -> db.shop udp/53'],
@@ -19,7 +19,7 @@ test('a rule has one form, however it is written', () => {
   }
 });
 
-test('what would mean something else than it says is refused', () => {
+test('rejects malformed or misleading allow rules', () => {
   for (const [typed, reason] of [
     ['web any', /can't be a target/],
     ['nobody db:22', /cannot block individual ports/],
@@ -35,7 +35,7 @@ test('what would mean something else than it says is refused', () => {
   }
 });
 
-test('every rule that is accepted here is accepted by other hosts', () => {
+test('every valid allow rule survives a round trip through its wire format', () => {
   const parts = ['a', 'B', '1', '.', '-', '_', ':', '/', '[', ']', 'any', '::', '.weave.local'];
   const word = fc.array(fc.constantFrom(...parts), { maxLength: 6 }).map((all) => all.join(''));
   fc.assert(

@@ -1,4 +1,4 @@
-/** Objects that are malformed end in a named reason; events out of order do no harm. */
+/** Tests the handling of malformed Kubernetes objects and out-of-order events. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -12,7 +12,7 @@ const at = (port: object) => policy({ podSelector: {}, ingress: [{ ports: [port]
 
 const unknownSelector = { matchExpressions: [{ key: 'a', operator: 'Near', values: ['b'] }] };
 
-test('a policy whose pods or directions are unknown is refused by name and code', () => {
+test('rejects a policy with an invalid pod selector or policy type, reporting its name and an error code', () => {
   const refusals: readonly (readonly [ReturnType<typeof policy>, string])[] = [
     [policy({ podSelector: unknownSelector }), 'selector-invalid'],
     [policy({ policyTypes: ['Sideways'] }), 'object-malformed'],
@@ -23,7 +23,7 @@ test('a policy whose pods or directions are unknown is refused by name and code'
   }
 });
 
-test('what is not understood in a rule allows nothing, and its pods stay isolated', () => {
+test('an invalid peer or port allows no traffic and leaves the pods isolated', () => {
   const rules: readonly (readonly [ReturnType<typeof policy>, RegExp])[] = [
     [from({}), /^ingress rule 1, peer 1 allows nothing: .*neither a selector nor an ipBlock/],
     [from({ podSelector: unknownSelector }), /unknown selector operator "Near"/],
@@ -41,7 +41,7 @@ test('what is not understood in a rule allows nothing, and its pods stay isolate
   }
 });
 
-test('what is understood of a policy holds', () => {
+test('keeps the valid parts of a partly invalid policy', () => {
   const peers = [{ later: {} }, { podSelector: {} }];
   const parsed = policy({
     podSelector: {},
@@ -55,7 +55,7 @@ test('what is understood of a policy holds', () => {
   assert.deepEqual([rule?.peers?.length, rule?.ports?.length, more], [1, 1, undefined]);
 });
 
-test('bits beyond the prefix are cleared and told', () => {
+test('clears host bits in an ipBlock CIDR and logs a warning', () => {
   const parsed = from({ ipBlock: { cidr: '10.1.2.3/8', except: ['fd00::1/16'] } });
   assert.ok(parsed.ok);
   assert.equal(parsed.warnings.length, 2);
@@ -64,7 +64,7 @@ test('bits beyond the prefix are cleared and told', () => {
   ]);
 });
 
-test('any value ends in an object or a reason', () => {
+test('the parsers return an object or an error for any input', () => {
   const inputs = fc.oneof(
     fc.anything(),
     fc.record({ metadata: fc.anything(), spec: fc.anything() }),
@@ -80,7 +80,7 @@ test('any value ends in an object or a reason', () => {
   );
 });
 
-test('the deletion of an earlier pod does not remove its successor', () => {
+test('a late delete event for an old pod does not remove a new pod with the same name', () => {
   const cluster = new Cluster();
   const pod = (uid: string) => {
     const parsed = parsePod({ metadata: { name: 'p', namespace: 'x', uid } });

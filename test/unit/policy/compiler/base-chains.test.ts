@@ -1,4 +1,7 @@
-/** What holds for every packet: order among other rules, multicast, selectors of any size. */
+/**
+ * Tests the base chains: hook priority, multicast handling and selectors that match many
+ * namespaces.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIp } from '../../../../core/ip.js';
@@ -49,7 +52,7 @@ function cluster(namespaces: number): Cluster {
   return all;
 }
 
-test('one selector holds any number of namespaces, in as many rules as for one', () => {
+test('a selector that matches 3,000 namespaces uses the same chains as one that matches a single namespace', () => {
   const many = compile(cluster(3000), NODE, { allowMulticast: true });
   const attempt = { to: parseIp('10.40.0.0'), protocol: 'TCP', port: 80 } as const;
   assert.ok(passes(many, 'ingress', { ...attempt, from: parseIp('10.40.11.183') }));
@@ -58,7 +61,7 @@ test('one selector holds any number of namespaces, in as many rules as for one',
   assert.deepEqual([...many.chains.keys()], [...few.chains.keys()]);
 });
 
-test('multicast is accepted before any policy, or judged like everything else', () => {
+test('multicast bypasses network policies only when allowMulticast is set', () => {
   const rules = (allowMulticast: boolean): readonly string[] =>
     fixedChains(startRuleset({ bridge: 'weave', allowMulticast })).forward;
   const accepts = ['ip daddr 224.0.0.0/4 accept', 'ip6 daddr ff00::/8 accept'];
@@ -70,11 +73,11 @@ test('multicast is accepted before any policy, or judged like everything else', 
   }
 });
 
-test('policies are judged after service translation and before ordinary filters', () => {
+test('network policies are evaluated after Service DNAT and before the standard filter chains', () => {
   assert.ok(HOOK_PRIORITY > -100 && HOOK_PRIORITY < 0);
 });
 
-test('packets pass the rules only while something is isolated', () => {
+test('installs the netfilter hooks only while at least one pod is isolated', () => {
   const content = cluster(1);
   const isolated = compile(content, NODE, { allowMulticast: true });
   content.delete('policies', { namespace: 'ns-0', name: 'team', uid: '' });
@@ -85,7 +88,7 @@ test('packets pass the rules only while something is isolated', () => {
   assert.deepEqual(hooks(renderAll(isolated)), ['forward']);
   assert.deepEqual(hooks(renderChange(open, isolated)), ['forward']);
   assert.match(renderChange(isolated, open), /delete chain inet weave-npc forward\nadd chain/);
-  // IPVS may come and go with kube-proxy.
+  // IPVS can be enabled or disabled at any time when kube-proxy is reconfigured.
   const [withIpvs, idle] = [isolated, open].map((ruleset) => ({
     ...ruleset,
     ownPackets: 'addresses' as const,
@@ -94,7 +97,7 @@ test('packets pass the rules only while something is isolated', () => {
   assert.deepEqual(hooks(renderChange(idle, withIpvs)), ['forward', 'output']);
   assert.deepEqual(hooks(renderChange(withIpvs, idle)), []);
   assert.deepEqual(hooks(renderChange(withIpvs, isolated)), ['forward']);
-  // Without a rule that asks for it, the kernel would not know which connections exist.
+  // The kernel only tracks connections while some rule uses conntrack.
   assert.match(
     renderAll(open),
     /add rule inet weave-npc forward ct state established,related accept/,

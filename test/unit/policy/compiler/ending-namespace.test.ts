@@ -1,4 +1,7 @@
-/** The API server may delete the policies of a namespace before its pods (CVE-2024-7598). */
+/**
+ * Tests namespace deletion, during which the API server may delete policies before pods
+ * (CVE-2024-7598).
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIp } from '../../../../core/ip.js';
@@ -40,7 +43,7 @@ function clusterWithPod(): Cluster {
 const isIsolated = (cluster: Cluster): boolean =>
   compile(cluster, 'n1', { allowMulticast: true }).ingress.has(parseIp('10.0.0.1'));
 
-test('policies hold until the namespace is gone', () => {
+test('keeps enforcing the policies of a terminating namespace until the namespace is deleted', () => {
   const cluster = clusterWithPod();
   put(cluster, 'first', true);
   cluster.delete('policies', { namespace: 'x', name: 'deny', uid: 'p1' });
@@ -52,7 +55,7 @@ test('policies hold until the namespace is gone', () => {
   assert.equal(cluster.policies.size, 0);
 });
 
-test('a new namespace of that name begins without them, and keeps its own', () => {
+test('a recreated namespace does not inherit the policies of its predecessor', () => {
   const cluster = clusterWithPod();
   put(cluster, 'first', true);
   cluster.replaceAll('policies', []);
@@ -65,9 +68,9 @@ test('a new namespace of that name begins without them, and keeps its own', () =
   assert.ok(!isIsolated(cluster), 'a namespace that stays lets its policies go');
 });
 
-test('policies come back if they were deleted with their namespace, which is told later', () => {
+test('restores a deleted policy if a late event shows that its namespace was already terminating', () => {
   const cluster = clusterWithPod();
-  // By the administrator, and the namespace after it.
+  // Here the administrator deletes the policy first and the namespace afterwards.
   cluster.delete('policies', { namespace: 'x', name: 'deny', uid: 'p1', version: 20 });
   put(cluster, 'first', true, '21');
   assert.ok(!isIsolated(cluster));

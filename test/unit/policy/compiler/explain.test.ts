@@ -1,4 +1,4 @@
-/** Explanations give the verdict of the vector cases and name the policies it came from. */
+/** Tests that policy explanations match the test vectors and name the policies responsible. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Ip, parseIp } from '../../../../core/ip.js';
@@ -6,7 +6,7 @@ import { explain } from '../../../../policy/compiler/explain.js';
 import type { Protocol } from '../../../../policy/compiler/objects.js';
 import { clusterOf, policyCases } from '../../../support/policies/model/clusters.js';
 
-test('explanations of the vector cases agree with what is expected', () => {
+test('policy explanations give the expected verdict for every test vector', () => {
   let count = 0;
   for (const one of policyCases) {
     if (one.group === 'host') continue;
@@ -29,7 +29,7 @@ test('explanations of the vector cases agree with what is expected', () => {
   assert.ok(count > 3000, `${count} pairs`);
 });
 
-test('a denial names the policy that isolates', () => {
+test('the explanation of a denial names the policy that isolates the pod', () => {
   const one = policyCases.find(({ id }) => id === 'np-004');
   assert.ok(one !== undefined);
   const cluster = clusterOf(one, () => 'n1');

@@ -1,4 +1,6 @@
-/** One policy with thousands of exceptions, ranges or ports must not hold up the others. */
+/**
+ * Tests that a policy with thousands of exceptions, CIDRs or ports does not delay other policies.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatCidr } from '../../../../core/ip.js';
@@ -6,8 +8,11 @@ import type { Policy } from '../../../../policy/compiler/objects.js';
 import { parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
 import { compilePolicy } from '../../../../policy/compiler/policy-rules.js';
 
-/** @returns null: no address is left, so there is no rule. */
-function exceptionsOf(cidr: string, except: readonly string[]): readonly string[] | null {
+/**
+ * Returns the compiled exceptions of an ipBlock, or null if they cover the whole block and no rule
+ * is generated.
+ */
+function compiledExceptions(cidr: string, except: readonly string[]): readonly string[] | null {
   const parsed = parsePolicy({
     metadata: { name: 'out', namespace: 'x' },
     spec: { policyTypes: ['Egress'], egress: [{ to: [{ ipBlock: { cidr, except } }] }] },
@@ -19,32 +24,32 @@ function exceptionsOf(cidr: string, except: readonly string[]): readonly string[
   return rule?.peer?.kind === 'block' ? rule.peer.except.map(formatCidr) : null;
 }
 
-test('exceptions are disjoint and lie in the range', () => {
+test('reduces ipBlock exceptions to disjoint CIDRs within the block', () => {
   const except = ['10.2.0.0/16', '10.1.0.0/16', '10.1.2.0/24', '10.1.0.0/24', '10.1.0.0/16'];
   const foreign = ['11.0.0.0/8', 'a::/16', '::/0'];
-  assert.deepEqual(exceptionsOf('10.0.0.0/8', [...except, ...foreign]), [
+  assert.deepEqual(compiledExceptions('10.0.0.0/8', [...except, ...foreign]), [
     '10.1.0.0/16',
     '10.2.0.0/16',
   ]);
-  assert.deepEqual(exceptionsOf('fd00::/8', ['fd00:1::/32', 'fd00::/32', '0.0.0.0/0']), [
+  assert.deepEqual(compiledExceptions('fd00::/8', ['fd00:1::/32', 'fd00::/32', '0.0.0.0/0']), [
     'fd00::/32',
     'fd00:1::/32',
   ]);
-  assert.equal(exceptionsOf('10.0.0.0/8', ['10.0.0.0/7']), null);
+  assert.equal(compiledExceptions('10.0.0.0/8', ['10.0.0.0/7']), null);
 });
 
-test('thousands of exceptions take no time', () => {
+test('compiles 5,000 ipBlock exceptions in under 10 seconds of CPU time', () => {
   const except = Array.from({ length: 5000 }, (_, at) => `10.${at >> 8}.${at & 255}.0/25`);
   const before = process.cpuUsage();
-  assert.equal(exceptionsOf('10.0.0.0/8', except)?.length, 5000);
-  // Each with each would take minutes.
+  assert.equal(compiledExceptions('10.0.0.0/8', except)?.length, 5000);
+  // A pairwise comparison would take minutes.
   assert.ok(process.cpuUsage(before).user < 10_000_000);
 });
 
 const manyBlocks = (length: number) =>
   Array.from({ length }, (_, at) => ({ ipBlock: { cidr: `10.${at >> 8}.${at & 255}.0/24` } }));
 
-test('rules grow with ranges, not with ranges times names of ports', () => {
+test('the rule count grows with the number of CIDRs, not with CIDRs times named ports', () => {
   const ports = Array.from({ length: 1000 }, (_, at) => ({ port: `p${at}` }));
   const parsed = parsePolicy({
     metadata: { name: 'in', namespace: 'x' },
@@ -65,7 +70,7 @@ test('rules grow with ranges, not with ranges times names of ports', () => {
   assert.deepEqual(source?.elementsOf(pod.value, 4), ['10.0.0.1 . 7', '10.0.0.1 . 999']);
 });
 
-test('a rule that is too large allows nothing, and the rest of the policy holds', () => {
+test('an oversized rule allows no traffic, and the rest of the policy still applies', () => {
   const ports = [{ port: 80 }, { port: 'web' }, { protocol: 'UDP' }, { protocol: 'SCTP' }];
   const parsed = parsePolicy({
     metadata: { name: 'in', namespace: 'x' },
@@ -84,7 +89,7 @@ test('a rule that is too large allows nothing, and the rest of the policy holds'
   );
 });
 
-test('ports of one protocol do not make a rule larger', () => {
+test('multiple ports of the same protocol do not count towards the rule size limit', () => {
   const ports = Array.from({ length: 6 }, (_, at) => ({ port: 80 + 2 * at }));
   const parsed = parsePolicy({
     metadata: { name: 'cloud', namespace: 'x' },

@@ -1,4 +1,7 @@
-/** Nodes in an `ipBlock`: they reach pods of other nodes from their bridge, by another address. */
+/**
+ * Tests nodes in an `ipBlock`. A node reaches pods on other nodes from its bridge address, not its
+ * node address.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
@@ -43,7 +46,7 @@ function clusterWith(ipBlock: object): Cluster {
 
 const attempt = { to: parseIp('10.32.5.5'), protocol: 'TCP', port: 80 } as const;
 
-test('a node is allowed by the address that the cluster shows', () => {
+test("an ipBlock that contains a node's address also allows its bridge address", () => {
   const cluster = clusterWith({ cidr: '192.0.2.0/24', except: ['192.0.2.128/25'] });
   const compiler = new Compiler(cluster, 'n1', { allowMulticast: true });
   const before = compiler.compile();
@@ -56,7 +59,7 @@ test('a node is allowed by the address that the cluster shows', () => {
   assert.ok(passes(after, 'ingress', { ...attempt, from: parseIp('10.36.0.1') }));
   assert.ok(!passes(after, 'ingress', { ...attempt, from: parseIp('10.40.0.1') }));
   assert.match(renderChange(before, after), /add element .* nodes4-\w+ \{ 10.32.0.1, 10.36.0.1 \}/);
-  // Nodes report their state every few minutes.
+  // A periodic node status update is not a change.
   assert.equal(putNode(cluster, 'n2', '192.0.2.2', '10.36.0.1'), false);
 
   const { allowed, lines } = explainByNames(cluster, '192.0.2.2', 'x/web', '80');
@@ -71,7 +74,7 @@ test('a node is allowed by the address that the cluster shows', () => {
   assert.equal(dropReasons(cluster, flow, 'ingress').from, 'n3');
 });
 
-test('a node that an exception names is refused, whatever the address of its bridge', () => {
+test('denies a node listed in an ipBlock exception, even if the block contains its bridge address', () => {
   const cluster = clusterWith({ cidr: '0.0.0.0/0', except: ['192.0.2.2/32'] });
   putNode(cluster, 'n2', '192.0.2.2', '10.36.0.1');
   putNode(cluster, 'n3', '192.0.2.3', '10.40.0.1');
@@ -80,7 +83,7 @@ test('a node that an exception names is refused, whatever the address of its bri
   assert.ok(passes(rules, 'ingress', { ...attempt, from: parseIp('10.40.0.1') }));
 });
 
-test('nodes with IPv6 addresses are known by those of their bridges', () => {
+test('an IPv6 ipBlock matches a node by its IPv6 bridge address', () => {
   const cluster = clusterWith({ cidr: '2001:db8::/64', except: ['2001:db8::3/128'] });
   putNode(cluster, 'n2', '2001:db8::2', '10.36.0.1');
   putNode(cluster, 'n3', '2001:db8::3', '10.40.0.1');

@@ -1,4 +1,7 @@
-/** Pods and the ports that the router files for them: addresses, isolation by port, opening. */
+/**
+ * Tests matching pods to their bridge ports: addresses, per-port isolation, and opening closed
+ * ports.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIp } from '../../../../core/ip.js';
@@ -40,7 +43,7 @@ const port = (name: string, pod: string, address: string, isClosed = false): Pod
 const addressesOf = (cluster: Cluster, name: string): readonly string[] =>
   cluster.pods.get(`x/${name}`)?.addresses ?? [];
 
-test('a pod has the address of its port before the API tells it', () => {
+test('a pod gets the address of its bridge port before the API server reports it', () => {
   const cluster = new Cluster();
   addPod(cluster, 'a', '');
   cluster.setPorts([port('p1', 'uid-a', '10.0.0.1', true)]);
@@ -51,7 +54,7 @@ test('a pod has the address of its port before the API tells it', () => {
   assert.deepEqual(addressesOf(cluster, 'a'), ['10.0.0.1']);
 });
 
-test('an address belongs to the pod whose port has it, not to one that ended with it', () => {
+test('a reused address belongs to the pod whose bridge port has it, not to the previous pod', () => {
   const cluster = new Cluster();
   addPod(cluster, 'old', '10.0.0.1');
   addPod(cluster, 'new', '');
@@ -60,7 +63,7 @@ test('an address belongs to the pod whose port has it, not to one that ended wit
   assert.deepEqual(addressesOf(cluster, 'new'), ['10.0.0.1']);
 });
 
-test('ports are told by name and address, too, and static pods by their own uid', () => {
+test("matches bridge ports to pods by name, by address, or by a static pod's config hash", () => {
   const cluster = new Cluster();
   addPod(cluster, 'named', '');
   addPod(cluster, 'old', '10.0.0.2');
@@ -75,7 +78,7 @@ test('ports are told by name and address, too, and static pods by their own uid'
   assert.deepEqual(addressesOf(cluster, 'static'), ['10.0.0.3']);
 });
 
-test('no pod passes for another one, whose port its policies would open', () => {
+test('a pod cannot impersonate another pod with a forged mirror annotation', () => {
   const cluster = new Cluster();
   const victim = '0f1e2d3c-4b5a-4697-8877-665544332211';
   const annotations = { 'kubernetes.io/config.mirror': victim };
@@ -88,7 +91,7 @@ test('no pod passes for another one, whose port its policies would open', () => 
   assert.deepEqual(addresses, [[], [], ['10.0.0.1'], ['10.0.0.2']]);
 });
 
-test('only what a policy can deny is judged by port', () => {
+test('filters by bridge port only for pods whose policies can deny traffic', () => {
   const cluster = new Cluster();
   const compiler = new Compiler(cluster, NODE, { allowMulticast: false });
   assert.equal(compiler.compile().ports, null, 'no ports are filed');
@@ -108,7 +111,7 @@ test('only what a policy can deny is judged by port', () => {
   assert.ok(ingress.has(parseIp('fe80::3')), 'its link-local address is isolated like the others');
 });
 
-test('closed ports are to be opened as soon as the rules know their pods', () => {
+test('opens a closed bridge port once its pod is known to the ruleset', () => {
   const cluster = new Cluster();
   const compiler = new Compiler(cluster, NODE, { allowMulticast: false });
   addPod(cluster, 'known', '');
@@ -121,13 +124,13 @@ test('closed ports are to be opened as soon as the rules know their pods', () =>
   assert.deepEqual(compiler.compile().toOpen, []);
 });
 
-/** Addresses that some policy isolates for ingress. */
+/** Returns the IPv4 addresses that are isolated for ingress. */
 const isolated = (cluster: Cluster): readonly string[] =>
   [...new Compiler(cluster, NODE, { allowMulticast: false }).compile().ingress.keys()]
     .filter((address) => !address.includes(':'))
     .sort();
 
-test('a pod keeps its policies as long as it has a port, whatever the API says', () => {
+test('a pod keeps its policies while its bridge port exists, even after it fails or is deleted', () => {
   const cluster = new Cluster();
   addPolicy(cluster, 'a', { policyTypes: ['Ingress'] });
   addPod(cluster, 'a', '10.0.0.1');
@@ -142,7 +145,8 @@ test('a pod keeps its policies as long as it has a port, whatever the API says',
   cluster.set('pods', failed.value);
   assert.deepEqual(isolated(cluster), ['10.0.0.1'], 'its containers are being stopped');
 
-  // kubectl delete --force; the pod of a StatefulSet has a successor of that name at once.
+  // Simulate `kubectl delete --force`. A StatefulSet immediately creates a new pod with the same
+  // name.
   assert.ok(cluster.delete('pods', { namespace: 'x', name: 'a', uid: 'uid-a' }));
   assert.deepEqual(isolated(cluster), ['10.0.0.1']);
   addPod(cluster, 'a', '', { uid: 'uid-next' });
@@ -155,13 +159,14 @@ test('a pod keeps its policies as long as it has a port, whatever the API says',
   assert.equal(cluster.pods.size, 0);
 });
 
-test('after a restart nothing passes to running pods that the API has deleted', () => {
+test('after a restart, isolates running pods that no longer exist in the API', () => {
   const cluster = new Cluster();
   addPod(cluster, 'a', '10.0.0.1');
   const ports = [
     port('p1', 'uid-a', '10.0.0.1'),
     port('p2', 'uid-gone', '10.0.0.2'),
-    // Of an earlier version of the router, or of a container outside Kubernetes.
+    // A port with no pod, created by an earlier router version or for a container outside
+    // Kubernetes.
     port('p3', '', '10.0.0.3'),
   ];
   cluster.setPorts(ports);
@@ -169,7 +174,7 @@ test('after a restart nothing passes to running pods that the API has deleted', 
   const ruleset = new Compiler(cluster, NODE, { allowMulticast: false }).compile();
   assert.deepEqual([...(ruleset.ports?.isolated.egress ?? [])], ['"p2"']);
   assert.doesNotMatch(renderAll(ruleset), /undefined/);
-  // Another controller runs for a moment during an update, and may know a new pod earlier.
+  // During an upgrade, a second controller runs briefly and may open a new pod's port first.
   cluster.setPorts([...ports, port('p4', 'uid-new', '10.0.0.4')]);
   assert.deepEqual(isolated(cluster), ['10.0.0.2']);
   cluster.setPorts([port('p2', 'uid-next', '10.0.0.2', true)]);

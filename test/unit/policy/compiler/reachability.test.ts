@@ -1,6 +1,6 @@
 /**
- * Random clusters: what the compiled ruleset lets pass is what a direct reading of the
- * specification lets pass.
+ * Checks on random clusters that the compiled ruleset allows the same traffic as a reference model
+ * of the NetworkPolicy specification.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -45,7 +45,7 @@ function attemptsOf(world: World, outside: readonly string[]): Attempt[] {
   );
 }
 
-const inWords = ({ from, to, protocol, port }: Attempt): string =>
+const formatAttempt = ({ from, to, protocol, port }: Attempt): string =>
   `${from} > ${to} ${protocol}/${port}`;
 
 function checkWorld(world: World, outside: readonly string[]): void {
@@ -56,41 +56,45 @@ function checkWorld(world: World, outside: readonly string[]): void {
     const actual = nodes.every(
       (node) => passes(node, 'egress', attempt) && passes(node, 'ingress', attempt),
     );
-    assert.equal(actual, allowed(world, attempt), inWords(attempt));
+    assert.equal(actual, allowed(world, attempt), formatAttempt(attempt));
   }
 }
 
-test('random policies let pass what the specification lets pass', () => {
+test('random IPv4 policies allow exactly the traffic that the specification allows', () => {
   fc.assert(
     fc.property(worldOf(IPV4), (world) => checkWorld(world, OUTSIDE[4])),
     { numRuns: searchSize(75, 300) },
   );
 });
 
-test('so they do with IPv6', () => {
+test('random IPv6 policies allow exactly the traffic that the specification allows', () => {
   fc.assert(
     fc.property(worldOf(IPV6), (world) => checkWorld(world, OUTSIDE[6])),
     { numRuns: searchSize(37, 150) },
   );
 });
 
-test('explanations of random policies end in the same verdict', () => {
+test('explanations of random policies give the same verdict as the specification', () => {
   fc.assert(
     fc.property(worldOf(IPV4), fc.nat(), (world, pick) => {
       const attempts = attemptsOf(world, OUTSIDE[4]).filter(({ from, to }) => from !== to);
       for (let at = pick % 37; at < attempts.length; at += 37) {
         const attempt = attempts[at];
         if (attempt === undefined) continue;
-        const { allowed: told, lines } = explain(clusterOf(world), attempt);
-        assert.equal(told, allowed(world, attempt), `${inWords(attempt)}: ${lines.join(', ')}`);
+        const { allowed: verdict, lines } = explain(clusterOf(world), attempt);
+        assert.equal(
+          verdict,
+          allowed(world, attempt),
+          `${formatAttempt(attempt)}: ${lines.join(', ')}`,
+        );
       }
     }),
     { numRuns: searchSize(25, 100) },
   );
 });
 
-/** Object by object, as events come. */
-function follow(cluster: Cluster, next: Cluster): void {
+/** Updates `cluster` to match `next` one object at a time, as watch events would. */
+function applyChanges(cluster: Cluster, next: Cluster): void {
   for (const kind of ['pods', 'policies', 'namespaces'] as const) {
     for (const [key, object] of cluster[kind]) {
       if (!next[kind].has(key)) cluster.delete(kind, object);
@@ -101,17 +105,17 @@ function follow(cluster: Cluster, next: Cluster): void {
   for (const namespace of next.namespaces.values()) cluster.set('namespaces', namespace);
 }
 
-test('a compiler that follows changes gives what a new one gives', () => {
+test('incremental compilation gives the same ruleset as a full compilation', () => {
   const options = { allowMulticast: true };
   fc.assert(
     fc.property(fc.array(worldOf(IPV4), { minLength: 2, maxLength: 5 }), (worlds) => {
       const cluster = new Cluster();
       const compiler = new Compiler(cluster, 'n0', options);
       for (const random of worlds) {
-        follow(cluster, clusterOf(random));
+        applyChanges(cluster, clusterOf(random));
         assert.deepEqual(compiler.compile(), compile(clusterOf(random), 'n0', options));
       }
-      // One pod at a time, of which the rest of its namespace must not notice more than there is.
+      // Then change one pod at a time, to exercise incremental updates within a namespace.
       const pods = [...cluster.pods.values()];
       for (const [at, pod] of pods.entries()) {
         const { labels, addresses } = pods[(at + 1) % pods.length] ?? pod;
@@ -124,7 +128,7 @@ test('a compiler that follows changes gives what a new one gives', () => {
   );
 });
 
-test('what a change does not concern stays the same object', () => {
+test('incremental compilation reuses the sets and chains that a change does not affect', () => {
   const parsed = (name: string, namespace: string) => {
     const pod = parsePod({
       metadata: { name, namespace },

@@ -1,4 +1,7 @@
-/** Every case of the vector file by the model, with all pods on one node and spread over two. */
+/**
+ * Runs every network policy test vector against the ruleset model, with the pods on one node and
+ * spread over two.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { compile } from '../../../../policy/compiler/compiler.js';
@@ -7,7 +10,7 @@ import type { Pod } from '../../../../policy/compiler/objects.js';
 import { placements, policyCases, statesOf } from '../../../support/policies/model/clusters.js';
 
 for (const [placement, nodeOf] of placements) {
-  test(`network policy vectors, ${placement}`, () => {
+  test(`compiled policies give the expected verdict for every test vector (pod placement: ${placement})`, () => {
     let count = 0;
     for (const one of policyCases) {
       if (one.group === 'host' && placement !== 'one node') continue;
@@ -17,14 +20,15 @@ for (const [placement, nodeOf] of placements) {
         );
         for (const { source, target, expected, ...attempt } of trips) {
           const [from, to] = [cluster.pods.get(source), cluster.pods.get(target)];
-          const judged = (direction: 'ingress' | 'egress', pod: Pod | undefined): boolean => {
+          const isAllowed = (direction: 'ingress' | 'egress', pod: Pod | undefined): boolean => {
             const ruleset = rulesets.get(pod?.node ?? '');
             return ruleset === undefined || passes(ruleset, direction, attempt);
           };
-          // Neither a pod's traffic to itself nor the own node's passes the forward hook.
-          const unjudged =
+          // Traffic from a pod to itself, or between a pod and its own node, does not traverse
+          // the forward hook.
+          const bypassesPolicy =
             source === target || from?.hostNetwork === true || to?.hostNetwork === true;
-          const actual = unjudged || (judged('egress', from) && judged('ingress', to));
+          const actual = bypassesPolicy || (isAllowed('egress', from) && isAllowed('ingress', to));
           const probe = `${attempt.protocol}/${attempt.port}`;
           assert.equal(actual, expected, `${title}: ${probe} ${source} > ${target}`);
         }

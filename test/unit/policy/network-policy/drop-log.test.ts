@@ -1,4 +1,4 @@
-/** Dropped packets: parsing of first bytes, what is told, what is counted, limits. */
+/** Tests the log of dropped packets: header parsing, log lines, counters and rate limits. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -37,7 +37,7 @@ function rig() {
   return { lines, log };
 }
 
-test('flows of IPv4 and IPv6, with extension headers and fragments', () => {
+test('parses IPv4 and IPv6 flows, including extension headers and fragments', () => {
   const { opens, ...flow } = parseFlow(SYN) ?? assert.fail();
   assert.equal(opens, true);
   assert.deepEqual(flow, {
@@ -58,7 +58,7 @@ test('flows of IPv4 and IPv6, with extension headers and fragments', () => {
   assert.equal(parseFlow(hex(`${fragment} ${udp}`))?.destinationPort, 0);
 });
 
-test('the line begins as the original writes it and names pods and policies', () => {
+test('logs a dropped packet in the Weave Net 2 format, with pod and policy names added', () => {
   const { lines, log } = rig();
   log.handlePacket(SYN, 'p', 0);
   assert.deepEqual(lines, [
@@ -75,7 +75,7 @@ test('the line begins as the original writes it and names pods and policies', ()
   ]);
 });
 
-test('a flow that is tried again tells so once in ten seconds, with how often', () => {
+test('logs a repeatedly dropped flow once every ten seconds, with the number of suppressed lines', () => {
   const { lines, log } = rig();
   for (let ms = 0; ms <= 10_000; ms += 1000) log.handlePacket(SYN, 'p', ms);
   assert.equal(lines.length, 2);
@@ -83,11 +83,11 @@ test('a flow that is tried again tells so once in ten seconds, with how often', 
   assert.deepEqual(log.blocked(), [{ protocol: 'tcp', port: '80', count: 11 }]);
 });
 
-test('what the kernel of a pod sends by itself is no connection', () => {
+test('does not log dropped router solicitations or MLD reports as blocked connections', () => {
   const { lines, log } = rig();
   const from = 'fe80 0000 0000 0000 0000 0000 0000 0001';
   const toGroup = (last: string): string => `ff02 0000 0000 0000 0000 0000 0000 ${last}`;
-  // A router solicitation, a report of multicast groups behind a hop-by-hop option, and a ping.
+  // Send a router solicitation, an MLD report with a hop-by-hop header, and finally a ping.
   log.handlePacket(
     hex(`6000 0000 0008 3a ff ${from} ${toGroup('0002')} 8500 0000 00000000`),
     '',
@@ -101,7 +101,7 @@ test('what the kernel of a pod sends by itself is no connection', () => {
   assert.equal(lines.length, 1);
 });
 
-test('a port scan fills neither the log nor the metrics', () => {
+test('limits log lines and metric series during a port scan', () => {
   const { lines, log } = rig();
   for (let port = 1; port <= 60_000; port++)
     log.handlePacket(syn(port, port % 250), 'p', port / 60);
@@ -115,7 +115,7 @@ test('a port scan fills neither the log nor the metrics', () => {
   assert.equal(log.suppressed, 60_000 - lines.length);
 });
 
-test('any bytes end in a flow or a count', () => {
+test('the drop log counts malformed packets instead of throwing', () => {
   const { log } = rig();
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 200 }), (bytes) => {

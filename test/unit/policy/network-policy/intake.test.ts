@@ -1,4 +1,7 @@
-/** Of the pods of a large cluster only what policies need is kept while they are listed. */
+/**
+ * Tests how the policy controller reads pods and policies from the API server and discards unneeded
+ * fields.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
@@ -17,7 +20,7 @@ import { NpcCounters } from '../../../../policy/network-policy/counters.js';
 import { Intake } from '../../../../policy/network-policy/intake.js';
 import { testEnv } from '../../../support/env.js';
 
-test('a list of pods is kept without what policies do not need', () => {
+test('strips pod fields that policies do not need while listing pods', () => {
   const cluster = new Cluster();
   const deps = {
     sources: CLUSTER_NETWORK,
@@ -53,7 +56,7 @@ test('a list of pods is kept without what policies do not need', () => {
   assert.equal(intake.problems().length, 1, 'what is malformed is still named');
 });
 
-test('on the second network pods have the addresses of their status, and policies name it', () => {
+test('on the secondary network, takes pod addresses from the status and selects policies by the policy-for annotation', () => {
   const cluster = new Cluster();
   const deps = {
     cluster,
@@ -67,7 +70,7 @@ test('on the second network pods have the addresses of their status, and policie
     onChange: () => {},
   });
   const interfaces = [{ interface: 'net1', mac: '02:00:00:00:00:07', ips: ['198.18.0.7'] }];
-  const told = connectedCondition(interfaces);
+  const connected = connectedCondition(interfaces);
   const pod = (name: string, conditions: object[], annotation = ''): object => ({
     metadata: {
       name,
@@ -82,7 +85,7 @@ test('on the second network pods have the addresses of their status, and policie
   intake
     .sink('pods')
     .replaceAll([
-      pod('with', [ready, told]),
+      pod('with', [ready, connected]),
       pod('without', [ready]),
       pod('thief', [ready], '198.18.0.7'),
       pod('refused', [refusedCondition('198.18.0.7')]),

@@ -1,4 +1,7 @@
-/** The page and the metrics out of one report: the original's names, and limits of labels. */
+/**
+ * Tests the network policy status view and metrics, including the metric names defined by Weave Net
+ * 2.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { policyMetrics } from '../../../../policy/network-policy/metrics.js';
@@ -39,7 +42,7 @@ const REPORT: NpcReport = {
   lost: { packets: 1, malformed: 0 },
 };
 
-test('metrics carry the names of the original and ours', async () => {
+test('exports the Weave Net 2 policy metrics alongside the new ones', async () => {
   const text = await policyMetrics(REPORT);
   for (const line of [
     'weavenpc_blocked_connections_total{protocol="tcp",dport="80"} 11',
@@ -58,7 +61,7 @@ test('metrics carry the names of the original and ours', async () => {
   }
 });
 
-test('the page says what is enforced and names objects with problems', () => {
+test('the policy status shows what is enforced and lists objects with problems', () => {
   const page = formatNpcReport(REPORT);
   assert.match(page, /Status: enforcing\n/);
   assert.match(page, /4 policies, 3 namespaces, 5 pods \(2 on this node\)/);

@@ -1,4 +1,4 @@
-/** What an earlier run has left in the kernel when policies start. */
+/** Tests that the policy service cleans up kernel state from a previous run when it starts. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
@@ -9,7 +9,7 @@ import {
 } from '../../../../policy/network-policy/policy-service.js';
 import { testEnv } from '../../../support/env.js';
 
-test('rules for ports go when ports are not filed any more', async () => {
+test('deletes leftover per-port rules at startup if bridge ports are no longer tracked', async () => {
   for (const ports of [null, []]) {
     const done: string[] = [];
     const kept = { start: () => void done.push('start'), handleChange: () => {} };

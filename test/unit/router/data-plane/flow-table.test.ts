@@ -1,16 +1,16 @@
-/** Flows from the first bytes of sampled frames. */
+/** Tests building flow statistics from the headers of sampled frames. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fromHex } from '../../../../core/bytes.js';
 import { FlowTable, PERIOD_MS } from '../../../../router/data-plane/flow-table.js';
 
 const MACS = '020000000001020000000002';
-/** 1000 bytes of TCP from 10.0.0.1:40000 to 10.0.0.2:80. */
+/** Headers of a 1000-byte TCP frame from 10.0.0.1:40000 to 10.0.0.2:80. */
 const TCP = `${MACS}0800450003da00004000400600000a0000010a0000029c400050`;
-/** 946 bytes of payload behind the header. */
+/** Headers of an ICMPv6 frame with a 946-byte payload. */
 const ICMP6 = `${MACS}86dd6000000003b23a40fd${'00'.repeat(14)}01fd${'00'.repeat(14)}0280000000`;
 
-test('samples add up to rates, the largest flow first', () => {
+test('aggregates sampled frames into flow rates, sorted with the largest first', () => {
   const table = new FlowTable(0);
   table.note(fromHex(TCP), 2);
   for (let i = 0; i < 10; i++) table.note(fromHex(ICMP6), 1);
@@ -24,7 +24,7 @@ test('samples add up to rates, the largest flow first', () => {
   assert.deepEqual(table.largest(5), [], 'silence');
 });
 
-test('fragments have no ports, and what is cut short is ignored', () => {
+test('records a fragment without a port number and ignores truncated frames', () => {
   const table = new FlowTable(0);
   const fragment = fromHex(TCP);
   fragment[21] = 100;

@@ -1,4 +1,4 @@
-/** Tests of the kernel are repeated after an update, and if they failed. */
+/** Tests that kernel self-tests run again after a failure, an upgrade or a reboot. */
 import assert from 'node:assert/strict';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -9,7 +9,7 @@ import { KernelTests } from '../../../../router/data-plane/kernel-tests.js';
 import { StateStore } from '../../../../router/state/state-store.js';
 import { newHealth } from '../../../support/env.js';
 
-test('what was passed counts for this boot, kernel and version only', async () => {
+test('a passed kernel self-test is cached only for the current boot and router version', async () => {
   const directory = mkdtempSync(join(tmpdir(), 'kernel-tests-'));
   // The store saves in the background, possibly after the test has ended.
   process.once('exit', () => rmSync(directory, { recursive: true }));

@@ -1,11 +1,11 @@
-/** What the data plane and the host report becomes warnings. */
+/** Tests the warnings derived from the data plane status. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Offloads } from '../../../../fastdp/io/offloads.js';
 import { reviewDataPlane } from '../../../../router/data-plane/warnings.js';
 import { newHealth } from '../../../support/env.js';
 
-test('failed offloads are warnings, those switched off are not', () => {
+test('warns about a failed offload but not about a disabled one', () => {
   const offloads = new Offloads(['udp-segment']);
   offloads.fail('tap-join', 'a joined frame arrived changed');
   const board = newHealth();

@@ -1,4 +1,7 @@
-/** Who may change the router over loopback TCP: real connections of root and of other users. */
+/**
+ * Tests authorisation on the loopback TCP API, using real connections from root and from an
+ * unprivileged user.
+ */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
@@ -24,7 +27,7 @@ async function listen(t: TestContext, host: string, caller: ApiServerDeps['calle
   return { control, counters, port };
 }
 
-/** Sends one request from a process of its own. @returns status and body. */
+/** Sends one request from a child process, and returns the status code followed by the body. */
 async function request(prefix: readonly string[], host: string, port: number, method: string) {
   const path = method === 'GET' ? '/status' : '/connect?peer=a';
   const program = `
@@ -39,12 +42,12 @@ async function request(prefix: readonly string[], host: string, port: number, me
 }
 
 for (const host of ['127.0.0.1', '::1']) {
-  test(`over ${host} root may change the router, others may read`, async (t) => {
+  test(`only root can make API changes over ${host}, while other users can read`, async (t) => {
     if (!requireRealRoot(t) || !requireTool(t, 'setpriv')) return;
     const { control, counters, port } = await listen(t, host, callerOf);
     assert.match(await request(NOBODY, host, port, 'GET'), /^200 /);
     assert.match(await request(NOBODY, host, port, 'POST'), /^403 only root may make changes/);
-    // Root within a user namespace of its own is not root of this host.
+    // Root inside a user namespace does not count as root on the host.
     const pretended = [...NOBODY, 'unshare', '--user', '--map-root-user'];
     if ((await run([...pretended, 'true'])).code === 0) {
       assert.match(await request(pretended, host, port, 'POST'), /^403 /);
@@ -56,10 +59,10 @@ for (const host of ['127.0.0.1', '::1']) {
   });
 }
 
-test('a caller that is gone before the kernel is asked counts as nobody', async (t) => {
+test('treats a client as unprivileged if it disconnects before its UID is looked up', async (t) => {
   if (!requireRealRoot(t) || !requireTool(t, 'setpriv')) return;
   const { control, counters, port } = await listen(t, '127.0.0.1', callerOf);
-  // For a socket without a program, the kernel gives root as its user.
+  // The kernel reports UID 0 for an orphaned socket.
   const program = `
     const { connect } = require('node:net');
     for (let i = 0; i < 20; i++) {
@@ -73,7 +76,7 @@ test('a caller that is gone before the kernel is asked counts as nobody', async 
   assert.deepEqual(control.peers.targets, []);
 });
 
-test('--http-changes any lets everybody change the router', async (t) => {
+test('--http-changes=any lets unprivileged users make API changes', async (t) => {
   if (!requireRealRoot(t) || !requireTool(t, 'setpriv')) return;
   const { port } = await listen(t, '127.0.0.1', null);
   assert.match(await request(NOBODY, '127.0.0.1', port, 'POST'), /^200 /);

@@ -1,4 +1,7 @@
-/** The HTTP API: recorded requests to the original, new routes, rejected requests, listeners. */
+/**
+ * Tests the HTTP API: requests recorded from Weave Net 2, new routes, rejected requests and
+ * listeners.
+ */
 import assert from 'node:assert/strict';
 import { existsSync, mkdtempSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { connect } from 'node:net';
@@ -44,10 +47,11 @@ function control() {
   return { fake, counters, app, send, json };
 }
 
-test('responses to recorded requests are those of the original', async () => {
+test('the HTTP API responds to recorded requests exactly as Weave Net 2 did', async () => {
   const { send } = control();
   const { calls } = loadVectors<{ calls: Call[] }>('http-api-calls.json');
-  // Allocator and names are off; the last page shows both. Refused templates say what to use.
+  // Skip requests that depend on IPAM or DNS, which are disabled here, and invalid templates,
+  // whose error text differs.
   const here = calls.filter(
     ({ path, method }) =>
       !/^\/(ip|ipinfo|ring|name|domain|dns-address)/.test(path) &&
@@ -66,7 +70,7 @@ test('responses to recorded requests are those of the original', async () => {
             headers: { 'content-type': 'application/x-www-form-urlencoded' },
           };
     const { status, type, body } = await send({ method: call.method, url: call.path, ...form });
-    // The original does not tell that there was no such target.
+    // Unlike Weave Net 2, this router says when the target does not exist.
     const isNamed =
       call.path === '/forget' && body === `${call.form?.['peer']} is not a connection target\n`;
     const expected = isNamed ? [200, type, body] : [call.status, call.contentType, call.body];
@@ -74,9 +78,9 @@ test('responses to recorded requests are those of the original', async () => {
   }
 });
 
-test('Docker clients learn that the router serves none', async () => {
+test('Docker API requests to the router get a 404 that points to weave env', async () => {
   const { send } = control();
-  // `docker build` uses the last two, and the Python library the one before.
+  // `docker build` uses /session and /grpc, and the Python client uses /version.
   for (const url of ['/v1.41/containers/json', '/_ping', '/version', '/session', '/grpc']) {
     const { status, body } = await send({ method: 'GET', url });
     assert.equal(status, 404);
@@ -84,7 +88,7 @@ test('Docker clients learn that the router serves none', async () => {
   }
 });
 
-test('services that are off have no routes', async () => {
+test('the routes of disabled services return 404', async () => {
   const { send } = control();
   for (const url of [
     '/ip',
@@ -102,7 +106,7 @@ test('services that are off have no routes', async () => {
   assert.deepEqual([dns.status, dns.body], [404, 'dns is disabled\n']);
 });
 
-test('the report is JSON only for the exact Accept header', async () => {
+test('/report returns JSON only if the Accept header is exactly application/json', async () => {
   const { send } = control();
   const exact = await send({
     method: 'GET',
@@ -117,7 +121,7 @@ test('the report is JSON only for the exact Accept header', async () => {
   assert.equal((await send({ method: 'GET', url: '/report', headers: list })).status, 400);
 });
 
-test('during the start, status pages have status 503 and the same body', async () => {
+test('/status returns 503 with its normal body while the router is starting', async () => {
   const { fake, send } = control();
   const before = await send({ method: 'GET', url: '/status' });
   fake.reporter.isReady = false;
@@ -126,7 +130,7 @@ test('during the start, status pages have status 503 and the same body', async (
   assert.equal(before.body, during.body);
 });
 
-test('workloads are attached and detached by JSON requests', async () => {
+test('the HTTP API attaches and detaches workloads through JSON requests', async () => {
   const { fake, send, json } = control();
   const attached = await json('/attach', { target: 'c1', addresses: ['10.2.1.5/24'] });
   assert.deepEqual([attached.status, attached.body], [200, '{"addresses":["10.2.1.5/24"]}\n']);
@@ -147,7 +151,7 @@ test('workloads are attached and detached by JSON requests', async () => {
   assert.deepEqual([refused.status, refused.body], [400, 'c3 shares the network of the host\n']);
 });
 
-test('invalid input gets a 400 that names the field', async () => {
+test('an invalid request gets a 400 response that names the field', async () => {
   const { counters, send, json } = control();
   const cases: readonly (readonly [unknown, RegExp])[] = [
     [{}, /target: /],
@@ -182,7 +186,7 @@ test('invalid input gets a 400 that names the field', async () => {
   assert.deepEqual(counters.rejections(), { 'bad-request': 11, 'too-large': 1 });
 });
 
-test('expose, hide and internal errors', async () => {
+test('the HTTP API exposes and hides addresses, and returns 500 on internal errors', async () => {
   const { fake, counters, send } = control();
   await send({ method: 'POST', url: '/expose/10.2.1.1/24?skipNAT=1' });
   const { body } = await send({ method: 'GET', url: '/exposures' });
@@ -200,14 +204,14 @@ test('expose, hide and internal errors', async () => {
   assert.equal(counters.rejections()['failed'], 2);
 });
 
-test('removing peers without an allocator has no effect', async () => {
+test('DELETE /peer has no effect when IPAM is disabled', async () => {
   const { send } = control();
   assert.equal((await send({ method: 'DELETE', url: '/peer' })).status, 204);
   const taken = await send({ method: 'DELETE', url: '/peer/host2' });
   assert.equal(taken.body, '0 IPs taken over from host2\n');
 });
 
-test('requests of web pages are refused', async () => {
+test('the HTTP API rejects cross-origin requests and foreign Host headers', async () => {
   const { counters, fake, send } = control();
   const post = (headers: Record<string, string>) =>
     send({ method: 'POST', url: '/connect?peer=evil', headers });
@@ -233,7 +237,7 @@ test('requests of web pages are refused', async () => {
   const same = { origin: 'http://localhost:6784', host: 'localhost:6784' };
   assert.equal((await post(same)).status, 200);
 
-  // Who follows a link to the status page sees it; a page that embeds it does not.
+  // Following a link to the status page is allowed, but embedding it in another page is not.
   const link = { 'sec-fetch-site': 'cross-site', 'sec-fetch-mode': 'navigate' };
   const follow = async (method: 'GET' | 'POST', dest: string, host = '127.0.0.1:6784') =>
     (await send({ method, url: '/status', headers: { ...link, 'sec-fetch-dest': dest, host } }))
@@ -244,7 +248,7 @@ test('requests of web pages are refused', async () => {
   assert.equal(await follow('POST', 'document'), 403);
 });
 
-test('a parameter that a route would ignore is refused by name', async () => {
+test('the HTTP API rejects an unknown query parameter and names it', async () => {
   const { fake, send } = control();
   const answer = await send({ method: 'POST', url: '/connect?peers=host2' });
   assert.deepEqual(
@@ -254,7 +258,7 @@ test('a parameter that a route would ignore is refused by name', async () => {
   assert.deepEqual(fake.peers.targets, []);
 });
 
-test('status and metrics listeners have only their own routes', async () => {
+test('the status and metrics listeners serve only their own routes', async () => {
   const fake = new FakeRouter();
   const modules = { counters: new ApiCounters(), log: silentLogger };
   const status = answerApi(routesOn('status', fake.routes()), {}, modules);
@@ -272,7 +276,7 @@ test('status and metrics listeners have only their own routes', async () => {
   assert.equal(await code(metrics, 'GET', '/status'), 404);
 });
 
-test('the socket is private; a stale one is replaced, one in use is not', async (t) => {
+test('creates the API socket with mode 0600, replacing a stale socket but not one in use', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-api-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const path = join(folder, 'run', 'weave.sock');
@@ -305,13 +309,13 @@ test('the socket is private; a stale one is replaced, one in use is not', async 
     message: /another program uses/,
   });
 
-  // Bytes that are no HTTP are counted, and who sends them can't keep the connection open.
+  // Input that is not valid HTTP is counted, and the client cannot keep the connection open.
   await new Promise((resolve) => {
     const socket = connect({ port, host: '127.0.0.1', allowHalfOpen: true }, () =>
       socket.write('garbage\r\n\r\n'),
     );
     socket.once('end', () => {
-      // What comes after the end of our connection is answered with a reset.
+      // Once the server has closed its socket, further data triggers a TCP reset.
       const insist = setInterval(() => socket.write('more'), 10);
       socket.once('close', () => {
         clearInterval(insist);

@@ -1,7 +1,9 @@
 /**
- * Each option with values that are well-formed and can't work: all are refused before anything
- * happens, wherever they are given, with the value and what is expected instead. An option that is
- * new in the table fails here until it has such values.
+ * Tests every router option with values that are well-formed but unusable. Each value must be
+ * rejected before startup, whatever its source, with an error that quotes the value and says what
+ * is expected.
+ *
+ * A new option fails this test until it has values here.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -15,7 +17,10 @@ const LONG_SOCKET = `/run/${'x'.repeat(120)}`;
 const MISSING = '/no/such/file';
 const LISTEN = ['224.0.0.1:80', '10.0.0.300:80', ':65536', 'host', LONG_SOCKET];
 
-/** null: any text works. Switches have no entry. */
+/**
+ * Unusable values for each option, or null if the option accepts any string. Boolean flags have no
+ * entry.
+ */
 const IMPOSSIBLE: Partial<Record<OptionName, readonly string[] | null>> = {
   config: [MISSING],
   host: ['224.0.0.1', 'ff02::1', '255.255.255.255', '10.0.0.1,10.0.0.2', 'host1', 'fe80::1'],
@@ -82,12 +87,12 @@ function refusal(argv: string[], env: Record<string, string> = {}, yaml: string 
   return request.stderr;
 }
 
-test('no option takes a value that can not work', () => {
+test('every router option rejects unusable values from the command line, environment and config file', () => {
   const problems: string[] = [];
   const check = (name: string, value: string, ask: () => string): void => {
     try {
       const text = ask();
-      // Long values are cut, and control characters left out.
+      // Errors truncate long values and omit control characters, so compare only a prefix.
       const shown = value.replace(/\n.*/, '').slice(0, 40);
       const says = text.includes(shown) && text.length > name.length + shown.length + 10;
       if (!says) problems.push(`${name}=${shown}: ${text}`);
@@ -123,7 +128,7 @@ test('no option takes a value that can not work', () => {
   assert.deepEqual(problems, []);
 });
 
-test('no two options name the same port or socket', () => {
+test('rejects two options that use the same port or socket', () => {
   const ports = [
     'dns-listen-address',
     'http-addr',

@@ -1,4 +1,4 @@
-/** Files that the router reads at its start. */
+/** Tests reading local files at router startup. */
 import assert from 'node:assert/strict';
 import { mkdtempSync, rmSync, symlinkSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { readLocalFile } from '../../../../router/options/local-files.js';
 
-test('a password behind a link to nowhere is not taken for none', (t) => {
+test('treats a dangling symlink to the password file as an error, not as a missing file', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-files-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const link = join(folder, 'password');

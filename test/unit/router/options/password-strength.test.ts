@@ -1,10 +1,10 @@
-/** Which passwords cause a warning: those that people invent, not those that programs generate. */
+/** Tests that human-chosen passwords are classified as weak and randomly generated ones are not. */
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
 import { test } from 'node:test';
 import { isWeakPassword } from '../../../../router/options/password-strength.js';
 
-test('invented passwords are weak', () => {
+test('classifies short, repetitive and human-chosen passwords as weak', () => {
   for (const password of [
     ...['', 'weave', 'P@ssw0rd123!', 'Summer2024!', 'correct horse battery staple'],
     ...[
@@ -19,7 +19,7 @@ test('invented passwords are weak', () => {
   }
 });
 
-test('generated passwords are strong', () => {
+test('classifies randomly generated 24-byte passwords as strong', () => {
   for (let i = 0; i < 2000; i++) {
     const bytes = randomBytes(24);
     for (const encoding of ['base64', 'base64url', 'hex'] as const) {

@@ -1,4 +1,7 @@
-/** Options from all sources, their precedence, and errors that name the source. */
+/**
+ * Tests loading router options from every source, their precedence, and the resulting error
+ * messages.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -44,9 +47,9 @@ function refused(argv: readonly string[], given: Given = {}): string {
   return request.stderr;
 }
 
-test('defaults', () => {
+test('uses the default configuration when no options are given', () => {
   const { config, password, warnings, given } = loaded([]);
-  // test/unit/docker/options.test.ts checks the defaults of Docker support.
+  // The Docker defaults are checked in test/unit/docker/options.test.ts.
   const { docker: _, ...rest } = config;
   assert.deepEqual(rest, {
     host: [],
@@ -117,7 +120,7 @@ test('defaults', () => {
   assert.match(warnings.join(), /^no password is set, so traffic is not encrypted/);
 });
 
-test('options of the name service', () => {
+test('parses and validates the DNS options', () => {
   const { config } = loaded([
     ...['--dns-domain', 'Foo.Bar', '--dns-listen-address=[fd00::1]:5353', '--dns-ttl=30'],
     ...['--dns-fallback-timeout', '1.5s', '--resolv-conf=', '--dns-allow', '10.0.0.0/8, fd00::/8'],
@@ -149,13 +152,13 @@ test('options of the name service', () => {
   }
 });
 
-test('lanes give way to the name server, and to the end of all ports', () => {
+test('reduces the number of lanes when their ports would collide with DNS or exceed 65535', () => {
   const most = (...argv: string[]): number => loaded(argv).config.maxLanes;
   assert.deepEqual([most(), most('--dns-listen-address=:6805'), most('--port=65513')], [3, 1, 2]);
   assert.equal(loaded([], { files: { [YAML]: 'lanes: 0\n' } }).config.lanes, 0);
 });
 
-test('parts of the data path can be disabled from every source', () => {
+test('data plane features can be disabled on the command line, in the environment or in the config file', () => {
   const disabled = (...given: Parameters<typeof loaded>) => loaded(...given).config.disabled;
   assert.deepEqual(disabled(['--disable', 'tap-udp, udp-gro']), ['tap-udp', 'udp-gro']);
   assert.deepEqual(disabled([], { env: { WEAVE_DISABLE: 'busy-poll' } }), ['busy-poll']);
@@ -165,7 +168,7 @@ test('parts of the data path can be disabled from every source', () => {
   assert.match(refused(['--disable=gso']), /^--disable: expected any of udp-segment, .*got "gso"/);
 });
 
-test('all notations of options, mixed with peers', () => {
+test('accepts --option value and --option=value mixed with peer arguments', () => {
   const { config, given } = loaded([
     ...['--port', '7000', 'peer1', '--name=::1', '--nickname', 'the host', '--no-discovery'],
     ...['--trusted-subnets', '10.9.1.1/16, 198.51.100.13/32', '--conn-limit=0', '--mtu', '8900'],
@@ -199,7 +202,7 @@ test('all notations of options, mixed with peers', () => {
   assert.match(given, /^port=7000 name=::1 .*peer1 peer2$/);
 });
 
-test('command line over environment over file', () => {
+test('the command line overrides the environment, which overrides the config file', () => {
   const files = {
     [YAML]: 'port: 1\nmtu: 1000\nconn-limit: 5\npeers: [a, b]\nno-discovery: true\n',
   };
@@ -213,7 +216,7 @@ test('command line over environment over file', () => {
   assert.deepEqual(named.dockerBridges, ['mybr0', 'br1']);
 });
 
-test('errors name the field as the user wrote it, and what is expected', () => {
+test('an option error names the option as the user wrote it and says what is expected', () => {
   const files = { [YAML]: 'port: lots\nconlimit: 3\nmtu: [1, {a: 1}]\npassword: x\n' };
   const text = refused(['--conn-limit=many', '--mtu'], { env: { WEAVE_MTU: '12' }, files });
   const lines = text.trimEnd().split('\n').sort();
@@ -229,7 +232,7 @@ test('errors name the field as the user wrote it, and what is expected', () => {
   ]);
 });
 
-test('invalid values are refused', () => {
+test('rejects invalid option values and conflicting options', () => {
   for (const option of [
     ...['--port=65535', '--host=example.com', '--name=x', '--name=1:2', '--trusted-subnets=10.0/8'],
     ...[
@@ -258,7 +261,7 @@ test('invalid values are refused', () => {
   );
 });
 
-test('protocol 3 alone needs a password; a weak password causes a warning', () => {
+test('--min-protocol-version=3 requires a password, and a weak password causes a warning', () => {
   assert.match(refused(['--min-protocol-version=3']), /^--min-protocol-version: .*password/);
   const strong = 'gJ8mTq2ZrXw5VhLs9KdPcYb4';
   const { config, warnings } = loaded(['--min-protocol-version=3'], {
@@ -271,14 +274,14 @@ test('protocol 3 alone needs a password; a weak password causes a warning', () =
   assert.match(loaded([`--password=${strong}`]).warnings.join(), /visible to all local users/);
 });
 
-test('errors for an invalid file name the position', () => {
+test('reports the line number of a syntax error in the config file', () => {
   assert.match(refused([], { files: { [YAML]: '- a\n' } }), /expected lines of the form/);
   assert.match(refused([], { files: { [YAML]: 'a: [\n' } }), /weave.yaml: .*line 2/);
   assert.equal(loaded([], { files: { [YAML]: '' } }).config.port, 6783);
   assert.equal(loaded(['--config=/x'], { files: { '/x': 'port: 9' } }).config.port, 9);
 });
 
-test('unsupported options cause a warning or an error, and are never ignored silently', () => {
+test('unsupported options cause a warning or an error instead of being silently ignored', () => {
   const { warnings } = loaded([...['--plugin=false', '--bufsz=8'], ...['--no-dns', '--password=']]);
   assert.deepEqual(warnings, [
     '--bufsz: the option has no effect; frames are read from a TAP device, without a capture buffer',
@@ -290,12 +293,12 @@ test('unsupported options cause a warning or an error, and are never ignored sil
   assert.match(loaded(['--trusted-subnets=10.0.0.0/8']).warnings.join(), /no effect without/);
 });
 
-test('warns about options of the legacy Docker API proxy that have no effect', () => {
+test('warns about legacy Docker API proxy options that have no effect', () => {
   const argv = ['--password=', '--tlsverify', '--tlscert=/c', '--rewrite-inspect'];
   assert.equal(loaded(argv).warnings.length, 3);
 });
 
-test('options of the allocator', () => {
+test('parses the IPAM options', () => {
   const ipam = (...argv: string[]) => loaded(argv).config.ipam;
   assert.equal(ipam('--ipalloc-range='), null);
   assert.equal(ipam('--ipalloc-range=', '--ipalloc-init='), null);
@@ -327,7 +330,7 @@ test('options of the allocator', () => {
   );
 });
 
-test('errors for invalid options of the allocator', () => {
+test('rejects invalid IPAM options with a specific error', () => {
   const cases: Record<string, RegExp> = {
     '--ipalloc-range=10.32.0.1/12':
       /^--ipalloc-range: invalid subnet - bits after .* are not all zero: 10.32.0.1\/12$/m,
@@ -350,7 +353,7 @@ test('errors for invalid options of the allocator', () => {
   assert.match(refused(off), /^--ipalloc-default-subnet: specified without --ipalloc-range\.$/m);
 });
 
-test('peers are checked before the start, wherever they come from', () => {
+test('validates peer addresses from the command line and the config file before startup', () => {
   const file = (text: string) => ({ files: { [YAML]: text } });
   assert.deepEqual(loaded([], file('peers: host2, host3:7000\n')).config.peers, [
     'host2',
@@ -370,7 +373,7 @@ test('peers are checked before the start, wherever they come from', () => {
   assert.match(refused(['2001:db8::1:6783']), /: write \[2001:db8::1\]:6783, or/);
 });
 
-test('exit codes of unknown options, help and version', () => {
+test('exits with 125 for an unknown option and with 0 for --help and --version', () => {
   for (const option of ['--nope', '-x', '--nope=1']) {
     const request = start([option]);
     assert.ok(request.kind === 'exit');
@@ -399,7 +402,7 @@ test('exit codes of unknown options, help and version', () => {
   assert.equal(start(['--print-peer-name']).kind, 'print-peer-name');
 });
 
-test('--check-config reports all errors at once', () => {
+test('--check-config reports all errors in one run', () => {
   const good = start(['--check-config', '--bufsz=8']);
   assert.ok(good.kind === 'exit' && good.code === 0 && good.stdout === 'ok\n');
   assert.match(good.stderr, /^warning: --bufsz: /);
@@ -407,7 +410,7 @@ test('--check-config reports all errors at once', () => {
   assert.match(bad, /^--nope: unknown option; see 'weaver --help'\n--port: expected/);
 });
 
-test('precedence of the sources of the password', () => {
+test('selects the password from the source with the highest precedence', () => {
   const files = { '/p1': 'file1\n', '/p2': 'file2\r\n', [YAML]: 'password-file: /p2\n' };
   const env = { WEAVE_PASSWORD: 'env', WEAVE_PASSWORD_FILE: '/p1' };
   const found = (argv: string[], given: Given): string | null => {
@@ -426,7 +429,8 @@ test('precedence of the sources of the password', () => {
   };
   assert.equal(found([], credentials), 'cred');
   assert.equal(found([], { env: { CREDENTIALS_DIRECTORY: '/c' } }), null);
-  // A host that has the password of its network does not leave it by accident.
+  // The stored password is used by default, so that a host does not leave its network by
+  // accident.
   const stored = { [DEFAULT_PASSWORD_PATH]: 'stored' };
   assert.equal(found([], { files: stored }), 'stored');
   assert.equal(found([], { files: { ...stored, [YAML]: 'mtu: 1400\n' } }), 'stored');
@@ -441,7 +445,7 @@ test('precedence of the sources of the password', () => {
   assert.match(refused([], empty), /^--password-file: expected a password of 1 to/);
 });
 
-test('a password counts byte by byte, as in the original; only line breaks end one in a file', () => {
+test('uses the exact password bytes, as Weave Net 2 does, and strips only trailing newlines from a file', () => {
   const keys = [' a ', 'schlüssel 密码 \u0301', 'two\n', 'x'.repeat(10_240)];
   for (const text of keys) {
     const env = { WEAVE_PASSWORD: text };
@@ -452,8 +456,8 @@ test('a password counts byte by byte, as in the original; only line breaks end o
   }
 });
 
-test('a password in another encoding is refused: all of its letters would be the same', () => {
-  // What is left of "ключ" and of "шифр" in KOI8-R.
+test('rejects a password that is not valid UTF-8', () => {
+  // In KOI8-R, both "ключ" and "шифр" decode to these four replacement characters.
   const text = '\ufffd\ufffd\ufffd\ufffd';
   assert.match(refused([`--password=${text}`]), /^--password: the password is not valid UTF-8/);
   const files = { '/p': `${text}\n` };
@@ -476,7 +480,7 @@ test('an empty or missing password file is an error', () => {
   assert.match(warnings.join(), /is readable by other users/);
 });
 
-test('secrets are not logged', () => {
+test('redacts passwords and tokens from logged arguments', () => {
   const env = { WEAVE_PASSWORD: 'hidden-env' };
   const { given, config } = loaded(['--password', 'hidden-arg', '--port=1'], { env });
   assert.equal(given, 'password=<redacted> port=1');
@@ -488,7 +492,7 @@ test('secrets are not logged', () => {
   ]);
 });
 
-test('arbitrary arguments never cause an exception', () => {
+test('option parsing never throws on arbitrary arguments or config files', () => {
   const word = fc.oneof(
     fc.string(),
     fc.constantFrom('--port', '--', '-', '--=', '--name=', '-H', '--password', '--check-config'),

@@ -1,4 +1,4 @@
-/** `--save-config`: settings go into the file as if an administrator had written them there. */
+/** Tests that `--save-config` updates the config file while preserving its comments and layout. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { settingsFromFile } from '../../../../router/options/option-sources.js';
@@ -27,7 +27,7 @@ function save(text: string | null, argv: readonly string[], env: Record<string, 
   return request.kind === 'save-config' ? request.text : JSON.stringify(request);
 }
 
-test('comments and other settings stay, and what is the same is not touched', () => {
+test('--save-config preserves comments and unchanged settings', () => {
   const argv = ['--password-file=/etc/weave/password', '--mtu', '1300', '--take-over', '192.0.2.1'];
   assert.equal(
     save(FILE, argv, { WEAVE_NO_FASTDP: '1' }),
@@ -37,7 +37,7 @@ test('comments and other settings stay, and what is the same is not touched', ()
   assert.equal(save(FILE, []), FILE);
 });
 
-test('whatever an option can be is read back as it was', () => {
+test('--save-config quotes values so that they are read back unchanged', () => {
   const given = {
     nickname: 'my "host" # \\ 1e5',
     'hostname-match': '^aws-(.*)$',
@@ -53,7 +53,7 @@ test('whatever an option can be is read back as it was', () => {
   assert.deepEqual(Object.fromEntries(settings.map(({ option, value }) => [option, value])), given);
 });
 
-test('a password never gets there, and wrong options change nothing', () => {
+test('--save-config refuses to save a password or an invalid option', () => {
   assert.match(save(null, ['--password=']), /^password-file: ""/);
   assert.match(save(null, ['--mtu=1']), /--mtu: expected/);
   const refused = save(null, ['--password=secret-of-ours-77']);
@@ -61,7 +61,7 @@ test('a password never gets there, and wrong options change nothing', () => {
   assert.doesNotMatch(refused, /secret-of-ours/);
 });
 
-test('a setting without effect is named, with what overrides it', () => {
+test('--check-config reports a config file setting that is overridden, and by what', () => {
   const check = (argv: readonly string[], env: Record<string, string> = {}): string => {
     const readFile = () => ({ ok: true, text: 'mtu: 1400\npeers: [a]\n', mode: 0o644 }) as const;
     const how = { readFile, hostName: 'host1', version: '3' };

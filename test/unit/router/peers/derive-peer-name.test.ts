@@ -1,4 +1,4 @@
-/** Peer names derived from system ids. */
+/** Tests deriving peer names from system IDs. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { utf8 } from '../../../../core/bytes.js';
@@ -7,7 +7,7 @@ import { derivePeerName, peerNameFromSystemId } from '../../../../router/peers/d
 import { systemIdsOf } from '../../../support/system-ids.js';
 import { loadVectors } from '../../../support/vectors.js';
 
-test('the derived peer name is that of the original', () => {
+test('derives the same peer name from the system ID as Weave Net 2', () => {
   const vectors = loadVectors<{ from_system_id: { name: string; system_id: string }[] }>(
     'names.json',
   );
@@ -20,13 +20,13 @@ test('the derived peer name is that of the original', () => {
   assert.throws(() => derivePeerName(systemIdsOf('', '')), { code: 'system-id-missing' });
 });
 
-test('hosts without a machine id on the same hardware have different peer names', () => {
+test('hosts that share hardware and have no machine ID get different peer names', () => {
   for (const machineId of ['', 'uninitialized\n']) {
     const names = ['k3d-a-server-0', 'k3d-a-agent-0'].map((hostName) =>
       formatPeerName(derivePeerName(systemIdsOf(machineId, 'uuid\n', hostName))),
     );
     assert.equal(new Set(names).size, 2);
-    // Without either there is nothing that lasts, as many hosts are called `localhost`.
+    // A hostname alone is not enough, because many hosts are named `localhost`.
     assert.throws(() => derivePeerName(systemIdsOf(machineId, '', 'localhost')));
   }
 });

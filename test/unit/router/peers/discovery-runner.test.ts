@@ -1,9 +1,9 @@
-/** Where routers look for each other on the local network. */
+/** Tests which interfaces are used for LAN peer discovery. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { isOfWorkloads } from '../../../../router/peers/discovery-runner.js';
 
-test('workloads and containers are not asked whether they are routers', () => {
+test('LAN discovery skips workload and container interfaces', () => {
   const names = ['weave', 'vethwe-tap', 'docker0', 'docker_gwbridge', 'br-0a1b2c3d4e5f', 'mybr0'];
   assert.deepEqual(
     names.filter((name) => !isOfWorkloads(name, 'weave', ['mybr0'])),

@@ -1,4 +1,4 @@
-/** How long the rest of the start waits for the peers. */
+/** Tests how long startup waits for the first peer connections. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { ConnectionStatus } from '../../../../mesh/status.js';
@@ -18,7 +18,7 @@ function meshIn(states: readonly ConnectionStatus['state'][]) {
   };
 }
 
-test('it ends with the last peer that connects, or cannot', async () => {
+test('startup waits until every initial connection has succeeded or failed', async () => {
   for (const last of ['established', 'failed', 'retrying'] as const) {
     const mesh = meshIn(['waiting', 'connecting', 'pending', last, 'pending']);
     await firstConnections(Promise.resolve(), mesh);
@@ -26,7 +26,7 @@ test('it ends with the last peer that connects, or cannot', async () => {
   }
 });
 
-test('a peer that does not answer, or whose name is not found, is not waited for', async () => {
+test('startup does not wait indefinitely for an unresponsive peer or a DNS lookup', async () => {
   const startedMs = performance.now();
   await firstConnections(Promise.resolve(), meshIn(['connecting']));
   await firstConnections(new Promise(() => {}), meshIn(['established']));

@@ -1,4 +1,4 @@
-/** The password of a new network, made by the first start. */
+/** Tests generating the password of a new network on first start. */
 import assert from 'node:assert/strict';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -11,7 +11,7 @@ import type { LoadedConfig } from '../../../../router/options/router-config.js';
 import { withPassword } from '../../../../router/peers/first-password.js';
 import { systemRandom } from '../../../../sys/random.js';
 
-test('the first start fills the empty file, unless a network expects this host', (t) => {
+test('generates a password into an empty password file, unless the host has peers or a member list', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-password-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const [dbPrefix, passwordFile] = [join(folder, 'db-'), join(folder, 'password')];

@@ -1,4 +1,4 @@
-/** Hosts that call to join by a token. */
+/** Tests the service that admits hosts with a join token. */
 import assert from 'node:assert/strict';
 import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -23,7 +23,7 @@ import { testEnv } from '../../../support/env.js';
 
 const ISSUER = peerNameFromNumber(1);
 const newKey = (): HostKey => new HostKey(systemRandom.bytes(32));
-const NOTHING: Uint8Array = new Uint8Array(0);
+const NO_BYTES: Uint8Array = new Uint8Array(0);
 const PASSWORD = formatNetworkPassword(systemRandom.bytes(16), systemRandom.bytes(32));
 const SECRETS = { password: PASSWORD, options: {} };
 const ANY = { validMs: 60_000, uses: null };
@@ -58,8 +58,11 @@ function serve(t: TestContext) {
 const tokenOf = (service: JoinService, limits = ONE as { validMs: number; uses: number | null }) =>
   parseJoinToken(service.issue(limits).token) ?? assert.fail();
 
-/** A host that calls and says its first words. `proceed` does the rest. */
-function call(
+/**
+ * Connects a joining host and sends its first message. The returned `proceed` function completes
+ * the exchange.
+ */
+function startJoin(
   t: TestContext,
   service: JoinService,
   token: JoinToken,
@@ -67,7 +70,7 @@ function call(
   name = peerNameFromNumber(2),
 ) {
   const host = new JoinExchange(askRouter(token, { name, hostKey: newKey() }, systemRandom));
-  const caller = { answer: NOTHING, isClosed: false };
+  const caller = { answer: NO_BYTES, isClosed: false };
   const guest = service.protocol.open({
     remoteAddr,
     write: (bytes) => {
@@ -82,7 +85,7 @@ function call(
   const proceed = () => {
     while (host.result === null && caller.answer.length > 0) {
       const { answer } = caller;
-      caller.answer = NOTHING;
+      caller.answer = NO_BYTES;
       guest.handleBytes(host.handleBytes(answer));
     }
     return host.result;
@@ -90,80 +93,80 @@ function call(
   return { caller, proceed };
 }
 
-test('a host with a token becomes a member, and gets the newest password', (t) => {
+test('a host with a valid token becomes a member and receives the current password', (t) => {
   const { service, members } = serve(t);
-  assert.deepEqual(call(t, service, tokenOf(service)).proceed(), SECRETS);
+  assert.deepEqual(startJoin(t, service, tokenOf(service)).proceed(), SECRETS);
   const [, guest] = members.list();
   assert.deepEqual([guest?.name, guest?.letInBy, guest?.isMember], [2, 1, true]);
   members.rotate();
-  const { password } = call(t, service, tokenOf(service)).proceed() ?? assert.fail();
+  const { password } = startJoin(t, service, tokenOf(service)).proceed() ?? assert.fail();
   assert.notEqual(password, PASSWORD);
   assert.equal(password, members.password());
 });
 
-test('a token for one host lets one in, also if two call at once, and over a restart', (t) => {
+test('a single-use token admits only one host, even with concurrent joins or after a restart', (t) => {
   const { service, start, members } = serve(t);
   const token = tokenOf(service);
-  const [first, second] = [call(t, service, token), call(t, service, token)];
+  const [first, second] = [startJoin(t, service, token), startJoin(t, service, token)];
   assert.deepEqual(first.proceed(), SECRETS);
   assert.throws(() => second.proceed(), /already been used/);
-  assert.throws(() => call(t, start(), token).proceed(), /already been used/);
+  assert.throws(() => startJoin(t, start(), token).proceed(), /already been used/);
   assert.equal(members.list().length, 2);
 });
 
-test('an expired token, and one from before the last removal, let nobody in', (t) => {
+test('rejects a token that has expired or was issued before a password rotation', (t) => {
   const { service, time, members } = serve(t);
   const [early, late] = [tokenOf(service), tokenOf(service)];
-  const waiting = call(t, service, early);
+  const waiting = startJoin(t, service, early);
   members.rotate();
   assert.throws(() => waiting.proceed(), /the token is no longer valid/);
-  assert.throws(() => call(t, service, late).proceed(), /the token is no longer valid/);
+  assert.throws(() => startJoin(t, service, late).proceed(), /the token is no longer valid/);
   const last = tokenOf(service);
   time.wallMs += ONE.validMs;
-  assert.throws(() => call(t, service, last).proceed(), /expired/);
+  assert.throws(() => startJoin(t, service, last).proceed(), /expired/);
   assert.equal(members.list().length, 1);
 });
 
-test('a host that has moved to another network lets nobody into it by its old tokens', (t) => {
+test('rejects tokens that the host issued before it moved to another network', (t) => {
   const { service, start, membersOf } = serve(t);
   const token = tokenOf(service);
   const text = formatNetworkPassword(systemRandom.bytes(16), systemRandom.bytes(32));
   const elsewhere = start(membersOf(text));
-  assert.throws(() => call(t, elsewhere, token).proceed(), /the token is no longer valid/);
+  assert.throws(() => startJoin(t, elsewhere, token).proceed(), /the token is no longer valid/);
 });
 
-test('a copy of this host that joins by its token takes neither its name nor its key', (t) => {
+test("a clone that joins with the issuer's peer name does not replace the issuer's key", (t) => {
   for (let i = 0; i < 10; i++) {
     const { service, members } = serve(t);
-    call(t, service, tokenOf(service), '192.0.2.9:1', ISSUER).proceed();
+    startJoin(t, service, tokenOf(service), '192.0.2.9:1', ISSUER).proceed();
     assert.deepEqual(members.keyOf(ISSUER), members.hostKey.publicKey);
   }
 });
 
-test('a token is not used up by a host that is refused because of a full disk', (t) => {
+test('does not consume a token when the join fails because the disk is full', (t) => {
   const { folder, service, members } = serve(t);
   const token = tokenOf(service);
   const obstacle = join(folder, 'join-tokens.json.new');
   mkdirSync(obstacle);
-  assert.throws(() => call(t, service, token).proceed(), /disk is full/);
+  assert.throws(() => startJoin(t, service, token).proceed(), /disk is full/);
   assert.equal(members.list().length, 1);
   rmSync(obstacle, { recursive: true });
-  assert.deepEqual(call(t, service, token).proceed(), SECRETS);
+  assert.deepEqual(startJoin(t, service, token).proceed(), SECRETS);
 });
 
-test('a caller is refused, and the router goes on, if the tokens cannot be read', (t) => {
+test('rejects a join without crashing if the token file is unreadable', (t) => {
   const { folder, service } = serve(t);
   mkdirSync(join(folder, 'join-tokens.json'));
   const [id, secret, issuer] = [8, 16, 16].map((count) => systemRandom.bytes(count));
   const token = { id, secret, issuer } as JoinToken;
-  assert.throws(() => call(t, service, token).proceed(), { code: 'join-refused' });
+  assert.throws(() => startJoin(t, service, token).proceed(), { code: 'join-refused' });
 });
 
-test('as many hosts as may call at once can join at the same time', (t) => {
+test('admits a full burst of hosts that join concurrently', (t) => {
   const { service } = serve(t);
   const token = tokenOf(service, ANY);
   const calls = Array.from({ length: ACCEPT_BURST }, (_, i) =>
-    call(t, service, token, `192.0.2.${i}:1`),
+    startJoin(t, service, token, `192.0.2.${i}:1`),
   );
   for (const { caller, proceed } of calls) {
     assert.equal(caller.isClosed, false, 'none has to go for another');
@@ -171,28 +174,28 @@ test('as many hosts as may call at once can join at the same time', (t) => {
   }
 });
 
-test('attempts with a known token are limited in their rate, and other hosts have their turn', (t) => {
+test('rate-limits join attempts without starving other source addresses', (t) => {
   const { service, time } = serve(t);
   const token = tokenOf(service, ANY);
   const flood = Array.from({ length: 2 * ACCEPT_BURST }, () =>
-    call(t, service, token, '198.51.100.7:1'),
+    startJoin(t, service, token, '198.51.100.7:1'),
   );
-  // The greeting alone costs nothing.
+  // Count only the attempts that received more than the greeting.
   const answered = flood.filter(({ caller }) => caller.answer.length > 5);
   assert.equal(answered.length, ACCEPT_BURST);
-  const other = call(t, service, token);
+  const other = startJoin(t, service, token);
   assert.equal(other.caller.answer.length, 0);
   time.nowMs += 2 * ACCEPT_INTERVAL_MS;
-  call(t, service, token, '198.51.100.7:1');
+  startJoin(t, service, token, '198.51.100.7:1');
   assert.deepEqual(other.proceed(), SECRETS);
 });
 
-test('strangers who ask to join cannot fill the log', (t) => {
+test('limits log output for join attempts with an unknown token', (t) => {
   const { service, time, lines } = serve(t);
   const token = { ...tokenOf(service), id: systemRandom.bytes(8) };
   for (let i = 0; i < 50; i++) {
     time.nowMs += ACCEPT_INTERVAL_MS;
-    call(t, service, token, `198.51.100.${i}:1`);
+    startJoin(t, service, token, `198.51.100.${i}:1`);
   }
   assert.equal(service.counters['join-attempts-refused'], 50);
   assert.equal(lines.length, 10);

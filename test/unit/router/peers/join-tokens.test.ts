@@ -1,4 +1,4 @@
-/** Tokens with their limits. */
+/** Tests the expiry and usage limits of join tokens. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { JoinRefusal } from '../../../../api/join-exchange.js';
@@ -6,10 +6,10 @@ import { JoinTokens, MAX_TOKENS } from '../../../../router/peers/join-tokens.js'
 import { systemRandom } from '../../../../sys/random.js';
 
 const DAY_MS = 86_400_000;
-/** For any number of hosts. */
+/** Limits for a token that any number of hosts can use. */
 const ANY = { validMs: DAY_MS, uses: null };
 
-test('a token opens the network until it expires', () => {
+test('a join token is valid until it expires', () => {
   const tokens = new JoinTokens([], systemRandom);
   const { id } = tokens.issue(ANY, 1000, '');
   assert.equal(typeof tokens.find(id, DAY_MS + 999, ''), 'object');
@@ -17,7 +17,7 @@ test('a token opens the network until it expires', () => {
   assert.equal(tokens.find(systemRandom.bytes(8), 1000, ''), JoinRefusal.unknownToken);
 });
 
-test('an expired token is not valid again on a host that boots in 1970', () => {
+test('an expired token stays invalid when the clock resets to 1970', () => {
   const tokens = new JoinTokens([], systemRandom);
   const issuedMs = 1_700_000_000_000;
   const { id } = tokens.issue(ANY, issuedMs, '');
@@ -25,7 +25,7 @@ test('an expired token is not valid again on a host that boots in 1970', () => {
   assert.equal(typeof tokens.find(id, issuedMs - 60_000, ''), 'object', 'the clock was corrected');
 });
 
-test('a token for two hosts lets two in, also over a restart', () => {
+test('a token for two hosts admits exactly two, even across a restart', () => {
   const tokens = new JoinTokens([], systemRandom);
   const { id } = tokens.issue({ validMs: DAY_MS, uses: 2 }, 0, '');
   tokens.use(id);
@@ -35,14 +35,14 @@ test('a token for two hosts lets two in, also over a restart', () => {
   assert.equal(restarted.find(id, 0, ''), JoinRefusal.usedUp);
 });
 
-test('a token is void once hosts have been removed or the password has changed', () => {
+test('a token becomes invalid after a host is removed or the password changes', () => {
   const tokens = new JoinTokens([], systemRandom);
   const { id } = tokens.issue(ANY, 0, 'first');
   assert.equal(typeof tokens.find(id, 0, 'first'), 'object');
   assert.equal(tokens.find(id, 0, 'second'), JoinRefusal.replaced);
 });
 
-test('the number of tokens is limited; the one that expires first goes', () => {
+test('evicts the token that expires first when the token limit is reached', () => {
   const tokens = new JoinTokens([], systemRandom);
   const first = tokens.issue(ANY, 0, '');
   const last = tokens.issue({ validMs: DAY_MS / 2, uses: null }, 0, '');

@@ -1,4 +1,7 @@
-/** A change of members as the command sees it: who is waited for, and what becomes of addresses. */
+/**
+ * Tests membership changes: waiting for peers to acknowledge them, and reclaiming the addresses of
+ * removed hosts.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { RequestError } from '../../../../core/errors.js';
@@ -11,11 +14,14 @@ import type { RouterState } from '../../../../router/state/state-store.js';
 import { testEnv } from '../../../support/env.js';
 import { connection, mesh } from '../report/report-rig.js';
 
-const [SELF, NEAR, OFF, THIEF] = [1, 2, 3, 4] as PeerName[] as [
+const [SELF, NEAR, OFF, ATTACKER] = [1, 2, 3, 4] as PeerName[] as [
   ...[PeerName, PeerName, PeerName, PeerName],
 ];
 
-/** @param release what `weave rmpeer` does. */
+/**
+ * Returns a fake allocator that calls `release` to take over a peer's addresses, as `weave rmpeer`
+ * does.
+ */
 const allocator = (
   release: (peer: string) => Promise<number>,
   owners: readonly PeerName[] = [],
@@ -33,7 +39,7 @@ function service(
   gone: PeerName | null = null,
 ) {
   const waiting = new Set([NEAR, OFF]);
-  let members = [SELF, NEAR, OFF, THIEF];
+  let members = [SELF, NEAR, OFF, ATTACKER];
   let nowMs = 0;
   const calls: string[] = [];
   const made = new MemberService({
@@ -68,25 +74,25 @@ function service(
   return { made, calls };
 }
 
-test('the answer comes once all hosts in reach have heard, and names the others', async () => {
+test('a membership change waits for all reachable hosts and lists the unreachable ones', async () => {
   const { made, calls } = service();
-  const reply = await made.change({ remove: [formatPeerName(THIEF)], back: [] });
+  const reply = await made.change({ remove: [formatPeerName(ATTACKER)], back: [] });
   assert.deepEqual(reply, { members: 3, awaited: ['off'], addresses: 256, faults: [] });
   assert.ok(calls.length > 2);
 });
 
-test('a host that has left for good is not waited for, but belongs to the network no more', async () => {
-  const { made } = service({}, {}, THIEF);
+test('does not count a host that has left permanently as a member', async () => {
+  const { made } = service({}, {}, ATTACKER);
   assert.equal((await made.change({ remove: [], back: [] })).members, 3);
 });
 
-test('addresses are released once no host sees the removed one, or the reason is told', async () => {
+test("retries releasing a removed host's addresses, and reports the reason if that times out", async () => {
   let refusals = 2;
   const release = async (): Promise<number> => {
     if (refusals-- > 0) throw new RequestError('refused', 'it is alive', 409);
     return 7;
   };
-  const request = { remove: [formatPeerName(THIEF)], back: [] };
+  const request = { remove: [formatPeerName(ATTACKER)], back: [] };
   assert.equal((await service({ ipam: allocator(release) }).made.change(request)).addresses, 7);
   refusals = Number.POSITIVE_INFINITY;
   let nowMs = 0;
@@ -102,7 +108,7 @@ test('addresses are released once no host sees the removed one, or the reason is
   );
 });
 
-test('what a removed host still owns is released later, by the host that removed it', async () => {
+test('the host that removed a member later releases any addresses that the member still owns', async () => {
   const released: string[] = [];
   const one = (name: PeerName, removedBy: PeerName | null) => ({
     name,
@@ -111,36 +117,36 @@ test('what a removed host still owns is released later, by the host that removed
   });
   const { made } = service({
     members: {
-      // NEAR was removed, and has joined again.
+      // NEAR was removed and has since rejoined.
       list: () => [
         one(SELF, null),
         one(NEAR, null),
         one(NEAR, SELF),
-        one(THIEF, SELF),
+        one(ATTACKER, SELF),
         one(OFF, NEAR),
       ],
     } as unknown as Members,
-    ipam: allocator(async (peer) => released.push(peer), [SELF, NEAR, OFF, THIEF]),
+    ipam: allocator(async (peer) => released.push(peer), [SELF, NEAR, OFF, ATTACKER]),
   });
   await made.check();
-  assert.deepEqual(released, [formatPeerName(THIEF)]);
+  assert.deepEqual(released, [formatPeerName(ATTACKER)]);
 });
 
-test('a node that is in the cluster is not removed: it would come back', async () => {
-  const request = { remove: [formatPeerName(THIEF)], back: [] };
+test('refuses to remove a host that is still a Kubernetes node', async () => {
+  const request = { remove: [formatPeerName(ATTACKER)], back: [] };
   const { made, calls } = service({ nodeOf: () => 'node-d' });
   await assert.rejects(made.change(request), /kubectl delete node node-d/);
   assert.deepEqual(calls, []);
 });
 
-test('a host does not remove itself, and knows when the others have removed it', async () => {
+test('a host cannot remove itself, and cannot remove others once it has been removed', async () => {
   const request = { remove: [formatPeerName(SELF)], back: [] };
   await assert.rejects(service().made.change(request), /can't remove itself/);
   const refused = connection({ state: 'failed', lastError: { code: 'removed', text: '' } });
   assert.ok(service({}, { connections: [refused] }).made.isLeftOut());
   assert.ok(!service({}, { connections: [refused, connection({})] }).made.isLeftOut());
   const out = service({}, { connections: [refused] });
-  const others = { remove: [formatPeerName(THIEF)], back: [] };
+  const others = { remove: [formatPeerName(ATTACKER)], back: [] };
   await assert.rejects(out.made.change(others), /^RequestError: this host was removed from the/);
   assert.deepEqual(out.calls, [], 'nobody would hear of it');
 });

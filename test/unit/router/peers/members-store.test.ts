@@ -1,4 +1,4 @@
-/** What makes a host a member, on disk. */
+/** Tests persisting the host key, the membership list and the password file. */
 
 import assert from 'node:assert/strict';
 import {
@@ -36,7 +36,7 @@ function hostWith(t: TestContext, password: string) {
   return { folder, passwordFile, start, health };
 }
 
-test('a host has one key for all its starts, and another one after a reset', async (t) => {
+test('keeps the host key across restarts and generates a new one after a reset', async (t) => {
   const { folder, start } = hostWith(t, 'sesame');
   const store = start();
   const first = store.open(NAME)?.hostKey.publicKey;
@@ -49,13 +49,13 @@ test('a host has one key for all its starts, and another one after a reset', asy
   assert.notDeepEqual(start().open(NAME)?.hostKey.publicKey, first);
 });
 
-test('where nothing can be stored, the router starts all the same', (t) => {
+test('the router starts even if the host key cannot be stored', (t) => {
   const { folder, start } = hostWith(t, 'sesame');
   mkdirSync(join(folder, 'dbhost-key.new'));
   assert.ok(start().open(NAME));
 });
 
-test('the password file and the next start follow the newest roster', async (t) => {
+test('updates the password file after a rotation and uses the new password on restart', async (t) => {
   const { passwordFile, start } = hostWith(t, 'sesame');
   const store = start();
   const members = store.open(NAME);
@@ -68,14 +68,14 @@ test('the password file and the next start follow the newest roster', async (t) 
   assert.equal(statSync(passwordFile).mode & 0o777, 0o600);
   await store.flush();
   assert.equal(start().open(NAME)?.password(), newest);
-  // As by a configuration management that knows only the first one.
+  // Simulate a configuration management tool that restores the initial password.
   writeFileSync(passwordFile, 'sesame\n');
   assert.ok(store.knows(utf8('sesame')) && !store.knows(utf8('another network')));
   assert.equal(start().open(NAME)?.password(), newest);
   assert.equal(readFileSync(passwordFile, 'utf8'), `${newest}\n`);
 });
 
-test('the status says if the password file keeps a former password', async (t) => {
+test('warns if the password file cannot be updated after a rotation', async (t) => {
   const { passwordFile, start, health } = hostWith(t, 'sesame');
   const store = start();
   store.open(NAME)?.rotate();
@@ -91,7 +91,7 @@ test('the status says if the password file keeps a former password', async (t) =
   assert.deepEqual(health.all, []);
 });
 
-test('a network that is nearly full says so, and how to make room', (t) => {
+test('warns when the network approaches the member limit', (t) => {
   const password = `weave3-${'A'.repeat(64)}`;
   const { start, health } = hostWith(t, password);
   const store = start();

@@ -1,12 +1,14 @@
-/** Changes of the host's network are noticed, also after a time without file descriptors. */
+/**
+ * Tests detecting changes to the host's addresses, including after running out of file descriptors.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { NetworkWatch } from '../../../../router/peers/network-watch.js';
 
-/** Ends the pause after a change. */
+/** Number of polls needed to get past the hold-down period after a change. */
 const ROUNDS = 3;
 
-test('a failure does not end the watch, and what happened meanwhile is noticed', () => {
+test('the network watcher survives EMFILE and reports the address changes that it missed', () => {
   const kernel = { addresses: ['192.0.2.1', '192.0.2.2'], hasNews: false, isFull: false };
   const check = (): void => {
     if (kernel.isFull) throw new Error('EMFILE');
@@ -33,19 +35,19 @@ test('a failure does not end the watch, and what happened meanwhile is noticed',
       },
     },
   );
-  const look = (): void => {
+  const poll = (): void => {
     for (let i = 0; i < ROUNDS; i++) watch.look();
   };
-  look();
+  poll();
   assert.deepEqual(changes, []);
   Object.assign(kernel, { hasNews: true, addresses: ['192.0.2.2'] });
-  look();
+  poll();
   assert.deepEqual(changes, [['192.0.2.1']]);
   kernel.isFull = true;
-  assert.throws(look, /EMFILE/);
+  assert.throws(poll, /EMFILE/);
   Object.assign(kernel, { isFull: false, addresses: ['192.0.2.3'] });
-  look();
+  poll();
   assert.deepEqual(changes, [['192.0.2.1'], ['192.0.2.2']]);
-  look();
+  poll();
   assert.equal(changes.length, 2);
 });

@@ -1,4 +1,4 @@
-/** Who belongs to the network, as the status shows it. */
+/** Tests how `weave status` shows network membership. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr } from '../../../../core/ip.js';
@@ -24,7 +24,7 @@ const member = (name: number, changed: Partial<Member> = {}): Member => ({
   ...changed,
 });
 
-test('members and removed hosts are listed with their keys and by whom', () => {
+test('lists members and removed hosts with their fingerprints and the host that admitted or removed them', () => {
   const members = [
     member(5, { letInBy: own }),
     member(own),
@@ -55,7 +55,7 @@ test('members and removed hosts are listed with their keys and by whom', () => {
   assert.equal(statusPages.get('members')?.(buildReport(input())), null);
 });
 
-test('a removed host says so with the remedy, as long as nobody accepts it', () => {
+test('a removed host shows a warning with rejoin instructions while it has no established connection', () => {
   const refused = connection({ state: 'failed', lastError: { code: 'removed', text: '' } });
   const pageOf = (...connections: ReturnType<typeof connection>[]): string =>
     statusPage(buildReport(input({ mesh: mesh({ connections }) })));
@@ -66,17 +66,17 @@ test('a removed host says so with the remedy, as long as nobody accepts it', () 
   assert.doesNotMatch(pageOf(refused, connection({})), /removed/);
 });
 
-test('hosts whose workloads have other IPv6 addresses are named', () => {
-  const board = newHealth();
+test('warns about peers that use a different IPv6 range', () => {
+  const health = newHealth();
   const range = parseCidr('fd00:1::/96');
   const connections = ['fd00:1::/96', null, 'fd00:2::/96'].map((ipv6Range) =>
     connection({ ipv6Range }),
   );
-  reviewIpv6(board, range, mesh({ connections }));
+  reviewIpv6(health, range, mesh({ connections }));
   assert.match(
-    board.all.join(),
+    health.all.join(),
     /^IPv6 range mismatch: this host uses fd00:1::\/96, but host2 has fd00:2::\/96, /,
   );
-  reviewIpv6(board, null, mesh({ connections }));
-  assert.deepEqual(board.all, []);
+  reviewIpv6(health, null, mesh({ connections }));
+  assert.deepEqual(health.all, []);
 });

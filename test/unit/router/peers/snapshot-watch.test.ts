@@ -1,4 +1,6 @@
-/** A machine that was cloned or restored while it ran notices so, and once. */
+/**
+ * Tests that a running VM detects being cloned or restored from a snapshot, exactly once per event.
+ */
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -7,7 +9,7 @@ import { testEnv } from '../../../support/env.js';
 
 const NOTICE = 'random: crng reseeded due to virtual machine fork';
 const HOUR = 3_600_000;
-/** In which the hardware clock is read. */
+/** Number of polls per step, enough for the hardware clock to be read once. */
 const ROUNDS = 4;
 
 function watched(has: { readonly log: boolean; readonly hardware: boolean }) {
@@ -28,8 +30,11 @@ function watched(has: { readonly log: boolean; readonly hardware: boolean }) {
     },
   );
   watch.start();
-  /** @param ahead by how many milliseconds a clock goes further. @returns copies noticed. */
-  const look = (ahead: { readonly wall?: number; readonly hardware?: number } = {}): number => {
+  /**
+   * Advances time, jumps the clocks forward by the milliseconds in `ahead`, and returns the number
+   * of clones detected.
+   */
+  const poll = (ahead: { readonly wall?: number; readonly hardware?: number } = {}): number => {
     const before = copies;
     machine.wallMs += ahead.wall ?? 0;
     machine.hardwareMs += ahead.hardware ?? 0;
@@ -39,67 +44,67 @@ function watched(has: { readonly log: boolean; readonly hardware: boolean }) {
     }
     return copies - before;
   };
-  return { machine, watch, look };
+  return { machine, watch, poll };
 }
 
-test('the kernel tells of a copy; the clocks that show it later tell of no second one', () => {
-  const { machine, watch, look } = watched({ log: true, hardware: true });
+test('detects a VM clone from the kernel log and does not count the later clock jumps again', () => {
+  const { machine, watch, poll } = watched({ log: true, hardware: true });
   machine.texts.push('eth0: link is up', NOTICE, 'eth0: link is down');
-  assert.equal(look(), 1);
-  assert.equal(look({ hardware: HOUR }), 0);
-  assert.equal(look({ wall: HOUR }), 0, 'the guest agent sets the clock');
+  assert.equal(poll(), 1);
+  assert.equal(poll({ hardware: HOUR }), 0);
+  assert.equal(poll({ wall: HOUR }), 0, 'the guest agent sets the clock');
   machine.texts.push(`usb 1-1: Product: ${NOTICE}`);
-  assert.equal(look(), 0, 'devices have names of their own choice');
+  assert.equal(poll(), 0, 'devices have names of their own choice');
   for (let i = 0; i < 3; i++) {
     machine.texts.push(NOTICE);
-    assert.equal(look({ hardware: HOUR, wall: HOUR }), 1, 'all signs at once');
+    assert.equal(poll({ hardware: HOUR, wall: HOUR }), 1, 'all signs at once');
   }
   watch.stop();
 });
 
-test('without a word of the hypervisor, the hardware clock tells', () => {
-  const { watch, look } = watched({ log: true, hardware: true });
+test('detects a VM clone from a hardware clock jump when the hypervisor gives no notice', () => {
+  const { watch, poll } = watched({ log: true, hardware: true });
   for (let i = 0; i < 3; i++) {
-    assert.equal(look({ hardware: HOUR }), 1);
-    assert.equal(look({ wall: HOUR }), 0);
-    assert.equal(look(), 0);
+    assert.equal(poll({ hardware: HOUR }), 1);
+    assert.equal(poll({ wall: HOUR }), 0);
+    assert.equal(poll(), 0);
   }
-  assert.equal(look({ wall: HOUR, hardware: HOUR }), 1, 'after a suspension both');
-  assert.equal(look(), 0);
+  assert.equal(poll({ wall: HOUR, hardware: HOUR }), 1, 'after a suspension both');
+  assert.equal(poll(), 0);
   watch.stop();
 });
 
-test('with nothing else, the system clock tells; corrections of the time are no sign', () => {
-  const { watch, look } = watched({ log: false, hardware: false });
-  for (let i = 0; i < 100; i++) assert.equal(look({ wall: i % 2 === 0 ? 900 : -400 }), 0);
-  assert.equal(look({ wall: -HOUR }), 0);
-  assert.equal(look({ wall: 60_000 }), 1);
-  assert.equal(look(), 0);
+test('falls back to system clock jumps to detect a VM clone, ignoring small corrections', () => {
+  const { watch, poll } = watched({ log: false, hardware: false });
+  for (let i = 0; i < 100; i++) assert.equal(poll({ wall: i % 2 === 0 ? 900 : -400 }), 0);
+  assert.equal(poll({ wall: -HOUR }), 0);
+  assert.equal(poll({ wall: 60_000 }), 1);
+  assert.equal(poll(), 0);
   watch.stop();
 });
 
-test('a clock that was set hides no later copy', () => {
-  const { machine, watch, look } = watched({ log: true, hardware: true });
-  assert.equal(look({ wall: 20_000 }), 1, 'a time server, after the start');
+test('still detects a VM clone after the system clock has been stepped', () => {
+  const { machine, watch, poll } = watched({ log: true, hardware: true });
+  assert.equal(poll({ wall: 20_000 }), 1, 'a time server, after the start');
   machine.texts.push(NOTICE);
-  assert.equal(look(), 1);
+  assert.equal(poll(), 1);
   watch.stop();
   const silent = watched({ log: false, hardware: true });
-  assert.equal(silent.look({ wall: 20_000 }), 1);
-  assert.equal(silent.look({ hardware: HOUR }), 1, 'another pause than the one that it awaits');
+  assert.equal(silent.poll({ wall: 20_000 }), 1);
+  assert.equal(silent.poll({ hardware: HOUR }), 1, 'another pause than the one that it awaits');
   silent.watch.stop();
 });
 
-test('clocks that are set again and again interrupt nothing', () => {
-  const { watch, look } = watched({ log: false, hardware: true });
-  assert.equal(look({ hardware: -HOUR }), 0);
-  assert.equal(look({ hardware: HOUR / 2 }), 1);
-  assert.equal(look({ hardware: HOUR / 2 }), 0, 'hwclock --systohc');
+test('does not treat repeated clock adjustments as VM clones', () => {
+  const { watch, poll } = watched({ log: false, hardware: true });
+  assert.equal(poll({ hardware: -HOUR }), 0);
+  assert.equal(poll({ hardware: HOUR / 2 }), 1);
+  assert.equal(poll({ hardware: HOUR / 2 }), 0, 'hwclock --systohc');
   for (let i = 0; i < 5; i++) {
-    assert.equal(look({ wall: -HOUR }), 0);
-    assert.equal(look({ wall: HOUR }), 0, 'two time servers that disagree');
-    for (let still = 0; still < 30; still++) assert.equal(look({ hardware: -2_000 }), 0);
-    assert.equal(look({ hardware: 60_000 }), 0, 'Linux sets a clock that stands still');
+    assert.equal(poll({ wall: -HOUR }), 0);
+    assert.equal(poll({ wall: HOUR }), 0, 'two time servers that disagree');
+    for (let still = 0; still < 30; still++) assert.equal(poll({ hardware: -2_000 }), 0);
+    assert.equal(poll({ hardware: 60_000 }), 0, 'Linux sets a clock that stands still');
   }
   watch.stop();
 });

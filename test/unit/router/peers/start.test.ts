@@ -1,4 +1,4 @@
-/** The choice of peer name and targets at start. */
+/** Tests choosing the peer name and the connection targets at startup. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parsePeerName } from '../../../../core/peer-name.js';
@@ -16,7 +16,7 @@ const all: PeerNameInput = {
   systemIds: ids,
 };
 
-test('the first source with a name wins', () => {
+test('takes the peer name from the option, the stored state, the bridge MAC or the machine ID, in that order', () => {
   const random = seededRandom(1);
   const choose = (input: Partial<PeerNameInput>) => choosePeerName({ ...all, ...input }, random);
   assert.deepEqual(choose({}), { name: parsePeerName('::1'), source: 'option' });
@@ -34,12 +34,12 @@ test('the first source with a name wins', () => {
   });
 });
 
-test('a bridge without MAC address is ignored', () => {
+test('ignores an all-zero bridge MAC address when choosing the peer name', () => {
   const input = { ...all, option: null, stored: null, bridgeMac: '00:00:00:00:00:00' };
   assert.equal(choosePeerName(input, seededRandom(1)).source, 'machine');
 });
 
-test('a host without any identity gets a random, locally administered unicast name', () => {
+test('a host with no stable identity gets a random, locally administered unicast peer name', () => {
   const input = { option: null, bridgeMac: null, stored: null, systemIds: systemIdsOf('', '') };
   for (let seed = 0; seed < 50; seed++) {
     const { name, source } = choosePeerName(input, seededRandom(seed));
@@ -48,7 +48,7 @@ test('a host without any identity gets a random, locally administered unicast na
   }
 });
 
-test('a router goes on with its peers, unless it is given others', () => {
+test('resumes with the stored targets unless different peers are given', () => {
   const stored = { given: ['a'], targets: ['a', 'b'] };
   assert.deepEqual(chooseStartTargets({ given: ['a'], resume: false, stored }), ['a', 'b']);
   assert.deepEqual(chooseStartTargets({ given: ['c'], resume: false, stored }), ['c']);

@@ -1,4 +1,4 @@
-/** Targets that do not resolve at start are retried. */
+/** Tests retrying connection targets whose names do not resolve at startup. */
 import assert from 'node:assert/strict';
 import { mock, test } from 'node:test';
 import { parseIp } from '../../../../core/ip.js';
@@ -6,12 +6,12 @@ import { silentLogger } from '../../../../core/log.js';
 import type { ConnectItem } from '../../../../mesh/peer/direct-peers.js';
 import { UnresolvedTargets } from '../../../../router/peers/unresolved-targets.js';
 
-/** Lets promises settle without the passing of time. */
+/** Lets pending promises settle without advancing the clock. */
 async function settle(): Promise<void> {
   for (let i = 0; i < 20; i++) await Promise.resolve();
 }
 
-test('retries with backoff, warns, and follows hosts that move', async (t) => {
+test('retries unresolved targets with backoff and picks up DNS address changes', async (t) => {
   mock.timers.enable({ apis: ['setTimeout'] });
   t.after(() => mock.timers.reset());
   const known = new Map([['host1', '192.0.2.1']]);
@@ -69,7 +69,7 @@ test('retries with backoff, warns, and follows hosts that move', async (t) => {
   assert.equal(lookups, before);
 });
 
-test('names that nobody answers for keep no other waiting', async (t) => {
+test('a hanging DNS lookup does not delay other targets', async (t) => {
   mock.timers.enable({ apis: ['setTimeout'] });
   t.after(() => mock.timers.reset());
   const late: string[] = [];

@@ -1,4 +1,4 @@
-/** Secrets of a real process cannot be seen from outside. */
+/** Tests that the router hides its password from the process list and from child processes. */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -9,7 +9,7 @@ import { inEnvironment } from '../../../../router/process/conceal-secrets.js';
 
 const CHILD = fileURLToPath(new URL('../../../support/conceal-child.js', import.meta.url));
 
-async function look(args: readonly string[], env: Record<string, string>) {
+async function inspectChild(args: readonly string[], env: Record<string, string>) {
   const child = spawn(process.execPath, [CHILD, ...args], {
     env: { PATH: process.env['PATH'], ...env },
     stdio: ['pipe', 'pipe', 'inherit'],
@@ -24,20 +24,23 @@ async function look(args: readonly string[], env: Record<string, string>) {
   }
 }
 
-test('a password in the arguments is removed from the process list', async () => {
-  const { said, cmdline } = await look(['--port=1', '--password', 'top-secret', 'peer'], {});
+test('removes a password argument from the process list', async () => {
+  const { said, cmdline } = await inspectChild(
+    ['--port=1', '--password', 'top-secret', 'peer'],
+    {},
+  );
   assert.equal(said, 'true nothing --port=1 --password <redacted> peer');
   assert.ok(cmdline.startsWith('weaver'), cmdline);
   assert.ok(!cmdline.includes('secret'));
   assert.match(cmdline, /^weaver\0*$/);
 });
 
-test('a password in the environment is not inherited', async () => {
-  const { said } = await look([], { WEAVE_PASSWORD: 'top-secret' });
+test('child processes do not inherit WEAVE_PASSWORD', async () => {
+  const { said } = await inspectChild([], { WEAVE_PASSWORD: 'top-secret' });
   assert.match(said, /^true nothing/);
 });
 
-test('another process gets a password in its environment, and the one that counts', () => {
+test('moves a password argument into the environment when starting another router process', () => {
   const env = { WEAVE_PASSWORD: 'other' };
   const move = (...argv: string[]) => {
     const moved = inEnvironment({ argv, env });
@@ -47,6 +50,6 @@ test('another process gets a password in its environment, and the one that count
   assert.deepEqual(move('--password=a=b', '--password-file=f', '--port=1'), ['a=b', '--port=1']);
   assert.deepEqual(move('--password-file', 'f', '--password=one', '--no-dns'), ['one', '--no-dns']);
   assert.deepEqual(move('--password-file=f', 'peer'), ['other', '--password-file=f', 'peer']);
-  // An empty one means that there is none.
+  // An empty password disables encryption and is not a secret, so it stays in the arguments.
   assert.deepEqual(move('--password='), ['other', '--password=']);
 });

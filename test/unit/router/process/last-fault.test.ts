@@ -1,4 +1,4 @@
-/** Why the last router ended, on disks that keep nothing. */
+/** Tests recording the router's last exit reason when the disk is not writable. */
 import assert from 'node:assert/strict';
 import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -7,10 +7,10 @@ import { test } from 'node:test';
 import { StateFile } from '../../../../api/host-resources.js';
 import { LastFault } from '../../../../router/process/last-fault.js';
 
-test('a router ends in order although its disk is read-only', (t) => {
+test('does not throw if the last exit reason cannot be written to disk', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'fault-'));
   t.after(() => rmSync(folder, { recursive: true }));
-  // Can be neither written nor removed, also by root.
+  // A directory at this path cannot be written or unlinked, even by root.
   mkdirSync(join(folder, `db${StateFile.fault}`));
   const fault = new LastFault(join(folder, 'db'));
   assert.doesNotThrow(() => {

@@ -1,4 +1,4 @@
-/** A rehearsal ends with the router that holds it, however that ends. */
+/** Tests that a dry-run router exits together with the router that started it. */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -12,7 +12,7 @@ import { waitFor } from '../../../support/wait.js';
 const MAIN = join(import.meta.dirname, '../../../../router/main.js');
 const LIMIT_MS = 60_000;
 
-test('a router whose channel closes ends', async (t) => {
+test('a dry-run router exits when the IPC channel to its parent closes', async (t) => {
   if (!requireNetns(t)) return;
   const folder = mkdtempSync(join(tmpdir(), 'rehearsal-'));
   t.after(() => rmSync(folder, { recursive: true }));

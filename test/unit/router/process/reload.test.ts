@@ -1,4 +1,4 @@
-/** Reading the configuration again. */
+/** Tests reloading the configuration. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { utf8 } from '../../../../core/bytes.js';
@@ -18,14 +18,14 @@ const STARTED: LoadedConfig = {
   words: [],
 };
 
-test('for what a running process keeps, a new one takes over where that is possible', async () => {
+test('a reload starts a replacement process for settings that cannot be changed in place', async () => {
   let next = STARTED;
-  const board = newHealth();
+  const tracker = newHealth();
   let replaced = 0;
   const reload = new Reload(STARTED, {
     read: () => ({ kind: 'run', loaded: next }) as StartRequest,
     log: silentLogger,
-    health: board,
+    health: tracker,
     replace: () => ++replaced > 0,
     setLog: () => undefined,
     router: {
@@ -40,7 +40,7 @@ test('for what a running process keeps, a new one takes over where that is possi
     [{ options: { 'log-level': 'debug' } }, 0],
     [{ options: { port: 7000 } }, 1],
     [{ options: { port: 7000, 'db-prefix': '/elsewhere/' } }, 1],
-    // Written by the router itself.
+    // The router wrote this password itself, so no restart is needed.
     [{ password: utf8('newest') }, 1],
     [{ password: utf8('two') }, 2],
     [{ password: null }, 3],
@@ -49,5 +49,5 @@ test('for what a running process keeps, a new one takes over where that is possi
     await reload.run();
     assert.equal(replaced, expected, JSON.stringify(changed));
   }
-  assert.match(board.all.join(), /^password was changed; restart the router/);
+  assert.match(tracker.all.join(), /^password was changed; restart the router/);
 });

@@ -1,10 +1,10 @@
-/** Notifications of the service manager. */
+/** Tests readiness and watchdog notifications to systemd. */
 import assert from 'node:assert/strict';
 import { mock, test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
 import { ServiceManager } from '../../../../router/process/service-manager.js';
 
-test('without a service manager nothing is sent; a missing socket only causes a warning', () => {
+test('sends nothing without a systemd notify socket, and only warns if the socket does not exist', () => {
   const warnings: string[] = [];
   const log = { ...silentLogger, warn: (text: string) => warnings.push(text) };
   const none = new ServiceManager(
@@ -22,12 +22,12 @@ test('without a service manager nothing is sent; a missing socket only causes a 
   assert.equal(warnings.length, 1);
 });
 
-test('the watchdog is fed twice per period, until the data plane hangs', (t) => {
+test('pings the systemd watchdog twice per period until the data plane hangs', (t) => {
   mock.timers.enable({ apis: ['setInterval'] });
   t.after(() => mock.timers.reset());
   let failures = 0;
   let ageMs = 0;
-  // Each notification fails on this path and is counted by its warning.
+  // Every notification to this socket fails, so the warnings count the notifications.
   const log = {
     ...silentLogger,
     warn: () => {

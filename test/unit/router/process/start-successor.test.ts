@@ -1,4 +1,4 @@
-/** The next version of the router is started by the running one. */
+/** Tests how a running router starts its successor during an upgrade. */
 import assert from 'node:assert/strict';
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -10,7 +10,7 @@ import { waitFor } from '../../../support/wait.js';
 
 const DEADLINE_MS = 10_000;
 
-test('another version is started once, with the arguments of this one', async (t) => {
+test("starts a newly installed version once, with the current router's arguments", async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'successor-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const [program, seen] = [join(folder, 'program.cjs'), join(folder, 'seen')];
@@ -49,7 +49,7 @@ test('another version is started once, with the arguments of this one', async (t
     DEADLINE_MS,
     () => existsSync(seen) && readFileSync(seen).length > 0,
   );
-  // Its arguments can be read by every user, its environment cannot.
+  // The password is passed in the environment, because any user can read the arguments.
   const expected = ['secret', '--port', '7000', '--take-over'];
   assert.deepEqual(JSON.parse(readFileSync(seen, 'utf8')), expected);
   await waitFor('its end', DEADLINE_MS, () => successor.pid === null);
@@ -57,7 +57,7 @@ test('another version is started once, with the arguments of this one', async (t
   assert.equal(errors.length, 2, 'it was asked for twice, and may have missed what was new');
 });
 
-test('settings that change while it starts reach the new process', async (t) => {
+test('signals the new process to reload if settings change while it is starting', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'successor-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const [program, seen] = [join(folder, 'program.cjs'), join(folder, 'seen')];

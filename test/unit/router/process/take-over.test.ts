@@ -1,4 +1,4 @@
-/** The state lock, and taking over from a running router. */
+/** Tests the state lock and taking over from a running router. */
 import assert from 'node:assert/strict';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { createServer } from 'node:http';
@@ -18,13 +18,13 @@ const modules = {
   call: async (): Promise<TrialAnswer> => ({ type: 'silent' }),
 };
 
-interface Place {
+interface RouterLocation {
   readonly dbPrefix: string;
   readonly socketPath: string;
   readonly port: number;
 }
 
-function place(t: TestContext): Place {
+function tempLocation(t: TestContext): RouterLocation {
   const folder = mkdtempSync(join(tmpdir(), 'weave-take-over-'));
   t.after(() => rmSync(folder, { recursive: true }));
   return { dbPrefix: join(folder, 'state/db'), socketPath: join(folder, 'socket'), port: 6783 };
@@ -35,10 +35,12 @@ interface Connection {
   readonly Outbound: boolean;
 }
 
-/** A running router: has the lock, and answers `status` to a request to hand over. */
+/**
+ * Simulates a running router that holds the lock and replies to a handover request with `status`.
+ */
 async function running(
   t: TestContext,
-  where: Place,
+  where: RouterLocation,
   status: number,
   connections: readonly Connection[] = [],
 ): Promise<string[]> {
@@ -64,8 +66,8 @@ async function running(
   return calls;
 }
 
-test("with nobody there, the state is ours at once, and then nobody else's", async (t) => {
-  const where = place(t);
+test('acquires the state lock immediately when no router is running, and then holds it exclusively', async (t) => {
+  const where = tempLocation(t);
   const first = new TakeOver({ ...where, takeOver: true }, modules);
   await first.begin();
   await first.finish();
@@ -76,8 +78,8 @@ test("with nobody there, the state is ours at once, and then nobody else's", asy
   second.release();
 });
 
-test('the running router is asked to hand over only when everything is loaded', async (t) => {
-  const where = place(t);
+test('requests a handover from the running router only after the new router has loaded', async (t) => {
+  const where = tempLocation(t);
   const calls = await running(t, where, 202);
   const next = new TakeOver({ ...where, takeOver: true }, modules);
   await next.begin();
@@ -88,23 +90,23 @@ test('the running router is asked to hand over only when everything is loaded', 
   next.release();
 });
 
-const CALLED = { Address: '192.0.2.1:7783', Outbound: true };
-const HAS_CALLED = { Address: '192.0.2.2:40000', Outbound: false };
+const OUTBOUND = { Address: '192.0.2.1:7783', Outbound: true };
+const INBOUND = { Address: '192.0.2.2:40000', Outbound: false };
 
 for (const [name, answers, isReplaced] of [
   ['one peer accepts', { '192.0.2.1:7783': 'silent', '192.0.2.2:6783': 'accepted' }, true],
   ['one peer refuses', { '192.0.2.1:7783': 'accepted', '192.0.2.2:6783': 'refused' }, false],
-  ['nobody answers', {}, false],
+  ['no peer responds', {}, false],
 ] as const) {
-  test(`the running router is replaced by one that reaches its peers: ${name}`, async (t) => {
-    const where = place(t);
-    const calls = await running(t, where, 202, [CALLED, HAS_CALLED]);
+  test(`takes over only if the new router can connect to the existing peers (${name})`, async (t) => {
+    const where = tempLocation(t);
+    const calls = await running(t, where, 202, [OUTBOUND, INBOUND]);
     let nowMs = 0;
     const next = new TakeOver(
       { ...where, takeOver: true },
       {
         ...modules,
-        // Two attempts.
+        // This clock step leaves time for two attempts.
         env: testEnv({ clock: { ...systemClock, nowMs: () => (nowMs += 45_000) } }),
         call: async (address) => ({
           type: (answers as Record<string, 'accepted' | 'refused'>)[address] ?? 'silent',
@@ -121,10 +123,10 @@ for (const [name, answers, isReplaced] of [
   });
 }
 
-test('of peers that the running router was not given, one has to answer', async (t) => {
-  const where = place(t);
-  const calls = await running(t, where, 202, [HAS_CALLED]);
-  const called: string[] = [];
+test('aborts a takeover if none of the newly configured peers responds', async (t) => {
+  const where = tempLocation(t);
+  const calls = await running(t, where, 202, [INBOUND]);
+  const dialled: string[] = [];
   let nowMs = 0;
   const next = new TakeOver(
     { ...where, takeOver: true },
@@ -133,28 +135,28 @@ test('of peers that the running router was not given, one has to answer', async 
       env: testEnv({ clock: { ...systemClock, nowMs: () => (nowMs += 45_000) } }),
       newPeers: () => ['203.0.113.9', 'a.name'],
       call: async (address) => {
-        called.push(address);
+        dialled.push(address);
         return { type: 'silent' };
       },
     },
   );
   await next.begin();
   await assert.rejects(next.finish(), { message: /203\.0\.113\.9:6783: no response/ });
-  assert.ok(called.includes('203.0.113.9:6783'));
+  assert.ok(dialled.includes('203.0.113.9:6783'));
   assert.deepEqual(calls, []);
 });
 
-test('a router with other stored state than the running one does not start', async (t) => {
-  const where = place(t);
+test('refuses to take over from a router that uses a different state directory', async (t) => {
+  const where = tempLocation(t);
   await running(t, where, 202);
   const next = new TakeOver({ ...where, dbPrefix: `${where.dbPrefix}2`, takeOver: true }, modules);
   await assert.rejects(next.begin(), { code: 'state-elsewhere' });
   next.release();
 });
 
-test('nobody can tell whether it reaches peers that nobody can call', async (t) => {
-  const where = place(t);
-  const calls = await running(t, where, 202, [HAS_CALLED]);
+test('takes over despite unresponsive peers if the running router has only inbound connections', async (t) => {
+  const where = tempLocation(t);
+  const calls = await running(t, where, 202, [INBOUND]);
   const next = new TakeOver({ ...where, takeOver: true }, modules);
   await next.begin();
   await next.finish();
@@ -162,8 +164,8 @@ test('nobody can tell whether it reaches peers that nobody can call', async (t) 
   next.release();
 });
 
-test('a router whose rehearsal fails asks for nothing', async (t) => {
-  const where = place(t);
+test("does not request a handover if the new router's dry run fails", async (t) => {
+  const where = tempLocation(t);
   const calls = await running(t, where, 202);
   const next = new TakeOver(
     { ...where, takeOver: true },
@@ -177,16 +179,16 @@ test('a router whose rehearsal fails asks for nothing', async (t) => {
   assert.deepEqual(calls, []);
 });
 
-test('a router that does not support hand-over keeps running', async (t) => {
-  const where = place(t);
+test('aborts a takeover if the running router does not support handover', async (t) => {
+  const where = tempLocation(t);
   await running(t, where, 404);
   const next = new TakeOver({ ...where, takeOver: true }, modules);
   await next.begin();
   await assert.rejects(next.finish(), { code: 'hand-over-refused' });
 });
 
-test('the error names a folder that cannot be created', async (t) => {
-  const { socketPath } = place(t);
+test('names the path in the error if the state directory cannot be created', async (t) => {
+  const { socketPath } = tempLocation(t);
   const options = { dbPrefix: '/dev/null/db', socketPath, port: 6783, takeOver: false };
   const next = new TakeOver(options, modules);
   await assert.rejects(next.begin(), { code: 'state-unwritable', message: /\/dev\/null\/dblock/ });

@@ -1,4 +1,4 @@
-/** Conditions of readiness and liveness. */
+/** Tests the router's readiness and liveness checks. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parsePeerName } from '../../../../core/peer-name.js';
@@ -8,12 +8,12 @@ import { Readiness } from '../../../../router/report/readiness.js';
 const SELF = parsePeerName('7a:00:00:00:00:01');
 const OTHER = parsePeerName('7a:00:00:00:00:02');
 
-interface Scene {
+interface Scenario {
   started?: boolean;
   peers?: readonly number[];
   states?: readonly ConnectionState[];
   loopAgeMs?: number;
-  /** Code of the last error of all connections. */
+  /** The last error code reported for every connection. */
   error?: string;
   comesThrough?: boolean;
   policyFault?: string;
@@ -21,51 +21,54 @@ interface Scene {
   socketFault?: string;
 }
 
-function readiness(scene: Scene): { readonly subject: Readiness; readonly probes: () => number } {
+function readiness(scenario: Scenario): {
+  readonly subject: Readiness;
+  readonly probes: () => number;
+} {
   let probes = 0;
-  const peers = (scene.peers ?? [SELF]).map((name) => ({ name }) as unknown as PeerStatus);
-  const lastError = scene.error === undefined ? null : { code: scene.error, text: 'x' };
-  const connections = (scene.states ?? []).map(
+  const peers = (scenario.peers ?? [SELF]).map((name) => ({ name }) as unknown as PeerStatus);
+  const lastError = scenario.error === undefined ? null : { code: scenario.error, text: 'x' };
+  const connections = (scenario.states ?? []).map(
     (state) =>
       ({ state, outbound: true, address: '192.0.2.2:6783', lastError }) as ConnectionStatus,
   );
   const subject = new Readiness({
-    started: () => scene.started ?? true,
+    started: () => scenario.started ?? true,
     mesh: () => ({ name: SELF, peers, connections }),
-    loopAgeMs: () => scene.loopAgeMs ?? 3,
-    policyFault: () => scene.policyFault ?? null,
-    addressFault: () => scene.addressFault ?? null,
-    socketFault: () => scene.socketFault ?? null,
+    loopAgeMs: () => scenario.loopAgeMs ?? 3,
+    policyFault: () => scenario.policyFault ?? null,
+    addressFault: () => scenario.addressFault ?? null,
+    socketFault: () => scenario.socketFault ?? null,
     probeDevice: async () => {
       probes += 1;
-      return scene.comesThrough ?? true;
+      return scenario.comesThrough ?? true;
     },
   });
   return { subject, probes: () => probes };
 }
 
-const readyOf = async (scene: Scene): Promise<boolean> =>
-  (await readiness(scene).subject.ready()).ok;
+const isReady = async (scenario: Scenario): Promise<boolean> =>
+  (await readiness(scenario).subject.ready()).ok;
 
-test('with other peers, only an established connection makes the router ready', async () => {
+test('a router with peers is ready only if a connection is established', async () => {
   const peers = [SELF, OTHER];
-  assert.equal(await readyOf({ peers, states: ['established'] }), true);
-  assert.equal(await readyOf({ peers, states: ['pending'] }), false);
-  assert.equal(await readyOf({ peers, states: ['failed', 'established'] }), true);
-  assert.equal(await readyOf({ peers, states: [] }), false);
-  // Nothing is known of it yet, but an answer is on its way.
+  assert.equal(await isReady({ peers, states: ['established'] }), true);
+  assert.equal(await isReady({ peers, states: ['pending'] }), false);
+  assert.equal(await isReady({ peers, states: ['failed', 'established'] }), true);
+  assert.equal(await isReady({ peers, states: [] }), false);
+  // The peer is not in the topology yet, but a connection attempt is in progress.
   for (const state of ['waiting', 'connecting', 'pending'] as const) {
-    assert.equal(await readyOf({ states: [state] }), false, state);
+    assert.equal(await isReady({ states: [state] }), false, state);
   }
 });
 
-test('policies that do not hold make unready, whatever else works', async () => {
+test('the router is not ready while network policies cannot be enforced', async () => {
   const peers = [SELF, OTHER];
   const policyFault = 'br_netfilter is not loaded';
-  assert.equal(await readyOf({ peers, states: ['established'], policyFault }), false);
+  assert.equal(await isReady({ peers, states: ['established'], policyFault }), false);
 });
 
-test('while addresses conflict the router is not ready, and says with whom', async () => {
+test('the router is not ready if addresses conflict or its API socket was deleted', async () => {
   const socketFault = 'the socket /run/weave/weave.sock was deleted';
   const hidden = readiness({ states: ['established'], socketFault });
   assert.deepEqual(await hidden.subject.ready(), { ok: false, text: socketFault });
@@ -75,11 +78,11 @@ test('while addresses conflict the router is not ready, and says with whom', asy
   assert.deepEqual(subject.serves(), { ok: true, text: 'ok' }, 'who is at fault is unknown');
 });
 
-test('without other peers, a probe frame decides; failed targets do not count', async () => {
-  assert.equal(await readyOf({}), true);
-  assert.equal(await readyOf({ comesThrough: false }), false);
-  assert.equal(await readyOf({ states: ['failed', 'retrying'] }), true);
-  assert.equal(await readyOf({ states: ['retrying'], error: 'tcp-econnrefused' }), true);
+test('a router with no reachable peers is ready if a probe frame passes through the data plane', async () => {
+  assert.equal(await isReady({}), true);
+  assert.equal(await isReady({ comesThrough: false }), false);
+  assert.equal(await isReady({ states: ['failed', 'retrying'] }), true);
+  assert.equal(await isReady({ states: ['retrying'], error: 'tcp-econnrefused' }), true);
   const { subject, probes } = readiness({});
   await Promise.all([subject.ready(), subject.ready(), subject.ready()]);
   assert.equal(probes(), 1);
@@ -87,22 +90,22 @@ test('without other peers, a probe frame decides; failed targets do not count', 
   assert.equal(probes(), 2);
 });
 
-test('a router that others refuse for its password is not alone, but cut off', async () => {
+test('the router is not ready if peers reject its password or have removed it', async () => {
   for (const error of ['wrong-password', 'password-only-theirs', 'password-only-ours']) {
     const { ok, text } = await readiness({ states: ['retrying'], error }).subject.ready();
     assert.deepEqual(
       [ok, /connect to 192\.0\.2\.2:6783: the peer has (a|no) [a-z ]*password/.test(text)],
       [false, true],
     );
-    assert.equal(await readyOf({ states: ['established'], error }), true);
+    assert.equal(await isReady({ states: ['established'], error }), true);
   }
   const { text } = await readiness({ states: ['retrying'], error: 'removed' }).subject.ready();
   assert.equal(text, 'this host was removed from the network');
 });
 
-test('not ready while starting or while the data plane hangs', async () => {
-  assert.equal(await readyOf({ started: false, states: ['established'] }), false);
-  assert.equal(await readyOf({ loopAgeMs: 11_000, states: ['established'] }), false);
+test('the router is not ready while it is starting or its data plane is hung', async () => {
+  assert.equal(await isReady({ started: false, states: ['established'] }), false);
+  assert.equal(await isReady({ loopAgeMs: 11_000, states: ['established'] }), false);
   assert.equal(readiness({ started: false }).subject.live().ok, true);
   const hung = readiness({ loopAgeMs: 12_000 }).subject.live();
   assert.deepEqual(hung, { ok: false, text: 'the data plane has not responded for 12 s' });

@@ -1,4 +1,4 @@
-/** Status of mesh and data plane for tests of the report. */
+/** Sample mesh and data plane status for the report tests. */
 
 import type { Report } from '../../../../api/report.js';
 import { parseMac } from '../../../../core/mac.js';

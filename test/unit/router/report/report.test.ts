@@ -1,4 +1,4 @@
-/** The report, its JSON, and the metrics made from it. */
+/** Tests the router report, its JSON encoding and the metrics derived from it. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Report } from '../../../../api/report.js';
@@ -19,7 +19,7 @@ const line = (changed: Partial<ConnectionStatus>, encryption = true): string | u
   return statusPages.get('connections')?.(buildReport(input({ mesh: status }))) ?? undefined;
 };
 
-test('connections in every state', () => {
+test('formats a status line for every connection state', () => {
   const dead = {
     peer: null,
     overlay: null,
@@ -44,7 +44,7 @@ test('connections in every state', () => {
     / pending {5}encrypted {3}sleeve /,
   );
   assert.match(line({ state: 'pending', overlay: null, attributes: {} }) ?? '', / none {3}82:/);
-  // The route to the peer stands below, as one through NAT.
+  // A relay line follows each of these lines, because the peer is still reachable indirectly.
   assert.match(line({ ...dead, state: 'connecting' }) ?? '', / connecting {3}\n/);
   assert.match(
     line({ ...dead, state: 'retrying', lastError: error }) ?? '',
@@ -56,17 +56,17 @@ test('connections in every state', () => {
   );
 });
 
-test('a hardware address that two hosts have is a warning that names both', () => {
+test('warns about a duplicate MAC address and names both hosts', () => {
   const contestedMacs = [{ mac: parseMac('02:00:00:00:00:07'), peers: [one, two] as const }];
-  const board = newHealth();
-  reviewDataPlane(board, { contestedMacs, offloads: [] }, mesh());
+  const tracker = newHealth();
+  reviewDataPlane(tracker, { contestedMacs, offloads: [] }, mesh());
   assert.match(
-    board.all.join(),
+    tracker.all.join(),
     /^duplicate MAC address 02:00:00:00:00:07 on 82:\S+ and 82:\S+\(host2\): either two /,
   );
 });
 
-test('peers without a connection are listed after the connections, with who relays to them', () => {
+test('lists relayed peers and their relays after the direct connections', () => {
   const far = Array.from({ length: 25 }, (_, i) => (one + 100 + i) as PeerName);
   const unicast = [{ dest: two, via: two }, ...far.map((dest) => ({ dest, via: two }))];
   const status = mesh({ routes: { unicast, broadcast: [] } });
@@ -77,7 +77,7 @@ test('peers without a connection are listed after the connections, with who rela
   assert.equal(rows.length, 22);
 });
 
-test('round trip and loss stand in the report, the status and the metrics', async () => {
+test('includes RTT and packet loss in the report, the status and the metrics', async () => {
   const link = {
     peer: two,
     roundTripMs: 0.3141,
@@ -106,7 +106,7 @@ test('round trip and loss stand in the report, the status and the metrics', asyn
   }
 });
 
-test('the report has the original’s keys in their order', () => {
+test('the report has the same keys as Weave Net 2, in the same order', () => {
   const vectors = loadVectors<{ cases: { report: string }[] }>('status-pages.json');
   const original = JSON.parse(vectors.cases[4]?.report ?? '') as Report;
   const ours = JSON.parse(reportJson(buildReport(input()))) as Report;
@@ -125,7 +125,7 @@ test('the report has the original’s keys in their order', () => {
   }
 });
 
-test('64-bit numbers are exact; empty lists are null except TrustedSubnets', () => {
+test('the JSON report keeps 64-bit integers exact and encodes empty lists as null, except TrustedSubnets', () => {
   const text = reportJson(buildReport(input({ mesh: mesh({ targets: [] }) })), 4);
   assert.ok(text.includes('"UID": 18446744073709551615'));
   assert.ok(text.includes('\n        "Targets": null,\n'));
@@ -139,7 +139,7 @@ test('64-bit numbers are exact; empty lists are null except TrustedSubnets', () 
   );
 });
 
-test('recorded reports are reproduced byte for byte', () => {
+test('reproduces recorded Weave Net 2 reports byte for byte', () => {
   const { cases } = loadVectors<{ cases: { title: string; report: string }[] }>(
     'status-pages.json',
   );
@@ -158,7 +158,7 @@ test('recorded reports are reproduced byte for byte', () => {
   }
 });
 
-test('metrics have the names of the original, and new ones', async () => {
+test('exports the Weave Net 2 router metrics alongside the new ones', async () => {
   const failed = connection({ state: 'failed', overlay: null, attributes: {}, peer: null });
   const text = await metrics({ mesh: mesh({ connections: [connection({}), failed] }) });
   for (const expected of [
@@ -182,11 +182,12 @@ test('metrics have the names of the original, and new ones', async () => {
   ]) {
     assert.ok(text.split('\n').includes(expected), `${expected}\nis not in\n${text}`);
   }
-  // Alerts fire on these at 0, so they must be absent while the parts are off.
+  // Alerts fire when these metrics are 0, so they must be absent while their features are
+  // disabled.
   assert.ok(!/weave_(flows|ips|max_ips|ipam|dns)/.test(text));
 });
 
-test('the report works without a response of the data plane', async () => {
+test('builds the report even if the data plane does not respond', async () => {
   const report = buildReport(input({ dataPlane: null }));
   assert.equal(report.WeaveNet?.DataPlane, null);
   assert.deepEqual(report.Router.MACs, []);
@@ -199,7 +200,7 @@ test('the report works without a response of the data plane', async () => {
   assert.equal(buildReport(input({ dataPlane: stray })).Router.MACs?.[0]?.NickName, '');
 });
 
-test('nicknames of peers cannot contain control characters', () => {
+test('escapes control characters in peer nicknames in the status and the report', () => {
   const evil = 'h\x1b[2J\x9b1m\n82:00:00:00:00:09(admin)\u202e';
   const status = mesh({
     nickname: evil,
@@ -226,12 +227,12 @@ test('nicknames of peers cannot contain control characters', () => {
   const pages = [...statusPages.values()].map((render) => render(report) ?? '');
   const texts = [statusPage(report), ...pages, reportJson(report, 4)].join('');
   assert.ok(texts.includes('\\u001b[2J'));
-  // Line feeds of the pages themselves are all that is left.
+  // The only remaining control characters are the output's own newlines.
   assert.doesNotMatch(texts.replaceAll('\n', ''), /[\p{Cc}\u202e]/u);
   assert.equal((pages[2] as string).split('\n').length, 3, 'a peer, its connection, and the end');
 });
 
-test('figures of the process count from its start', () => {
+test('reports process CPU time, memory and start time', () => {
   const { eventLoopDelay, cpuSeconds, ...others } = measureProcess()();
   assert.deepEqual(eventLoopDelay, { median: 0, p99: 0, max: 0 });
   const { user } = process.cpuUsage();

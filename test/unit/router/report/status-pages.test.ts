@@ -1,4 +1,4 @@
-/** Status pages are compared with recorded pages of the original, made from the same reports. */
+/** Compares the status output with output recorded from Weave Net 2 for the same reports. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Report } from '../../../../api/report.js';
@@ -14,7 +14,10 @@ interface Case {
 
 const { cases } = loadVectors<{ cases: Case[] }>('status-pages.json');
 
-/** Order of connections and peers is free; a peer's own lines stay below it. */
+/**
+ * Sorts connections and peers, whose order is unspecified, keeping each peer's indented lines with
+ * that peer.
+ */
 function sorted(page: string): string[] {
   const groups: string[][] = [];
   for (const line of page.split('\n')) {
@@ -24,14 +27,14 @@ function sorted(page: string): string[] {
   return groups.map(([head, ...rest]) => [head, ...rest.sort()].join('\n')).sort();
 }
 
-/** Our one deliberate difference, and times that the two requests made differ. */
+/** Normalises retry times and the space before `mtu=`, which Weave Net 2 omits. */
 const normal = (page: string): string =>
   page
     .replaceAll('encrypted=truemtu=', 'encrypted=true mtu=')
     .replaceAll(/retry: \d{4}-.*/g, 'retry: TIME ');
 
 for (const { title, report, pages } of cases) {
-  test(`pages of: ${title}`, () => {
+  test(`status output matches the Weave Net 2 recording: ${title}`, () => {
     const data = JSON.parse(report) as Report;
     for (const [path, expected] of Object.entries(pages)) {
       const render = path === '/status' ? statusPage : statusPages.get(path.slice(8));
@@ -45,7 +48,8 @@ for (const { title, report, pages } of cases) {
         assert.equal(page.split('\n')[0], expected.body.split('\n')[0], 'ourselves first');
       }
       if (path === '/status') {
-        // What a connection is doing may have changed between the two requests.
+        // The report and the status were recorded separately, so connection states may differ
+        // between them.
         const state = /\((?:\d+ \w+(?:, )?)+\)/;
         const both = [page, expected.body].map((text) =>
           title.includes('host2') ? text.replace(state, '(…)') : text,
@@ -56,7 +60,7 @@ for (const { title, report, pages } of cases) {
   });
 }
 
-test('states that do not occur in the recorded pages', () => {
+test('formats the version check, proxy and plugin status, which the recordings do not cover', () => {
   const report = emptyReport();
   const check = { ...report.VersionCheck, Enabled: true, NextCheckAt: '2022-04-06T12:30:00.5Z' };
   const page = (changed: Partial<Report>): string => statusPage({ ...report, ...changed });

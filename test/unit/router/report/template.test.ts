@@ -1,4 +1,4 @@
-/** Templates of `weave report -f`, including malicious ones. */
+/** Tests `weave report -f` templates, including malicious ones. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -23,7 +23,7 @@ const report = {
   DNS: undefined,
 };
 
-test('the output of templates is that of the original', () => {
+test('report templates produce the same output as in Weave Net 2', () => {
   const examples: readonly (readonly [string, string])[] = [
     ['{{.Version}} {{ .Ready }}', '2.8.1 true'],
     ['{{json .Version}}', '"2.8.1"'],
@@ -40,7 +40,7 @@ test('the output of templates is that of the original', () => {
   }
 });
 
-test('others are refused, with what to use instead', () => {
+test('rejects invalid or unsupported report templates with an explanation', () => {
   const wrong: readonly (readonly [string, RegExp])[] = [
     [
       'x{{.Router.Nope}}',
@@ -63,12 +63,12 @@ test('others are refused, with what to use instead', () => {
   }
 });
 
-test('a short template has no endless output', () => {
+test('limits the output size of a report template', () => {
   const large = { list: new Array(200).fill('x'.repeat(100_000)) };
   assert.throws(() => runTemplate('{{range .list}}{{.}}{{end}}', large), /output is too long/);
 });
 
-test('arbitrary text is executed or refused', () => {
+test('an arbitrary template either runs or fails with a RequestError', () => {
   const piece = fc.constantFrom(
     ...['{{', '}}', '.Router', '.', ' ', 'range', 'end', 'json', 'len', '"a"', '{{end}}', '\n'],
     ...['{{range .Router.Peers}}', '{{.Name}}', '.__proto__', '.constructor'],

@@ -1,4 +1,7 @@
-/** The stored state of a newer version: each file that we write has one, and stays as it is. */
+/**
+ * Tests that every state file has a schema version, and that files from a newer version are left
+ * untouched.
+ */
 import assert from 'node:assert/strict';
 import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -22,8 +25,8 @@ import { WorkloadStore } from '../../../../workloads/registry/workload-store.js'
 import { newHealth, testEnv } from '../../../support/env.js';
 
 type FileKind = keyof typeof StateFile;
-/** Without a version, and why they need none. */
-const WITHOUT: Readonly<Partial<Record<FileKind, string>>> = {
+/** State files that have no schema version, with the reason why they need none. */
+const UNVERSIONED: Readonly<Partial<Record<FileKind, string>>> = {
   lock: 'nothing is written to it',
   hostKey: '32 bytes in every version',
   fault: 'of one process; the refusal itself is written to it',
@@ -39,7 +42,7 @@ const ADDRESSES: IpamSnapshot = {
   reclaimAfterMs: null,
 };
 
-/** All that routers write, on hosts and on nodes of Kubernetes. */
+/** Writes every state file that a router creates on a host or a Kubernetes node. */
 async function writeAll(dbPrefix: string): Promise<void> {
   const modules = { log, random, clock: systemClock, health: newHealth() };
   const state = new StateStore({ dbPrefix }, modules);
@@ -74,20 +77,21 @@ async function writeAll(dbPrefix: string): Promise<void> {
   await host.noteBridgeAddresses([]);
 }
 
-test('whichever file is newer, the router refuses, and changes none', async (t) => {
+test('refuses to start and changes nothing if any state file has a newer schema', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-newer-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const dbPrefix = join(folder, 'weave');
   await writeAll(dbPrefix);
   expectFiles(dbPrefix, log);
-  // It would be moved away.
+  // A normal start would move this directory aside, so it reveals any change made before the
+  // refusal.
   mkdirSync(dbPrefix + StateFile.fault);
   const contents = (): string[] =>
     readdirSync(folder).map((name) =>
       name.endsWith(StateFile.fault) ? name : `${name} ${readFileSync(join(folder, name), 'hex')}`,
     );
   for (const kind of Object.keys(StateFile) as FileKind[]) {
-    if (kind in WITHOUT) continue;
+    if (kind in UNVERSIONED) continue;
     const path = dbPrefix + StateFile[kind];
     const text = readFileSync(path, 'utf8');
     writeFileSync(path, text.replace(/"schema":\d+/, '"schema":1000'));

@@ -1,4 +1,4 @@
-/** The state file: round trip, damaged files, file mode. */
+/** Tests the state file: saving and loading, corrupt files and permissions. */
 import assert from 'node:assert/strict';
 import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -25,7 +25,7 @@ function reopen(store: StateStore, log: Logger = silentLogger): StateStore {
   );
 }
 
-test('starts empty, and restores what was stored', async (t) => {
+test('the state store starts empty and restores saved state when reopened', async (t) => {
   const store = makeStore(t);
   assert.deepEqual(store.load().targets, []);
   store.update({ peerName: '82:00:00:00:00:01', targets: ['192.0.2.1', 'host2:6000'] });
@@ -49,7 +49,7 @@ test('starts empty, and restores what was stored', async (t) => {
   assert.equal(statSync(store.path).mode & 0o777, 0o600);
 });
 
-test('invalid names and addresses of peers are left out with a warning', async (t) => {
+test('drops invalid peer names and addresses from the state file with a warning', async (t) => {
   const store = makeStore(t);
   const good = { name: '82:00:00:00:00:02', address: '192.0.2.2:6783' };
   store.update({
@@ -72,7 +72,7 @@ test('invalid names and addresses of peers are left out with a warning', async (
   assert.match(JSON.stringify(warnings), /host1.*host2.*nowhere/);
 });
 
-test('damaged files are reported and kept under another name', async (t) => {
+test('logs a corrupt state file and keeps it under a different name', async (t) => {
   const store = makeStore(t);
   store.update({ targets: ['192.0.2.1'] });
   await store.flush();
@@ -84,20 +84,20 @@ test('damaged files are reported and kept under another name', async (t) => {
     const log = { ...silentLogger, error: (line: string) => errors.push(line) };
     assert.deepEqual(reopen(store, log).load().targets, []);
     assert.equal(errors.length, 1);
-    // One does not overwrite the other.
+    // Each corrupt file gets its own backup name.
     assert.equal(readFileSync(`${store.path}.damaged-${index + 1}`, 'utf8'), text);
   }
 });
 
-test('what a full disk refuses is written later, and the status tells until then', async (t) => {
-  const board = newHealth();
-  const store = makeStore(t, silentLogger, board);
+test('retries a failed state write and shows a warning until it succeeds', async (t) => {
+  const tracker = newHealth();
+  const store = makeStore(t, silentLogger, tracker);
   const folder = dirname(store.path);
   writeFileSync(folder, 'in the place of the folder');
   store.update({ targets: ['192.0.2.1'] });
   await store.flush();
-  assert.match(board.all.join(), /cannot be saved and will be lost on restart: .*ENOTDIR|EEXIST/);
+  assert.match(tracker.all.join(), /cannot be saved and will be lost on restart: .*ENOTDIR|EEXIST/);
   rmSync(folder);
   await store.flush();
-  assert.deepEqual([reopen(store).load().targets, board.all], [['192.0.2.1'], []]);
+  assert.deepEqual([reopen(store).load().targets, tracker.all], [['192.0.2.1'], []]);
 });

@@ -1,4 +1,4 @@
-/** Recorded databases of the original can be read; damaged ones only cause errors. */
+/** Tests reading recorded Weave Net 2 databases, including corrupt ones. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -12,7 +12,7 @@ import {
 } from '../../../../../router/state/legacy/decode-state.js';
 import { originalDatabase } from '../../../../support/original-database.js';
 
-/** Where the two meta records stand in the recorded files. */
+/** Byte offsets of the two BoltDB meta records in the recorded files. */
 const META_AT = [16, 4096 + 16] as const;
 
 function read(file: Uint8Array): OriginalState {
@@ -21,13 +21,13 @@ function read(file: Uint8Array): OriginalState {
   return state;
 }
 
-const holdersOf = ({ owned }: OriginalState): Record<string, string[]> =>
+const addressesByOwner = ({ owned }: OriginalState): Record<string, string[]> =>
   Object.fromEntries(owned.map(({ ident, cidrs }) => [ident, cidrs.map(formatCidr)]));
 
-test('the complete state of an original router is read', () => {
+test('reads the peer name, addresses, ring and targets from a Weave Net 2 database', () => {
   const state = read(originalDatabase('small'));
   assert.equal(formatPeerName(state.peer), '02:00:00:00:00:0a');
-  assert.deepEqual(holdersOf(state), {
+  assert.deepEqual(addressesByOwner(state), {
     c1: ['10.36.0.1/16'],
     c3: ['10.36.0.3/16'],
     c4: ['10.36.0.4/16'],
@@ -48,13 +48,13 @@ test('the complete state of an original router is read', () => {
   assert.deepEqual([...state.targets].sort(), ['10.9.9.9:6784', '192.168.77.10', '192.168.77.9']);
 });
 
-test('a file with many old versions gives its newest state', () => {
-  const holders = holdersOf(read(originalDatabase('grown')));
+test('reads the latest state from a database that contains many old transactions', () => {
+  const holders = addressesByOwner(read(originalDatabase('grown')));
   assert.equal(Object.keys(holders).length, 65);
   assert.ok(holders['many60']);
 });
 
-test('trees of pages and values over several pages are read; nested buckets are left out', () => {
+test('reads BoltDB branch pages and overflow pages, and skips nested buckets', () => {
   const values = readBoltBucket(originalDatabase('wide'), 'top');
   assert.equal(values.size, 401);
   for (let n = 0; n < 400; n++) {
@@ -66,18 +66,18 @@ test('trees of pages and values over several pages are read; nested buckets are 
   assert.equal(readBoltBucket(originalDatabase('wide'), 'other').size, 0);
 });
 
-test('one damaged meta record is harmless, two are an error', () => {
+test('tolerates one corrupt BoltDB meta record but fails if both are corrupt', () => {
   for (const at of META_AT) {
     const file = originalDatabase('small');
     file.fill(0xff, at, at + 64);
-    // The other one may be a transaction older: a router was there by then all the same.
+    // The surviving meta record may be one transaction older, but it already has the peer name.
     assert.equal(formatPeerName(read(file).peer), '02:00:00:00:00:0a');
     for (const both of META_AT) file.fill(0xff, both, both + 64);
     assert.throws(() => readOriginalState(file), { code: 'bolt-damaged' });
   }
 });
 
-test('files changed anywhere give values or an error, in bounded time', () => {
+test('a randomly corrupted database either decodes or fails with a DecodeError', () => {
   for (const which of ['small', 'wide'] as const) {
     const whole = originalDatabase(which);
     const changes = fc.array(fc.tuple(fc.nat(whole.length - 1), fc.nat(255)), { maxLength: 8 });

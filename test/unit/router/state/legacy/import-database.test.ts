@@ -1,4 +1,4 @@
-/** Import of the original's database at the first start. */
+/** Tests importing the Weave Net 2 database on first start. */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -52,7 +52,7 @@ class Rig {
 }
 
 for (const suffix of ['data.db', '-netdata.db']) {
-  test(`name, ring, addresses and targets of ${suffix} are imported, once`, async (t) => {
+  test(`imports the peer name, ring, addresses and targets from ${suffix} only once`, async (t) => {
     const rig = new Rig(t);
     const file = rig.prefix + suffix;
     writeFileSync(file, originalDatabase('small'));
@@ -60,7 +60,8 @@ for (const suffix of ['data.db', '-netdata.db']) {
     const state = rig.store().load();
     assert.equal(state.peerName, '02:00:00:00:00:0a');
     assert.equal(state.targets.length, 3);
-    // As after `weave hide`: an upgrade opens the host to no workloads.
+    // Exposed addresses are not restored: the user may have run `weave hide`, and an upgrade
+    // must not expose the host.
     assert.deepEqual(state.exposures, []);
     const snapshot = rig.addresses().load();
     assert.equal(snapshot?.localPeer, NAME);
@@ -68,7 +69,7 @@ for (const suffix of ['data.db', '-netdata.db']) {
     assert.equal(snapshot?.ring.entries.length, 2);
     assert.deepEqual(rig.lines, ['imported the Weave Net 2 database']);
     assert.deepEqual(readFileSync(file), originalDatabase('small'));
-    // What is ours by then counts.
+    // Once v3 state exists, the legacy database is ignored.
     const store = rig.store();
     store.update({ targets: ['192.0.2.1'] });
     await store.flush();
@@ -79,7 +80,7 @@ for (const suffix of ['data.db', '-netdata.db']) {
   });
 }
 
-test('an interrupted import is repeated', async (t) => {
+test('repeats a database import that was interrupted', async (t) => {
   const rig = new Rig(t);
   writeFileSync(`${rig.prefix}data.db`, originalDatabase('small'));
   await rig.import();
@@ -89,7 +90,7 @@ test('an interrupted import is repeated', async (t) => {
   assert.equal(rig.addresses().load()?.owned.length, 65);
 });
 
-test('databases of another peer or range are not imported, which is logged', async (t) => {
+test('logs and skips imported data that belongs to another peer or address range', async (t) => {
   const otherName = new Rig(t);
   writeFileSync(`${otherName.prefix}data.db`, originalDatabase('small'));
   await otherName.import(parsePeerName('02:00:00:00:00:0c'));
@@ -105,7 +106,7 @@ test('databases of another peer or range are not imported, which is logged', asy
   }
 });
 
-test('a damaged database prevents the start and is not changed', async (t) => {
+test('refuses to start with a corrupt Weave Net 2 database and leaves it unchanged', async (t) => {
   const rig = new Rig(t);
   writeFileSync(`${rig.prefix}data.db`, 'no database');
   await assert.rejects(rig.import(), { code: 'migration-damaged' });
@@ -113,7 +114,7 @@ test('a damaged database prevents the start and is not changed', async (t) => {
   assert.equal(readFileSync(`${rig.prefix}data.db`, 'utf8'), 'no database');
 });
 
-test('a database that a running router has locked is refused', async (t) => {
+test('refuses to import a database that is locked by a running router', async (t) => {
   const rig = new Rig(t);
   const file = `${rig.prefix}data.db`;
   writeFileSync(file, originalDatabase('small'));
